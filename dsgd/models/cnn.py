@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from itertools import pairwise
+from math import ceil
 from typing import TYPE_CHECKING
 
 from dsgd.errors import bad_value
@@ -22,10 +23,12 @@ class Cnn:
 
     - `channels`: the number of channels of each layer
     - `activation`: tanh, gelu, softplus or relu
+    - `strided`: halve by a stride of 2 in place of the pooling: a quarter of the arithmetic
     """
 
     channels: tuple[int, ...] = (16, 32)
     activation: str = "tanh"
+    strided: bool = False
 
     def __post_init__(self) -> None:
         check_positive("channels", self.channels)
@@ -45,7 +48,8 @@ class Cnn:
         channels, height, width = self._pooled(shape)
         layers: list[nn.Module] = []
         for into, out in pairwise((shape[0], *self.channels)):
-            layers += [nn.Conv2d(into, out, 3, padding=1), ACTIVATIONS[self.activation](), nn.AvgPool2d(2)]
+            layers += [nn.Conv2d(into, out, 3, 2 if self.strided else 1, padding=1), ACTIVATIONS[self.activation]()]
+            layers += [] if self.strided else [nn.AvgPool2d(2)]
         return nn.Sequential(*layers, nn.Flatten(), nn.Linear(channels * height * width, classes))
 
     def _pooled(self, shape: tuple[int, ...]) -> tuple[int, int, int]:
@@ -53,6 +57,8 @@ class Cnn:
         check_image(shape, "cnn")
         halvings = len(self.channels)
         height, width = shape[1] >> halvings, shape[2] >> halvings
+        if self.strided:  # a stride rounds up, pooling down
+            height, width = (ceil(side / 2**halvings) for side in shape[1:])
         if min(height, width) < 1:
             raise bad_value(
                 "channels",

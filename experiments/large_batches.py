@@ -17,7 +17,7 @@ Expect     A pilot of 5 seeds, at |B| = 8,192: the ring loses 1.9 points to C-SG
            not. AD-SAM loses 2.6 and is not flatter, nor is it with the exact mean in place of a pair of draws (2
            seeds). At equal training loss all are alike. LAMB gains 5.1.
 Seeds      Methods and grids were settled on the tuning's images, criteria on seeds 700 to 704, which saw the test
-           images; judged from seed 900 on.
+           images; judged from seed 1000 on, in one look.
 Takes      smoke 5 seconds; standard 40 minutes on 2 cores; long, a convolutional network, a night; paper needs a GPU.
 """
 
@@ -76,7 +76,8 @@ class Settings:
     """What a preset fixes; `batches` are those of all replicas together."""
 
     seeds: int = 10
-    seed: int = 900
+    seed: int = 1000
+    looks: int = 1
     data: FashionMnist | Digits | Cifar10 = field(default_factory=FashionMnist)
     train_size: int = 50_000
     held_out: int = 10_000
@@ -126,7 +127,7 @@ presets = {
     "standard": Settings(),
     "long": Settings(
         seeds=5,
-        model=Cnn((8, 16), "relu"),
+        model=Cnn((8, 16), "relu", strided=True),
         methods=MAIN,
         lrs=(0.1, 0.2, 0.4, 0.57, 0.8),
         tuning_seeds=(0, 1),

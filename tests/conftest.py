@@ -24,6 +24,17 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # as a shell sets it behi
 LONG = "test_a_program_prints_what_it_printed[0.1.0-readme_1]"  # in tests/released, whose files stay as they are
 
 
+def pytest_addoption(parser):
+    parser.addoption("--simulated-gpu", action="store_true", help="run the tests marked gpu without a card")
+
+
+def pytest_configure(config):
+    if config.getoption("--simulated-gpu"):
+        from benchmarks.simulated_gpu import install
+
+        install()
+
+
 @pytest.hookimpl(tryfirst=True)  # before tests are chosen by their marks
 def pytest_collection_modifyitems(items):
     """Leave most cases of the tests that are marked `sampled(k)` to the slow tests: all but every k-th."""

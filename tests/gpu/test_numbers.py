@@ -13,7 +13,7 @@ from dsgd.training.simulation import Simulation
 from tests.helpers.algorithms import ANYWHERE
 from topologies import OnePeerExponential, Static, Topology
 
-pytestmark = [pytest.mark.gpu, pytest.mark.skipif(not torch.cuda.is_available(), reason="torch sees no GPU here")]
+pytestmark = pytest.mark.gpu
 
 
 @pytest.fixture

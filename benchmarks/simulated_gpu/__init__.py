@@ -1,0 +1,15 @@
+"""A simulated GPU: torch's CPU kernels compute on tensors that are labelled `cuda:K`, and every operation is counted.
+
+It shows launches, bytes, waits of the host, mixed devices, peak memory and wrong use of CUDA graphs. It does not show
+times, cuDNN's workspaces, streams or NCCL. It needs g++ and a CPU build of torch, and changes the process for good.
+
+    install()
+    with Gpu() as gpu:
+        dsgd.train(device="cuda")
+    print(gpu.launches, gpu.waits, gpu.peak)
+"""
+
+from .gpu import Gpu
+from .runtime import install
+
+__all__ = ["Gpu", "install"]

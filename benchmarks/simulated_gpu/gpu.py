@@ -1,0 +1,160 @@
+"""Run and count the operations on a simulated GPU."""
+
+from __future__ import annotations
+
+import sys
+import weakref
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.utils._python_dispatch import TorchDispatchMode
+
+from .graphs import Tape
+from .labels import HOST, current_device, label, tensors_in
+from .shapes import uncomputed
+
+WITHOUT_KERNEL = ("_unsafe_view", "set_", "resize_", "is_same_size", "sparse_compressed_tensor")
+INDEXING = ("index", "index_put", "index_put_", "_index_put_impl_")
+CHECKED_ON_HOST = ("_linalg_eigh", "_linalg_svd", "_linalg_check_errors")
+READ_BY_HOST = {torch.Tag.data_dependent_output, torch.Tag.dynamic_output_shape}
+NOT_CALLERS = str(Path(torch.__file__).parent), str(Path(__file__).parent)
+
+_PINNED: weakref.WeakSet[Any] = weakref.WeakSet()
+
+
+class Gpu(TorchDispatchMode):
+    """The GPU that a thread uses inside a `with` block. Without `numbers` it skips the arithmetic on large tensors.
+
+    `launches` counts operations, and a graph as one. `moved` adds the bytes of their arguments and results. `waits`
+    counts by line of code where the host waits. `live` and `peak` are allocated bytes, with the pools of graphs.
+    """
+
+    def __init__(self, numbers: bool = True) -> None:
+        super().__init__()
+        self.numbers, self.live = numbers, 0
+        self.generator, self.sync_mode = torch.Generator(), 0
+        self.tape: Tape | None = None
+        self._storages: weakref.WeakSet[Any] = weakref.WeakSet()
+        self.reset()
+
+    def reset(self) -> None:
+        """Count from now on."""
+        self.launches, self.moved, self.peak = 0, 0, self.live
+        self.waits: Counter[str] = Counter()
+
+    def hold(self, owner: object, size: int) -> None:
+        """Count bytes as allocated while their owner lives."""
+        self.live += size
+        self.peak = max(self.peak, self.live)
+        weakref.finalize(owner, lambda: setattr(self, "live", self.live - size))
+
+    def wait(self, why: str) -> None:
+        """Count a wait of the host; raise RuntimeError where CUDA or torch would."""
+        frame = sys._getframe()
+        while frame.f_back and frame.f_code.co_filename.startswith(NOT_CALLERS):
+            frame = frame.f_back
+        where = f"{why} in {Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
+        if self.tape:
+            raise RuntimeError(f"operation not permitted when stream is capturing: {where}")
+        if self.sync_mode:
+            raise RuntimeError(f"called a synchronizing CUDA operation: {where}")
+        self.waits[where] += 1
+
+    @classmethod
+    def _should_skip_dynamo(cls) -> bool:
+        return False  # else torch wraps every call for its compiler
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        name, kwargs = func.overloadpacket.__name__, dict(kwargs or {})
+        if name == "is_pinned":
+            return args[0].untyped_storage() in _PINNED
+        if name == "_pin_memory" or kwargs.pop("pin_memory", False):
+            pinned = args[0].clone() if name == "_pin_memory" else func(*args, **kwargs)
+            _PINNED.add(pinned.untyped_storage())
+            return pinned
+        given = list(tensors_in((args, kwargs)))
+        here = [(tensor, tensor.get_device()) for tensor in given if tensor.is_cuda]
+        target = kwargs.get("device") or (args[0].device if name == "copy_" else here[0][0].device if here else None)
+        if target is None or not (here or target.type == "cuda"):
+            return func(*args, **kwargs)
+        index = HOST if target.type != "cuda" else current_device() if target.index is None else target.index
+        self._check(func, name, args, kwargs, given, index)
+        if "device" in kwargs and index != HOST:
+            kwargs["device"] = torch.device("cpu")
+        launches = not (func.is_view or torch.Tag.inplace_view in func.tags or "empty" in name or name in WITHOUT_KERNEL)
+        with _on_host(here), self._drawing() if torch.Tag.nondeterministic_seeded in func.tags else nullcontext():
+            if name == "sparse_compressed_tensor":  # it keeps its arguments, which must stay the host's
+                args = (*(part.clone() for part in args[:3]), *args[3:])
+            results = func(*args, **kwargs) if self.numbers or not launches else uncomputed(func, args, kwargs)
+        for tensor in tensors_in(results if index != HOST else ()):
+            self._adopt(tensor, index)
+        if launches:
+            self.launches += 1
+            self.moved += _bytes_moved(func, name, given, list(tensors_in(results)))
+            if self.tape and self.numbers:
+                self.tape.add(func, args, kwargs, results)
+        return results
+
+    def _check(self, func: Any, name: str, args: Any, kwargs: Any, given: list[Tensor], index: int) -> None:
+        """Count what makes the host wait, and raise RuntimeError for tensors on several devices."""
+        if name in ("_to_copy", "copy_"):
+            hosts = [tensor for tensor in given if not tensor.is_cuda]
+            pinned = all(tensor.untyped_storage() in _PINNED for tensor in hosts)
+            queued = pinned and (kwargs.get("non_blocking") or any(args[2:])) and not self.tape
+            if (hosts or index == HOST) and not queued:
+                self.wait("copy")
+            return
+        if name in INDEXING:
+            if any(one.dtype == torch.bool or not one.is_cuda for one in tensors_in(args[1])):
+                self.wait(name)
+            given = [args[0], *(one for one in tensors_in(args[1]) if one.is_cuda), *tensors_in(args[2:])]
+        elif name in CHECKED_ON_HOST or not READ_BY_HOST.isdisjoint(func.tags):
+            self.wait(name)
+        if len(devices := {str(one.device) for one in given if one.is_cuda or one.dim()}) > 1:
+            raise RuntimeError(f"Expected all tensors to be on the same device, but {name} found {sorted(devices)}")
+
+    def _adopt(self, tensor: Tensor, index: int) -> None:
+        if tensor.layout == torch.strided and (storage := tensor.untyped_storage()) not in self._storages:
+            self._storages.add(storage)
+            self.hold(storage, storage.nbytes())
+            if self.tape:
+                self.tape.allocated(tensor)
+        label(tensor, index)
+
+    @contextmanager
+    def _drawing(self) -> Iterator[None]:
+        """Draw from the GPU's own generator, and leave the CPU's as it is."""
+        before = torch.get_rng_state()
+        torch.set_rng_state(self.generator.get_state())
+        try:
+            yield
+        finally:
+            self.generator.set_state(torch.get_rng_state())
+            torch.set_rng_state(before)
+
+
+@contextmanager
+def _on_host(tensors: list[tuple[Tensor, int]]) -> Iterator[None]:
+    for tensor, _ in tensors:
+        label(tensor, HOST)
+    try:
+        yield
+    finally:
+        for tensor, index in tensors:
+            label(tensor, index)
+
+
+def _bytes_moved(func: Any, name: str, given: list[Tensor], results: list[Tensor]) -> int:
+    """Return the bytes read and written, if each argument is read once; of a table only the rows that are taken."""
+    if name in ("index", "index_select", "copy_"):
+        given = results
+    elif name.startswith("new_") or name.endswith("_like"):
+        given = []
+    elif func._overloadname == "out":
+        results = []
+    return sum(tensor.nbytes for tensor in (*given, *results) if tensor.layout == torch.strided)

@@ -1,0 +1,79 @@
+"""The functions of `torch.cuda` for simulated GPUs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from types import SimpleNamespace
+from typing import Any
+
+import torch
+from torch.utils._python_dispatch import _disable_current_modes, _get_current_dispatch_mode_stack
+
+from .gpu import Gpu
+from .graphs import Tape
+from .labels import current_device, library
+
+
+def install(count: int = 1, memory: int = 80 * 10**9) -> None:
+    """Let torch see up to 8 GPUs of `memory` bytes. Call it before torch computes anything, and in each thread."""
+    exchange = library().exchange_device
+    stream = SimpleNamespace(wait_stream=lambda other: None)
+    card = SimpleNamespace(name="Simulated GPU", total_memory=memory, major=9, minor=0)
+    functions: dict[str, Any] = {
+        "_lazy_init": lambda: None,
+        "_exchange_device": lambda index: index if index < 0 else exchange(index),
+        "_maybe_exchange_device": exchange,
+        "is_available": lambda: True,
+        "is_bf16_supported": lambda *_, **__: True,
+        "is_current_stream_capturing": lambda: _active().tape is not None,
+        "device_count": lambda: count,
+        "current_device": current_device,
+        "set_device": lambda device: exchange(getattr(device, "index", device)),
+        "get_device_properties": lambda device=None: card,
+        "get_arch_list": lambda: ["sm_75", "sm_90"],
+        "mem_get_info": lambda device=None: (memory - _active().live, memory),
+        "synchronize": lambda device=None: _active().wait("synchronize"),
+        "get_sync_debug_mode": lambda: _active().sync_mode,
+        "set_sync_debug_mode": lambda mode: setattr(_active(), "sync_mode", 2 * (mode in ("error", 2))),
+        "manual_seed": lambda seed: _active().generator.manual_seed(seed),
+        "get_rng_state": lambda device=None: _active().generator.get_state(),
+        "set_rng_state": lambda state, device=None: _active().generator.set_state(state),
+        "Stream": lambda: stream,
+        "current_stream": lambda: stream,
+        "stream": nullcontext,
+        "CUDAGraph": Graph,
+        "graph": Graph.capturing,
+    }
+    vars(torch.cuda).update(functions)
+    torch._C._set_only_lift_cpu_tensors(True)  # else torch.tensor(..., device="cuda") copies unseen
+    torch.autograd.set_multithreading_enabled(False)
+
+
+def _active() -> Gpu:
+    return [mode for mode in _get_current_dispatch_mode_stack() if isinstance(mode, Gpu)][-1]
+
+
+class Graph:
+    """`torch.cuda.CUDAGraph`: a replay is one launch, and the memory of the capture stays reserved."""
+
+    def __init__(self) -> None:
+        self.tape, self.moved = Tape(), 0
+
+    @contextmanager
+    def capturing(self, **_: Any) -> Iterator[None]:
+        gpu = _active()
+        peak, moved = gpu.peak, gpu.moved
+        gpu.tape, gpu.peak = self.tape, gpu.live
+        try:
+            yield
+        finally:
+            gpu.hold(self, gpu.peak - gpu.live)
+            gpu.tape, gpu.peak, self.moved = None, max(peak, gpu.peak), gpu.moved - moved
+
+    def replay(self) -> None:
+        gpu = _active()
+        gpu.launches += 1
+        gpu.moved += self.moved
+        with _disable_current_modes(), torch.autocast("cuda", enabled=False):
+            self.tape.play()

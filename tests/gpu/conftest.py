@@ -1,0 +1,23 @@
+"""These tests run on a card, or with --simulated-gpu on the simulated one, which alone can count."""
+
+import pytest
+import torch
+
+from benchmarks.simulated_gpu import Gpu, install
+
+
+@pytest.fixture(autouse=True)
+def _card(request):
+    if request.config.getoption("--simulated-gpu"):
+        request.getfixturevalue("gpu")
+    elif not torch.cuda.is_available():
+        pytest.skip("torch sees no GPU here")
+
+
+@pytest.fixture
+def gpu(request):
+    if not request.config.getoption("--simulated-gpu"):
+        pytest.skip("needs --simulated-gpu")
+    install()
+    with Gpu() as simulated:
+        yield simulated

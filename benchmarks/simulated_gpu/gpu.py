@@ -86,7 +86,9 @@ class Gpu(TorchDispatchMode):
         self._check(func, name, args, kwargs, given, index)
         if "device" in kwargs and index != HOST:
             kwargs["device"] = torch.device("cpu")
-        launches = not (func.is_view or torch.Tag.inplace_view in func.tags or "empty" in name or name in WITHOUT_KERNEL)
+        launches = not (
+            func.is_view or torch.Tag.inplace_view in func.tags or "empty" in name or name in WITHOUT_KERNEL
+        )
         with _on_host(here), self._drawing() if torch.Tag.nondeterministic_seeded in func.tags else nullcontext():
             if name == "sparse_compressed_tensor":  # it keeps its arguments, which must stay the host's
                 args = (*(part.clone() for part in args[:3]), *args[3:])

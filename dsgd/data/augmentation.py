@@ -15,6 +15,7 @@ import numpy as np
 from dsgd.data.examples import DataSet
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.rng import Row, generator, stream_key
+from dsgd.ensemble.transfers import to_device
 from dsgd.errors import InputError, KnobError, bad_value, check_least
 
 if TYPE_CHECKING:
@@ -33,10 +34,9 @@ class Draws:
 
     def each(self, draw: Callable[[np.random.Generator], npt.ArrayLike], like: Tensor) -> Tensor:
         """Call `draw` with each replica's generator, and return the results (rows, ...) on the device of `like`."""
-        import torch
 
         drawn = [draw(generator(seed, "augment", self.place, self.step, replica)) for seed, replica in self.rows]
-        return torch.from_numpy(np.stack(drawn)).to(like.device, non_blocking=True)
+        return to_device(np.stack(drawn), like.device)
 
 
 class Augmentation(Protocol):

@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.allocator import new_matrix
@@ -239,8 +239,17 @@ def normalisation_names(p: Params) -> set[str]:
 
 def leaves_of(p: Params, names: Collection[str]) -> Tensor:
     """Return a mask of the d numbers that belong to tensors with these names."""
+    return _mask(p.layout, frozenset(names), p.matrix.device).clone()
+
+
+@lru_cache(maxsize=8)
+def _mask(layout: Layout, names: frozenset[str], device: torch.device) -> Tensor:
     import torch
 
-    sizes = torch.tensor(p.layout.sizes)
-    chosen = torch.tensor([name in names for name in p.layout.names])
-    return chosen.repeat_interleave(sizes).to(p.matrix.device)
+    chosen = torch.tensor([name in names for name in layout.names])
+    return chosen.repeat_interleave(torch.tensor(layout.sizes)).to(device)
+
+
+def finite(p: Params) -> Tensor:
+    """Return for each row whether all its numbers are finite, without a temporary of the matrix's size."""
+    return p.matrix.amax(dim=1).isfinite() & p.matrix.amin(dim=1).isfinite()

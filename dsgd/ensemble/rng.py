@@ -7,8 +7,10 @@ generator state.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import groupby
 from typing import TYPE_CHECKING
 
+from dsgd.ensemble.transfers import to_device
 from topologies.randomness import Key, generator, stream_key
 
 if TYPE_CHECKING:
@@ -17,6 +19,7 @@ if TYPE_CHECKING:
 __all__ = ["Key", "Row", "generator", "normal", "normal_rows", "stream_key"]
 
 Row = tuple[int, int]  # of a replica: its run's seed, and its number
+NUMBERS_AT_ONCE, ROWS_AT_ONCE = 2**22, 1024  # on a GPU, which draws so many in about the time of a launch
 
 
 def normal(shape: Sequence[int], seed: int, *path: Key) -> Tensor:
@@ -35,7 +38,18 @@ def normal_rows(matrix: Tensor, rows: Sequence[Row], *path: Key) -> Tensor:
 
     noise = torch.empty_like(matrix)
     stream = torch.Generator(device=matrix.device)
-    for row, (seed, replica) in enumerate(rows):
-        stream.manual_seed(stream_key(seed, *path, replica))
-        noise[row].normal_(generator=stream)
+    size = min(ROWS_AT_ONCE, NUMBERS_AT_ONCE // max(1, matrix[:1].numel())) if matrix.is_cuda else 1
+    if size <= 1:
+        for row, (seed, replica) in enumerate(rows):
+            stream.manual_seed(stream_key(seed, *path, replica))
+            noise[row].normal_(generator=stream)
+        return noise
+    # One call draws for `size` consecutive replicas, whether they are here or not.
+    drawn, start = matrix.new_empty(size, *matrix.shape[1:]), 0
+    places = to_device([replica % size for _, replica in rows], matrix.device)
+    for (seed, group), members in groupby((seed, replica // size) for seed, replica in rows):
+        stream.manual_seed(stream_key(seed, *path, group))
+        stop = start + len(list(members))
+        torch.index_select(drawn.normal_(generator=stream), 0, places[start:stop], out=noise[start:stop])
+        start = stop
     return noise

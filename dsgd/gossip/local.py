@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.params import Params, Scaled
+from dsgd.ensemble.transfers import to_device
 from dsgd.gossip.mixing import Mix, neighbours, operator
 from topologies import Dense, Identity, Mean, MixingMatrix, Permutation, Sparse
 
@@ -36,7 +37,7 @@ class Local:
                 mean = p.matrix.mean(dim=0, keepdim=True)
                 return p.like(new_matrix(self.n, mean).copy_(mean)) if plus is None else p.like(mean) + plus
             case Dense():
-                mixed = p.like(_dense(w, p.matrix) @ p.matrix)
+                mixed = p.like(to_device(w.array, p.matrix.device, p.matrix.dtype) @ p.matrix)
                 return mixed if plus is None else mixed + plus
             case _:
                 return p.like(self._operator(w, p.matrix)(p.matrix, plus))
@@ -58,9 +59,3 @@ class Local:
                 del self._kept[next(iter(self._kept))]
             self._kept[key] = w, operator(neighbours(w), like)  # w is kept, so that its id is not reused
         return self._kept[key][1]
-
-
-def _dense(w: Dense, like: Tensor) -> Tensor:
-    import torch
-
-    return torch.as_tensor(w.array, dtype=like.dtype, device=like.device)

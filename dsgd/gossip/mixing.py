@@ -18,6 +18,7 @@ import numpy as np
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.params import Scaled
 from dsgd.ensemble.threads import over_parts
+from dsgd.ensemble.transfers import to_device
 from dsgd.gossip.numba_mixing import compiled_loop
 
 if TYPE_CHECKING:
@@ -58,11 +59,9 @@ class Neighbours:
 
     def dense(self, like: Tensor) -> Tensor:
         """Return the dense matrix (rows, n), of the dtype and on the device of `like`."""
-        import torch
-
         matrix = np.zeros((self.rows, self.n))
         np.add.at(matrix, (np.repeat(np.arange(self.rows), np.diff(self.starts)), self.sources), self.weights)
-        return torch.from_numpy(matrix).to(like)
+        return to_device(matrix, like.device, like.dtype)
 
     def csr(self, like: Tensor) -> Tensor:
         """Return the matrix as a sparse tensor."""
@@ -70,8 +69,8 @@ class Neighbours:
 
         import torch
 
-        starts, sources = torch.from_numpy(self.starts), torch.from_numpy(self.sources)
-        values, size = torch.from_numpy(self.weights).to(like.dtype), (self.rows, self.n)
+        starts, sources = to_device(self.starts, like.device), to_device(self.sources, like.device)
+        values, size = to_device(self.weights, like.device, like.dtype), (self.rows, self.n)
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", message="Sparse CSR tensor support is in beta")
             return torch.sparse_csr_tensor(

@@ -191,13 +191,19 @@ def gossiped(
 
 def _rounds(p: Params, plan: Plan, mix: Mix, trace_xi: Callable[[Params], Tensor]) -> tuple[Params, list[int]]:
     """Return W_t^k p, and k for each row: as many rounds as its ensemble needs."""
-    mixed, rounds = mix(p), p.matrix.new_ones(p.rows)
+    mixed = mix(p)
+    if mixed is p:
+        return p, [1] * p.rows
+    if plan.trace_xi is None:  # the host knows k, and need not wait for a GPU
+        for _ in range(plan.rounds - 1):
+            mixed = mix(mixed)
+        return mixed, [plan.rounds] * p.rows
+    rounds = p.matrix.new_ones(p.rows)
     far, before = rounds.bool(), rounds * float("inf")
-    for _ in range(plan.rounds - 1 if mixed is not p else 0):
-        if plan.trace_xi is not None:
-            now = trace_xi(mixed)
-            far &= (now > plan.trace_xi) & (now < (1 - LEAST_GAIN) * before)
-            before = now
+    for _ in range(plan.rounds - 1):
+        now = trace_xi(mixed)
+        far &= (now > plan.trace_xi) & (now < (1 - LEAST_GAIN) * before)
+        before = now
         if not far.any():
             break
         again = mix(mixed)

@@ -77,7 +77,8 @@ class Rsgs:
         entropy, perturbed = unlabelled.loss_and_grad(worst, mean_over(still, p.matrix))
         perturbed = _only(perturbed, adapted)
         grads = without_across(g, perturbed, self.alpha) if self.alpha else perturbed
-        if not (any_sure := still.any(dim=1)).all():
+        any_sure = still.any(dim=1)
+        if any_sure.is_cuda or not any_sure.all():  # a look at a GPU costs more than the product
             grads = grads * any_sure.to(p.matrix.dtype)
         kept = still.to(p.matrix.dtype).mean(dim=1, keepdim=True)
         length = (scale * norm(g)).unsqueeze(1)

@@ -14,6 +14,7 @@ from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Params, moved
 from dsgd.ensemble.perturbations import Cloud, Noise, degree3
 from dsgd.ensemble.state import Memory, When
+from dsgd.ensemble.transfers import to_device
 from dsgd.errors import bad_value, check_least
 from dsgd.gradients.covariance import Gaussian, Replicas, Source, Stationary
 from dsgd.gradients.gradient import Estimate, expected
@@ -65,11 +66,9 @@ class WeightDiversity:
 
     def _pairs(self, gaussian: Gaussian, p: Params, noise: Noise) -> Iterator[Params]:
         """Yield p + e and p - e for each draw of e."""
-        import torch
-
         one = p.matrix.new_ones(p.rows)
         for k in range(self.samples):
-            z = torch.from_numpy(noise.coefficients(gaussian.size, "diversity", k)).to(p.matrix)
+            z = to_device(noise.coefficients(gaussian.size, "diversity", k), p.matrix.device, p.matrix.dtype)
             offset = p.like(gaussian.offsets(z))
             yield moved(p, offset, one)
             yield moved(p, offset, -one, out=offset.matrix)

@@ -12,6 +12,7 @@ import numpy as np
 
 from dsgd.data import Augmentation, DataSet, Draws, Examples, Sampler
 from dsgd.ensemble.objective import Batch, Network
+from dsgd.ensemble.transfers import to_device
 from dsgd.metrics import Split
 
 if TYPE_CHECKING:
@@ -126,12 +127,10 @@ class Feed:
 
     def _indices(self, step: int) -> Tensor:
         """Return indices (rows, B) on the device; they are moved there for several steps at a time."""
-        import torch
-
         chunk, row = divmod(step, self.sampler.chunk_steps)
         if self._latest is None or self._latest[0] != chunk:
             table = self.sampler.table(chunk)[:, list(self.rows), : self.size]
-            self._latest = chunk, torch.from_numpy(table).to(self.x.device)
+            self._latest = chunk, to_device(table, self.x.device)
         return self._latest[1][row]
 
 
@@ -158,10 +157,8 @@ class Feeds:
         return _rows(self.x, indices), _rows(self.y, indices)
 
     def _table(self, chunk: int) -> Tensor:
-        import torch
-
         tables = [feed.sampler.table(chunk)[:, list(feed.rows)] + start for feed, start in self.feeds]
-        return torch.from_numpy(np.concatenate(tables, axis=1)).to(self.x.device)
+        return to_device(np.concatenate(tables, axis=1), self.x.device)
 
 
 def _rows(table: Tensor, indices: Tensor) -> Tensor:

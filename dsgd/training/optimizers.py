@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from functools import lru_cache
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from dsgd.ensemble.allocator import new_matrix
-from dsgd.ensemble.params import Layout, Params, Scaled, leaf_norms, stack
+from dsgd.ensemble.params import Layout, Params, Scaled, leaf_norms, leaves_of, stack
 from dsgd.ensemble.state import Memory
 from dsgd.errors import bad_value, check_below_one, check_least
 from dsgd.training.torch_optim import TorchOptimizer
 
 if TYPE_CHECKING:
-    import torch
     from torch import Tensor
 
 Decay = Literal["all", "weights"]
@@ -197,16 +195,10 @@ def _check_decay(optimizer: Sgd | AdamW | Lamb) -> None:
 
 def _decaying(p: Params, decay: Decay) -> Params:
     """Return the parameters with 0 in place of those that do not decay."""
-    return p if decay == "all" else p.like(p.matrix.where(_weights(p.layout, p.matrix.device), 0.0))
-
-
-@lru_cache(maxsize=8)
-def _weights(layout: Layout, device: torch.device) -> Tensor:
-    """Return a mask (d,) of the numbers in tensors with several axes."""
-    import torch
-
-    several = torch.tensor([len(shape) > 1 for shape in layout.shapes])
-    return several.repeat_interleave(torch.tensor(layout.sizes)).to(device)
+    if decay == "all":
+        return p
+    weights = [name for name, shape in zip(p.layout.names, p.layout.shapes, strict=True) if len(shape) > 1]
+    return p.like(p.matrix.where(leaves_of(p, weights), 0.0))
 
 
 def _moments_at_zero(p: Params) -> Memory:

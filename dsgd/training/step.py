@@ -15,6 +15,7 @@ from dsgd.ensemble.params import Params, Scaled, norm
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.rng import Row
 from dsgd.ensemble.state import STATISTICS, State, When, joined, mapped
+from dsgd.ensemble.transfers import to_device
 from dsgd.gossip.fused import NotLinearError
 from dsgd.gossip.strategies import gossiped
 from dsgd.gradients import Estimate, Gradient
@@ -178,13 +179,13 @@ def estimated_by_size(
         return estimated(method, objectives[0][1], noise, at, state)
     import torch
 
-    states, estimates = [], []
+    states, estimates, device = [], [], state.params.matrix.device
     for places, objective in objectives:
         own = replace(noise, rows=tuple(noise.rows[place] for place in places))
-        after, found = estimated(method, objective, own, at, mapped(state, itemgetter(places)))
+        after, found = estimated(method, objective, own, at, mapped(state, itemgetter(to_device(places, device))))
         states.append(after)
         estimates.append(found)
-    in_order = itemgetter(torch.tensor([place for places, _ in objectives for place in places]).argsort())
+    in_order = itemgetter(to_device([place for places, _ in objectives for place in places], device).argsort())
     state = mapped(joined(states), in_order).at(state.params)
     loss = in_order(torch.cat([found.loss for found in estimates]))
     grads = in_order(torch.cat([found.grads.matrix for found in estimates]))

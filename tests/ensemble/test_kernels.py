@@ -52,11 +52,11 @@ def test_the_rule_takes_the_way_meant_for_the_model(name):
     assert {type(model) for model, _ in CHOSEN.values()} | others == set(MODELS.values())
 
 
-def test_on_a_gpu_chains_are_captured_and_what_vmap_runs_is_not():
+def test_on_a_gpu_chains_are_captured_and_convolutions_run_in_turn():
     """By the same rule for every device that is not the CPU, as is the one on which tensors have no numbers."""
     assert way_of(Mlp((7,)).build(SHAPE, CLASSES).to("meta"), "cross_entropy") == "captured"
-    for model in (Cnn((4,)), TwoLayer(9, train_head=False)):
-        assert way_of(model.build(SHAPE, CLASSES).to("meta"), "cross_entropy") == "vmapped"
+    for model, way in ((Cnn((4,)), "in_turn"), (TwoLayer(9, train_head=False), "vmapped")):
+        assert way_of(model.build(SHAPE, CLASSES).to("meta"), "cross_entropy") == way
 
 
 def test_squared_errors_are_taken_by_the_same_kernels():

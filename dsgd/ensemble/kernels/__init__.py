@@ -1,8 +1,8 @@
 """Compute losses and gradients of a network for many replicas at once; a fixed rule chooses the implementation.
 
 `vmapped` works for all modules and is the reference for the tests. `stacked` runs chains of linear layers as batched
-products, and `captured` does the same with CUDA graphs. `in_turn` takes one replica after another: for convolutions on
-a CPU that is fastest, since a replica's activations fit into the cache. `two_layer` and `sim_bn` use closed-form
+products, and `captured` does the same with CUDA graphs. `in_turn` takes one replica after another: that is fastest for
+convolutions, and needs the activations of one replica only. `two_layer` and `sim_bn` use closed-form
 gradients of one network each.
 """
 
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from torch import Tensor, nn
 
 MOST_VECTORIZED = 2**17  # parameters of a module that is not dsgd's own; of a larger one, arithmetic takes the time
+MOST_VECTORIZED_ON_GPU = 2**20  # of any module; the activations of many larger replicas would not fit
 
 KERNELS: dict[str, Callable[[Network], Kernels]] = {
     "vmapped": Vmapped,
@@ -88,7 +89,8 @@ def way_of(module: nn.Module, criterion: str | Criterion) -> str:
     if criterion != "output" and chain_of(module):
         return "stacked" if on_cpu else "captured"
     convolves = any(isinstance(layer, nn.Conv2d) for layer in module.modules())
-    return "in_turn" if on_cpu and convolves else "vmapped"
+    large = not on_cpu and sum(leaf.numel() for leaf in module.parameters()) > MOST_VECTORIZED_ON_GPU
+    return "in_turn" if convolves or large else "vmapped"
 
 
 def _vectorizes(network: Network, x: Tensor) -> bool:

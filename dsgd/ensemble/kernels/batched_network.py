@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from queue import SimpleQueue
@@ -26,9 +26,17 @@ EMPTY = Layout((), ())
 DETERMINISTIC = ("stacked", "captured", "two_layer", "sim_bn")  # ways for modules that are the same in an evaluation
 
 
-def queues() -> Mapping[torch.dtype, SimpleQueue[Any]]:
-    """Return queues for the copies of a module that no thread uses, by the type of the numbers in them."""
-    return defaultdict(SimpleQueue)
+class Copies(defaultdict["torch.dtype", SimpleQueue[Any]]):
+    """The copies of a module that no thread uses, by the type of their numbers, and the CUDA `graphs` of others."""
+
+    @cached_property
+    def graphs(self) -> list[Any]:
+        return []
+
+
+def queues() -> Copies:
+    """Return room for the copies of a module."""
+    return Copies(SimpleQueue)
 
 
 def trained(module: nn.Module) -> dict[str, nn.Parameter]:
@@ -63,7 +71,7 @@ class Network:
     targets: Targets = "classes"
     arithmetic: Arithmetic = PLAIN
     during: Pass | None = None
-    free: Mapping[torch.dtype, SimpleQueue[Any]] = field(default_factory=queues, repr=False)
+    free: Copies = field(default_factory=queues, repr=False)
     compiled_for: set[tuple[int, ...]] = field(default_factory=set, repr=False)
 
     @cached_property

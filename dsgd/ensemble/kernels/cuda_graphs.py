@@ -6,6 +6,8 @@ arithmetic hides the launches and the copies would cost time; there the kernels 
 
 from __future__ import annotations
 
+import os
+import warnings
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -22,7 +24,7 @@ MOST_MULTIPLICATIONS = 2**30  # a few hundred microseconds in float32
 KEPT = 16  # shapes, each with buffers for inputs and results: training, reference models and probes
 WARM_UP = 3  # runs before the recording, as recommended by torch's documentation
 
-Compute = Callable[[], tuple["Tensor", "Tensor"]]
+Compute = Callable[[], tuple["Tensor", ...]]
 Record = Callable[[Compute], Compute]
 
 
@@ -33,12 +35,20 @@ class Recorded:
     places: tuple[Tensor, ...]
     replay: Compute
 
-    def on(self, given: tuple[Tensor, ...]) -> tuple[Tensor, Tensor]:
-        """Return the results for other inputs of the same shapes, as new tensors."""
+    def on(self, given: tuple[Tensor, ...]) -> tuple[Tensor, ...]:
+        """Return the results for other inputs of the same shapes; the next call overwrites them."""
         for place, tensor in zip(self.places, given, strict=True):
             place.copy_(tensor)
-        loss, grads = self.replay()
-        return loss.clone(), grads.clone()
+        return self.replay()
+
+
+def recorded(compute: Callable[..., tuple[Tensor, ...]], given: tuple[Tensor, ...], record: Record) -> Recorded:
+    """Record a function of tensors like those given."""
+    import torch
+
+    places = tuple(tensor.clone(memory_format=torch.contiguous_format) for tensor in given)
+    with torch.cuda.device_of(given[0]):
+        return Recorded(places, record(lambda: compute(*places)))
 
 
 class Captured:
@@ -58,22 +68,19 @@ class Captured:
     def loss_and_grad(
         self, p: Params, x: Tensor, y: Tensor, shared: bool, weights: Tensor | None
     ) -> tuple[Tensor, Tensor]:
+        layout, inner = p.layout, self.inner
+
+        def compute(matrix: Tensor, x: Tensor, y: Tensor, weights: Tensor | None = None) -> tuple[Tensor, Tensor]:
+            return inner.loss_and_grad(Params(matrix, layout), x, y, shared, weights)
 
         given = (p.matrix, x, y) if weights is None else (p.matrix, x, y, weights)
         key = shared, *((tensor.shape, tensor.dtype, tensor.device) for tensor in given)
         if key not in self._recorded:
             if len(self._recorded) == KEPT or not launch_bound(p.rows, p.layout.d, y.shape[-1]):
-                return self.inner.loss_and_grad(p, x, y, shared, weights)
-            self._recorded[key] = self._record(p, shared, given)
-        return self._recorded[key].on(given)
-
-    def _record(self, p: Params, shared: bool, given: tuple[Tensor, ...]) -> Recorded:
-        import torch
-
-        buffers = tuple(tensor.clone(memory_format=torch.contiguous_format) for tensor in given)
-        matrix, x, y, *weights = buffers
-        arguments = p.like(matrix), x, y, shared, weights[0] if weights else None
-        return Recorded(buffers, self.record(lambda: self.inner.loss_and_grad(*arguments)))
+                return compute(*given)
+            self._recorded[key] = recorded(compute, given, self.record)
+        loss, grads = self._recorded[key].on(given)
+        return loss.clone(), grads.clone()
 
 
 def launch_bound(rows: int, d: int, examples: int) -> bool:
@@ -82,21 +89,46 @@ def launch_bound(rows: int, d: int, examples: int) -> bool:
 
 
 def cuda_graph(compute: Compute) -> Compute:
-    """Record the computation as a CUDA graph, after warm-up runs in which libraries initialise."""
+    """Record the computation as a CUDA graph, after warm-up runs in which libraries initialise.
+
+    It is returned as it is if it waits for the GPU, which no graph can, or with DSGD_CUDA_GRAPHS=0.
+    """
     import torch
 
+    if os.environ.get("DSGD_CUDA_GRAPHS") == "0":
+        return compute
     aside = torch.cuda.Stream()
     aside.wait_stream(torch.cuda.current_stream())
     with torch.cuda.stream(aside):
         for _ in range(WARM_UP):
             compute()
+        waits = _waits(compute)
     torch.cuda.current_stream().wait_stream(aside)
+    if waits:
+        return compute
     graph = torch.cuda.CUDAGraph()
-    with torch.cuda.graph(graph):
+    with torch.cuda.graph(graph, stream=aside, capture_error_mode="thread_local"):  # NCCL has threads of its own
         results = compute()
 
-    def replay() -> tuple[Tensor, Tensor]:
+    def replay() -> tuple[Tensor, ...]:
         graph.replay()
         return results
 
     return replay
+
+
+def _waits(compute: Compute) -> bool:
+    """True if a computation that has succeeded before fails while the host may not wait for the GPU."""
+    import torch
+
+    before = torch.cuda.get_sync_debug_mode()
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Synchronization debug mode")
+        torch.cuda.set_sync_debug_mode("error")
+    try:
+        compute()
+    except Exception:
+        return True
+    finally:
+        torch.cuda.set_sync_debug_mode(before)
+    return False

@@ -55,7 +55,8 @@ def own_draws(device: torch.device) -> Iterator[Callable[[int], None]]:
     def seed(number: int) -> None:
         torch.default_generator.manual_seed(number)
         if device.type == "cuda":
-            torch.cuda.manual_seed(number)
+            with torch.cuda.device(device):
+                torch.cuda.manual_seed(number)
         random.seed(number)
         np.random.seed(number % 2**32)  # noqa: NPY002
 

@@ -37,12 +37,12 @@ def habits_of(module: nn.Module, x: Tensor | None, call: Call) -> Habits:
     tried = keeping(copied(module))
     before = {name: buffer.clone() for name, buffer in tried.named_buffers()}
     with drawing(0, x.device), torch.no_grad():
-        state = _generators()
+        state = _generators(x)
         try:
             call(tried, x)
         except Exception:
             return Habits(running_statistics(module))
-        drawn = any(not np.array_equal(one, other) for one, other in zip(state, _generators(), strict=True))
+        drawn = any(not np.array_equal(one, other) for one, other in zip(state, _generators(x), strict=True))
     after = dict(tried.named_buffers())
     # One pass need not move running statistics: a block may be skipped, or start with weights of 0.
     kept = [name for name in running_statistics(module) if module.get_submodule(name.rpartition(".")[0]).training]
@@ -55,11 +55,12 @@ def differ(one: Tensor, other: Tensor) -> bool:
     return not one.nan_to_num().equal(other.nan_to_num())
 
 
-def _generators() -> list[Any]:
+def _generators(like: Tensor) -> list[Any]:
     import torch
 
     numbers: Any = np.random.get_state()  # noqa: NPY002
-    return [torch.get_rng_state().numpy(), [*random.getstate()[1], random.getstate()[2]], [*numbers[1], numbers[2]]]
+    of_torch = [torch.get_rng_state(), *([torch.cuda.get_rng_state(like.device)] if like.is_cuda else [])]
+    return [torch.cat(of_torch).numpy(), [*random.getstate()[1], random.getstate()[2]], [*numbers[1], numbers[2]]]
 
 
 def running_statistics(module: nn.Module) -> tuple[str, ...]:

@@ -36,3 +36,25 @@ def is_plain(module: nn.Module) -> bool:
     hooked = hooked or any(leaf._backward_hooks for leaf in module.parameters())
     own = [id(layer) for layer in layers if layer._parameters]
     return not hooked and len({*own}) == len(own)
+
+
+def is_capturable(module: nn.Module) -> bool:
+    """True if a CUDA graph can stand for the module, although it repeats none of its Python.
+
+    That holds for the layers of torch and dsgd. A module with others can promise it by `capturable = True`.
+    """
+    return getattr(module, "capturable", _is_standard(module))
+
+
+def prefers_channels_last(module: nn.Module) -> bool:
+    """True if a GPU should get the filters with channels last, which spares cuDNN a transposition in each layer.
+
+    Group norms would transpose again, and a user's `view` would fail: such a module decides by `channels_last`.
+    """
+    groups = any(type(layer).__name__ in ("GroupNorm", "EvoNorm") for layer in module.modules())
+    return getattr(module, "channels_last", _is_standard(module) and not groups)
+
+
+def _is_standard(module: nn.Module) -> bool:
+    homes = (getattr(layer.forward, "__module__", "") for layer in module.modules())
+    return all(home.startswith(("torch.nn.modules.", "dsgd.")) for home in homes) and is_plain(module)

@@ -1,9 +1,10 @@
-"""Run a torch module as it is, one replica after another: any module, and the fastest way for convolutions on a CPU.
+"""Run a torch module as it is, one replica after another: any module, and the fastest way for convolutions.
 
 A replica's numbers take the place of the module's parameters, without a copy. The activations of one replica's
 mini-batch stay in the cache, those of the joint batch do not. So n replicas in turn take less time than one step on the
 joint batch. Each thread takes a block of rows. All threads share the generators of random numbers, so a module that
-draws some runs in one thread, and torch uses the others inside.
+draws some runs in one thread, and torch uses the others inside. On a GPU the pass of one replica is a CUDA graph, which
+all of them replay.
 """
 
 from __future__ import annotations
@@ -11,16 +12,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from itertools import zip_longest
 from queue import Empty
 from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.kernels.batch_norm import batch_norm_class, keeping
-from dsgd.ensemble.kernels.batched_network import Network
+from dsgd.ensemble.kernels.batched_network import Network, queues
+from dsgd.ensemble.kernels.criteria import Criterion, losses_of
+from dsgd.ensemble.kernels.cuda_graphs import Recorded, cuda_graph, recorded
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.kernels.examination import differ
-from dsgd.ensemble.kernels.module_copies import copied
+from dsgd.ensemble.kernels.module_copies import copied, is_capturable, prefers_channels_last
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.threads import over_parts, side_by_side
@@ -28,6 +32,9 @@ from dsgd.errors import KnobError, UserError
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
+
+# Each graph keeps the memory of its activations. On larger mini-batches the arithmetic hides the launches.
+MOST_GRAPHS, MOST_EXAMPLES, MOST_INPUTS = 4, 256, 2**20
 
 
 class Worker:
@@ -37,7 +44,7 @@ class Worker:
         import torch
 
         self.layout, self.statistics_layout = network.layout, network.statistics_layout
-        self.read, self.module = replace(network, during=None).outputs, keeping(copied(network.module))
+        self.read, self.module = replace(network, during=None, free=queues()).outputs, keeping(copied(network.module))
         if row.dtype == torch.float64:  # metrics compute in it; in float32 a module keeps the types that it has
             self.module.double()
         self.for_gradients: Callable[..., Any] = self.module
@@ -49,6 +56,7 @@ class Worker:
         self.buffers = [_place(self.module, name) for name in names if name not in leaves]
         saved = self.module.state_dict().keys() - {*names}  # a buffer that is not saved is a cache
         self._fixed = {name: (one, one._version) for name, one in self.module.named_buffers() if name in saved}
+        self.channels_last = row.is_cuda and prefers_channels_last(self.module)
 
     def outputs(self, x: Tensor, for_gradients: bool = False) -> Tensor:
         """Return the module's outputs. Raise KnobError naming the module and its error."""
@@ -65,15 +73,32 @@ class Worker:
 
     def take(self, row: Tensor, buffers: Tensor | None = None) -> None:
         """Put a replica's numbers into the module; without `buffers` it keeps those that it has."""
+        import torch
+
         parts = [*self.layout.leaves(row).values()]
         if buffers is not None:
             parts += self.statistics_layout.leaves(buffers).values()
         for leaf, part in zip(self.parameters, parts, strict=False):
-            leaf.data = part.to(leaf.dtype)
+            last = self.channels_last and part.dim() == 4
+            leaf.data = part.to(leaf.dtype, memory_format=torch.channels_last if last else torch.preserve_format)
         for (owner, name), part in zip(self.buffers, parts[len(self.parameters) :], strict=False):
             buffer = owner.get_buffer(name)
             whole = not (buffer.is_floating_point() or buffer.is_complex())
             owner._buffers[name] = (part.round() if whole else part).to(buffer.dtype, copy=True)
+
+    def differentiate(
+        self, criterion: Criterion, into: Tensor, x: Tensor, y: Tensor, weights: Tensor | None = None
+    ) -> Tensor:
+        """Write the gradient of the replica that was taken into a row (d,), and return its loss."""
+        import torch
+
+        with torch.enable_grad():
+            each = criterion(self.outputs(x, for_gradients=True), y)
+            loss = each.mean() if weights is None else (each * weights).sum()
+            found = torch.autograd.grad(loss, self.parameters, allow_unused=True)
+        for place, grad in zip_longest(self.layout.leaves(into).values(), found):  # buffers have no gradient
+            place.zero_() if grad is None else place.copy_(grad.to_dense())
+        return loss.detach()
 
     def check_fixed(self, original: nn.Module) -> None:
         """Raise KnobError if training has changed a buffer that all replicas share as a constant."""
@@ -123,21 +148,16 @@ class InTurn:
     def loss_and_grad(
         self, p: Params, x: Tensor, y: Tensor, shared: bool, weights: Tensor | None
     ) -> tuple[Tensor, Tensor]:
-        import torch
-
         losses, grads = p.matrix.new_empty(p.rows), new_matrix(p.rows, p.matrix)
 
-        def take(worker: Worker, i: int) -> None:
-            with torch.enable_grad():
-                outputs = worker.outputs(x if shared else x[i], for_gradients=True)
-                each = self.network.criterion_of(outputs, y if shared else y[i])
-                loss = each.mean() if weights is None else (each * weights[i]).sum()
-                found = torch.autograd.grad(loss, worker.parameters, allow_unused=True)
-            losses[i] = loss.detach()
-            places = self.network.layout.leaves(grads[i]).values()
-            for place, grad in zip_longest(places, found):  # buffers in the layout have no gradient
-                place.zero_() if grad is None else place.copy_(grad.to_dense())
+        def examples(i: int) -> tuple[Tensor, ...]:
+            return ((x, y) if shared else (x[i], y[i])) + (() if weights is None else (weights[i],))
 
+        def take(worker: Worker, i: int) -> None:
+            losses[i] = worker.differentiate(self.network.criterion_of, grads[i], *examples(i))
+
+        if p.matrix.is_cuda and self._replayed(p, examples, losses, grads):
+            return losses, grads
         # The compiler changes torch for all threads while it works, so the first pass of a shape runs in one.
         shape, network = tuple(x.shape[0 if shared else 1 :]), self.network
         compiles = network.arithmetic.compiled and shape not in network.compiled_for
@@ -147,12 +167,37 @@ class InTurn:
             network.compiled_for.add(shape)
         return losses, grads
 
+    def _replayed(
+        self, p: Params, examples: Callable[[int], tuple[Tensor, ...]], losses: Tensor, grads: Tensor
+    ) -> bool:
+        """Fill in losses and gradients by a CUDA graph; False if there is none for such a pass."""
+        buffers, moved = self._buffers(p)
+
+        def given(i: int) -> tuple[Tensor, ...]:
+            return p.matrix[i], p.matrix[i, :0] if buffers is None else buffers[i % len(buffers)], *examples(i)
+
+        if (graph := _graph_for(self.network, given(0))) is None:
+            return False
+        for i in range(p.rows):
+            losses[i], grads[i], kept = graph.on(given(i))
+            if moved is not None:
+                moved[i] = kept
+        if moved is not None and self.network.during:
+            self.network.during.moved.append(moved)
+        return True
+
+    def _buffers(self, p: Params) -> tuple[Tensor | None, Tensor | None]:
+        """Return the replicas' buffers, and room for their new values if this pass moves them."""
+        during = self.network.during
+        if not during or during.buffers is None:
+            return None, None
+        moves = during.whole and not during.moved and p.matrix is during.start
+        return during.buffers, during.buffers.clone() if moves else None
+
     def _each(self, p: Params, take: Callable[[Worker, int], None]) -> None:
         """Call `take` for every row, with the replica's numbers in the module. Keep its buffers where they move."""
         network, during = self.network, self.network.during
-        buffers = during.buffers if during else None
-        moves = during and buffers is not None and during.whole and not during.moved and p.matrix is during.start
-        moved = buffers.clone() if moves and buffers is not None else None
+        buffers, moved = self._buffers(p)
 
         def block(start: int, stop: int) -> None:
             worker = self._free_worker(p.matrix)
@@ -169,7 +214,7 @@ class InTurn:
             worker.release()
             network.free[p.matrix.dtype].put(worker)
 
-        over_parts(block, p.rows, together=network.random)
+        over_parts(block, p.rows, together=network.random or p.matrix.is_cuda)
         if moved is not None and during:
             during.moved.append(moved)
 
@@ -178,6 +223,29 @@ class InTurn:
             return self.network.free[like.dtype].get_nowait()
         except Empty:
             return Worker(self.network, like)
+
+
+def _graph_for(network: Network, given: tuple[Tensor, ...]) -> Recorded | None:
+    """Return the recorded pass from a row, its buffers, x, y and any weights to loss, gradient and new buffers."""
+    row, buffers, x, *_ = given
+    key = network.criterion, [(tensor.shape, tensor.dtype) for tensor in given]
+    graphs = network.free.graphs
+    if found := next((graph for known, graph, _ in graphs if known == key), None):
+        return found
+    in_step = network.module.training and len(buffers) == network.statistics_layout.d
+    small = len(graphs) < MOST_GRAPHS and len(x) <= MOST_EXAMPLES and x.numel() <= MOST_INPUTS
+    if not (in_step and small) or network.random or network.arithmetic.compiled or not is_capturable(network.module):
+        return None
+    worker, criterion = Worker(network, row), partial(losses_of, network.criterion, network.targets)
+
+    def compute(row: Tensor, buffers: Tensor, *examples: Tensor) -> tuple[Tensor, ...]:
+        worker.take(row, buffers if len(buffers) else None)
+        gradient = row.new_empty(len(row))
+        loss = worker.differentiate(criterion, gradient, *examples)
+        return loss, gradient, worker.kept(row) if len(buffers) else buffers
+
+    graphs.append((key, recorded(compute, given, cuda_graph), worker))  # the graph reads the worker's constants
+    return graphs[-1][1]
 
 
 def recalibrated(network: Network, p: Params, x: Tensor, shared: bool, before: Tensor | None) -> Tensor:

@@ -16,8 +16,9 @@ class Communicator(Protocol):
     announces a `mix` of this very `p` and `w`, so that messages can be sent in the meantime.
 
     `gather(p)` returns all n replicas' rows. `collect(p)` does so only in the first process, which `leads`, and returns
-    None in the others. `await_leader()` waits without limit until that process has come as far, since it alone
-    measures. All processes call these methods in the same order.
+    None in the others; rows of several processes arrive in the host's memory. `await_leader()` waits without limit
+    until that process has come as far, since it alone measures some metrics.
+    All processes call these methods in the same order.
 
     `bytes_crossed` counts the bytes that `mix` sent from here to other processes, `dropped` the messages that came too
     late.

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import check_least
 from dsgd.metrics.metric import Judged, Snapshot, Split, Values, check_every
+from dsgd.metrics.peers import ALONE, Peers
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -29,75 +30,87 @@ class Accuracy:
     - `train_examples`: the number of training examples for the training loss, the first ones
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     - `replicas`: False to leave out the replicas, which takes a fraction of the time
+    - `replica_examples`: evaluate the replicas on so many examples of each split at most; 0 sets no limit
     """
+
+    by_workers: ClassVar[bool] = True
 
     train_examples: int = 10_000
     every: int | None = None
     replicas: bool = True
+    replica_examples: int = 0
 
     def __post_init__(self) -> None:
         check_every(self.every)
-        check_least(self, train_examples=1)
+        check_least(self, train_examples=1, replica_examples=0)
 
     def __call__(self, snapshot: Snapshot) -> Values:
         values: Values = {}
-        judged = snapshot.judged()
+        judged, peers = snapshot.judged(), snapshot.peers
         splits = {"train": snapshot.train.head(self.train_examples), "test": snapshot.test}
         for name, split in splits.items():
-            values |= _of_one(f"{name}_{{}}_mean_model", judged.network, judged.mean, split)
+            values |= _of_one(f"{name}_{{}}_mean_model", *evaluate(judged.network, judged.mean, split, peers))
             if self.replicas:
-                of_replicas = evaluate(judged.network, judged.replicas, split)
+                theirs = split.head(self.replica_examples) if self.replica_examples else split
+                of_replicas = of_all(peers, *evaluate(judged.network, judged.replicas, theirs))
                 values |= _of_replicas(name, *of_replicas)
                 values |= {"replica_test_losses": of_replicas[0].tolist()} if name == "test" else {}
             for twin, params in judged.twins.items():
-                values |= _of_one(f"{twin}_{name}_{{}}", judged.network, params, split)
+                values |= _of_one(f"{twin}_{name}_{{}}", *evaluate(judged.network, params, split, peers))
         if self.replicas and snapshot.test_shards is not None:
-            values |= _on_own_tests(judged, snapshot.test, snapshot.test_shards)
+            values |= _on_own_tests(judged, snapshot.test, snapshot.test_shards, peers)
         return values | _gaps(values, judged.twins)
 
 
-def evaluate(network: Network, params: Params, split: Split) -> tuple[Tensor, Tensor | None]:
-    """Return mean loss and accuracy of each row of `params`, both (rows,). The accuracy is None without labels."""
+def evaluate(network: Network, params: Params, split: Split, peers: Peers = ALONE) -> tuple[Tensor, Tensor | None]:
+    """Return mean loss and accuracy of each row of `params`, both (rows,). The accuracy is None without labels.
+
+    `peers` have the same `params`, and share the examples.
+    """
     import torch
 
     replicas, examples = ROWS_AT_ONCE, EXAMPLES_AT_ONCE
     if network.targets == "positions":  # each has an output for the whole vocabulary
         replicas, examples = 1, max(1, examples // split.y.shape[1])
+    parts = [slice(start, start + examples) for start in peers.share(range(0, len(split.y), examples))]
     with torch.no_grad():
-        blocks = [_sums(network, params.like(rows), split, examples) for rows in params.matrix.split(replicas)]
-    losses, hits = zip(*blocks, strict=True)
-    mean = torch.cat(losses) / len(split.y)
-    return mean, None if any(each is None for each in hits) else torch.cat(hits) / len(split.y)
+        blocks = [_sums(network, params.like(rows), split, parts) for rows in params.matrix.split(replicas)]
+    loss, accuracy = peers.total(torch.cat(blocks, dim=1)) / len(split.y)
+    return loss, accuracy if network.has_hits else None
 
 
-def _sums(network: Network, params: Params, split: Split, at_once: int) -> tuple[Tensor, Tensor | None]:
-    """Return each row's summed losses and number of correct predictions; None without labels."""
-    losses, hits = params.matrix.new_zeros(params.rows), params.matrix.new_zeros(params.rows)
-    found = None
-    for start in range(0, len(split.y), at_once):
-        part = slice(start, start + at_once)
+def of_all(peers: Peers, loss: Tensor, accuracy: Tensor | None) -> tuple[Tensor, Tensor | None]:
+    """Return the losses and accuracies of all workers' replicas."""
+    return peers.joined(loss), None if accuracy is None else peers.joined(accuracy)
+
+
+def _sums(network: Network, params: Params, split: Split, parts: Iterable[slice]) -> Tensor:
+    """Return each row's summed losses and number of correct predictions, (2, rows)."""
+    sums = params.matrix.new_zeros(2, params.rows)
+    for part in parts:
         batch = Batch(network, split.x[part], split.y[part], shared=True)
         outputs = batch.logits(params)
-        losses += network.criterion_of(outputs, batch.y.expand(params.rows, *batch.y.shape)).sum(dim=1)
-        if (found := network.hits(outputs, batch.y)) is not None:
-            hits += found.sum(dim=1)
-    return losses, None if found is None else hits
+        sums[0] += network.criterion_of(outputs, batch.y.expand(params.rows, *batch.y.shape)).sum(dim=1)
+        if (hits := network.hits(outputs, batch.y)) is not None:
+            sums[1] += hits.sum(dim=1)
+    return sums
 
 
-def _on_own_tests(judged: Judged, test: Split, shards: Sequence[Tensor]) -> Values:
+def _on_own_tests(judged: Judged, test: Split, shards: Sequence[Tensor], peers: Peers) -> Values:
     """Judge each replica on its own test examples. One that has none does not count."""
-    import torch
-
-    own = {j: Split(test.x[shard], test.y[shard]) for j, shard in enumerate(shards) if len(shard)}
-    if not own:
+    table = judged.replicas.matrix.new_zeros(len(shards), 3)  # examples, loss, accuracy
+    for j, shard in enumerate(shards):
+        if len(shard):
+            loss, accuracy = evaluate(judged.network, judged.replicas.row(j), Split(test.x[shard], test.y[shard]))
+            table[j, 0], table[j, 1], table[j, 2] = len(shard), loss[0], 0 if accuracy is None else accuracy[0]
+    table = peers.joined(table)
+    tested, rows = table[table[:, 0] > 0], table.tolist()
+    if not len(tested):
         return {}
-    losses, hits = zip(*(evaluate(judged.network, judged.replicas.row(j), own[j]) for j in own), strict=True)
-    loss, accuracy = torch.cat(losses), None if hits[0] is None else torch.cat(hits)
-    values = _of_replicas("own_test", loss, accuracy)
-    for name, numbers in (("losses", loss), ("accuracies", accuracy)):
-        if numbers is not None:
-            by_replica = dict(zip(own, numbers.tolist(), strict=True))
-            values[f"replica_own_test_{name}"] = [by_replica.get(j) for j in range(len(shards))]
+    values = _of_replicas("own_test", tested[:, 1], tested[:, 2] if judged.network.has_hits else None)
+    values["replica_own_test_losses"] = [loss if count else None for count, loss, _ in rows]
+    if judged.network.has_hits:
+        values["replica_own_test_accuracies"] = [accuracy if count else None for count, _, accuracy in rows]
     return values
 
 
@@ -113,8 +126,7 @@ def _gaps(values: Values, twins: Iterable[str]) -> Values:
     return gaps
 
 
-def _of_one(name: str, network: Network, params: Params, split: Split) -> Values:
-    loss, accuracy = evaluate(network, params, split)
+def _of_one(name: str, loss: Tensor, accuracy: Tensor | None) -> Values:
     return {name.format("loss"): float(loss), name.format("accuracy"): None if accuracy is None else float(accuracy)}
 
 

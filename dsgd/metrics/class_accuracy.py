@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Params
@@ -33,6 +33,8 @@ class ClassAccuracy:
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """
 
+    by_workers: ClassVar[bool] = True
+
     many: int = 100
     few: int = 20
     every: int | None = None
@@ -54,7 +56,8 @@ class ClassAccuracy:
             "class_accuracies_mean_model": [None if value != value else value for value in mean[0].tolist()],
         }
         values |= dict(_of_one("class_accuracy_{}_mean_model", mean, groups))
-        values |= dict(_of_replicas(class_accuracies(judged.network, judged.replicas, snapshot.test), groups))
+        own = class_accuracies(judged.network, judged.replicas, snapshot.test)
+        values |= dict(_of_replicas(snapshot.peers.joined(own), groups))
         for twin, params in judged.twins.items():
             of_twin = class_accuracies(judged.network, params, snapshot.test)
             values |= dict(_of_one(f"{twin}_class_accuracy_{{}}", of_twin, groups))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble import params as trees
 from dsgd.metrics.metric import Snapshot, Values, check_every
@@ -26,6 +26,8 @@ class Consensus:
       initial weights
     """
 
+    by_workers: ClassVar[bool] = True
+
     every: int | None = None
     offsets: bool = False
 
@@ -33,9 +35,10 @@ class Consensus:
         check_every(self.every)
 
     def __call__(self, snapshot: Snapshot) -> Values:
-        squares = squared_distances(snapshot.params.matrix)
+        matrix, peers = snapshot.params.matrix, snapshot.peers
+        squares = peers.joined(squared_distances(matrix, snapshot.centre if peers.communicator else None))
         trace = float(squares.mean())
-        mean = trees.mean(snapshot.params)
+        mean = snapshot.params.like(snapshot.centre.to(matrix.dtype))
         apart = {name: mean - twin for name, twin in snapshot.twins.items()}
         distances: Values = {f"{name}_distance": float(trees.norm(offset)) for name, offset in apart.items()}
         if self.offsets:
@@ -49,14 +52,19 @@ def trace_xi(matrix: Tensor) -> float:
     return float(squared_distances(matrix).mean())
 
 
-def squared_distances(matrix: Tensor) -> Tensor:
-    """Return |w_j - mean|^2 of every row j, float64 of shape (n,), without a second copy of the matrix."""
+def squared_distances(matrix: Tensor, mean: Tensor | None = None) -> Tensor:
+    """Return |w_j - mean|^2 of every row j, float64 of shape (n,), without a second copy of the matrix.
+
+    The `mean` (1, d) is that of the rows, unless it is given.
+    """
     import torch
 
     total = torch.zeros(matrix.shape[0], dtype=torch.float64, device=matrix.device)
-    for columns in matrix.split(max(1, NUMBERS_AT_ONCE // matrix.shape[0]), dim=1):
-        block = columns.double()
-        total += (block - block.mean(dim=0)).square().sum(dim=1)
+    width = max(1, NUMBERS_AT_ONCE // matrix.shape[0])
+    for start in range(0, matrix.shape[1], width):
+        block = matrix[:, start : start + width].double()
+        centre = block.mean(dim=0) if mean is None else mean[:, start : start + width]
+        total += (block - centre).square().sum(dim=1)
     return total
 
 

@@ -18,6 +18,7 @@ class Gauges:
     """
 
     reads_gauges: ClassVar[bool] = True
+    by_workers: ClassVar[bool] = True
 
     every: int | None = None
 
@@ -25,4 +26,4 @@ class Gauges:
         check_every(self.every)
 
     def __call__(self, snapshot: Snapshot) -> Values:
-        return {f"gauge_{name}": float(gauge.mean()) for name, gauge in snapshot.gauges.items()}
+        return {f"gauge_{name}": float(snapshot.peers.joined(gauge).mean()) for name, gauge in snapshot.gauges.items()}

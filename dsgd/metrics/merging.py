@@ -9,10 +9,10 @@ L(w_j) - L(mean) = tr(H Xi) / 2 + O(s^3), H the Hessian at the mean, exact if L 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.errors import check_least
-from dsgd.metrics.accuracy import evaluate
+from dsgd.metrics.accuracy import evaluate, of_all
 from dsgd.metrics.metric import Judged, Snapshot, Split, Values, check_every
 
 if TYPE_CHECKING:
@@ -31,6 +31,8 @@ class Merging:
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """
 
+    by_workers: ClassVar[bool] = True
+
     train_examples: int = 10_000
     every: int | None = None
 
@@ -39,13 +41,15 @@ class Merging:
         check_least(self, train_examples=1)
 
     def __call__(self, snapshot: Snapshot) -> Values:
-        judged = snapshot.judged()
+        judged, peers = snapshot.judged(), snapshot.peers
         splits = {"train": snapshot.train.head(self.train_examples), "test": snapshot.test}
         values: Values = {}
         for which, split in splits.items():
-            values |= _gains(which, *_everywhere(judged, split))
+            mean = evaluate(judged.network, judged.mean, split, peers)
+            values |= _gains(which, mean, of_all(peers, *evaluate(judged.network, judged.replicas, split)))
         if snapshot.shards is not None:
-            values |= _gains("shards", *_on_shards(judged, snapshot.train, snapshot.shards))
+            mean, replicas = _on_shards(judged, snapshot.train, snapshot.shards)
+            values |= _gains("shards", of_all(peers, *mean), of_all(peers, *replicas))
         return values
 
 
@@ -60,11 +64,6 @@ def _gains(which: str, mean: Found, replicas: Found) -> Values:
     if mean_accuracy is not None and accuracies is not None:
         accuracy = float(mean_accuracy.double().mean() - accuracies.double().mean())
     return {f"merging_gain_accuracy_{which}": accuracy, f"merging_gain_loss_{which}": loss}
-
-
-def _everywhere(judged: Judged, split: Split) -> tuple[Found, Found]:
-    """Evaluate the mean model (1,) and the replicas (n,) on the same examples."""
-    return evaluate(judged.network, judged.mean, split), evaluate(judged.network, judged.replicas, split)
 
 
 def _on_shards(judged: Judged, train: Split, shards: tuple[Tensor, ...]) -> tuple[Found, Found]:

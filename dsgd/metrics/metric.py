@@ -8,11 +8,11 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Protocol
 
 from dsgd.data.representatives import in_blocks, representatives
-from dsgd.ensemble import params as trees
 from dsgd.ensemble.kernels.batched_network import queues
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import bad_value
+from dsgd.metrics.peers import ALONE, Peers
 from dsgd.metrics.step_rule import StepRule
 
 if TYPE_CHECKING:
@@ -78,6 +78,7 @@ class Snapshot:
         scales: What the optimizer divides its steps by, a positive number for each parameter (d,): "" for the mean over
             the replicas, and one for each twin. Empty for an optimizer that does not scale each parameter by itself.
         test_shards: The indices of each replica's own test examples; None if they have none.
+        peers: The other workers, for a metric with `by_workers`, whose snapshot has one worker's replicas.
     """
 
     step: int
@@ -96,6 +97,12 @@ class Snapshot:
     rule: StepRule | None = None
     scales: Mapping[str, Tensor] = field(default_factory=dict)
     test_shards: tuple[Tensor, ...] | None = None
+    peers: Peers = ALONE
+
+    @cached_property
+    def centre(self) -> Tensor:
+        """Return the mean (1, d) of all workers' replicas; in float64 if there are several workers."""
+        return self.peers.mean(self.params.matrix)
 
     def judged(self) -> Judged:
         """Return the models for an evaluation: the replicas, their mean and the twins.
@@ -104,7 +111,7 @@ class Snapshot:
         examples. The twins have their own.
         """
         params, network = self.params, self.network
-        mean = trees.mean(params)
+        mean = params.like(self.centre.to(params.matrix.dtype, copy=True))
         if self.statistics is None:  # of an ensemble that was saved without them: the examples' own are used
             return Judged(network if network.statistics_layout.d else network.judging, params, mean, self.twins)
 
@@ -113,7 +120,7 @@ class Snapshot:
 
         import torch
 
-        own = self.statistics.mean(dim=0, keepdim=True)
+        own = self.peers.mean(self.statistics).to(self.statistics.dtype)
         if self.recalibrate:
             own = network.statistics(mean, self.train.head(RECALIBRATION).x, shared=True, before=own)
         twins = {name: beside(twin, self.twin_statistics[name]) for name, twin in self.twins.items()}
@@ -152,7 +159,8 @@ class Metric(Protocol):
     `every` is the number of steps between two measurements: None is the run's `measure_every`, 0 the end of the run
     only. A metric that does not fit all data and models has a method `check(data, module)`, which raises ValueError
     before the run starts. The class attribute `apart` names the parameters that are part of its column names: two
-    metrics of a kind in a run must differ in them.
+    metrics of a kind in a run must differ in them. With the class attribute `by_workers`, every worker calls the metric
+    on its own replicas, and `snapshot.peers` joins their numbers. Else the first worker gets all replicas.
     """
 
     @property

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from statistics import fmean
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.data import DataSet, DataSource
 from dsgd.ensemble.params import Params
 from dsgd.errors import InputError, KnobError
 from dsgd.metrics.accuracy import evaluate
 from dsgd.metrics.metric import Judged, Snapshot, Split, Values, check_every
+from dsgd.metrics.peers import Peers
 
 if TYPE_CHECKING:
     from torch import nn
@@ -30,6 +31,8 @@ class Perplexity:
     - `others`: data sets of other texts, whose test examples are used
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """
+
+    by_workers: ClassVar[bool] = True
 
     others: tuple[DataSource, ...] = ()
     every: int | None = None
@@ -57,16 +60,20 @@ class Perplexity:
         values: Values = {}
         ours = {"{}_mean_model": judged.mean, "{}_replicas_mean": judged.replicas}
         for named, params in (ours | {f"{twin}_{{}}": p for twin, p in judged.twins.items()}).items():
-            found = {name: _perplexity(judged, params, split) for name, split in splits.items()}
+            found = {name: _perplexity(judged, params, split, snapshot.peers) for name, split in splits.items()}
             elsewhere = [value for name, value in found.items() if name != "perplexity"]
             found |= {"zero_shot_perplexity": fmean(elsewhere)} if elsewhere else {}
             values |= {named.format(name): value for name, value in found.items()}
         return values
 
 
-def _perplexity(judged: Judged, params: Params, split: Split) -> float:
+def _perplexity(judged: Judged, params: Params, split: Split, peers: Peers) -> float:
     """Return the mean over the rows of `params`."""
-    return float(evaluate(judged.network, params, split)[0].double().exp().mean())
+    if params is judged.replicas:
+        losses = peers.joined(evaluate(judged.network, params, split)[0])
+    else:
+        losses = evaluate(judged.network, params, split, peers)[0]
+    return float(losses.double().exp().mean())
 
 
 def _test_of(source: DataSource, like: Split) -> Split:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.params import Layout, Params
+from dsgd.ensemble.transfers import to_host
 from dsgd.errors import InputError
 from dsgd.storage.files import replacing
 
@@ -31,7 +32,7 @@ def snapshot_steps(run: Path) -> list[int]:
 
 def own_leaves(leaves: Mapping[str, Tensor]) -> dict[str, Tensor]:
     """Copy the tensors to the CPU, each with its own memory: a view of one matrix would save all of it."""
-    return {name: leaf.detach().cpu().clone().contiguous() for name, leaf in leaves.items()}
+    return {name: to_host(leaf.detach()).clone().contiguous() for name, leaf in leaves.items()}
 
 
 def write_leaves(path: Path, leaves: Mapping[str, Tensor]) -> None:

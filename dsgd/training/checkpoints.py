@@ -18,6 +18,7 @@ from urllib.parse import quote, unquote
 from dsgd import __version__
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.state import Memory, State, mapped
+from dsgd.ensemble.transfers import to_host
 from dsgd.errors import InputError, UserError
 from dsgd.storage.files import naming, not_written
 from dsgd.storage.manifest import Damaged, check_files, manifest_of, remove, sealing
@@ -282,7 +283,7 @@ def _apart(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
     found: dict[str, Tensor] = {}
     storages: set[int] = set()
     for name, tensor in tensors.items():
-        own = tensor.detach().cpu().contiguous()
+        own = to_host(tensor.detach()).contiguous()
         found[name] = own.clone() if own.untyped_storage().data_ptr() in storages else own
         storages.add(own.untyped_storage().data_ptr())
     return found

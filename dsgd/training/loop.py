@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from dsgd.errors import Diverged, InputError, diverged, not_finite
 from dsgd.metrics import Metric, Values
+from dsgd.metrics.peers import by_workers
+from dsgd.training.measuring import own_snapshot
 from dsgd.training.run import PARTS, Run
 from dsgd.training.simulation import Simulation
 from dsgd.training.step import World
@@ -269,17 +271,20 @@ def look(simulation: Simulation, world: World, observers: Sequence[Observer], hi
 def measured(simulation: Simulation, world: World, due: Sequence[Metric]) -> Values | None:
     """Return the row of the metrics due at this step; None if there are none, and in all workers but the first."""
     run, step = simulation.run, world.step
-    if due or step == run.steps:
-        check_finite(simulation, world)
-    snapshot = simulation.snapshot(world) if due else None
-    if snapshot is None:
+    counted = check_finite(simulation, world) if due or step == run.steps else []
+    if not due:
+        return None
+    own = own_snapshot(simulation, world, counted)
+    shared = {place: metric(own) for place, metric in enumerate(due) if own and by_workers(metric)}
+    whole = simulation.snapshot(world) if len(shared) < len(due) else None
+    if not simulation.communicator.leads:
         return None
     row: Values = {"step": step, "lr": run.learning_rate.at(min(step, run.steps - 1), run.steps)}
-    last: Values = {"quarantined": run.n - snapshot.params.rows} if run.not_finite == "quarantine" else {}
+    last: Values = {"quarantined": run.n - len(counted)} if run.not_finite == "quarantine" else {}
     assert isinstance(world.bytes_sent, int)
     last["bytes_sent"] = world.bytes_sent
-    for metric in due:
-        row |= _columns(metric, metric(snapshot), (*row, *last))
+    for place, metric in enumerate(due):
+        row |= _columns(metric, metric(whole) if whole and place not in shared else shared[place], (*row, *last))
     return row | last
 
 
@@ -321,8 +326,11 @@ def _due(metric: Metric, step: int, run: Run) -> bool:
     return step == run.steps or (every > 0 and step % every == 0)
 
 
-def check_finite(simulation: Simulation, world: World) -> None:
-    """Raise Diverged, in every worker, if a reference model or a replica is not finite; in quarantine, if all are."""
+def check_finite(simulation: Simulation, world: World) -> list[int]:
+    """Return the replicas that are finite.
+
+    Raise Diverged, in every worker, if a reference model or a replica is not; in quarantine, if no replica is.
+    """
     for name, twin in world.twins.items():
         if not twin.params.matrix.isfinite().all():
             raise diverged(f"the twin {name} is", world.step)
@@ -330,3 +338,4 @@ def check_finite(simulation: Simulation, world: World) -> None:
     enough = any if simulation.run.not_finite == "quarantine" else all
     if not enough(finite):
         raise not_finite(range(simulation.run.n), finite, world.step, simulation.run.n)
+    return [replica for replica, sound in enumerate(finite) if sound]

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 import topologies
 from dsgd.data import Iid
-from dsgd.data.partition import Indices, by_owner
+from dsgd.data.partition import by_owner
 from dsgd.ensemble.kernels.arithmetic import tensor_float
 from dsgd.ensemble.objective import Objective, Tilted
-from dsgd.ensemble.params import Layout, Params, Scaled
+from dsgd.ensemble.params import Layout, Params, Scaled, finite
 from dsgd.ensemble.perturbations import Cloud, Noise, cloud
 from dsgd.ensemble.rng import Row, normal_rows
 from dsgd.ensemble.state import STATISTICS, State, When, mapped
@@ -26,7 +26,7 @@ from dsgd.training.checks import check, check_fit
 from dsgd.training.feed import Feed, augmenting, split_on
 from dsgd.training.gathering import collected, counted, gathered
 from dsgd.training.initialization import start_network, start_row, starts
-from dsgd.training.linear_stability import step_rule
+from dsgd.training.measuring import whole_snapshot
 from dsgd.training.run import Run, twin_name
 from dsgd.training.step import Count, advance, clipped, estimated, updated
 from dsgd.training.step import World as World
@@ -59,7 +59,7 @@ class Simulation:
         training, augment = self.network.by(run.arithmetic), augmenting(run.augment, data, run.seed)
         self.feed = Feed(training, self.train.x, self.train.y, mini_batches, communicator.rows, augment)
         owners = data.test.owners if isinstance(run.task.partition, Iid) else None
-        self._test_shards = None if owners is None else by_owner(owners, run.n)
+        self.test_shards = None if owners is None else by_owner(owners, run.n)
         self.feed_of_all = self.feed if self.holds_all else self.feed.of(range(run.n))
         self.rows = self._rows_of(self.feed)
         self.data_sha256 = data.sha256
@@ -169,8 +169,8 @@ class Simulation:
 
     def check(self, loss: Tensor, step: int) -> None:
         """Check that the losses are finite, except on a GPU, where it would cost time; measurements check again."""
-        if self.run.not_finite == "stop" and not loss.is_cuda and not (finite := loss.isfinite()).all():
-            raise not_finite(self.communicator.rows, finite.tolist(), step, self.run.n)
+        if self.run.not_finite == "stop" and not loss.is_cuda and not (sound := loss.isfinite()).all():
+            raise not_finite(self.communicator.rows, sound.tolist(), step, self.run.n)
 
     def step_twins(
         self, twins: Mapping[str, State], objective: Objective, replicas: Params, at: When
@@ -258,49 +258,11 @@ class Simulation:
 
     def finite(self, world: World) -> list[bool]:
         """Return for each of the n replicas whether all its parameters are finite."""
-        finite: list[bool] = gathered(self.communicator, world.ensemble.params.matrix.isfinite().all(dim=1)).tolist()
-        return finite
+        return gathered(self.communicator, finite(world.ensemble.params)).tolist()
 
     def snapshot(self, world: World) -> Snapshot | None:
         """Return all replicas and reference models for the metrics; None in every worker but the first."""
-        import torch
-
-        run, communicator, device = self.run, self.communicator, self.train.y.device
-        params = communicator.collect(world.ensemble.params)
-        noted = world.ensemble.memory.get("gauges", {}) if _asked(run, "reads_gauges") else {}
-        gauges = {name: collected(communicator, tensor) for name, tensor in noted.items()}
-        statistics = {name: collected(communicator, tensor) for name, tensor in world.ensemble.buffers.items()}
-        scale = getattr(run.optimizer, "divisor", None) if world.step and _asked(run, "reads_scales") else None
-        scales = scale and collected(communicator, scale(world.ensemble.memory["optimizer"]))
-        if params is None:
-            return None
-
-        def counting(rows: Tensor) -> Tensor:
-            return rows[params.matrix.isfinite().all(dim=1)] if run.not_finite == "quarantine" else rows
-
-        def on_device(shards: Sequence[Indices] | None) -> tuple[Tensor, ...] | None:
-            return None if shards is None else tuple(torch.from_numpy(shards[j]).to(device) for j in replicas)
-
-        replicas = counting(torch.arange(run.n, device=device)).tolist()
-        return Snapshot(
-            world.step,
-            counted(run, params),
-            self.network,
-            self.train,
-            self.test,
-            run.smooth,
-            run.seed,
-            {name: state.params for name, state in world.twins.items()},
-            on_device(self.feed.sampler.shards),
-            {name: counting(gauge) for name, gauge in gauges.items() if gauge is not None},
-            None if (found := statistics.get(STATISTICS)) is None else counting(found),
-            {name: state.buffers[STATISTICS] for name, state in world.twins.items() if state.buffers},
-            run.running_statistics == "recalibrate",
-            step_rule(run, world.step) if _asked(run, "reads_rule") else None,
-            {name: scale(state.memory["optimizer"])[0] for name, state in world.twins.items() if scale}
-            | ({} if scales is None else {"": counting(scales).mean(dim=0)}),
-            on_device(self._test_shards),
-        )
+        return whole_snapshot(self, world)
 
     def noise(self, step: int, replicas: Params) -> Noise:
         """Return the random numbers for gradient methods at this step, with the covariance of `replicas`."""
@@ -334,8 +296,3 @@ class Simulation:
                 rounds[0] * w.messages if rounds else min(averages, 1) * ring
             ) * self.network.statistics_layout.d
         return (vectors * self.network.layout.d + statistics) * self.dtype.itemsize
-
-
-def _asked(run: Run, what: str) -> bool:
-    """True if a metric of the run needs it."""
-    return any(getattr(metric, what, False) for metric in run.metrics)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.ensemble.kernels.arguments import AS_IT_IS, Call
 from dsgd.ensemble.kernels.arithmetic import PLAIN, Arithmetic
-from dsgd.ensemble.kernels.criteria import Criterion, Targets, hits_of, losses_of
+from dsgd.ensemble.kernels.criteria import Criterion, Targets, has_hits, hits_of, losses_of
 from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.kernels.module_copies import copied
 from dsgd.ensemble.params import Layout, Params
@@ -171,6 +171,11 @@ class Network:
     def classifies(self) -> bool:
         """True if an example has one class, and the network an output for each."""
         return self.targets == "classes" and (callable(self.criterion) or self.criterion == "cross_entropy")
+
+    @property
+    def has_hits(self) -> bool:
+        """True if the network has an accuracy."""
+        return has_hits(self.criterion, self.targets)
 
     def hits(self, outputs: Tensor, y: Tensor) -> Tensor | None:
         """Return how right the outputs (..., B, classes) are for each example, from 0 to 1; None without classes."""

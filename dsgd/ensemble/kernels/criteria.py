@@ -58,12 +58,17 @@ def losses_of(criterion: str | Criterion, targets: Targets, outputs: Tensor, y: 
     return loss(outputs, y.to(outputs.dtype) if y.is_floating_point() else y)
 
 
+def has_hits(criterion: str | Criterion, targets: Targets) -> bool:
+    """True if a prediction is right or wrong."""
+    return criterion != "output" and targets != "numbers"
+
+
 def hits_of(criterion: str | Criterion, targets: Targets, outputs: Tensor, y: Tensor) -> Tensor | None:
     """Return how right the prediction of each example is, from 0 to 1, (..., B); None without classes.
 
     A single output f predicts y = -1 or +1 if y f > 0; f = 0 predicts neither.
     """
-    if criterion == "output" or targets == "numbers":
+    if not has_hits(criterion, targets):
         return None
     if criterion == "signed_squared_error":
         return outputs[..., 0] * signs(y, outputs) > 0

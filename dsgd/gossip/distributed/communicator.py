@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.ensemble.params import Params, Scaled
+from dsgd.ensemble.transfers import column_blocks, to_device, to_host
 from dsgd.gossip.distributed.exchange import Blocks, Exchange, exchange
 from dsgd.gossip.distributed.messages import Announced, Message, size_of
 from dsgd.gossip.distributed.shared_memory import Room, Rooms
@@ -37,7 +38,8 @@ class Transport(Protocol):
     waits for it. For a buffer sent to a mate, that wait lasts until the mate has started the exchange too.
 
     `total(tensor)` replaces the tensor by its sum over all workers, identical in each to the last bit. All methods
-    raise PeerLost if a peer does not answer in time. `await_leader()` waits for the first worker without limit.
+    raise PeerLost if a peer does not answer in time. `await_leader()` waits for the first worker without limit, and
+    the optional `await_all()` for all.
     """
 
     @property
@@ -96,8 +98,26 @@ class Distributed:
         return p.like(self._together(p.matrix, range(self.transport.size)))
 
     def collect(self, p: Params) -> Params | None:
-        everything = self._together(p.matrix, (0,))
-        return p.like(everything) if self.leads else None
+        import torch
+
+        whole = torch.empty(self.n if self.leads else 0, p.matrix.shape[1], dtype=p.matrix.dtype)
+        for part in column_blocks(self.n, p.matrix):  # no device needs room for all rows
+            own = p.matrix[:, part]
+            block = self._together(to_host(own) if str(self.transport.device) == "cpu" else own, (0,))
+            if self.leads:
+                whole[:, part] = to_host(block)
+        return p.like(whole) if self.leads else None
+
+    def total(self, tensor: Tensor) -> Tensor:
+        """Return the sum of a tensor over all workers."""
+        carried = tensor.to(self.transport.device, copy=True)
+        self.transport.total(carried)
+        return carried.to(tensor.device)
+
+    def await_all(self) -> None:
+        """Wait for all workers without limit, if the transport can: their shares of a measurement may differ."""
+        if hasattr(self.transport, "await_all"):
+            self.transport.await_all()
 
     def await_leader(self) -> None:
         self.transport.await_leader()
@@ -152,10 +172,8 @@ class Distributed:
         if len(self._mates) == size - 1:
             self.bytes_crossed += (size - 1) * total.nbytes
             return self._added(total) / self.n
-        carried = total.to(self.transport.device)
-        self.transport.total(carried)
-        self.bytes_crossed += 2 * (size - 1) * carried.nbytes // size  # a ring all-reduce
-        return carried.to(matrix.device) / self.n
+        self.bytes_crossed += 2 * (size - 1) * total.nbytes // size  # a ring all-reduce
+        return self.total(total) / self.n
 
     def _added(self, row: Tensor) -> Tensor:
         """Sum the rows (1, d) of all workers, which share a machine; the result is identical in each to the last bit.
@@ -188,11 +206,11 @@ class Distributed:
         whole = matrix
         if me in receivers:
             whole = matrix.new_empty(self.n, matrix.shape[1])
-            whole[list(self.rows)] = matrix
+            whole[to_device(self.rows, matrix.device)] = matrix
             for k in peers:
                 rows = arrive(k)
                 assert rows is not None
-                whole[list(self.blocks[k])] = rows.to(matrix.device)
+                whole[to_device(self.blocks[k], matrix.device)] = rows.to(matrix.device)
         arrive.unsent()
         return whole
 
@@ -317,10 +335,9 @@ class _Ready:
 
 def ready(w: MixingMatrix, part: Exchange, like: Tensor) -> _Ready:
     """Prepare the exchange for matrices like `like` (rows, d)."""
-    import torch
 
     def on(index: Any) -> Tensor:
-        return torch.from_numpy(index).to(like.device)
+        return to_device(index, like.device)
 
     receives = {}
     for k, heard in part.receives.items():

@@ -67,6 +67,9 @@ class Gloo:
     def await_leader(self) -> None:
         self._asked(0, partial(self._reunions.meet, self.me))
 
+    def await_all(self) -> None:
+        self._asked(None, partial(self._reunions.meet_all, self.size))
+
     def total(self, tensor: Tensor) -> None:
         self._asked(None, self._group.allreduce([tensor]).wait)
 
@@ -117,14 +120,22 @@ class Awaited:
 
 
 class Reunions:
-    """Wait for the first worker without limit. Its supervisor watches it, and the store disappears with it."""
+    """Wait for workers without limit. Their supervisor watches them, and the store disappears with the first."""
 
     def __init__(self, store: Store) -> None:
         self._store, self._count = store, 0
 
     def meet(self, me: int) -> None:
+        """Wait for the first worker."""
+        self._part(releases=me == 0)
+
+    def meet_all(self, size: int) -> None:
+        """Wait for all workers; the last to come releases the others."""
+        self._part(releases=self._store.add("arrivals", 1) % size == 0)
+
+    def _part(self, releases: bool) -> None:
         self._count += 1
-        if me == 0:
+        if releases:
             self._store.set(f"reunion {self._count}", "")
         else:
             self._store.wait([f"reunion {self._count}"], timedelta(days=30))
@@ -161,6 +172,13 @@ class Collective:
 
     def await_leader(self) -> None:
         _asked_of_group(partial(self._reunions.meet, self.me))
+
+    def await_all(self) -> None:
+        import torch
+
+        if torch.device(self.device).type == "cuda":
+            torch.cuda.synchronize(self.device)  # the host runs ahead of its GPU
+        _asked_of_group(partial(self._reunions.meet_all, self.size))
 
     def total(self, tensor: Tensor) -> None:
         import torch.distributed as dist

@@ -87,6 +87,7 @@ class Settings:
     batches: tuple[int, ...] = (512, 8192)
     epochs: int = 15
     lrs: tuple[float, ...] = (0.2, 0.28, 0.4, 0.57, 0.8, 1.13)
+    large_lrs: tuple[float, ...] = ()  # at the largest batch, if they are others
     lamb_lrs: tuple[tuple[float, ...], ...] = (  # for each batch
         (0.0025, 0.0035, 0.005, 0.007, 0.01, 0.02),
         (0.01, 0.02, 0.04, 0.057, 0.08, 0.113),
@@ -96,7 +97,9 @@ class Settings:
 
     def rates(self, method: str, batch: int) -> tuple[float, ...]:
         """The learning rates that are tried."""
-        return self.lamb_lrs[self.batches.index(batch)] if method == LAMB else self.lrs
+        if method == LAMB:
+            return self.lamb_lrs[self.batches.index(batch)]
+        return self.large_lrs if self.large_lrs and batch == self.batches[-1] else self.lrs
 
     def compared(self, batch: int) -> list[str]:
         """All methods that are measured; AD-SAM, which is slow, runs beside the ring at the largest batch alone."""
@@ -129,7 +132,8 @@ presets = {
         seeds=5,
         model=Cnn((8, 16), "relu", strided=True),
         methods=MAIN,
-        lrs=(0.1, 0.2, 0.4, 0.57, 0.8),
+        lrs=(0.28, 0.4, 0.57, 0.8),
+        large_lrs=(0.14, 0.2, 0.28, 0.4),
         tuning_seeds=(0, 1),
         examples=1000,
     ),

@@ -8,7 +8,7 @@ $defs:
     type: object
     additionalProperties: false
     required: [cpu, memory]
-    properties: {cpu: {$ref: '#/$defs/quantity'}, memory: {$ref: '#/$defs/quantity'}}
+    properties: {cpu: {$ref: '#/$defs/quantity'}, memory: {$ref: '#/$defs/quantity'}, nvidia.com/gpu: {$ref: '#/$defs/quantity'}}
   environment:
     type: array
     items:
@@ -65,7 +65,8 @@ $defs:
         additionalProperties: false
         required: [automountServiceAccountToken, securityContext, containers]
         properties:
-          automountServiceAccountToken: {const: false}
+          automountServiceAccountToken: {type: boolean}
+          tolerations: {const: [{key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}]}
           restartPolicy: {enum: [Never, OnFailure]}
           securityContext:
             type: object
@@ -95,6 +96,14 @@ $defs:
     required: [rayVersion, authOptions, headGroupSpec, workerGroupSpecs]
     properties:
       rayVersion: {type: string, pattern: '^\d+\.\d+\.\d+$'}
+      enableInTreeAutoscaling: {type: boolean}
+      autoscalerOptions:
+        type: object
+        additionalProperties: false
+        properties:
+          idleTimeoutSeconds: {type: integer}
+          env: {$ref: '#/$defs/environment'}
+          securityContext: {$ref: '#/$defs/container/properties/securityContext'}
       authOptions:
         type: object
         additionalProperties: false
@@ -114,7 +123,7 @@ $defs:
           required: [groupName, replicas, minReplicas, maxReplicas, rayStartParams, template]
           properties:
             groupName: {type: string}
-            replicas: {type: integer, minimum: 1}
+            replicas: {type: integer, minimum: 0}
             minReplicas: {type: integer, minimum: 0}
             maxReplicas: {type: integer, minimum: 1}
             rayStartParams: {$ref: '#/$defs/startParameters'}

@@ -42,6 +42,10 @@ def resources():
         yield from (found for found in yaml.safe_load_all(path.read_text()) if found["apiVersion"] == "ray.io/v1")
 
 
+def clusters():
+    return [found["spec"] for found in resources() if found["kind"] == "RayCluster"]
+
+
 def pods(value):
     """Every specification of a pod, wherever it stands."""
     if isinstance(value, dict):
@@ -121,7 +125,7 @@ def test_compose_asks_for_the_token_and_keeps_the_cluster_to_itself():
 def test_manifests_keep_to_the_fields_that_kuberay_has():
     schema = yaml.safe_load((ROOT / "tests" / "kuberay_schema.yaml").read_text())
     found = list(resources())
-    assert sorted(resource["kind"] for resource in found) == ["RayCluster", "RayJob"]
+    assert sorted(resource["kind"] for resource in found) == ["RayCluster", "RayCluster", "RayJob"]
     for resource in found:
         jsonschema.validate(resource, schema, jsonschema.Draft202012Validator)
 
@@ -155,8 +159,8 @@ def closed(schema):
 @pytest.mark.parametrize("container", containers(), ids=lambda container: container["name"])
 def test_a_container_takes_the_token_from_the_secret_and_reports_to_nobody(container):
     given = {entry["name"]: entry.get("value") or entry["valueFrom"]["secretKeyRef"] for entry in container["env"]}
-    (cluster,) = (found for found in resources() if found["kind"] == "RayCluster")
-    secret = {"name": cluster["spec"]["authOptions"]["secretName"], "key": "auth_token"}
+    (name,) = {spec["authOptions"]["secretName"] for spec in clusters()}
+    secret = {"name": name, "key": "auth_token"}
     assert given == {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": secret, "RAY_USAGE_STATS_ENABLED": "0"}
 
 
@@ -172,7 +176,7 @@ def test_the_job_runs_on_the_cluster_and_leaves_its_results_on_the_volume():
 
 def test_images_and_versions_are_this_ones():
     tag = f"dsgd:{dsgd.__version__}"
-    assert {container["image"] for container in containers()} == {tag}
+    assert {container["image"] for container in containers()} == {tag, f"{tag}-cuda"}
     assert {service["image"] for service in services().values()} == {tag}
     assert all(tag in path.read_text() for path in (*DOCKERFILES, DOCKER / "README.md"))
     assert {found["spec"]["rayVersion"] for found in resources() if found["kind"] == "RayCluster"} == {pinned("ray")}
@@ -198,10 +202,21 @@ def test_the_commands_of_ray_are_there(words):
     cli.commands[name].make_context(name, options)
 
 
-def test_starting_parameters_are_options_of_ray_start():
+@pytest.mark.parametrize("spec", clusters())
+def test_starting_parameters_are_options_of_ray_start(spec):
     from ray.scripts.scripts import cli
 
-    (spec,) = (found["spec"] for found in resources() if found["kind"] == "RayCluster")
     for group in (spec["headGroupSpec"], *spec["workerGroupSpecs"]):
         given = [f"--{key}={value}" for key, value in group["rayStartParams"].items()]
         cli.commands["start"].make_context("start", given)
+
+
+def test_only_a_head_that_scales_may_speak_to_kubernetes():
+    scaling = [spec["headGroupSpec"]["template"]["spec"] for spec in clusters() if spec.get("enableInTreeAutoscaling")]
+    assert [pod for pod in pods(list(resources())) if pod["automountServiceAccountToken"]] == scaling != []
+
+
+def test_with_gpus_all_services_have_one_image_and_the_worker_the_cards():
+    changed = yaml.safe_load((DOCKER / "compose.gpu.yaml").read_text())["services"]
+    assert {changed[name]["image"] for name in services()} == {f"${{IMAGE:-dsgd:{dsgd.__version__}-cuda}}"}
+    assert changed["worker"]["deploy"]["resources"]["reservations"]["devices"][0]["capabilities"] == ["gpu"]

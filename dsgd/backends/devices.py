@@ -1,28 +1,100 @@
-"""Choose the device of a backend: the CPU or a GPU."""
+"""Choose the devices of a backend, the CPU or GPUs, and say why torch cannot use a GPU."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import os
+import re
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.resources import lines_of
 from dsgd.errors import bad_value
 
 if TYPE_CHECKING:
     import torch
 
 DEVICES = ("auto", "cpu", "cuda")
+DRIVER = Path("/proc/driver/nvidia/version")
 
 
 def check_device(device: str) -> None:
-    """Raise ValueError unless `device` is one of `DEVICES`."""
-    if device not in DEVICES:
-        raise bad_value("device", device, f"one of {', '.join(DEVICES)}")
+    """Raise ValueError unless `device` is one of `DEVICES`, or a GPU with its number."""
+    if device not in DEVICES and not re.fullmatch("cuda:(0|[1-9][0-9]{0,3})", str(device)):
+        raise bad_value("device", device, f"one of {', '.join(DEVICES)}, or a GPU such as cuda:1")
 
 
 def torch_device(device: str) -> torch.device:
-    """Return the torch device. Raise ValueError for cuda on a machine without a GPU."""
+    """Return the torch device of a run in one process. Raise ValueError for a GPU that torch cannot use."""
     import torch
 
-    available = torch.cuda.is_available()
-    if device == "cuda" and not available:
-        raise bad_value("device", "cuda", "auto or cpu: torch sees no GPU here")
-    return torch.device("cuda" if available and device != "cpu" else "cpu")
+    if not (gpus := gpus_of(device)):
+        return torch.device("cpu")
+    # Without a number it is the current GPU, which a program or the worker of a sweep may have set.
+    return (
+        torch.device("cuda")
+        if device in DEVICES and torch.cuda.current_device() in gpus
+        else torch.device("cuda", gpus[0])
+    )
+
+
+def gpus_of(device: str) -> list[int]:
+    """Return the numbers of the GPUs that `device` means. Raise ValueError if torch can use none of those it names."""
+    import torch
+
+    if device == "cpu" or (device == "auto" and not torch.cuda.is_available()):
+        return []
+    if not torch.cuda.is_available():
+        raise bad_value("device", device, f"auto or cpu: torch sees no GPU here ({cuda_versions()})")
+    count = torch.cuda.device_count()
+    named = range(count) if device in DEVICES else [int(device.removeprefix("cuda:"))]
+    if named[-1] >= count:
+        raise bad_value("device", device, f"a number below {count}, the GPUs that torch sees")
+    if not (usable := [gpu for gpu in named if _has_kernels(gpu)]):
+        card = torch.cuda.get_device_name(named[0])
+        raise bad_value(
+            "device", device, f"cpu, or a torch for an older CUDA: the {card} is too old ({cuda_versions()})"
+        )
+    return usable
+
+
+def _has_kernels(gpu: int) -> bool:
+    """False if the GPU is older than all that torch was compiled for."""
+    import torch
+
+    built = [int(number) for number in re.findall(r"sm_(\d+)", " ".join(torch.cuda.get_arch_list()))]
+    major, minor = torch.cuda.get_device_capability(gpu)
+    return 10 * major + minor >= min(built, default=0)
+
+
+def using(device: torch.device) -> AbstractContextManager[Any]:
+    """Make a GPU the current one during the block."""
+    import torch
+
+    return torch.cuda.device(device) if device.type == "cuda" else nullcontext()
+
+
+def driver() -> str | None:
+    """Return the version of NVIDIA's driver; None if Linux names none."""
+    found = re.search(r"\b\d{3,}\.\d[\d.]*", "".join(lines_of(DRIVER)[:1]))
+    return found[0] if found else None
+
+
+def cuda_versions() -> str:
+    """Name what decides whether torch can use a GPU."""
+    import torch
+
+    facts = [f"NVIDIA driver {driver() or 'not found'}"]
+    facts += [f"torch {torch.__version__} {f'for CUDA {torch.version.cuda}' if torch.version.cuda else 'without CUDA'}"]
+    if (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
+        facts += [f"CUDA_VISIBLE_DEVICES={visible!r}"]
+    return ", ".join(facts)
+
+
+def unused_gpu() -> str | None:
+    """Return a warning if the machine has NVIDIA's driver, and torch sees no GPU although none is hidden."""
+    import torch
+
+    if not driver() or os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1") or torch.cuda.is_available():
+        return None
+    return f"torch sees no GPU ({cuda_versions()}), so auto means the CPU; install a torch for this driver's CUDA"

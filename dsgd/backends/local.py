@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING
 
-from dsgd.backends.devices import check_device, torch_device
+from dsgd.backends.devices import check_device, torch_device, using
 from dsgd.ensemble.threads import side_by_side, usable_cores
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
@@ -29,7 +29,7 @@ M_TRIM_THRESHOLD, M_MMAP_MAX = -1, -4  # glibc's malloc.h
 class LocalBackend:
     """Train in this process, with all replicas as one batch.
 
-    - `device`: cpu, cuda, or auto, which uses a GPU if there is one
+    - `device`: cpu, cuda, a GPU such as cuda:1, or auto, which uses a GPU if there is one
     """
 
     device: str = "auto"
@@ -45,9 +45,10 @@ class LocalBackend:
         keeper: Keeper | None = None,
     ) -> Result:
         keep_freed_memory()
-        simulation = Simulation(run, Local(run.n), self.torch_device())
-        with side_by_side(threads_for(simulation.multiplications)):
-            return simulate(simulation, observers, world, keeper)
+        with using(device := self.torch_device()):
+            simulation = Simulation(run, Local(run.n), device)
+            with side_by_side(threads_for(simulation.multiplications)):
+                return simulate(simulation, observers, world, keeper)
 
     def packs(self, runs: Sequence[Run]) -> list[list[int]]:
         """Group the runs that train faster together; each group lists indices into `runs`."""
@@ -56,10 +57,10 @@ class LocalBackend:
     def train_pack(self, runs: Sequence[Run], observers: Sequence[Sequence[Observer]]) -> list[Result | Diverged]:
         """Train one group of `packs`. Return each run's result, as if it ran alone, or its `Diverged` error."""
         keep_freed_memory()
-        batch = BatchedRuns(runs, self.torch_device())
-        work = sum(simulation.multiplications for simulation in batch.simulations)
-        with side_by_side(threads_for(work)):
-            return simulate_batch(batch, observers)
+        with using(device := self.torch_device()):
+            batch = BatchedRuns(runs, device)
+            with side_by_side(threads_for(sum(simulation.multiplications for simulation in batch.simulations))):
+                return simulate_batch(batch, observers)
 
     def torch_device(self) -> torch.device:
         """Return the torch device. Raise ValueError for cuda on a machine without a GPU."""

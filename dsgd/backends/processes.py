@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from dsgd.backends.devices import check_device, torch_device
+from dsgd.backends.devices import check_device, gpus_of, torch_device
 from dsgd.backends.supervisor import BackendError, Place, PlaceLost, Terms, supervise
 from dsgd.backends.worker import Rank
 from dsgd.ensemble.threads import in_thread, usable_cores
@@ -35,8 +35,8 @@ class ProcessesBackend:
 
     A script that uses this backend needs `if __name__ == "__main__":`, because new processes import the script.
 
-    - `actors`: the number of processes; 0 starts one for each core
-    - `device`: cpu, cuda, or auto, which uses GPUs if there are any
+    - `actors`: the number of processes; 0 starts one for each GPU, or without GPUs one for each core
+    - `device`: cpu, cuda, one GPU such as cuda:1, or auto, which uses all GPUs if there are any
     - `timeout`: the seconds after which a silent worker counts as lost. The run then restarts from its last checkpoint.
     - `restarts`: the number of losses that a run survives
     - `straggler_timeout`: the seconds that a gossip step waits for a slow worker. After that its neighbours use their
@@ -68,18 +68,21 @@ class ProcessesBackend:
     ) -> Result:
         self.check(run)
         check(run)
-        gpus, cores = self.torch_device().type == "cuda", usable_cores()
-        count = self.actors or min(run.n, cores)
-        terms = Terms(
+        return supervise(self, self.terms(run), run, observers, world, keeper)
+
+    def terms(self, run: Run) -> Terms:
+        """Return the workers for a run on this machine. NCCL needs a GPU for each, and cannot skip a slow one."""
+        gpus, cores = len(gpus_of(self.device)), usable_cores()
+        count = self.actors or min(run.n, gpus or cores)
+        return Terms(
             count,
             device=self.device,
-            carrier="nccl" if gpus and count <= _gpus() else "gloo",
+            carrier="nccl" if count <= gpus and not self.straggler_timeout else "gloo",
             threads=max(1, cores // count),
             timeout=self.timeout,
             restarts=self.restarts,
             patience=self.straggler_timeout or None,
         )
-        return supervise(self, terms, run, observers, world, keeper)
 
     def places(self, count: int, least: int) -> list[Place]:
         """Start `count` new worker processes."""
@@ -210,9 +213,3 @@ def check_count(actors: int, n: int) -> None:
     """Raise ValueError if there are more workers than replicas."""
     if actors > n:
         raise bad_value("actors", actors, f"1 to {n}, the number of replicas")
-
-
-def _gpus() -> int:
-    import torch
-
-    return torch.cuda.device_count()

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
-from dsgd.backends.devices import check_device
+from dsgd.backends.devices import DEVICES, cuda_versions
 from dsgd.backends.processes import check_count, check_messages, check_terms
 from dsgd.backends.ray_cluster import check_address, check_head, connected, head_answers
 from dsgd.backends.ray_tasks import spread
@@ -23,7 +23,7 @@ from dsgd.backends.worker import Rank
 from dsgd.errors import bad_value, check_least
 from dsgd.training.batched_runs import packs
 from dsgd.training.checks import check
-from dsgd.training.loop import Keeper, Observer, Result
+from dsgd.training.loop import Keeper, Observer, Result, complete
 from dsgd.training.run import Run
 from dsgd.training.simulation import World
 
@@ -51,6 +51,8 @@ class RayBackend:
       quarantine, for measurements and at every eighth step.
     - `wait`: the seconds to wait for room in the cluster. A restart then uses fewer actors.
     - `insecure_cluster`: accept a cluster that is open to a network without a token
+    - `scale_wait`: the seconds to wait for GPUs that a running cluster does not have yet, so that its autoscaler can
+      add them
     """
 
     actors: int = 0
@@ -64,14 +66,16 @@ class RayBackend:
     straggler_timeout: float = 0
     wait: float = 10.0
     insecure_cluster: bool = False
+    scale_wait: float = 600.0
 
     def __post_init__(self) -> None:
-        check_device(self.device)
+        if self.device not in DEVICES:
+            raise bad_value("device", self.device, f"one of {', '.join(DEVICES)}: Ray gives each actor its GPU")
         check_terms(self)
         check_address(self.address)
         if not self.cpus > 0:
             raise bad_value("cpus", self.cpus, "a number above 0")
-        check_least(self, gpus=0, wait=0)
+        check_least(self, gpus=0, wait=0, scale_wait=0)
 
     def check(self, run: Run) -> None:
         """Raise ValueError if the run cannot be split over the actors."""
@@ -89,11 +93,12 @@ class RayBackend:
         check(run)
         with connected(self.address, self.insecure_cluster, self.actors * self.cpus):
             gpus = self._gpus()
-            fleet = Actors(Needs(self.cpus, gpus, self.placement, self.wait))
+            observers = complete(observers)
+            fleet = self._grown(gpus, observers)
             terms = Terms(
                 self.actors or max(1, min(run.n, fleet.room())),
                 device="cuda" if gpus else "cpu",
-                carrier="nccl" if gpus >= 1 else "gloo",
+                carrier="nccl" if gpus >= 1 and not self.straggler_timeout else "gloo",
                 threads=max(1, int(self.cpus)),
                 timeout=self.timeout,
                 restarts=self.restarts,
@@ -113,7 +118,33 @@ class RayBackend:
     def spread(self, parts: Sequence[Sequence[Run]]) -> Iterator[tuple[int, list[Recorded]]]:
         """Train groups of runs on the cluster; yield each group's index and recordings as it finishes."""
         with connected(self.address, self.insecure_cluster, self.cpus):
-            yield from spread(parts, self.cpus, self._gpus(), self.restarts)
+            yield from spread(parts, self.cpus, self._grown(self._gpus()).needs.gpus, self.restarts)
+
+    def _grown(self, gpus: float, observers: Sequence[Observer] = ()) -> Actors:
+        """Return the source of actors, once a running cluster has the GPUs for them."""
+        import ray
+        from ray.util.placement_group import placement_group, remove_placement_group
+
+        fleet, count = Actors(Needs(self.cpus, gpus, self.placement, self.wait)), max(1, self.actors)
+        there, wanted = ray.cluster_resources().get("GPU", 0), round(count * gpus, 3)
+        if self.address == "local" or wanted <= there:
+            return fleet
+        seconds, lack = max(self.scale_wait, self.wait), f"the cluster has {there:g} of {wanted:g} GPUs"
+        for observer in observers:
+            observer.event("scaling", sentence=f"{lack}; waiting up to {seconds:g} s for more (backend.scale_wait)")
+        group = placement_group([fleet.bundle] * count, self.placement)  # an autoscaler adds nodes for what is pending
+        try:
+            until = time.monotonic() + seconds
+            while not group.wait(SHORTEST_WAIT):  # in short waits, which a signal can end
+                if time.monotonic() > until:
+                    raise BackendError(
+                        f"{lack}, and no room came within {seconds:g} s; ask for less "
+                        "(backend.actors, backend.device), or wait longer (backend.scale_wait)"
+                    )
+        finally:
+            remove_placement_group(group)
+        time.sleep(SHORTEST_WAIT)  # until Ray counts the group's resources as free
+        return fleet
 
     def _gpus(self) -> float:
         """Return the number of GPUs for each actor."""
@@ -123,7 +154,11 @@ class RayBackend:
             return 0
         available = ray.cluster_resources().get("GPU", 0)
         if self.device == "cuda" and not available:
-            raise BackendError("backend.device: got 'cuda'; expected auto or cpu: the cluster has no GPU")
+            if self.address != "local":
+                return self.gpus or 1
+            raise BackendError(
+                f"backend.device: got 'cuda'; expected auto or cpu: the cluster has no GPU ({cuda_versions()})"
+            )
         return self.gpus or (1 / math.ceil(max(1, self.actors) / available) if available else 0)
 
 

@@ -174,6 +174,9 @@ class Attempt:
             check_versions([hello(), *self._asked("hello", terms.start_timeout)])
         except VersionError as error:
             raise BackendError(str(error)) from None
+        # Blocks with near numbers are neighbours, and Ray does not number the actors of a node together.
+        hosts = [place.host for place in self.places]
+        self.places = sorted(self.places, key=lambda place: hosts.index(place.host))
         self._introduce()
         self._check_data()
         host = self.places[0].host

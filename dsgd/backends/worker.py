@@ -14,7 +14,10 @@ from dataclasses import dataclass, replace
 from threading import Event, Lock, Thread
 from typing import TYPE_CHECKING, Any, Literal
 
+from dsgd.backends.devices import gpus_of
+from dsgd.ensemble.resources import available
 from dsgd.ensemble.state import State, mapped
+from dsgd.ensemble.transfers import to_host
 from dsgd.errors import Diverged
 from dsgd.gossip import Distributed, PeerLost
 from dsgd.gossip.distributed.exchange import Blocks
@@ -22,6 +25,7 @@ from dsgd.metrics import Values
 from dsgd.storage.snapshots import own_leaves
 from dsgd.training.fingerprint import data_digest
 from dsgd.training.loop import Result, Stopped, simulate
+from dsgd.training.memory import check_room
 from dsgd.training.run import Run
 from dsgd.training.simulation import Simulation, World
 
@@ -179,7 +183,9 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
         torch.cuda.set_device(device)
     job.run.task.data.load()
     transport = _transport(job, me, host, meeting, device)
+    free = available(device) if device.type == "cuda" else None
     simulation = Simulation(job.run, Distributed(job.blocks, transport, job.patience), device)
+    check_room(job.run, free, device, len(job.blocks[me]), simulation.network.layout)
     with side_by_side(threads_for(simulation.multiplications)):
         return simulate(simulation, (_Teller(sitting),), world, _Keeper(sitting, job.keep_every))
 
@@ -188,7 +194,8 @@ def _transport(job: Job, me: int, host: str, meeting: Any, device: Any) -> Trans
     """Connect to the peers once all workers are ready, so that a slow start does not count as a loss."""
     from datetime import timedelta
 
-    from dsgd.gossip.distributed.transport import Collective, Gloo, store_at
+    from dsgd.gossip.distributed import nccl
+    from dsgd.gossip.distributed.transport import Gloo, store_at
 
     store: Store = store_at(meeting[0], meeting[1], job.timeout) if isinstance(meeting, tuple) else meeting
     store.set(f"ready {me}", "")
@@ -198,11 +205,7 @@ def _transport(job: Job, me: int, host: str, meeting: Any, device: Any) -> Trans
         raise PeerLost(f"not all {len(job.blocks)} places were ready within {job.start_timeout:g} s") from error
     if job.carrier == "gloo":
         return Gloo(store, me, len(job.blocks), host, job.timeout)
-    import torch.distributed as dist
-
-    limit, size = timedelta(seconds=job.timeout), len(job.blocks)
-    dist.init_process_group("nccl", store=store, rank=me, world_size=size, timeout=limit, device_id=device)
-    return Collective(device, store)
+    return nccl.connect(store, me, len(job.blocks), host, device, job.timeout)
 
 
 class _Teller:
@@ -232,7 +235,7 @@ class _Keeper:
 
     def keep(self, world: World) -> None:
         def on_cpu(state: State) -> State:
-            return mapped(state, lambda tensor: tensor.cpu())
+            return mapped(state, to_host)
 
         twins = {name: on_cpu(twin) for name, twin in world.twins.items()}
         self.sitting.tell("keep", replace(world, ensemble=on_cpu(world.ensemble), twins=twins))
@@ -242,12 +245,11 @@ class _Keeper:
 
 
 def device_of(job: Job, me: int) -> Any:
-    """Return the worker's device: its own GPU, by number if it sees several."""
+    """Return the worker's device: its own GPU, by number if it sees several. Raise ValueError if it is unusable."""
     import torch
 
-    if job.device == "cpu" or not torch.cuda.is_available():
-        return torch.device("cpu")
-    return torch.device("cuda", me % torch.cuda.device_count())
+    gpus = gpus_of(job.device)
+    return torch.device("cuda", gpus[me % len(gpus)]) if gpus else torch.device("cpu")
 
 
 def versions() -> dict[str, str]:

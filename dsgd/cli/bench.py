@@ -29,7 +29,8 @@ def benchmarked(*, full: bool, compare: bool, device: str, seconds: float, out: 
     except FileNotFoundError as error:
         raise ConfigError(str(error)) from None
     suite, peers = (import_module(f"dsgd_benchmarks.{name}") for name in ("suite", "peers"))
-    workloads = suite.ON_GPU if device == "cuda" else suite.FULL if full else suite.BRIEF
+    device = str(LocalBackend(device).torch_device())
+    workloads = suite.ON_GPU if device != "cpu" else suite.FULL if full else suite.BRIEF
     others = peers.contenders if compare else (lambda *_: {})
     found = list(suite.rows(workloads, seconds, device, others, say))
     if out is not None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd import __version__
+from dsgd.backends.devices import driver, gpus_of, unused_gpu
 from dsgd.cli.output import say
 from dsgd.storage.files import writable
 from dsgd.storage.run_folder import machine
@@ -20,15 +21,16 @@ PACKAGES = ("torch", "numpy", "scipy", "networkx", "scikit-learn", "matplotlib",
 
 def checkup() -> dict[str, Any]:
     """Return a plain value for each check, None for what is missing, and `warnings` as sentences."""
+    devices, warnings = _torch()
     return {
         "dsgd": __version__,
         **machine(),
         "packages": {name: installed(name) for name in PACKAGES},
         "ray_importable": find_spec("ray") is not None,
-        **_torch(),
+        **devices,
         "data": {name: _found(kind) for name, kind in TASKS.items() if _is_complete(kind)},
         "runs_writable": writable(Path("runs")),
-        "warnings": version_warnings(),
+        "warnings": [*version_warnings(), *warnings],
     }
 
 
@@ -49,6 +51,12 @@ def version_warning(package: str) -> str | None:
 
 def warn_of_torch() -> None:
     if warning := version_warning("torch"):
+        say(f"warning: {warning}")
+
+
+def warn_of_gpu(backend: object) -> None:
+    """Warn if a backend on this machine falls back to the CPU beside a GPU."""
+    if hasattr(backend, "torch_device") and getattr(backend, "device", "") == "auto" and (warning := unused_gpu()):
         say(f"warning: {warning}")
 
 
@@ -74,14 +82,31 @@ def installed(package: str) -> str | None:
         return None
 
 
-def _torch() -> dict[str, Any]:
-    """Return the threads and the GPU that torch sees."""
+def _torch() -> tuple[dict[str, Any], list[str]]:
+    """Return the threads and the GPUs that torch sees, and warnings about GPUs that it cannot use."""
     try:
         import torch
     except ImportError:
-        return {"threads": None, "cuda": None}
-    cuda = torch.cuda.get_device_name() if torch.cuda.is_available() else None
-    return {"threads": torch.get_num_threads(), "cuda": cuda}
+        return {"threads": None, "cuda": None, "nvidia_driver": driver()}, []
+    count = torch.cuda.device_count() if torch.cuda.is_available() else 0
+    cards = {f"cuda:{gpu}": torch.cuda.get_device_properties(gpu) for gpu in range(count)}
+    refusals = []
+    for device in cards:
+        try:
+            gpus_of(device)
+        except ValueError as error:
+            refusals.append(str(error))
+    usable = count - len(refusals)
+    found = {
+        "threads": torch.get_num_threads(),
+        "cuda": torch.cuda.get_device_name() if cards else None,
+        "nvidia_driver": driver(),
+        "torch_cuda": torch.version.cuda,
+        "nccl": torch.distributed.is_available() and torch.distributed.is_nccl_available(),
+        "gpus": {device: f"{card.name}, {card.total_memory / 1e9:.0f} GB" for device, card in cards.items()} or None,
+        "a_run_takes": f"{usable} GPUs, a process each" if usable > 1 else "one GPU" if usable else "the CPU",
+    }
+    return found, [*refusals, *filter(None, [unused_gpu()])]
 
 
 def _is_complete(kind: type[Any]) -> bool:

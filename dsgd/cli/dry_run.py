@@ -15,8 +15,12 @@ if TYPE_CHECKING:
 
 def show_run(config: Config, as_json: bool) -> None:
     """Print the configuration and the cost of one run."""
+    from dsgd.cli.run import on_all_gpus
+
     output.show(resolved(config), to_text(resolved(config)).rstrip(), as_json)
     tell_cost(config)
+    if on_all_gpus(config) is not config:
+        output.say("configuration and estimate are those of backend=local")
 
 
 def tell_cost(config: Config) -> None:

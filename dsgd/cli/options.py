@@ -16,7 +16,7 @@ Out = Annotated[
     typer.Option("--out", metavar="DIR", help="Folder for the results: new, empty, or a sweep to continue."),
 ]
 Insecure = Annotated[bool, typer.Option("--insecure-cluster", help="Accept a remote Ray cluster without a token.")]
-Device = Annotated[str | None, typer.Option("--device", metavar="auto|cpu|cuda", help="Device to compute on.")]
+Device = Annotated[str | None, typer.Option("--device", metavar="auto|cpu|cuda[:K]", help="Device to compute on.")]
 
 Plugin = Annotated[
     list[Path] | None,

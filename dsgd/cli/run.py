@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import re
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import typer
 
+from dsgd.backends.devices import gpus_of
+from dsgd.backends.processes import ProcessesBackend
 from dsgd.cli import output
-from dsgd.cli.doctor import warn_of_torch
+from dsgd.cli.doctor import warn_of_gpu, warn_of_torch
 from dsgd.cli.plugins import refuse_changes
 from dsgd.cli.resume import config_of, finished
 from dsgd.config import ConfigError
@@ -41,6 +44,7 @@ def train(config: Config, out: Path | None, as_json: bool, track: Sequence[str] 
     """Train a new run, in the folder `out` or in one with its name."""
     refuse_taken(out)
     check_trackers(track)
+    config = on_all_gpus(config)
     check_machine(config)
     with new_folder(out, config.name) as folder:
         _tell(record(config, folder, Listeners(track)), folder, as_json)
@@ -67,12 +71,23 @@ def go_on(
     _tell(resume(config, folder, Listeners(track), strict=strict, other_version=other_version), folder, as_json)
 
 
+def on_all_gpus(config: Config) -> Config:
+    """Return the configuration with a process for each GPU, if there are several and it names no backend."""
+    check_backend(config.backend)
+    device = getattr(config.backend, "device", "cpu")
+    if config.names_backend or (count := min(config.run.n, len(gpus_of(device)))) < 2:
+        return config
+    output.say(f"the run takes {count} GPUs, with a process for each; backend=local keeps it on one")
+    return replace(config, backend=ProcessesBackend(device=device))
+
+
 def check_machine(config: Config) -> None:
     """Raise ConfigError for what this machine cannot do."""
     check_backend(config.backend, config.run)
     check_memory(config.run, config.backend)
     check_model(config.run)
     warn_of_torch()
+    warn_of_gpu(config.backend)
 
 
 def _tell(outcome: Outcome, folder: Path, as_json: bool) -> None:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
+from dsgd.cli.doctor import warn_of_gpu
 from dsgd.cli.output import say
 from dsgd.config import ConfigError, backend_of, changes
 from dsgd.config.checks import check_backend
@@ -42,6 +43,7 @@ def conducted(
     try:
         backend = backend_of(where)
         check_backend(backend)
+        warn_of_gpu(backend)
         study = runner.find_study(name)
         changed = changes(runner.settings_of(study, preset, seed)[1], words)
         folder = out or runner.study_folder(study, preset, seed, words)

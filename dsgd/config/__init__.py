@@ -87,7 +87,8 @@ def read(given: Mapping[str, Any], stem: str | None = None) -> Config:
         }
     )
     name = values["name"] or name_like(stem or PARTS[type(values["run"].task.data)])
-    return Config(name, values["run"], values["backend"], values["keeping"])
+    where = given.get("backend") or {}
+    return Config(name, values["run"], values["backend"], values["keeping"], isinstance(where, str) or "name" in where)
 
 
 def changes(settings: Any, overrides: Sequence[str]) -> dict[str, Any]:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from dsgd.backends.processes import ProcessesBackend
 from dsgd.ensemble.resources import available
 from dsgd.training.checks import check, check_fit, mixing
-from dsgd.training.memory import needed, weightless
+from dsgd.training.memory import check_room, needed, weightless
 from dsgd.training.named_topology import blame_topology
 from dsgd.training.problems import REFUSALS, ConfigError, collected, refused
 from topologies import check_schedule
@@ -45,13 +46,11 @@ def check_memory(run: Run, backend: Backend) -> None:
     """Raise ConfigError if the run needs more memory than this machine has. Import torch, allocate nothing."""
     if not hasattr(backend, "torch_device"):
         return
-    found: list[int] = []
-    _blamed("", lambda: found.append(needed(run)))
-    there = available(backend.torch_device())
-    if there is not None and found[0] > there:
-        needs, has = (f"{size / 1e9:,.1f} GB" for size in (found[0], there))
-        smaller = "n or model" if run.dtype == "float32" else "n or model, or dtype=float32"
-        raise ConfigError(f"memory: got {has}; expected about {needs} for this run: take a smaller {smaller}")
+    _blamed("", lambda: needed(run))
+    device = backend.torch_device()
+    # Workers check their own GPUs. A look from here would take memory on one.
+    if device.type != "cuda" or not isinstance(backend, ProcessesBackend):
+        check_room(run, available(device), device)
 
 
 def check_backend(backend: Backend, run: Run | None = None) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from dsgd.backends import BACKENDS, Backend
@@ -21,12 +21,13 @@ BESIDE_RUN = (
 
 @dataclass(frozen=True)
 class Config:
-    """A run with its name, backend, and settings for checkpoints."""
+    """A run with its name, backend, and settings for checkpoints; `names_backend` is False for the default one."""
 
     name: str
     run: Run
     backend: Backend
     keeping: Keeping
+    names_backend: bool = field(default=True, compare=False)
 
 
 def resolved(config: Config) -> dict[str, Any]:

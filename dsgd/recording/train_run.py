@@ -36,7 +36,7 @@ def train(
 
     Args:
         run: The run. Without it, `settings` are those of `Run`: `dsgd.train(topology="ring", n=16)`.
-        device: auto, cpu or cuda, if `backend` is left out or does not name one.
+        device: auto, cpu, cuda or a GPU such as cuda:1, if `backend` is left out or does not name one.
         observers: Objects that are notified of steps and measurements. See `Observer`.
         backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
         out: A new folder that records the run, as `dsgd run --out` does.

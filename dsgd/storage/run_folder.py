@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import json
 import math
-import os
 import platform
 import re
 import shutil
@@ -25,6 +24,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import Diverged, InputError
 from dsgd.storage.files import append_line, flush_file, json_in, json_of, rows_of, write_atomically
 from dsgd.storage.inputs import FOLDER as INPUTS
@@ -299,8 +299,8 @@ def environment(device: str = "auto") -> dict[str, Any]:
 
 
 def machine() -> dict[str, Any]:
-    """Return Python's version, the platform, and the number of CPUs, without importing torch."""
-    return {"python": platform.python_version(), "platform": platform.platform(), "cpus": os.cpu_count()}
+    """Return Python's version, the platform, and the usable CPUs, without importing torch."""
+    return {"python": platform.python_version(), "platform": platform.platform(), "cpus": usable_cores()}
 
 
 def versions() -> dict[str, str | None]:

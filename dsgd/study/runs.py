@@ -15,6 +15,8 @@ from pathlib import Path
 from threading import Thread
 from typing import TYPE_CHECKING
 
+from dsgd.backends.devices import gpus_of
+from dsgd.backends.local import LocalBackend
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import UserError
 from dsgd.storage import run_folder
@@ -22,6 +24,8 @@ from dsgd.storage.files import FULL, REMEDIES
 from dsgd.training import plugins
 
 if TYPE_CHECKING:
+    from multiprocessing.queues import SimpleQueue
+
     from dsgd.backends import Backend
     from dsgd.training.loop import Observer, Result
     from dsgd.training.run import Run
@@ -31,7 +35,7 @@ Missing = Mapping[str, tuple["Run", Path]]
 Part = list[tuple[str, "Run", Path]]
 Outcomes = list[tuple[str, str | None]]  # labels of runs that were trained together, each with an error or None
 
-RUNS_A_WORKER = 16  # with fewer, starting a process costs more than it saves
+RUNS_A_WORKER = 16  # with fewer, starting a process costs more than it saves, unless it brings a GPU
 
 
 class StudyError(UserError, RuntimeError):
@@ -69,7 +73,8 @@ class KeptRuns:
         missing = {label: (runs[label], folder) for folder, label in distinct.items() if not self._finished(folder)}
         finished, failures = len(distinct) - len(missing), []
         left = Remaining({label: run.steps for label, (run, _) in missing.items()})
-        workers = max(1, min(self.workers, len(missing) // self.runs_a_worker))
+        least = 1 if missing and _gpus(self.backend) else self.runs_a_worker
+        workers = max(1, min(self.workers, len(missing) // least))
         if getattr(self.backend, "spreads", False):
             outcomes = self._spread(missing)
         else:
@@ -103,7 +108,8 @@ class KeptRuns:
     def _side_by_side(self, missing: Missing, workers: int) -> Iterator[Outcomes]:
         """Train in several processes, each with its share of the cores. Observers get no steps."""
         threads = max(1, usable_cores() // workers)
-        pool = ProcessPoolExecutor(workers, get_context("spawn"), _begin_worker, (threads, plugins.carried()))
+        beginning = threads, plugins.carried(), _turns(_gpus(self.backend), workers)
+        pool = ProcessPoolExecutor(workers, get_context("spawn"), _begin_worker, beginning)
         try:
             waiting = [pool.submit(trained_into, part, self.backend) for part in self._parts(missing)]
             for done in as_completed(waiting):
@@ -201,22 +207,35 @@ def is_unwritten(error: BaseException, folder: Path) -> bool:
 
 
 def default_workers(backend: Backend) -> int:
-    """Return one process a core for single-process runs on the CPU; one in total if runs share a device."""
-    from dsgd.backends.local import LocalBackend
-
-    here = isinstance(backend, LocalBackend) and backend.torch_device().type == "cpu"
-    return usable_cores() if here else 1
+    """Return one process a GPU, or else a core, for single-process runs; one in total if runs have several."""
+    return (len(_gpus(backend)) or usable_cores()) if isinstance(backend, LocalBackend) else 1
 
 
-def _begin_worker(threads: int, known: tuple[plugins.Plugin, ...] = ()) -> None:
-    """Limit torch's threads, and end this process with its parent, however that ends.
+def _gpus(backend: Backend) -> list[int]:
+    return gpus_of(backend.device) if isinstance(backend, LocalBackend) else []
+
+
+def _begin_worker(threads: int, known: tuple[plugins.Plugin, ...], gpus: SimpleQueue[int] | None) -> None:
+    """Limit torch's threads, take the next of the GPUs, and end this process with its parent, however that ends.
 
     The plug-ins that it needs were run as they arrived.
     """
     import torch
 
     torch.set_num_threads(threads)
+    if gpus:
+        torch.cuda.set_device(gpus.get())
     Thread(target=_end_with_parent, daemon=True).start()
+
+
+def _turns(gpus: Sequence[int], workers: int) -> SimpleQueue[int] | None:
+    """Return a queue with the GPU of each worker; None without GPUs."""
+    if not gpus:
+        return None
+    queue = get_context("spawn").SimpleQueue()
+    for worker in range(workers):
+        queue.put(gpus[worker % len(gpus)])
+    return queue
 
 
 def _end_workers(pool: ProcessPoolExecutor) -> None:

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels import trained
 from dsgd.ensemble.params import Layout, Params
-from dsgd.errors import InputError
+from dsgd.errors import ConfigError, InputError
 from dsgd.training.run import FULL
 from dsgd.training.task import module_for
 from topologies.arguments import about
 
 if TYPE_CHECKING:
+    import torch
     from torch import Tensor, nn
 
     from dsgd.training.run import Run
@@ -44,26 +45,44 @@ def layout_of(run: Run) -> Layout:
     return Layout(tuple(shapes), tuple(shapes.values()))
 
 
-def needed(run: Run) -> int:
+def needed(run: Run, replicas: int = 0, layout: Layout | None = None) -> int:
     """Estimate the bytes that a run needs: parameters and memories of all replicas, data, and their mini-batches.
 
     It does not count SAM's second gradient, about one ensemble, nor temporaries of AdamW and LAMB, several ensembles.
+
+    Args:
+        run: The run.
+        replicas: The number of replicas on the device; 0 means all.
+        layout: That of the model's parameters, if it has been built.
 
     Raises:
         ValueError: A part does not fit the model; the message names it.
     """
     import torch
 
-    dtype, data, layout = getattr(torch, run.dtype), run.task.data.load(), layout_of(run)
-    if run.n * layout.d > MOST_NUMBERS:
-        return ENSEMBLES * run.n * layout.d * dtype.itemsize
-    p = Params(torch.empty(run.n, layout.d, dtype=dtype, device="meta"), layout)
+    dtype, data, layout = getattr(torch, run.dtype), run.task.data.load(), layout or layout_of(run)
+    n = replicas or run.n
+    if n * layout.d > MOST_NUMBERS:
+        return ENSEMBLES * n * layout.d * dtype.itemsize
+    p = Params(torch.empty(n, layout.d, dtype=dtype, device="meta"), layout)
     memories: list[Tensor] = []
     for name, part in (("gradient", run.gradient), ("optimizer", run.optimizer), ("algorithm", run.scheme)):
         with about(name):
             memories += part.init(p).values()
     inputs = sum(part.x.size for part in (data.train, data.test) if part.in_memory or run.batch_size == FULL)
     if run.batch_size != FULL:
-        inputs += run.n * int(run.batch_size) * (data.train.x.size // max(1, len(data.train)))
+        inputs += n * int(run.batch_size) * (data.train.x.size // max(1, len(data.train)))
     remembered = MEMORIES * sum(tensor.nbytes for tensor in memories)
     return ENSEMBLES * p.matrix.nbytes + remembered + inputs * dtype.itemsize
+
+
+def check_room(
+    run: Run, there: int | None, device: torch.device, replicas: int = 0, layout: Layout | None = None
+) -> None:
+    """Raise ConfigError if so many replicas of a run need more than the bytes that are `there` on a device."""
+    if there is None or (size := needed(run, replicas, layout)) <= there:
+        return
+    has = f"{there / 1e9:,.1f} GB{f' on {device}' if device.type == 'cuda' else ''}"
+    what = f"{replicas} of {run.n} replicas" if 0 < replicas < run.n else "this run"
+    smaller = "n or model" if run.dtype == "float32" else "n or model, or dtype=float32"
+    raise ConfigError(f"memory: got {has}; expected about {size / 1e9:,.1f} GB for {what}: take a smaller {smaller}")

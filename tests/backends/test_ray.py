@@ -347,3 +347,32 @@ def test_actors_and_tasks_know_the_users_own_files(small, tmp_path):
     close(RayBackend(actors=2, device="cpu").train(run), LocalBackend("cpu").train(run))
     summary = conduct(find_study(str(tmp_path / "study.py")), out=tmp_path / "out", backend=RayBackend(device="cpu"))
     assert (summary["runs"], summary["trained"]) == (2, 2)
+
+
+@pytest.mark.cluster
+@pytest.mark.skipif(torch.cuda.is_available(), reason="the node's GPUs must be unusable")
+@pytest.mark.usefixtures("cluster")
+def test_a_cluster_without_gpus_is_asked_for_some_and_those_that_torch_cannot_use_are_an_error(small):
+    """The test is the autoscaler: it adds a node once Ray shows the demand."""
+    import ray
+
+    address, seen, nodes = ray.get_runtime_context().gcs_address, Seen(), []
+    with pytest.raises(BackendError, match=r"0 of 2 GPUs.*scale_wait"):
+        RayBackend(2, address, "cuda", wait=0, scale_wait=1).train(small())
+
+    def scale():
+        while not any(group["state"] == "PENDING" for group in ray.util.placement_group_table().values()):
+            time.sleep(0.1)
+        options = f"--address={address}", "--num-cpus=2", "--num-gpus=2", "--object-store-memory=100000000", "--block"
+        command = [sys.executable, "-m", "ray.scripts.scripts", "start", "--node-ip-address=127.0.0.1", *options]
+        nodes.append(subprocess.Popen(command, start_new_session=True))
+
+    threading.Thread(target=scale, daemon=True).start()
+    try:
+        with pytest.raises(BackendError, match=r"torch sees no GPU here \(NVIDIA driver"):
+            RayBackend(2, address, "cuda", scale_wait=120).train(small(), (seen,))
+    finally:
+        for node in nodes:
+            node.terminate()
+            node.wait()
+    assert [event for event, _ in seen.events] == ["scaling"]

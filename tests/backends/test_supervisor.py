@@ -5,14 +5,16 @@ import random
 import signal
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 import torch
 
 from dsgd.backends.processes import ChildPlace
 from dsgd.backends.recording import recorded
-from dsgd.backends.supervisor import BackendError, PlaceLost, Terms, supervise
+from dsgd.backends.supervisor import Attempt, Audience, BackendError, PlaceLost, Terms, supervise
 from dsgd.backends.worker import Hello, VersionError, hello
+from dsgd.training.fingerprint import data_digest
 from tests.helpers.fleets import Keeping, Seen, undisturbed
 from topologies import Static, Topology
 
@@ -176,3 +178,19 @@ def test_too_many_losses_end_the_run_with_a_sentence(small):
     with pytest.raises(BackendError, match=r"process \d+ is gone \(exit status -9\); gave up after 1 restart "):
         supervise(fleet, Terms(2, device="cpu", timeout=5, restarts=1), run, (seen,))
     assert [details["restarts_left"] for _, details in seen.events] == [1, 0]
+
+
+def test_the_workers_of_a_node_get_neighbouring_blocks(small):
+    """In whatever order the cluster started them."""
+    run, held = small(n=8), {"a": [], "b": []}
+
+    def place(host):
+        def ask(method, *given):
+            if method == "begin":
+                held[host] += given[0].blocks[given[1]]
+            return lambda seconds: {"hello": hello(), "data_digest": data_digest(run)}.get(method)
+
+        return SimpleNamespace(host=host, ask=ask)
+
+    Attempt([*map(place, "abab")], Terms(4), run, Audience((), None, None))._begin()
+    assert held == {"a": [0, 1, 2, 3], "b": [4, 5, 6, 7]}

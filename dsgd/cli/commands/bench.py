@@ -14,7 +14,7 @@ from dsgd.cli.options import (
 def bench(
     full: Annotated[bool, typer.Option("--full", help="Run all workloads instead of the main ones.")] = False,
     compare: Annotated[bool, typer.Option("--compare", help="Also time other installed simulators.")] = False,
-    device: Annotated[str, typer.Option("--device", metavar="cpu|cuda", help="Device to compute on.")] = "cpu",
+    device: Annotated[str, typer.Option("--device", metavar="cpu|cuda[:K]", help="Device to compute on.")] = "cpu",
     seconds: Annotated[float, typer.Option(help="Seconds for each workload.")] = 10.0,
     out: Annotated[
         Path | None, typer.Option(metavar="DIR", help="Folder for speed.json, speed.md and speed.svg.")

@@ -5,7 +5,7 @@ BIN := $(VENV)/bin
 # Keep compiled modules where a machine is set to compile them at every start.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test lowest slow fuzz cluster chaos lint lock check data results wheel-check track-check image-check bench docs pictures clean
+.PHONY: demo test lowest slow simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check image-check bench docs pictures clean
 
 demo: $(VENV)/installed
 	$(BIN)/dsgd study equivalence --preset demo
@@ -27,6 +27,10 @@ lowest:
 
 slow: $(VENV)/installed-dev
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -n auto --maxprocesses 4 -m "slow and not gpu and not cluster and not chaos"
+
+# The tests for GPUs without a card; needs g++ and a CPU build of torch.
+simulated-gpu: $(VENV)/installed-dev
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m gpu --simulated-gpu tests/gpu
 
 # Malformed inputs: configurations (DSGD_FUZZ of them, from DSGD_FUZZ_FROM on), files, folders, plug-ins, command lines.
 fuzz: $(VENV)/installed-dev

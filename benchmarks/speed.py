@@ -41,7 +41,7 @@ def contenders(workload: Workload, simulation: Simulation) -> dict[str, Step]:
     copied = torch.empty_like(params.matrix)
     found: dict[str, Step] = {
         "ours": advancing(simulation),
-        "without gossip": advancing(simulation_of(workload, simulation.train.x.device.type, local_steps=10**9)),
+        "without gossip": advancing(simulation_of(workload, str(simulation.train.x.device), local_steps=10**9)),
         "kernels": lambda: batch.loss_and_grad(params),
         "copy": lambda: copied.copy_(params.matrix),
         "centralised": centralised(simulation),
@@ -71,8 +71,8 @@ def timed(steps: Mapping[str, Step], seconds: float, device: str = "cpu") -> dic
         for name, step in steps.items():
             start = time.perf_counter()
             step()
-            if device == "cuda":
-                torch.cuda.synchronize()
+            if device.startswith("cuda"):
+                torch.cuda.synchronize(device)
             if rounds >= WARM_UP:
                 taken[name].append(time.perf_counter() - start)
         rounds += 1

@@ -11,6 +11,7 @@ from dsgd.reports import Series, log_log
 from dsgd.storage.files import write_atomically
 from dsgd.storage.run_folder import environment, to_json
 
+from . import gpu_speed
 from .memory import peak
 from .speed import Contenders, measured
 from .workloads import Workload
@@ -36,7 +37,8 @@ FULL = (
 )
 ON_GPU = (
     *(Workload(n=n) for n in (16, 256, 1024)),
-    *(Workload("resnet18", n=n) for n in (16, 64)),
+    *(Workload("resnet18", n=n) for n in (1, 16)),
+    Workload("transformer"),
 )
 
 
@@ -46,7 +48,7 @@ def rows(
     """One row a workload, told of in a line when it is measured; memory is measured on the CPU only."""
     for workload in workloads:
         row = measured(workload, seconds, device, others)
-        row |= peak(workload) if device == "cpu" else {}
+        row |= peak(workload) if device == "cpu" else gpu_speed.on_gpu(workload, seconds, device)
         tell(line(row))
         yield row
 
@@ -67,7 +69,8 @@ def table(found: Sequence[Mapping[str, Any]]) -> str:
     head = ["model", "n", "B", "graph", "threads", "ms a step", "quartiles", "x floor", "x centralised", "gossip"]
     head += ["peak / ensemble, to worst", "replica-steps/s", *(f"{name}, x ours" for name in others)]
     lines = [head, ["---"] * len(head), *([*_cells(row), *_faster(row, others)] for row in found)]
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines) + "\n"
+    of_gpu = "\n" + gpu_speed.table(found) if found and "over_plain" in found[0] else ""
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in lines) + of_gpu
 
 
 def _cells(row: Mapping[str, Any]) -> list[str]:

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from dsgd.data import DataSet, Examples
-from dsgd.models import Cnn, Mlp, Model, ResNet8, ResNet18
+from dsgd.models import Cnn, Mlp, Model, ResNet8, ResNet18, Transformer
 from dsgd.training import Constant, Run, Task
 from topologies import Static, Topology
 
@@ -22,6 +22,7 @@ MODELS: dict[str, tuple[Model, tuple[int, ...]]] = {
     "cnn": (Cnn(), (1, 28, 28)),
     "resnet8": (ResNet8(), (3, 32, 32)),
     "resnet18": (ResNet18(), (3, 32, 32)),
+    "transformer": (Transformer(width=384, depth=6, heads=6), (64,)),  # 10.7 million parameters
 }
 
 
@@ -38,7 +39,7 @@ class Workload:
     def run(self) -> Run:
         model, shape = MODELS[self.model]
         return Run(
-            task=Task(Noise(shape)),
+            task=Task(Noise(shape, tokens=isinstance(model, Transformer))),
             model=model,
             topology=Static(Topology(self.graph, self.n)),
             learning_rate=Constant(LR),
@@ -52,9 +53,10 @@ class Noise:
     """Random inputs and labels: how long a step takes does not depend on what they show."""
 
     shape: tuple[int, ...]
+    tokens: bool = False
 
     def load(self) -> DataSet:
         stream = np.random.default_rng(0)
         x = stream.random((EXAMPLES, *self.shape), dtype=np.float32)
-        examples = Examples(x, stream.integers(10, size=EXAMPLES))
-        return DataSet(examples, examples, 10, "noise")
+        examples = Examples(np.floor(10 * x) if self.tokens else x, stream.integers(10, size=EXAMPLES))
+        return DataSet(examples, examples, 10, "noise", tokens=self.tokens)

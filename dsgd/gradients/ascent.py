@@ -25,12 +25,15 @@ def adaptively_moved(
     """
     import torch
 
-    ones = None if scaled is None else (~scaled).nonzero()[:, 0]
+    # Indices are faster than a mask, but to count them the host would wait for a GPU.
+    ones = None if scaled is None or scaled.is_cuda else (~scaled).nonzero()[:, 0]
 
     def moved(out: Tensor, w: Tensor, h: Tensor, radius: Tensor) -> None:
         size = w.abs()
         if ones is not None:
             size.add_(xi).index_fill_(1, ones, 1.0)
+        elif scaled is not None:
+            size.add_(xi).masked_fill_(~scaled, 1.0)
         torch.mul(size, h, out=out)
         length = out.norm(dim=1, keepdim=True) + TINY
         torch.addcmul(w, out.mul_(size), radius / length, out=out)

@@ -36,9 +36,10 @@ class Consensus:
 
     def __call__(self, snapshot: Snapshot) -> Values:
         matrix, peers = snapshot.params.matrix, snapshot.peers
-        squares = peers.joined(squared_distances(matrix, snapshot.centre if peers.communicator else None))
+        centre = peers.mean(matrix)
+        squares = peers.joined(squared_distances(matrix, centre if peers.communicator else None))
         trace = float(squares.mean())
-        mean = snapshot.params.like(snapshot.centre.to(matrix.dtype))
+        mean = snapshot.params.like(centre.to(matrix.dtype))
         apart = {name: mean - twin for name, twin in snapshot.twins.items()}
         distances: Values = {f"{name}_distance": float(trees.norm(offset)) for name, offset in apart.items()}
         if self.offsets:

@@ -99,11 +99,6 @@ class Snapshot:
     test_shards: tuple[Tensor, ...] | None = None
     peers: Peers = ALONE
 
-    @cached_property
-    def centre(self) -> Tensor:
-        """Return the mean (1, d) of all workers' replicas; in float64 if there are several workers."""
-        return self.peers.mean(self.params.matrix)
-
     def judged(self) -> Judged:
         """Return the models for an evaluation: the replicas, their mean and the twins.
 
@@ -111,7 +106,7 @@ class Snapshot:
         examples. The twins have their own.
         """
         params, network = self.params, self.network
-        mean = params.like(self.centre.to(params.matrix.dtype, copy=True))
+        mean = params.like(self.peers.mean(params.matrix).to(params.matrix.dtype))
         if self.statistics is None:  # of an ensemble that was saved without them: the examples' own are used
             return Judged(network if network.statistics_layout.d else network.judging, params, mean, self.twins)
 

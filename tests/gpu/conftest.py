@@ -21,3 +21,10 @@ def gpu(request):
     install()
     with Gpu() as simulated:
         yield simulated
+
+
+@pytest.fixture
+def no_waiting():
+    """A call from which on, for the rest of the test, whatever waits for the device is an error."""
+    yield lambda: torch.cuda.set_sync_debug_mode("error")
+    torch.cuda.set_sync_debug_mode("default")

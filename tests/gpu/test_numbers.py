@@ -16,13 +16,6 @@ from topologies import OnePeerExponential, Static, Topology
 pytestmark = pytest.mark.gpu
 
 
-@pytest.fixture
-def no_waiting():
-    """A call from which on, for the rest of the test, whatever waits for the device is an error."""
-    yield lambda: torch.cuda.set_sync_debug_mode("error")
-    torch.cuda.set_sync_debug_mode("default")
-
-
 @pytest.mark.parametrize("algorithm", ANYWHERE)
 @pytest.mark.parametrize("model", [Mlp((8,)), Cnn((4,))], ids=["mlp", "cnn"])
 def test_the_numbers_are_the_cpus(small, model, algorithm):

@@ -5,4 +5,10 @@ import pytest
 
 def near(row, **tolerance):
     """A row to compare another with, up to rounding."""
-    return {name: value if isinstance(value, str) else pytest.approx(value, **tolerance) for name, value in row.items()}
+
+    def about(value):
+        if isinstance(value, list):
+            return [*map(about, value)]
+        return value if isinstance(value, str | None) else pytest.approx(value, **tolerance)
+
+    return {name: about(value) for name, value in row.items()}

@@ -1,0 +1,117 @@
+"""Every part runs on a GPU, gives the CPU's numbers where it draws nothing there, and keeps the host from waiting."""
+
+from dataclasses import replace
+
+import pytest
+import torch
+from torch import nn
+
+import dsgd
+from dsgd.data import Digits, EmergingClasses, NoData, Text, Xor
+from dsgd.gossip import Local
+from dsgd.metrics import Drift
+from dsgd.models import Cosine, Mlp
+from dsgd.training.registry import KINDS
+from dsgd.training.simulation import Simulation
+from tests.helpers.rows import near
+from tests.models.test_any_module import MODULES
+
+pytestmark = pytest.mark.gpu
+
+TEXT = Text(train_size=64, test_size=8, context=4)
+NEEDS = {  # beside the part's name
+    "two_layer": {"task": Xor(test_size=8)},
+    "sim_bn": {"task": Xor(test_size=8)},
+    "quadratic": {"task": NoData(), "batch_size": 1},
+    "quadratic_regression": {"task": NoData(), "batch_size": 1},
+    "neural_lm": {"task": TEXT},
+    "transformer": {"task": TEXT},
+    "gpt": {"task": replace(TEXT, labels="each")},
+    "resnet18": {"n": 1},
+    "d2": {"graph": "path"},
+    "relay_sgd": {"graph": "path"},
+    "partial": {"gossip": {"name": "partial", "share": 0.5}},
+    "adaptive": {"learning_rate": "cosine"},
+    "repeated": {"gossip": {"name": "repeated", "times": 2}},
+    "until": {"gossip": {"name": "until", "trace_xi": 1e-6}},
+    "phases": {"gossip": {"name": "phases", "gossips": ["once", "adaptive"], "starts": [3]}},
+}
+KINDS_OF_PARTS = {kind: kind for kind in ("model", "gradient", "algorithm", "gossip")} | {"augmentation": "augment"}
+CASES = {
+    name: {field: [name] if field == "augment" else name} | NEEDS.get(name, {})
+    for kind, field in KINDS_OF_PARTS.items()
+    for name in KINDS[kind].table
+}
+CASES |= {name: {"optimizer": name} for name in ("adamw", "lamb")}
+CASES |= {
+    f"{name}, {n}": {"topology": {"graph": "ring", "n": n, "schedule": name}, "batch_size": 1}
+    for name in ("random_matching", "permuted")
+    for n in (4, 200)
+}
+BATCH_NORM = {"model": {"name": "resnet8", "norm": "batch"}}
+CASES |= {
+    "torch's optimizer": {"optimizer": torch.optim.Adam},
+    "twins": {"model": "cnn", "twins": ["centralized", "average_direction_sam"]},
+    "batch norm, sam": BATCH_NORM | {"gradient": "sam"},
+    "micro-batches": BATCH_NORM | {"micro_batch_size": 2, "clip_norm": 0.1},
+    "another loss": {"model": "cnn", "gradient": "csam"},
+    "unequal batches": {"task": {"name": "digits", "train_size": 62, "partition": "shards"}, "batch_size": "full"},
+    "quarantine": {"not_finite": "quarantine"},
+}
+DRIFT = {
+    "task": EmergingClasses(Digits(train_size=200, test_size=200), base=8),
+    "model": Cosine(Mlp((8,), "relu", "batch")),
+    "metrics": [Drift(method="rsgs", batch_size=16, examples=32, replicas=2)],
+}
+DRAW = ("random_direction", "average_direction", "tram")
+DECIDE_BY_NUMBERS = ("until", "quarantine", "torch's optimizer")
+
+
+def last_state(run, device, before_last=lambda: None):
+    simulation = Simulation(run, Local(run.n), torch.device(device))
+    world = simulation.advance(simulation.advance(simulation.start()))
+    before_last()
+    state = simulation.advance(world).ensemble
+    torch.cuda.set_sync_debug_mode("default")
+    return {name: leaf.cpu() for name, leaf in simulation.leaves(state).items()}
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_a_step(small, no_waiting, name):
+    run = small(**CASES[name])
+    found = last_state(run, "cuda", *([] if name in DECIDE_BY_NUMBERS else [no_waiting]))
+    torch.testing.assert_close(found, last_state(run, "cuda" if name in DRAW else "cpu"), rtol=1e-7, atol=1e-9)
+
+
+@pytest.mark.parametrize("name", KINDS["metric"].table)
+def test_a_metric(small, name):
+    """But for the scores of noise that is drawn on the device."""
+    parts = DRIFT if name == "drift" else {"task": Digits(train_size=64, test_size=40), "metrics": [name]}
+    run = small(steps=3, optimizer="adamw", lr=0.01, **parts)
+    on_gpu, on_cpu = (dsgd.train(run, device=device).history[-1] for device in ("cuda", "cpu"))
+    on_cpu |= {
+        key: on_gpu[key] for key in on_cpu if name == "uncertainty" and ("isotropic" in key or "leafwise" in key)
+    }
+    assert on_gpu == near(on_cpu, rel=0.05 if name == "equivalence" else 1e-4, abs=1e-7)
+
+
+@pytest.mark.parametrize("name", [name for name in MODULES if "lstm" not in name and name != "gru"])
+def test_a_users_module_repeats_its_numbers_whatever_was_drawn_before(small, name):
+    run = small(model=MODULES[name], n=2)
+    once = last_state(run, "cuda")
+    torch.rand(5, device="cuda")
+    torch.testing.assert_close(last_state(run, "cuda"), once)
+
+
+class Clamping(nn.Conv2d):
+    """A layer whose Python decides by numbers, which no graph can repeat."""
+
+    def forward(self, x):
+        return super().forward(x if float(x.mean()) > 0.3 else -x)
+
+
+def test_a_module_that_reads_numbers_is_not_captured_even_if_it_says_that_it_can_be(small):
+    module = nn.Sequential(Clamping(1, 10, 8), nn.Flatten())
+    module.capturable = True
+    run = small(model=module)
+    torch.testing.assert_close(last_state(run, "cuda"), last_state(run, "cpu"))

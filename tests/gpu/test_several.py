@@ -1,0 +1,85 @@
+"""Several GPUs: each run and worker stays on its own, and together they give the numbers of one."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import torch
+
+import dsgd
+from benchmarks.simulated_gpu import Gpu, install
+from dsgd.backends import worker
+from dsgd.backends.processes import ProcessesBackend
+from dsgd.ensemble.rng import normal_rows
+from dsgd.training.loop import simulate
+from dsgd.training.memory import needed
+from dsgd.training.simulation import Simulation
+from tests.helpers.fleets import Keeping, close
+from tests.helpers.post import everywhere
+
+pytestmark = pytest.mark.gpu
+BLOCKS = (0, 3), (1, 2)
+
+
+@pytest.fixture
+def run(small):
+    return small(model="cnn", steps=4, metrics=["consensus", "accuracy", "gradient_noise"], optimizer="adamw", lr=0.01)
+
+
+def test_a_process_for_each_card_gives_the_local_numbers(run, request):
+    if request.config.getoption("--simulated-gpu"):
+        pytest.skip("NCCL needs real cards")
+    close(ProcessesBackend().train(run), dsgd.train(run, device="cpu"), 1e-7)
+
+
+@pytest.mark.usefixtures("gpu")
+def test_a_numbered_gpu_is_taken_and_the_current_one_stays(run, tmp_path):
+    install(count=4)
+    assert {leaf.device.index for leaf in dsgd.train(run, device="cuda:2").params.values()} == {2}
+    assert torch.cuda.current_device() == 0
+    dsgd.train(run, device="cuda:3", out=tmp_path / "run", checkpoint_every=2)
+    close(dsgd.load(tmp_path / "run"), dsgd.train(run, device="cpu"), 1e-7)
+
+
+@pytest.mark.usefixtures("gpu")
+def test_workers_whose_messages_stay_on_gpus_leave_checkpoints_and_results_on_the_host(run, monkeypatch):
+    monkeypatch.setattr("dsgd.ensemble.transfers.BLOCK", 2**14)
+    keeper, expected = Keeping(2), dsgd.train(run, device="cpu")
+
+    def work(place):
+        install()
+        place.transport.device = torch.device("cuda")
+        with Gpu():
+            return simulate(Simulation(run, place, place.transport.device), keeper=keeper)
+
+    close(everywhere(BLOCKS, work)[0], expected, 1e-7)
+    assert not keeper.worlds[0].ensemble.params.matrix.is_cuda
+
+
+def outcomes(run, memory):
+    """Those of two workers, which are threads here, on GPUs of so many bytes."""
+    job, store = worker.Job(run, BLOCKS, "cuda", "gloo", 1, 60, 60, None, 2), torch.distributed.HashStore()
+
+    def work(me):
+        install(count=2, memory=memory)
+        with Gpu():
+            worker.train(sitting := worker.Sitting(), job, me, "127.0.0.1", store, None)
+        return sitting.outcome
+
+    with ThreadPoolExecutor(2) as pool:
+        return list(pool.map(work, (0, 1)))
+
+
+@pytest.mark.usefixtures("gpu")
+def test_a_worker_needs_room_for_its_own_replicas_on_its_own_gpu(run):
+    close(outcomes(run, needed(run) - 1)[0].result, dsgd.train(run, device="cpu"), 1e-7)
+    said = outcomes(run, needed(run) // 3)[1].sentence
+    assert "on cuda:1" in said
+    assert "2 of 4 replicas" in said
+
+
+@pytest.mark.parametrize("d", [20_000, 2**21])
+def test_a_replicas_noise_is_its_own_whichever_rows_are_drawn_with_it(d):
+    rows, some = [(0, 0), (0, 1), (0, 2), (0, 209), (1, 0)], [4, 1, 3]
+    whole = normal_rows(torch.empty(5, d, device="cuda"), rows, "noise")
+    assert torch.equal(normal_rows(whole[some], [rows[j] for j in some], "noise"), whole[some])
+    torch.testing.assert_close(whole.cpu().cov(), torch.eye(5), atol=0.05, rtol=0)

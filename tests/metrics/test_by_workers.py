@@ -1,0 +1,87 @@
+"""Workers that measure their own replicas report the row of one process, and send no replicas for it."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+
+import pytest
+import torch
+
+import dsgd
+from dsgd.data import per_replica
+from dsgd.gossip import Distributed, Local
+from dsgd.gossip.distributed.transport import Gloo
+from dsgd.metrics import METRICS, Accuracy, Consensus
+from dsgd.metrics.peers import Peers, by_workers
+from dsgd.training.loop import measured
+from dsgd.training.simulation import Simulation
+from tests.data.test_forms_of_data import PARTS
+from tests.helpers.post import everywhere
+from tests.helpers.rows import near
+
+SHARED = [kind() for kind in METRICS.values() if by_workers(kind())]
+BLOCKS = (0, 3), (1,), (2, 4)
+NORMED = {"model": {"name": "mlp", "norm": "batch"}, "twins": ["centralized"]}
+CASES = {
+    "shards and gauges": {"task": {"name": "digits", "partition": "shards"}, "gradient": "tram"},
+    "statistics": NORMED | {"running_statistics": "local"},
+    "recalibrated": NORMED | {"running_statistics": "recalibrate"},
+    "own tests": {"task": per_replica([*PARTS, *PARTS[1:]], tests=[*PARTS[1:], *PARTS])},
+    "no accuracy": {"task": "no_data", "model": "quadratic", "batch_size": 1, "metrics": [Accuracy()]},
+}
+
+
+def rows_of(run, lost=()):
+    """The measurement of one state by three workers, and by one process."""
+    alone = Simulation(run, Local(run.n), torch.device("cpu"))
+    world = alone.advance(alone.advance(alone.start()))
+    world.ensemble.params.matrix[list(lost), 5] = torch.nan
+
+    def work(place):
+        simulation = Simulation(run, place, torch.device("cpu"))
+        return measured(simulation, simulation.part(world), run.metrics)
+
+    return everywhere(BLOCKS, work)[0], measured(alone, world, run.metrics)
+
+
+@pytest.mark.parametrize("lost", [(), (1, 3)], ids=["all", "a worker's only replica in quarantine"])
+@pytest.mark.parametrize("name", CASES)
+def test_the_row_is_that_of_one_process(small, monkeypatch, name, lost):
+    monkeypatch.delattr(Distributed, "collect")
+    monkeypatch.setattr("dsgd.metrics.accuracy.EXAMPLES_AT_ONCE", 200)
+    monkeypatch.setattr("dsgd.ensemble.transfers.BLOCK", 2**10)
+    found, expected = rows_of(small(n=5, not_finite="quarantine", **{"metrics": SHARED} | CASES[name]), lost)
+    assert list(found) == list(expected)
+    assert found == near(expected, rel=1e-11, abs=1e-13)
+
+
+@dataclass(frozen=True)
+class Last(Consensus):
+    def __call__(self, snapshot):
+        return {"last": snapshot.params.matrix[:, -1].tolist()}
+
+
+def test_a_users_subclass_gets_all_replicas(small, monkeypatch):
+    monkeypatch.setattr("dsgd.ensemble.transfers.BLOCK", 2**10)
+    found, expected = rows_of(small(n=5, metrics=(Last(), Accuracy()), not_finite="quarantine"), [1])
+    assert len(found["last"]) == 4
+    assert found == near(expected, rel=1e-11)
+
+
+def test_a_worker_that_measures_for_longer_than_the_timeout_is_not_lost():
+    store = torch.distributed.HashStore()
+
+    def work(me):
+        peers = Peers(Distributed(((0,), (1,)), Gloo(store, me, 2, "127.0.0.1", 1.5)), (0, 1))
+        time.sleep(2 * me)
+        return peers.joined(torch.tensor([me])).tolist()
+
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(work, (0, 1))) == [[0, 1], [0, 1]]
+
+
+def test_fewer_examples_for_the_replicas_leave_the_mean_models_numbers(small):
+    metrics = Accuracy(), Accuracy(replica_examples=10), Accuracy(train_examples=10)
+    full, fewer, ten = (dsgd.train(replace(small(steps=2), metrics=(one,))).history[-1] for one in metrics)
+    assert fewer["train_loss_mean_model"] == full["train_loss_mean_model"]
+    assert fewer["train_loss_replicas_mean"] == ten["train_loss_replicas_mean"] != full["train_loss_replicas_mean"]

@@ -21,7 +21,7 @@ from dsgd.reports.figures import Figure
 from dsgd.reports.pages import Table
 from dsgd.reports.plots import Series, curves
 from dsgd.statistics import mean_interval
-from dsgd.study.histories import History, Sample, band, cell, one_a_seed, power, sample
+from dsgd.study.histories import History, Sample, band, cell, mean, one_a_seed, power, sample
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
@@ -124,12 +124,25 @@ class Measured:
         """Return the median of the available values; None if there are none."""
         return median(self.available) if self.available else None
 
+    def reduce(self, setting: str, of: Callable[[Sequence[float]], float] = fmean) -> Measured:
+        """Reduce the available values over a setting such as the step, by default to their mean; None without any."""
+        lines = {key: [y for y in line.values() if y is not None] for key, line in self._along(setting).items()}
+        return Measured({key: of(values) if values else None for key, values in lines.items()})
+
+    def best(self, setting: str) -> Any:
+        """Return the value of a setting, such as a learning rate, with the highest mean; of equal ones the first.
+
+        Raises:
+            InputError: No value is available.
+        """
+        means = {at: found for at, values in self._by(setting).items() if (found := mean(values)) is not None}
+        if not means:
+            raise InputError(f"{setting}: got no run with a value; expected at least one to choose the best")
+        return max(means, key=means.__getitem__)
+
     def power(self, setting: str) -> Measured:
         """Return the slopes in log-log scale over a setting such as a learning rate, by the settings that are left."""
-        lines: dict[Key, dict[float, float | None]] = {}
-        for key, value in self.values.items():
-            lines.setdefault(key.without([setting]), {})[key[setting]] = value
-        return Measured({key: power([*line], [*line.values()]) for key, line in lines.items()})
+        return Measured({key: power([*line], [*line.values()]) for key, line in self._along(setting).items()})
 
     def band(self, label: str, setting: str) -> Series:
         """Return a curve over a setting: the median at each of its values, with a band from minimum to maximum."""
@@ -177,6 +190,13 @@ class Measured:
         for key, value in self.values.items():
             found.setdefault(key[setting], []).append(value)
         return found
+
+    def _along(self, setting: str) -> dict[Key, dict[Any, float | None]]:
+        """Return the values over a setting, by the settings that are left."""
+        lines: dict[Key, dict[Any, float | None]] = {}
+        for key, value in self.values.items():
+            lines.setdefault(key.without([setting]), {})[key[setting]] = value
+        return lines
 
     def _paired(self, other: Measured | float, of: Callable[[float, float], float | None]) -> Measured:
         if isinstance(other, Measured):
@@ -232,6 +252,10 @@ class Results(Mapping[Key, History]):
             raise InputError(f"got no run with {Key(**settings)}; expected settings of one of {len(self)} runs")
         return Results(found, self._recorded)
 
+    def after_start(self) -> Results:
+        """Return the runs without their measurements at step 0, where nothing is trained yet."""
+        return Results({key: [row for row in rows if row["step"] > 0] for key, rows in self.items()}, self._recorded)
+
     def result(self, **settings: Any) -> Result:
         """Return the result of the run with these settings, as `dsgd.train` returns it.
 
@@ -272,6 +296,18 @@ class Results(Mapping[Key, History]):
     def final(self, column: str, **settings: Any) -> Measured:
         """Return the last value of a column in each run, of those with these settings."""
         return self.measure(partial(_last, column), **settings)
+
+    def final_or(self, diverged: float, column: str, **settings: Any) -> Measured:
+        """Return the same as `final`, but a fixed value for runs that diverged, such as the accuracy of chance."""
+        return self.measure(lambda rows: diverged if "diverged" in rows[-1] else _last(column, rows), **settings)
+
+    def means(self, *columns: str) -> list[float | None]:
+        """Return the mean of each column's last values, for a row of a table; None if no run has one."""
+        return [self.final(column).mean for column in columns]
+
+    def medians(self, *columns: str) -> list[float | None]:
+        """Return the median of each column's last values, for a row of a table; None if no run has one."""
+        return [self.final(column).median for column in columns]
 
     def course(self, column: str, **settings: Any) -> Measured:
         """Return all values of a column in the runs with these settings; `step` becomes one of their settings."""

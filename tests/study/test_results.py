@@ -137,3 +137,32 @@ def test_a_sweep_trains_what_its_folder_lacks(small, tmp_path, monkeypatch):
             again.result(lr=0.1)
     with pytest.raises(StudyError):
         dsgd.sweep([small(steps=3)], tmp_path / "sweep")
+
+
+def test_a_course_is_reduced_over_its_available_values(found):
+    losses = found.course("loss", method="sgd")
+    assert losses.reduce("step").values == {Key(seed=1): 5.0, Key(seed=2): 5.5, Key(seed=4): 6.5}
+    assert losses.reduce("seed", max).values == {Key(step=0): 9.0, Key(step=5): 4.0}
+    assert [*found.course("sharpness", method="sam").reduce("step").values.values()] == [1.0, None, 1.0]
+
+
+def test_the_start_can_be_left_out(found):
+    assert found.after_start().course("loss", method="sgd").available == [1.0, 2.0, 4.0]
+
+
+def test_the_best_setting_is_the_first_with_the_highest_mean():
+    scores = {0.8: (None, None), 0.4: (-1.0, -9.0), 0.2: (-3.0, None), 0.1: (-2.0, -4.0)}
+    assert Measured(grid(lambda lr, seed: scores[lr][seed], lr=scores, seed=[0, 1])).best("lr") == 0.2
+    with pytest.raises(InputError, match="lr: "):
+        Measured({Key(lr=0.1): None}).best("lr")
+
+
+def test_a_diverged_run_has_the_fixed_value_whatever_it_measured(found):
+    diverged = {Key(method="sam", seed=2): [*rows("sam", 2), {"step": 6, "diverged": 1.0}]}
+    assert Results({**found, **diverged}).final_or(99.0, "loss", method="sam").available == [2.0, 99.0, 5.0]
+
+
+def test_means_and_medians_have_a_cell_for_each_column(found):
+    runs = found.select(method="sam")
+    assert runs.means("loss", "sharpness", "absent") == [pytest.approx(10 / 3), 1.0, None]
+    assert runs.medians("loss", "absent") == [3.0, None]

@@ -12,12 +12,7 @@ Measured   Digits with Gaussian noise on their pixels, a ReLU network with batch
 Controls   SGD must be overconfident and mend by a temperature; how the mean model gets its statistics must not matter.
            SGD with CSAM's weight and rho 0 is no SAM. C-SGD with each replica's own batch statistics (the complete
            graph) shares the ring's small batches and not its spread.
-Expect     The bars met: in the pilot SGD has an ECE of 5.8 points, its loss weighed 4.0, SAM(1) and CSAM(0.5) 3.2.
-           D-SGD calibrated by its small batches: it has 3.9, C-SGD on them 3.6. Refuted that the radii of one model
-           suit mini-batches of 8: SAM(1) leaves 77 % accuracy and 30 points, SAM(0.1) 2.5. Whether CSAM has a better
-           ECE than its weight alone may stay open; its NLL is better.
-Seeds      Criteria are the bars of a reproduction with current-batch statistics; the others were set on seeds 0 to 3
-           (pilots/calibration.json). They are judged on seeds from 800 on.
+Expect     The bars are met, and D-SGD is calibrated by its small batches. Refuted that one model's radii suit them.
 Takes      smoke 3 seconds; standard 5 minutes on 2 cores, 10 where the seeds are doubled; long (Fashion-MNIST) about an
            hour, not timed; paper is for a GPU, not timed.
 """

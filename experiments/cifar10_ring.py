@@ -100,7 +100,7 @@ def _best(settings: Settings, found: Results, method: str, alpha: float) -> floa
     """The learning rate with the highest accuracy on held-out images; of equal ones the first."""
     if len(settings.lrs) == 1:
         return settings.lrs[0]
-    return max(settings.lrs, key=lambda lr: _accuracy(found, method, alpha, "tuning", lr=lr).mean or 0.0)
+    return _accuracy(found, method, alpha, "tuning").best("lr")
 
 
 def _run(settings: Settings, data: DataSource, method: str, alpha: float, lr: float, seed: int) -> Run:
@@ -121,10 +121,9 @@ def _run(settings: Settings, data: DataSource, method: str, alpha: float, lr: fl
     )
 
 
-def _accuracy(found: Results, method: str, alpha: float, part: str = "verdict", **more: float) -> Measured:
+def _accuracy(found: Results, method: str, alpha: float, part: str = "verdict") -> Measured:
     """In percent; a run that diverged has the accuracy of chance."""
-    chosen: dict[str, Any] = {"part": part, "method": method, "alpha": alpha, **more}
-    return found.measure(lambda rows: 0.1 if "diverged" in rows[-1] else rows[-1].get(ACCURACY), **chosen).percent
+    return found.final_or(0.1, ACCURACY, part=part, method=method, alpha=alpha).percent
 
 
 def report(settings: Settings, found: Results) -> Report:

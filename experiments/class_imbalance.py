@@ -13,14 +13,7 @@ Bars       A reproduction's, of the same network, data and knobs. Two of its bar
            points on the few-shot classes and 0.7 on SAM in all: no test, and so no claims here.
 Controls   A radius so large that it ruins the few-shot classes; a tail without the medium classes must not help these
            as one with them does; label skew alone must not change D-SGD, or its ring would be no baseline.
-Expect     The pilot: all bars are met. ImbSAM gains 4.9 points on the few-shot classes, re-weighting alone 3.4, ImbSAM
-           with it 4.3 more, a tail of these classes alone 9.5; SAM does not leave them: 1.4. On the ring ImbSAM gains
-           7.3. Local counts at the same eta make most classes tails and gain less; against eta / n they gain as much
-           in all, of a smaller tail, and a point less than global counts gain of a small one. Refuted from weights as
-           PyTorch draws them, 2.45 times smaller beside the same radius: the few-shot classes lose 4.9 points.
-Seeds      The reproduction tells neither start nor scale of the inputs: of six pairs tried on seeds 0 to 9 the one
-           nearest to its accuracies was taken, and these seeds set the criteria of ring and controls. The pilot's are
-           0 to 31, at a second look (pilots/class_imbalance.json); the verdict's are from 800 on.
+Expect     All bars are met. ImbSAM helps on the ring too, but not from a small start. SAM itself helps a little.
 Takes      smoke 4 seconds; standard 3 minutes on 2 cores, 5 where the seeds are doubled; long (Fashion-MNIST) by
            its first steps 20 or 45; paper is for a GPU, and was never timed.
 """
@@ -36,8 +29,10 @@ from dsgd.data import Cifar10, Digits, Dirichlet, FashionMnist, Iid, LongTail
 from dsgd.gradients import Gradient, ImbSam, Plain, Sam
 from dsgd.metrics import Accuracy, ClassAccuracy, Consensus, Gauges
 from dsgd.models import Mlp, Model, ResNet18
-from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories
+from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import seeds_of
+from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
 
@@ -137,8 +132,11 @@ def _run(settings: Settings, place: str, method: str, seed: int) -> Run:
     n = settings.n if place == RING else 1
     each = settings.batch_size // n
     steps = ceil(settings.epochs * int(settings.data.counts(10).sum()) / settings.batch_size)
+    data = settings.data
+    if not settings.as_published:
+        data = replace(data, source=own_split(data.source, seed), split=seed)
     return Run(
-        task=Task(_data(settings, seed), Dirichlet(settings.alpha, each) if n > 1 else Iid()),
+        task=Task(data, Dirichlet(settings.alpha, each) if n > 1 else Iid()),
         model=settings.small if settings.small and place == SMALL else settings.model,
         topology=Static(Topology("ring", n)),
         gradient=_gradient(settings, method),
@@ -150,14 +148,6 @@ def _run(settings: Settings, place: str, method: str, seed: int) -> Run:
         measure_every=max(1, steps // 4),
         metrics=(Consensus(), Gauges(), Accuracy(every=0), ClassAccuracy(settings.many, settings.few, every=0)),
     )
-
-
-def _data(settings: Settings, seed: int) -> LongTail:
-    data = settings.data
-    if settings.as_published:
-        return data
-    source = replace(data.source, split=seed) if isinstance(data.source, Digits) else data.source
-    return replace(data, source=source, split=seed)
 
 
 def _gradient(settings: Settings, method: str) -> Gradient:
@@ -178,7 +168,7 @@ def _gradient(settings: Settings, method: str) -> Gradient:
 
 def report(settings: Settings, found: Results) -> Report:
     """The claims, and the tables and figures behind them."""
-    claims = [*_claims(settings, found), *_controls(settings, found)]
+    claims = [*_claims(settings, found)]
     published = Table("The published accuracies", ("method", *GROUPS), PUBLISHED, SOURCE)
     tables = (_accuracies(found), _differences(found), published)
     alone, ring = (SAM, IMBSAM, RAREST, SGD_TWICE), (IMBSAM, RAREST, LOCAL, SHARE)
@@ -196,53 +186,44 @@ def _gain(found: Results, group: str, method: str, base: str = SGD, place: str =
 
 
 def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
-    """The first five have the reproduction's bars."""
+    """The first five have the reproduction's bars; the controls come last."""
     gain, ring = partial(_gain, found), partial(_gain, found, place=RING)
-    yield gain(FEW, IMBSAM).sample.claim("Few: ImbSAM above SGD", "claim", 0, None, "Few: ImbSAM - SGD > 0")
-    yield gain(ALL, IMBSAM, SAM).sample.claim("ALL: ImbSAM above SAM", "claim", 0, None, "ALL: ImbSAM - SAM > 0")
-    yield gain(MANY, IMBSAM).sample.claim("Many: little lost", "claim", -2, None, "Many: ImbSAM - SGD >= -2")
-    yield gain(ALL, IMBSAM).sample.claim("ALL: ImbSAM above SGD", "claim", 0, None, "ALL: ImbSAM - SGD > 0")
-    name, words = "ALL: ImbSAM above SGD, tail loss x 2", "tail loss x 2 in both: ALL: ImbSAM - SGD > 0"
-    yield gain(ALL, IMBSAM_TWICE, SGD_TWICE).sample.claim(name, "claim", 0, None, words)
-    yield gain(FEW, SAM).sample.claim("Few: SAM does not help", "claim", None, 0, "Few: SAM - SGD <= 0")
+    yield at_least("Few: ImbSAM above SGD", gain(FEW, IMBSAM), 0, "Few: ImbSAM - SGD > 0")
+    yield at_least("ALL: ImbSAM above SAM", gain(ALL, IMBSAM, SAM), 0, "ALL: ImbSAM - SAM > 0")
+    yield at_least("Many: little lost", gain(MANY, IMBSAM), -2, "Many: ImbSAM - SGD >= -2")
+    yield at_least("ALL: ImbSAM above SGD", gain(ALL, IMBSAM), 0, "ALL: ImbSAM - SGD > 0")
+    twice = gain(ALL, IMBSAM_TWICE, SGD_TWICE)
+    yield at_least("ALL: ImbSAM above SGD, tail loss x 2", twice, 0, "tail loss x 2 in both: ALL: ImbSAM - SGD > 0")
+    yield at_most("Few: SAM does not help", gain(FEW, SAM), 0, "Few: SAM - SGD <= 0")
     if settings.small:
-        name, words = "Few: ImbSAM above SGD, small start", "from PyTorch's start: Few: ImbSAM - SGD > 0"
-        yield gain(FEW, IMBSAM, place=SMALL).sample.claim(name, "claim", 0, None, words)
-    name, words = "ring, Few: ImbSAM above D-SGD", "Few: ImbSAM with global counts - D-SGD > 0"
-    yield ring(FEW, IMBSAM).sample.claim(name, "claim", 0, None, words)
-    name, words = "ring, ALL: ImbSAM above SAM", "ALL: global counts - SAM > 0"
-    yield ring(ALL, IMBSAM, SAM).sample.claim(name, "claim", 0, None, words)
+        small = gain(FEW, IMBSAM, place=SMALL)
+        yield at_least("Few: ImbSAM above SGD, small start", small, 0, "from PyTorch's start: Few: ImbSAM - SGD > 0")
+    yield at_least("ring, Few: ImbSAM above D-SGD", ring(FEW, IMBSAM), 0, "Few: ImbSAM with global counts - D-SGD > 0")
+    yield at_least("ring, ALL: ImbSAM above SAM", ring(ALL, IMBSAM, SAM), 0, "ALL: global counts - SAM > 0")
     for method, says in ((LOCAL, "local"), (SHARE, "local counts against eta / n")):
-        name, words = f"ring, ALL: global counts above {says}", f"ALL: ImbSAM, global counts - {says} > 0"
-        yield ring(ALL, IMBSAM, method).sample.claim(name, "claim", 0, None, words)
-    kept = ring(ALL, IMBSAM).minus(gain(ALL, IMBSAM).over(2)).sample
+        lead = ring(ALL, IMBSAM, method)
+        yield at_least(f"ring, ALL: global counts above {says}", lead, 0, f"ALL: ImbSAM, global counts - {says} > 0")
+    kept = ring(ALL, IMBSAM).minus(gain(ALL, IMBSAM).over(2))
     words = "ALL: the gain of ImbSAM on D-SGD, less half of that on SGD, > 0"
-    yield kept.claim("ring, ALL: half of the gain is kept", "claim", 0, None, words)
-
-
-def _controls(settings: Settings, found: Results) -> Iterator[Claim]:
+    yield at_least("ring, ALL: half of the gain is kept", kept, 0, words)
     words = f"rho = {settings.far:g}: Few: ImbSAM - SGD <= -10"
-    yield _gain(found, FEW, FAR).sample.claim("Few: too large a radius ruins them", "control", None, -10, words)
+    yield at_most("Few: too large a radius ruins them", gain(FEW, FAR), -10, words, "control")
     words = "Medium: ImbSAM with the medium classes in the tail - ImbSAM without > 0"
-    medium = _gain(found, MEDIUM, IMBSAM, RAREST).sample
-    yield medium.claim("Medium: only the tail is helped", "control", 0, None, words)
-    skewed = _points(found, ALL, RING, SGD).minus(_points(found, ALL, ALONE, SGD)).sample
+    yield at_least("Medium: only the tail is helped", gain(MEDIUM, IMBSAM, RAREST), 0, words, "control")
+    skewed = _points(found, ALL, RING, SGD).minus(_points(found, ALL, ALONE, SGD))
     words = "ALL: D-SGD on the ring - SGD is within 2"
-    yield skewed.claim("ring: label skew alone changes little", "control", -2, 2, words)
+    yield between("ring: label skew alone changes little", skewed, -2, 2, words, "control")
 
 
 def _accuracies(found: Results) -> Table:
     columns = {group: f"class_accuracy_{group.lower()}_mean_model" for group in GROUPS}
     columns |= {"ALL, replicas' own": "class_accuracy_all_replicas_mean", "training": "train_accuracy_mean_model"}
     gauges = {"share of the tail": "gauge_tail", "Tr Xi": "trace_xi"}
-
-    def on_the_way(runs: Results, metric: str) -> float | None:
-        return runs.measure(lambda rows: histories.mean(row.get(metric) for row in rows[1:])).mean
-
     rows = []
     for arm, runs in found.groups("place", "method").items():
         points = [f"{runs.final(metric).percent.mean:.1f}" for metric in columns.values()]
-        rows.append((*arm, *points, *(on_the_way(runs, metric) for metric in gauges.values())))
+        on_the_way = runs.after_start()
+        rows.append((*arm, *points, *(on_the_way.course(name).reduce("step").mean for name in gauges.values())))
     caption = "Means over seeds, accuracies in points. Share of the tail in mini-batches and Tr Xi: over the whole run."
     return Table("Accuracies", ("place", "method", *columns, *gauges), rows, caption)
 
@@ -288,6 +269,5 @@ def _answer(settings: Settings, found: Results, claims: Sequence[Claim]) -> str:
         f"\n\nOn the ring ImbSAM with global counts changes the few-shot classes by {gain(FEW, IMBSAM, place=RING)} "
         f"points against D-SGD, and all by {gain(ALL, IMBSAM, place=RING)}; with a tail of the few-shot ones, all by "
         f"{gain(ALL, RAREST, place=RING)}. Local counts at the same eta change all by {gain(ALL, LOCAL, place=RING)}, "
-        f"and against eta / n by {gain(ALL, SHARE, place=RING)}.\n\n"
-        f"Not supported: {histories.not_supported(histories.judged(claims)) or 'none'}."
+        f"and against eta / n by {gain(ALL, SHARE, place=RING)}.\n\n{caveats(claims)}"
     )

@@ -8,7 +8,6 @@ Measured   A flat loss of 1,000 parameters with additive Gaussian noise: Tr Ξ a
            slowest graph mode, after ten that are not counted.
 Controls   S(P) of the other order must be missed, or the bar of 5 % could not tell the orders apart.
 Expect     All supported, with errors of half a per cent.
-Seeds      Criteria were set on seeds 0 to 9 and are judged on seeds from 100 on.
 Takes      smoke 5 seconds; standard half a minute on 2 cores.
 """
 

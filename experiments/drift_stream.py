@@ -14,17 +14,8 @@ Measured   A cosine classifier is trained on six classes. Then four sessions eac
 Controls   On a stream without drift the batch's statistics must gain nothing; prototypes that are all calibration must
            lose the new classes; the stress must hurt Tent, or nothing is tested; replicas that stay frozen must lose by
            the statistics of their small parts.
-Criteria   Calibration, batch statistics and safety have the bars of an earlier reproduction on the same digits. Its
-           stress test was on MNIST, which is not here: its bars of 1 and 4 points stand in long (Fashion-MNIST). On
-           digits they are 0, set on pilot seeds 0 to 9 like those of the twins, of drifted shots and of the controls;
-           the ring's distance from C-SGD was set on 0 to 19.
-Expect     The batch's statistics gain 4.4 points of AA. They cost new classes 15 where shots are labelled under the
-           drift, and 2.8 of AA where nothing drifts. Calibration gives new classes 2.0 [1.0, 3.0], so its bar of 1.5
-           may stay open. RSGS does not beat the frozen model, but under stress it loses less than SAR, almost all of it
-           on new classes. D-SGD's base is better than one model's on new classes, by 13.4; so is C-SGD's from the same
-           parts of batches: it is not the graph, and likely the statistics of 8 examples, which nothing here isolates.
-           Replicas lose 3.9 by the statistics of 16 examples; gossip saves 0.6 of the 1.0 that stress costs them.
-Seeds      Pilot seeds 0 to 19 (pilots/drift_stream.json, the first of two looks); judged on seeds from 800 on.
+Expect     The batch's statistics gain under drift, calibration a little. RSGS does not beat the frozen model, but under
+           stress it loses less than SAR. A D-SGD base is as good as C-SGD's; replicas lose by their small batches.
 Takes      smoke 3 seconds; standard 2 minutes on 2 cores, 4 where the seeds are doubled; long (Fashion-MNIST) about
            half an hour, not timed; paper is for a GPU and was never run.
 """
@@ -42,6 +33,7 @@ from dsgd.models import Cosine, Mlp, Model, ResNet18
 from dsgd.statistics import Kind, shown
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories
 from dsgd.study.histories import seeds_of
+from dsgd.study.splits import own_split
 from dsgd.training import Constant, Run, Sgd, Task
 from topologies import Static, Topology
 
@@ -150,14 +142,12 @@ def runs(settings: Settings) -> dict[Key, Run]:
 
 
 def _training(settings: Settings, base: str, seed: int) -> Run:
-    data, alone = settings.data, base == ALONE
-    data = replace(data, split=seed) if isinstance(data, Digits) else data
-    n = 1 if alone else settings.n
+    n = 1 if base == ALONE else settings.n
     return Run(
-        task=Task(EmergingClasses(data, order=seed)),
+        task=Task(EmergingClasses(own_split(settings.data, seed), order=seed)),
         model=Cosine(settings.model),
         topology=Static(Topology("complete" if base == PARTS else "ring", n)),
-        algorithm="consensus" if alone else "adapt_then_combine",
+        algorithm="consensus" if base == ALONE else "adapt_then_combine",
         optimizer=Sgd(momentum=0.9),
         learning_rate=Constant(settings.lr),
         batch_size=settings.batch_size // n,
@@ -169,7 +159,7 @@ def _training(settings: Settings, base: str, seed: int) -> Run:
 
 def report(settings: Settings, found: Results) -> Report:
     """The claims, and the table and the figure behind them."""
-    claims = [*_claims(settings, found), *_controls(found)]
+    claims = [*_claims(settings, found)]
     notes = (*LIMITS, *settings.departures)
     return Report(claims, [_table(found)], [_sessions(found)], notes, _answer(found, claims), DEFINITIONS)
 
@@ -218,10 +208,7 @@ def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
     yield ring("D-SGD base: batch statistics, AA", "accuracy", "frozen", "source", 3)
     yield ring("D-SGD base, stress, lr 0.05: RSGS above SAR, new", "new", "rsgs_less", "sar_less", 0)
     yield claim("replicas, stress, lr 0.2: gossip above none, AA", "accuracy", "gossip", "apart", 0)
-
-
-def _controls(found: Results) -> Iterator[Claim]:
-    control = partial(_claim, found, low=None, kind="control")
+    control = partial(claim, kind="control")
     yield control("no drift: batch statistics gain nothing", "accuracy", "still", "still_source", high=0)
     yield control("calibration 1 loses new classes", "new", "absorbed", "uncalibrated", high=-3)
     yield control("stress, lr 0.2: Tent below frozen", "accuracy", "tent", "frozen", high=-0.5)

@@ -8,9 +8,6 @@ Instrument Orders in the deviations' scale s by Taylor's theorem, and Tr Ξ ~ lr
 Controls   Isotropic noise of Ξ's trace must explain nothing: it is Ξ's shape that counts. One path on mini-batches must
            part from AD-SAM as about lr^1.5: replica j meets the Hessian of its own mini-batch, a difference of first
            order in its deviation, and zero on average. ReLU and replicas' own data must fail the orders.
-Seeds      Criteria were set on seeds 0 to 9, ReLU's slopes on 0 to 19, of the same data and networks
-           (pilots/equivalence.json), and are judged from seed 1000 on. ReLU's were judged on seeds 100 to 739 as well,
-           with bounds closer to what it does, for which its sample was raised three times after a look at them.
 Takes      smoke 8 seconds; demo a minute; standard 2 minutes on 2 cores by its CPU time, 4 where the seeds are doubled;
            paper is for a GPU: its path was tried on random images with a small ResNet, and never timed.
 """
@@ -28,6 +25,7 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import log_log
 from dsgd.statistics import Kind, shown
 from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid, histories, parts
+from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import median_curve, one_a_seed, ratios, reach, squared_mean
 from dsgd.training import Constant, LearningRate, Multistep, Run, Scratch, Task
 from topologies import Static, Topology
@@ -192,47 +190,47 @@ def _findings(smooth: Results, paths: Results, draws: Results) -> Iterator[Claim
     criterion = "|G_D − G_A| / |G_A − g| at s = 1 is at most 1: nearer to AD-SAM's gradient than that is to SGD's"
     for runs in smooth.groups("rate").values():
         name = f"s = 1, lr {runs.final('lr').median:g}"
-        yield runs.final("equivalence_ratio").by_seed().claim(name, "claim", None, 1.0, criterion)
-    isotropic = smooth.final("equivalence_isotropic_residual").over(smooth.final("equivalence_drift")).by_seed()
+        yield at_most(name, runs.final("equivalence_ratio"), 1.0, criterion)
+    isotropic = smooth.final("equivalence_isotropic_residual").over(smooth.final("equivalence_drift"))
     criterion = "|G_D − G_iso| / |G_D − g| at s = 1 is in [0.95, 1.05]: nothing is explained"
-    yield isotropic.claim("isotropic noise of the trace of Ξ", "control", 0.95, 1.05, criterion)
+    yield between("isotropic noise of the trace of Ξ", isotropic, 0.95, 1.05, criterion, "control")
     for name, kind, gradients, twin, low, high, words in POWERS:
-        power = paths.final(twin, gradients=gradients).power("lr").sample
-        yield power.claim(name, kind, low, high, f"distance of the end points grows as lr to the power {words}")
+        power = paths.final(twin, gradients=gradients).power("lr")
+        yield between(name, power, low, high, f"distance of the end points grows as lr to the power {words}", kind)
     least = paths.values_of("lr")[-1]
     sam, sgd = (paths.final(twin, gradients=NOISE, lr=least) for twin in (AD_SAM, C_SGD))
     criterion = f"at lr = {least:g}, |mean − AD-SAM| is at most 0.01 of |mean − C-SGD|"
-    yield sam.over(sgd).sample.claim("additive noise: share left unexplained", "claim", None, 0.01, criterion)
+    yield at_most("additive noise: share left unexplained", sam.over(sgd), 0.01, criterion)
     # |E (mean − AD-SAM)|² / |E (mean − C-SGD)|² over the draws of each seed: one value a seed, below 0 by chance
     seeds = [[rows[-1] for rows in runs.values()] for runs in draws.groups("seed").values()]
     offsets = ("average_direction_sam_offset", "centralized_offset")
     squares = ([squared_mean([end[name] for end in ends]) for ends in seeds] for name in offsets)
     criterion = "of the squared distance between the mean paths of D-SGD and C-SGD AD-SAM leaves at most 0.1"
-    yield one_a_seed(ratios(*squares)).claim("mini-batches: mean over draws", "claim", None, 0.1, criterion)
+    yield at_most("mini-batches: mean over draws", one_a_seed(ratios(*squares)), 0.1, criterion)
 
 
 def _orders(found: Results, smooth: Results) -> Iterator[Claim]:
     """What the instrument measured at each snapshot: the mean of a seed's snapshots, or the worst of them."""
     for quantity, (formula, order, margin) in SLOPES.items():
-        slopes = smooth.final(f"equivalence_slope_{quantity}").by_seed()
+        slopes = smooth.final(f"equivalence_slope_{quantity}")
         criterion = f"log-log slope of {formula} in s is {order:g} ± {margin:g}"
-        yield slopes.claim(f"smooth: {quantity} slope", "instrument", order - margin, order + margin, criterion)
+        yield between(f"smooth: {quantity} slope", slopes, order - margin, order + margin, criterion, "instrument")
     where = "at the smallest s above rounding, in a seed's worst snapshot"
     ratio, cosine = smooth.final("equivalence_limit_ratio"), smooth.final("equivalence_limit_cosine")
     criterion = f"|G_D − G_A| / |G_A − g| ≤ 0.02 {where}"
-    yield ratio.by_seed(max).claim("smooth: limit of the ratio", "instrument", None, 0.02, criterion)
+    yield at_most("smooth: limit of the ratio", ratio.by_seed(max), 0.02, criterion, "instrument")
     criterion = f"cos(G_D − g, G_A − g) ≥ 0.9999 {where}"
-    yield cosine.by_seed(min).claim("smooth: limit of the cosine", "instrument", 0.9999, None, criterion)
-    trace = found.final("trace_xi", part="path", gradients=NOISE).power("lr").sample
-    yield trace.claim("additive noise: trace of Ξ", "instrument", 1.95, 2.05, "Tr Ξ grows as lr to the 2.0 ± 0.05")
+    yield at_least("smooth: limit of the cosine", cosine.by_seed(min), 0.9999, criterion, "instrument")
+    trace = found.final("trace_xi", part="path", gradients=NOISE).power("lr")
+    yield between("additive noise: trace of Ξ", trace, 1.95, 2.05, "Tr Ξ grows as lr to the 2.0 ± 0.05", "instrument")
     for quantity, high, smooth_order in (("residual", 2.0, 3), ("ratio", 0.75, 1)):
-        slopes = found.final(f"equivalence_slope_{quantity}", part="relu").sample
+        slopes = found.final(f"equivalence_slope_{quantity}", part="relu")
         criterion = f"log-log slope of {SLOPES[quantity][0]} for s ≤ 1/16 is at most {high:g}, not {smooth_order}"
-        yield slopes.claim(f"ReLU: {quantity} slope", "control", None, high, criterion)
+        yield at_most(f"ReLU: {quantity} slope", slopes, high, criterion, "control")
     criterion = "log-log slope of |G_D − G_A| is 1.0 ± 0.1, not 3"
     for partition in OWN_DATA:
-        slopes = found.final("own_shards_slope_residual", part="own_data", partition=partition).sample
-        yield slopes.claim(f"{partition}: residual slope", "control", 0.9, 1.1, criterion)
+        slopes = found.final("own_shards_slope_residual", part="own_data", partition=partition)
+        yield between(f"{partition}: residual slope", slopes, 0.9, 1.1, criterion, "control")
 
 
 def _tables(smooth: Results, paths: Results) -> Iterator[Table]:
@@ -242,7 +240,7 @@ def _tables(smooth: Results, paths: Results) -> Iterator[Table]:
     for (graph, _), runs in smooth.groups("graph", "rate").items():
         ratio, drift = runs.final("equivalence_ratio"), runs.final("equivalence_drift")
         shares = (runs.final(f"equivalence_{name}").over(drift) for name in ("residual", "isotropic_residual"))
-        medians = (one.median for one in (*shares, *map(runs.final, names)))
+        medians = [share.median for share in shares] + runs.medians(*names)
         rows.append((graph, runs.final("lr").median, ratio.median, reach(ratio.available), *medians))
     left = ("|G_D − G_A| / |G_A − g|", "its range", "|G_D − G_A| / |G_D − g|", "|G_D − G_iso| / |G_D − g|")
     columns = ["graph", "lr", *left, "cosine", "Tr Ξ", "tr(HΞ)/2", "test accuracy"]

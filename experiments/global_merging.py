@@ -14,14 +14,8 @@ Measured   16 replicas, adapt-then-combine, on shared data and on shares by Diri
 Controls   Replicas that started "apart", each from its own draw, and never spoke must merge badly. The mean local model
            must miss the centralized one by more than the margin, and so must the merging of replicas with different
            data that never spoke. Where these are, far apart, tr(HΞ)/2 must miss the gain in loss.
-Expect     On shared data replicas that never spoke merge to the accuracy of centralized SGD, 0.963, from 0.956. On
-           skewed data merging lifts much more, but to what depends on how often they spoke: often to 0.945, a point
-           behind centralized SGD, within the margin; rare from 0.67 to 0.89, seven points behind, so the claim is
-           refuted there; never to 0.53. The merged model is ahead at every measurement, on shared data by 1.02 times
-           tr(HΞ)/2, on skewed by 1.19 times (refuted) and 1.5 times where replicas never spoke. On its own share a
-           replica is ahead of it. Replicas that started apart lose 13 points by merging: that bar was set at 5 when the
-           pilot had missed one of 20.
-Seeds      Criteria were set on seeds 0 to 19 (pilots/global_merging.json) and are judged on seeds from 800 on.
+Expect     On shared data even replicas that never spoke merge to the accuracy of centralized SGD. On skewed data
+           merging lifts much more, but reaches it only if they spoke often, and tr(HΞ)/2 is below the gain in loss.
 Takes      smoke 5 seconds; standard one minute on 2 cores; long, on Fashion-MNIST, an hour by parts of it; paper is for
            a GPU and was never run.
 """
@@ -31,14 +25,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from statistics import fmean
 
 from dsgd.data import Cifar10, DataSource, Digits, Dirichlet, FashionMnist, Iid
 from dsgd.metrics import Accuracy, Consensus, Curvature, Merging
 from dsgd.models import Mlp, Model, ResNet18
-from dsgd.reports import Series, curves
-from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories
-from dsgd.study.histories import History, Sample, seeds_of
+from dsgd.reports import curves
+from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.claims import at_least, at_most, between, caveats
+from dsgd.study.histories import Sample, seeds_of
 from dsgd.training import Constant, Run, Sgd, Task
 from topologies import Periodic, RandomMatching, Schedule, Topology
 
@@ -146,33 +140,32 @@ def report(settings: Settings, found: Results) -> Report:
 def _claims(found: Results) -> Iterator[Claim]:
     for data, gossip, least in ((SHARED, RARE, 0.0), (SKEWED, OFTEN, 0.0), (SKEWED, RARE, 0.03), (SKEWED, NEVER, 0.03)):
         criterion = f"gain in accuracy {'> 0' if not least else f'>= {least:g}'}"
-        yield _lift(found, data, gossip).claim(f"{data}, {gossip}: merging lifts", "claim", least, None, criterion)
+        yield at_least(f"{data}, {gossip}: merging lifts", _lift(found, data, gossip), least, criterion)
     for data, gossip in ((SHARED, OFTEN), (SHARED, NEVER), (SKEWED, OFTEN), (SKEWED, RARE)):
         name, margin = f"{data}, {gossip}: as centralized", MARGINS[data]
         criterion = f"accuracy of the merged model less that of centralized SGD is 0 +- {margin:g}"
-        yield _behind(found, data, gossip).claim(name, "claim", -margin, margin, criterion)
+        yield between(name, _behind(found, data, gossip), -margin, margin, criterion)
     criterion = "share of the measurements on the way with a gain in test loss > 0, the least of five runs, >= 0.95"
-    yield _least_ahead(found).claim("ahead all the way", "claim", 0.95, None, criterion)
+    yield at_least("ahead all the way", _least_ahead(found), 0.95, criterion)
     for data, gossip in ((SHARED, OFTEN), (SHARED, NEVER), (SKEWED, OFTEN)):
-        name = f"{data}, {gossip}: the gain in loss"
         criterion = "gain in training loss over tr(H Xi) / 2, the mean on the way, is 1 +- 0.15"
-        yield _predicted(found, data, gossip).claim(name, "claim", 0.85, 1.15, criterion)
-    own = found.final("merging_gain_loss_shards", data=SKEWED, gossip=RARE).sample
+        yield between(f"{data}, {gossip}: the gain in loss", _predicted(found, data, gossip), 0.85, 1.15, criterion)
+    own = found.final("merging_gain_loss_shards", data=SKEWED, gossip=RARE)
     criterion = "on its own share a replica has the lower loss: the gain in loss there is < 0"
-    yield own.claim("skewed, rare: on its own share", "claim", None, 0.0, criterion)
+    yield at_most("skewed, rare: on its own share", own, 0.0, criterion)
 
 
 def _controls(found: Results) -> Iterator[Claim]:
     criterion = "gain in accuracy <= -0.05"
-    yield _lift(found, SHARED, APART).claim("shared, apart: merging harms", "control", None, -0.05, criterion)
+    yield at_most("shared, apart: merging harms", _lift(found, SHARED, APART), -0.05, criterion, "control")
     for data, gossip in ((SHARED, NEVER), (SKEWED, RARE)):
         name, margin = f"{data}, {gossip}: the local models", MARGINS[data]
         criterion = f"mean accuracy of the replicas less that of centralized SGD is < -{margin:g}"
-        yield _behind(found, data, gossip, LOCAL).claim(name, "control", None, -margin, criterion)
+        yield at_most(name, _behind(found, data, gossip, LOCAL), -margin, criterion, "control")
     criterion = "accuracy of the merged model less that of centralized SGD is < -0.1"
-    yield _behind(found, SKEWED, NEVER).claim("skewed, never: merging alone", "control", None, -0.1, criterion)
+    yield at_most("skewed, never: merging alone", _behind(found, SKEWED, NEVER), -0.1, criterion, "control")
     criterion = "gain in training loss over tr(H Xi) / 2, the mean on the way, is > 1.15: no longer small deviations"
-    yield _predicted(found, SKEWED, NEVER).claim("skewed, never: the gain in loss", "control", 1.15, None, criterion)
+    yield at_least("skewed, never: the gain in loss", _predicted(found, SKEWED, NEVER), 1.15, criterion, "control")
 
 
 def _lift(found: Results, data: str, gossip: str) -> Sample:
@@ -189,27 +182,22 @@ def _behind(found: Results, data: str, gossip: str, accuracy: str = MERGED) -> S
 
 def _predicted(found: Results, data: str, gossip: str) -> Sample:
     """The gain in training loss over tr(H Xi) / 2, the mean of the measurements on the way."""
-
-    def ratio(rows: History) -> float | None:
-        return histories.mean(row[GAIN] / row[PREDICTION] for row in rows[1:] if row[PREDICTION])
-
-    return found.measure(ratio, data=data, gossip=gossip).sample
+    runs = found.select(data=data, gossip=gossip).after_start()
+    return runs.course(GAIN).over(runs.course(PREDICTION)).reduce("step").sample
 
 
 def _least_ahead(found: Results) -> Sample:
     """The share of the measurements on the way at which merging would lower the test loss: a seed's least."""
-
-    def share(rows: History) -> float:
-        return fmean(row["merging_gain_loss_test"] > 0 for row in rows[1:])
-
-    places = ((SHARED, OFTEN), (SHARED, NEVER), (SKEWED, OFTEN), (SKEWED, RARE), (SKEWED, NEVER))
-    return Measured.across((found.measure(share, data=data, gossip=gossip) for data, gossip in places), min).sample
+    ahead = []
+    for data, gossip in ((SHARED, OFTEN), (SHARED, NEVER), (SKEWED, OFTEN), (SKEWED, RARE), (SKEWED, NEVER)):
+        gains = found.after_start().course("merging_gain_loss_test", data=data, gossip=gossip)
+        ahead.append(gains.map(lambda gain: gain > 0).reduce("step"))
+    return Measured.across(ahead, min).sample
 
 
 def _table(found: Results) -> Table:
     names = (LOCAL, MERGED, "merging_gain_loss_test", GAIN, PREDICTION, "merging_gain_loss_shards", "trace_xi")
-    places = found.groups("data", "gossip").items()
-    rows = [(*place, *(runs.final(name).mean for name in names)) for place, runs in places]
+    rows = [(*place, *runs.means(*names)) for place, runs in found.groups("data", "gossip").items()]
     columns = ("data", "gossip", "local accuracy", "merged accuracy", "gain in test loss", "gain in training loss")
     caption = "Means over seeds at the end; accuracies on the test set."
     return Table("Before and after merging", (*columns, "tr(HΞ)/2", "gain on own share", "Tr Ξ"), rows, caption)
@@ -223,28 +211,17 @@ def _figures(found: Results) -> Iterator[Figure]:
             for gossip in (RARE, NEVER)
             for name, words in ((LOCAL, "local"), (MERGED, "merged"))
         ]
-        yield curves(
-            f"On the way, {data} data",
-            [*series, runs.course(MERGED, gossip=CENTRAL).band(CENTRAL, "step")],
-            "step",
-            "test accuracy",
-            "Median and range over seeds; merged: what merging would give at that step.",
-        )
-    yield curves(
-        "The gain in loss and linear theory",
-        [_cloud(found, data, gossip) for data in DATA for gossip in GOSSIP],
-        "tr(HΞ)/2",
-        "gain in training loss",
-        "Each measurement on the way of each run.",
-        logarithmic="xy",
-        joined=False,
-        guides=((1.0, "equal"),),
-    )
-
-
-def _cloud(found: Results, data: str, gossip: str) -> Series:
-    rows = [row for rows in found.select(data=data, gossip=gossip).values() for row in rows[1:]]
-    return Series(f"{data}, {gossip}", [row[PREDICTION] for row in rows], [row[GAIN] for row in rows])
+        series.append(runs.course(MERGED, gossip=CENTRAL).band(CENTRAL, "step"))
+        caption = "Median and range over seeds; merged: what merging would give at that step."
+        yield curves(f"On the way, {data} data", series, "step", "test accuracy", caption)
+    series = [
+        runs.course(GAIN).points(f"{data}, {gossip}", runs.course(PREDICTION))
+        for (data, gossip), runs in found.after_start().groups("data", "gossip").items()
+        if gossip in GOSSIP
+    ]
+    title, axes = "The gain in loss and linear theory", ("tr(HΞ)/2", "gain in training loss")
+    caption = "Each measurement on the way of each run."
+    yield curves(title, series, *axes, caption, logarithmic="xy", joined=False, guides=((1.0, "equal"),))
 
 
 def _answer(found: Results, claims: Sequence[Claim]) -> str:
@@ -254,10 +231,8 @@ def _answer(found: Results, claims: Sequence[Claim]) -> str:
         return f"{found.final(name, data=data, gossip=gossip).mean:.3f}"
 
     lifted = ", ".join(f"{gossip} {mean(SKEWED, gossip, LOCAL)} to {mean(SKEWED, gossip, MERGED)}" for gossip in GOSSIP)
-    others = histories.not_supported(histories.judged(claims))
     return (
         f"On shared data replicas that never spoke are merged from an accuracy of {mean(SHARED, NEVER, LOCAL)} to "
         f"{mean(SHARED, NEVER, MERGED)}; centralized SGD has {mean(SHARED, CENTRAL, MERGED)}. On skewed data, by how "
-        f"often they speak: {lifted}; centralized {mean(SKEWED, CENTRAL, MERGED)}.\n\n"
-        f"Not supported: {others or 'none'}."
+        f"often they speak: {lifted}; centralized {mean(SKEWED, CENTRAL, MERGED)}.\n\n{caveats(claims)}"
     )

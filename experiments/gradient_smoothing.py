@@ -14,10 +14,6 @@ Expect     Smoothing early in training, none late: around a trained mean the los
            than at the mean, by more than averaging cancels. It sets in only with the deviations blown up. Off the span
            the ratio is not 1: much as along it, and 0.5 for ReLU, whose kinks are blurred in all directions. The bound
            holds, but is 1.7 to 16 times β, so that it says nothing either.
-Depends    Two trained tanh networks had ratios lower by 0.04 and 0.2 on lines twice as long, which reach where the loss
-           is more curved, and the same on all 1,432 examples, where two ReLU networks had 0.7 off the span.
-Seeds      The bounds 1 and 5 % are the claims' own. Seeds 0 to 9, at the first look (pilots/gradient_smoothing.json),
-           decided that early and late, and s below and above 1, are judged apart: they go opposite ways.
 Takes      smoke 6 seconds; standard 3 minutes on 2 cores, 6 where a verdict is open; long an hour; paper is for a GPU:
            its path was tried on random images with a small ResNet, and never timed.
 """
@@ -35,6 +31,7 @@ from dsgd.metrics import Accuracy, Consensus, Smoothing
 from dsgd.models import Mlp, Model, Quadratic, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories, parts
+from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import one_a_seed, seeds_of
 from dsgd.training import Constant, LearningRate, Run, Task
 from topologies import Static, Topology
@@ -195,7 +192,7 @@ def _probes(settings: Settings, isotropic: bool) -> Iterator[Smoothing]:
 def report(settings: Settings, found: Results) -> Report:
     """The claims, and the table and figures behind them."""
     networks = found.select(part="network")
-    claims = [*_claims(settings, networks), *_bound_claims(settings, networks), *_controls(settings, found)]
+    claims = [*_claims(settings, networks), *_controls(settings, found)]
     table, figures = _table(settings, networks), [*_figures(settings, networks)]
     return Report(claims, [table], figures, settings.departures, _answer(settings, networks, claims), DEFINITIONS)
 
@@ -212,54 +209,46 @@ def _scaled(runs: Results, quantity: str, scales: Sequence[float]) -> Measured:
 
 
 def _claims(settings: Settings, networks: Results) -> Iterator[Claim]:
-    """What the replicas' own spread does, and what it does as all deviations are multiplied by s."""
+    """What the replicas' own spread does, what it does as all deviations are multiplied by s, and the bound."""
     for where, direction, low, high, words in (
         ("span", "along the span", None, 1.0, "along the span is below 1"),
         ("off", "off the span", 0.95, 1.05, "in directions orthogonal to the span is 1 ± 0.05"),
     ):
         for place, runs in _places(networks).items():
-            ratios = runs.final(f"smoothing_ratio_{where}").by_seed()
-            yield ratios.claim(f"{place}: {direction}", "claim", low, high, f"the mean ratio {words}")
+            ratios = runs.final(f"smoothing_ratio_{where}")
+            yield between(f"{place}: {direction}", ratios, low, high, f"the mean ratio {words}")
     small, large = settings.scales[0], settings.scales[-1]
     for name, scales in (("up to s = 1", (small, 1.0)), ("beyond s = 1", (1.0, large))):
         words = f"from s = {scales[0]:g} to {scales[1]:g} the ratio along the span goes as s to a power below 0"
         for place, runs in _places(networks).items():
-            powers = _scaled(runs, "ratio_span", scales).power("s").by_seed()
-            yield powers.claim(f"{place}: smoothing grows {name}", "claim", None, 0.0, words)
+            powers = _scaled(runs, "ratio_span", scales).power("s")
+            yield at_most(f"{place}: smoothing grows {name}", powers, 0.0, words)
     words = "what averaging leaves of the changes along the span goes as s to a power below 0"
     for kind in (SMOOTH, RELU):
-        powers = _scaled(networks.select(kind=kind), "cancelling_span", (small, large)).power("s").by_seed()
-        yield powers.claim(f"{kind}: cancelling grows", "claim", None, 0.0, words)
-
-    def at_small(kind: str) -> list[float | None]:
-        """The mean ratio over each seed's networks."""
-        seeds = networks.select(kind=kind).groups("seed").values()
-        return [_scaled(runs, "ratio_span", [small]).mean for runs in seeds]
-
-    kinks = one_a_seed(histories.differences(at_small(RELU), at_small(SMOOTH)))
+        powers = _scaled(networks.select(kind=kind), "cancelling_span", (small, large)).power("s")
+        yield at_most(f"{kind}: cancelling grows", powers, 0.0, words)
+    seeds = networks.groups("seed").values()
+    relu = [_scaled(runs.select(kind=RELU), "ratio_span", [small]).mean for runs in seeds]
+    smooth = [_scaled(runs.select(kind=SMOOTH), "ratio_span", [small]).mean for runs in seeds]
+    kinks = one_a_seed(histories.differences(relu, smooth))
     words = f"at s = {small:g} the ratio along the span is smaller for ReLU than for smooth networks"
-    yield kinks.claim("kinks are smoothed", "claim", None, 0.0, words)
-
-
-def _bound_claims(settings: Settings, networks: Results) -> Iterator[Claim]:
+    yield at_most("kinks are smoothed", kinks, 0.0, words)
     failures = _scaled(networks, "bound_failures", settings.scales).by_seed(max)
     words = "the averaged gradient changes by more than the bound in none of the directions, at no s"
-    yield failures.claim("the bound holds", "claim", None, 0.0, words)
+    yield at_most("the bound holds", failures, 0.0, words)
     words = "at s = 1 the least bound of a snapshot's directions is below β, on average"
-    to_beta = networks.final("smoothing_bound_to_beta").by_seed()
-    yield to_beta.claim("the bound says more than β", "claim", None, 1.0, words)
+    yield at_most("the bound says more than β", networks.final("smoothing_bound_to_beta"), 1.0, words)
 
 
 def _controls(settings: Settings, found: Results) -> Iterator[Claim]:
-    ratios = found.final("smoothing_ratio_span", part="quadratic").sample
-    yield ratios.claim("quadratic", "control", 1 - 1e-9, 1 + 1e-9, "the ratio along the span is 1 to nine digits")
+    ratios = found.final("smoothing_ratio_span", part="quadratic")
+    yield between("quadratic", ratios, 1 - 1e-9, 1 + 1e-9, "the ratio along the span is 1 to nine digits", "control")
     probed = found.select(part="network", stage=LATE, graph=settings.graphs[0])
     words = "with isotropic noise of Ξ's trace the mean ratio along the span is"
-    ratios = probed.final(f"{ISOTROPIC}_ratio_span", kind=SMOOTH).by_seed()
-    yield ratios.claim("smooth late: isotropic noise", "control", 0.99, 1.01, f"{words} 1 ± 0.01")
+    ratios = probed.final(f"{ISOTROPIC}_ratio_span", kind=SMOOTH)
+    yield between("smooth late: isotropic noise", ratios, 0.99, 1.01, f"{words} 1 ± 0.01", "control")
     along, off = (probed.final(f"{ISOTROPIC}_ratio_{where}", kind=RELU) for where in ("span", "off"))
-    words = f"{words} not below that off it"
-    yield along.minus(off).by_seed().claim("ReLU late: isotropic noise", "control", 0.0, None, words)
+    yield at_least("ReLU late: isotropic noise", along.minus(off), 0.0, f"{words} not below that off it", "control")
 
 
 def _table(settings: Settings, networks: Results) -> Table:
@@ -324,5 +313,5 @@ def _answer(settings: Settings, networks: Results, claims: Sequence[Claim]) -> s
         "than around it.\n\n"
         f"Along the span the averaged gradient changed by {histories.reach(shares)} of the bound, the nearest in a "
         f"snapshot. At s = 1 a snapshot's least bound was {histories.reach(to_beta)} times β; above 1 it says nothing "
-        f"that β does not.\n\nNot supported: {histories.not_supported(histories.judged(claims)) or 'none'}."
+        f"that β does not.\n\n{caveats(claims)}"
     )

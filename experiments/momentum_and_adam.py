@@ -9,9 +9,7 @@ Measured   The distance of the mean model from the path of average-direction SAM
            Gaussian noise, a ring of 8. 0 means that AD-SAM explains the difference, 1 that it explains nothing. For
            AdamW also the largest Hessian eigenvalue in the units of its steps.
 Controls   Plain SGD, where the theorem holds. AdamW with an eps so large that it is SGD with momentum.
-Expect     A pilot of one seed: 0.001 for SGD and momentum, 1.000 for AdamW: the mean of normalised steps is not the
-           normalised mean, whose noise is smaller. AdamW divides by that noise, so its steps are shorter in D-SGD: the
-           eigenvalue in its units is 0.41 of C-SGD's. AD-SAM's is C-SGD's.
+Expect     Yes with momentum. No with AdamW: the mean of normalised steps is not the normalised mean.
 Takes      smoke 5 seconds; standard 3 minutes on 2 cores.
 """
 

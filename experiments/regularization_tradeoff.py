@@ -15,10 +15,7 @@ Controls   That graph is C-SGD. Distance that no gradient sees (combine_then_ada
            gradient, the mean's path does not feel it. C-SGD that trains less is not flatter.
 Expect     The trade is there over all distances. The distance says how flat, but not how well optimised: early it
            raises the loss, in the middle it lowers it and flattens as much, late it does little. Γ² is cautious: ten
-           times as much in the first third costs 2 % of loss. Flatter is not more accurate at lr 1. On Fashion-MNIST,
-           by one seed, the middle third trades too: its loss is 3.5 times C-SGD's, while the test loss falls.
-Seeds      Criteria were set on seeds 0 to 9 (pilots/regularization_tradeoff.json), and are judged from seed 800 on. All
-           seeds share one test split: what is found of accuracies, where 0.3 points are one image, is found of it.
+           times as much in the first third costs 2 % of loss. Flatter is not more accurate at lr 1.
 Takes      smoke 5 seconds; standard 3 minutes on 2 cores; long (Fashion-MNIST) about an hour; paper is for a GPU.
 """
 
@@ -40,6 +37,7 @@ from dsgd.models import Mlp, Model, Quadratic, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.statistics import rank_correlation
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories
+from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.training import Cosine, Multistep, Run, Task
 from topologies import Static, Topology
@@ -274,30 +272,29 @@ def _claims(settings: Settings, main: Results, fast: Results) -> Iterator[Claim]
     every = [cell for cell in (*standing, *controlled, *thirds) if cell != C_SGD]  # which has no distance
     flatter, worse = (_by_distance(main, column, standing, rank_correlation) for column in (TRACE, LOSS))
     words = "rank correlation of Tr Ξ, set by graph, period or share, with"
-    yield flatter.claim("flatter", "claim", None, -0.9, f"{words} tr H: −0.9 or less")
-    yield worse.claim("worse optimised", "claim", 0.7, None, f"{words} the training loss: 0.7 or more")
-    words = f"tr H at {loosest} over C-SGD's: 0.8 or less"
-    yield _ratio(main, TRACE, loosest).claim("flatter, loosest", "claim", None, 0.8, words)
+    yield at_most("flatter", flatter, -0.9, f"{words} tr H: −0.9 or less")
+    yield at_least("worse optimised", worse, 0.7, f"{words} the training loss: 0.7 or more")
+    yield at_most("flatter, loosest", _ratio(main, TRACE, loosest), 0.8, f"tr H at {loosest} over C-SGD's: 0.8 or less")
     words = f"training loss at {loosest} over C-SGD's: 1.05 or more"
-    yield _ratio(main, LOSS, loosest).claim("worse optimised, loosest", "claim", 1.05, None, words)
+    yield at_least("worse optimised, loosest", _ratio(main, LOSS, loosest), 1.05, words)
     words = f"tr H at {loosest} over that of a C-SGD stopped at the same training loss: 0.8 or less"
-    yield _at_equal_loss(main, loosest).claim("flatter at equal loss", "claim", None, 0.8, words)
+    yield at_most("flatter at equal loss", _at_equal_loss(main, loosest), 0.8, words)
     for name, column, quantity in (("flatness", TRACE, "tr H"), ("loss", LOSS, "the training loss")):
         explained = _by_distance(main, column, every, _explained)
         words = f"R² of a power law of Tr Ξ, averaged over the steps, for {quantity} over all cells, timed ones too"
-        yield explained.claim(f"{name} by the distance", "claim", 0.9, None, f"{words}: 0.9 or more")
+        yield at_least(f"{name} by the distance", explained, 0.9, f"{words}: 0.9 or more")
     words = f"test accuracy of {ring} less C-SGD's at lr {settings.learning_rate.lr:g}: above 0 points"
-    yield _points(main, ring).claim("more accurate", "claim", 0.0, None, words)
+    yield at_least("more accurate", _points(main, ring), 0.0, words)
     words = f"test accuracy of {loosest} less C-SGD's at lr {settings.rates[-1]:g}, where it is flatter too"
-    yield _points(fast, loosest).claim("flatter, so more accurate", "claim", 0.0, None, f"{words}: above 0 points")
+    yield at_least("flatter, so more accurate", _points(fast, loosest), 0.0, f"{words}: above 0 points")
     words = f"training loss over C-SGD's at {least}, below Γ² in the first third: 1.005 or less"
-    yield _ratio(main, LOSS, least).claim("below the critical distance", "claim", None, 1.005, words)
+    yield at_most("below the critical distance", _ratio(main, LOSS, least), 1.005, words)
     words = f"training loss over C-SGD's at {ring}, above Γ² in the first third: 1.005 or more"
-    yield _ratio(main, LOSS, ring).claim("above the critical distance", "claim", 1.005, None, words)
+    yield at_least("above the critical distance", _ratio(main, LOSS, ring), 1.005, words)
     words = f"tr H of {fading} over that of {ring}: 0.97 or less"
-    yield _ratio(main, TRACE, fading, ring).claim("fading gossip: flatter", "claim", None, 0.97, words)
+    yield at_most("fading gossip: flatter", _ratio(main, TRACE, fading, ring), 0.97, words)
     words = f"training loss of {fading} over that of {ring}: 1 or less, so that nothing is traded"
-    yield _ratio(main, LOSS, fading, ring).claim("fading gossip: as well optimised", "claim", None, 1.0, words)
+    yield at_most("fading gossip: as well optimised", _ratio(main, LOSS, fading, ring), 1.0, words)
 
 
 def _claims_by_third(settings: Settings, main: Results, fast: Results) -> Iterator[Claim]:
@@ -305,34 +302,33 @@ def _claims_by_third(settings: Settings, main: Results, fast: Results) -> Iterat
     for third in THIRDS:
         flatter, worse = (_ratio(main, column, third) for column in (TRACE, LOSS))
         words = f"distance in the {third} third alone:"
-        yield flatter.claim(f"{third}: flatter", "claim", None, 0.99, f"{words} tr H over C-SGD's 0.99 or less")
-        words = f"{words} training loss over C-SGD's 1.01 or more"
-        yield worse.claim(f"{third}: worse optimised", "claim", 1.01, None, words)
+        yield at_most(f"{third}: flatter", flatter, 0.99, f"{words} tr H over C-SGD's 0.99 or less")
+        yield at_least(f"{third}: worse optimised", worse, 1.01, f"{words} training loss over C-SGD's 1.01 or more")
     words = "distance in the {} third alone, test accuracy less C-SGD's at lr {:g}: {} 0 points"
     early = words.format("early", settings.rates[-1], "below")
-    yield _points(fast, "early").claim("early: less accurate", "claim", None, 0.0, early)
+    yield at_most("early: less accurate", _points(fast, "early"), 0.0, early)
     middle = words.format("middle", settings.learning_rate.lr, "above")
-    yield _points(main, "middle").claim("middle: more accurate", "claim", 0.0, None, middle)
+    yield at_least("middle: more accurate", _points(main, "middle"), 0.0, middle)
 
 
 def _controls(settings: Settings, main: Results) -> Iterator[Claim]:
     ring, loosest, least, _ = settings.named
     # Within 1 %, as rounding in float32 sets apart what should be equal.
     words = "adapt_then_combine on the complete graph: tr H within 1 % of that of algorithm centralized"
-    yield _ratio(main, TRACE, C_SGD, "centralized").claim("complete graph: C-SGD", "control", 0.99, 1.01, words)
+    yield between("complete graph: C-SGD", _ratio(main, TRACE, C_SGD, "centralized"), 0.99, 1.01, words, "control")
     words = "combine_then_adapt on the complete graph, Tr Ξ > 0 but no gradient sees it: tr H within 1 % of C-SGD's"
-    yield _ratio(main, TRACE, "unseen").claim("unseen distance", "control", 0.99, 1.01, words)
+    yield between("unseen distance", _ratio(main, TRACE, "unseen"), 0.99, 1.01, words, "control")
     words = "consensus on the complete graph, where gradients see it: tr H over C-SGD's 0.95 or less"
-    yield _ratio(main, TRACE, "seen").claim("seen distance", "control", None, 0.95, words)
+    yield at_most("seen distance", _ratio(main, TRACE, "seen"), 0.95, words, "control")
     words = f"on a quadratic, {loosest}: loss of the mean over C-SGD's within 1e-6 of 1"
     quadratic = _ratio(main, LOSS, f"quadratic {loosest}", f"quadratic {C_SGD}")
-    yield quadratic.claim("quadratic", "control", 1 - 1e-6, 1 + 1e-6, words)
+    yield between("quadratic", quadratic, 1 - 1e-6, 1 + 1e-6, words, "control")
     words = "C-SGD of 70% of the steps: tr H over that of all steps 1 or more"
-    yield _ratio(main, TRACE, "stopped 0.7").claim("less training", "control", 1.0, None, words)
-    below, above = (_excess(settings, main, cell, 0).sample for cell in (least, ring))
+    yield at_least("less training", _ratio(main, TRACE, "stopped 0.7"), 1.0, words, "control")
+    below, above = (_excess(settings, main, cell, 0) for cell in (least, ring))
     words = "Tr Ξ over Γ² in the first third:"
-    yield below.claim("below Γ²", "control", None, 1.0, f"{least}: {words} 1 or less")
-    yield above.claim("above Γ²", "control", 2.0, None, f"{ring}: {words} 2 or more")
+    yield at_most("below Γ²", below, 1.0, f"{least}: {words} 1 or less", "control")
+    yield at_least("above Γ²", above, 2.0, f"{ring}: {words} 2 or more", "control")
 
 
 def _table(settings: Settings, found: Results) -> Table:
@@ -343,14 +339,10 @@ def _table(settings: Settings, found: Results) -> Table:
     for lr, cell in (place for place in found.groups("lr", "cell") if place[1] in shown):
         runs, thirds = found.select(lr=lr), range(3) if lr == settings.learning_rate.lr else ()
         excesses = [_excess(settings, runs, cell, third).mean for third in thirds] or [None] * 3
-        means = [runs.final(name, cell=cell).mean for name in names]
-        gains = (
-            _ratio(runs, TRACE, cell),
-            _ratio(runs, LOSS, cell),
-            _points(runs, cell, TEST_LOSS),
-            _points(runs, cell),
-        )
-        rows.append((lr, cell, _distance(runs, cell).mean, *excesses, *means, *(gain.cell(3) for gain in gains)))
+        means = runs.select(cell=cell).means(*names)
+        gains = [_ratio(runs, column, cell).cell(3) for column in (TRACE, LOSS)]
+        gains += [_points(runs, cell, column).cell(3) for column in (TEST_LOSS, ACCURACY)]
+        rows.append((lr, cell, _distance(runs, cell).mean, *excesses, *means, *gains))
     excess = (f"Tr Ξ / Γ², {third}" for third in THIRDS)
     gained = ("tr H / C-SGD's", "train loss / C-SGD's", "100 (test loss − C-SGD's)", "points gained")
     caption = "Means over seeds, paired with C-SGD at the same lr, with 95 % intervals; unseen and seen are controls."
@@ -389,6 +381,5 @@ def _answer(settings: Settings, main: Results, fast: Results, claims: Sequence[C
         f"{settings.rates[-1]:g}, points: "
         f"{', '.join(f'{cell} {_points(fast, cell).cell()}' for cell in (*THIRDS, loosest))}.\n\n"
         f"Over a C-SGD that stopped at the same training loss, tr H with {loosest} is "
-        f"{_at_equal_loss(main, loosest).cell()} times.\n\n"
-        f"Not supported: {histories.not_supported(histories.judged(claims)) or 'none'}."
+        f"{_at_equal_loss(main, loosest).cell()} times.\n\n{caveats(claims)}"
     )

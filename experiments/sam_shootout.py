@@ -16,13 +16,7 @@ Rival      With noisy labels whoever trains less learns less of the noise by hea
            tuned for itself: as many steps as SAM takes.
 Controls   A random direction of radius 0 is SGD, step for step; SGD with other seeds on the same data is as accurate;
            half of the budget is no gain where labels are clean.
-Expect     By a pilot with narrower grids: with few examples all within a point of SGD, on the ring SAM gains 0.45 and
-           ASAM 0.70. With noisy labels SAM gains 1.6 alone and 2.3 on the ring, others as much, SGD with as few steps
-           0.2. The orders alone and on the ring correlate 0.76 and 0.65, both open against 0.5. SAM is flatter but for
-           few examples alone, where SGD took a larger learning rate; flatter is better in all four.
-Seeds      Tuning has seeds 40 to 42. Criteria were set on seeds 0 to 19 (pilots/sam_shootout.json; the control of other
-           seeds was within 1 then) and are judged on seeds from 800 on. Each seed has a split of its own; all are of
-           the same 1,797 images, so that a held-out image of one may be a test image of another.
+Expect     With few examples all are within a point of SGD; with noisy labels SAM and others gain. Flatter is better.
 Takes      smoke 5 seconds; standard 10 minutes on 2 cores, 14 where the seeds are doubled; long (Fashion-MNIST) was not
            timed; paper is for a GPU, not timed.
 """
@@ -43,8 +37,10 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.statistics import mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import Sample, cell, one_a_seed, seeds_of
 from dsgd.study.ranks import linear_correlation, pseudo_values, rank_correlation, ranks
+from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
 
@@ -57,6 +53,7 @@ ALONE, RING = PLACES = ("alone", "ring")
 WORDS = {CLEAN: "few examples", NOISY: "noisy labels", ALONE: "one model", RING: "ring"}
 
 Knobs = tuple[float, float]  # learning rate and radius
+Tuned = Mapping[tuple[str, ...], Knobs]  # by setting, place and method
 
 
 @dataclass(frozen=True)
@@ -243,13 +240,10 @@ def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
     return parts(verdict=verdict)
 
 
-def _tuned(found: Results) -> dict[tuple[str, ...], Knobs]:
-    """The knobs with the highest mean accuracy on held-out examples, by setting, place and method."""
-    tuned = {}
-    for where, tried in found.select(part="tuning").groups("setting", "place", "method").items():
-        accuracies = {knobs: _points(runs).mean or 0.0 for (knobs,), runs in tried.groups("knobs").items()}
-        tuned[where] = max(accuracies, key=accuracies.__getitem__)  # of equal ones the first, with the least lr
-    return tuned
+def _tuned(found: Results) -> Tuned:
+    """The knobs with the highest mean accuracy on held-out examples."""
+    tried = found.select(part="tuning").groups("setting", "place", "method")
+    return {where: _points(runs).best("knobs") for where, runs in tried.items()}
 
 
 def _run(settings: Settings, tuning: bool, setting: str, place: str, method: str, knobs: Knobs, seed: int) -> Run:
@@ -275,8 +269,7 @@ def _run(settings: Settings, tuning: bool, setting: str, place: str, method: str
 def _data(settings: Settings, examples: int, noisy: bool, seed: int, tuning: bool) -> DataSource:
     """As many training examples in tuning as in the verdict; a seed's own split of the digits, and its own noise."""
     size = examples + settings.held_out * tuning
-    data: DataSource = replace(settings.data, train_size=size)  # type: ignore[type-var]  # all have it
-    data = replace(data, split=seed) if isinstance(data, Digits) else data
+    data = own_split(replace(settings.data, train_size=size), seed)  # type: ignore[type-var]  # all have it
     data = HeldOut(data, settings.held_out) if tuning else data
     return LabelNoise(data, settings.noise, draw=seed) if noisy else data
 
@@ -291,8 +284,7 @@ def report(settings: Settings, found: Results) -> Report:
 
 def _points(found: Results, whose: str = "mean_model", **settings: str) -> Measured:
     """The last accuracies in percent; a run that diverged has that of chance."""
-    accuracy = f"test_accuracy_{whose}"
-    return found.measure(lambda rows: 10.0 if "diverged" in rows[-1] else 100 * rows[-1][accuracy], **settings)
+    return found.final_or(0.1, f"test_accuracy_{whose}", **settings).percent
 
 
 def _gain(found: Results, setting: str, place: str, name: str, base: str = "SGD") -> Measured:
@@ -329,7 +321,7 @@ def _flatness_tells(found: Results, names: Sequence[str]) -> Sample:
 
 def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
     def above(name: str, gain: Measured, words: str) -> Claim:
-        return gain.sample.claim(name, "claim", 0.0, None, f"accuracy of {words}, in points: above 0")
+        return at_least(name, gain, 0.0, f"accuracy of {words}, in points: above 0")
 
     for name in LEADING:
         words = f"{name} less SGD's, one model with noisy labels"
@@ -344,32 +336,29 @@ def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
         yield above(f"{setting}: D-SGD above SGD", ring.minus(alone), f"D-SGD less SGD's, {WORDS[setting]}")
         order = _same_order(found, settings.ranked(ALONE), setting)
         criterion = f"{WORDS[setting]}: correlation of the methods' mean ranks alone and on the ring: 0.5 or more"
-        yield order.claim(f"{setting}: the same order on the ring", "claim", 0.5, None, criterion)
+        yield at_least(f"{setting}: the same order on the ring", order, 0.5, criterion)
     for setting, place in product(SETTINGS, PLACES):
         runs, at = found.select(setting=setting, place=place), f"{WORDS[setting]}, {WORDS[place]}"
         sam, sgd = (runs.final("lambda_max", method=name) for name in ("SAM", "SGD"))
-        criterion = f"{at}: log of SAM's λ_max over SGD's: below 0"
-        flatter = sam.over(sgd).map(lambda ratio: log(ratio) if ratio > 0 else None).sample
-        yield flatter.claim(f"{setting}, {place}: SAM flatter", "claim", None, 0.0, criterion)
+        flatter = sam.over(sgd).map(lambda ratio: log(ratio) if ratio > 0 else None)
+        yield at_most(f"{setting}, {place}: SAM flatter", flatter, 0.0, f"{at}: log of SAM's λ_max over SGD's: below 0")
         criterion = f"{at}: rank correlation of λ_max and accuracy over methods: below 0"
         better = _flatness_tells(runs, settings.ranked(place))
-        yield better.claim(f"{setting}, {place}: flatter is better", "claim", None, 0.0, criterion)
+        yield at_most(f"{setting}, {place}: flatter is better", better, 0.0, criterion)
 
 
 def _controls(found: Results) -> Iterator[Claim]:
     worst = _points(found, method=RADIUS_0).minus(_points(found, method="SGD")).map(abs).by_seed(max)
     criterion = "accuracy of a random direction of radius 0 less SGD's, the largest distance, in points: 0.2 at most"
-    yield worst.claim("radius 0 is SGD", "control", None, 0.2, criterion)
-    again, half = (_gain(found, CLEAN, ALONE, name).sample for name in (AGAIN, HALF))
+    yield at_most("radius 0 is SGD", worst, 0.2, criterion, "control")
+    again, half = (_gain(found, CLEAN, ALONE, name) for name in (AGAIN, HALF))
     criterion = "accuracy of SGD with other seeds less SGD's, one model with clean labels, in points: within 0.5"
-    yield again.claim("SGD with other seeds", "control", -0.5, 0.5, criterion)
+    yield between("SGD with other seeds", again, -0.5, 0.5, criterion, "control")
     criterion = "accuracy of SGD-half less SGD's, one model with clean labels, in points: 0.5 at most"
-    yield half.claim("half of the budget", "control", None, 0.5, criterion)
+    yield at_most("half of the budget", half, 0.5, criterion, "control")
 
 
-def _table(
-    settings: Settings, found: Results, tuned: Mapping[tuple[str, ...], Knobs], setting: str, place: str
-) -> Table:
+def _table(settings: Settings, found: Results, tuned: Tuned, setting: str, place: str) -> Table:
     runs, rows = found.select(setting=setting, place=place), list[tuple[str | float | None, ...]]()
     placed = _ranks(runs, settings.ranked(place))
     for name in (*sorted(placed, key=lambda name: fmean(placed[name])), HALF):

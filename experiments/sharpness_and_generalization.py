@@ -16,16 +16,7 @@ Ours       A ring of 8 replicas, each with its own example a step. With plain gr
            model, which sees an eighth of the examples.
 Controls   1-SAM fits the training set where it does not generalise; gradient descent with weight decay generalises
            without biases too; plain gradients at one example a step do not flatten.
-Expect     Pilot, 10 seeds: with biases 1-SAM ends at trace 23.2 and accuracy 0.797, still rising, where the paper has a
-           fall; weight decay ends at 81.9 and 1.000. But plain SGD, at 115 and 0.63, is sharper and worse: it is weight
-           decay that 1-SAM loses to. Sim-LN goes from 0.813 after the first radius, whose bar of 0.83 may stay open, to
-           0.999; norms are projected onto balls of 10, as scaled to 10 they reach 0.87 too early. Sim-BN has 1, but its
-           256 inputs are few, of which 32 are trained on. On the ring no spread is left once the data are fitted, so it
-           flattens nothing. With 1-SAM ring and C-SGD have 0.82 and one model 0.90: it is 1-SAM averaged over 8
-           examples that generalises less, not the ring.
-Seeds      The reproduction had its bars for each seed, we take them for the mean: in the pilot one seed of 10 missed an
-           accuracy, one a trace. Those of ring and plain gradients were set on seeds 0 to 9
-           (pilots/sharpness_and_generalization.json). All are judged on seeds from 800 on.
+Expect     With biases 1-SAM is flatter and worse than weight decay, but better than SGD. The ring flattens nothing.
 Takes      smoke 6 seconds; standard 7 minutes on 2 cores, 13 where the seeds are doubled; long (10,000 epochs) an hour,
            not timed; paper (100,000 epochs, without its second stages) is for a GPU, not timed.
 """
@@ -45,6 +36,7 @@ from dsgd.gradients import Plain, Sam
 from dsgd.metrics import Accuracy, Consensus, Features, GaussNewton
 from dsgd.models import SimBn, TwoLayer
 from dsgd.study import Claim, Key, Measured, Report, Results, Table, grid
+from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import History, reach, seeds_of
 from dsgd.training import FULL, Constant, ProjectedSgd, Run, Sgd, Task
 from dsgd.training.trained_model import saved_snapshot
@@ -229,10 +221,10 @@ def report(settings: Settings, found: Results) -> Report:
 
 
 def _medians(title: str, groups: Mapping[tuple[str, ...], Results], columns: Mapping[str, str]) -> Table:
-    rows = []
-    for group, runs in groups.items():
-        medians = [runs.final(metric).median for metric in columns.values()]
-        rows.append((", ".join(group), *medians, reach(runs.final(ACCURACY).available)))
+    rows = [
+        (", ".join(group), *runs.medians(*columns.values()), reach(runs.final(ACCURACY).available))
+        for group, runs in groups.items()
+    ]
     return Table(title, ("runs", *columns, "range of accuracy"), rows, "Medians over seeds, at the replicas' mean.")
 
 
@@ -242,7 +234,7 @@ def _exact_claims(exact: Results) -> Iterator[Claim]:
         shown = ", ".join(f"{value:.6g}" for value in expected)
         words = f"{what} of the four explicit solutions is {shown}, the worst off by <= 0.001"
         worst = exact.final(metric).minus(exact.final(theory)).map(abs).by_seed(max)
-        yield worst.claim(f"explicit solutions: {what}", "claim", None, 1e-3, words)
+        yield at_most(f"explicit solutions: {what}", worst, 1e-3, words)
 
 
 def _end(found: Results, metric: str, layers: str, method: str = SAM, place: str = PAPER) -> Measured:
@@ -251,60 +243,55 @@ def _end(found: Results, metric: str, layers: str, method: str = SAM, place: str
 
 def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
     accuracy, trace = partial(_end, found, ACCURACY), partial(_end, found, TRACE)
-    yield accuracy(NONE).sample.claim("no bias, 1-SAM: accuracy", "claim", 0.99, None, "accuracy >= 0.99")
-    yield trace(NONE).sample.claim("no bias, 1-SAM: Tr H", "claim", None, 32, "Tr H <= 32")
-    yield accuracy(BIAS).sample.claim("bias, 1-SAM: accuracy", "claim", None, 0.85, "accuracy <= 0.85")
+    yield at_least("no bias, 1-SAM: accuracy", accuracy(NONE), 0.99, "accuracy >= 0.99")
+    yield at_most("no bias, 1-SAM: Tr H", trace(NONE), 32, "Tr H <= 32")
+    yield at_most("bias, 1-SAM: accuracy", accuracy(BIAS), 0.85, "accuracy <= 0.85")
     least, tolerance = settings.least, 0.06 if settings.epochs < 10_000 else 0.03
-    away = trace(BIAS).over(least).minus(1).sample
+    away = trace(BIAS).over(least).minus(1)
     words = f"Tr H over its minimum 4 sqrt(d + 1) = {least:.4g}, less 1, is 0 +- {tolerance:g}"
-    yield away.claim("bias, 1-SAM: Tr H", "claim", -tolerance, tolerance, words)
-    yield accuracy(BIAS, DECAY).sample.claim("bias, decay: accuracy", "claim", 0.93, None, "accuracy >= 0.93")
+    yield between("bias, 1-SAM: Tr H", away, -tolerance, tolerance, words)
+    yield at_least("bias, decay: accuracy", accuracy(BIAS, DECAY), 0.93, "accuracy >= 0.93")
     words = "Tr H of GD with weight decay over that of 1-SAM >= 3"
-    yield trace(BIAS, DECAY).over(trace(BIAS)).sample.claim("bias: decay is sharper", "claim", 3, None, words)
+    yield at_least("bias: decay is sharper", trace(BIAS, DECAY).over(trace(BIAS)), 3, words)
     words = "accuracy of 1-SAM - accuracy of GD with weight decay <= 0, though it is flatter"
-    worse = accuracy(BIAS).minus(accuracy(BIAS, DECAY)).sample
-    yield worse.claim("bias: flatter and worse", "claim", None, 0, words)
-    yield accuracy(LN).sample.claim("sim-LN, 1-SAM: accuracy", "claim", 0.93, None, "accuracy >= 0.93")
+    yield at_most("bias: flatter and worse", accuracy(BIAS).minus(accuracy(BIAS, DECAY)), 0, words)
+    yield at_least("sim-LN, 1-SAM: accuracy", accuracy(LN), 0.93, "accuracy >= 0.93")
     stage = settings.ln_epochs * settings.train_size
-    early = found.measure(lambda rows: [row[ACCURACY] for row in rows if row["step"] <= stage][-1], layers=LN).sample
+    early = found.measure(lambda rows: [row[ACCURACY] for row in rows if row["step"] <= stage][-1], layers=LN)
     words = f"accuracy after the {settings.ln_epochs} epochs with rho 0.1 <= 0.83"
-    yield early.claim("sim-LN, 1-SAM: accuracy before", "claim", None, 0.83, words)
-    yield trace(LN).sample.claim("sim-LN, 1-SAM: Tr H", "claim", 2, 2.1, "Tr H is in [2, 2.1], the minimum 2")
+    yield at_most("sim-LN, 1-SAM: accuracy before", early, 0.83, words)
+    yield between("sim-LN, 1-SAM: Tr H", trace(LN), 2, 2.1, "Tr H is in [2, 2.1], the minimum 2")
     words = "accuracy with sim-LN - accuracy with biases >= 0, both flattest"
-    yield accuracy(LN).minus(accuracy(BIAS)).sample.claim("sim-LN above bias, 1-SAM", "claim", 0, None, words)
-    yield accuracy(BN).sample.claim("sim-BN, 1-SAM: accuracy", "claim", 0.999, None, "accuracy >= 0.999")
+    yield at_least("sim-LN above bias, 1-SAM", accuracy(LN).minus(accuracy(BIAS)), 0, words)
+    yield at_least("sim-BN, 1-SAM: accuracy", accuracy(BN), 0.999, "accuracy >= 0.999")
     words = "|gamma * W2|_1 is in [1.95, 2.1], the minimum 2"
-    yield _end(found, "head_l1", BN).sample.claim("sim-BN, 1-SAM: head", "claim", 1.95, 2.1, words)
-    yield trace(BN).sample.claim("sim-BN, 1-SAM: Tr H", "claim", 8, 9.5, "Tr H is in [8, 9.5], the minimum 8")
+    yield between("sim-BN, 1-SAM: head", _end(found, "head_l1", BN), 1.95, 2.1, words)
+    yield between("sim-BN, 1-SAM: Tr H", trace(BN), 8, 9.5, "Tr H is in [8, 9.5], the minimum 8")
 
 
 def _twin_claims(found: Results) -> Iterator[Claim]:
     accuracy, trace = partial(_end, found, ACCURACY), partial(_end, found, TRACE, BIAS, SGD)
     words = "Tr H at the mean of the ring over that of C-SGD, both with plain gradients >= 0.9"
-    ratio = trace(RING).over(trace(CENTRAL)).sample
-    yield ratio.claim("ring, bias: spread does not flatten", "claim", 0.9, None, words)
+    yield at_least("ring, bias: spread does not flatten", trace(RING).over(trace(CENTRAL)), 0.9, words)
     words = "accuracy of the mean with 1-SAM - accuracy with plain gradients >= 0"
-    better = accuracy(BIAS, SAM, RING).minus(accuracy(BIAS, SGD, RING)).sample
-    yield better.claim("ring, bias: 1-SAM is better than SGD", "claim", 0, None, words)
+    better = accuracy(BIAS, SAM, RING).minus(accuracy(BIAS, SGD, RING))
+    yield at_least("ring, bias: 1-SAM is better than SGD", better, 0, words)
     for layers in (BIAS, NONE):
         one, ring, central = (accuracy(layers, SAM, place) for place in TWINS)
         words = "accuracy of C-SGD with 1-SAM - that of one model with one example a step <= 0"
-        name = f"{layers}: 1-SAM averaged over examples is behind"
-        yield central.minus(one).sample.claim(name, "claim", None, 0, words)
+        yield at_most(f"{layers}: 1-SAM averaged over examples is behind", central.minus(one), 0, words)
         words = "accuracy of the ring's mean with 1-SAM - that of C-SGD with 1-SAM: 0 +- 0.05"
-        name = f"ring, {layers}, 1-SAM: as accurate as C-SGD"
-        yield ring.minus(central).sample.claim(name, "claim", -0.05, 0.05, words)
+        yield between(f"ring, {layers}, 1-SAM: as accurate as C-SGD", ring.minus(central), -0.05, 0.05, words)
 
 
 def _controls(found: Results) -> Iterator[Claim]:
     words = "mean training loss <= 0.01, where outputs of 0 have 1"
     for layers in (NONE, BIAS, LN):
-        yield _end(found, LOSS, layers).sample.claim(f"{layers}, 1-SAM: fits", "control", None, 0.01, words)
-    flat = _end(found, ACCURACY, NONE, DECAY).sample
-    yield flat.claim("no bias, decay: accuracy", "control", 0.99, None, "accuracy >= 0.99")
-    ratio = _end(found, TRACE, BIAS, SGD, ONE).over(_end(found, TRACE, BIAS, SAM, ONE)).sample
+        yield at_most(f"{layers}, 1-SAM: fits", _end(found, LOSS, layers), 0.01, words, "control")
+    yield at_least("no bias, decay: accuracy", _end(found, ACCURACY, NONE, DECAY), 0.99, "accuracy >= 0.99", "control")
+    ratio = _end(found, TRACE, BIAS, SGD, ONE).over(_end(found, TRACE, BIAS, SAM, ONE))
     words = "Tr H of SGD at one example a step over that of 1-SAM >= 2"
-    yield ratio.claim("one model, bias: plain gradients do not flatten", "control", 2, None, words)
+    yield at_least("one model, bias: plain gradients do not flatten", ratio, 2, words, "control")
 
 
 def _answer(settings: Settings, found: Results) -> str:

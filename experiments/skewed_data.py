@@ -11,9 +11,7 @@ Measured   Test accuracy of the mean model on Fashion-MNIST: a small network, a 
 Tuning     Six learning rates a method, on images held out of the training set, on two tuning seeds. Only the best one
            is trained on the verdict's seeds.
 Controls   Where all replicas draw from the same data, tracking gains nothing over D-SGD.
-Expect     A pilot of one seed and 1,000 steps: D-SGD 84.3 %, two rounds +1.0, momentum +0.2, exact diffusion +0.6,
-           tracking +1.4, quasi-global momentum +1.4, tracking with momentum +2.7, centralized SGD +2.1.
-Seeds      Methods, baselines and the tuned rates were settled on seeds 700 to 719, and are judged from seed 900 on.
+Expect     All gain on D-SGD, tracking with momentum the most.
 Takes      smoke 5 seconds; standard half an hour on 2 cores.
 """
 
@@ -98,12 +96,12 @@ presets = {
 def runs(settings: Settings) -> dict[Key, Run]:
     """The tuning runs."""
     make = partial(_run, settings, HeldOut(settings.data, settings.held_out), alpha=settings.alpha)
-    return parts(tuning=grid(make, method=list(METHODS), lr=settings.lrs, seed=settings.tuning_seeds))
+    return parts(tuning=grid(make, method=list(METHODS), lr=sorted(settings.lrs), seed=settings.tuning_seeds))
 
 
 def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
     """The verdict's runs with each method's best learning rate, and those of the control."""
-    best = {method: _best(settings, found, method) for method in METHODS}
+    best = {method: _best(found, method) for method in METHODS}
 
     def make(method: str, seed: int, alpha: float | None = settings.alpha) -> Run:
         return _run(settings, settings.data, method, best[method], seed, alpha)
@@ -113,15 +111,14 @@ def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
     return parts(verdict=verdict, control=control)
 
 
-def _best(settings: Settings, found: Results, method: str) -> float:
+def _best(found: Results, method: str) -> float:
     """The learning rate with the highest accuracy on held-out images; of equal ones the lowest."""
-    tuned = found.select(part="tuning", method=method)
-    return max(settings.lrs, key=lambda lr: (_accuracy(tuned, lr=lr).mean or 0.0, -lr))
+    return _accuracy(found, part="tuning", method=method).best("lr")
 
 
 def _accuracy(found: Results, **settings: Any) -> Measured:
     """The last accuracies; a run that diverged has that of chance."""
-    return found.measure(lambda rows: 0.1 if "diverged" in rows[-1] else rows[-1].get(ACCURACY), **settings)
+    return found.final_or(0.1, ACCURACY, **settings)
 
 
 def _run(settings: Settings, data: DataSource, method: str, lr: float, seed: int, alpha: float | None = 0.1) -> Run:
@@ -161,7 +158,7 @@ def _claims(found: Results) -> Iterator[Claim]:
 def _table(settings: Settings, found: Results) -> Table:
     plain, rows = _final(found, PLAIN), []
     for method in METHODS:
-        accuracy, lr = _final(found, method), _best(settings, found, method)
+        accuracy, lr = _final(found, method), _best(found, method)
         gain = "" if method == PLAIN else str(accuracy.minus(plain).percent)
         rows.append((method, f"{lr:g}", str(accuracy.percent), gain, f"{_megabytes(settings, found, method):.3g}"))
     columns = ("method", "learning rate", "accuracy, %", "gain over D-SGD, points", "Mbytes a step")

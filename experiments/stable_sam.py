@@ -11,12 +11,8 @@ Measured   On quadratics the largest stable learning rate, and the steps to leav
            batch; a cosine to 0 lets its replicas come together.
 Controls   What must hold by algebra; all methods train at the least learning rate; SGD breaks down at the largest, and
            learns the noise by heart. Equal replicas (the complete graph) share the ring's small mini-batches alone.
-Expect     The wider range supported, on the ring by more: at lr 1 the pilot has 0.98 with SSAM-U(0.5), 0.87 with SGD,
-           0.12 with D-SGD. Refuted that SSAM leaves what traps SAM, that it does so sooner at every rho, that D-SGD
-           resists label noise as SAM does, and that a radius carries over to small batches: one that suits 64 examples
-           is too large for 8. SAM(0.5) takes SGD from 0.73 to 0.90, but D-SGD from 0.74 to 0.14; SAM(0.1) to 0.77.
-Seeds      Criteria were set on seeds 0 to 7 (pilots/stable_sam.json) and are judged on seeds from 800 on. All seeds of
-           the sweep share a split, so that they train as one; under label noise each has a split and a draw of its own.
+Expect     The wider range is supported, on the ring by more. Refuted that SSAM leaves what traps SAM, that it does so
+           sooner at every rho, that D-SGD resists label noise as SAM does, and that a radius suits smaller batches.
 Takes      smoke 3 seconds; standard 5 minutes on 2 cores, 10 where the seeds are doubled; long (Fashion-MNIST) about an
            hour, not timed; paper is for a GPU, not timed.
 """
@@ -24,7 +20,7 @@ Takes      smoke 3 seconds; standard 5 minutes on 2 cores, 10 where the seeds ar
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import product
 from math import log
@@ -39,7 +35,9 @@ from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import band, seeds_of
+from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
 
@@ -139,10 +137,8 @@ def runs(settings: Settings) -> dict[Key, Run]:
 
 
 def _run(settings: Settings, noise: bool, place: str, method: str, rate: Rate, seed: int) -> Run:
-    n, data = 1 if place == ONE else settings.n, settings.data
-    if noise:
-        own = replace(data, split=seed) if isinstance(data, Digits) else data
-        data = LabelNoise(own, settings.noise, draw=seed)
+    n = 1 if place == ONE else settings.n
+    data = LabelNoise(own_split(settings.data, seed), settings.noise, draw=seed) if noise else settings.data
     kind, _, rho = method.rstrip(")").partition("(")
     return Run(
         task=Task(data),
@@ -215,27 +211,25 @@ def _length_error() -> float:
 
 def _exact_claims() -> Iterator[Claim]:
     near = "relative distance of the largest stable lr from 2 / lambda: 0.01 at most"
-    yield Claim("stable lr: SSAM", "claim", (_threshold_error("SSAM-U"),), None, 0.01, near)
-    yield Claim("stable lr: GD", "control", (_threshold_error("SGD"),), None, 0.01, near)
+    yield at_most("stable lr: SSAM", _threshold_error("SSAM-U"), 0.01, near)
+    yield at_most("stable lr: GD", _threshold_error("SGD"), 0.01, near, "control")
     near = "relative distance of the largest stable lr from 2 / (lambda (1 + rho lambda)): 0.01 at most"
-    yield Claim("stable lr: USAM", "claim", (_threshold_error("USAM"),), None, 0.01, near)
-    same = "largest | |u| / |g| - 1 |: 1e-6 at most"
-    yield Claim("length of the step", "control", (_length_error(),), None, 1e-6, same)
+    yield at_most("stable lr: USAM", _threshold_error("USAM"), 0.01, near)
+    yield at_most("length of the step", _length_error(), 1e-6, "largest | |u| / |g| - 1 |: 1e-6 at most", "control")
     off = max(abs((_escape(kind, rho) or MOST) - steps) for kind, rho, steps in SADDLES if steps)
-    yield Claim("saddle: steps", "claim", (off,), None, 3, "largest distance from the derived steps: 3 at most")
+    yield at_most("saddle: steps", off, 3, "largest distance from the derived steps: 3 at most")
     traps = [(kind, rho) for kind, rho, steps in SADDLES if steps is None]
     freed = sum(_escape(*trap) is not None for trap in traps)
     none = "escapes with rho kappa > 1, or normalised from inside the ball: none"
-    yield Claim("saddle: trapped as derived", "control", (freed,), None, 0, none)
+    yield at_most("saddle: trapped as derived", freed, 0, none, "control")
     later = {rho: log((_escape("SSAM-U", rho) or MOST) / (_escape("USAM", rho) or MOST)) for rho in ESCAPES["USAM"]}
     below = "log of SSAM-U's steps over USAM's, the largest over rho: below 0, so that SSAM escapes sooner at every rho"
-    yield Claim("saddle: SSAM sooner, every rho", "claim", (max(later.values()),), None, -1e-9, below)
+    yield at_most("saddle: SSAM sooner, every rho", max(later.values()), -1e-9, below)
     some = max(ratio for rho, ratio in later.items() if 0.4 <= rho * KAPPA < 1)
-    below = "the same over 0.4 <= rho kappa < 1 alone"
-    yield Claim("saddle: SSAM sooner, rho kappa < 1", "claim", (some,), None, -1e-9, below)
+    yield at_most("saddle: SSAM sooner, rho kappa < 1", some, -1e-9, "the same over 0.4 <= rho kappa < 1 alone")
     left = fmean(_escape(RENORMALISED[kind], rho) is not None for kind, rho in traps if kind in RENORMALISED)
     share = "share of the saddles that trap USAM or SAM which SSAM with the same ascent leaves: all"
-    yield Claim("saddle: SSAM leaves what traps SAM", "claim", (left,), 1, None, share)
+    yield at_least("saddle: SSAM leaves what traps SAM", left, 1, share)
 
 
 def _exact_tables() -> Iterator[Table]:
@@ -255,7 +249,7 @@ def _exact_tables() -> Iterator[Table]:
 
 def _accuracy(found: Results, name: str = "test_accuracy_mean_model", **settings: Any) -> Measured:
     """The last accuracies; a run that diverged has that of chance."""
-    return found.measure(lambda rows: 0.1 if "diverged" in rows[-1] else rows[-1][name], **settings)
+    return found.final_or(0.1, name, **settings)
 
 
 def _sweep_claims(settings: Settings, found: Results) -> Iterator[Claim]:
@@ -266,11 +260,11 @@ def _sweep_claims(settings: Settings, found: Results) -> Iterator[Claim]:
         return _accuracy(found, part="sweep", place=place, method=method, rate=rate)
 
     for place, where in ((ONE, ""), (RING, "ring, ")):
-        trained, broken, here = at(place, stable, hot).sample, at(place, "USAM(0.5)", hot).sample, f"{where}{hot}"
-        yield trained.claim(f"{here}: SSAM-U trains", "claim", 0.95, None, f"{here}: accuracy of {stable} >= 0.95")
-        yield broken.claim(f"{here}: USAM breaks down", "claim", None, 0.5, f"{here}: accuracy of USAM(0.5) <= 0.5")
-        gain, here = at(place, stable, calm).minus(at(place, plain, calm)).sample, f"{where}{calm}"
-        yield gain.claim(f"{here}: SSAM-U like SGD", "claim", -0.01, 0.01, f"{here}: {stable} less {plain} within 0.01")
+        trained, broken, here = at(place, stable, hot), at(place, "USAM(0.5)", hot), f"{where}{hot}"
+        yield at_least(f"{here}: SSAM-U trains", trained, 0.95, f"{here}: accuracy of {stable} >= 0.95")
+        yield at_most(f"{here}: USAM breaks down", broken, 0.5, f"{here}: accuracy of USAM(0.5) <= 0.5")
+        gain, here = at(place, stable, calm).minus(at(place, plain, calm)), f"{where}{calm}"
+        yield between(f"{here}: SSAM-U like SGD", gain, -0.01, 0.01, f"{here}: {stable} less {plain} within 0.01")
     for place, rate, one, other, least in (
         (ONE, far, stable, plain, 0.1),
         (RING, far, stable, plain, 0.1),
@@ -278,12 +272,12 @@ def _sweep_claims(settings: Settings, found: Results) -> Iterator[Claim]:
         (ONE, fast, stable, "USAM(0.5)", 0.3),
         (RING, hot, stable, plain, 0.3),
     ):
-        gain, here = at(place, one, rate).minus(at(place, other, rate)).sample, f"{'ring, ' * (place == RING)}{rate}"
+        gain, here = at(place, one, rate).minus(at(place, other, rate)), f"{'ring, ' * (place == RING)}{rate}"
         criterion = f"{here}: accuracy of {one} less {other}'s >= {least:g}"
-        yield gain.claim(f"{here}: {one} above {other}", "claim", least, None, criterion)
-    worst, broken = _accuracy(found, part="sweep", place=ONE, rate=calm).by_seed(min), at(ONE, plain, far).sample
-    yield worst.claim(f"{calm}: all train", "control", 0.85, None, f"{calm}: least accuracy of all methods >= 0.85")
-    yield broken.claim(f"{far}: SGD breaks down", "control", None, 0.5, f"{far}: accuracy of SGD <= 0.5")
+        yield at_least(f"{here}: {one} above {other}", gain, least, criterion)
+    worst, broken = _accuracy(found, part="sweep", place=ONE, rate=calm).by_seed(min), at(ONE, plain, far)
+    yield at_least(f"{calm}: all train", worst, 0.85, f"{calm}: least accuracy of all methods >= 0.85", "control")
+    yield at_most(f"{far}: SGD breaks down", broken, 0.5, f"{far}: accuracy of SGD <= 0.5", "control")
 
 
 def _noise_claims(found: Results) -> Iterator[Claim]:
@@ -295,20 +289,18 @@ def _noise_claims(found: Results) -> Iterator[Claim]:
         (EQUAL, "noise, equal replicas", "noise: accuracy of {} as local step of equal replicas", sgd),
     ):
         for method in ("SAM(0.5)", "SSAM-U(1)"):
-            gain = noisy(place=place, method=method).minus(base).sample
-            criterion = f"{accuracy.format(method)} less SGD's >= 0.1"
-            yield gain.claim(f"{name}: {method}", "claim", 0.1, None, criterion)
-    gain = noisy(place=RING, method="SAM(0.1)").minus(d_sgd).sample
-    criterion = "noise, ring: accuracy of SAM(0.1) less D-SGD's >= 0"
-    yield gain.claim("noise, ring: SAM(0.1)", "claim", 0, None, criterion)
-    gain = noisy(place=ONE, method="SSAM-U(0.5)").minus(noisy(place=ONE, method="USAM(0.5)")).sample
+            gain = noisy(place=place, method=method).minus(base)
+            yield at_least(f"{name}: {method}", gain, 0.1, f"{accuracy.format(method)} less SGD's >= 0.1")
+    gain = noisy(place=RING, method="SAM(0.1)").minus(d_sgd)
+    yield at_least("noise, ring: SAM(0.1)", gain, 0, "noise, ring: accuracy of SAM(0.1) less D-SGD's >= 0")
+    gain = noisy(place=ONE, method="SSAM-U(0.5)").minus(noisy(place=ONE, method="USAM(0.5)"))
     criterion = "noise: accuracy of SSAM-U(0.5) less USAM(0.5)'s within 0.1"
-    yield gain.claim("noise: SSAM-U like USAM", "claim", -0.1, 0.1, criterion)
+    yield between("noise: SSAM-U like USAM", gain, -0.1, 0.1, criterion)
     criterion = "noise: accuracy of D-SGD on the ring less SGD's >= 0.1"
-    yield d_sgd.minus(sgd).sample.claim("noise: D-SGD like SAM", "claim", 0.1, None, criterion)
-    learnt = noisy(TRAINING, place=ONE, method="SGD").sample
+    yield at_least("noise: D-SGD like SAM", d_sgd.minus(sgd), 0.1, criterion)
+    learnt = noisy(TRAINING, place=ONE, method="SGD")
     criterion = "accuracy of SGD on its noisy training labels >= 0.9"
-    yield learnt.claim("noise: SGD learns it by heart", "control", 0.9, None, criterion)
+    yield at_least("noise: SGD learns it by heart", learnt, 0.9, criterion, "control")
 
 
 def _tables(settings: Settings, found: Results) -> Iterator[Table]:

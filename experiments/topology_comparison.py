@@ -16,7 +16,6 @@ Controls   n_W dealt out to the graphs at random must rank nothing: a check of t
 Expect     n_W ranks losses and accuracies better than the gap, with any γ from 0.6 to 0.999, and S(P) ranks Tr Ξ. On
            skewed data n_W ranks Tr Ξ worse than the gap (refuted), for forces that persist favour slow modes. At the
            large learning rate nothing ranks the loss; distance flattens, but tests worse, not better (refuted).
-Seeds      Criteria were set on seeds 0 to 9 (pilots/topology_comparison.json) and are judged on seeds from 800 on.
 Takes      smoke 5 seconds; standard 4 minutes on 2 cores; long, on Fashion-MNIST, an hour by parts of it; paper is for
            a GPU and was never run.
 """
@@ -37,6 +36,7 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.statistics import rank_correlation
 from dsgd.study import Claim, Figure, Key, Report, Results, Table, histories
+from dsgd.study.claims import between, caveats
 from dsgd.study.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.training import Constant, Run, Task
 from topologies import OnePeerExponential, Schedule, Static, Topology
@@ -178,7 +178,7 @@ def report(settings: Settings, found: Results) -> Report:
     """The claims, and the tables and figures behind them."""
     graphs = Results({key: [_theory(settings, key) | _measured(rows)] for key, rows in found.items()})
     ranks = _ranks(graphs)
-    claims = [*_claims(ranks), *_controls(graphs, ranks)]
+    claims = [*_claims(graphs, ranks)]
     tables = [*_rank_tables(settings, ranks), _graph_table(graphs)]
     return Report(claims, tables, [*_figures(graphs)], settings.departures, _answer(ranks, claims), DEFINITIONS)
 
@@ -237,22 +237,19 @@ def _rho(ranks: Results, setting: str, y: str, x: str, over: str = "") -> Sample
     return found.by_seed()
 
 
-def _claims(ranks: Results) -> Iterator[Claim]:
+def _claims(graphs: Results, ranks: Results) -> Iterator[Claim]:
     for setting, name, y, x, over, low, high, criterion in CLAIMS:
-        yield _rho(ranks, setting, y, x, over).claim(f"{setting}: {name}", "claim", low, high, criterion)
-
-
-def _controls(graphs: Results, ranks: Results) -> Iterator[Claim]:
+        yield between(f"{setting}: {name}", _rho(ranks, setting, y, x, over), low, high, criterion)
     criterion = "rho is 0 +- 0.1 when the graphs' n_W are dealt out at random, 16 times"
     for setting, y in ((SHARED, XI), (SKEWED, LOSS)):
         name = f"{setting}: {TARGETS[y]} by n_W of other graphs"
-        yield _rho(ranks, setting, y, "dealt").claim(name, "control", -0.1, 0.1, criterion)
+        yield between(name, _rho(ranks, setting, y, "dealt"), -0.1, 0.1, criterion, "control")
     place = {"setting": SHARED, "n": 16, "rule": RULES[0]}
     twins = ({**place, "graph": graph} for graph in ("torus", "hypercube"))
     spreads = ([rows[0][XI] for key, rows in graphs.items() if key.fits(twin)] for twin in twins)
     ratios = [torus / cube for torus, cube in zip(*spreads, strict=False)]  # none if the settings leave a graph out
     criterion = "Tr Xi of the torus of 4 x 4 over that of the hypercube of 16, the same graph, is 1 +- 0.1"
-    yield one_a_seed(ratios).claim(f"{SHARED}: one graph, two names", "control", 0.9, 1.1, criterion)
+    yield between(f"{SHARED}: one graph, two names", one_a_seed(ratios), 0.9, 1.1, criterion, "control")
 
 
 def _rank_tables(settings: Settings, ranks: Results) -> Iterator[Table]:
@@ -272,7 +269,7 @@ def _rank_tables(settings: Settings, ranks: Results) -> Iterator[Table]:
 def _means(graphs: Results, setting: str, *names: str) -> dict[tuple[str, str], list[float | None]]:
     """Of every graph and rule at 16 replicas: the means over seeds."""
     places = graphs.select(setting=setting).groups("n", "graph", "rule").items()
-    return {(graph, rule): [runs.final(name).mean for name in names] for (n, graph, rule), runs in places if n == 16}
+    return {(graph, rule): runs.means(*names) for (n, graph, rule), runs in places if n == 16}
 
 
 def _graph_table(graphs: Results) -> Table:
@@ -311,10 +308,9 @@ def _answer(ranks: Results, claims: Sequence[Claim]) -> str:
 
     ranked = "; ".join(f"on {s} rho {rho(s, NEIGHBOURS, LOSS)} and {rho(s, GAP, LOSS)}" for s in (SHARED, SKEWED))
     spread = ", ".join(f"{rho(s, THEORY, XI)} at {s}" for s in (SMALL, SHARED, SKEWED, LARGE))
-    others = histories.not_supported(histories.judged(claims))
     return (
         f"Among graphs of one size, n_W and the spectral gap rank the mean model's training loss thus: {ranked}; at "
         f"{LARGE} {rho(LARGE, NEIGHBOURS, LOSS)} and {rho(LARGE, GAP, LOSS)}. S(P) ranks Tr Xi with rho {spread}.\n\n"
         f"At {LARGE}, where replicas are far apart, rho of Tr Xi is {rho(LARGE, XI, FLAT)} with the mean model's tr H "
-        f"and {rho(LARGE, XI, TEST)} with its test accuracy.\n\nNot supported: {others or 'none'}."
+        f"and {rho(LARGE, XI, TEST)} with its test accuracy.\n\n{caveats(claims)}"
     )

@@ -13,12 +13,9 @@ Measured   On the test split: scores before and after one fitted temperature, th
 Controls   The average of equal replicas (adapt_then_combine on the complete graph) must gain nothing; the mean of a
            deep ensemble's weights must be no model; no average may be worse than its members (Jensen); and the
            directions of replicas that never gossiped must find shifted inputs better than isotropic noise, or none
-           could matter. At lr 0.1 they do not (-0.023 on the pilot), so the directions of Ξ are judged at 0.5 alone.
-Expect     Above chance for errors and noise; refuted as a posterior's size, for the scale that predicts best is 1/32 at
-           lr 0.1 and 4 at lr 0.5, and beside whatever else is free, such as the mean model's entropy. Averaging raises
-           the NLL at lr 0.1, where the mean model is underconfident. After a temperature it is worth 0.4 % of a deep
-           ensemble's gain.
-Seeds      Criteria were set on seeds 0 to 19 (pilots/uncertainty.json) and are judged on seeds from 800 on.
+           could matter. At lr 0.1 they do not, so the directions of Ξ are judged at 0.5 alone.
+Expect     Above chance for errors and noise. Refuted as a posterior's size, and beside whatever else is free, such as
+           the mean model's entropy. Averaging the replicas gains almost nothing.
 Takes      smoke a second; standard 3 minutes on 2 cores, 5 where the seeds are doubled; long (Fashion-MNIST) half an
            hour, or an hour; paper is for a GPU: its path was tried with a small ResNet on digits, and never timed.
 """
@@ -36,7 +33,9 @@ from dsgd.metrics import Accuracy, Consensus, Uncertainty
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Judged, Key, Measured, Report, Results, Table, histories
+from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import History, seeds_of
+from dsgd.study.splits import own_split
 from dsgd.training import Constant, Multistep, Run, Task
 from topologies import Static, Topology
 
@@ -135,9 +134,8 @@ def runs(settings: Settings) -> dict[Key, Run]:
 
 
 def _training(settings: Settings, rate: Rate, seed: int, order: str, graph: str, metric: Uncertainty) -> Run:
-    data = settings.data
     return Run(
-        task=Task(replace(data, split=seed) if isinstance(data, Digits) else data),
+        task=Task(own_split(settings.data, seed)),
         model=settings.model,
         topology=Static(Topology(graph, settings.n)),
         algorithm=order,
@@ -183,54 +181,48 @@ def _octaves(cases: Results) -> Measured:
     return cases.final("scale_xi_scaled").map(log2)
 
 
-def _claim(name: str, found: Measured, low: float | None, high: float | None, words: str) -> Claim:
-    return found.by_seed().claim(name, "claim", low, high, words)
-
-
 def _claims(cases: Results) -> Iterator[Claim]:
     above_chance = "AUROC of the disagreement of draws from N(0, Xi) >= 0.5"
     for (lr,), runs in cases.groups("lr").items():
         words = "NLL of the replicas' average - NLL of the mean model <= 0"
-        gain = _less(runs, "NLL", REPLICAS, MEAN)
-        yield _claim(f"NLL: replicas below the mean model, lr {lr:g}", gain, None, 0, words)
+        yield at_most(f"NLL: replicas below the mean model, lr {lr:g}", _less(runs, "NLL", REPLICAS, MEAN), 0, words)
         words = "log2 s of N(0, s^2 Xi) is in [-1, 1]: Xi has a posterior's size, to a factor of 2"
-        yield _claim(f"scale of Xi, lr {lr:g}", _octaves(runs), -1, 1, words)
+        yield between(f"scale of Xi, lr {lr:g}", _octaves(runs), -1, 1, words)
         name = f"rotated: Xi above chance, lr {lr:g}"
-        yield _claim(name, _score(runs, "rotated", XI), 0.5, None, above_chance)
+        yield at_least(name, _score(runs, "rotated", XI), 0.5, above_chance)
     for what in ("errors", "noisy"):
-        yield _claim(f"{what}: Xi above chance", _score(cases, what, XI), 0.5, None, above_chance)
+        yield at_least(f"{what}: Xi above chance", _score(cases, what, XI), 0.5, above_chance)
     last, calibrated = cases.values_of("lr")[-1], "calibrated NLL"
     for what, (name, one, other, words) in product(("errors", "shifted"), ORDERINGS):
         told_apart, at = (cases.select(lr=last), f", lr {last:g}") if other == ISOTROPIC else (cases, "")
-        yield _claim(f"{what}: {name}{at}", _less(told_apart, what, one, other), 0, None, words)
+        yield at_least(f"{what}: {name}{at}", _less(told_apart, what, one, other), 0, words)
     for how in ("NLL", calibrated):
         words = f"{how} of a deep ensemble - {how} of the average over N(0, Xi) <= 0"
-        yield _claim(f"{how}: deep ensemble below Xi", _less(cases, how, DEEP, DRAWS), None, 0, words)
+        yield at_most(f"{how}: deep ensemble below Xi", _less(cases, how, DEEP, DRAWS), 0, words)
     words = "NLL of the replicas' average - NLL of the mean model, after one temperature each, <= 0"
     gain = _less(cases, calibrated, REPLICAS, MEAN)
-    yield _claim(f"{calibrated}: replicas below the mean model", gain, None, 0, words)
+    yield at_most(f"{calibrated}: replicas below the mean model", gain, 0, words)
     words = "the same gain of the replicas' average, less a tenth of a deep ensemble's, >= 0"
     beyond = _less(cases, calibrated, DEEP, MEAN).over(10).minus(gain)
-    yield _claim(f"{calibrated}: replicas gain a tenth of a deep ensemble's", beyond, 0, None, words)
+    yield at_least(f"{calibrated}: replicas gain a tenth of a deep ensemble's", beyond, 0, words)
     words = "NLL of N(0, Xi) - NLL of a deep ensemble with one temperature each, less half of that without, >= 0"
     kept = _less(cases, calibrated, DRAWS, DEEP).minus(_less(cases, "NLL", DRAWS, DEEP).over(2))
-    yield _claim("temperature: a deep ensemble keeps half its lead", kept, 0, None, words)
+    yield at_least("temperature: a deep ensemble keeps half its lead", kept, 0, words)
 
 
 def _controls(cases: Results) -> Iterator[Claim]:
     words = "NLL of the average - NLL of the mean model is 0 where replicas are equal, to 1e-6"
-    gain = _less(cases, "NLL", f"replicas of {EQUAL}", f"mean_model of {EQUAL}").by_seed()
-    yield gain.claim("equal replicas: no gain", "control", -1e-6, 1e-6, words)
+    gain = _less(cases, "NLL", f"replicas of {EQUAL}", f"mean_model of {EQUAL}")
+    yield between("equal replicas: no gain", gain, -1e-6, 1e-6, words, "control")
     words = "NLL of a deep ensemble's mean weights - NLL of its average >= 1"
-    apart = _less(cases, "NLL", f"mean_model of {OWN}", DEEP).by_seed()
-    yield apart.claim("starts apart: the mean is no model", "control", 1, None, words)
+    apart = _less(cases, "NLL", f"mean_model of {OWN}", DEEP)
+    yield at_least("starts apart: the mean is no model", apart, 1, words, "control")
     words = "NLL of the average over replicas - mean of their own NLL <= 0 in every run, to rounding"
-    worst = cases.measure(_worst_average).by_seed()
-    yield worst.claim("no average is worse than its members", "instrument", None, 1e-6, words)
+    yield at_most("no average is worse than its members", cases.measure(_worst_average), 1e-6, words, "instrument")
     last = cases.values_of("lr")[-1]
     words = f"without gossip, lr {last:g}: AUROC of N(0, Xi) for shifted inputs - that of N(0, Tr Xi / d I) >= 0"
-    lead = _less(cases.select(lr=last), "shifted", f"{XI} of {SAME}", f"{ISOTROPIC} of {SAME}").by_seed()
-    yield lead.claim("no gossip: Xi above isotropic noise", "control", 0, None, words)
+    lead = _less(cases.select(lr=last), "shifted", f"{XI} of {SAME}", f"{ISOTROPIC} of {SAME}")
+    yield at_least("no gossip: Xi above isotropic noise", lead, 0, words, "control")
 
 
 def _worst_average(rows: History) -> float:
@@ -260,7 +252,7 @@ def _table(found: Results, title: str, metrics: Mapping[str, str], caption: str)
     for kind, lr in product(found.values_of("kind"), found.values_of("lr")):
         runs = found.select(kind=kind, lr=lr)
         for name in SHOWN.get(kind, OF_GOSSIP):
-            medians = [runs.final(f"{metric}_{name}").median for metric in metrics.values()]
+            medians = runs.medians(*(f"{metric}_{name}" for metric in metrics.values()))
             if any(median is not None for median in medians):
                 rows.append((kind, lr, name.replace("_", " "), *medians))
     return Table(title, ("runs", "lr", "predictor", *metrics), rows, caption)

@@ -59,25 +59,27 @@ check: lint test docs slow wheel-check
 data: $(VENV)/installed
 	$(BIN)/python -m dsgd.data.fetch
 
-# What the studies find, to be committed: the standard presets, then their reports, figures and summaries into
-# experiments/results. All are conducted before any is copied: a changed file would mark the next one's commit as dirty.
-STUDIES ?= $(patsubst experiments/results/%/summary.json,%,$(wildcard experiments/results/*/summary.json))
+# What the studies find, to be committed: their reports, figures and summaries into experiments/results, those of another
+# PRESET into a subfolder. All are conducted before any is copied: a changed file would mark the next one's commit as dirty.
+PRESET ?= standard
+BELOW := $(filter-out /standard,/$(PRESET))
+STUDIES ?= $(patsubst experiments/results/%$(BELOW)/summary.json,%,$(wildcard experiments/results/*$(BELOW)/summary.json))
 
 results: $(STUDIES:%=conducted-%)
 	set -e; for study in $(STUDIES); do \
-		from=runs/study-$$study-standard; to=experiments/results/$$study; \
+		from=runs/study-$$study-$(PRESET); to=experiments/results/$$study$(BELOW); \
 		kept=; if [ -f $$to/runs.jsonl ]; then kept=$$from/runs.jsonl; fi; \
-		rm -rf $$to; mkdir -p $$to; cp $$from/report.md $$from/summary.json $$kept $$to; \
+		rm -rf $$to/figures; mkdir -p $$to; cp $$from/report.md $$from/summary.json $$kept $$to; \
 		if [ -d $$from/figures ]; then mkdir $$to/figures; cp $$from/figures/*.svg $$to/figures; fi; \
 	done
 
 # A study of many hours continues from the runs that are committed.
 conducted-%: $(VENV)/installed
-	runs=experiments/results/$*/runs.jsonl; to=runs/study-$*-standard; \
+	runs=experiments/results/$*$(BELOW)/runs.jsonl; to=runs/study-$*-$(PRESET); \
 	if [ -f $$runs ] && [ -e $$to ] && [ $$(wc -l < $$runs) -gt $$(cat $$to/runs.jsonl | wc -l) ]; then \
 		echo "$$runs has runs that $$to lacks; move $$to away"; exit 1; fi; \
 	if [ -f $$runs ] && [ ! -e $$to ]; then mkdir -p $$to; cp $$runs $$to; fi
-	$(BIN)/dsgd study $* --preset standard
+	$(BIN)/dsgd study $* --preset $(PRESET)
 
 # What versions requirements/ locks, anew: needs uv and the index.
 lock:

@@ -10,15 +10,11 @@ Measured   Test accuracy of the mean model on Fashion-MNIST after 15 epochs at a
            Average-direction SAM (AD-SAM) on the ring's Ξ has that covariance alone. The lazy ring, W' = (I + W) / 2,
            has no negative eigenvalues. SAM, LAMB and post-local SGD are what others take for large batches.
            Accuracy at equal training loss separates generalisation from optimisation.
-Tuning     Six learning rates a method and a batch, on three seeds and images held out of the training set.
+Tuning     As many learning rates for each method and batch, on images held out of the training set.
 Controls   On the complete graph `adapt_then_combine` is C-SGD. LAMB, made for large batches, is more accurate, so that
            there is a gap to close.
-Expect     A pilot of 5 seeds, at |B| = 8,192: the ring loses 1.9 points to C-SGD, and is flatter; ATC gains 0.9, and is
-           not. AD-SAM loses 2.6 and is not flatter, nor is it with the exact mean in place of a pair of draws (2
-           seeds). At equal training loss all are alike. LAMB gains 5.1.
-Seeds      Methods and grids were settled on the tuning's images, criteria on seeds 700 to 704, which saw the test
-           images; judged from seed 1000 on, in one look.
-Takes      smoke 5 seconds; standard 40 minutes on 2 cores; long, a convolutional network, a night; paper needs a GPU.
+Expect     At |B| = 8,192 the ring is flatter than C-SGD and less accurate; ATC is more accurate. AD-SAM is neither.
+Takes      smoke 5 seconds; on 2 cores standard half an hour, and long, a CNN, an hour; paper needs a GPU.
 """
 
 from __future__ import annotations
@@ -45,7 +41,7 @@ accepts_divergence = True
 
 CENTRALIZED, RING, RING_ATC, LAZY, AD_SAM = "C-SGD", "ring", "ring, ATC", "lazy ring", "AD-SAM"
 LAMB, COMPLETE = "LAMB", "complete graph, ATC"
-ATC = "adapt_then_combine"
+ATC, SPREAD = "adapt_then_combine", "half_trace_h_xi"
 METHODS: dict[str, Mapping[str, Any]] = {
     CENTRALIZED: {"n": 1},
     RING: {},
@@ -132,8 +128,8 @@ presets = {
         seeds=5,
         model=Cnn((8, 16), "relu", strided=True),
         methods=MAIN,
-        lrs=(0.28, 0.4, 0.57, 0.8),
-        large_lrs=(0.14, 0.2, 0.28, 0.4),
+        lrs=(0.28, 0.4, 0.57, 0.8, 1.13),
+        large_lrs=(0.14, 0.2, 0.28, 0.4, 0.57),
         tuning_seeds=(0, 1),
         examples=1000,
     ),
@@ -142,7 +138,7 @@ presets = {
         data=Cifar10(),
         train_size=45_000,
         held_out=5000,
-        model=ResNet18(activation="relu"),
+        model=ResNet18(norm="batch"),
         batches=(1024, 8192),
         epochs=100,
         lrs=(0.1, 0.2, 0.4, 0.8),
@@ -181,13 +177,7 @@ def _runs_as(method: str) -> str:
 
 
 def _run(
-    settings: Settings,
-    data: DataSource,
-    method: str,
-    batch: int,
-    lr: float,
-    seed: int,
-    judged: bool = False,
+    settings: Settings, data: DataSource, method: str, batch: int, lr: float, seed: int, judged: bool = False
 ) -> Run:
     knobs = dict(METHODS.get(method, {"algorithm": ATC, "graph": "complete"}))
     steps = settings.epochs * settings.train_size // batch
@@ -227,9 +217,7 @@ class Tuned:
         if method == COMPLETE:
             return self.lr(CENTRALIZED, batch)
         runs = self.found.select(part="tuning", method=_runs_as(method), batch=batch)
-        rates = self.settings.rates(method, batch)
-        rated = {lr: _last(runs.select(lr=lr), method, "test_accuracy").mean or 0.0 for lr in rates}
-        return max(rated, key=lambda lr: (rated[lr], -lr))
+        return _last(runs, method, "test_accuracy").best("lr")
 
     def runs(self, method: str, batch: int, lr: float | None = None) -> Results:
         """The judged runs, one a seed."""
@@ -252,7 +240,8 @@ class Tuned:
         for seed in ours:
             curves = _course(ours[seed], method), _course(theirs[seed], CENTRALIZED)
             one, other = (_accuracy_at(max(curve[-1][0] for curve in curves), curve) for curve in curves)
-            gains[seed] = None if one is None or other is None else 100 * (one - other)
+            diverged = "diverged" in {*ours[seed][-1], *theirs[seed][-1]}
+            gains[seed] = None if diverged or one is None or other is None else 100 * (one - other)
         return Measured(gains)
 
     def flatness(self, method: str, batch: int) -> Measured:
@@ -269,9 +258,9 @@ def _column(method: str, name: str) -> str:
 
 
 def _last(runs: Results, method: str, name: str) -> Measured:
-    """The last values of the method's own model; a run that diverged has the accuracy 0."""
+    """The last values of the method's own model; a run that diverged has the accuracy 0, and no other value."""
     column = _column(method, name)
-    return runs.measure(lambda rows: 0.0 if "diverged" in rows[-1] else rows[-1].get(column))
+    return runs.final_or(0.0, column) if name == "test_accuracy" else runs.measure(lambda rows: rows[-1].get(column))
 
 
 def _course(rows: History, method: str) -> list[tuple[float, float]]:
@@ -293,7 +282,7 @@ def report(settings: Settings, found: Results) -> Report:
     tuned = Tuned(settings, found)
     tables = [_table(tuned, batch) for batch in settings.batches]
     figures = [_figure(tuned, batch) for batch in settings.batches]
-    return Report([*_claims(tuned)], tables, figures, (), _answer(tuned), DEFINITIONS)
+    return Report([*_claims(tuned)], tables, figures, [*_notes(tuned)], _answer(tuned), DEFINITIONS)
 
 
 def _claims(tuned: Tuned) -> Iterator[Claim]:
@@ -323,22 +312,34 @@ def _claims(tuned: Tuned) -> Iterator[Claim]:
     yield same.claim("complete graph, ATC: C-SGD", "control", -0.5, 0.5, "gain at the largest |B| is 0 +- 0.5")
 
 
+def _notes(tuned: Tuned) -> Iterator[str]:
+    settings = tuned.settings
+    yield f"The model is {settings.model}. Learning rates were tuned on {len(settings.tuning_seeds)} seeds."
+    for batch in settings.batches:
+        for method in settings.compared(batch):
+            if tuned.lr(method, batch) not in settings.rates(method, batch)[1:-1]:
+                yield f"{method}, |B| = {batch:,}: the best learning rate is at an end of those tried."
+            if count := sum("diverged" in rows[-1] for rows in tuned.runs(method, batch).values()):
+                yield f"{method}, |B| = {batch:,}: {count} of {settings.seeds} runs diverged, with the accuracy 0."
+
+
 def _table(tuned: Tuned, batch: int) -> Table:
     rows = []
     for method in tuned.settings.compared(batch):
         runs = tuned.runs(method, batch)
         shown = [tuned.accuracy(method, batch), tuned.gain(method, batch), tuned.gain_at_equal_loss(method, batch)]
         shown += [_last(runs, method, "train_loss"), _last(runs, method, "lambda_max")]
-        spread = runs.measure(lambda rows: [row["half_trace_h_xi"] for row in rows if "half_trace_h_xi" in row][1])
+        spread = runs.measure(lambda rows: next((row[SPREAD] for row in rows[1:] if SPREAD in row), None))
         flatness = str(tuned.flatness(method, batch)) if tuned.settings.by_cause(method, batch) else ""
-        rows.append((method, f"{tuned.lr(method, batch):g}", *map(str, shown), f"{spread.mean:.2g}", flatness))
+        rows.append((method, f"{tuned.lr(method, batch):g}", *map(str, shown), spread.mean, flatness))
     return Table(f"|B| = {batch:,}", COLUMNS, rows, "Means over seeds with 95 % intervals.")
 
 
 def _figure(tuned: Tuned, batch: int) -> Figure:
     series = []
     for method in tuned.settings.compared(batch):
-        courses = zip(*(_course(rows, method) for rows in tuned.runs(method, batch).values()), strict=True)
+        ended = [rows for rows in tuned.runs(method, batch).values() if "diverged" not in rows[-1]]
+        courses = zip(*(_course(rows, method) for rows in ended), strict=True)
         points = [tuple(fmean(values) for values in zip(*at, strict=True)) for at in courses]
         series.append(Series(method, [loss for loss, _ in points], [100 * accuracy for _, accuracy in points]))
     title = f"Accuracy against training loss over the training, |B| = {batch:,}"

@@ -224,3 +224,12 @@ def test_all_methods_of_the_shootout_have_as_many_knobs_and_gradients():
 @pytest.mark.parametrize("name", ["calibration", "class_imbalance", "sam_shootout", "stable_sam"])
 def test_all_runs_of_a_comparison_have_the_same_total_batch(name):
     assert {run.n * run.batch_size for run in STUDIES[name].runs(settings(name)).values()} == {64}
+
+
+def test_a_judged_run_that_diverged_has_no_flatness_and_is_named():
+    lost = {"part": "verdict", "method": "ring", "seed": settings("large_batches").seed}
+    found = planted("large_batches")
+    found = found | {key: [rows[0], {"step": 3, "diverged": 1.0}] for key, rows in found.items() if key.fits(lost)}
+    claims, report = judged("large_batches", found)
+    assert claims["ring: flatter"].row()["unavailable"] == 1
+    assert any("1 of" in note and "diverged" in note for note in report.notes)

@@ -82,7 +82,7 @@ def with_metrics(model: str, n: int) -> Run:
 if __name__ == "__main__":
     for name, settings in SMALL.items():
         print(f"{name}, step: {costs(Run(metrics=(), **settings))['step']}")
-    for n in (1, 16, 32):
+    for n in (1, 16):
         for name, found in costs(with_metrics("resnet18", n)).items():
             print(f"ResNet-18, n = {n}, {name}: {found}")
     workers = costs_of_workers(with_metrics("mlp", 512), 8)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 from contextlib import AbstractContextManager, nullcontext
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +18,17 @@ if TYPE_CHECKING:
 
 DEVICES = ("auto", "cpu", "cuda")
 DRIVER = Path("/proc/driver/nvidia/version")
+
+
+def load_torch() -> None:
+    """Import torch while the garbage collector rests: it would search the new objects again and again."""
+    collects = gc.isenabled()
+    gc.disable()
+    try:
+        import_module("torch")
+    finally:
+        if collects:
+            gc.enable()
 
 
 def check_device(device: str) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Literal
 
 from dsgd.backends.devices import DEVICES, cuda_versions
 from dsgd.backends.processes import check_count, check_messages, check_terms
-from dsgd.backends.ray_cluster import check_address, check_head, connected, head_answers
+from dsgd.backends.ray_cluster import check_address, check_head, connected, head_answers, is_own_cluster
 from dsgd.backends.ray_tasks import spread
 from dsgd.backends.recording import Recorded
 from dsgd.backends.supervisor import BackendError, Place, PlaceLost, Terms, supervise
@@ -295,7 +295,10 @@ class ActorPlace:
         if not head_answers():
             return
         ray.kill(self._handle, no_restart=True)
-        if self._at:
+        here = self._at and self._at.node == ray.get_runtime_context().get_node_id() and is_own_cluster()
+        if self._at and here:  # a task would first have to start a process
+            kill(self._at.pid)
+        elif self._at:
             there = NodeAffinitySchedulingStrategy(self._at.node, soft=False)
             killing = ray.remote(kill).options(num_cpus=0, max_retries=0, scheduling_strategy=there)
             killed, _ = ray.wait([killing.remote(self._at.pid)], timeout=SECONDS_TO_KILL)

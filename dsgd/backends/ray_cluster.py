@@ -32,6 +32,8 @@ SETTINGS = {  # a cluster that does not answer is given up after seconds, not a 
     "RAY_USAGE_STATS_ENABLED": "0",
 }
 ONE_NODE = {"RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}  # Ray then listens on 127.0.0.1 alone
+EARLY = {"RAY_enable_worker_prestart": "1"}  # processes for actors start while this one still waits for the cluster
+UNUSED = ("start_api_server", "start_monitor", "start_log_monitor")  # methods of Ray's Node
 MODE, TOKEN, TOKEN_PATH = "RAY_AUTH_MODE", "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH"
 
 
@@ -47,7 +49,7 @@ def connected(address: str = "local", insecure: bool = False, cpus: float = 1) -
     Raises:
         BackendError: The cluster does not answer, needs a token that is missing, or is open and not `insecure`.
     """
-    with settings(SETTINGS | (ONE_NODE if address == "local" else {})):
+    with settings(SETTINGS | (ONE_NODE | EARLY if address == "local" else {})):
         keep_token_private(make=address == "local")
         if address != "local" and has_token():
             os.environ.setdefault(MODE, "token")
@@ -81,17 +83,23 @@ def start_cluster(cpus: int, **options: Any) -> None:
     """Start a Ray cluster on this machine and connect to it; `options` are those of `ray.init`.
 
     The cluster has no API server, which no run needs: at its start it asks the metadata addresses of cloud providers
-    (169.254.169.254, metadata.google.internal) where it runs, also with RAY_USAGE_STATS_ENABLED=0.
+    (169.254.169.254, metadata.google.internal) where it runs, also with RAY_USAGE_STATS_ENABLED=0. Nor has it an
+    autoscaler or a process that forwards logs, which would delay the start.
     """
+    from unittest.mock import patch
+
     import ray
     from ray._private.node import Node
 
-    start_api_server = Node.start_api_server
-    Node.start_api_server = lambda node, **_: None  # type: ignore[method-assign]  # Ray has no setting for it
-    try:
+    with patch.multiple(Node, **dict.fromkeys(UNUSED, lambda node, **_: None)):  # Ray has no settings for it
         ray.init(address="local", num_cpus=cpus, include_dashboard=False, log_to_driver=False, **options)
-    finally:
-        Node.start_api_server = start_api_server  # type: ignore[method-assign]
+
+
+def is_own_cluster() -> bool:
+    """True if this process has started the cluster's head."""
+    import ray
+
+    return bool(ray._private.worker.global_worker.node.is_head())
 
 
 def _connect(address: str, insecure: bool, cpus: float) -> None:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from threading import Event, Lock, Thread
 from typing import TYPE_CHECKING, Any, Literal
 
-from dsgd.backends.devices import gpus_of
+from dsgd.backends.devices import gpus_of, load_torch
 from dsgd.ensemble.resources import available
 from dsgd.ensemble.state import State, mapped
 from dsgd.ensemble.transfers import to_host
@@ -125,6 +125,7 @@ class Rank:
         self._store: Store | None = None
 
     def hello(self) -> Hello:
+        load_torch()  # now all workers do it at the same time
         return hello()
 
     def know(self, plugins: Sequence[Plugin]) -> None:
@@ -257,7 +258,8 @@ def versions() -> dict[str, str]:
     from dsgd.storage import run_folder
     from dsgd.training.fingerprint import source_digest, torch_series
 
-    packages = {name: run_folder.versions()[name] or "none" for name in ("numpy", "scipy", "networkx", "numba")}
+    installed = run_folder.versions()
+    packages = {name: installed[name] or "none" for name in ("numpy", "scipy", "networkx", "numba")}
     python = f"{sys.version_info.major}.{sys.version_info.minor}"
     return {"dsgd's sources": source_digest()[:12], "torch": torch_series(), "python": python, **packages}
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from dsgd.backends.devices import load_torch
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.ensemble.resources import available
 from dsgd.training.checks import check, check_fit, mixing
@@ -55,6 +56,7 @@ def check_memory(run: Run, backend: Backend) -> None:
 
 def check_backend(backend: Backend, run: Run | None = None) -> None:
     """Raise ConfigError if the device is missing, or if the run cannot be split over the workers. Import torch."""
+    load_torch()
     if hasattr(backend, "check") and run is not None:
         _blamed("backend", lambda: backend.check(run))
     if hasattr(backend, "torch_device"):

@@ -22,6 +22,7 @@ include_patterns = [
     "benchmarks/results/speed.md",
     "experiments/results/README.md",
     "experiments/results/*/report.md",
+    "experiments/results/*/*/report.md",
 ]
 exclude_patterns = [".*", "build", "runs", "data", "dist", "dsgd", "tests", "topologies", "**/node_modules"]
 

@@ -5,17 +5,18 @@ import re
 from dataclasses import fields, is_dataclass
 from itertools import product
 
-RUNS = "runs.jsonl"  # of a study that is not finished
+RUNS = "runs.jsonl"  # of a study that takes hours
 REPORT, SUMMARY, LINK = "report.md", "summary.json", re.compile(r"!\[.*\]\((.*)\)")
 ABSOLUTE = re.compile(r"(?<![\w.:/<-])/(?:home|root|tmp|work|mnt|Users|usr|var|opt|src)/")
 
 
-def problems(folder, study, today, pilot):
+def problems(folder, study, today, pilot, preset="standard"):
     """A sentence for each; `today` are the claims of the smoke preset, `pilot` those that the pilot's file holds."""
     if lacking := [name for name in (REPORT, SUMMARY) if not (folder / name).is_file()]:
         return [f"{' and '.join(lacking)} lacking"]
     summary = json.loads((folder / SUMMARY).read_text(encoding="utf-8"))
-    return [*_of_files(folder), *_of_summary(folder.name, summary, study), *_of_claims(summary, study, today, pilot)]
+    name = (folder if preset == "standard" else folder.parent).name
+    return [*_of_files(folder), *_of_summary(name, summary, study, preset), *_of_claims(summary, study, today, pilot)]
 
 
 def claims_of(rows, name="name"):
@@ -48,7 +49,9 @@ def _texts(value):
 
 def _of_files(folder):
     report = (folder / REPORT).read_text(encoding="utf-8")
-    there = {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file()} - {RUNS}
+    there = {
+        str(path.relative_to(folder)) for path in (*folder.glob("*"), *folder.glob("figures/*")) if path.is_file()
+    } - {RUNS}
     wanted = {REPORT, SUMMARY, *LINK.findall(report)}
     if there != wanted:
         yield f"files that the report does not show, or shows and are not there: {sorted(there ^ wanted)}"
@@ -57,11 +60,11 @@ def _of_files(folder):
             yield f"{name} holds a path of the machine at {found.start()}"
 
 
-def _of_summary(name, summary, study):
-    standard = study.presets["standard"]
-    if (summary["study"], summary["preset"]) != (name, "standard"):
+def _of_summary(name, summary, study, preset):
+    standard = study.presets[preset]
+    if (summary["study"], summary["preset"]) != (name, preset):
         yield f"of study {summary['study']}, preset {summary['preset']}"
-    command = f"dsgd study {name} --preset standard --seed {standard.seed}"
+    command = f"dsgd study {name} --preset {preset} --seed {standard.seed}"
     if summary["command"] != command:
         yield f"made by {summary['command']!r}, today it would be {command!r}"
     if summary["seeds"] not in (standard.seeds, 2 * standard.seeds):

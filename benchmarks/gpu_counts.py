@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 import torch
+from torch._C._distributed_c10d import HashStore
 
 from dsgd.gossip import Communicator, Distributed, Local
 from dsgd.gossip.distributed.transport import Gloo
@@ -65,7 +66,7 @@ def costs(run: Run, communicator: Communicator | None = None) -> dict[str, Cost]
 
 def costs_of_workers(run: Run, count: int) -> list[dict[str, Cost]]:
     """Return the costs of each of several workers, which are threads with a GPU each, connected by gloo."""
-    store, held = torch.distributed.HashStore(), blocks(run.schedule, count)
+    store, held = HashStore(), blocks(run.schedule, count)
 
     def of(me: int) -> dict[str, Cost]:
         return costs(run, Distributed(held, Gloo(store, me, count, "127.0.0.1", 600)))

@@ -35,7 +35,7 @@ class Gpu(TorchDispatchMode):
     """
 
     def __init__(self, numbers: bool = True) -> None:
-        super().__init__()
+        super().__init__()  # type: ignore[no-untyped-call]  # torch is typed in part
         self.numbers, self.live = numbers, 0
         self.generator, self.sync_mode = torch.Generator(), 0
         self.tape: Tape | None = None

@@ -12,7 +12,7 @@ from extension.prose import restructured
 if TYPE_CHECKING:
     from sphinx.application import Sphinx
 
-REPORTS = "\n```{toctree}\n:hidden:\n:glob:\n\n*/report\n```\n"
+REPORTS = "\n```{toctree}\n:hidden:\n:glob:\n\n**/report\n```\n"
 
 
 def setup(app: Sphinx) -> dict[str, Any]:

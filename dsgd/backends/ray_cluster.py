@@ -91,7 +91,8 @@ def start_cluster(cpus: int, **options: Any) -> None:
     import ray
     from ray._private.node import Node
 
-    with patch.multiple(Node, **dict.fromkeys(UNUSED, lambda node, **_: None)):  # Ray has no settings for it
+    skipped: dict[str, Any] = dict.fromkeys(UNUSED, lambda node, **_: None)
+    with patch.multiple(Node, **skipped):  # Ray has no settings for it
         ray.init(address="local", num_cpus=cpus, include_dashboard=False, log_to_driver=False, **options)
 
 
@@ -99,7 +100,8 @@ def is_own_cluster() -> bool:
     """True if this process has started the cluster's head."""
     import ray
 
-    return bool(ray._private.worker.global_worker.node.is_head())
+    node = ray._private.worker.global_worker.node
+    return bool(node and node.is_head())
 
 
 def _connect(address: str, insecure: bool, cpus: float) -> None:

@@ -36,7 +36,7 @@ def sweep(
         runs: The runs by their keys, as `dsgd.grid` returns them. In a list they get the keys `Key(run=0)` and so on.
         out: The folder for all runs.
         backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
-        workers: The number of processes that train at the same time, for 32 runs or more. A script that sets it needs
+        workers: The processes that train at the same time, on GPUs or from 32 runs on. A script that sets it needs
             `if __name__ == "__main__":` around its calls.
         progress: Show the progress.
 

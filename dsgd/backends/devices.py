@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import re
 from contextlib import AbstractContextManager, nullcontext
@@ -10,7 +9,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.ensemble.resources import lines_of
+from dsgd.ensemble.resources import lines_of, without_collector
 from dsgd.errors import bad_value
 
 if TYPE_CHECKING:
@@ -22,13 +21,8 @@ DRIVER = Path("/proc/driver/nvidia/version")
 
 def load_torch() -> None:
     """Import torch while the garbage collector rests: it would search the new objects again and again."""
-    collects = gc.isenabled()
-    gc.disable()
-    try:
+    with without_collector():
         import_module("torch")
-    finally:
-        if collects:
-            gc.enable()
 
 
 def check_device(device: str) -> None:
@@ -65,19 +59,25 @@ def gpus_of(device: str) -> list[int]:
         raise bad_value("device", device, f"a number below {count}, the GPUs that torch sees")
     if not (usable := [gpu for gpu in named if _has_kernels(gpu)]):
         card = torch.cuda.get_device_name(named[0])
-        raise bad_value(
-            "device", device, f"cpu, or a torch for an older CUDA: the {card} is too old ({cuda_versions()})"
-        )
+        raise bad_value("device", device, f"cpu, or another torch: this has no code for the {card} ({cuda_versions()})")
     return usable
 
 
 def _has_kernels(gpu: int) -> bool:
-    """False if the GPU is older than all that torch was compiled for."""
+    """True if torch has code for the GPU's generation, or code for an older one that the driver can compile."""
     import torch
 
-    built = [int(number) for number in re.findall(r"sm_(\d+)", " ".join(torch.cuda.get_arch_list()))]
-    major, minor = torch.cuda.get_device_capability(gpu)
-    return 10 * major + minor >= min(built, default=0)
+    built = re.findall(r"(sm|compute)_(\d+)(\d)", " ".join(torch.cuda.get_arch_list()))
+    card = torch.cuda.get_device_capability(gpu)
+    older = [(kind, int(major)) for kind, major, minor in built if (int(major), int(minor)) <= card]
+    return not built or any(kind == "compute" or major == card[0] for kind, major in older)
+
+
+def has_nccl() -> bool:
+    """True if torch was built with NCCL."""
+    import torch.distributed as dist
+
+    return dist.is_available() and dist.is_nccl_available()
 
 
 def using(device: torch.device) -> AbstractContextManager[Any]:

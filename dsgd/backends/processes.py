@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from dsgd.backends.devices import check_device, gpus_of, torch_device
+from dsgd.backends.devices import check_device, gpus_of, has_nccl, torch_device
 from dsgd.backends.supervisor import BackendError, Place, PlaceLost, Terms, supervise
 from dsgd.backends.worker import Rank
 from dsgd.ensemble.threads import in_thread, usable_cores
@@ -77,7 +77,7 @@ class ProcessesBackend:
         return Terms(
             count,
             device=self.device,
-            carrier="nccl" if count <= gpus and not self.straggler_timeout else "gloo",
+            carrier="nccl" if count <= gpus and not self.straggler_timeout and has_nccl() else "gloo",
             threads=max(1, cores // count),
             timeout=self.timeout,
             restarts=self.restarts,

@@ -11,9 +11,11 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from operator import itemgetter
 from typing import Any, Protocol
 
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
+from dsgd.ensemble.state import mapped
 from dsgd.errors import Diverged, UserError
 from dsgd.training.fingerprint import data_digest
 from dsgd.training.loop import Keeper, Observer, Result, Stopped, complete
@@ -192,8 +194,10 @@ class Attempt:
             terms.patience,
             self.audience.keeper.every if self.audience.keeper else 0,
         )
-        world = self.audience.world
-        answers = [p.ask("begin", job, k, p.host, (host, port), world) for k, p in enumerate(self.places)]
+        world, answers = self.audience.world, []
+        for k, (place, block) in enumerate(zip(self.places, job.blocks, strict=True)):
+            own = world and replace(world, ensemble=mapped(world.ensemble, itemgetter(list(block))))
+            answers.append(place.ask("begin", job, k, place.host, (host, port), own))
         for answer in answers:
             answer(terms.start_timeout)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd import __version__
-from dsgd.backends.devices import driver, gpus_of, unused_gpu
+from dsgd.backends.devices import driver, gpus_of, has_nccl, unused_gpu
 from dsgd.cli.output import say
 from dsgd.storage.files import writable
 from dsgd.storage.run_folder import machine
@@ -102,7 +102,7 @@ def _torch() -> tuple[dict[str, Any], list[str]]:
         "cuda": torch.cuda.get_device_name() if cards else None,
         "nvidia_driver": driver(),
         "torch_cuda": torch.version.cuda,
-        "nccl": torch.distributed.is_available() and torch.distributed.is_nccl_available(),
+        "nccl": has_nccl(),
         "gpus": {device: f"{card.name}, {card.total_memory / 1e9:.0f} GB" for device, card in cards.items()} or None,
         "a_run_takes": f"{usable} GPUs, a process each" if usable > 1 else "one GPU" if usable else "the CPU",
     }

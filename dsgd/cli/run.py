@@ -46,6 +46,7 @@ def train(config: Config, out: Path | None, as_json: bool, track: Sequence[str] 
     check_trackers(track)
     config = on_all_gpus(config)
     check_machine(config)
+    warn_of_gpu(config.backend)
     with new_folder(out, config.name) as folder:
         _tell(record(config, folder, Listeners(track)), folder, as_json)
 
@@ -68,6 +69,7 @@ def go_on(
     refuse_changes(folder / "config.yaml", other_version)
     check_trackers(track)
     check_machine(config)
+    warn_of_gpu(config.backend)
     _tell(resume(config, folder, Listeners(track), strict=strict, other_version=other_version), folder, as_json)
 
 
@@ -87,7 +89,6 @@ def check_machine(config: Config) -> None:
     check_memory(config.run, config.backend)
     check_model(config.run)
     warn_of_torch()
-    warn_of_gpu(config.backend)
 
 
 def _tell(outcome: Outcome, folder: Path, as_json: bool) -> None:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from dsgd.cli import output
+from dsgd.cli.doctor import warn_of_gpu
 from dsgd.cli.run import check_machine
 from dsgd.cli.sweep_tables import csv_of_runs, csv_of_table, in_print, run_row, table_of
 from dsgd.config import BESIDE_RUN, ConfigError, content_of, load
@@ -121,6 +122,7 @@ def conduct(asked: Asked, as_json: bool) -> None:
     differing = {repr(replace(point.config.run, seed=0)): point.config for point in points}
     for one in differing.values():
         check_machine(one)
+    warn_of_gpu(points[0].config.backend)
     warn_of_large_files([*differing.values()], folder)
     try:
         with terminable(), locked(folder):

@@ -55,8 +55,8 @@ class Accuracy:
                 of_replicas = of_all(peers, *evaluate(judged.network, judged.replicas, theirs))
                 values |= _of_replicas(name, *of_replicas)
                 values |= {"replica_test_losses": of_replicas[0].tolist()} if name == "test" else {}
-            for twin, params in judged.twins.items():
-                values |= _of_one(f"{twin}_{name}_{{}}", *evaluate(judged.network, params, split, peers))
+            for twin, params in judged.twins.items():  # not shared: on GPUs the workers' copies may drift apart
+                values |= _of_one(f"{twin}_{name}_{{}}", *evaluate(judged.network, params, split))
         if self.replicas and snapshot.test_shards is not None:
             values |= _on_own_tests(judged, snapshot.test, snapshot.test_shards, peers)
         return values | _gaps(values, judged.twins)

@@ -14,7 +14,7 @@ from dsgd.ensemble.params import Params
 from dsgd.errors import InputError, KnobError
 from dsgd.metrics.accuracy import evaluate
 from dsgd.metrics.metric import Judged, Snapshot, Split, Values, check_every
-from dsgd.metrics.peers import Peers
+from dsgd.metrics.peers import ALONE, Peers
 
 if TYPE_CHECKING:
     from torch import nn
@@ -69,10 +69,9 @@ class Perplexity:
 
 def _perplexity(judged: Judged, params: Params, split: Split, peers: Peers) -> float:
     """Return the mean over the rows of `params`."""
+    losses = evaluate(judged.network, params, split, peers if params is judged.mean else ALONE)[0]
     if params is judged.replicas:
-        losses = peers.joined(evaluate(judged.network, params, split)[0])
-    else:
-        losses = evaluate(judged.network, params, split, peers)[0]
+        losses = peers.joined(losses)
     return float(losses.double().exp().mean())
 
 

@@ -73,8 +73,9 @@ class KeptRuns:
         missing = {label: (runs[label], folder) for folder, label in distinct.items() if not self._finished(folder)}
         finished, failures = len(distinct) - len(missing), []
         left = Remaining({label: run.steps for label, (run, _) in missing.items()})
-        least = 1 if missing and _gpus(self.backend) else self.runs_a_worker
-        workers = max(1, min(self.workers, len(missing) // least))
+        workers = min(self.workers, len(missing) // self.runs_a_worker)
+        if missing and self.workers > 1 and (gpus := _gpus(self.backend)):
+            workers = max(workers, min(self.workers, len(gpus), len(self._parts(missing))))
         if getattr(self.backend, "spreads", False):
             outcomes = self._spread(missing)
         else:

@@ -6,7 +6,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from dsgd.ensemble.kernels.criteria import cross_entropy
+from dsgd.ensemble.kernels.criteria import cross_entropy, is_fixed
 from dsgd.errors import KnobError, bad_value, check_below_one
 
 if TYPE_CHECKING:
@@ -64,6 +64,11 @@ class TorchLoss:
         if (reduction := given("reduction", "mean")) != "none" and (reduction != "mean" or uneven):
             wanted = "reduction='none': dsgd takes the plain mean over the examples, which is another number"
             raise KnobError("loss", f"got {self.of} with reduction={reduction!r}; expected {wanted}")
+
+    @property
+    def capturable(self) -> bool:
+        """True unless the function is the user's own."""
+        return is_fixed(self.function)
 
     @property
     def smooth(self) -> bool:

@@ -226,10 +226,11 @@ class Simulation:
         return replace(world, ensemble=ensemble, bytes_crossed=crossed, dropped=dropped)
 
     def part(self, world: World) -> World:
-        """Return the part of a complete training state that belongs here, on this device."""
+        """Return the part of a training state that belongs here, on this device; it may be given alone."""
         import torch
 
-        rows = torch.tensor(self.communicator.rows)
+        alone = not self.holds_all and world.ensemble.params.rows == len(self.rows)
+        rows = None if alone else torch.tensor(self.communicator.rows)
 
         def moved(state: State, rows: Tensor | None = None) -> State:
             return mapped(state, lambda t: (t if rows is None else t[rows]).to(self.train.y.device))

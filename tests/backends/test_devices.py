@@ -31,6 +31,7 @@ def machine(monkeypatch, tmp_path):
     monkeypatch.setattr(devices, "DRIVER", tmp_path / "driver")
     monkeypatch.setattr(torch.version, "cuda", "13.0")
     monkeypatch.setattr("dsgd.backends.processes.usable_cores", lambda: 64)
+    monkeypatch.setattr(torch.distributed, "is_nccl_available", lambda: True)
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
     return describe
 
@@ -69,7 +70,7 @@ def test_the_command_takes_all_gpus_unless_it_is_told_otherwise(machine, word, b
 
 
 def test_each_process_of_a_sweep_takes_another_gpu_and_none_an_old_one(machine, monkeypatch):
-    machine(6, 9, 9)
+    machine(6, 9, 13)
     assert [runs.default_workers(LocalBackend(device)) for device in ("auto", "cuda:1")] == [2, 1]
     assert LocalBackend().torch_device().index == 1
     taken, turns = [], runs._turns(devices.gpus_of("auto"), 3)
@@ -83,7 +84,8 @@ def test_each_process_of_a_sweep_takes_another_gpu_and_none_an_old_one(machine, 
     ("cards", "device", "said"),
     [
         ((), "cuda", r"sees no GPU.*driver 550\.54\.15.*CUDA 13\.0"),
-        ((7,), "auto", r"card 7 is too old.*driver 550\.54\.15.*CUDA 13\.0"),
+        ((7,), "auto", r"no code for the card 7.*driver 550\.54\.15.*CUDA 13\.0"),
+        ((11,), "cuda", "no code for the card 11"),
         ((9, 9), "cuda:2", "below 2"),
     ],
 )
@@ -101,7 +103,7 @@ def test_the_doctor_and_a_run_name_a_gpu_that_stays_unused(machine, dsgd_command
     machine(9, 6, 9)
     found = json.loads(dsgd_command("doctor", "--json")[1])
     assert (found["a_run_takes"], found["gpus"]["cuda:2"]) == ("2 GPUs, a process each", "card 9, 80 GB")
-    assert "card 6 is too old" in found["warnings"][-1]
+    assert "no code for the card 6" in found["warnings"][-1]
 
 
 @pytest.mark.skipif(not os.path.exists("/proc/net"), reason="needs Linux")

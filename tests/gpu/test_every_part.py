@@ -95,8 +95,10 @@ def test_a_metric(small, name):
     assert on_gpu == near(on_cpu, rel=0.05 if name == "equivalence" else 1e-4, abs=1e-7)
 
 
-@pytest.mark.parametrize("name", [name for name in MODULES if "lstm" not in name and name != "gru"])
-def test_a_users_module_repeats_its_numbers_whatever_was_drawn_before(small, name):
+@pytest.mark.parametrize("name", MODULES)
+def test_a_users_module_repeats_its_numbers_whatever_was_drawn_before(small, name, request):
+    if name.startswith(("lstm", "gru")) and request.config.getoption("--simulated-gpu"):
+        pytest.skip("torch has these kernels for CUDA alone")
     run = small(model=MODULES[name], n=2)
     once = last_state(run, "cuda")
     torch.rand(5, device="cuda")
@@ -115,3 +117,13 @@ def test_a_module_that_reads_numbers_is_not_captured_even_if_it_says_that_it_can
     module.capturable = True
     run = small(model=module)
     torch.testing.assert_close(last_state(run, "cuda"), last_state(run, "cpu"))
+
+
+@pytest.mark.parametrize("model", ["mlp", "cnn"])
+def test_a_users_loss_that_changes_over_the_run_is_not_frozen_into_a_graph(small, model):
+    def on(device):
+        weight = [1.0]
+        run = small(model=model, loss=lambda outputs, y: weight[-1] * outputs.square().mean(dim=-1))
+        return last_state(run, device, lambda: weight.append(5.0))
+
+    torch.testing.assert_close(on("cuda"), on("cpu"))

@@ -1,10 +1,12 @@
 """On a GPU: the CPU's numbers, captured or not, and no step that waits for the device."""
 
+import gc
+
 import pytest
 import torch
 
 from dsgd.backends import train
-from dsgd.ensemble.kernels.cuda_graphs import Captured, launch_bound
+from dsgd.ensemble.kernels.cuda_graphs import Captured, cuda_graph, launch_bound
 from dsgd.ensemble.kernels.linear_layers import Stacked
 from dsgd.gossip import Local
 from dsgd.models import Cnn, Mlp
@@ -84,3 +86,15 @@ def test_what_is_large_is_not_captured_and_gives_the_same_numbers(small, monkeyp
     assert not launch_bound(rows=1, d=1, examples=1)
     for name, leaf in train(run, device="cuda").params.items():
         torch.testing.assert_close(captured[name], leaf, rtol=1e-12, atol=1e-14)
+
+
+def test_no_garbage_is_collected_in_a_capture():
+    """CUDA fails if an old graph ends in it."""
+    collects = {}
+
+    def compute():
+        collects[torch.cuda.is_current_stream_capturing()] = gc.isenabled()
+        return (torch.ones(2, device="cuda"),)
+
+    cuda_graph(compute)
+    assert (collects, gc.isenabled()) == ({False: True, True: False}, True)

@@ -26,8 +26,8 @@ def run(small):
 
 
 def test_a_process_for_each_card_gives_the_local_numbers(run, request):
-    if request.config.getoption("--simulated-gpu"):
-        pytest.skip("NCCL needs real cards")
+    if request.config.getoption("--simulated-gpu") or torch.cuda.device_count() < 2:
+        pytest.skip("NCCL needs two real cards")
     close(ProcessesBackend().train(run), dsgd.train(run, device="cpu"), 1e-7)
 
 

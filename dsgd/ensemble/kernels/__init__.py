@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.arguments import AS_IT_IS, Call
 from dsgd.ensemble.kernels.batched_network import Kernels, Network, trained
-from dsgd.ensemble.kernels.criteria import Criterion, Targets
+from dsgd.ensemble.kernels.criteria import Criterion, Targets, is_fixed
 from dsgd.ensemble.kernels.cuda_graphs import Captured, cuda_graph
 from dsgd.ensemble.kernels.examination import habits_of
 from dsgd.ensemble.kernels.linear_layers import Stacked, chain_of, flattens_first
@@ -36,7 +36,9 @@ MOST_VECTORIZED_ON_GPU = 2**20  # of any module; the activations of many larger 
 KERNELS: dict[str, Callable[[Network], Kernels]] = {
     "vmapped": Vmapped,
     "stacked": Stacked,
-    "captured": lambda network: Captured(Stacked(network), cuda_graph),
+    "captured": lambda network: (
+        Captured(Stacked(network), cuda_graph) if is_fixed(network.criterion) else Stacked(network)
+    ),
     "in_turn": InTurn,
     "two_layer": TwoLayerByHand,
     "sim_bn": SimBnByHand,
@@ -107,7 +109,7 @@ def _vectorizes(network: Network, x: Tensor) -> bool:
             outputs = network.kernels.logits(p, x, False)
             y = y.new_zeros(outputs.shape[:-1]) if network.targets == "positions" else torch.ones_like(outputs)
         at_once = replace(network, way="vmapped")
-        one = network.kernels.loss_and_grad(p, x, y, False, None)[1]
+        one = InTurn(network, graphs=False).loss_and_grad(p, x, y, False, None)[1]
         with warnings.catch_warnings():
             warnings.filterwarnings("error", "There is a performance drop")  # vmap would loop, and say so
             other = at_once.kernels.loss_and_grad(p, x, y, False, None)[1]

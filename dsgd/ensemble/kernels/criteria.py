@@ -58,6 +58,15 @@ def losses_of(criterion: str | Criterion, targets: Targets, outputs: Tensor, y: 
     return loss(outputs, y.to(outputs.dtype) if y.is_floating_point() else y)
 
 
+def is_fixed(criterion: str | Criterion) -> bool:
+    """True if a CUDA graph can stand for the loss: it is dsgd's or torch's, or says `capturable = True`.
+
+    Any other may read Python's numbers, such as a weight that changes over the run.
+    """
+    home = getattr(getattr(criterion, "func", criterion), "__module__", None) or ""
+    return isinstance(criterion, str) or getattr(criterion, "capturable", home.startswith(("dsgd.", "torch.")))
+
+
 def has_hits(criterion: str | Criterion, targets: Targets) -> bool:
     """True if a prediction is right or wrong."""
     return criterion != "output" and targets != "numbers"

@@ -6,6 +6,7 @@ arithmetic hides the launches and the copies would cost time; there the kernels 
 
 from __future__ import annotations
 
+import gc
 import os
 import warnings
 from collections.abc import Callable, Hashable
@@ -14,6 +15,8 @@ from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.batched_network import Kernels
 from dsgd.ensemble.params import Params
+from dsgd.ensemble.resources import without_collector
+from dsgd.errors import UserError
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -26,6 +29,10 @@ WARM_UP = 3  # runs before the recording, as recommended by torch's documentatio
 
 Compute = Callable[[], tuple["Tensor", ...]]
 Record = Callable[[Compute], Compute]
+
+
+class CaptureError(UserError, RuntimeError):
+    """CUDA refused to record a computation that runs without a graph."""
 
 
 @dataclass(frozen=True)
@@ -97,6 +104,7 @@ def cuda_graph(compute: Compute) -> Compute:
 
     if os.environ.get("DSGD_CUDA_GRAPHS") == "0":
         return compute
+    gc.collect()  # the graphs of finished runs, and their memory
     aside = torch.cuda.Stream()
     aside.wait_stream(torch.cuda.current_stream())
     with torch.cuda.stream(aside):
@@ -107,8 +115,13 @@ def cuda_graph(compute: Compute) -> Compute:
     if waits:
         return compute
     graph = torch.cuda.CUDAGraph()
-    with torch.cuda.graph(graph, stream=aside, capture_error_mode="thread_local"):  # NCCL has threads of its own
-        results = compute()
+    # The end of an old graph would spoil the capture. Other threads, such as NCCL's, may go on.
+    try:
+        with without_collector(), torch.cuda.graph(graph, stream=aside, capture_error_mode="thread_local"):
+            results = compute()
+    except Exception as error:
+        said = str(error).partition("\n")[0]
+        raise CaptureError(f"the gradients failed as a CUDA graph ({said}); set DSGD_CUDA_GRAPHS=0") from error
 
     def replay() -> tuple[Tensor, ...]:
         graph.replay()

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.kernels.batch_norm import batch_norm_class, keeping
 from dsgd.ensemble.kernels.batched_network import Network, queues
-from dsgd.ensemble.kernels.criteria import Criterion, losses_of
+from dsgd.ensemble.kernels.criteria import Criterion, is_fixed, losses_of
 from dsgd.ensemble.kernels.cuda_graphs import Recorded, cuda_graph, recorded
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.kernels.examination import differ
@@ -128,10 +128,10 @@ def _place(module: nn.Module, name: str) -> tuple[nn.Module, str]:
 
 
 class InTurn:
-    """Kernels for all modules."""
+    """Kernels for all modules; without `graphs` they capture nothing."""
 
-    def __init__(self, network: Network) -> None:
-        self.network = network
+    def __init__(self, network: Network, graphs: bool = True) -> None:
+        self.network, self.graphs = network, graphs
 
     def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor:
         import torch
@@ -156,7 +156,7 @@ class InTurn:
         def take(worker: Worker, i: int) -> None:
             losses[i] = worker.differentiate(self.network.criterion_of, grads[i], *examples(i))
 
-        if p.matrix.is_cuda and self._replayed(p, examples, losses, grads):
+        if p.matrix.is_cuda and self.graphs and self._replayed(p, examples, losses, grads):
             return losses, grads
         # The compiler changes torch for all threads while it works, so the first pass of a shape runs in one.
         shape, network = tuple(x.shape[0 if shared else 1 :]), self.network
@@ -234,7 +234,8 @@ def _graph_for(network: Network, given: tuple[Tensor, ...]) -> Recorded | None:
         return found
     in_step = network.module.training and len(buffers) == network.statistics_layout.d
     small = len(graphs) < MOST_GRAPHS and len(x) <= MOST_EXAMPLES and x.numel() <= MOST_INPUTS
-    if not (in_step and small) or network.random or network.arithmetic.compiled or not is_capturable(network.module):
+    plain = not (network.random or network.arithmetic.compiled) and is_fixed(network.criterion)
+    if not (in_step and small and plain and is_capturable(network.module)):
         return None
     worker, criterion = Worker(network, row), partial(losses_of, network.criterion, network.targets)
 

@@ -15,8 +15,6 @@ from pathlib import Path
 from threading import Thread
 from typing import TYPE_CHECKING
 
-from dsgd.backends.devices import gpus_of
-from dsgd.backends.local import LocalBackend
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import UserError
 from dsgd.storage import run_folder
@@ -209,14 +207,19 @@ def is_unwritten(error: BaseException, folder: Path) -> bool:
 
 def default_workers(backend: Backend) -> int:
     """Return one process a GPU, or else a core, for single-process runs; one in total if runs have several."""
+    from dsgd.backends.local import LocalBackend
+
     return (len(_gpus(backend)) or usable_cores()) if isinstance(backend, LocalBackend) else 1
 
 
 def _gpus(backend: Backend) -> list[int]:
+    from dsgd.backends.devices import gpus_of
+    from dsgd.backends.local import LocalBackend
+
     return gpus_of(backend.device) if isinstance(backend, LocalBackend) else []
 
 
-def _begin_worker(threads: int, known: tuple[plugins.Plugin, ...], gpus: SimpleQueue[int] | None) -> None:
+def _begin_worker(threads: int, known: tuple[plugins.Plugin, ...] = (), gpus: SimpleQueue[int] | None = None) -> None:
     """Limit torch's threads, take the next of the GPUs, and end this process with its parent, however that ends.
 
     The plug-ins that it needs were run as they arrived.

@@ -89,10 +89,13 @@ def start_cluster(cpus: int, **options: Any) -> None:
     from unittest.mock import patch
 
     import ray
+    from ray._private import ray_constants
     from ray._private.node import Node
 
     skipped: dict[str, Any] = dict.fromkeys(UNUSED, lambda node, **_: None)
-    with patch.multiple(Node, **skipped):  # Ray has no settings for it
+    # Ray has no settings for these, and has missed ONE_NODE if the program imported it earlier.
+    is_open = not ONE_NODE.items() <= os.environ.items() and ray_constants.ENABLE_RAY_CLUSTER
+    with patch.multiple(Node, **skipped), patch.object(ray_constants, "ENABLE_RAY_CLUSTER", is_open):
         ray.init(address="local", num_cpus=cpus, include_dashboard=False, log_to_driver=False, **options)
 
 

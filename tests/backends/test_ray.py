@@ -52,6 +52,7 @@ def cluster():
         patch.setenv("PYTHONPATH", os.pathsep.join([str(Path.cwd()), os.environ.get("PYTHONPATH", "")]))
         keep_token_private(make=True)
         ray_cluster.start_cluster(8, object_store_memory=10**8, _temp_dir=folder)
+        assert ray.get_runtime_context().gcs_address.startswith("127.0.0.1:")
         yield
         ray.shutdown()
 
@@ -355,6 +356,8 @@ def test_actors_and_tasks_know_the_users_own_files(small, tmp_path):
 def test_a_cluster_without_gpus_is_asked_for_some_and_those_that_torch_cannot_use_are_an_error(small):
     """The test is the autoscaler: it adds a node once Ray shows the demand."""
     import ray
+    from ray._private.node import Node
+    from ray._private.parameter import RayParams
 
     address, seen, nodes = ray.get_runtime_context().gcs_address, Seen(), []
     with pytest.raises(BackendError, match=r"0 of 2 GPUs.*scale_wait"):
@@ -363,16 +366,15 @@ def test_a_cluster_without_gpus_is_asked_for_some_and_those_that_torch_cannot_us
     def scale():
         while not any(group["state"] == "PENDING" for group in ray.util.placement_group_table().values()):
             time.sleep(0.1)
-        options = f"--address={address}", "--num-cpus=2", "--num-gpus=2", "--object-store-memory=100000000", "--block"
-        command = [sys.executable, "-m", "ray.scripts.scripts", "start", "--node-ip-address=127.0.0.1", *options]
-        nodes.append(subprocess.Popen(command, start_new_session=True))
+        where = {"gcs_address": address, "node_ip_address": "127.0.0.1", "min_worker_port": 0, "max_worker_port": 0}
+        node = RayParams(num_cpus=2, num_gpus=2, object_store_memory=10**8, include_log_monitor=False, **where)
+        nodes.append(Node(node, shutdown_at_exit=False, spawn_reaper=False))
 
     threading.Thread(target=scale, daemon=True).start()
     try:
         with pytest.raises(BackendError, match=r"torch sees no GPU here \(NVIDIA driver"):
-            RayBackend(2, address, "cuda", scale_wait=120).train(small(), (seen,))
+            RayBackend(2, address, "cuda", scale_wait=45).train(small(), (seen,))
     finally:
         for node in nodes:
-            node.terminate()
-            node.wait()
+            node.kill_all_processes(check_alive=False, allow_graceful=True)
     assert [event for event, _ in seen.events] == ["scaling"]

@@ -26,7 +26,7 @@ VERDICTS = {
     "refuted": ("✕", f"the data show that it is outside (adjusted p < {LEVEL:g})"),
     "inconclusive": (
         "?",
-        "the data show neither, even with twice as many seeds, "
+        "the data show neither, with all seeds that were run, "
         f"or more than {100 * UNAVAILABLE_LIMIT:.0f} % of the measurements are missing",
     ),
 }

@@ -84,7 +84,8 @@ def test_the_wheel_holds_our_two_packages_and_the_licence(wheel):
 def test_sources_of_studies_and_benchmarks_come_along_and_their_results_do_not(wheel):
     names = zipfile.ZipFile(wheel).namelist()
     for folder in ("experiments", "benchmarks"):
-        sources = {path.relative_to(ROOT / folder).as_posix() for path in (ROOT / folder).rglob("*.py")}
+        paths = [path for path in (ROOT / folder).rglob("*") if path.suffix in (".py", ".cpp")]
+        sources = {path.relative_to(ROOT / folder).as_posix() for path in paths}
         shipped = {name.removeprefix(f"dsgd/_{folder}/") for name in names if name.startswith(f"dsgd/_{folder}/")}
         assert shipped == sources
     assert (ROOT / "experiments" / "results").is_dir()

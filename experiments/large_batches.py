@@ -14,7 +14,7 @@ Tuning     As many learning rates for each method and batch, on images held out 
 Controls   On the complete graph `adapt_then_combine` is C-SGD. LAMB, made for large batches, is more accurate, so that
            there is a gap to close.
 Expect     At |B| = 8,192 the ring is flatter than C-SGD and less accurate; ATC is more accurate. AD-SAM is neither.
-Takes      smoke 5 seconds; on 2 cores standard half an hour, and long, a CNN, an hour; paper needs a GPU.
+Takes      smoke 5 seconds; standard an hour of one core; long, a CNN, two or three; paper needs a GPU.
 """
 
 from __future__ import annotations
@@ -321,6 +321,9 @@ def _notes(tuned: Tuned) -> Iterator[str]:
                 yield f"{method}, |B| = {batch:,}: the best learning rate is at an end of those tried."
             if count := sum("diverged" in rows[-1] for rows in tuned.runs(method, batch).values()):
                 yield f"{method}, |B| = {batch:,}: {count} of {settings.seeds} runs diverged, with the accuracy 0."
+            if max(each := tuned.accuracy(method, batch).available) - min(each) > 10:
+                listed = ", ".join(f"{accuracy:.1f}" for accuracy in each)
+                yield f"{method}, |B| = {batch:,}: unstable at its tuned rate ({listed} %). Comparisons say little."
 
 
 def _table(tuned: Tuned, batch: int) -> Table:

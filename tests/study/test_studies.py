@@ -86,6 +86,11 @@ def test_committed_results_are_whole_and_of_the_pilots_claims(name):
     assert problems(RESULTS[name], find_study(name), [], pilot_of(name)) == []
 
 
+def test_the_cnn_of_large_batches_was_judged_by_the_pilots_criteria_for_its_methods():
+    pilot = [claim for claim in pilot_of("large_batches") if not claim[0].startswith(("lazy", "LAMB"))]
+    assert problems(RESULTS["large_batches"] / "long", find_study("large_batches"), [], pilot, "long") == []
+
+
 @pytest.mark.parametrize("name", TRAINED)
 def test_committed_results_have_the_claims_of_todays_study(name, smoke):
     if name in RESULTS:

@@ -342,11 +342,11 @@ def _figure(tuned: Tuned, batch: int) -> Figure:
     series = []
     for method in tuned.settings.compared(batch):
         ended = [rows for rows in tuned.runs(method, batch).values() if "diverged" not in rows[-1]]
-        courses = zip(*(_course(rows, method) for rows in ended), strict=True)
+        courses = zip(*(_course(rows[len(rows) // 2 :], method) for rows in ended), strict=True)
         points = [tuple(fmean(values) for values in zip(*at, strict=True)) for at in courses]
         series.append(Series(method, [loss for loss, _ in points], [100 * accuracy for _, accuracy in points]))
     title = f"Accuracy against training loss over the training, |B| = {batch:,}"
-    return curves(title, series, "training loss", "test accuracy, %", "Means over seeds, an epoch a point.")
+    return curves(title, series, "training loss", "test accuracy, %", "Its second half: means over seeds by epoch.")
 
 
 def _answer(tuned: Tuned) -> str:

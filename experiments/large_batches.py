@@ -14,7 +14,7 @@ Tuning     As many learning rates for each method and batch, on images held out 
 Controls   On the complete graph `adapt_then_combine` is C-SGD. LAMB, made for large batches, is more accurate, so that
            there is a gap to close.
 Expect     At |B| = 8,192 the ring is flatter than C-SGD and less accurate; ATC is more accurate. AD-SAM is neither.
-Takes      smoke 5 seconds; standard an hour of one core; long, a CNN, two or three; paper needs a GPU.
+Takes      smoke 5 seconds; standard an hour of one core; long, a CNN, about four; paper needs a GPU.
 """
 
 from __future__ import annotations
@@ -126,6 +126,7 @@ presets = {
     "standard": Settings(),
     "long": Settings(
         seeds=5,
+        looks=2,
         model=Cnn((8, 16), "relu", strided=True),
         methods=MAIN,
         lrs=(0.28, 0.4, 0.57, 0.8, 1.13),

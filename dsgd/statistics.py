@@ -10,13 +10,13 @@ for inconclusive verdicts, so each test has Pocock's level (Pocock 1977).
 from __future__ import annotations
 
 import math
-import warnings
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, get_args
 
 import numpy as np
 
 from dsgd.ensemble import rng
+from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError
 
 if TYPE_CHECKING:
@@ -356,8 +356,7 @@ def _bootstrap_limits(numbers: Numbers, level: float) -> tuple[float, float]:
     from scipy import stats
 
     stream = rng.generator(0, "bootstrap", numbers.tobytes().hex())
-    with np.errstate(invalid="ignore"), warnings.catch_warnings():
-        warnings.simplefilter("ignore", stats.DegenerateDataWarning)
+    with np.errstate(invalid="ignore"), filtered_warnings("ignore", category=stats.DegenerateDataWarning):
         drawn = stats.bootstrap(
             (numbers,), np.mean, confidence_level=level, n_resamples=RESAMPLES, method="BCa", random_state=stream
         )

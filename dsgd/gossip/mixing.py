@@ -17,6 +17,7 @@ import numpy as np
 
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.params import Scaled
+from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.ensemble.threads import over_parts
 from dsgd.ensemble.transfers import to_device
 from dsgd.gossip.numba_mixing import compiled_loop
@@ -65,14 +66,11 @@ class Neighbours:
 
     def csr(self, like: Tensor) -> Tensor:
         """Return the matrix as a sparse tensor."""
-        import warnings
-
         import torch
 
         starts, sources = to_device(self.starts, like.device), to_device(self.sources, like.device)
         values, size = to_device(self.weights, like.device, like.dtype), (self.rows, self.n)
-        with warnings.catch_warnings():
-            warnings.filterwarnings("ignore", message="Sparse CSR tensor support is in beta")
+        with filtered_warnings("ignore", "Sparse CSR tensor support is in beta"):
             return torch.sparse_csr_tensor(
                 starts, sources, values, size=size, device=like.device, check_invariants=False
             )

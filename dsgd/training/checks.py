@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import warnings
 from typing import TYPE_CHECKING
 
 import topologies
 from dsgd.data import DataSet, Iid, Sampler, Text, sampler
 from dsgd.data.partition import Owned
 from dsgd.ensemble.kernels.draws import drawing
+from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError, UserError, bad_value
 from dsgd.training.losses import check_loss
 from dsgd.training.run import FULL, PARTS, Run, twin_name
@@ -165,8 +165,7 @@ def _with_weights(run: Run, data: DataSet) -> nn.Module:
     """Build the run's model without changing the caller's random numbers."""
     import torch
 
-    with drawing(0, torch.device("cpu")), warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # the run itself will show them
+    with drawing(0, torch.device("cpu")), filtered_warnings("ignore"):  # the run itself will show them
         return module_for(run.model, data)
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import warnings
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels import trained
 from dsgd.ensemble.params import Layout, Params
+from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, InputError
 from dsgd.training.run import FULL
 from dsgd.training.task import module_for
@@ -28,8 +28,7 @@ def weightless(run: Run) -> nn.Module:
     import torch
 
     data = run.task.data.load()
-    with about("model"), torch.device("meta"), warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # weights read from a file are discarded
+    with about("model"), torch.device("meta"), filtered_warnings("ignore"):  # weights read from a file are discarded
         try:
             return module_for(run.model, data)
         except RuntimeError as error:

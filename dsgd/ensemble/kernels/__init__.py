@@ -8,7 +8,6 @@ gradients of one network each.
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -25,6 +24,7 @@ from dsgd.ensemble.kernels.simplified_batch_norm import SimBnByHand, normalises_
 from dsgd.ensemble.kernels.two_layer import TwoLayerByHand, layers_of
 from dsgd.ensemble.kernels.vmap import Vmapped
 from dsgd.ensemble.params import Layout, Params
+from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
@@ -110,8 +110,7 @@ def _vectorizes(network: Network, x: Tensor) -> bool:
             y = y.new_zeros(outputs.shape[:-1]) if network.targets == "positions" else torch.ones_like(outputs)
         at_once = replace(network, way="vmapped")
         one = InTurn(network, graphs=False).loss_and_grad(p, x, y, False, None)[1]
-        with warnings.catch_warnings():
-            warnings.filterwarnings("error", "There is a performance drop")  # vmap would loop, and say so
+        with filtered_warnings("error", "There is a performance drop"):  # vmap would loop, and say so
             other = at_once.kernels.loss_and_grad(p, x, y, False, None)[1]
             with torch.no_grad():  # torch takes other kernels then, as for recurrent layers
                 at_once.judging.kernels.logits(p, x[0], True)

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import gc
 import os
-import warnings
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.batched_network import Kernels
 from dsgd.ensemble.params import Params
+from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.ensemble.resources import without_collector
 from dsgd.errors import UserError
 
@@ -135,8 +135,7 @@ def _waits(compute: Compute) -> bool:
     import torch
 
     before = torch.cuda.get_sync_debug_mode()
-    with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "Synchronization debug mode")
+    with filtered_warnings("ignore", "Synchronization debug mode"):
         torch.cuda.set_sync_debug_mode("error")
     try:
         compute()

@@ -10,18 +10,16 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from threading import RLock
 from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.ensemble.rng import Row, stream_key
 
 if TYPE_CHECKING:
     import torch
     from torch import Tensor
-
-_GENERATORS = RLock()  # all threads share them
 
 
 @dataclass(frozen=True)
@@ -60,7 +58,7 @@ def own_draws(device: torch.device) -> Iterator[Callable[[int], None]]:
         random.seed(number)
         np.random.seed(number % 2**32)  # noqa: NPY002
 
-    with _GENERATORS, torch.random.fork_rng(devices=[device] if device.type == "cuda" else []):
+    with PROCESS_STATE, torch.random.fork_rng(devices=[device] if device.type == "cuda" else []):
         before = random.getstate(), np.random.get_state()  # noqa: NPY002
         try:
             yield seed

@@ -120,7 +120,7 @@ def test_a_host_cut_off_for_good_is_left_behind(watchful):
     """Also where Ray would still place actors there."""
     with hosts(3) as made:
         cluster = Cluster(made, watchful=watchful)
-        with driven(cluster, "cut", "backend.wait=2") as run:
+        with driven(cluster, "cut", "backend.wait=30") as run:
             run.until("step", STRUCK)
             cluster.cut_off(cluster.workers[1])
             run.until("event", seconds=TIMEOUT + 2)

@@ -36,12 +36,12 @@ class Needs:
 class Actors:
     """The actors of a run; each attempt has its own Ray placement group.
 
-    `silent` holds nodes that did not answer at the end of the last attempt. The next attempt avoids them: Ray may take
-    a minute to notice that a node is cut off, and would place actors there until then.
+    `silent` holds nodes that did not answer at the end of an attempt, each with the task that it owes. They are avoided
+    until that task ends: Ray may take a minute to notice that a node is cut off, and would place actors there.
     """
 
     needs: Needs
-    silent: set[str] = field(default_factory=set)
+    silent: dict[str, Any] = field(default_factory=dict)
 
     @property
     def bundle(self) -> dict[str, float]:
@@ -55,15 +55,18 @@ class Actors:
 
         check_head()
         until, wanted = time.monotonic() + self.needs.wait, count
-        elsewhere = {NODE: f"!in({','.join(sorted(self.silent))})"} if self.silent else {}
-        self.silent.clear()
         while wanted >= least:
-            where = [elsewhere] * wanted if elsewhere else None
+            avoided = self._still_silent()
+            where = [{NODE: f"!in({','.join(avoided)})"}] * wanted if avoided else None
             group = placement_group([self.bundle] * wanted, self.needs.placement, bundle_label_selector=where)
-            if group.wait(max(SHORTEST_WAIT, until - time.monotonic())):
+            while not (placed := group.wait(SHORTEST_WAIT)):
+                if time.monotonic() >= until or self._still_silent() != avoided:
+                    break
+            if placed:
                 return self._actors_in(group, wanted)
             remove_placement_group(group)
-            wanted = min(wanted - 1, self.room())
+            if self._still_silent() == avoided:
+                wanted = min(wanted - 1, self.room())
         raise BackendError(
             f"the cluster had no room for {least} actors of {_told(self.bundle)} each ({self.needs.placement}) "
             f"within {self.needs.wait:g} s; its nodes offer {_told(ray.available_resources())} in all; ask for less "
@@ -76,6 +79,11 @@ class Actors:
 
         free = ray.available_resources()
         return int(min((free.get(name, 0) // amount for name, amount in self.bundle.items() if amount), default=1))
+
+    def _still_silent(self) -> list[str]:
+        import ray
+
+        return [node for node, task in self.silent.items() if not ray.wait([task], timeout=0)[0]]
 
     def _actors_in(self, group: Any, count: int) -> list[Place]:
         """Start one actor in each bundle of a placement group."""
@@ -95,7 +103,7 @@ class Actors:
             for k in range(count)
         ]
         remove = partial(remove_placement_group, group)
-        return [ActorPlace(handle, remove, self.silent.add) for handle in handles]
+        return [ActorPlace(handle, remove, self.silent) for handle in handles]
 
 
 @dataclass(frozen=True)
@@ -119,7 +127,7 @@ class RayRank(Rank):
 class ActorPlace:
     """A worker in a Ray actor. `remove` deletes its placement group; `silent` takes a node that does not answer."""
 
-    def __init__(self, handle: Any, remove: Callable[[], None], silent: Callable[[str], None]) -> None:
+    def __init__(self, handle: Any, remove: Callable[[], None], silent: dict[str, Any]) -> None:
         self._handle, self._remove, self._silent = handle, remove, silent
         self._at: Whereabouts | None = None
         self._asked_where = self.ask("whereabouts")
@@ -161,9 +169,9 @@ class ActorPlace:
         elif self._at:
             there = NodeAffinitySchedulingStrategy(self._at.node, soft=False)
             killing = ray.remote(kill).options(num_cpus=0, max_retries=0, scheduling_strategy=there)
-            killed, _ = ray.wait([killing.remote(self._at.pid)], timeout=SECONDS_TO_KILL)
-            if not killed:
-                self._silent(self._at.node)
+            _, owed = ray.wait([killing.remote(self._at.pid)], timeout=SECONDS_TO_KILL)
+            if owed:
+                self._silent[self._at.node] = owed[0]
         self._remove()
 
     def _name(self) -> str:

@@ -17,7 +17,7 @@ import pytest
 import torch
 
 import dsgd
-from dsgd.backends import ray_cluster
+from dsgd.backends import ray_cluster, ray_fleet
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.processes import ChildPlace
 from dsgd.backends.ray_actors import Actors, Needs, RayBackend
@@ -167,6 +167,20 @@ def test_fewer_actors_than_asked_for_are_refused_and_as_many_as_there_is_room_fo
     found = RayBackend(cpus=3, wait=1).train(run)
     assert found.places == 2
     close(found, undisturbed(run, 1))
+
+
+@pytest.mark.cluster
+@pytest.mark.usefixtures("cluster")
+def test_a_node_that_is_slow_to_end_an_actor_gets_actors_again_once_it_answers(monkeypatch):
+    monkeypatch.setattr(ray_fleet, "SECONDS_TO_KILL", 0)
+    monkeypatch.setattr(ray_fleet, "is_own_cluster", lambda: False)
+    monkeypatch.setattr(ray_fleet, "kill", lambda pid: time.sleep(2))
+    fleet = Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=30))
+    for _ in range(2):
+        (place,) = fleet.places(1, 1)
+        assert place.host == "127.0.0.1"
+        place.end()
+        assert len(fleet.silent) == 1
 
 
 @pytest.mark.cluster

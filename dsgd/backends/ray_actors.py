@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable, Iterator, Sequence
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from dsgd.backends.devices import DEVICES, cuda_versions
 from dsgd.backends.processes import check_count, check_messages, check_terms
@@ -83,7 +85,7 @@ class RayBackend:
         with connected(self.address, self.insecure_cluster, self.actors * self.cpus):
             gpus = self._gpus()
             observers = complete(observers)
-            fleet = self._grown(gpus, observers)
+            fleet = self._grown(gpus, partial(_tell_scaling, observers))
             terms = Terms(
                 self.actors or max(1, min(run.n, fleet.room())),
                 device="cuda" if gpus else "cpu",
@@ -107,10 +109,10 @@ class RayBackend:
     def spread(self, parts: Sequence[Sequence[Run]]) -> Iterator[tuple[int, list[Recorded]]]:
         """Train groups of runs on the cluster; yield each group's index and recordings as it finishes."""
         with connected(self.address, self.insecure_cluster, self.cpus):
-            yield from spread(parts, self.cpus, self._grown(self._gpus()).needs.gpus, self.restarts)
+            yield from spread(parts, self.cpus, self._grown(self._gpus(), warnings.warn).needs.gpus, self.restarts)
 
-    def _grown(self, gpus: float, observers: Sequence[Observer] = ()) -> Actors:
-        """Return the source of actors, once a running cluster has the GPUs for them."""
+    def _grown(self, gpus: float, tell: Callable[[str], None]) -> Actors:
+        """Return the source of actors, once a running cluster has the GPUs for them; `tell` announces a wait."""
         import ray
         from ray.util.placement_group import placement_group, remove_placement_group
 
@@ -119,8 +121,7 @@ class RayBackend:
         if self.address == "local" or wanted <= there:
             return fleet
         seconds, lack = max(self.scale_wait, self.wait), f"the cluster has {there:g} of {wanted:g} GPUs"
-        for observer in observers:
-            observer.event("scaling", sentence=f"{lack}; waiting up to {seconds:g} s for more (backend.scale_wait)")
+        tell(f"{lack}; waiting up to {seconds:g} s for more (backend.scale_wait)")
         group = placement_group([fleet.bundle] * count, self.placement)  # an autoscaler adds nodes for what is pending
         try:
             until = time.monotonic() + seconds
@@ -149,3 +150,8 @@ class RayBackend:
                 f"backend.device: got 'cuda'; expected auto or cpu: the cluster has no GPU ({cuda_versions()})"
             )
         return self.gpus or (1 / math.ceil(max(1, self.actors) / available) if available else 0)
+
+
+def _tell_scaling(observers: Iterable[Observer], sentence: str) -> None:
+    for observer in observers:
+        observer.event("scaling", sentence=sentence)

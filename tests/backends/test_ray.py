@@ -376,6 +376,8 @@ def test_a_cluster_without_gpus_is_asked_for_some_and_those_that_torch_cannot_us
     address, seen, nodes = ray.get_runtime_context().gcs_address, Seen(), []
     with pytest.raises(BackendError, match=r"0 of 2 GPUs.*scale_wait"):
         RayBackend(2, address, "cuda", wait=0, scale_wait=1).train(small())
+    with pytest.warns(UserWarning, match="0 of 1 GPUs; waiting up to 1 s"), pytest.raises(BackendError):
+        next(RayBackend(0, address, "cuda", wait=0, scale_wait=1).spread([[small()]]))
 
     def scale():
         while not any(group["state"] == "PENDING" for group in ray.util.placement_group_table().values()):

@@ -24,6 +24,7 @@ from dsgd.backends.ray_actors import Actors, Needs, RayBackend
 from dsgd.backends.ray_cluster import keep_token_private
 from dsgd.backends.ray_handshake import probe
 from dsgd.backends.supervisor import BackendError
+from dsgd.ensemble.threads import in_thread
 from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
@@ -171,16 +172,18 @@ def test_fewer_actors_than_asked_for_are_refused_and_as_many_as_there_is_room_fo
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("cluster")
-def test_a_node_that_is_slow_to_end_an_actor_gets_actors_again_once_it_answers(monkeypatch):
+def test_a_node_that_is_slow_to_end_an_actor_gets_actors_again_once_it_answers(monkeypatch, tmp_path):
+    answered = tmp_path / "answered"
     monkeypatch.setattr(ray_fleet, "SECONDS_TO_KILL", 0)
     monkeypatch.setattr(ray_fleet, "is_own_cluster", lambda: False)
-    monkeypatch.setattr(ray_fleet, "kill", lambda pid: time.sleep(2))
-    fleet = Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=30))
-    for _ in range(2):
-        (place,) = fleet.places(1, 1)
-        assert place.host == "127.0.0.1"
-        place.end()
-        assert len(fleet.silent) == 1
+    monkeypatch.setattr(ray_fleet, "kill", lambda pid: (time.sleep(2), answered.touch()))
+    fleet = Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=600))
+    (first,) = fleet.places(1, 1)
+    assert first.host == "127.0.0.1"
+    first.end()
+    (second,) = in_thread(lambda: fleet.places(1, 1)).result(timeout=120)  # not only when the wait is over
+    assert answered.exists()
+    second.end()
 
 
 @pytest.mark.cluster

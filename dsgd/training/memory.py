@@ -8,6 +8,8 @@ from dsgd.ensemble.kernels import trained
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, InputError
+from dsgd.gradients import Plain
+from dsgd.training.optimizers import Sgd
 from dsgd.training.run import FULL
 from dsgd.training.task import module_for
 from topologies.arguments import about
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
     from dsgd.training.run import Run
 
 ENSEMBLES = 5  # at once, beside the memories: replicas, gradients, updates, and temporaries of the evaluation
+MODELS = 4  # whatever n is: the module, the mean model, and temporaries of their size
 MEMORIES = 3  # of each at once: a step keeps the old one until the new one is complete, and computes in a third
 MOST_NUMBERS = 2**56  # the limit up to which torch can count the bytes
 
@@ -72,7 +75,18 @@ def needed(run: Run, replicas: int = 0, layout: Layout | None = None) -> int:
     if run.batch_size != FULL:
         inputs += n * int(run.batch_size) * (data.train.x.size // max(1, len(data.train)))
     remembered = MEMORIES * sum(tensor.nbytes for tensor in memories)
-    return ENSEMBLES * p.matrix.nbytes + remembered + inputs * dtype.itemsize
+    return (_models_held(run, n) * layout.d + inputs) * dtype.itemsize + remembered
+
+
+def _models_held(run: Run, n: int) -> int:
+    """Return the peak of n replicas without memories, in models.
+
+    Plain SGD saves an ensemble if its algorithm writes the result of a step over the gradients.
+    """
+    plain = isinstance(run.gradient, Plain) and isinstance(run.optimizer, Sgd) and not run.clip_norm
+    if plain and getattr(run.scheme, "spends_update", False):
+        return min(ENSEMBLES * n, (ENSEMBLES - 1) * n + MODELS)
+    return ENSEMBLES * n
 
 
 def check_room(

@@ -1,8 +1,10 @@
 """What a run needs, what there is, and whether it ran out."""
 
 import resource
+import statistics
 import subprocess
 import sys
+from tempfile import TemporaryDirectory
 
 import pytest
 import torch
@@ -45,15 +47,36 @@ def test_five_ensembles_the_memories_thrice_the_data_and_a_mini_batch(small):
     assert needed(small(dtype="float32")) * 2 == needed(small())
 
 
+@pytest.mark.parametrize(
+    ("word", "models"),
+    [
+        ("algorithm=consensus", 4 * 16 + 4),
+        ("algorithm=diging", 7 * 16 + 4),
+        ("algorithm=adapt_then_combine", 5 * 16),
+        ("gradient=sam", 5 * 16),
+        ("clip_norm=1", 5 * 16),
+        ("optimizer=adamw", 11 * 16),
+        ("topology.n=2", 5 * 2),
+    ],
+)
+def test_a_step_that_overwrites_its_gradients_needs_an_ensemble_less(word, models):
+    run = load(None, ["task=digits", "model={name: mlp, widths: [3000, 3000]}", "topology.n=16", word]).run
+    assert needed(run) // (4 * layout_of(run).d) == models
+
+
+def bytes_taken(words):
+    with TemporaryDirectory() as folder:
+        printed = subprocess.check_output([sys.executable, "-c", PEAK, *words], cwd=folder, text=True)
+    return int(printed.splitlines()[-1])
+
+
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the kernel's record of a process's peak is Linux's")
 @pytest.mark.parametrize("optimizer", ["sgd", "{name: sgd, momentum: 0.9}"])
-def test_a_run_of_ten_million_parameters_takes_what_was_estimated(tmp_path, optimizer):
+def test_a_run_of_ten_million_parameters_takes_what_was_estimated(optimizer):
     words = ["task=digits", "model={name: mlp, widths: [3000, 3000]}", "topology.n=8", "steps=2"]
     words.append(f"optimizer={optimizer}")
-    command = [sys.executable, "-c", PEAK, *words]
-    answer = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
-    taken = int(answer.stdout.splitlines()[-1])
+    taken = statistics.median(bytes_taken(words) for _ in range(3))  # gaps in the heap move a peak by a tenth
     assert 0.75 < taken / needed(load(None, words).run) < 1.1
 
 

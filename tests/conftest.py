@@ -1,5 +1,6 @@
 """What the tests share: small runs."""
 
+import gc
 import signal
 import sys
 from collections import Counter
@@ -47,6 +48,12 @@ def pytest_collection_modifyitems(items):
             seen[function] += 1
         if item.name == LONG:
             item.add_marker("slow")
+
+
+def pytest_collection_finish():
+    """Spare the garbage collector the modules and tests, which live until the end: a pass over them takes 0.5 s."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)

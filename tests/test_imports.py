@@ -41,12 +41,14 @@ def run_python(code):
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60).stdout
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("code", "heavy"), LIGHT.items(), ids=[code.strip().partition("\n")[0] for code in LIGHT])
 def test_what_is_not_needed_is_not_loaded(code, heavy):
     *_, loaded = run_python(f"{code}\nimport sys; print(sorted({heavy} & sys.modules.keys()))").splitlines()
     assert loaded == "[]"
 
 
+@pytest.mark.slow
 def test_training_and_probing_need_neither_pydantic_nor_ray_nor_the_command_line():
     code = """
 import sys

@@ -25,6 +25,7 @@ def away(run, steps=STEPS):
     return np.abs(end(run, steps) - best()).max()
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", [name for name in ALGORITHMS if name not in OUTER])
 def test_exact_algorithms_and_no_others_reach_the_minimum(name):
     run = quadratic(ON.get(name, "ring"), algorithm=name, learning_rate=LR / 10 if name in HEAVY else LR)
@@ -32,21 +33,25 @@ def test_exact_algorithms_and_no_others_reach_the_minimum(name):
     assert found < 1e-8 if ALGORITHMS[name].facts.exact else found > 1e-3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion", "diging", "gradient_tracking"])
 def test_local_steps_keep_them_exact(name):
     assert away(quadratic(algorithm=name, local_steps=4, learning_rate=LR / 4), 3200) < 1e-8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schedule", [OnePeerExponential(N), RandomMatching(Topology("ring", N))])
 def test_tracking_is_exact_on_every_schedule(schedule):
     assert away(quadratic(algorithm="gradient_tracking", topology=schedule), 1600) < 1e-8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion", "gradient_tracking"])
 def test_momentum_of_the_optimizer_keeps_them_exact(name):
     assert away(quadratic(algorithm=name, optimizer=Sgd(momentum=0.9), learning_rate=LR / 10)) < 1e-8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion"])
 def test_a_falling_learning_rate_leaves_no_bias(name):
     """What is left is the fall itself; today's rate on an old gradient would leave more than D-SGD does."""
@@ -85,6 +90,7 @@ def test_survivors_reach_the_minimum_of_their_own_losses(name):
     assert max(np.ptp(w[1:], axis=0).max(), np.abs(gradients(w)[1:].mean(axis=0)).max()) < 1e-8
 
 
+@pytest.mark.slow
 def test_quasi_global_momentum_has_the_limit_of_d_sgd():
     plain, heavy = (
         end(quadratic(algorithm=a, learning_rate=LR / 2), 1500) for a in ("adapt_then_combine", QgDsgdm(momentum=0.5))
@@ -112,6 +118,7 @@ def test_rounding_does_not_add_up_in_float32(name):
     assert away(quadratic(algorithm=name, dtype="float32", learning_rate=LR / 10), 6000) < 5e-4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nesterov", [False, True])
 def test_weight_decay_counts_once_with_quasi_global_momentum(nesterov):
     runs = [
@@ -122,6 +129,7 @@ def test_weight_decay_counts_once_with_quasi_global_momentum(nesterov):
     np.testing.assert_allclose(heavy, plain, rtol=0, atol=1e-8)
 
 
+@pytest.mark.slow
 def test_weight_decay_moves_the_minimum_as_much_with_momentum_tracking():
     decay, settings = 0.5, {"learning_rate": LR / 10}
     plain = end(quadratic(algorithm="gradient_tracking", optimizer=Sgd(weight_decay=decay)), STEPS)

@@ -52,6 +52,7 @@ def own_files(tmp_path):
 OWN = [*SMALL, "gradient=sign", "topology.graph=wheel", "dtype=float64", "--plugin", "sign.py", "--plugin", "wheel.py"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_files")
 def test_processes_know_the_plug_ins_by_their_bytes(dsgd_command):
     for backend in ("local", "processes"):
@@ -62,6 +63,7 @@ def test_processes_know_the_plug_ins_by_their_bytes(dsgd_command):
         assert row == near(other, rel=1e-10)
 
 
+@pytest.mark.slow
 def test_a_plug_in_that_cannot_be_run_there_is_said_in_a_sentence(dsgd_command, tmp_path):
     assert multiprocessing.parent_process() is None
     (tmp_path / "here.py").write_text(ONLY_HERE)

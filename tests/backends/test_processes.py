@@ -73,6 +73,7 @@ def test_whatever_a_run_is_made_of_the_numbers_are_the_local_ones(fleet, small, 
     compared(fleet, replace(combined(small, "consensus", "ring", "plain"), **MORE[name]), count)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gradient", [Plain(), WeightDiversity(samples=0)], ids=["plain", "cubature"])
 def test_in_float32_the_numbers_agree_to_a_ten_thousandth(fleet, small, gradient):
     run = replace(combined(small, "consensus", "ring", "plain", dtype="float32", steps=50), gradient=gradient)
@@ -164,6 +165,7 @@ class Slow:
         return {"slow": float(snapshot.step)}
 
 
+@pytest.mark.slow
 def test_a_measurement_may_take_longer_than_the_timeout(fleet, small):
     """Only the first place measures; nobody takes it for lost, nor leaves it out for being late."""
     run, seen = small(n=4, steps=2, metrics=(Slow(1.5),), measure_every=1), Seen()
@@ -173,6 +175,7 @@ def test_a_measurement_may_take_longer_than_the_timeout(fleet, small):
     assert result.dropped == 0
 
 
+@pytest.mark.slow
 def test_a_place_that_is_used_again_has_nothing_left_of_before(fleet, small):
     from dsgd.training.learning_rates import Constant
 

@@ -56,6 +56,7 @@ def test_a_task_for_another_version_is_not_computed(small):
         recorded([small()], "cpu", 1, other)
 
 
+@pytest.mark.slow
 def test_a_place_frozen_with_a_message_half_read_is_noticed_in_time():
     """What is sent is larger than any pipe holds."""
     child = ChildPlace()
@@ -79,6 +80,7 @@ def test_places_do_not_hear_the_signals_of_their_owners_group():
         child.end()
 
 
+@pytest.mark.slow
 def test_places_that_read_other_files_are_refused(small, tmp_path, monkeypatch):
     """The same name leads to another matrix where a place runs."""
     import numpy as np
@@ -128,7 +130,7 @@ class Doomed:
             os.kill(child.process.pid or 0, signal.SIGCONT)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.slow
 @pytest.mark.parametrize("strike", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
 def test_a_lost_place_is_noticed_and_the_run_ends_with_the_undisturbed_numbers(small, strike):
     run, seen = small(n=4, steps=600, measure_every=100, snapshot_every=200), Seen()

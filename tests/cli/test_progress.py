@@ -61,6 +61,7 @@ def on_a_terminal(folder, words, **environment):
     return out, seen.decode()
 
 
+@pytest.mark.slow
 def test_a_terminal_gets_a_live_view_that_is_gone_in_the_end(tmp_path):
     out, seen = on_a_terminal(tmp_path, ["run", *SMALL, "--out", "here", "--json"])
     assert json.loads(out)["status"] == "ok"

@@ -151,6 +151,7 @@ def test_a_table_tells_of_the_twins(dsgd_command):
     assert len(names) == len(set(names))
 
 
+@pytest.mark.slow
 def test_an_interrupted_run_exits_130_and_says_where_it_is(tmp_path):
     command = [sys.executable, "-m", "dsgd.cli", "run", *SMALL, "steps=1000000", "--out", "here"]
     running = subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)

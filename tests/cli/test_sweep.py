@@ -135,6 +135,7 @@ def test_workers_train_side_by_side(dsgd_command):
     assert (status, [run["status"] for run in json.loads(out)["runs"]]) == (0, ["ok"] * 4)
 
 
+@pytest.mark.slow
 def test_an_interrupted_sweep_says_how_to_go_on(tmp_path):
     words = [*SMALL, "steps=1000000", "learning_rate.lr=0.1,0.2", "--out", "here"]
     command = [sys.executable, "-m", "dsgd.cli", "run", *words]

@@ -26,6 +26,7 @@ def test_a_long_search_for_weights_is_announced(monkeypatch, capsys):
     assert capsys.readouterr().err == "solving for the fdla weights of 100 nodes: this can take minutes\n"
 
 
+@pytest.mark.slow
 def test_a_graph_of_too_many_edges_is_not_drawn(tmp_path):
     with pytest.raises(ConfigError, match="got 523,776 edges to draw"):
         draw(Topology("complete", 1024), tmp_path / "complete.svg")

@@ -85,7 +85,7 @@ def _undrawn(monkeypatch):
     monkeypatch.setattr(EXPLICIT, "measured", MEASURED)
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(9)
 @pytest.mark.parametrize("name", PLANTED)
 def test_theory_supports_its_claims(name):
     found, report = judged(name, planted(name))
@@ -99,13 +99,14 @@ def test_theory_supports_its_claims(name):
     assert all("<svg" in figure.svg for figure in report.figures)
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(15)
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("name", "change", "refuted"), CHANGES)
 def test_a_change_refutes_its_claims_and_no_others(name, change, refuted):
     assert verdicts(name, changed(name, change))["refuted"] == refuted
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("name", "start", "metric", "claim"), GAPS)
 def test_an_unavailable_metric_leaves_its_claim_open(name, start, metric, claim):
@@ -201,6 +202,7 @@ def test_the_best_learning_rate_in_tuning_is_trained():
     assert tuned["SAM"].gradient.rho == pytest.approx(0.06)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["sam_shootout", "large_batches"])
 def test_tuning_sees_neither_the_verdicts_seeds_nor_its_test_examples(name):
     study = STUDIES[name]

@@ -108,6 +108,7 @@ def try_all(room, numbers, train_one_in):
     return counts
 
 
+@pytest.mark.slow
 def test_a_sample_of_configurations_is_trained_or_refused_in_sentences(room):
     counts = try_all(room, range(SAMPLE), train_one_in=2)
     assert min(counts["refused"], counts["accepted"], counts["trained"]) > 3

@@ -36,7 +36,7 @@ def in_parts(run, blocks):
     return first.params, first.history
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(21)
 @pytest.mark.parametrize("blocks", BLOCKS.values(), ids=BLOCKS)
 @pytest.mark.parametrize("name", GRADIENTS)
 @pytest.mark.parametrize("algorithm", ANYWHERE)
@@ -134,6 +134,7 @@ def test_only_the_rows_that_w_asks_for_cross_and_each_once():
 FAULTS = {"delay": {"delay": 0.2}, "double": {"double": 0.5}, "both": {"delay": 0.2, "double": 0.3}}
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("faults", FAULTS.values(), ids=FAULTS)
 @pytest.mark.parametrize("seed", range(3))
 def test_late_and_doubled_messages_change_nothing(small, faults, seed):

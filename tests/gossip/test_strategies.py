@@ -307,7 +307,7 @@ def test_every_gossip_learns_and_keeps_the_mean(small, algorithm, name):
     torch.testing.assert_close(mean, p.mean(dim=0), rtol=1e-12, atol=1e-14)
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(10)
 @pytest.mark.parametrize("name", EXAMPLES)
 @pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
 def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name):

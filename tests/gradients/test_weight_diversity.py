@@ -94,6 +94,7 @@ def test_replaying_what_was_not_recorded_is_refused(tmp_path):
         Replay(str(tmp_path))
 
 
+@pytest.mark.slow
 def test_stationary_offsets_have_the_linear_theorys_covariance():
     """Xi = lr^2 Sigma_1 S(P) / B, with Sigma_1 the covariance of the per-example gradients."""
     torch.manual_seed(0)

@@ -139,6 +139,7 @@ def test_the_order_of_the_replicas_is_nothing_to_them(trained, metric):
         assert value == pytest.approx(metric(trained)[name], rel=0.5 if drawn else 1e-6), name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", [Mlp((8,), "relu", norm="batch"), Mlp((8,), norm="layer")])
 def test_with_normalisation_it_is_the_curvature_of_the_judged_model(small, snapshot_of, model):
     snapshot = snapshot_of(small(model=model, batch_size=8, twins=(Plain(),)))

@@ -113,7 +113,7 @@ def test_each_replica_is_judged_by_its_own_shard(shards, snapshot_of):
         torch.testing.assert_close(loss.split.x, snapshot.train.x[shard[:10]])
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("order", "weights"),
     [("consensus", "auto"), ("adapt_then_combine", "lazy"), ("combine_then_adapt", "lazy"), ("centralized", "auto")],

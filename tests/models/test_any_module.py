@@ -175,7 +175,7 @@ def hits(module, x, y):
     return float((module(x).argmax(1) == y).float().mean())
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.sampled(8)
 @pytest.mark.parametrize("name", MODULES)
 def test_results_repeat_between_workers_and_after_a_stop(run, name, tmp_path):
     described = run(name)

@@ -101,6 +101,7 @@ def test_the_start_is_the_callers_seed(spec):
     assert all(torch.equal(starts[0][name], starts[1][name]) for name in starts[0])
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("spec", CASES, ids=repr)
 def test_vmapped_gradients_are_those_of_each_replica(spec):
     torch.manual_seed(0)

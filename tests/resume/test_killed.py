@@ -21,6 +21,7 @@ from tests.helpers.rows import near
 from tests.test_security import tree
 
 
+@pytest.mark.slow
 def test_a_killed_run_goes_on(tmp_path, whole):
     folder = tmp_path / "run"
     process = begun(folder, "run", *LONG, "--out", str(folder))

@@ -312,6 +312,7 @@ def test_changed_settings_have_a_default_folder_of_their_own(run_study, tmp_path
     assert all(re.fullmatch(r"study-fake-standard-changed-[0-9a-f]{8}", name) for name in folders[1:])
 
 
+@pytest.mark.slow
 def test_workers_end_with_the_process_that_started_them(tmp_path):
     """Also when it is killed and can tell nobody."""
     program = """

@@ -58,7 +58,7 @@ def test_smoke_preset_reports_and_is_then_reused(name, smoke):
     assert [c["estimate"] for c in again["claims"]] == [c["estimate"] for c in summary["claims"]]
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize("name", list_studies())
 def test_every_preset_is_a_set_of_runs_that_can_be_described(name):
     study = find_study(name)
@@ -91,6 +91,7 @@ def test_the_cnn_of_large_batches_was_judged_by_the_pilots_criteria_for_its_meth
     assert problems(RESULTS["large_batches"] / "long", find_study("large_batches"), [], pilot, "long") == []
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", TRAINED)
 def test_committed_results_have_the_claims_of_todays_study(name, smoke):
     if name in RESULTS:
@@ -124,6 +125,7 @@ def test_two_processes_train_what_one_does(smoke, tmp_path, monkeypatch):
     assert [c["estimate"] for c in two["claims"]] == pytest.approx([c["estimate"] for c in one["claims"]], rel=1e-6)
 
 
+@pytest.mark.slow
 def test_the_equivalence_controls_fail_the_smooth_bar(smoke):
     """The theorem's orders are found on the smooth snapshots and are missing from every control."""
     claims = {claim["name"]: claim for claim in smoke("equivalence")[0]["claims"]}

@@ -51,6 +51,7 @@ def cost(monkeypatch):
     return counted
 
 
+@pytest.mark.slow
 def test_a_ring_of_100_000_takes_one_sparse_factorisation(cost):
     described = facts(Topology("ring", 100_000))
     assert cost["factorisations"] == 1
@@ -61,6 +62,7 @@ def test_a_ring_of_100_000_takes_one_sparse_factorisation(cost):
     assert described["stationary_consensus"] == {"consensus": None, "adapt_then_combine": None}
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("graph", "n", "gap"),
     [
@@ -164,6 +166,7 @@ def test_a_large_cycle_of_shifts_never_mixes():
     assert slem(circulant(1000, {1: 1.0})[0]) == 1
 
 
+@pytest.mark.slow
 def test_what_is_not_found_of_a_large_skewed_digraph_is_none(tmp_path):
     n = 700
     swapped = np.arange(n)

@@ -43,7 +43,7 @@ def assert_as_alone(runs):
             assert row == near(expected, rel=1e-9, abs=1e-12)
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(14)
 @pytest.mark.parametrize("name", [name for name, kind in GRADIENTS.items() if getattr(kind, "row_wise", False)])
 @pytest.mark.parametrize("algorithm", ANYWHERE)
 def test_numbers_are_those_of_the_run_alone(small, algorithm, name):

@@ -127,6 +127,7 @@ def trained(run):
     return torch.cat([leaf.flatten(1) for leaf in train(run, device="cpu").params.values()], dim=1)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("n", [1, 4])
 @pytest.mark.parametrize("name", MODELS)
 def test_a_hundred_steps_by_hand_are_those_of_the_plain_path(name, n, monkeypatch):

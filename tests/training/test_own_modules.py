@@ -113,6 +113,7 @@ def test_an_edited_module_is_loaded_anew_and_makes_another_result(tmp_path, way)
     assert (width(file), own_key(file)) == before
 
 
+@pytest.mark.slow
 def test_other_processes_have_the_same_bytes_though_the_files_are_gone(tmp_path):
     files = {"nets/sizes.py": WIDTH, "mid.py": "from nets.sizes import WIDTH"}
     file = written(tmp_path, "", "from mid import WIDTH", files)
@@ -227,6 +228,7 @@ def test_a_part_in_an_imported_module_has_the_files_that_lead_to_it(tmp_path):
     assert len(own_sources(Run(model=plugins.load(file).parts.own()))) == 2
 
 
+@pytest.mark.slow
 def test_the_modules_of_a_script_count(tmp_path):
     script = written(tmp_path, *WAYS["at depth"])
     script.write_text(

@@ -7,6 +7,7 @@ from collections import Counter
 
 import pytest
 import torch
+from hypothesis import settings
 
 from dsgd import cli
 from dsgd.data import Digits
@@ -21,6 +22,9 @@ from topologies import Static, Topology
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # as a shell sets it behind `&`, and commands would inherit it
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# For other examples: pytest -m hypothesis --hypothesis-profile=default
+settings.register_profile("seeded", derandomize=True, deadline=None)
+settings.load_profile("seeded")
 
 LONG = "test_a_program_prints_what_it_printed[0.1.0-readme_1]"  # in tests/released, whose files stay as they are
 

@@ -8,6 +8,7 @@ from dsgd.ensemble.kernels import trained
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, InputError
+from dsgd.gossip.strategies import Once
 from dsgd.gradients import Plain
 from dsgd.training.optimizers import Sgd
 from dsgd.training.run import FULL
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from dsgd.training.run import Run
 
 ENSEMBLES = 5  # at once, beside the memories: replicas, gradients, updates, and temporaries of the evaluation
-MODELS = 4  # whatever n is: the module, the mean model, and temporaries of their size
+MODELS = 4  # in place of the fifth ensemble: the module, the mean model, and temporaries of their size
 MEMORIES = 3  # of each at once: a step keeps the old one until the new one is complete, and computes in a third
 MOST_NUMBERS = 2**56  # the limit up to which torch can count the bytes
 
@@ -83,8 +84,8 @@ def _models_held(run: Run, n: int) -> int:
 
     Plain SGD saves an ensemble if its algorithm writes the result of a step over the gradients.
     """
-    plain = isinstance(run.gradient, Plain) and isinstance(run.optimizer, Sgd) and not run.clip_norm
-    if plain and getattr(run.scheme, "spends_update", False):
+    plain = (run.gradient, run.optimizer, run.gossip, run.clip_norm) == (Plain(), Sgd(), Once(), 0)
+    if plain and run.local_steps == 1 and getattr(run.scheme, "spends_update", False):
         return min(ENSEMBLES * n, (ENSEMBLES - 1) * n + MODELS)
     return ENSEMBLES * n
 

@@ -168,8 +168,9 @@ class Slow:
 @pytest.mark.slow
 def test_a_measurement_may_take_longer_than_the_timeout(fleet, small):
     """Only the first place measures; nobody takes it for lost, nor leaves it out for being late."""
-    run, seen = small(n=4, steps=2, metrics=(Slow(1.5),), measure_every=1), Seen()
-    result = supervise(fleet, Terms(2, device="cpu", timeout=1, patience=0.5), run, (seen,))
+    supervise(fleet, Terms(2, device="cpu"), small(n=4, steps=2, metrics=(Slow(0),)), ())  # imports at first use
+    run, seen = small(n=4, steps=2, metrics=(Slow(3),), measure_every=1), Seen()
+    result = supervise(fleet, Terms(2, device="cpu", timeout=2, patience=1.5), run, (seen,))
     assert [row["slow"] for row in result.history] == [0, 1, 2]
     assert seen.events == []
     assert result.dropped == 0

@@ -339,7 +339,8 @@ def _port_of_gcs(folder, running):
             if text := file.read_text().strip():
                 return int(text)
         for file in folder.rglob("ray_current_cluster"):
-            return int(file.read_text().rpartition(":")[2])
+            if text := file.read_text():
+                return int(text.rpartition(":")[2])
         time.sleep(0.1)
     raise AssertionError(f"no cluster came up: {running.communicate()}")
 

@@ -64,7 +64,7 @@ def test_a_slow_step_or_metric_is_cut_short(monkeypatch):
         for _ in range(1000):
             time.sleep(0.01)
 
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_METRICS", 0.2)
+    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_METRICS", 1.5)
     monkeypatch.setattr(Accuracy, "__call__", slow)
     found = cost_estimate.estimate(load(None, SMALL))
     assert found["seconds"] is not None
@@ -106,6 +106,7 @@ def test_nothing_is_computed_after_a_step_was_cut_short(monkeypatch, small):
 
 def test_steps_end_by_themselves_when_their_time_is_over(monkeypatch, small):
     monkeypatch.setattr(cost_estimate, "SECONDS_FOR_STEPS", 0.05)
+    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_METRICS", 30)
     monkeypatch.setattr(
         "dsgd.training.simulation.Simulation.advance", lambda simulation, world: time.sleep(0.03) or world
     )

@@ -150,7 +150,7 @@ def test_late_and_doubled_messages_change_nothing(small, faults, seed):
     [("drop", PeerLost, "did not answer within"), ("spoil", MessageError, "due was exchange")],
 )
 def test_a_lost_message_is_missed_and_a_spoilt_header_seen(small, fault, error, said):
-    office = Office(3, timeout=0.5, faults={fault: 0.05}, seed=1)
+    office = Office(3, timeout=3 if fault == "spoil" else 0.5, faults={fault: 0.05}, seed=1)
     with pytest.raises(error, match=said):
         everywhere(BLOCKS["three"], lambda place: simulate(Simulation(small(n=5), place, CPU)), office)
 

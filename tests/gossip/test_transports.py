@@ -3,6 +3,7 @@
 import gc
 import os
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -86,14 +87,16 @@ def test_a_peer_that_is_silent_is_lost_after_the_timeout():
 
 
 def test_a_wait_with_patience_comes_back_and_the_message_later():
-    buffer = torch.zeros(8, dtype=torch.uint8)
+    buffer, given_up = torch.zeros(8, dtype=torch.uint8), threading.Event()
 
     def waits(place):
         arrivals, _ = place.exchange(1, {}, {1: buffer})
-        return arrivals[1](0.05), arrivals[1](None)
+        in_time = arrivals[1](0.05)
+        given_up.set()
+        return in_time, arrivals[1](None)
 
     def sends_late(place):
-        time.sleep(0.5)
+        given_up.wait(5)
         _, departures = place.exchange(1, {0: torch.full((8,), 7, dtype=torch.uint8)}, {})
         return departures[0](None)
 

@@ -70,7 +70,11 @@ def test_a_terminated_study_continues_by_the_command_that_it_says(tmp_path):
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     while not (out / "runs").exists() and process.poll() is None:
         time.sleep(0.01)
-    second = subprocess.run(command, capture_output=True, text=True)
+    process.send_signal(signal.SIGSTOP)  # or it might finish while the second one starts
+    try:
+        second = subprocess.run(command, capture_output=True, text=True)
+    finally:
+        process.send_signal(signal.SIGCONT)
     assert (second.returncode, f"in use by process {process.pid}:" in second.stderr) == (2, True)
     process.send_signal(signal.SIGTERM)
     _, err = process.communicate(timeout=60)

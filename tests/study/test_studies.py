@@ -39,7 +39,7 @@ def smoke(tmp_path_factory):
     return conducted
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", TRAINED)
 def test_smoke_preset_reports_and_is_then_reused(name, smoke):
     summary, out = smoke(name)

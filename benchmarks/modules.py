@@ -25,7 +25,7 @@ from dsgd.gossip import Local
 from dsgd.metrics import Accuracy
 from dsgd.models import ResNet18
 from dsgd.training import Run, Task, simulate
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
 
 from .workloads import Noise
 

@@ -34,7 +34,7 @@ from dsgd.gossip import Local
 from dsgd.metrics import Accuracy
 from dsgd.models import ResNet20
 from dsgd.training import Cosine, Run, Sgd, Task
-from dsgd.training.simulation import Simulation, World
+from dsgd.training.engine.simulation import Simulation, World
 
 from .modules import CPU, Small, accuracy_of_mean
 from .workloads import Noise

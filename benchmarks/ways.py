@@ -21,7 +21,7 @@ from dsgd.gossip.mixing import Way, neighbours, operator_by
 from dsgd.gradients import Sam
 from dsgd.models import TwoLayer
 from dsgd.training import Run, Task
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
 from topologies import Static, Topology
 
 from .speed import simulation_of, timed

@@ -17,7 +17,7 @@ from pathlib import Path
 from PIL import Image
 
 from dsgd.cli import main
-from dsgd.cli.browser import OFFLINE, QUIET, chromium
+from dsgd.cli.results.browser import OFFLINE, QUIET, chromium
 
 PICTURES = Path(__file__).parent / "pictures"
 RUN = ("task=digits", "topology.n=16", "steps=400", "batch_size=16", "measure_every=20", "learning_rate.lr=0.2")

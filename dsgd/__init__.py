@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from dsgd.study.many_runs import sweep as sweep
     from dsgd.study.recorded import load_runs as load_runs
     from dsgd.study.results import grid as grid
-    from dsgd.training.loop import Result as Result
-    from dsgd.training.registry import register as register
+    from dsgd.training.engine.loop import Result as Result
     from dsgd.training.run import Run as Run
+    from dsgd.training.settings.registry import register as register
     from dsgd.training.task import Task as Task
 
 __version__ = "0.2.0"

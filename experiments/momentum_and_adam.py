@@ -28,7 +28,7 @@ from dsgd.statistics import Kind
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
 from dsgd.study.histories import seeds_of
 from dsgd.training import AdamW, Constant, Run, Sgd, Task
-from dsgd.training.optimizers import Optimizer
+from dsgd.training.recipe.optimizers import Optimizer
 
 question = "Is D-SGD with momentum, or with AdamW, average-direction SAM with that optimizer?"
 

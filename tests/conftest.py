@@ -13,9 +13,9 @@ from dsgd import cli
 from dsgd.data import Digits
 from dsgd.metrics import Consensus
 from dsgd.models import Mlp
-from dsgd.training import own_modules, plugins
-from dsgd.training.registry import KINDS
+from dsgd.training.provenance import own_modules, plugins
 from dsgd.training.run import PARTS, Run
+from dsgd.training.settings.registry import KINDS
 from dsgd.training.task import Task
 from topologies import Static, Topology
 

@@ -19,7 +19,7 @@ from dsgd.backends.ray_cluster import ONE_NODE, SETTINGS, settings, start_cluste
 from dsgd.backends.supervisor import Terms, supervise
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
-from dsgd.training.optimizers import AdamW, Sgd
+from dsgd.training.recipe.optimizers import AdamW, Sgd
 from tests.helpers.fleets import Keeping, Kept, Seen
 from topologies import OnePeerExponential, RandomMatching, Topology
 

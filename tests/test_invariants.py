@@ -22,9 +22,9 @@ from dsgd.gradients.random_direction import RandomDirection
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import Accuracy, Drift
 from dsgd.models import Mlp, Quadratic
-from dsgd.training.optimizers import OPTIMIZERS, AdamW, Sgd
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.recipe.optimizers import OPTIMIZERS, AdamW, Sgd
 from dsgd.training.run import Run
-from dsgd.training.simulation import Simulation
 from dsgd.training.task import Task
 from tests.helpers.algorithms import ANYWHERE
 from topologies import Explicit, OnePeerExponential, Periodic, Permuted, PostLocal, RandomMatching, Static, Topology
@@ -220,7 +220,7 @@ def test_bytes_follow_the_sparsity_of_w(small):
 
 
 def test_divergence_is_named(small):
-    from dsgd.training.learning_rates import Constant
+    from dsgd.training.recipe.learning_rates import Constant
 
     run = small(learning_rate=Constant(1e100), model=Mlp((8,), "relu"), steps=20)
     with pytest.raises(FloatingPointError, match=r"not finite after \d+ steps.*lower learning_rate.lr"):
@@ -228,7 +228,7 @@ def test_divergence_is_named(small):
 
 
 def test_divergence_is_named_though_nothing_is_measured(small):
-    from dsgd.training.learning_rates import Constant
+    from dsgd.training.recipe.learning_rates import Constant
 
     with pytest.raises(FloatingPointError, match="not finite after 2 steps"):
         dsgd.train(small(learning_rate=Constant(1e100), model=Mlp((8,), "relu"), metrics=()))

@@ -9,15 +9,18 @@ The package needs networkx, numpy and scipy, and neither torch nor dsgd. Names a
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
+
+from topologies._imports import MOVED, OldNames
 
 if TYPE_CHECKING:
     from topologies.arguments import KnobError as KnobError
     from topologies.edge_colouring import edge_groups as edge_groups
     from topologies.explicit import Explicit as Explicit
-    from topologies.files import graph_from_file as graph_from_file
-    from topologies.files import matrix_from_file as matrix_from_file
+    from topologies.formats.files import graph_from_file as graph_from_file
+    from topologies.formats.files import matrix_from_file as matrix_from_file
     from topologies.graphs import GRAPHS as GRAPHS
     from topologies.graphs import build_graph as build_graph
     from topologies.graphs import knobs_of as knobs_of
@@ -54,7 +57,7 @@ _MODULES = {
     "arguments": ("KnobError",),
     "edge_colouring": ("edge_groups",),
     "explicit": ("Explicit",),
-    "files": ("graph_from_file", "matrix_from_file"),
+    "formats.files": ("graph_from_file", "matrix_from_file"),
     "graphs": ("GRAPHS", "build_graph", "knobs_of"),
     "matrices": ("Dense", "Identity", "Mean", "MixingMatrix", "Permutation", "Sparse", "isolated"),
     "partition": ("blocks", "crossings"),
@@ -85,6 +88,8 @@ _MODULES = {
 _PUBLIC = {name: f"topologies.{module}" for module, names in _MODULES.items() for name in names}
 
 __all__ = sorted(_PUBLIC)
+
+sys.meta_path.insert(0, OldNames(MOVED))
 
 
 def __getattr__(name: str) -> Any:

@@ -11,8 +11,8 @@ import numpy as np
 from scipy.sparse import csr_array, issparse
 
 from topologies.arguments import InputError, KnobError
+from topologies.formats.named_edges import NamedEdges
 from topologies.matrices import MixingMatrix, Sparse
-from topologies.named_edges import NamedEdges
 from topologies.rounding import with_exact_sums
 from topologies.sizes import check_size
 from topologies.stochasticity import check_mixing_matrix, square

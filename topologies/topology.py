@@ -17,7 +17,7 @@ from scipy.sparse import csr_array
 
 from topologies.arguments import KnobError, about, bad_value, check_name, whole_number
 from topologies.connectivity import component_names, components, hearing_pattern
-from topologies.files import (
+from topologies.formats.files import (
     GRAPH_FORMATS,
     MATRIX_FORMATS,
     check_ending,

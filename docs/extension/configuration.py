@@ -6,11 +6,11 @@ from dataclasses import fields, is_dataclass, replace
 from typing import Any
 
 from dsgd.backends import BACKENDS
-from dsgd.cli.list import NOT_KNOBS, entries
-from dsgd.cli.list import TABLES as LISTED
-from dsgd.training.checkpointing import ON_FULL_DISK, Keeping
-from dsgd.training.parts import TABLES
+from dsgd.cli.info.list import NOT_KNOBS, entries
+from dsgd.cli.info.list import TABLES as LISTED
+from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
 from dsgd.training.run import TWINS, Run
+from dsgd.training.settings.parts import TABLES
 from extension.knobs import Knob, anchor, knobs, names, spelled
 from extension.prose import markdown, table
 from topologies import SCHEDULES, Topology

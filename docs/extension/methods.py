@@ -7,7 +7,7 @@ from dataclasses import is_dataclass
 from inspect import getdoc
 from typing import Any
 
-from dsgd.cli.list import TABLES, entries
+from dsgd.cli.info.list import TABLES, entries
 from extension.knobs import knobs
 from extension.prose import documentation, markdown, table
 

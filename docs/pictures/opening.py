@@ -17,7 +17,7 @@ from dsgd.reports.figures import COLOURS, INK, canvas, rendered, standalone
 from dsgd.reports.formatting import RAISED
 from dsgd.reports.graphs import positions
 from dsgd.reports.plots import plain_log_ticks
-from dsgd.training.learning_rates import Constant
+from dsgd.training.recipe.learning_rates import Constant
 from topologies import Static, Topology
 
 N = 16

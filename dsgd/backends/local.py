@@ -13,10 +13,10 @@ from dsgd.backends.devices import check_device, torch_device, using
 from dsgd.ensemble.threads import side_by_side, usable_cores
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
-from dsgd.training.batched_runs import BatchedRuns, packs, simulate_batch
-from dsgd.training.loop import Keeper, Observer, Result, simulate
+from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
+from dsgd.training.engine.loop import Keeper, Observer, Result, simulate
+from dsgd.training.engine.simulation import Simulation, World
 from dsgd.training.run import Run
-from dsgd.training.simulation import Simulation, World
 
 if TYPE_CHECKING:
     import torch

@@ -17,11 +17,11 @@ from dsgd.backends.ray_tasks import spread
 from dsgd.backends.recording import Recorded
 from dsgd.backends.supervisor import BackendError, Terms, supervise
 from dsgd.errors import bad_value, check_least
-from dsgd.training.batched_runs import packs
-from dsgd.training.checks import check
-from dsgd.training.loop import Keeper, Observer, Result, complete
+from dsgd.training.engine.batched_runs import packs
+from dsgd.training.engine.loop import Keeper, Observer, Result, complete
+from dsgd.training.engine.simulation import World
 from dsgd.training.run import Run
-from dsgd.training.simulation import World
+from dsgd.training.validation.fit import check
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ from typing import Any
 from dsgd.backends.recording import Recorded, recorded
 from dsgd.backends.supervisor import BackendError
 from dsgd.backends.worker import Hello, hello
-from dsgd.training.plugins import Plugin, carried
+from dsgd.training.provenance.plugins import Plugin, carried
 from dsgd.training.run import Run
 
 

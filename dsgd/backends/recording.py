@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.backends.worker import Hello, check_versions, hello
 from dsgd.metrics import Values
 from dsgd.storage.snapshots import own_leaves
-from dsgd.training.loop import Observer, Result
+from dsgd.training.engine.loop import Observer, Result
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:

@@ -17,11 +17,11 @@ from typing import Any, Protocol
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
 from dsgd.ensemble.state import mapped
 from dsgd.errors import Diverged, UserError
-from dsgd.training.fingerprint import data_digest
-from dsgd.training.loop import Keeper, Observer, Result, Stopped, complete
-from dsgd.training.plugins import carried
+from dsgd.training.engine.loop import Keeper, Observer, Result, Stopped, complete
+from dsgd.training.engine.simulation import World
+from dsgd.training.provenance.fingerprint import data_digest
+from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run
-from dsgd.training.simulation import World
 from topologies import blocks
 
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.005, 0.1  # seconds between two reports

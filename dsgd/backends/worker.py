@@ -23,18 +23,18 @@ from dsgd.gossip import Distributed, PeerLost
 from dsgd.gossip.distributed.exchange import Blocks
 from dsgd.metrics import Values
 from dsgd.storage.snapshots import own_leaves
-from dsgd.training.fingerprint import data_digest
-from dsgd.training.loop import Result, Stopped, simulate
-from dsgd.training.memory import check_room
+from dsgd.training.engine.loop import Result, Stopped, simulate
+from dsgd.training.engine.simulation import Simulation, World
+from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.run import Run
-from dsgd.training.simulation import Simulation, World
+from dsgd.training.validation.memory import check_room
 
 if TYPE_CHECKING:
     from torch import Tensor
     from torch._C._distributed_c10d import Store
 
     from dsgd.gossip import Transport
-    from dsgd.training.plugins import Plugin
+    from dsgd.training.provenance.plugins import Plugin
 
 Carrier = Literal["gloo", "nccl"]
 
@@ -256,7 +256,7 @@ def device_of(job: Job, me: int) -> Any:
 def versions() -> dict[str, str]:
     """Return the versions that must be equal on all workers for a run to give the same numbers."""
     from dsgd.storage import run_folder
-    from dsgd.training.fingerprint import source_digest, torch_series
+    from dsgd.training.provenance.fingerprint import source_digest, torch_series
 
     installed = run_folder.versions()
     packages = {name: installed[name] or "none" for name in ("numpy", "scipy", "networkx", "numba")}

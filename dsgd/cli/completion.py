@@ -17,7 +17,7 @@ def studies(incomplete: str) -> list[str]:
 
 def tables(incomplete: str) -> list[str]:
     """Complete the tables of `dsgd list`."""
-    from dsgd.cli.list import TABLES
+    from dsgd.cli.info.list import TABLES
 
     return _starting(TABLES, incomplete)
 
@@ -26,7 +26,7 @@ def names_of(table: str) -> Complete:
     """Return a function that completes the names in a table."""
 
     def names(incomplete: str) -> list[str]:
-        from dsgd.cli.list import TABLES
+        from dsgd.cli.info.list import TABLES
 
         return _starting(TABLES[table], incomplete)
 
@@ -46,7 +46,7 @@ def configurations(incomplete: str) -> list[str]:
 
 def folders(incomplete: str) -> list[str]:
     """Complete the folders of runs, sweeps and studies in runs/, and other folders."""
-    from dsgd.cli.run_status import kind_of
+    from dsgd.cli.results.run_status import kind_of
 
     inside = Path("runs").iterdir() if Path("runs").is_dir() else ()
     known = sorted(str(path) for path in inside if path.is_dir() and kind_of(path))

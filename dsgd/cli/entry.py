@@ -15,7 +15,7 @@ from dsgd.cli import output
 from dsgd.cli.commands import COMMANDS
 from dsgd.cli.failures import told
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
-from dsgd.training.plugins import place_of
+from dsgd.training.provenance.plugins import place_of
 
 app = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)
 topology_app = typer.Typer(rich_markup_mode=None, help="Inspect graphs and their mixing matrices.")

@@ -9,7 +9,7 @@ import typer
 from dsgd.ensemble.resources import ran_out
 from dsgd.errors import UserError, cut, one_line
 from dsgd.recording.signals import INTERRUPTED
-from dsgd.training.plugins import place_of
+from dsgd.training.provenance.plugins import place_of
 
 
 def told(error: BaseException) -> tuple[int, Sequence[str]]:

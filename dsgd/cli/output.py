@@ -16,7 +16,7 @@ from dsgd.storage.safe_yaml import flat
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from dsgd.cli.list import Entry
+    from dsgd.cli.info.list import Entry
 
 MAIN_METRICS = (
     "train_loss_mean_model",

@@ -16,17 +16,17 @@ from dsgd.backends import BACKENDS, Backend
 from dsgd.config.checks import check_run
 from dsgd.config.overrides import with_overrides
 from dsgd.config.plugins import named_plugins
+from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
 from dsgd.recording.job import BESIDE_RUN as BESIDE_RUN
 from dsgd.recording.job import Config, resolved
 from dsgd.storage.inputs import placed
 from dsgd.storage.run_folder import name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
-from dsgd.training.checkpointing import ON_FULL_DISK, Keeping
-from dsgd.training.parts import Read, knob_readers, part, plain
-from dsgd.training.problems import ConfigError, attempted, choice, collected, refuse, refused, shown
-from dsgd.training.registry import PARTS
 from dsgd.training.run import Run
-from dsgd.training.run_fields import READERS
+from dsgd.training.settings.parts import Read, knob_readers, part, plain
+from dsgd.training.settings.problems import ConfigError, attempted, choice, collected, refuse, refused, shown
+from dsgd.training.settings.registry import PARTS
+from dsgd.training.settings.run_fields import READERS
 from dsgd.training.task import TASKS
 
 if TYPE_CHECKING:

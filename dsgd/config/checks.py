@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 from dsgd.backends.devices import load_torch
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.ensemble.resources import available
-from dsgd.training.checks import check, check_fit, mixing
-from dsgd.training.memory import check_room, needed, weightless
-from dsgd.training.named_topology import blame_topology
-from dsgd.training.problems import REFUSALS, ConfigError, collected, refused
+from dsgd.training.settings.named_topology import blame_topology
+from dsgd.training.settings.problems import REFUSALS, ConfigError, collected, refused
+from dsgd.training.validation.fit import check, check_fit, mixing
+from dsgd.training.validation.memory import check_room, needed, weightless
 from topologies import check_schedule
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from dsgd.training import plugins
-from dsgd.training.problems import ConfigError, one_line, refuse, shown
+from dsgd.training.provenance import plugins
+from dsgd.training.settings.problems import ConfigError, one_line, refuse, shown
 
 
 @dataclass(frozen=True)

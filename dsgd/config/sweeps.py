@@ -14,7 +14,7 @@ from math import prod
 from typing import TYPE_CHECKING, Any
 
 from dsgd.storage.safe_yaml import read_text
-from dsgd.training.problems import ConfigError
+from dsgd.training.settings.problems import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -17,7 +17,7 @@ from dsgd.data.labels import Array, Kind, check_kind
 from dsgd.data.partition import Indices
 from dsgd.data.reading import as_images
 from dsgd.errors import InputError, KnobError, bad_value
-from topologies.files import version
+from topologies.formats.files import version
 
 FILES = ("x", "y", "test_x", "test_y")
 

@@ -116,7 +116,7 @@ class DataSource(Protocol):
     """A data set by name: a frozen dataclass whose fields are its parameters.
 
     If it is one of many random draws of the same sizes, `alike` may return the same value for all of them. Their runs
-    are then trained together (`dsgd.training.batched_runs`).
+    are then trained together (`dsgd.training.engine.batched_runs`).
     """
 
     def load(self) -> DataSet:

@@ -12,7 +12,7 @@ import numpy.typing as npt
 
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value, check_least
-from topologies.texts import read_json
+from topologies.formats.texts import read_json
 
 if TYPE_CHECKING:
     from dsgd.data.examples import Labels

@@ -19,7 +19,7 @@ from dsgd.data.reading import FILL, LARGEST, MISSING
 from dsgd.data.table_files import Cells, number, read_cells
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
-from topologies.files import version
+from topologies.formats.files import version
 
 MOST_VALUES = 100  # of a column of text; one with more is a name or a remark
 FEW_VALUES = 10

@@ -9,9 +9,9 @@ from importlib import import_module
 from pathlib import Path
 
 from dsgd.errors import InputError
-from topologies.files import version
-from topologies.tables import rows_of
-from topologies.texts import read_text
+from topologies.formats.files import version
+from topologies.formats.tables import rows_of
+from topologies.formats.texts import read_text
 
 DECIMAL_COMMA = re.compile(r"[-+]?\d+,\d+([eE][-+]?\d+)?")
 THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2},\d{3}")

@@ -50,7 +50,7 @@ class Gradient(Protocol):
     Class attributes may say more:
 
     - `row_wise`: a row's gradient depends neither on other replicas nor on the run's data set. Only then runs are
-      trained together (`dsgd.training.batched_runs`).
+      trained together (`dsgd.training.engine.batched_runs`).
     - `cost`: the gradients of the mini-batch in a step, as text
     - `classifies`: the method needs class outputs and labels
     - `least_batch_size`: the smallest mini-batch, if it is more than one example

@@ -16,7 +16,7 @@ from torch.optim import Optimizer
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.params import Layout, Params, Scaled
 from dsgd.errors import KnobError
-from dsgd.training.optimizers import AdamW, Sgd
+from dsgd.training.recipe.optimizers import AdamW, Sgd
 
 LARGE = 2**16  # the numbers of a tensor that is worth a message of its own
 

@@ -6,8 +6,9 @@ from dsgd._imports import lazy
 
 if TYPE_CHECKING:
     from dsgd.recording.into_folder import load as load
+    from dsgd.recording.trackers import track as track
     from dsgd.recording.train_run import train as train
 
-__all__ = ["load", "train"]
+__all__ = ["load", "track", "train"]
 
-__getattr__ = lazy(__name__, {"into_folder": "load", "train_run": "train"})
+__getattr__ = lazy(__name__, {"into_folder": "load", "trackers": "track", "train_run": "train"})

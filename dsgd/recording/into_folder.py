@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd.errors import ConfigError, UserError
+from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.job import BESIDE_RUN, Config
 from dsgd.recording.recorded import Listeners, record, refuse_taken
 from dsgd.recording.resumed import resume as resume_run
@@ -21,10 +22,9 @@ from dsgd.storage.run_folder import (
     steps_of,
 )
 from dsgd.storage.safe_yaml import read_file
-from dsgd.training.checkpointing import Keeping
-from dsgd.training.checks import rehearse
-from dsgd.training.loop import Result
+from dsgd.training.engine.loop import Result
 from dsgd.training.run import Run
+from dsgd.training.validation.fit import rehearse
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend

@@ -6,8 +6,8 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from dsgd.backends import BACKENDS, Backend
-from dsgd.training.checkpointing import Keeping
-from dsgd.training.plugins import recorded
+from dsgd.recording.checkpointing import Keeping
+from dsgd.training.provenance.plugins import recorded
 from dsgd.training.run import Run
 
 BESIDE_RUN = (

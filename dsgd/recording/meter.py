@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from dsgd.recording.console import say
-from dsgd.training.loop import metrics_due
+from dsgd.training.engine.loop import metrics_due
 from dsgd.training.run import PARTS
 
 if TYPE_CHECKING:

@@ -13,12 +13,12 @@ from dsgd.recording.job import Config, resolved
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from dsgd.training.trackers import Tracker
+    from dsgd.recording.trackers import Tracker
 
 
 def check_trackers(names: Sequence[str]) -> None:
     """Raise ConfigError for a tracker that is unknown or not installed."""
-    from dsgd.training.trackers import check_tracker
+    from dsgd.recording.trackers import check_tracker
 
     for name in names:
         try:
@@ -30,7 +30,7 @@ def check_trackers(names: Sequence[str]) -> None:
 @contextmanager
 def tracked(names: Sequence[str], config: Config, folder: Path, step: int | None) -> Iterator[list[Tracker]]:
     """Open the trackers of a run, which continues from `step` if given; close them with the run's outcome."""
-    from dsgd.training.trackers import track
+    from dsgd.recording.trackers import track
 
     how: dict[str, Any] = {"config": resolved(config), "step": step, "tell": _warn}
     trackers = [track(name, config.run, folder, **how) for name in dict.fromkeys(names)]
@@ -38,7 +38,7 @@ def tracked(names: Sequence[str], config: Config, folder: Path, step: int | None
     try:
         yield trackers
     except BaseException as error:
-        from dsgd.training.loop import Stopped
+        from dsgd.training.engine.loop import Stopped
 
         status = "failed" if isinstance(error, Exception) and not isinstance(error, Stopped) else "interrupted"
         raise

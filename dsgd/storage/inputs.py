@@ -109,7 +109,7 @@ def _is_run(folder: Path) -> bool:
 
 def _changed(config: Mapping[str, Any], change: Callable[[str], str]) -> dict[str, Any]:
     """Apply `change` to each text in a configuration that can name a file; the run's name cannot."""
-    from topologies.files import is_file_name  # loads scipy and networkx, which reading results does not need
+    from topologies.formats.files import is_file_name  # loads scipy and networkx, which reading results does not need
 
     def within(value: Any, key: str) -> Any:
         if isinstance(value, Mapping):

@@ -1,7 +1,7 @@
 """Write and read a run's folder: configuration, machine, metrics, snapshots, final replicas and summary.
 
     config.yaml  env.json  metrics.jsonl  events.jsonl  snapshots/step-000200.safetensors  ensemble.safetensors
-    summary.json  checkpoints/ckpt-000200 (see dsgd.training.checkpoints)  inputs/ (see dsgd.storage.inputs)
+    summary.json  checkpoints/ckpt-000200 (see dsgd.recording.checkpoints)  inputs/ (see dsgd.storage.inputs)
 
 All files are YAML, JSON and safetensors, so reading them cannot run code. JSON contains null instead of NaN and
 infinities. `summary.json` is written last and atomically, so a folder without it is an unfinished run.

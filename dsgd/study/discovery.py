@@ -21,7 +21,7 @@ from dsgd.statistics import Claim
 from dsgd.storage import run_folder
 from dsgd.storage.bundled import shipped_folder
 from dsgd.study.report import Table
-from dsgd.training import plugins
+from dsgd.training.provenance import plugins
 
 if TYPE_CHECKING:
     from dsgd.training.run import Run

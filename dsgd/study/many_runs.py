@@ -13,7 +13,7 @@ from dsgd.recording.train_run import named_backend
 from dsgd.storage.locks import locked
 from dsgd.study.results import Key, Results
 from dsgd.study.runs import KeptRuns
-from dsgd.training.fingerprint import key as key_of
+from dsgd.training.provenance.fingerprint import key as key_of
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend

@@ -9,7 +9,7 @@ from dsgd.reports.settings import differences, of_the_run, short
 from dsgd.storage.files import json_in
 from dsgd.storage.run_record import CONFIG, read_record
 from dsgd.study.results import Key, Results
-from dsgd.training.problems import ConfigError
+from dsgd.training.settings.problems import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

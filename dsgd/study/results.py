@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
     from matplotlib.figure import Figure as Drawing
 
-    from dsgd.training.loop import Result
+    from dsgd.training.engine.loop import Result
     from dsgd.training.run import Run
 
 Made = TypeVar("Made")

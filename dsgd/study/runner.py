@@ -45,11 +45,11 @@ from dsgd.study.pilots import pilot_notes
 from dsgd.study.report import Table, render_html, render_markdown
 from dsgd.study.results import Key, Results
 from dsgd.study.runs import KeptRuns, Progress, StudyError
-from dsgd.training import plugins
+from dsgd.training.provenance import plugins
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend
-    from dsgd.training.loop import Observer
+    from dsgd.training.engine.loop import Observer
     from dsgd.training.run import Run
 
 __all__ = ["Claim", "Figure", "Judged", "Report", "Study", "StudyError", "Table", "conduct", "find_study", "judge"]
@@ -318,6 +318,6 @@ def _mark(folder: Path, asked: Asked) -> None:
 
 
 def _key(run: Run) -> str:
-    from dsgd.training.fingerprint import key
+    from dsgd.training.provenance.fingerprint import key
 
     return key(run)

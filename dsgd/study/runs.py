@@ -19,13 +19,13 @@ from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import UserError
 from dsgd.storage import run_folder
 from dsgd.storage.files import FULL, REMEDIES
-from dsgd.training import plugins
+from dsgd.training.provenance import plugins
 
 if TYPE_CHECKING:
     from multiprocessing.queues import SimpleQueue
 
     from dsgd.backends import Backend
-    from dsgd.training.loop import Observer, Result
+    from dsgd.training.engine.loop import Observer, Result
     from dsgd.training.run import Run
 
 Progress = Callable[[int, int, str, float | None], None]

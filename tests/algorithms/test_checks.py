@@ -9,8 +9,8 @@ from dsgd.backends.processes import ProcessesBackend
 from dsgd.backends.ray_actors import RayBackend
 from dsgd.errors import KnobError
 from dsgd.gossip.strategies import Adaptive, Partial, Phases, Repeated, Until
-from dsgd.training.checks import check
-from dsgd.training.optimizers import AdamW, Sgd
+from dsgd.training.recipe.optimizers import AdamW, Sgd
+from dsgd.training.validation.fit import check
 from topologies import GRAPHS, OnePeerExponential, RandomMatching, Topology
 
 UNDIRECTED = [graph for graph in GRAPHS if graph != "exponential"]

@@ -8,9 +8,9 @@ import torch
 
 from dsgd.algorithms import ALGORITHMS, MomentumTracking, QgDsgdm
 from dsgd.gossip import Local
-from dsgd.training.learning_rates import Cosine
-from dsgd.training.optimizers import Sgd
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.recipe.learning_rates import Cosine
+from dsgd.training.recipe.optimizers import Sgd
 from tests.helpers.quadratics import LR, N, best, end, gradients, path, quadratic
 from topologies import OnePeerExponential, RandomMatching, Topology
 

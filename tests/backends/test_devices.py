@@ -9,7 +9,7 @@ import torch
 
 from dsgd.backends import LocalBackend, ProcessesBackend, RayBackend, devices
 from dsgd.backends.worker import device_of
-from dsgd.cli.run import on_all_gpus
+from dsgd.cli.train.run import on_all_gpus
 from dsgd.config import load
 from dsgd.gossip.distributed import nccl
 from dsgd.study import runs

@@ -22,9 +22,9 @@ from dsgd.gradients.tram import Tram
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import Accuracy, Gauges
 from dsgd.models import Mlp
-from dsgd.training.learning_rates import Cosine
-from dsgd.training.loop import Stopped
-from dsgd.training.optimizers import AdamW, Lamb
+from dsgd.training.engine.loop import Stopped
+from dsgd.training.recipe.learning_rates import Cosine
+from dsgd.training.recipe.optimizers import AdamW, Lamb
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.fleets import CPU, SCHEDULES, Keeping, Seen, close, combined, compared, in_processes
 from topologies import Static, Topology
@@ -111,7 +111,7 @@ def test_a_run_stops_on_wish_and_goes_on_from_there(fleet, small):
 
 
 def test_a_run_that_diverges_says_so_from_any_place(fleet, small):
-    from dsgd.training.learning_rates import Constant
+    from dsgd.training.recipe.learning_rates import Constant
 
     with pytest.raises(FloatingPointError, match="are not finite after"):
         in_processes(fleet, small(n=4, model=Mlp((8,), activation="relu"), learning_rate=Constant(1e100)), 2)
@@ -178,7 +178,7 @@ def test_a_measurement_may_take_longer_than_the_timeout(fleet, small):
 
 @pytest.mark.slow
 def test_a_place_that_is_used_again_has_nothing_left_of_before(fleet, small):
-    from dsgd.training.learning_rates import Constant
+    from dsgd.training.recipe.learning_rates import Constant
 
     diverging = small(n=4, model=Mlp((8,), activation="relu"), learning_rate=Constant(1e100))
     for _ in range(8):

@@ -29,8 +29,8 @@ from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.study.runner import conduct, find_study
-from dsgd.training import plugins
-from dsgd.training.optimizers import AdamW
+from dsgd.training.provenance import plugins
+from dsgd.training.recipe.optimizers import AdamW
 from tests.algorithms.test_everywhere import NAMES, run_of
 from tests.backends.test_own_parts_elsewhere import STUDY
 from tests.helpers.algorithms import ANYWHERE
@@ -213,7 +213,7 @@ def test_a_task_whose_worker_is_killed_is_tried_again(small):
     """And one that fails says so for itself alone."""
     from dsgd.backends.local import LocalBackend
     from dsgd.models import Mlp
-    from dsgd.training.learning_rates import Constant
+    from dsgd.training.recipe.learning_rates import Constant
 
     diverging = small(n=4, model=Mlp((8,), "relu"), learning_rate=Constant(1e100))
     runs, struck = [small(n=4, steps=6000, measure_every=6000), diverging], list[int]()

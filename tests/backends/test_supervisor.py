@@ -14,7 +14,7 @@ from dsgd.backends.processes import ChildPlace
 from dsgd.backends.recording import recorded
 from dsgd.backends.supervisor import Attempt, Audience, BackendError, PlaceLost, Terms, supervise
 from dsgd.backends.worker import Hello, VersionError, hello
-from dsgd.training.fingerprint import data_digest
+from dsgd.training.provenance.fingerprint import data_digest
 from tests.helpers.fleets import Keeping, Seen, undisturbed
 from topologies import Static, Topology
 

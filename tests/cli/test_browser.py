@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd.cli.browser import print_pdf
+from dsgd.cli.results.browser import print_pdf
 from dsgd.config import ConfigError
 
 NOTES_ITS_ARGUMENTS = """#!/bin/sh

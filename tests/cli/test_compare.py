@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dsgd import cli
-from dsgd.cli import compare
+from dsgd.cli.results import compare
 from dsgd.reports import measurements
 from dsgd.reports.comparison import comparison
 from dsgd.statistics import mean_interval

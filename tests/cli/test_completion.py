@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dsgd import cli
-from dsgd.cli.list import TABLES
+from dsgd.cli.info.list import TABLES
 from dsgd.study.runner import list_studies
 
 

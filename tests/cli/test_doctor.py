@@ -5,7 +5,7 @@ import json
 import pytest
 import torch
 
-from dsgd.cli import doctor
+from dsgd.cli.info import doctor
 from tests.helpers.commands import SMALL
 
 

@@ -8,7 +8,7 @@ import pytest
 
 import dsgd
 from dsgd.backends.local import LocalBackend
-from dsgd.cli import cost_estimate
+from dsgd.cli.train import cost_estimate
 from dsgd.config import load
 from dsgd.metrics import Accuracy, Consensus, Curvature
 from dsgd.recording.signals import within
@@ -70,7 +70,7 @@ def test_a_slow_step_or_metric_is_cut_short(monkeypatch):
     assert found["seconds"] is not None
     assert found["seconds_note"] == "without accuracy, which was not timed"
     monkeypatch.setattr(cost_estimate, "SECONDS_FOR_FIRST", 0.2)
-    monkeypatch.setattr("dsgd.training.simulation.Simulation.advance", slow)
+    monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", slow)
     began = time.monotonic()
     assert cost_estimate.estimate(load(None, SMALL))["seconds_note"] == "the first step takes more than 0.2 s"
     assert time.monotonic() - began < 8
@@ -98,7 +98,7 @@ def test_nothing_is_computed_after_a_step_was_cut_short(monkeypatch, small):
         return world
 
     monkeypatch.setattr(cost_estimate, "SECONDS_FOR_FIRST", 0.2)
-    monkeypatch.setattr("dsgd.training.simulation.Simulation.advance", slow)
+    monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", slow)
     monkeypatch.setattr(Consensus, "__call__", lambda *_: pytest.fail("measured in whatever mode torch was left"))
     found = cost_estimate.timed(small(steps=5, metrics=(Consensus(),)), LocalBackend("cpu"))
     assert (found.step is not None, found.metrics) == (True, {})
@@ -108,7 +108,7 @@ def test_steps_end_by_themselves_when_their_time_is_over(monkeypatch, small):
     monkeypatch.setattr(cost_estimate, "SECONDS_FOR_STEPS", 0.05)
     monkeypatch.setattr(cost_estimate, "SECONDS_FOR_METRICS", 30)
     monkeypatch.setattr(
-        "dsgd.training.simulation.Simulation.advance", lambda simulation, world: time.sleep(0.03) or world
+        "dsgd.training.engine.simulation.Simulation.advance", lambda simulation, world: time.sleep(0.03) or world
     )
     found = cost_estimate.timed(small(steps=100, metrics=(Consensus(),)), LocalBackend("cpu"))
     assert list(found.metrics) == ["consensus"]

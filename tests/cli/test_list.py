@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from dsgd.cli.list import TABLES
+from dsgd.cli.info.list import TABLES
 
 
 def test_topology_shows_the_facts(dsgd_command, tmp_path):

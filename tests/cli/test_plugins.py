@@ -26,7 +26,7 @@ def sign(tmp_path):
 def forget():
     """As in another process, which has loaded nothing."""
     from dsgd.gradients import GRADIENTS
-    from dsgd.training import plugins
+    from dsgd.training.provenance import plugins
 
     plugins._CARRIED.clear()
     GRADIENTS.pop("sign", None)

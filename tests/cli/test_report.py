@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from dsgd import cli
-from dsgd.cli import report
-from dsgd.cli.browser import NAMES, OFFLINE, QUIET
+from dsgd.cli.results import report
+from dsgd.cli.results.browser import NAMES, OFFLINE, QUIET
 from dsgd.config import load
 from dsgd.config.overrides import with_overrides
 from dsgd.storage.locks import locked

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import dsgd
-from dsgd.cli import runs
+from dsgd.cli.results import runs
 from dsgd.storage.locks import locked
 from dsgd.storage.safe_yaml import to_text
 from tests.helpers.commands import SMALL

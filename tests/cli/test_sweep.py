@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd.cli import sweep_tables
+from dsgd.cli.results import sweep_tables
 from dsgd.statistics import mean_interval
 from dsgd.storage import run_folder
 from tests.helpers.commands import SMALL

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dsgd.cli.topology import described, draw, facts, named_topology
+from dsgd.cli.info.topology import described, draw, facts, named_topology
 from dsgd.config import ConfigError
 from topologies import Topology
 

@@ -3,9 +3,9 @@
 import pytest
 
 from dsgd.config import read
+from dsgd.recording import trackers
 from dsgd.recording.tracking import tracked
-from dsgd.training import trackers
-from dsgd.training.loop import Stopped
+from dsgd.training.engine.loop import Stopped
 from tests.helpers.commands import SMALL
 
 

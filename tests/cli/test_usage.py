@@ -5,7 +5,7 @@ import re
 import pytest
 
 from dsgd import cli
-from dsgd.cli import doctor
+from dsgd.cli.info import doctor
 
 REFUSED = """
 topology.graph           topology.graph=two.edgelist

@@ -5,8 +5,8 @@ from hypothesis import strategies as st
 
 from dsgd.backends import BACKENDS
 from dsgd.config import ConfigError, parse
-from dsgd.training.parts import TABLES
 from dsgd.training.run import TWINS, Run
+from dsgd.training.settings.parts import TABLES
 from topologies import GRAPHS, SCHEDULES
 
 

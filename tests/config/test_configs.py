@@ -17,11 +17,11 @@ from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import METRICS, Accuracy, Consensus, Drift, Equivalence, Perplexity, Uncertainty
 from dsgd.models import MODELS, Quadratic
 from dsgd.storage.safe_yaml import read_text, to_text
-from dsgd.training.learning_rates import LEARNING_RATES, Multistep
-from dsgd.training.optimizers import OPTIMIZERS
-from dsgd.training.parts import TABLES
-from dsgd.training.pretraining import PRETRAININGS, Pretrained
+from dsgd.training.recipe.learning_rates import LEARNING_RATES, Multistep
+from dsgd.training.recipe.optimizers import OPTIMIZERS
+from dsgd.training.recipe.pretraining import PRETRAININGS, Pretrained
 from dsgd.training.run import TWINS, Run
+from dsgd.training.settings.parts import TABLES
 from dsgd.training.task import TASKS, Task
 from topologies import GRAPHS, SCHEDULES, WEIGHTS, OnePeerExponential, Periodic, Permuted, PostLocal, Static, Topology
 

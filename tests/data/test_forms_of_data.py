@@ -16,7 +16,7 @@ from dsgd.data import GroupedDirichlet, HeldOut, IndexLists, LabelNoise, from_to
 from dsgd.errors import UserError
 from dsgd.metrics import METRICS
 from dsgd.models import Gpt, Mlp
-from dsgd.training.checks import check
+from dsgd.training.validation.fit import check
 
 DRAW = torch.Generator().manual_seed(0)
 X, Y = torch.randn(24, 4, generator=DRAW), torch.arange(24) % 3

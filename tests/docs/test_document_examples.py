@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd.cli.browser import NAMES
+from dsgd.cli.results.browser import NAMES
 from dsgd.config import read
 from dsgd.storage.safe_yaml import read_text
 

@@ -20,7 +20,7 @@ from dsgd.metrics import StabilityEdge
 from dsgd.models import Quadratic
 from dsgd.study import Key, Results, histories
 from dsgd.study.runner import Figure, find_study
-from dsgd.training.learning_rates import Constant
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.task import Task
 from tests.helpers.planted.change import within

@@ -18,12 +18,12 @@ from dsgd.gossip.strategies import GOSSIPS
 from dsgd.gradients import GRADIENTS
 from dsgd.metrics import METRICS
 from dsgd.models import MODELS
-from dsgd.training import parts
-from dsgd.training.learning_rates import LEARNING_RATES
-from dsgd.training.losses import LOSSES
-from dsgd.training.optimizers import OPTIMIZERS
-from dsgd.training.pretraining import PRETRAININGS
+from dsgd.training.recipe.learning_rates import LEARNING_RATES
+from dsgd.training.recipe.losses import LOSSES
+from dsgd.training.recipe.optimizers import OPTIMIZERS
+from dsgd.training.recipe.pretraining import PRETRAININGS
 from dsgd.training.run import TWINS
+from dsgd.training.settings import parts
 from dsgd.training.task import TASKS
 from tests.fuzz import hostile
 from topologies import GRAPHS, SCHEDULES, WEIGHTS, knobs_of

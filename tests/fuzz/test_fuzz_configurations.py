@@ -14,7 +14,7 @@ from collections import Counter
 import pytest
 import yaml
 
-from dsgd.cli import cost_estimate
+from dsgd.cli.train import cost_estimate
 from dsgd.config.sweeps import read_sweep
 from tests.fuzz.configurations import drawn
 from tests.fuzz.guarded import answered, contents

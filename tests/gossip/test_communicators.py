@@ -16,9 +16,9 @@ from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import Consensus
-from dsgd.training.loop import simulate
-from dsgd.training.optimizers import Sgd
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.recipe.optimizers import Sgd
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.post import Office, everywhere
 from tests.helpers.rows import near

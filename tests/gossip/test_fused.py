@@ -7,8 +7,8 @@ from dsgd.algorithms import ALGORITHMS, QgDsgdm
 from dsgd.gossip import Local, mixing
 from dsgd.gossip.fused import Linear, NotLinearError, computed
 from dsgd.gossip.strategies import Partial, Repeated
-from dsgd.training.optimizers import AdamW, Sgd
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.recipe.optimizers import AdamW, Sgd
 from topologies import OnePeerExponential, Topology
 
 CPU = torch.device("cpu")

@@ -11,11 +11,11 @@ from dsgd.ensemble.state import STATISTICS, When
 from dsgd.gossip import Local
 from dsgd.gossip.strategies import GOSSIPS, Adaptive, Once, Partial, Phases, Plan, Repeated, Until
 from dsgd.models import Mlp, Quadratic
-from dsgd.training.batched_runs import BatchedRuns, packs
-from dsgd.training.learning_rates import Constant, Cosine, Multistep
-from dsgd.training.loop import simulate
+from dsgd.training.engine.batched_runs import BatchedRuns, packs
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.recipe.learning_rates import Constant, Cosine, Multistep
 from dsgd.training.run import Run
-from dsgd.training.simulation import Simulation
 from dsgd.training.task import Task
 from tests.gossip.test_quarantine import spoilt
 from tests.helpers.post import everywhere

@@ -11,8 +11,8 @@ from dsgd.data import Digits, EmergingClasses, NoData, Text, Xor
 from dsgd.gossip import Local
 from dsgd.metrics import Drift
 from dsgd.models import Cosine, Mlp
-from dsgd.training.registry import KINDS
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.settings.registry import KINDS
 from tests.helpers.rows import near
 from tests.models.test_any_module import MODULES
 

@@ -10,8 +10,8 @@ from dsgd.ensemble.kernels.cuda_graphs import Captured, cuda_graph, launch_bound
 from dsgd.ensemble.kernels.linear_layers import Stacked
 from dsgd.gossip import Local
 from dsgd.models import Cnn, Mlp
-from dsgd.training.optimizers import AdamW, Sgd
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.recipe.optimizers import AdamW, Sgd
 from tests.helpers.algorithms import ANYWHERE
 from topologies import OnePeerExponential, Static, Topology
 

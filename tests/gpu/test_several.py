@@ -10,9 +10,9 @@ from benchmarks.simulated_gpu import Gpu, install
 from dsgd.backends import worker
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.ensemble.rng import normal_rows
-from dsgd.training.loop import simulate
-from dsgd.training.memory import needed
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.validation.memory import needed
 from tests.helpers.fleets import Keeping, close
 from tests.helpers.post import everywhere
 

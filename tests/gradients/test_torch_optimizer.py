@@ -24,7 +24,7 @@ from dsgd.gradients.rsgs import Rsgs
 from dsgd.gradients.sam import Sam
 from dsgd.gradients.tram import Tram
 from dsgd.gradients.vasso import Vasso
-from dsgd.training.optimizers import Sgd
+from dsgd.training.recipe.optimizers import Sgd
 
 STEPS = 6
 COUNTS = torch.tensor([5, 50, 500])

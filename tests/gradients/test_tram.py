@@ -17,8 +17,8 @@ from dsgd.gradients.fisher_sam import FisherSam
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.tram import Tram, divergence, noisy
 from dsgd.models import Mlp, NeuralLm
-from dsgd.training.learning_rates import Constant
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.task import Task
 from tests.helpers.estimates import CPU, estimated
 

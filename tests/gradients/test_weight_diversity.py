@@ -19,7 +19,7 @@ from dsgd.metrics import Consensus
 from dsgd.models import Mlp, Quadratic
 from dsgd.storage.snapshots import snapshot_path, write_leaves
 from dsgd.study.histories import squared_mean
-from dsgd.training.pretraining import Scratch
+from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
 from dsgd.training.task import Task
 from topologies import Static, Topology

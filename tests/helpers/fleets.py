@@ -10,8 +10,8 @@ from dsgd.backends.processes import ProcessesBackend
 from dsgd.backends.supervisor import Terms, supervise
 from dsgd.gradients import GRADIENTS
 from dsgd.metrics import Consensus
-from dsgd.training.optimizers import Sgd
-from dsgd.training.simulation import World
+from dsgd.training.engine.simulation import World
+from dsgd.training.recipe.optimizers import Sgd
 from tests.helpers.rows import near
 from topologies import OnePeerExponential, Periodic, Permuted, RandomMatching, Static, Topology
 

@@ -5,12 +5,12 @@ from dataclasses import replace
 import torch
 
 from dsgd.gossip import Local
+from dsgd.recording import checkpoints
+from dsgd.recording.checkpoints import latest, save
 from dsgd.storage.manifest import MANIFEST
-from dsgd.training import checkpoints
-from dsgd.training.checkpoints import latest, save
-from dsgd.training.fingerprint import origin
-from dsgd.training.memory import layout_of
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.provenance.fingerprint import origin
+from dsgd.training.validation.memory import layout_of
 
 CPU = torch.device("cpu")
 FILES = (checkpoints.TENSORS, checkpoints.STATE, MANIFEST)

@@ -4,7 +4,7 @@ import pytest
 import torch
 
 from dsgd.gossip import Local
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from dsgd.metrics.hessian import Hessian, Spectrum, top_eigenvalues, trace_sampl
 from dsgd.metrics.probe_loss import probe_losses
 from dsgd.models import Mlp, Quadratic, ResNet8
 from dsgd.statistics import log_slope, mean_interval
-from dsgd.training.learning_rates import Constant
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.task import Task
 
 CURVED = tuple(float(h) for h in range(1, 41))  # of a quadratic of 40 parameters

@@ -16,7 +16,7 @@ from dsgd.metrics.accuracy import evaluate
 from dsgd.metrics.landscape import coordinates, filter_normalised, landscape, principal_axes
 from dsgd.metrics.probe_loss import probe_losses
 from dsgd.models import Cnn, Mlp, Quadratic
-from dsgd.training.learning_rates import Constant
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.task import Task
 
 CURVED = tuple(float(h) for h in range(1, 41))

@@ -10,7 +10,7 @@ import torch
 import dsgd.metrics
 from dsgd.gradients.plain import Plain
 from dsgd.metrics import METRICS, Snapshot, Split
-from dsgd.training.learning_rates import Constant
+from dsgd.training.recipe.learning_rates import Constant
 
 SAMPLED = r"sharpness_xi|_(xi|xi_scaled)$|smoothing"  # draws are keyed by place: another order is another draw
 CUBATURE = ("equivalence",)  # whose axes turn with the signs of eigenvectors

@@ -9,7 +9,7 @@ from dsgd.backends import train
 from dsgd.data import Digits, Dirichlet, NoData, Shards
 from dsgd.metrics import Accuracy, Equivalence, Merging
 from dsgd.models import Quadratic
-from dsgd.training.learning_rates import Constant
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.task import Task
 from topologies import Static, Topology

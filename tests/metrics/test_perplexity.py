@@ -13,7 +13,7 @@ from dsgd.metrics import Perplexity
 from dsgd.metrics.accuracy import Accuracy, evaluate
 from dsgd.metrics.metric import Split
 from dsgd.models import Linear, NeuralLm
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
 from dsgd.training.task import Task
 
 OTHERS = (Text("names", 5, 60, 30), Text("code", 5, 60, 30))

@@ -14,7 +14,7 @@ from dsgd.metrics import StabilityEdge
 from dsgd.metrics.hessian import largest_ritz_value
 from dsgd.metrics.probe_loss import probe_losses, replica_losses
 from dsgd.models import Mlp, Quadratic
-from dsgd.training.learning_rates import Constant
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.task import Task
 from topologies import Static, Topology
 

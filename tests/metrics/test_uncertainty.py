@@ -19,8 +19,8 @@ from dsgd.gossip import Local
 from dsgd.gradients.plain import Plain
 from dsgd.metrics import Accuracy, Snapshot, Split, Uncertainty, calibration, ensemble_prediction
 from dsgd.models import Mlp, Quadratic
+from dsgd.training.engine.simulation import Simulation
 from dsgd.training.run import Run
-from dsgd.training.simulation import Simulation
 from dsgd.training.task import Task
 
 CPU = torch.device("cpu")

@@ -9,8 +9,8 @@ from torch import nn
 import dsgd
 from dsgd.config import read
 from dsgd.models import from_torch
-from dsgd.training.checks import check_fit
-from dsgd.training.fingerprint import key
+from dsgd.training.provenance.fingerprint import key
+from dsgd.training.validation.fit import check_fit
 
 
 @from_torch

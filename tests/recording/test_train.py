@@ -9,9 +9,9 @@ import torch
 import dsgd
 from dsgd.backends import ProcessesBackend
 from dsgd.errors import ConfigError
+from dsgd.recording.checkpoints import generations
 from dsgd.recording.train_run import named_backend
 from dsgd.storage.run_folder import read_events, read_history
-from dsgd.training.checkpoints import generations
 from tests.helpers.commands import SMALL
 
 

@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from dsgd.cli.sweep_tables import csv_of_runs, csv_of_table
+from dsgd.cli.results.sweep_tables import csv_of_runs, csv_of_table
 from dsgd.reports.export import as_csv, csv_text
 from dsgd.reports.pages import TEMPLATES, Table
 

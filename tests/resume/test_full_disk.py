@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from dsgd.recording.checkpoints import generations, step_of
 from dsgd.storage.run_folder import RunFolder, read_summary
-from dsgd.training.checkpoints import generations, step_of
 from tests.helpers.disks import files_up_to
 from tests.helpers.interrupted import SMALL, assert_same_run
 
@@ -16,7 +16,7 @@ def test_a_run_whose_disk_is_full_stops_where_that_is_asked(dsgd_command, monkey
     def full(*_):
         raise OSError(28, "No space left on device")
 
-    from dsgd.training import checkpoints
+    from dsgd.recording import checkpoints
 
     assert dsgd_command("run", *SMALL, "--out", "whole")[0] == 0
     with monkeypatch.context() as patched:
@@ -63,8 +63,8 @@ def test_a_run_whose_measurements_find_no_room_resumes(dsgd_command):
 
 def test_the_oldest_checkpoints_make_way_for_the_next_one_and_for_the_result(dsgd_command, monkeypatch):
     """On a disk with room for two checkpoints, or for one and the result."""
+    from dsgd.recording import checkpoints
     from dsgd.storage import run_folder
-    from dsgd.training import checkpoints
 
     def fitting(write, most):
         def written(*given):

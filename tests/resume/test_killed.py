@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from dsgd import cli
+from dsgd.recording.checkpoints import generations
 from dsgd.storage.run_folder import read_history, read_summary
-from dsgd.training.checkpoints import generations
 from tests.helpers.interrupted import LONG, assert_same_run, begun
 from tests.helpers.rows import near
 from tests.test_security import tree
@@ -87,7 +87,7 @@ def test_a_terminated_study_continues_by_the_command_that_it_says(tmp_path):
 LIMITED = """
 import resource, sys
 import dsgd.config.checks as checks
-import torch, dsgd.training.simulation
+import torch, dsgd.training.engine.simulation
 def limit(more):
     used = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (used + more, used + more))

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 import dsgd
+from dsgd.recording.checkpoints import generations, step_of
 from dsgd.storage.locks import LOCK, locked
 from dsgd.storage.run_folder import read_events, read_summary
-from dsgd.training.checkpoints import generations, step_of
-from dsgd.training.fingerprint import origin
+from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.run import Run
 from tests.helpers.interrupted import SMALL, assert_same_run, events_of
 from topologies import Static, Topology

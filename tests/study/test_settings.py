@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from dsgd.config import ConfigError, changes
-from dsgd.training.learning_rates import Constant, Multistep
+from dsgd.training.recipe.learning_rates import Constant, Multistep
 
 NOT_IN_WORDS = (
     "expected numbers, strings, parts, and lists of one kind of these: change this setting in the study's file"

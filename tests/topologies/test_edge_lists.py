@@ -4,8 +4,8 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from topologies import edge_lists
-from topologies.files import named_graph_from_file
+from topologies.formats import edge_lists
+from topologies.formats.files import named_graph_from_file
 
 TRIANGLE = [("a", "b"), ("a", "c"), ("b", "c")]
 
@@ -147,7 +147,7 @@ def test_zeros_in_front_make_another_name(tmp_path):
 
 
 def test_too_many_edges_are_refused_before_a_graph_is_built(tmp_path, monkeypatch):
-    monkeypatch.setattr("topologies.named_edges.MAX_EDGES", 5)
+    monkeypatch.setattr("topologies.formats.named_edges.MAX_EDGES", 5)
     monkeypatch.setattr(nx, "Graph", None)
     with pytest.raises(ValueError, match="got a graph of 6 edges"):
         read(tmp_path, "g.edgelist", "0 1\n1 2\n2 3\n3 4\n4 5\n5 6\n6 5\n")

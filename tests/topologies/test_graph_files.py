@@ -9,7 +9,7 @@ import pytest
 from scipy.io import mmwrite
 
 from topologies import Topology, build_graph, graph_from_file, matrix_from_file
-from topologies.files import named_graph_from_file
+from topologies.formats.files import named_graph_from_file
 
 
 def write_links(graph, file):
@@ -216,7 +216,7 @@ def test_missing_directory_and_oversized_files(tmp_path, monkeypatch):
     (tmp_path / "folder.json").mkdir()
     with pytest.raises(ValueError, match="got no plain file"):
         graph_from_file(tmp_path / "folder.json")
-    monkeypatch.setattr("topologies.files.MOST_BYTES", 2**20)
+    monkeypatch.setattr("topologies.formats.files.MOST_BYTES", 2**20)
     (tmp_path / "big.json").write_bytes(b" " * (2**20 + 1))
     with pytest.raises(ValueError, match="got more than 1 MiB"):
         graph_from_file(tmp_path / "big.json")

@@ -13,9 +13,9 @@ from dsgd.gradients import GRADIENTS
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Mlp, SimBn
-from dsgd.training.batched_runs import BatchedRuns, packs, simulate_batch
-from dsgd.training.learning_rates import Constant, Cosine
-from dsgd.training.optimizers import AdamW, Sgd
+from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
+from dsgd.training.recipe.learning_rates import Constant, Cosine
+from dsgd.training.recipe.optimizers import AdamW, Sgd
 from dsgd.training.task import Task
 from tests.gossip.test_strategies import EXAMPLES, Halfway
 from tests.helpers.algorithms import ANYWHERE

@@ -15,17 +15,17 @@ from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.models import Mlp
+from dsgd.recording import checkpoints
+from dsgd.recording.checkpointing import FolderKeeper, Keeping
+from dsgd.recording.checkpoints import Refused, generations, latest, save
 from dsgd.storage.manifest import MANIFEST, Damaged
 from dsgd.storage.run_folder import RunFolder
-from dsgd.training import checkpoints
-from dsgd.training.checkpointing import FolderKeeper, Keeping
-from dsgd.training.checkpoints import Refused, generations, latest, save
-from dsgd.training.fingerprint import origin
-from dsgd.training.loop import simulate
-from dsgd.training.memory import layout_of
-from dsgd.training.optimizers import OPTIMIZERS, Sgd
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation, World
+from dsgd.training.provenance.fingerprint import origin
+from dsgd.training.recipe.optimizers import OPTIMIZERS, Sgd
 from dsgd.training.run import Run
-from dsgd.training.simulation import Simulation, World
+from dsgd.training.validation.memory import layout_of
 from tests.helpers.worlds import CPU, FILES, kept, newest, world_after
 
 ALL_OPTIMIZERS = {name: kind() for name, kind in OPTIMIZERS.items()} | {

@@ -14,8 +14,8 @@ from dsgd.ensemble.params import Params
 from dsgd.gradients.sam import Sam
 from dsgd.metrics import Accuracy
 from dsgd.models import Mlp, SimBn, TwoLayer
-from dsgd.training.batched_runs import BatchedRuns, packs, simulate_batch
-from dsgd.training.learning_rates import Constant
+from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.task import Task, module_for
 from tests.helpers.rows import near

@@ -16,8 +16,8 @@ from dsgd.gradients.plain import Plain
 from dsgd.models import Mlp
 from dsgd.storage.run_folder import RunFolder, read_history, read_summary
 from dsgd.study.runner import Claim, Report, StudyError, conduct
-from dsgd.training.batched_runs import BatchedRuns, simulate_batch
-from dsgd.training.learning_rates import Constant
+from dsgd.training.engine.batched_runs import BatchedRuns, simulate_batch
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 
 CPU = LocalBackend("cpu")

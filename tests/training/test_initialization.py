@@ -9,7 +9,7 @@ from dsgd.ensemble.rng import stream_key
 from dsgd.gossip import Local
 from dsgd.gradients.plain import Plain
 from dsgd.models import Mlp, ResNet18
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
 from dsgd.training.task import Task
 
 CPU = torch.device("cpu")

@@ -11,11 +11,11 @@ from dsgd.data import NoData
 from dsgd.gossip import Local
 from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Quadratic
-from dsgd.training.learning_rates import Constant, Multistep
-from dsgd.training.loop import simulate
-from dsgd.training.optimizers import AdamW, Sgd
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.recipe.learning_rates import Constant, Multistep
+from dsgd.training.recipe.optimizers import AdamW, Sgd
 from dsgd.training.run import Run
-from dsgd.training.simulation import Simulation
 from dsgd.training.task import Task
 from topologies import Static, Topology
 

@@ -11,7 +11,7 @@ from dsgd.data import NoData
 from dsgd.gradients.sam import Sam
 from dsgd.metrics import Accuracy, ClassAccuracy, Consensus, Curvature
 from dsgd.models import Cnn, Mlp, Quadratic
-from dsgd.training.problems import ConfigError
+from dsgd.training.settings.problems import ConfigError
 from dsgd.training.task import Task
 
 

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from dsgd.training import own_modules, plugins
-from dsgd.training.fingerprint import key, own_sources
+from dsgd.training.provenance import own_modules, plugins
+from dsgd.training.provenance.fingerprint import key, own_sources
 from dsgd.training.run import Run
 from tests.helpers.commands import SMALL
 
@@ -232,7 +232,8 @@ def test_a_part_in_an_imported_module_has_the_files_that_lead_to_it(tmp_path):
 def test_the_modules_of_a_script_count(tmp_path):
     script = written(tmp_path, *WAYS["at depth"])
     script.write_text(
-        script.read_text() + "\nfrom dsgd.training.fingerprint import key\nprint(key(dsgd.Run(model=own())))\n"
+        script.read_text()
+        + "\nfrom dsgd.training.provenance.fingerprint import key\nprint(key(dsgd.Run(model=own())))\n"
     )
 
     def said():

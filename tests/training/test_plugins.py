@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from dsgd.gradients import GRADIENTS
-from dsgd.training import plugins
-from dsgd.training.fingerprint import key, origin
+from dsgd.training.provenance import plugins
+from dsgd.training.provenance.fingerprint import key, origin
 from dsgd.training.run import Run
 from topologies import Static, Topology
 

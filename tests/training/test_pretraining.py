@@ -14,10 +14,10 @@ from dsgd.ensemble.threads import torch_threads
 from dsgd.gossip import Local
 from dsgd.metrics import Accuracy
 from dsgd.models import Mlp, SimBn
-from dsgd.training.batched_runs import packs
-from dsgd.training.fingerprint import data_digest, key
-from dsgd.training.pretraining import Pretrained, Scratch, _trained
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.batched_runs import packs
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.provenance.fingerprint import data_digest, key
+from dsgd.training.recipe.pretraining import Pretrained, Scratch, _trained
 from dsgd.training.task import Task
 
 BEFORE = Pretrained(Digits(), steps=30, batch_size=8)

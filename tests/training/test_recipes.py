@@ -19,7 +19,7 @@ from dsgd.gossip import Local
 from dsgd.gradients import GRADIENTS
 from dsgd.models import Mlp
 from dsgd.training import AdamW, Grouped, Sgd, Task, TorchOptimizer, TorchScheduler
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
 
 UNEVEN = Task(Digits(train_size=64), Dirichlet(0.3, 3))
 

@@ -9,7 +9,7 @@ import dsgd
 from dsgd.config import read
 from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
-from dsgd.training.registry import KINDS
+from dsgd.training.settings.registry import KINDS
 from topologies import Topology
 
 pytestmark = pytest.mark.usefixtures("own_parts")

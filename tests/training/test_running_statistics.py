@@ -16,7 +16,7 @@ from dsgd.gradients.sam import Sam
 from dsgd.metrics import Accuracy
 from dsgd.metrics.accuracy import evaluate
 from dsgd.models import Mlp, ResNet8
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
 from topologies import Static, Topology
 
 CPU = torch.device("cpu")

@@ -7,8 +7,8 @@ from safetensors.torch import save_file
 import dsgd
 from dsgd.gossip import Local
 from dsgd.models import ResNet8
-from dsgd.training.pretraining import Saved
-from dsgd.training.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.recipe.pretraining import Saved
 
 
 @pytest.fixture

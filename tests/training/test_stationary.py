@@ -10,7 +10,7 @@ from dsgd.backends import train
 from dsgd.data import NoData
 from dsgd.metrics import Consensus
 from dsgd.models import Quadratic
-from dsgd.training.learning_rates import Constant
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.task import Task
 from topologies import Static, Topology

@@ -12,7 +12,7 @@ import pytest
 
 import dsgd
 from dsgd.metrics import Accuracy, Consensus, Landscape
-from dsgd.training.trackers import TRACKERS, check_tracker, known_ids, names_at_mlflow, track
+from dsgd.recording.trackers import TRACKERS, check_tracker, known_ids, names_at_mlflow, track
 
 
 class Heard(list[tuple[Any, ...]]):

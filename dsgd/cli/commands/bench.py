@@ -26,7 +26,7 @@ def bench(
     Time the same workload in dsgd, in a loop over torch modules, as one centralised step, and as the bare
     gradient computation. Use one thread, then two.
     """
-    from dsgd.cli.bench import benchmarked
+    from dsgd.cli.train.bench import benchmarked
 
     found, table = benchmarked(full=full, compare=compare, device=device, seconds=seconds, out=out)
     output.show(found, table.rstrip(), as_json)

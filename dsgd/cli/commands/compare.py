@@ -25,7 +25,7 @@ def compare(
     Print the differences in their configurations and in their last measurements. With --out, also write a page with
     their curves overlaid. Three or more seeds are drawn as their mean and its 95 % interval.
     """
-    from dsgd.cli.compare import compared
+    from dsgd.cli.results.compare import compared
 
     found, table = compared(runs, out, csv, svg)
     output.show(found, table, as_json)

@@ -8,7 +8,7 @@ from dsgd.cli.options import (
 
 def doctor(as_json: Json = False) -> None:
     """Check versions, devices and data sets on this machine."""
-    from dsgd.cli.doctor import checkup
+    from dsgd.cli.info.doctor import checkup
 
     found = checkup()
     output.show(found, output.pairs(found), as_json)

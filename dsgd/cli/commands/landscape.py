@@ -37,7 +37,7 @@ def landscape(
 
     Use the saved replicas of a finished run, and a plane of two directions.
     """
-    from dsgd.cli.landscape import draw_landscape, landscape_metric
+    from dsgd.cli.results.landscape import draw_landscape, landscape_metric
 
     found = draw_landscape(run_dir, landscape_metric(kind, points, reach, examples), step, out)
     brief = {name: value for name, value in found.items() if not isinstance(value, list)}

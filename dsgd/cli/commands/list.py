@@ -25,9 +25,9 @@ def list_table(
     as_json: Json = False,
 ) -> None:
     """List the parts available in a configuration."""
-    from dsgd.cli.list import TABLES, entries
+    from dsgd.cli.info.list import TABLES, entries
     from dsgd.config import ConfigError
-    from dsgd.training.problems import choice
+    from dsgd.training.settings.problems import choice
 
     if table is None:
         names = {name: list(rows) for name, rows in TABLES.items()}

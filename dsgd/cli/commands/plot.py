@@ -39,7 +39,7 @@ def plot(
 
     One panel a column. Runs that differ in the seed alone become one curve, their mean with its 95 % interval.
     """
-    from dsgd.cli.paper import plotted
+    from dsgd.cli.results.paper import plotted
 
     written = plotted(runs, y or [], x, out, (width, height), label or [])
     output.show(written, output.pairs(written), as_json)

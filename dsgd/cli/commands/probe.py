@@ -24,7 +24,7 @@ def probe(
 
     Measure in float64 on the saved replicas of a finished run.
     """
-    from dsgd.cli.probe import probe_folder
+    from dsgd.cli.results.probe import probe_folder
 
     found = probe_folder(run_dir, probe_size, step)
     brief = {name: value for name, value in found.items() if name not in ("scales", "curves")}

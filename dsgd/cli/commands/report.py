@@ -35,7 +35,7 @@ def report(
     One self-contained file shows the main numbers, the curves, the network and the configuration. For a study, print
     the path of its report.
     """
-    from dsgd.cli.report import Outputs, reported
+    from dsgd.cli.results.report import Outputs, reported
 
     written = reported(folder, Outputs(out, csv, svg, pdf), watch)
     output.show(written, output.pairs(written), as_json)

@@ -33,6 +33,6 @@ def resume(
 
     Start from its newest complete checkpoint. The results are the same as without the interruption.
     """
-    from dsgd.cli.run import go_on
+    from dsgd.cli.train.run import go_on
 
     go_on(run_dir, overrides or [], strict, other_version, as_json, track or ())

@@ -46,9 +46,9 @@ def run(
     Several values make a sweep: dsgd run ring.yaml topology.n=8,16 seed=0,1,2 trains every combination and prints means
     over seeds.
     """
-    from dsgd.cli import dry_run as dry_runs
-    from dsgd.cli import sweep
-    from dsgd.cli.run import train
+    from dsgd.cli.train import dry_run as dry_runs
+    from dsgd.cli.train import sweep
+    from dsgd.cli.train.run import train
     from dsgd.config import load
 
     path, overrides = config_and_overrides(arguments)

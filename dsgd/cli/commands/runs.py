@@ -19,6 +19,6 @@ def runs(
 
     The latest comes last. For the folder of a sweep or a study, list the runs inside it.
     """
-    from dsgd.cli.runs import list_runs
+    from dsgd.cli.results.runs import list_runs
 
     list_runs(folder, as_json)

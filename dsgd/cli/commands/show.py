@@ -14,6 +14,6 @@ def show(
     as_json: Json = False,
 ) -> None:
     """Show the results of a run, a sweep or a study."""
-    from dsgd.cli.runs import show_folder
+    from dsgd.cli.results.runs import show_folder
 
     show_folder(folder, as_json)

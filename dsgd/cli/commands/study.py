@@ -44,8 +44,8 @@ def study(
 
     Train the missing runs, test each claim over the seeds, and write a report.
     """
-    from dsgd.cli.doctor import warn_of_torch
-    from dsgd.cli.study import conducted
+    from dsgd.cli.info.doctor import warn_of_torch
+    from dsgd.cli.train.study import conducted
 
     warn_of_torch()
     with terminable():

@@ -22,7 +22,7 @@ def table(
 
     One row a setting: means of the last measurements over seeds with their 95 % intervals.
     """
-    from dsgd.cli.paper import tabulated
+    from dsgd.cli.results.paper import tabulated
 
     found, text = tabulated(runs, y or [], out)
     output.show(found, text, as_json)

@@ -38,7 +38,7 @@ def topology_show(
 
     Print its mixing matrix, spectral gap, mixing time, effective neighbours and stationary consensus distance.
     """
-    from dsgd.cli.topology import described, draw, facts, named_topology
+    from dsgd.cli.info.topology import described, draw, facts, named_topology
 
     shown = named_topology(name, n, weights, knobs or [], seed, allow_disconnected)
     found = facts(shown)

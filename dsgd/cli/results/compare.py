@@ -1,0 +1,78 @@
+"""`dsgd compare`: print the differences between runs, and write them as an HTML page."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from dsgd.cli import output
+from dsgd.cli.results.report import Outputs, export, record_of, write_page
+from dsgd.config import ConfigError
+from dsgd.study.recorded import runs_in
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from dsgd.reports.comparison import Comparison
+    from dsgd.reports.pages import Table
+
+MOST_COLUMNS = 5  # with more runs, each run is a row instead of a column
+
+
+def compared(
+    folders: Sequence[Path], out: Path | None, csv: Path | None, svg: Path | None
+) -> tuple[dict[str, Any], str]:
+    """Compare the runs in the folders; return the differences as values and as text, and write the files asked for.
+
+    Raises:
+        ConfigError: There are fewer than two runs, a run is given twice, a folder holds no run, or a file is refused.
+    """
+    from dsgd.reports.comparison import comparison, render
+
+    folders = [run for folder in folders for run in runs_in(folder)]
+    _check_folders(folders)
+    outputs = Outputs(out, csv, svg)
+    outputs.check()
+    found = comparison([record_of(folder) for folder in folders])
+    if out is not None:
+        write_page(render(found), out)
+    figures = [figure for _, figures in found.figures for figure in figures] if svg else []
+    written = ({} if out is None else {"report": str(out)}) | export(figures, found.tables, outputs, out)
+    return _values(found) | written, _text(found, written)
+
+
+def _check_folders(folders: Sequence[Path]) -> None:
+    if len(folders) < 2:
+        raise ConfigError("RUN_DIR: got one run; expected the folders of two or more")
+    seen: set[Path] = set()
+    for folder in folders:
+        if (path := folder.resolve()) in seen:
+            raise ConfigError(f"RUN_DIR: got {folder} twice; expected each run once")
+        seen.add(path)
+
+
+def _values(found: Comparison) -> dict[str, Any]:
+    return {
+        "runs": [
+            {"run_dir": str(r.path), "label": label, "status": r.status, "steps": r.steps}
+            for r, label in zip(found.records, found.labels, strict=True)
+        ],
+        "settings": dict(found.settings),
+        "metrics": found.metrics,
+        "same_settings": found.same,
+    }
+
+
+def _text(found: Comparison, written: dict[str, Any]) -> str:
+    """Format the differing settings and the main metrics: one column a run, or one row a run if there are many."""
+    settings, metrics = found.tables
+    shown = {*output.MAIN_METRICS, *(n for n in found.metrics if n.endswith(output.OF_TWINS))}
+    main = [row for row in metrics.rows if row[0] in shown]
+    parts = [_lines(settings, settings.rows), settings.caption, _lines(metrics, main)]
+    return "\n\n".join([*parts, *([output.pairs(written)] if written else [])])
+
+
+def _lines(table: Table, rows: Sequence[Sequence[Any]]) -> str:
+    cells = [[output.cell(value) for value in row] for row in (table.columns, *rows)]
+    turned = len(table.columns) > MOST_COLUMNS + 1
+    return output.columns(list(zip(*cells, strict=True)) if turned else cells)

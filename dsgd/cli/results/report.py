@@ -1,0 +1,213 @@
+"""`dsgd report`: write the HTML report of a run, with its figures and tables as files."""
+
+from __future__ import annotations
+
+import shlex
+import time
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from dsgd.cli.output import say
+from dsgd.cli.results.browser import chromium, print_pdf
+from dsgd.cli.results.run_status import kind_of
+from dsgd.config import ConfigError, content_of, read
+from dsgd.config.spelling import words
+from dsgd.storage.run_folder import refuse_occupied
+from dsgd.storage.run_record import Record, is_running, read_record
+from dsgd.training.provenance.plugins import named
+from dsgd.training.settings.named_topology import read_topology
+from dsgd.training.settings.problems import REFUSALS, one_line, refuse
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+    from pathlib import Path
+
+    from dsgd.reports.figures import Figure
+    from dsgd.reports.pages import Table
+    from dsgd.reports.run import RunReport
+
+PAGE = "report.html"
+SECONDS_BETWEEN_PAGES = 5
+
+
+@dataclass(frozen=True)
+class Outputs:
+    """The files to write: the page, tables as CSV, figures as SVG, the page as PDF."""
+
+    page: Path | None
+    csv: Path | None = None
+    svg: Path | None = None
+    pdf: Path | None = None
+
+    def check(self) -> None:
+        """Raise ConfigError naming an impossible option, before anything is written."""
+        for option, folder in (("--csv", self.csv), ("--svg", self.svg)):
+            if folder is not None:
+                check_new_folder(folder, option)
+        if self.csv is not None and self.csv == self.svg:
+            refuse("--svg", f"{self.svg} is also the folder of --csv; give another")
+        for option, file, ending in (("--out", self.page, ".html"), ("--pdf", self.pdf, ".pdf")):
+            if file is not None:
+                check_new_file(file, option, ending)
+        if self.pdf is not None:
+            chromium()
+
+
+def reported(folder: Path, outputs: Outputs, watch: bool) -> dict[str, Any]:
+    """Write a run's page and the other files; return their paths.
+
+    With `watch` the page is updated until the run ends. For a study, return the path of its existing report.
+
+    Raises:
+        ConfigError: An option or a folder is wrong.
+    """
+    if kind_of(folder) == "study":
+        return _of_study(folder, outputs)
+    outputs.check()
+    page = outputs.page or folder / PAGE
+    found = _watched(folder, page) if watch else record_of(folder)
+    report = made(found)
+    _write(report, page)
+    written: dict[str, Any] = {"run_dir": str(folder), "status": found.status, "report": str(page)}
+    return written | export(report.figures, report.tables, outputs, page)
+
+
+def export(figures: Sequence[Figure], tables: Sequence[Table], outputs: Outputs, page: Path | None) -> dict[str, str]:
+    """Write the files asked for besides the page; return their paths by option."""
+    from dsgd.reports.export import write_csv, write_svg
+
+    writers: dict[str, tuple[Path | None, Callable[[Path], None]]] = {
+        "csv": (outputs.csv, partial(write_csv, tables)),
+        "svg": (outputs.svg, partial(write_svg, figures)),
+    }
+    if page is not None:
+        writers["pdf"] = (outputs.pdf, partial(print_pdf, page))
+    written = {}
+    for option, (path, write) in writers.items():
+        if path is not None:
+            with told_as(option, path):
+                write(path)
+            written[option] = str(path)
+    return written
+
+
+@contextmanager
+def told_as(option: str, path: Path) -> Iterator[None]:
+    """Raise ConfigError naming the option if its path cannot be written."""
+    try:
+        yield
+    except OSError as error:
+        refuse(f"--{option}", f"{path} cannot be written: {error.strerror}")
+
+
+def check_new_folder(path: Path, option: str) -> None:
+    try:
+        refuse_occupied(path)
+    except FileExistsError as error:
+        refuse(option, str(error))
+
+
+def check_new_file(path: Path, option: str, ending: str) -> None:
+    """Raise ConfigError naming the option if the file's ending or folder is wrong."""
+    if path.suffix != ending:
+        refuse(option, f"{path} does not end in {ending}; give a name that does")
+    if not path.parent.is_dir():
+        refuse(option, f"{path.parent} is not a folder; make it first")
+
+
+def record_of(folder: Path) -> Record:
+    """Read the run in a folder. Raise ConfigError if there is none."""
+    if kind_of(folder) == "sweep":
+        raise ConfigError(
+            f"{folder}: got the folder of a sweep; expected that of a run. To compare its runs: dsgd compare {folder} "
+            "--out FILE.html"
+        )
+    try:
+        return read_record(folder)
+    except (OSError, ValueError) as error:
+        raise ConfigError(str(error)) from None
+
+
+def made(record: Record) -> RunReport:
+    """Build the report of a run.
+
+    Leave its network out, with a note, if the graph needs something missing here.
+    """
+    from dsgd.reports.run import run_report
+
+    file = record.path / "config.yaml"
+    by_file = shlex.join(["dsgd", "run", str(file), *named()])
+    try:
+        content = content_of(file)
+        topology = read_topology(content.get("topology", {}), "topology")
+    except REFUSALS as error:
+        why = one_line(str(error).partition("\n")[0])
+        say(f"warning: the page does not show the network, since {file} cannot be read: {why}")
+        return run_report(record, by_file, None, [f"The network is not shown, since config.yaml cannot be read: {why}"])
+    try:
+        short = words(read(content))
+    except REFUSALS:  # another part is missing here, such as a model that is a Python function
+        short = None
+    return run_report(record, shlex.join(["dsgd", "run", *short, *named()]) if short else by_file, topology)
+
+
+def write_page(text: str, path: Path) -> None:
+    """Write a page, whole or not at all. Raise ConfigError if it cannot be written."""
+    from dsgd.storage.files import write_atomically
+
+    with told_as("out", path):
+        write_atomically(path, text)
+
+
+def _write(report: RunReport, path: Path, refresh: int = 0) -> None:
+    from dsgd.reports.run import render
+
+    write_page(render(report, refresh), path)
+
+
+def _watched(folder: Path, page: Path) -> Record:
+    """Update the page until the run ends; return the run's final record."""
+    shown: Record | None = None
+    say(f"watching {folder} until the run ends; the page: {page}")
+    try:
+        while True:
+            found = record_of(folder)
+            if not found.running:
+                return found
+            if shown is None or (found.rows, found.events) != (shown.rows, shown.events):
+                _write(made(found), page, SECONDS_BETWEEN_PAGES)
+                shown = found
+            _sleep_while_running(folder)
+    except KeyboardInterrupt:
+        if shown is not None:
+            _write(made(shown), page)
+        raise
+
+
+def _sleep_while_running(folder: Path) -> None:
+    for _ in range(SECONDS_BETWEEN_PAGES):
+        if is_running(folder):
+            time.sleep(1)
+
+
+def _of_study(folder: Path, outputs: Outputs) -> dict[str, Any]:
+    """Return the path of a study's report, and print it to PDF if asked."""
+    page = folder / PAGE
+    if not page.is_file():
+        raise ConfigError(
+            f"{folder}: got a study without a report; expected a finished one: dsgd study writes the report at its end"
+        )
+    if outputs.csv or outputs.svg or outputs.page not in (None, page):
+        option = "--csv" if outputs.csv else "--svg" if outputs.svg else "--out"
+        refuse(
+            option,
+            f"got the folder of a study, {folder}; expected that of a run: dsgd study has already written {page}",
+        )
+    written = {"study_dir": str(folder), "report": str(page)}
+    if outputs.pdf is not None:
+        check_new_file(outputs.pdf, "--pdf", ".pdf")
+        print_pdf(page, outputs.pdf)
+        written["pdf"] = str(outputs.pdf)
+    return written

@@ -1,0 +1,162 @@
+"""Find the folders of runs, sweeps and studies, and determine their status and the next commands.
+
+It trains, loads and writes nothing: configurations, summaries and metrics are read as plain values.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from dsgd.storage.files import json_in
+from dsgd.storage.run_folder import METRICS, read_history, read_summary
+from dsgd.storage.run_record import is_running
+from dsgd.storage.safe_yaml import read_file
+from dsgd.study.recorded import SWEEP
+from dsgd.study.runner import MARK as STUDY
+from dsgd.study.runner import command_of, how_begun
+from dsgd.training.settings.problems import ConfigError
+
+MARKS = {"study": STUDY, "sweep": SWEEP, "run": "config.yaml"}
+DEEPEST = 4  # levels below the listed folder
+WRITTEN = ("summary.json", SWEEP, METRICS)  # files whose age is that of the folder
+
+Facts = dict[str, Any]
+
+
+def kind_of(folder: Path) -> str | None:
+    """Return "run", "sweep" or "study" for a folder that dsgd wrote, else None."""
+    return next((kind for kind, mark in MARKS.items() if (folder / mark).is_file()), None)
+
+
+def listed(root: Path) -> list[Facts]:
+    """Return the status of each run, sweep and study below `root`, the latest last; in a sweep or a study, of its runs.
+
+    Raises:
+        ConfigError: There is no such folder.
+    """
+    if not root.is_dir():
+        raise ConfigError(f"{root}: no such folder; expected one that holds runs (dsgd run writes into runs/)")
+    start = root / "runs" if kind_of(root) in ("study", "sweep") else root
+    busy = start != root and is_running(root)
+    found = [facts(folder, busy) for folder in _folders(start, DEEPEST)] if start.is_dir() else []
+    return sorted(found, key=lambda one: -one["age_seconds"])
+
+
+def _folders(folder: Path, depth: int) -> Iterator[Path]:
+    """Yield the folders of runs, sweeps and studies, without those inside another one. Follow no links."""
+    if kind_of(folder):
+        yield folder
+    elif depth:
+        for inside in sorted(os.scandir(folder), key=lambda entry: entry.name):
+            if inside.is_dir(follow_symlinks=False) and not inside.name.startswith("."):
+                yield from _folders(Path(folder, inside.name), depth - 1)
+
+
+def facts(folder: Path, busy: bool = False) -> Facts:
+    """Return the status of a folder. Set `busy` if a process that trains its runs has locked a parent folder."""
+    kind = kind_of(folder) or ("sweep" if _is_of_program(folder) else None)
+    known = {"run": _of_run, "sweep": _of_sweep, "study": _of_study}
+    if kind is None:
+        raise ConfigError(
+            f"{folder}: got no run, sweep or study; expected the folder of one (dsgd runs lists those that are there)"
+        )
+    found: Facts = {"folder": str(folder), "kind": kind, "age_seconds": _age(folder)}
+    try:
+        found |= known[kind](folder)
+    except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
+        found |= {"status": "damaged", "error": str(error), "metrics": {}}
+    if found["status"] == "unfinished" and (busy or is_running(folder)):
+        found["status"] = "running"
+    found["next"] = _next(folder, found)
+    if kind == "study" and found["status"] == "unfinished" and not found["next"]:
+        found["note"] = how_begun(folder, str(found["study"]))
+    return found
+
+
+def _of_run(folder: Path) -> Facts:
+    asked, rows = read_file(folder / "config.yaml"), read_history(folder)
+    measured = [row for row in rows if "diverged" not in row]
+    found: Facts = {"config": asked, "of_steps": asked["steps"], "metrics": measured[-1] if measured else {}}
+    if is_running(folder) or not (folder / "summary.json").is_file():
+        return {"status": "unfinished", "steps": rows[-1]["step"] if rows else 0} | found
+    summary = read_summary(folder)
+    told = ("seconds", "replica_steps_per_second", "error", "diverged_after", "resumed_at", "bytes_crossed", "dropped")
+    found |= {name: summary[name] for name in told if name in summary}
+    done = summary.get("steps", summary.get("diverged_after", rows[-1]["step"] if rows else 0))
+    return {"status": "diverged" if "diverged_after" in summary else str(summary["status"]), "steps": done} | found
+
+
+def _of_sweep(folder: Path) -> Facts:
+    summary = json_in(folder / SWEEP) if (folder / SWEEP).is_file() else _summary_of(folder)
+    runs = len(summary["runs"]) if "runs" in summary else _count(folder)
+    return {"status": "ok" if summary["finished"] else "unfinished", "runs": runs, "metrics": {}, "summary": summary}
+
+
+def _is_of_program(folder: Path) -> bool:
+    """True for a folder of `dsgd.sweep`, which has no file of its own: its runs are named by digests."""
+    return any(re.fullmatch("[0-9a-f]{20}", run.name) for run in (folder / "runs").glob("*"))
+
+
+def _summary_of(folder: Path) -> Facts:
+    """Return the summary of a folder of `dsgd.sweep`, like the one that `dsgd run` writes."""
+    from dsgd.cli.results.sweep_tables import run_row, table_of
+    from dsgd.study.recorded import load_runs, runs_in
+
+    runs = [run for run in (folder / "runs").glob("*") if (run / "summary.json").is_file()]
+    if not runs:
+        return {"finished": False}
+    keyed = zip(load_runs(folder), runs_in(folder), strict=True)
+    rows = sorted((run_row(str(key), dict(key.settings), run) for key, run in keyed), key=_in_order)
+    return {"folder": str(folder), "finished": len(runs) == _count(folder), "table": table_of(rows), "runs": rows}
+
+
+def _in_order(row: Facts) -> list[tuple[bool, Any]]:
+    """Return a key that sorts runs by their values, numbers before texts."""
+    numbers = [(isinstance(value, int | float), value) for value in row["values"].values()]
+    return [(not number, value if number else str(value)) for number, value in numbers]
+
+
+def _of_study(folder: Path) -> Facts:
+    told: Facts = {"metrics": {}, **json_in(folder / STUDY)}
+    if is_running(folder) or not (folder / "summary.json").is_file():
+        return told | {"status": "unfinished", "runs": _count(folder)}
+    summary = read_summary(folder)
+    return told | {"status": "ok", "runs": summary["runs"], "summary": summary}
+
+
+def _count(folder: Path) -> int:
+    return sum(kind_of(inside) == "run" for inside in (folder / "runs").glob("*"))
+
+
+def _next(folder: Path, found: Facts) -> list[str]:
+    """Return the commands that continue or show it."""
+    name, own = shlex.quote(str(folder)), _plugins(found)
+    if found["kind"] != "run":
+        begun = command_of(folder) if found["kind"] == "study" else None
+        command = begun or found.get("summary", {}).get("command")
+        return [command] if command and found["status"] != "running" else []
+    if found["status"] == "ok":
+        return [f"dsgd probe {name}{own}", f"dsgd landscape {name} --out landscape.svg{own}"]
+    if found["status"] in ("interrupted", "unfinished", "failed"):
+        whole = folder.parent.parent
+        return _next(whole, facts(whole)) if kind_of(whole) in ("study", "sweep") else [f"dsgd resume {name}{own}"]
+    return []
+
+
+def _plugins(found: Facts) -> str:
+    """Return the options that load a run's plug-ins."""
+    given = found.get("config", {}).get("plugins", ())
+    files = [plugin["file"] for plugin in given if isinstance(plugin, dict) and "file" in plugin]
+    return "".join(f" --plugin {shlex.quote(str(file))}" for file in files)
+
+
+def _age(folder: Path) -> float:
+    """Return the seconds since the folder was last written."""
+    times = [path.stat().st_mtime for name in WRITTEN if (path := folder / name).is_file()]
+    return max(0.0, time.time() - max(times, default=folder.stat().st_mtime))

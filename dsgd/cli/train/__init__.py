@@ -1,0 +1,1 @@
+"""The work of the commands that train: run, resume, study and bench."""

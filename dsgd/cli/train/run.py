@@ -1,0 +1,104 @@
+"""`dsgd run`: check a run, train it, and print its summary; `dsgd resume` prints by it too."""
+
+from __future__ import annotations
+
+import re
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import typer
+
+from dsgd.backends.devices import gpus_of
+from dsgd.backends.processes import ProcessesBackend
+from dsgd.cli import output
+from dsgd.cli.info.doctor import warn_of_gpu, warn_of_torch
+from dsgd.cli.plugins import refuse_changes
+from dsgd.cli.train.resume import config_of, finished
+from dsgd.config import ConfigError
+from dsgd.config.checks import check_backend, check_memory, check_model
+from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
+from dsgd.recording.resumed import resume
+from dsgd.recording.signals import status_of
+from dsgd.recording.tracking import check_trackers
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+    from dsgd.config import Config
+    from dsgd.recording.recorded import Outcome
+
+
+@contextmanager
+def _as_options() -> Iterator[None]:
+    """Name the command's options in errors that name the arguments `out` and `track` of `dsgd.train`."""
+    try:
+        yield
+    except ConfigError as error:
+        raise ConfigError(*(re.sub("^(out|track): ", r"--\1: ", problem) for problem in error.problems)) from error
+
+
+@_as_options()
+def train(config: Config, out: Path | None, as_json: bool, track: Sequence[str] = ()) -> None:
+    """Train a new run, in the folder `out` or in one with its name."""
+    refuse_taken(out)
+    check_trackers(track)
+    config = on_all_gpus(config)
+    check_machine(config)
+    warn_of_gpu(config.backend)
+    with new_folder(out, config.name) as folder:
+        _tell(record(config, folder, Listeners(track)), folder, as_json)
+
+
+@_as_options()
+def go_on(
+    folder: Path,
+    overrides: Sequence[str],
+    strict: bool,
+    other_version: bool,
+    as_json: bool,
+    track: Sequence[str] = (),
+) -> None:
+    """Continue an interrupted run; print the summary of a finished one."""
+    summary, config = finished(folder), config_of(folder, overrides)
+    if summary and config.run.steps == summary["steps"]:
+        output.say(f"{folder} is finished; nothing is left to do")
+        output.show(summary, output.of_run(summary), as_json)
+        return
+    refuse_changes(folder / "config.yaml", other_version)
+    check_trackers(track)
+    check_machine(config)
+    warn_of_gpu(config.backend)
+    _tell(resume(config, folder, Listeners(track), strict=strict, other_version=other_version), folder, as_json)
+
+
+def on_all_gpus(config: Config) -> Config:
+    """Return the configuration with a process for each GPU, if there are several and it names no backend."""
+    check_backend(config.backend)
+    device = getattr(config.backend, "device", "cpu")
+    if config.names_backend or (count := min(config.run.n, len(gpus_of(device)))) < 2:
+        return config
+    output.say(f"the run takes {count} GPUs, with a process for each; backend=local keeps it on one")
+    return replace(config, backend=ProcessesBackend(device=device))
+
+
+def check_machine(config: Config) -> None:
+    """Raise ConfigError for what this machine cannot do."""
+    check_backend(config.backend, config.run)
+    check_memory(config.run, config.backend)
+    check_model(config.run)
+    warn_of_torch()
+
+
+def _tell(outcome: Outcome, folder: Path, as_json: bool) -> None:
+    """Print a run's summary, and raise the exception that ended it early; typer.Exit after a signal."""
+    summary, error = outcome
+    output.show(summary, output.of_run(summary), as_json)
+    if why := summary.get("unwritten"):
+        output.say(f"warning: {folder / 'summary.json'} could not be written ({why})")
+    if isinstance(error, KeyboardInterrupt):
+        output.say(f"interrupted after {summary['steps']} steps; to go on: {resume_command(folder)}")
+        raise typer.Exit(status_of(error))
+    if error is not None:
+        raise error

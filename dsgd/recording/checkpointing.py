@@ -1,0 +1,116 @@
+"""Save checkpoints while a run trains, and stop the run on request."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, TypeVar
+
+from dsgd.recording.checkpoints import NotKept, generations, make_way, save, step_of
+from dsgd.storage.files import FULL, remedy, room
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from dsgd.storage.run_folder import RunFolder
+    from dsgd.training.engine.simulation import World
+
+Written = TypeVar("Written")
+
+ON_FULL_DISK = ("continue", "stop")
+
+
+@dataclass(frozen=True)
+class Keeping:
+    """The checkpoint settings of a run.
+
+    Args:
+        checkpoint_every: The steps between two checkpoints; 0 saves one only when the run is stopped.
+        on_full_disk: If a checkpoint cannot be written, "continue" the run or "stop" it.
+    """
+
+    checkpoint_every: int = 200
+    on_full_disk: str = "continue"
+
+
+@dataclass
+class FolderKeeper:
+    """Saves checkpoints in a run's folder, and can ask the run to stop.
+
+    `steps` is the length of the run. `wished` says if the run should stop. `warn` reports a checkpoint that could not
+    be written, once until another one succeeds. `seconds` is the training time before a resume. The `damaged`
+    checkpoints are removed after the next complete one.
+    """
+
+    folder: RunFolder
+    keeping: Keeping
+    steps: int
+    origin: Mapping[str, str]
+    wished: Callable[[], bool]
+    warn: Callable[[str], None]
+    seconds: float = 0.0
+    damaged: Sequence[Path] = ()
+    failure: Exception | None = None  # the first since the last checkpoint; the error that stops a run remains
+    began: float = field(default_factory=time.perf_counter)
+
+    @property
+    def every(self) -> int:
+        return self.keeping.checkpoint_every
+
+    def keep(self, world: World) -> None:
+        """Write a checkpoint, after all earlier measurements. If that fails, the older checkpoints remain.
+
+        The last step needs no checkpoint, since the result is saved.
+        """
+        if world.step == self.steps:
+            return
+        seconds = self.seconds + time.perf_counter() - self.began
+        try:
+            self.folder.flush()
+            self.fitted(lambda: save(self.folder.path, world, self.origin, seconds, self.damaged))
+            self.damaged = ()
+            if not self._stops:
+                self.failure = None
+        except (NotKept, OSError) as error:
+            self._not_kept(error, world.ensemble.params.matrix.nbytes)
+
+    def fitted(self, write: Callable[[], Written]) -> Written:
+        """Call `write`; while the disk is full, delete old checkpoints, but never the newest complete one."""
+        while True:
+            try:
+                return write()
+            except (NotKept, OSError) as error:
+                if _number(error) not in FULL or not make_way(self.folder.path, self.damaged):
+                    raise
+
+    def stopping(self) -> bool:
+        return self.wished() or (self.failure is not None and self._stops)
+
+    @property
+    def _stops(self) -> bool:
+        """True if the run stops when a checkpoint cannot be written."""
+        return self.keeping.on_full_disk == "stop"
+
+    def _not_kept(self, error: Exception, result: int) -> None:
+        """Store the error, and warn about it, and about a final result of `result` bytes that will not fit either."""
+        with contextlib.suppress(OSError):  # the disk may be full
+            self.folder.event("not_kept", error=str(error))
+        if self.failure is None:
+            self.failure = error
+            kept = generations(self.folder.path)
+            there = f"the newest is of step {step_of(kept[-1])}" if kept else "there is none before it"
+            goes_on = "stops" if self._stops else "goes on"
+            self.warn(f"warning: {error}; {there}, and the run {goes_on}{self._of_result(error, result)}")
+
+    def _of_result(self, error: Exception, size: int) -> str:
+        cause = error.__cause__ or error
+        fits = _number(error) != errno.EDQUOT and room(self.folder.path) >= size
+        return "" if self._stops or fits else f"; its result of {size} bytes will not fit either: {remedy(cause)}"
+
+
+def _number(error: BaseException) -> int | None:
+    """Return the system's error number for a failed write."""
+    return getattr(error.__cause__ if isinstance(error, NotKept) else error, "errno", None)

@@ -1,0 +1,294 @@
+"""Write and read checkpoints: the full training state on disk, from which a run continues with identical results.
+
+    RUN/checkpoints/ckpt-000120/{replicas.safetensors, state.json, MANIFEST.json}
+
+A checkpoint is complete or does not exist. The tensors are named by their path, `ensemble/memory/optimizer/momentum`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, fields
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, unquote
+
+from dsgd import __version__
+from dsgd.ensemble.params import Layout, Params
+from dsgd.ensemble.state import Memory, State, mapped
+from dsgd.ensemble.transfers import to_host
+from dsgd.errors import InputError, UserError
+from dsgd.storage.files import naming, not_written
+from dsgd.storage.manifest import Damaged, check_files, manifest_of, remove, sealing
+from dsgd.storage.snapshots import save_tensors
+from dsgd.training.engine.simulation import World
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+FOLDER = "checkpoints"
+FORMAT = 1
+KEPT = 3  # checkpoints
+TENSORS, STATE = "replicas.safetensors", "state.json"
+
+OWN = " and own parts "  # separates the versions from the digest of the user's own sources
+
+Place = tuple[str, ...]
+Tell = Callable[[str], None]
+
+
+class NotKept(UserError, RuntimeError):
+    """A checkpoint could not be written; the older ones are unchanged."""
+
+
+class Refused(InputError):
+    """The checkpoint is complete, but does not belong to this run."""
+
+
+@dataclass(frozen=True)
+class Checkpoint:
+    """The training state read from `path`, and the `seconds` that its run had trained."""
+
+    path: Path
+    world: World
+    seconds: float
+
+
+def save(
+    run_folder: Path, world: World, origin: Mapping[str, str], seconds: float, damaged: Iterable[Path] = ()
+) -> Path:
+    """Write a checkpoint, then remove the damaged ones, and all but the newest three up to it.
+
+    Raises:
+        NotKept: It could not be written; the message has path, size and reason.
+    """
+    import torch
+
+    path = run_folder / FOLDER / f"ckpt-{world.step:06d}"
+    tensors = {_name(place): tensor for place, tensor in _placed(world)}
+    state = {"origin": dict(origin), "seconds": seconds, **_described(world)}
+    note = {"format": FORMAT, "versions": {"dsgd": __version__, "torch": torch.__version__}}
+    try:
+        with naming(path, sum(tensor.nbytes for tensor in tensors.values())), sealing(path, note) as temporary:
+            save_tensors(_apart(tensors), temporary / TENSORS)
+            (temporary / STATE).write_text(json.dumps(state, indent=2) + "\n", encoding="utf-8")
+    except OSError as error:
+        raise NotKept(f"checkpoint {not_written(path, error)}") from error
+    for bad in damaged:
+        if bad != path:
+            remove(bad)
+    for old in [found for found in generations(run_folder) if step_of(found) < world.step][: 1 - KEPT]:
+        remove(old)
+    return path
+
+
+def make_way(run_folder: Path, damaged: Iterable[Path] = ()) -> bool:
+    """Remove the least useful checkpoint: a damaged one, else the oldest. Return False if there is none to remove.
+
+    The newest complete checkpoint stays, because the run can only continue from there.
+    """
+    spare = [path for path in damaged if path.exists()]
+    spare += [path for path in generations(run_folder) if path not in spare][:-1]
+    if spare:
+        remove(spare[0])
+    return bool(spare) and not spare[0].exists()
+
+
+def generations(run_folder: Path) -> list[Path]:
+    """List a run's checkpoints, oldest first, damaged ones included."""
+    found = (run_folder / FOLDER).glob("ckpt-*")
+    return sorted((path for path in found if re.fullmatch(r"ckpt-\d+", path.name)), key=step_of)
+
+
+def step_of(path: Path) -> int:
+    """Return the step in a checkpoint's name."""
+    return int(path.name.removeprefix("ckpt-"))
+
+
+def latest(
+    run_folder: Path,
+    origin: Mapping[str, str],
+    layout: Layout,
+    *,
+    strict: bool = False,
+    other_version: bool = False,
+    tell: Tell = print,
+) -> Checkpoint | None:
+    """Load the newest intact checkpoint; return None if there is none. `tell` receives warnings about damaged ones.
+
+    Raises:
+        Damaged: The newest one is damaged, and `strict` is set.
+        Refused: It belongs to another run, other data or another format; or the user's plug-ins changed and
+            `other_version` is not set; or another version of dsgd or torch wrote it and `strict` is set, else a
+                warning.
+    """
+    damaged: list[Damaged] = []
+    found = None
+    for path in reversed(generations(run_folder)):
+        try:
+            found = load(path, origin, layout, None if strict else tell, other_version)
+            break
+        except Damaged as error:
+            if strict:
+                raise
+            damaged.append(error)
+    for why in damaged:
+        tell(f"{why}; {f'{found.path.name} is taken instead' if found else 'there is no older one'}")
+    return found
+
+
+def load(
+    path: Path, origin: Mapping[str, str], layout: Layout, warn: Tell | None = None, other_parts: bool = False
+) -> Checkpoint:
+    """Load the checkpoint in a folder.
+
+    Raises:
+        Damaged: Its bytes have changed; this is checked before anything is parsed.
+        Refused: Its format, run, data or layout differ; the user's plug-ins differ and `other_parts` is not set; or the
+            version differs and there is no `warn`.
+    """
+    from safetensors.torch import load_file
+
+    manifest = manifest_of(path)
+    if (written := manifest.get("format")) != FORMAT:
+        raise Refused(
+            f"{path} has format {written}, and this dsgd {__version__} reads {FORMAT}; take the dsgd it is of"
+        )
+    check_files(path, manifest, (TENSORS, STATE))
+    state = json.loads((path / STATE).read_text(encoding="utf-8"))
+    _refuse_other(path, state, origin, layout)
+    _compare_sources(path, manifest["versions"], state["origin"]["sources"], origin["sources"], warn, other_parts)
+    tensors = {_place(name): tensor for name, tensor in load_file(path / TENSORS).items()}
+    _refuse_misfits(path, state, tensors, layout)
+    return Checkpoint(path, _world(state, tensors, layout), state["seconds"])
+
+
+def _refuse_other(path: Path, state: Mapping[str, Any], origin: Mapping[str, str], layout: Layout) -> None:
+    # Another version describes the run by other parameters and may name its files otherwise: then compare the file
+    # itself.
+    known = {state["origin"]["run"], state["origin"].get("config", "")}
+    written = bool(known & {*origin.get("config", "").split()})
+    for part, given in (("run", "config.yaml describes"), ("data", "the data and files here are")):
+        kept, now = state["origin"][part], origin[part]
+        if kept != now and not (part == "run" and written):
+            raise Refused(f"{path} is of {part} {kept[:12]}, and {given} {now[:12]}; put back what it was, or run anew")
+    if (kept := _layout(state)) != layout:
+        raise Refused(
+            f"{path} holds a model of {kept.d} parameters in another layout than the {layout.d} of this run's"
+        )
+
+
+def _compare_sources(
+    path: Path, versions: Mapping[str, str], kept: str, now: str, warn: Tell | None, other_parts: bool
+) -> None:
+    """Refuse or warn if the run was trained so far with other plug-ins, or another dsgd or torch."""
+    (then, _, own_then), (ours, _, own_now) = (sources.partition(OWN) for sources in (kept, now))
+    if own_then != own_now and not other_parts:
+        raise Refused(f"{path} was written with other parts of your own; put them back, or go on with --other-version")
+    if kept == now:
+        return
+    told = f"dsgd {versions['dsgd']} and torch {versions['torch']} wrote {path}"
+    if then.split()[0] != ours.split()[0] and versions["dsgd"] == __version__:
+        told += " before dsgd's sources were edited"
+    if warn is None:
+        raise Refused(f"{told}; take these, or leave out --strict")
+    warn(f"{told}; the numbers may differ from those of an uninterrupted run")
+
+
+def _refuse_misfits(path: Path, state: Mapping[str, Any], tensors: Mapping[Place, Tensor], layout: Layout) -> None:
+    """Raise Refused if a tensor's shape or number type differs from the description."""
+    params = {("ensemble", "params"), *(("twins", name, "params") for name in state["twins"])}
+    if missing := params - tensors.keys():
+        raise Refused(f"{path} lacks {', '.join(map(_name, missing))}")
+    for place, tensor in tensors.items():
+        rows = state["n"] if place[0] == "ensemble" else 1
+        given = str(tensor.dtype), tuple(tensor.shape)
+        expected = (state["dtype"], (rows, layout.d)) if place in params else (given[0], (rows, *given[1][1:]))
+        if given != expected:
+            raise Refused(
+                f"{path} holds {_name(place)} as {given[0]} {given[1]}, its layout asks for {expected[0]} {expected[1]}"
+            )
+
+
+def _described(world: World) -> dict[str, Any]:
+    """Return everything in a training state except its tensors, in JSON's types."""
+    params = world.ensemble.params
+    plain = {f.name: getattr(world, f.name) for f in fields(world) if f.name not in ("ensemble", "twins")}
+    return {
+        "world": plain,
+        "n": params.rows,
+        "dtype": str(params.matrix.dtype),
+        "layout": {"names": params.layout.names, "shapes": params.layout.shapes},
+        "ensemble": list(world.ensemble.memory),
+        "twins": {name: list(twin.memory) for name, twin in world.twins.items()},
+    }
+
+
+def _world(state: Mapping[str, Any], tensors: Mapping[Place, Tensor], layout: Layout) -> World:
+    """Rebuild the training state.
+
+    A reference model's tensors are copied, because those of a mapped file are not aligned.
+    """
+
+    def within(*above: str) -> dict[Place, Tensor]:
+        return {place[len(above) :]: t for place, t in tensors.items() if place[: len(above)] == above}
+
+    ensemble = _state(within("ensemble"), state["ensemble"], layout)
+    twins = {
+        name: mapped(_state(within("twins", name), owners, layout), lambda tensor: tensor.clone())
+        for name, owners in state["twins"].items()
+    }
+    plain: dict[str, Any] = {
+        name: tuple(value) if isinstance(value, list) else value for name, value in state["world"].items()
+    }
+    return World(ensemble=ensemble, twins=twins, **plain)
+
+
+def _state(tensors: Mapping[Place, Tensor], owners: Sequence[str], layout: Layout) -> State:
+    def under(*above: str) -> Memory:
+        return {place[-1]: tensor for place, tensor in tensors.items() if place[:-1] == above}
+
+    params = Params(tensors["params",], layout)
+    return State(params, under("buffers"), {owner: under("memory", owner) for owner in owners})
+
+
+def _placed(world: World) -> Iterator[tuple[Place, Tensor]]:
+    """Yield every tensor of a training state with its path."""
+    yield from _placed_in(world.ensemble, "ensemble")
+    for name, twin in world.twins.items():
+        yield from _placed_in(twin, "twins", name)
+
+
+def _placed_in(state: State, *above: str) -> Iterator[tuple[Place, Tensor]]:
+    yield (*above, "params"), state.params.matrix
+    for name, tensor in state.buffers.items():
+        yield (*above, "buffers", name), tensor
+    for owner, memory in state.memory.items():
+        for name, tensor in memory.items():
+            yield (*above, "memory", owner, name), tensor
+
+
+def _name(place: Place) -> str:
+    return "/".join(quote(part, safe="") for part in place)
+
+
+def _place(name: str) -> Place:
+    return tuple(map(unquote, name.split("/")))
+
+
+def _apart(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """Return the tensors on the CPU for safetensors, copied only if they are not contiguous or share memory."""
+    found: dict[str, Tensor] = {}
+    storages: set[int] = set()
+    for name, tensor in tensors.items():
+        own = to_host(tensor.detach()).contiguous()
+        found[name] = own.clone() if own.untyped_storage().data_ptr() in storages else own
+        storages.add(own.untyped_storage().data_ptr())
+    return found
+
+
+def _layout(state: Mapping[str, Any]) -> Layout:
+    named = state["layout"]
+    return Layout(tuple(named["names"]), tuple(map(tuple, named["shapes"])))

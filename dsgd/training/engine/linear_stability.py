@@ -1,0 +1,84 @@
+"""Extract from a run what linear stability theory needs: the rule of its step, if there is a closed form."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from dsgd.algorithms import AdaptThenCombine, Centralized, CombineThenAdapt, Consensus
+from dsgd.gossip.strategies import Once
+from dsgd.gradients import Gradient
+from dsgd.gradients.plain import Plain
+from dsgd.gradients.sam import Sam
+from dsgd.gradients.ssam import Ssam
+from dsgd.gradients.usam import Usam
+from dsgd.metrics.step_rule import StepRule
+from dsgd.training.recipe.optimizers import Sgd
+from dsgd.training.run import Run
+from topologies.eigenvalues import is_symmetric
+from topologies.matrices import as_csr
+
+MOST_REPLICAS = 1024  # the largest W that is decomposed
+ROUNDING = 1e-12
+
+Matrix = npt.NDArray[np.float64]
+
+
+def step_rule(run: Run, step: int) -> StepRule | None:
+    """Return the rule of the next step, for SGD with plain, SAM, USAM or SSAM gradients and one gossip a step.
+
+    For all other runs return None. The same holds in the order consensus if W changes, is not symmetric, or is very
+    large.
+    """
+    looking = _uphill(run.gradient, step)
+    known = isinstance(run.scheme, Consensus | AdaptThenCombine | CombineThenAdapt | Centralized)
+    if looking is None or not known or not isinstance(run.optimizer, Sgd) or type(run.gossip) is not Once:
+        return None
+    if run.clip_norm or run.optimizer.decay != "all":
+        return None
+    own = {name: getattr(run.optimizer, name) for name in ("momentum", "nesterov", "weight_decay")}
+    lr = run.when(min(step, run.steps - 1)).lr
+    W = _mixing(run)
+    if run.algorithm == "consensus":
+        if W is None:
+            return None
+        own["mode"] = float(np.linalg.eigvalsh(W).min())
+    if W is not None and not looking and not any(own[name] for name in ("momentum", "weight_decay")):
+        own |= {"mixing": W, "around": np.eye(run.n) if run.algorithm == "consensus" else _root(W)}
+    return StepRule(lr, **own, **looking)
+
+
+def _uphill(gradient: Gradient, step: int) -> dict[str, Any] | None:
+    match gradient:
+        case Plain():
+            return {}
+        case Sam():
+            return {"rho": gradient.rho_at(step), "ascent": "unit"}
+        case Usam(rho):
+            return {"rho": rho, "ascent": "gradient"}
+        case Ssam(rho, ascent):
+            return {"rho": rho, "ascent": "unit" if ascent == "sam" else "gradient", "rescaled": True}
+    return None
+
+
+def _mixing(run: Run) -> Matrix | None:
+    """Return the symmetric W of every step; None if it changes or is not symmetric."""
+    if run.n > MOST_REPLICAS:
+        return None
+    if run.algorithm == "centralized":
+        return np.full((run.n, run.n), 1 / run.n)
+    if run.schedule.period != 1:
+        return None
+    W: Matrix = as_csr(run.schedule(0)).toarray()
+    return W if is_symmetric(W) else None
+
+
+def _root(W: Matrix) -> Matrix | None:
+    """Return the square root of W, with which W (1 - lr H) becomes symmetric; None if W has a negative eigenvalue."""
+    values, vectors = np.linalg.eigh(W)
+    if values.min() < -ROUNDING:
+        return None
+    root: Matrix = (vectors * np.sqrt(values.clip(min=0))) @ vectors.T
+    return root

@@ -1,0 +1,90 @@
+"""Prepare the snapshot of a training state that metrics measure: all replicas in one worker, or each worker's own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from dsgd.data.partition import Indices
+from dsgd.ensemble.params import finite
+from dsgd.ensemble.state import STATISTICS
+from dsgd.gossip import Distributed
+from dsgd.metrics import Snapshot
+from dsgd.metrics.peers import Peers
+from dsgd.training.engine.gathering import collected
+from dsgd.training.engine.linear_stability import step_rule
+from dsgd.training.engine.step import World
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+    from dsgd.training.engine.simulation import Simulation
+
+
+def own_snapshot(simulation: Simulation, world: World, counted: Sequence[int]) -> Snapshot | None:
+    """Return the replicas of this worker with its peers; None if there are none."""
+    communicator = getattr(simulation.communicator, "inner", simulation.communicator)
+    if simulation.holds_all or not isinstance(communicator, Distributed):
+        return None
+    return replace(_snapshot(simulation, world, communicator.rows), peers=Peers(communicator, tuple(counted)))
+
+
+def whole_snapshot(simulation: Simulation, world: World) -> Snapshot | None:
+    """Return all replicas that are not in quarantine, on the first worker's device; None in the other workers."""
+    run, communicator, state = simulation.run, simulation.communicator, world.ensemble
+
+    def of_all(tensor: Tensor) -> Tensor:
+        found = collected(communicator, tensor)
+        return tensor if found is None else found.to(tensor.device)
+
+    counts = of_all(finite(state.params)) if run.not_finite == "quarantine" else None
+
+    def counted(tensor: Tensor) -> Tensor:
+        return of_all(tensor) if counts is None else of_all(tensor)[counts]
+
+    params = state.params.like(counted(state.params.matrix))
+    noted = state.memory.get("gauges", {}) if _asked(run, "reads_gauges") else {}
+    gauges = {name: counted(gauge) for name, gauge in noted.items()}
+    statistics = counted(state.buffers[STATISTICS]) if state.buffers else None
+    scales = {}
+    if world.step and _asked(run, "reads_scales") and (scale := getattr(run.optimizer, "divisor", None)):
+        scales = {name: scale(twin.memory["optimizer"])[0] for name, twin in world.twins.items()}
+        scales[""] = counted(scale(state.memory["optimizer"])).mean(dim=0)
+    if not communicator.leads:
+        return None
+    snapshot = _snapshot(simulation, world, range(run.n) if counts is None else counts.nonzero().flatten().tolist())
+    rule = step_rule(run, world.step) if _asked(run, "reads_rule") else None
+    return replace(snapshot, params=params, gauges=gauges, statistics=statistics, rule=rule, scales=scales)
+
+
+def _snapshot(simulation: Simulation, world: World, replicas: Sequence[int]) -> Snapshot:
+    """Return the state in this worker, with the examples of these replicas."""
+    import torch
+
+    def on_device(shards: Sequence[Indices] | None) -> tuple[Tensor, ...] | None:
+        return None if shards is None else tuple(torch.from_numpy(shards[j]).to(device) for j in replicas)
+
+    run, state, device = simulation.run, world.ensemble, simulation.train.y.device
+    return Snapshot(
+        world.step,
+        state.params,
+        simulation.network,
+        simulation.train,
+        simulation.test,
+        run.smooth,
+        run.seed,
+        twins={name: twin.params for name, twin in world.twins.items()},
+        shards=on_device(simulation.feed.sampler.shards),
+        gauges=state.memory.get("gauges", {}),
+        statistics=state.buffers.get(STATISTICS),
+        twin_statistics={name: twin.buffers[STATISTICS] for name, twin in world.twins.items() if twin.buffers},
+        recalibrate=run.running_statistics == "recalibrate",
+        test_shards=on_device(simulation.test_shards),
+    )
+
+
+def _asked(run: Run, what: str) -> bool:
+    """True if a metric of the run needs it."""
+    return any(getattr(metric, what, False) for metric in run.metrics)

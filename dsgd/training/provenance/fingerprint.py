@@ -1,0 +1,149 @@
+"""Digests of all that decides a result: they identify finished runs and the checkpoints of a run."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import sys
+from collections.abc import Iterator
+from dataclasses import MISSING, Field, fields, is_dataclass
+from functools import cache
+from importlib import import_module
+from importlib.metadata import version
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from dsgd.training.provenance.own_modules import modules_of
+from dsgd.training.provenance.plugins import carried
+
+if TYPE_CHECKING:
+    from dsgd.training.run import Run
+
+OURS = ("dsgd", "topologies")
+SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own sources
+
+# Raise it when a change makes any run's numbers others, so that studies and sweeps train their runs again instead of
+# taking finished ones. tests/training/test_numerics.py says when.
+NUMERICS = 1
+
+
+def key(run: Run) -> str:
+    """Return the digest that identifies a run's result.
+
+    It covers the run's description, its data and files, the user's own sources and `NUMERICS`. Fields with default
+    values are left out, so that a later release can add a field.
+    """
+    parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *own_sources(run)]
+    parts += [_digest_of_file(path) for path in run.files()]
+    return hashlib.sha256("\n".join(parts).encode()).hexdigest()
+
+
+def _spelled(value: Any) -> str:
+    """Return the value's repr without fields that have their default."""
+    if isinstance(value, tuple):
+        return f"({', '.join(map(_spelled, value))})"
+    if not is_dataclass(value):
+        return repr(value)
+    spelled = {f: _spelled(getattr(value, f.name)) for f in fields(value) if f.repr}
+    given = (f"{f.name}={text}" for f, text in spelled.items() if text != _default(f))
+    return f"{type(value).__qualname__}({', '.join(given)})"
+
+
+def _default(f: Field[Any]) -> str:
+    """Return a field's default in the form of `_spelled`; empty if it has none."""
+    if f.default_factory is not MISSING:
+        return _spelled(f.default_factory())
+    return "" if f.default is MISSING else _spelled(f.default)
+
+
+def origin(run: Run) -> dict[str, str]:
+    """Return the digests that a checkpoint stores: of the run's description, its data and files, and dsgd's sources."""
+    own = hashlib.sha256("\n".join(own_sources(run)).encode()).hexdigest()[:12] if own_sources(run) else ""
+    return {
+        "run": digest_of(run.describe()),
+        "data": data_digest(run),
+        "sources": f"{source_digest()} with torch {torch_series()}{f' and own parts {own}' if own else ''}",
+    }
+
+
+def data_digest(run: Run) -> str:
+    """Return the SHA-256 of all data sets and user files that a run reads.
+
+    Raise FileNotFoundError for a missing one.
+    """
+    data = [*_data(run), *(_digest_of_file(path) for path in run.files())]
+    return hashlib.sha256("\n".join(data).encode()).hexdigest()
+
+
+def own_sources(run: Run) -> list[str]:
+    """Return the hashes of the user's files that define parts of the run, and of the modules that they import."""
+    return [digest for name in sorted({*_modules(run)}) for digest in _sources_of(name)]
+
+
+def _sources_of(name: str) -> list[str]:
+    """Return the hashes of a plug-in as it was loaded, also for a part from one of its imported modules."""
+    plugins = [plugin for plugin in carried() if name in (plugin.name, *(module.name for module in plugin.imports))]
+    if plugins:
+        return [digest for plugin in plugins for digest in (plugin.sha256, *(one.sha256 for one in plugin.imports))]
+    file = getattr(sys.modules.get(name), "__file__", None)
+    if not file:
+        return []
+    imports = modules_of(name, file, Path(file).read_bytes())
+    return [_digest_of_file(Path(file)), *(module.sha256 for module in imports)]
+
+
+def _modules(value: Any) -> Iterator[str]:
+    """Yield the modules, other than dsgd's, of all parts in a run and of the functions in a topology."""
+    from topologies import GRAPHS, WEIGHTS, Topology
+
+    if isinstance(value, tuple):
+        for item in value:
+            yield from _modules(item)
+    elif callable(value) and not is_dataclass(value) and value.__module__.partition(".")[0] not in (*OURS, "torch"):
+        yield value.__module__
+    elif is_dataclass(value):
+        named = (GRAPHS.get(value.graph), WEIGHTS.get(value.weights)) if isinstance(value, Topology) else ()
+        for defined in (type(value), *filter(None, named)):
+            if defined.__module__.partition(".")[0] not in OURS:
+                yield defined.__module__
+        for f in fields(value):
+            yield from _modules(getattr(value, f.name))
+
+
+def _data(value: Any) -> Iterator[str]:
+    """Yield the hash of every data set in the run: for training, for pre-training, and for metrics."""
+    if hasattr(value, "load"):
+        yield value.load().sha256
+    elif isinstance(value, tuple):
+        for item in value:
+            yield from _data(item)
+    elif is_dataclass(value):
+        for f in fields(value):
+            yield from _data(getattr(value, f.name))
+
+
+@cache
+def source_digest() -> str:
+    """Return the SHA-256 of every .py file of `dsgd` and `topologies`."""
+    digest = hashlib.sha256()
+    for package in (Path(import_module(name).__path__[0]) for name in OURS):
+        for path in sorted(package.rglob("*.py")):
+            inside = path.relative_to(package)
+            if inside.parts[0] not in SHIPPED:
+                digest.update(f"{package.name}/{inside.as_posix()}\n".encode())
+                digest.update(path.read_bytes())
+    return digest.hexdigest()
+
+
+def torch_series() -> str:
+    """Return torch's major.minor version."""
+    return ".".join(version("torch").split(".")[:2])
+
+
+def digest_of(config: object) -> str:
+    """Return the SHA-256 of a configuration's plain values."""
+    return hashlib.sha256(json.dumps(config, sort_keys=True).encode()).hexdigest()
+
+
+def _digest_of_file(path: Path) -> str:
+    return hashlib.sha256(path.read_bytes()).hexdigest()

@@ -1,0 +1,178 @@
+"""Load plug-ins: the user's own Python files with models, metrics and other parts.
+
+A plug-in runs only if the user names it on the command line or in code. A configuration only records which files it
+needs. Processes on other machines receive the bytes of the files (`carried`) and of the user's modules that they
+import. A cluster's nodes therefore need no copies, and the classes exist there before a run arrives.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from importlib.util import module_from_spec, spec_from_loader
+from pathlib import Path
+from traceback import extract_tb
+from types import ModuleType
+from typing import Any
+
+from dsgd.errors import InputError
+from dsgd.storage.files import check_plain
+from dsgd.training.provenance.own_modules import Loader, Module, importable, modules_of
+
+ROOM = "dsgd_plugins."  # the prefix of their module names
+
+MOST_BYTES = 2**24
+_CARRIED: dict[str, Plugin] = {}
+
+
+@dataclass(frozen=True)
+class Plugin:
+    """A plug-in `file`, loaded as the module `name`, with the user's modules that it imports.
+
+    Unpickling it runs the file.
+    """
+
+    name: str
+    file: str
+    source: bytes
+    imports: tuple[Module, ...] = ()
+
+    @classmethod
+    def read(cls, name: str, file: str | Path) -> Plugin:
+        """Read the file and its imports as they are now. Raise ValueError if that fails."""
+        try:
+            check_plain(Path(file))
+            if (size := Path(file).stat().st_size) > MOST_BYTES:
+                raise InputError(f"{file}: got {size:,} bytes; expected a Python file of at most {MOST_BYTES:,}")
+            return cls(name, str(file), Path(file).read_bytes()).with_imports()
+        except FileNotFoundError:
+            raise InputError(f"{file} cannot be read (No such file or directory); give a Python file") from None
+        except OSError as error:
+            raise InputError(f"{file} cannot be read ({error.strerror or error}); give a Python file") from None
+
+    @property
+    def sha256(self) -> str:
+        return hashlib.sha256(self.source).hexdigest()
+
+    def with_imports(self) -> Plugin:
+        """Return the plug-in with its current imports: after it has run, more modules may be found."""
+        return replace(self, imports=modules_of(self.name, self.file, self.source))
+
+    def __reduce__(self) -> tuple[Callable[..., Any], tuple[Any, ...]]:
+        return _arrived, (self.name, self.file, self.source, self.imports)
+
+
+def load(file: str | Path) -> ModuleType:
+    """Run a plug-in, once for each content, so that configurations can use the parts that it registers.
+
+    Raises:
+        ValueError: The file cannot be run.
+    """
+    path = Path(file)
+    if path.suffix != ".py":
+        raise InputError(f"{file}: expected a plug-in, a Python file whose name ends in .py")
+    plugin = Plugin.read(f"{ROOM}{path.stem}", file)
+    known = _CARRIED.get(plugin.name)
+    if known and Path(known.file).resolve() != path.resolve():
+        raise InputError(f"{file}: got the name of another plug-in, {known.file}; expected another")
+    return sys.modules[plugin.name] if known == plugin else run(plugin)
+
+
+def run(plugin: Plugin, carry: bool = True) -> ModuleType:
+    """Run a plug-in and return its module. If it raises an error, restore all modules and raise ValueError."""
+    _refuse_two_of_one_name(plugin)
+    module = _run(plugin)
+    if carry:
+        _CARRIED[plugin.name] = plugin = plugin.with_imports()
+        with importable(plugin.imports):
+            pass
+    return module
+
+
+def _run(plugin: Plugin) -> ModuleType:
+    loader = Loader(str(Path(plugin.file).absolute()), plugin.source)
+    spec = spec_from_loader(plugin.name, loader)
+    assert spec is not None
+    room = plugin.name.rpartition(".")[0]
+    sys.modules.setdefault(room, ModuleType(room))  # pickle imports it before the classes inside
+    before = sys.modules.get(plugin.name)
+    module = module_from_spec(spec)
+    try:
+        with importable(plugin.imports):
+            sys.modules[plugin.name] = module  # before it runs, because dataclasses look up their module
+            loader.exec_module(module)
+    except KeyboardInterrupt:
+        raise
+    except BaseException as error:  # a file may raise something that is no Exception, as sys.exit() does
+        del sys.modules[plugin.name]
+        sys.modules |= {plugin.name: before} if before else {}
+        raise InputError(f"{plugin.file} cannot be loaded: {_said(error, loader.path)}") from error
+    return module
+
+
+def _refuse_two_of_one_name(plugin: Plugin) -> None:
+    """Raise ValueError if a module that it imports has the name of another plug-in's module."""
+    others = (module for other in _CARRIED.values() if other.name != plugin.name for module in other.imports)
+    there = {module.name: module for module in others if module.in_use}
+    for module in plugin.imports:
+        if module.named and (other := there.get(module.name, module)).file != module.file:
+            raise InputError(f"{module.file}: got the name of another module, {other.file}; expected another")
+
+
+def loaded() -> tuple[Plugin, ...]:
+    """Return the plug-ins of this process."""
+    return tuple(plugin for plugin in _CARRIED.values() if plugin.name.startswith(ROOM))
+
+
+def carried() -> tuple[Plugin, ...]:
+    """Return all user files that another process needs before it receives a run: plug-ins and a study's own file."""
+    return tuple(_CARRIED.values())
+
+
+def recorded() -> dict[str, Any]:
+    """Return what a full configuration records of the plug-ins: names and hashes of the files and of their imports.
+
+    It is empty if there are no plug-ins.
+    """
+    plugins = [
+        {"file": plugin.file, "sha256": plugin.sha256}
+        | ({"imports": {one.name: one.sha256 for one in plugin.imports}} if plugin.imports else {})
+        for plugin in loaded()
+    ]
+    return {"plugins": plugins} if plugins else {}
+
+
+def named() -> list[str]:
+    """Return the command-line arguments that load the plug-ins of this process."""
+    return [word for plugin in loaded() for word in ("--plugin", plugin.file)]
+
+
+def place_of(error: BaseException) -> str:
+    """Return the user's file and its last line that led to an error; empty if none did."""
+    own = {module.file: _told(module, plugin) for plugin in _CARRIED.values() for module in plugin.imports}
+    own |= {str(Path(plugin.file).absolute()): plugin.file for plugin in _CARRIED.values()}
+    lines = [(own[frame.filename], frame.lineno) for frame in extract_tb(error.__traceback__) if frame.filename in own]
+    return f"{lines[-1][0]}, line {lines[-1][1]}" if lines else ""
+
+
+def _arrived(name: str, file: str, source: bytes, imports: tuple[Module, ...]) -> Plugin:
+    plugin = Plugin(name, file, source, imports)
+    if _CARRIED.get(name) != plugin:
+        _run(plugin)
+        _CARRIED[name] = plugin
+    return plugin
+
+
+def _told(module: Module, plugin: Plugin) -> str:
+    """Return the path of a module as a user would write it, relative to the plug-in that imports it."""
+    folder = Path(plugin.file).parent
+    inside = Path(module.file).is_relative_to(folder.absolute())
+    return str(folder / Path(module.file).relative_to(folder.absolute())) if inside else module.file
+
+
+def _said(error: BaseException, path: str) -> str:
+    """Describe the error in one line, with the last line of the user's file; for a syntax error Python names it."""
+    lines = [frame.lineno for frame in extract_tb(error.__traceback__) if frame.filename == path]
+    return f"{type(error).__name__}: {' '.join(str(error).split())}{f' (line {lines[-1]})' if lines else ''}"

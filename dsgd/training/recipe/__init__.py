@@ -1,0 +1,1 @@
+"""The recipe of a run: optimizers, learning rates, losses and pre-training."""

@@ -1,0 +1,180 @@
+"""Create the parts of a run (model, gradient, metrics, ...) from their names and parameters in a configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import MISSING, Field, fields
+from functools import cache, partial
+from types import UnionType
+from typing import TYPE_CHECKING, Any, NoReturn, Union, get_args, get_origin, get_type_hints
+
+from dsgd.errors import dotted
+from dsgd.training.settings.problems import (
+    REFUSALS,
+    choice,
+    collected,
+    refuse,
+    refuse_key,
+    refuse_type,
+    refused,
+    sayable,
+    shown,
+)
+from dsgd.training.settings.registry import PARTS, TABLES
+
+if TYPE_CHECKING:
+    from pydantic import TypeAdapter
+
+Read = Callable[[Any, str], Any]
+
+PLAIN = (str, int, float, type(None), Mapping, list, tuple)  # what configurations hold
+
+
+def part(table: Mapping[str, type[Any]], default: str | None, given: Any, path: str) -> Any:
+    """Create the part that `given` names, alone or with parameters. Without a name it is the `default` part.
+
+    A number sets the default part's only numeric parameter, as a learning rate does. Any other object is the part.
+    """
+    if not isinstance(given, PLAIN):
+        return given
+    name, knobs = named(table, default, given, path)
+    return built(table[name], knobs, path)
+
+
+def part_list(table: Mapping[str, type[Any]], given: Any, path: str) -> tuple[Any, ...]:
+    if isinstance(given, str | Mapping):
+        given = [given]
+    if not isinstance(given, list | tuple):
+        refuse(path, f"got {shown(given)}; expected a list of names, such as [{next(iter(table))}]")
+    paths = [f"{path}[{i}]" for i in range(len(given))]
+    return tuple(
+        collected({at: partial(part, table, None, item, at) for at, item in zip(paths, given, strict=True)}).values()
+    )
+
+
+def named(table: Mapping[str, Any], default: str | None, given: Any, path: str) -> tuple[str, dict[str, Any]]:
+    """Split {name: ..., parameters}, or a name alone, into name and parameters."""
+    if not isinstance(given, Mapping):
+        if default and type(given) in (int, float) and (knob := _only_number(table[default])):
+            return default, {knob: given}
+        return choice(table, given, path), {}
+    knobs = dict(given)
+    if "name" not in knobs and default is None:
+        refuse(path, f"got no name; expected one of {', '.join(table)}")
+    return choice(table, knobs.pop("name", default), dotted(path, "name")), knobs
+
+
+def built(
+    kind: type[Any],
+    given: Mapping[str, Any],
+    path: str,
+    special: Mapping[str, Read] | None = None,
+    fixed: Mapping[str, Any] | None = None,
+    also: Sequence[str] = (),
+) -> Any:
+    """Create a `kind` from its parameters, those given and those `fixed`.
+
+    `special` reads some of the parameters; `also` are keys that are read elsewhere.
+    """
+    fixed = fixed or {}
+    values = collected(knob_readers(kind, given, path, special or {}, tuple(fixed), also))
+    try:
+        return kind(**values, **fixed)
+    except REFUSALS as error:
+        raise refused(error, path, values) from None
+
+
+def knob_readers(
+    kind: type[Any],
+    given: Mapping[str, Any],
+    path: str,
+    special: Mapping[str, Read],
+    fixed: Sequence[str],
+    also: Sequence[str],
+) -> dict[str, Callable[[], Any]]:
+    """Return a reader for each key given, and for each missing parameter one that raises the error."""
+    knobs = {f.name: f for f in fields(kind) if f.name not in fixed}
+    hints = get_type_hints(kind)
+    readers: dict[str, Callable[[], Any]] = {}
+    for key in (k for k in knobs if k not in given and _default(knobs[k]) is MISSING):
+        named = _table(hints[key])
+        what = f"a name, one of {', '.join(named)}" if named else key
+        readers[key] = partial(refuse, dotted(path, key), f"missing; give {what}")
+    for key, value in given.items():
+        at = dotted(path, str(key))
+        if key not in knobs:
+            readers[at] = partial(refuse_key, at, (*knobs, *also), PARTS.get(kind, kind.__name__), _places(kind, key))
+        else:
+            readers[key] = partial(special.get(key) or reader(hints[key], knobs[key]), value, at)
+    return readers
+
+
+def _only_number(kind: type[Any]) -> str:
+    """Return the name of the part's only numeric parameter; empty if it has none or several."""
+    numbers = [knob for knob, hint in get_type_hints(kind).items() if hint in (int, float) and knob in _names(kind)]
+    return numbers[0] if len(numbers) == 1 else ""
+
+
+def _places(kind: type[Any], key: Any) -> list[str]:
+    """Find nested parts that have a parameter of this name: the default ones first, then others."""
+    if not hasattr(kind, "describe"):
+        return []
+    default = [f"{at}.{key}" for at, node in kind().describe().items() if isinstance(node, dict) and key in node]
+    tables = {at: _table(hint) or {} for at, hint in get_type_hints(kind).items()}
+    others = (at for at, table in tables.items() if any(key in _names(one) for one in table.values()))
+    return default or [f"{at}.{key}" for at in others]
+
+
+def _names(kind: type[Any]) -> list[str]:
+    return [knob.name for knob in fields(kind)]
+
+
+def reader(hint: Any, knob: Field[Any]) -> Read:
+    """Return the function that reads a value of the type `hint`."""
+    if table := _table(hint):
+        return partial(part, table, PARTS.get(type(_default(knob))))
+    if get_origin(hint) is tuple and (table := _table(get_args(hint)[0])):
+        return partial(part_list, table)
+    return partial(plain, hint) if sayable(hint) else _refuse_object
+
+
+def _table(hint: Any) -> Mapping[str, type[Any]] | None:
+    """Return the table of parts, by name, that the type `hint` allows; None if it is not a part."""
+    if hint in TABLES:
+        return TABLES[hint]
+    kinds = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
+    return {PARTS[kind]: kind for kind in kinds} if all(kind in PARTS for kind in kinds) else None
+
+
+def _refuse_object(given: Any, path: str) -> NoReturn:
+    """Refuse to set a study's setting that is an object of the study's own."""
+    allowed = "numbers, strings, parts, and lists of one kind of these"
+    refuse(path, f"got {shown(given)}; expected {allowed}: change this setting in the study's file")
+
+
+def _default(knob: Field[Any]) -> Any:
+    return knob.default if knob.default_factory is MISSING else knob.default_factory()
+
+
+def has_defaults(found: Any) -> bool:
+    """True if no parameter of a part differs from its default."""
+    return all(getattr(found, knob.name) == _default(knob) for knob in fields(found))
+
+
+def plain(hint: Any, given: Any, path: str) -> Any:
+    """Read a number, a string, true, false, null or a list of them. 1e3 is an integer; nothing else is converted."""
+    from pydantic import ValidationError
+
+    if type(given) is float and given.is_integer() and hint is int:
+        given = int(given)
+    try:
+        return _adapter(hint).validate_python(tuple(given) if isinstance(given, list) else given)
+    except ValidationError:
+        refuse_type(given, hint, path)
+
+
+@cache
+def _adapter(hint: Any) -> TypeAdapter[Any]:
+    from pydantic import ConfigDict, TypeAdapter
+
+    return TypeAdapter(hint, config=ConfigDict(strict=True, allow_inf_nan=False))

@@ -1,0 +1,144 @@
+"""The registry of parts: models, gradients, metrics and others, by the names that configurations use."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from dataclasses import dataclass, fields, is_dataclass
+from typing import Any, TypeVar, get_type_hints
+
+from dsgd.algorithms import ALGORITHMS, Algorithm
+from dsgd.data import AUGMENTATIONS, PARTITIONS, Augmentation, DataSource, Partition
+from dsgd.errors import InputError
+from dsgd.gossip.strategies import GOSSIPS, Gossip
+from dsgd.gradients import GRADIENTS, SOURCES, Gradient, Source
+from dsgd.gradients.plain import Plain
+from dsgd.gradients.weight_diversity import WeightDiversity
+from dsgd.metrics import METRICS, Metric
+from dsgd.models import MODELS, Model
+from dsgd.training.recipe.learning_rates import LEARNING_RATES, LearningRate
+from dsgd.training.recipe.losses import LOSSES, Loss
+from dsgd.training.recipe.optimizers import OPTIMIZERS, Optimizer
+from dsgd.training.recipe.pretraining import PRETRAININGS, Pretraining
+from dsgd.training.settings.reserved_names import RESERVED
+from dsgd.training.task import TASKS
+from topologies import GRAPHS, SCHEDULES, WEIGHTS, Schedule
+
+Part = TypeVar("Part", bound=Callable[..., Any])
+
+OURS = ("dsgd", "topologies")
+
+
+@dataclass(frozen=True)
+class Kind:
+    """One kind of parts.
+
+    `hint` is the type that fields of this kind have, and `members` are the attributes that each part needs: a graph and
+    a weight rule are functions, and have neither. `plural` is the name of the table.
+    """
+
+    table: dict[str, Any]
+    hint: Any = None
+    members: tuple[str, ...] = ()
+    plural: str = ""
+
+
+KINDS: dict[str, Kind] = {
+    "graph": Kind(GRAPHS),
+    "weights": Kind(WEIGHTS, plural="weights"),
+    "schedule": Kind(SCHEDULES, Schedule, ("__call__", "n", "period")),
+    "gradient": Kind(GRADIENTS, Gradient, ("init", "estimate")),
+    "source": Kind(SOURCES, Source, ("gaussian",)),
+    "algorithm": Kind(ALGORITHMS, Algorithm, ("init", "advance")),
+    "gossip": Kind(GOSSIPS, Gossip, ("plan",)),
+    "model": Kind(MODELS, Model, ("build", "smooth")),
+    "loss": Kind(LOSSES, Loss, ("__call__",), "losses"),
+    "task": Kind(TASKS, DataSource, ("load",)),
+    "partition": Kind(PARTITIONS, Partition, ("shards",)),
+    "augmentation": Kind(AUGMENTATIONS, Augmentation, ("apply",)),
+    "optimizer": Kind(OPTIMIZERS, Optimizer, ("init", "update")),
+    "learning_rate": Kind(LEARNING_RATES, LearningRate, ("at",)),
+    "pretraining": Kind(PRETRAININGS, Pretraining, ("start",)),
+    "metric": Kind(METRICS, Metric, ("__call__", "every")),
+}
+
+PARTS: dict[type, str] = {
+    part: name for kind in KINDS.values() for name, part in kind.table.items() if isinstance(part, type)
+}
+
+
+TWINS: dict[str, type[Gradient]] = {"average_direction_sam": WeightDiversity, "centralized": Plain}
+TABLES: dict[Any, dict[str, Any]] = {kind.hint: kind.table for kind in KINDS.values() if kind.hint is not None}
+
+
+def register(kind: str, name: str) -> Callable[[Part], Part]:
+    """Give a part of your own a name that configurations and `dsgd.Run` can use, as a decorator.
+
+    `@dsgd.register("gradient", "sign")` above a class makes `gradient=sign` possible. A part that is registered again
+    replaces its earlier version.
+
+    Args:
+        kind: graph, weights, schedule, gradient, source, algorithm, gossip, model, loss, task, partition, augmentation,
+            optimizer, learning_rate, pretraining or metric. A graph is a function `(n, *, ...)` that returns a networkx
+            graph, and a weight rule a function of such a graph that returns a sparse matrix. Every other part is a
+            frozen dataclass whose fields are its parameters.
+        name: The new name: letters, digits and underscores.
+
+    Raises:
+        ValueError: The name belongs to dsgd or to a part from another file, or the part lacks a method that its kind
+            needs.
+    """
+    if kind not in KINDS:
+        raise InputError(f"kind: got {kind!r}; expected one of {', '.join(KINDS)}")
+    if not (isinstance(name, str) and name.isidentifier()):
+        raise InputError(f"name: got {name!r} for a {kind}; expected letters, digits and _, the first no digit")
+
+    def registered(part: Part) -> Part:
+        _check_name(kind, name, part)
+        _check_part(kind, name, part)
+        if replaced := KINDS[kind].table.get(name):
+            PARTS.pop(replaced, None)
+        KINDS[kind].table[name] = part
+        if isinstance(part, type):
+            PARTS[part] = name
+        return part
+
+    return registered
+
+
+def _check_name(kind: str, name: str, part: Any) -> None:
+    """Raise ValueError if the name belongs to another part, not to an earlier version of this one."""
+    there = KINDS[kind].table.get(name)
+    if name in RESERVED.get(kind, "").split():
+        raise InputError(f"name: got {name!r}, a {kind} of dsgd's own; expected another")
+    if there and there.__module__.partition(".")[0] not in OURS and there.__module__ != part.__module__:
+        raise InputError(
+            f"name: got {name!r} for a {kind} in {there.__module__} and in {part.__module__}; expected one for each"
+        )
+
+
+def _check_part(kind: str, name: str, part: Any) -> None:
+    """Raise ValueError if the part lacks what its kind needs."""
+    members = KINDS[kind].members
+    if not members:
+        if isinstance(part, type) or not callable(part):
+            raise InputError(f"{kind} {name}: got {part!r}; expected a function")
+        return
+    if not (isinstance(part, type) and is_dataclass(part) and _frozen(part)):
+        raise InputError(f"{kind} {name}: got {part!r}; expected a class under @dataclass(frozen=True)")
+    if lacking := [member for member in members if member not in _members(part)]:
+        raise InputError(f"{kind} {name}: got a class without {' and '.join(lacking)}; expected {', '.join(members)}")
+    try:
+        get_type_hints(part)
+    except NameError as error:
+        raise InputError(f"{kind} {name} has a knob of a type that is not there when it is read: {error}") from None
+
+
+def _frozen(part: Any) -> bool:
+    frozen: bool = part.__dataclass_params__.frozen
+    return frozen
+
+
+def _members(part: type[Any]) -> set[str]:
+    """Return the fields and attributes of a class and its bases; every class has `__call__` from its metaclass."""
+    return {f.name for f in fields(part)} | {name for base in inspect.getmro(part)[:-1] for name in vars(base)}

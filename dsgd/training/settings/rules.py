@@ -1,0 +1,161 @@
+"""Check that the settings of a run go together. Each rule is a row of a table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from numbers import Integral
+from typing import TYPE_CHECKING, Any
+
+from dsgd.algorithms import ALGORITHMS
+from dsgd.errors import KnobError, bad_value, check_least
+from dsgd.gossip.strategies import Once
+from dsgd.models.own import Own
+from dsgd.training.recipe.pretraining import Pretrained
+from dsgd.training.settings.registry import PARTS
+from topologies.arguments import about
+
+if TYPE_CHECKING:
+    from dsgd.training.run import Run
+
+FULL = "full"
+CHOICES = {
+    "dtype": ("float32", "float64"),
+    "not_finite": ("stop", "quarantine"),
+    "running_statistics": ("mix", "local", "recalibrate"),
+    "starts": ("same", "own"),
+    "precision": ("full", "tf32", "bf16"),
+}
+LEAST = {"local_steps": 1, "steps": 1, "seed": 0, "measure_every": 1, "snapshot_every": 0, "gradient_noise": 0}
+LEAST |= {"clip_norm": 0, "micro_batch_size": 0}
+
+
+@dataclass(frozen=True)
+class Rule:
+    """The setting `knob` cannot have its value where the rule is `broken`; `expected` says what is possible."""
+
+    knob: str
+    broken: Callable[[Run], bool]
+    expected: str
+
+
+def _has_batch_norm(run: Run) -> bool:
+    return getattr(run.model, "least_batch_size", 1) > 1
+
+
+def _is_ours(model: object) -> bool:
+    """True for a model of which it is known if it has running statistics."""
+    return type(model).__module__.startswith("dsgd.") and not isinstance(model, Own)
+
+
+def _is_too_small(run: Run) -> bool:
+    if run.batch_size == FULL:
+        return False
+    return isinstance(run.batch_size, str) or run.batch_size < run.least_batch_size
+
+
+def _splits_too_far(run: Run) -> bool:
+    """True if the gradient method takes parts of a mini-batch that batch normalisation cannot normalise."""
+    smallest = getattr(run.gradient, "smallest_part", None)
+    if smallest is None or run.batch_size == FULL or not _has_batch_norm(run):
+        return False
+    return bool(smallest(run.batch_size) < 2)
+
+
+def _leaves_one_example(run: Run) -> bool:
+    """True if a micro-batch would have a single example, which batch normalisation cannot normalise."""
+    most = run.micro_batch_size
+    return _has_batch_norm(run) and most > 0 and isinstance(run.batch_size, int) and (run.batch_size % most or most) < 2
+
+
+def _only_averages(run: Run) -> bool:
+    return not getattr(run.scheme, "uses_graph", True)
+
+
+COMPLETE = "; or take adapt_then_combine on the complete graph"
+RULES = (
+    Rule("precision", lambda run: run.precision != "full" and run.dtype == "float64", "full with dtype float64"),
+    Rule("compile", lambda run: not isinstance(run.compile, bool), "true or false"),
+    Rule("micro_batch_size", lambda run: not isinstance(run.micro_batch_size, Integral), "a whole number"),
+    Rule("micro_batch_size", _leaves_one_example, "at least 2 examples in each micro-batch, for batch normalisation"),
+    Rule(
+        "pretraining",
+        lambda run: _has_batch_norm(run) and isinstance(run.pretraining, Pretrained),
+        "none, or a model without batch normalisation",
+    ),
+    Rule(
+        "running_statistics",
+        lambda run: _is_ours(run.model) and not _has_batch_norm(run) and run.running_statistics != "mix",
+        "mix for a model without batch normalisation; or take one with norm batch",
+    ),
+    Rule(
+        "not_finite",
+        lambda run: _has_batch_norm(run) and run.running_statistics == "mix" and run.not_finite == "quarantine",
+        "another value, or running_statistics local or recalibrate: it does not know of mixed ones",
+    ),
+    Rule(
+        "batch_size",
+        _splits_too_far,
+        "at least 2 examples in each part that the gradient method makes of it, for batch normalisation",
+    ),
+    Rule(
+        "starts",
+        lambda run: run.starts == "own" and _only_averages(run),
+        f"same with algorithm centralized, which leaves the replicas as far apart as they began{COMPLETE}",
+    ),
+    Rule(
+        "starts",
+        lambda run: (
+            run.starts == "own" and bool(getattr(run.model, "weights", None) or getattr(run.model, "module", None))
+        ),
+        "same for a model that comes with weights; or a function that draws new ones",
+    ),
+    Rule(
+        "local_steps",
+        lambda run: _only_averages(run) and run.local_steps > 1,
+        f"1 with algorithm centralized, which averages every step{COMPLETE}",
+    ),
+    Rule(
+        "gossip",
+        lambda run: _only_averages(run) and type(run.gossip) is not Once,
+        f"none with algorithm centralized, which uses no graph{COMPLETE}",
+    ),
+)
+
+
+def check_rules(run: Run) -> None:
+    """Raise KnobError for the first setting that cannot be, alone or beside the others."""
+    if isinstance(run.algorithm, str) and run.algorithm not in ALGORITHMS:
+        raise bad_value("algorithm", run.algorithm, f"one of {', '.join(ALGORITHMS)}")
+    for knob, allowed in CHOICES.items():
+        if (given := getattr(run, knob)) not in allowed:
+            raise bad_value(knob, given, f"one of {', '.join(allowed)}")
+    check_least(run, **LEAST)
+    for rule in RULES:
+        if rule.broken(run):
+            raise bad_value(rule.knob, _named(getattr(run, rule.knob)), rule.expected)
+    _check_columns(run)
+    if _is_too_small(run):
+        raise bad_value("batch_size", run.batch_size, f"at least {run.least_batch_size}, or {FULL}")
+    if check := getattr(run.learning_rate, "check", None):
+        with about("learning_rate"):
+            check(run.steps)
+
+
+def _check_columns(run: Run) -> None:
+    """Raise KnobError for two metrics with the same column names."""
+    seen = set()
+    for metric in run.metrics:
+        apart = getattr(metric, "apart", ())
+        columns = type(metric), *(getattr(metric, knob) for knob in apart)
+        if columns in seen:
+            mend = f"give them another {' or '.join(apart)} each, or leave one out" if apart else "leave one out"
+            raise KnobError(
+                "metrics", f"got {_named(metric)} twice, with the same columns; expected different ones: {mend}"
+            )
+        seen.add(columns)
+
+
+def _named(value: Any) -> Any:
+    """Return the name of a part; any other value as it is."""
+    return PARTS.get(type(value), value if isinstance(value, str | int | float) else type(value).__qualname__)

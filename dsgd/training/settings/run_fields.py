@@ -1,0 +1,189 @@
+"""Read the settings of a run as people type them: names, numbers, mappings, lists, graphs and objects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import fields, is_dataclass, replace
+from functools import partial
+from typing import Any, Literal, get_type_hints
+
+import networkx as nx
+
+from dsgd.algorithms import ALGORITHMS
+from dsgd.data import PARTITIONS
+from dsgd.data.augmentation import Transform
+from dsgd.errors import KnobError, bad_value, dotted
+from dsgd.models.identity import digest
+from dsgd.models.own import own_model
+from dsgd.training.recipe.losses import TorchLoss
+from dsgd.training.recipe.optimizers import Grouped
+from dsgd.training.recipe.torch_optim import OwnOptimizer
+from dsgd.training.recipe.torch_scheduler import OwnScheduler
+from dsgd.training.settings.named_topology import read_topology
+from dsgd.training.settings.parts import PLAIN, Read, built, has_defaults, named, part, part_list, plain, reader
+from dsgd.training.settings.problems import choice, collected
+from dsgd.training.settings.registry import KINDS, PARTS, TWINS
+from dsgd.training.settings.rules import CHOICES
+from dsgd.training.task import TASKS, Task
+from topologies import Explicit, Static, Topology
+
+LISTS = {"metrics": "metric", "twins": "gradient", "augment": "augmentation"}  # tuples of parts, with their kind
+
+
+def read_task(given: Any, path: str) -> Task:
+    """Create the task from the name and parameters of the data, and the partition beside them."""
+    name, knobs = named(TASKS, None, given, path)
+    partition = knobs.pop("partition", {})
+    parts = {
+        "data": partial(built, TASKS[name], knobs, path, also=("partition",)),
+        "partition": partial(part, PARTITIONS, "iid", partition, dotted(path, "partition")),
+    }
+    return Task(**collected(parts))
+
+
+def read_algorithm(given: Any, path: str = "algorithm") -> Any:
+    """Return an algorithm's name where its parameters are the default ones, else the part.
+
+    Released programs and configurations know algorithms as names.
+    """
+    if isinstance(given, str):
+        return choice(ALGORITHMS, given, path)
+    found = part(ALGORITHMS, None, given, path)
+    return PARTS[type(found)] if type(found) in PARTS and has_defaults(found) else found
+
+
+READERS: dict[str, Read] = {  # of fields that are not a part alone
+    "task": read_task,
+    "topology": read_topology,
+    "twins": partial(part_list, TWINS),
+    "algorithm": read_algorithm,
+    "dtype": partial(choice, CHOICES["dtype"]),
+    "batch_size": partial(plain, int | Literal["full"]),
+}
+
+
+def read_fields(kind: type[Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a run, with parts instead of their names, and without the short forms `n` and `lr`.
+
+    Raise ConfigError with all problems, or KnobError for a short form beside an object that says the same.
+    """
+    values = _spelled_out(_spelled_out(_with_scheduler(given), "n", "topology", "graph"), "lr", "learning_rate", "name")
+    of_parts = [name for name in values if name in (*KINDS, *LISTS, "topology") and name != "algorithm"]
+    readers = {name: READERS.get(name) for name in of_parts if isinstance(values.get(name), PLAIN)}
+    readers = {name: read for name, read in readers.items() if not (name in values and _holds_objects(values[name]))}
+    read: dict[str, Callable[[], Any]] = {}
+    if any(name in values for name in readers):
+        hints, knobs = get_type_hints(kind), {f.name: f for f in fields(kind)}
+        for name in filter(values.__contains__, readers):
+            read[name] = partial(readers[name] or reader(hints[name], knobs[name]), values[name], name)
+    found = values | collected(read)
+    if not isinstance(found.get("algorithm", ""), str):
+        found["algorithm"] = read_algorithm(found["algorithm"])
+    for name, convert in CONVERSIONS.items():
+        if name in found:
+            found[name] = convert(found[name])
+    return found
+
+
+def _spelled_out(given: Mapping[str, Any], short: str, field: str, bare: str) -> dict[str, Any]:
+    """Put a short form such as `lr` into the mapping of its field; a string there is the parameter `bare`."""
+    values = dict(given)
+    if (number := values.pop(short, None)) is None:
+        return values
+    part = values.get(field, {})
+    own = {bare: part} if isinstance(part, str) else part
+    if not isinstance(own, Mapping) or short in own:
+        raise bad_value(short, number, f"no {short} beside a {field} that has its own")
+    return values | {field: {**own, short: number}}
+
+
+def _with_scheduler(given: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Make one schedule of `lr` and a function that creates a torch scheduler."""
+    create = given.get("learning_rate")
+    if hasattr(create, "last_epoch"):
+        wanted = "a function that creates it, such as lambda optimizer: StepLR(optimizer, 100)"
+        raise KnobError("learning_rate", f"got a torch scheduler; expected {wanted}")
+    if not callable(create) or hasattr(create, "at"):
+        return given
+    if given.get("lr") is None:
+        raise KnobError("lr", "got none; expected the rate that the scheduler starts from, such as lr=0.1")
+    return {**given, "lr": None, "learning_rate": OwnScheduler(given["lr"], *_identified(create))}
+
+
+def _identified(function: Callable[..., Any]) -> tuple[str, str, Callable[..., Any]]:
+    """Return a user's function behind its name and digest."""
+    named = function.func if isinstance(function, partial) else function
+    return getattr(named, "__name__", type(named).__name__).strip("<>"), digest(function), function
+
+
+def _optimizer(given: Any) -> Any:
+    """Return the optimizer that a class of torch, or a function that creates one, stands for."""
+    if hasattr(given, "param_groups"):
+        wanted = f"its class, since each replica needs its own: functools.partial({type(given).__name__}, ...)"
+        raise KnobError("optimizer", f"got a torch optimizer; expected {wanted}")
+    if isinstance(given, Grouped):
+        return replace(given, optimizer=_optimizer(given.optimizer), rest=_optimizer(given.rest))
+    return OwnOptimizer(*_identified(given)) if callable(given) and not is_dataclass(given) else given
+
+
+def _loss(given: Any) -> Any:
+    """Return the loss that one of torch's stands for."""
+    home = getattr(getattr(given, "func", given), "__module__", "")
+    of_torch = home in ("torch.nn.modules.loss", "torch.nn.functional") and not isinstance(given, type)
+    return TorchLoss(*_identified(given)) if of_torch else given
+
+
+def _augmentations(given: Any) -> Any:
+    """Return augmentations in place of functions. Modules, such as torchvision's transforms, have `apply` too."""
+
+    def converted(one: Any) -> Any:
+        ours = isinstance(one, type) or (is_dataclass(one) and hasattr(one, "apply"))
+        return Transform(*_identified(one)) if callable(one) and not ours else one
+
+    return tuple(map(converted, given if isinstance(given, tuple) else (given,)))
+
+
+def _holds_objects(value: Any) -> bool:
+    """True for a tuple of parts, as a run itself holds them."""
+    return isinstance(value, tuple) and not any(isinstance(one, PLAIN) for one in value)
+
+
+def _schedule(given: Any) -> Any:
+    """Return the schedule of a graph or of a mixing matrix; any other object is one already."""
+    if isinstance(given, Topology):
+        return Static(given)
+    if isinstance(given, nx.Graph) or (hasattr(given, "shape") and not callable(given)):
+        try:
+            return Explicit.of(given)
+        except ValueError as error:
+            raise KnobError("topology", str(error)) from None
+    return given
+
+
+def _several(given: Any) -> Any:
+    """Return a tuple of the part, where one is given alone."""
+    return given if isinstance(given, tuple | type) else (given,)
+
+
+def _task(given: Any) -> Any:
+    """Return the task of a data set alone. Raise KnobError for data that must be converted first."""
+    if isinstance(given, Task) and not hasattr(given.data, "load"):
+        given = given.data
+    elif isinstance(given, type) or hasattr(given, "partition"):
+        return given
+    if hasattr(given, "load"):
+        return Task(given)
+    wanted = "a name such as 'digits', or the data that dsgd.data.from_torch(train, test) returns"
+    raise KnobError("task", f"got an object of type {type(given).__name__}; expected {wanted}")
+
+
+CONVERSIONS: dict[str, Callable[[Any], Any]] = {  # of objects that are nearly a part
+    "model": own_model,
+    "topology": _schedule,
+    "task": _task,
+    "metrics": _several,
+    "twins": _several,
+    "optimizer": _optimizer,
+    "loss": _loss,
+    "augment": _augmentations,
+}

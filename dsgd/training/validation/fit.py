@@ -1,0 +1,183 @@
+"""Check that the parts of a run fit together: data, partition, graph, model, loss and metrics."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import topologies
+from dsgd.data import DataSet, Iid, Sampler, Text, sampler
+from dsgd.data.partition import Owned
+from dsgd.ensemble.kernels.draws import drawing
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.errors import KnobError, UserError, bad_value
+from dsgd.training.recipe.losses import check_loss
+from dsgd.training.run import FULL, PARTS, Run, twin_name
+from dsgd.training.task import module_for, outputs_of
+from topologies.arguments import about
+from topologies.schedules import mixing as mixing
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+SMALL = 2**24  # parameters of a model that is quick to build
+
+
+def check(run: Run) -> tuple[DataSet, Sampler]:
+    """Load the run's data and create its mini-batch sampler, and check both.
+
+    Raises:
+        ValueError: Data, graph or batch size do not fit together.
+        FileNotFoundError: A data file is missing.
+    """
+    check_mixing(run)
+    with about("task"):
+        data = run.task.data.load()
+    if (getattr(run.model, "criterion", None) == "output") != (data.criterion == "output"):
+        raise bad_value(
+            "model",
+            _name(run.model),
+            "quadratic, a loss without data, with batch_size=full: task no_data has no examples"
+            if data.criterion == "output"
+            else "a model that reads data, or task=no_data and batch_size=full: it is a loss without data",
+        )
+    if data.tokens and not getattr(run.model, "reads_tokens", True):
+        name = _name(run.model)
+        raise bad_value("model", name, "gpt, neural_lm or transformer: it would take tokens for numbers")
+    if getattr(run.gradient, "classifies", False) and (data.criterion == "output" or data.outputs != data.classes):
+        raise bad_value(
+            "gradient",
+            _name(run.gradient),
+            f"a method for data without classes: task {_name(run.task.data)} has no labels with an output for each "
+            "class",
+        )
+    if getattr(run.gradient, "classifies", False) and (data.targets != "classes" or _softens(run)):
+        labels = "blended by an augmentation" if _softens(run) else data.targets
+        raise bad_value(
+            "gradient", _name(run.gradient), f"another: it needs a class an example, and labels are {labels}"
+        )
+    for k, augmentation in enumerate(run.augment):
+        if fits := getattr(augmentation, "check", None):
+            with about(f"augment[{k}]"):
+                fits(data)
+    if fits := getattr(run.pretraining, "check", None):
+        with about("pretraining"):
+            fits(data)
+    found = sampler_of(run, data)
+    _check_batches(run, found)
+    return data, found
+
+
+def check_mixing(run: Run) -> None:
+    """Raise ValueError for a schedule that does not mix, or on which the algorithm cannot work."""
+    with about("topology"):
+        topologies.check_schedule(mixing(run.topology))
+    if fits := getattr(run.scheme, "check", None):
+        fits(run)
+
+
+def sampler_of(run: Run, data: DataSet) -> Sampler:
+    """Create the run's sampler. Examples that have owners stay with them, unless the task names a partition."""
+    partition, owners = run.task.partition, data.train.owners
+    if owners is not None and isinstance(partition, Iid):
+        partition = Owned(owners)
+    return sampler(partition, data.train.y, run.n, None if run.batch_size == FULL else int(run.batch_size), run.seed)
+
+
+def _softens(run: Run) -> bool:
+    return any(getattr(augmentation, "softens", False) for augmentation in run.augment)
+
+
+def _check_batches(run: Run, batches: Sampler) -> None:
+    """Raise KnobError if a replica's mini-batch is too small, or the joint one of the reference models."""
+    shared = batches.shards is None and batches.batch_size == batches.examples  # one stream for all replicas
+    joint = batches.batch_size * (1 if shared else run.n)
+    needs = [("the gradient method or the model", run.least_batch_size, batches.batch_size)]
+    needs += [(f"the twin {twin_name(twin)}", getattr(twin, "least_batch_size", 1), joint) for twin in run.twins]
+    for who, least, there in needs:
+        if there < least:
+            raise bad_value("batch_size", run.batch_size, f"{least} examples or more, which {who} needs")
+    if batches.smallest < run.least_batch_size:
+        wanted = f"{run.least_batch_size} or more, which the gradient method or the model needs"
+        raise KnobError("task.partition", f"got a replica with {batches.smallest} example; expected {wanted}")
+    if run.twins and batches.smallest < batches.batch_size:
+        wanted = f"at most {batches.smallest}, the smallest shard: twins need mini-batches of one size"
+        raise bad_value("batch_size", run.batch_size, wanted)
+
+
+def rehearse(run: Run) -> None:
+    """Raise ValueError if the run cannot start, so that no folder is made for it."""
+    data, _ = check(run)
+    check_fit(run, data, _with_weights(run, data))
+
+
+def check_fit(run: Run, data: DataSet, module: nn.Module) -> None:
+    """Raise ValueError if the model, loss or a metric does not fit the data, or a metric does not fit the model."""
+    check_loss(run.loss, data, _softens(run))
+    if hasattr(module, "embedding_width") and not _are_tokens(data):
+        raise bad_value(
+            "model",
+            _name(run.model),
+            f"a model for numbers: it reads tokens, whole numbers from 0 below {data.outputs}, as the task text has",
+        )
+    _check_outputs(run, data, module)
+    for k, metric in enumerate(run.metrics):
+        if fits := getattr(metric, "check", None):
+            with about(f"metrics[{k}]"):
+                fits(data, module)
+
+
+def _check_outputs(run: Run, data: DataSet, module: nn.Module) -> None:
+    """Raise ValueError if the module does not accept the inputs, or has not one output for each class.
+
+    Two examples are passed through it. For a module without memory for weights torch computes shapes alone, but needs a
+    second or more to import its compiler; so a small module is built with weights.
+    """
+    if data.criterion == "output" or not len(data.test):
+        return
+    x = data.test.x[:2]
+    if any(leaf.is_meta for leaf in module.parameters()) and sum(map(_size, module.parameters())) <= SMALL:
+        module = _with_weights(run, data)
+    try:
+        found = outputs_of(module, x, data.call(module))
+    except UserError:
+        raise
+    except Exception as error:
+        sentence = (str(error) or type(error).__name__).splitlines()[0]
+        # A limit of the meta device, not an error of the model
+        if any(word in sentence.lower() for word in ("meta", "memory")):
+            return
+        given = f"{_name(run.model)}, which fails on two examples ({sentence})"
+        several = ", ".join(f"{argument.name} {argument.shape}".strip() for argument in data.arguments)
+        inputs = f"the inputs {several}" if several else f"inputs of shape {x.shape[1:]}"
+        raise KnobError("model", f"got {given}; expected a model for {inputs}") from None
+    positions = data.test.y.shape[1:] if data.targets == "positions" else ()
+    if found != (wanted := (len(x), *positions, data.outputs)):
+        remedy = ": take gpt with task.labels=each, or neither" if isinstance(run.task.data, Text) else ""
+        has = "numbers to predict" if data.targets == "numbers" else "classes" + " at each position" * len(positions)
+        raise KnobError(
+            "model",
+            f"got {_name(run.model)} with outputs of shape {found} for {len(x)} examples; expected {wanted}, as the "
+            f"task has {data.classes} {has}{remedy}",
+        )
+
+
+def _with_weights(run: Run, data: DataSet) -> nn.Module:
+    """Build the run's model without changing the caller's random numbers."""
+    import torch
+
+    with drawing(0, torch.device("cpu")), filtered_warnings("ignore"):  # the run itself will show them
+        return module_for(run.model, data)
+
+
+def _size(leaf: Tensor) -> int:
+    return leaf.numel()
+
+
+def _are_tokens(data: DataSet) -> bool:
+    """True if each input is a list of integers, for which the model has embeddings."""
+    inputs = (data.train.x, data.test.x) if data.train.in_memory else (data.test.x,)
+    return all(((x >= 0) & (x < data.outputs) & (x == x.round())).all() for x in inputs)
+
+
+def _name(part: object) -> str:
+    return PARTS.get(type(part), getattr(part, "name", type(part).__name__))

@@ -105,6 +105,8 @@ MOVED = {
     "dsgd.typography": "dsgd.reports.formatting",
 }
 MOVED_NAMES = {  # names that did not move with their module, and where they are defined now
+    "dsgd.tasks.Feed": "dsgd.training.feed",
+    "dsgd.tasks.Feeds": "dsgd.training.feed",
     "dsgd.training.track": "dsgd.recording.trackers",
 }
 

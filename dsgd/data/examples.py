@@ -115,12 +115,23 @@ class DataSet:
 class DataSource(Protocol):
     """A data set by name: a frozen dataclass whose fields are its parameters.
 
-    If it is one of many random draws of the same sizes, `alike` may return the same value for all of them. Their runs
-    are then trained together (`dsgd.training.engine.batched_runs`).
+    `DataTraits` lists what a data set may declare besides.
     """
 
     def load(self) -> DataSet:
         """Load the data set; a second call should take it from memory."""
+
+
+@dataclass(frozen=True)
+class DataTraits:
+    """The optional attributes of a data set, with their defaults.
+
+    Args:
+        alike: For one of many random draws of the same sizes, a value that is the same for all of them. Their runs are
+            then trained together (`dsgd.training.engine.batched_runs`).
+    """
+
+    alike: DataSource | None = None
 
 
 def standardised(pixels: Pixels, mean: npt.ArrayLike, std: npt.ArrayLike) -> Inputs:

@@ -47,13 +47,7 @@ class Gradient(Protocol):
     the same mini-batch at each point, and do not change the parameters given. Do not perturb where the gradient is 0.
     Compute lengths over all of a replica's parameters.
 
-    Class attributes may say more:
-
-    - `row_wise`: a row's gradient depends neither on other replicas nor on the run's data set. Only then runs are
-      trained together (`dsgd.training.engine.batched_runs`).
-    - `cost`: the gradients of the mini-batch in a step, as text
-    - `classifies`: the method needs class outputs and labels
-    - `least_batch_size`: the smallest mini-batch, if it is more than one example
+    `GradientTraits` lists what a method may declare besides.
     """
 
     def init(self, p: Params) -> Memory:
@@ -69,6 +63,29 @@ class Gradient(Protocol):
             memory: The memory from the previous step.
             at: The step's number and learning rate.
         """
+
+
+@dataclass(frozen=True)
+class GradientTraits:
+    """The optional attributes of a gradient method, with their defaults.
+
+    Args:
+        row_wise: A row's gradient depends neither on other replicas nor on the run's data set. Only then runs are
+            trained together (`dsgd.training.engine.batched_runs`).
+        cost: The gradients of the mini-batch in a step, as text. `dsgd list` reads it from the class.
+        classifies: The method needs class outputs and labels.
+        least_batch_size: The smallest mini-batch that the method can use.
+        smallest_part: A method `(batch_size)` of one that splits the mini-batch. It returns the examples of the
+            smallest part, of which batch normalisation needs two.
+        follows_lr: The method reads the run's largest and last learning rate, so `dsgd.wrap` must be given them.
+    """
+
+    row_wise: bool = False
+    cost: str = ""
+    classifies: bool = False
+    least_batch_size: int = 1
+    smallest_part: Callable[[int], int] | None = None
+    follows_lr: bool = False
 
 
 def expected(objective: Objective, p: Params, points: Iterable[Params], weight: float) -> tuple[Tensor, Params]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Literal, Protocol
@@ -19,10 +20,32 @@ Decay = Literal["all", "weights"]
 
 
 class Optimizer(Protocol):
-    """An optimizer. `update` returns the change of the parameters, a direction times -lr, and the new memory."""
+    """An optimizer. `update` returns the change of the parameters, a direction times -lr, and the new memory.
+
+    `OptimizerTraits` lists what an optimizer may declare besides.
+    """
 
     def init(self, p: Params) -> Memory: ...
     def update(self, grads: Params, memory: Memory, p: Params, lr: float) -> tuple[Scaled, Memory]: ...
+
+
+@dataclass(frozen=True)
+class OptimizerTraits:
+    """The optional attributes of an optimizer, with their defaults.
+
+    Args:
+        linear: The update is linear in gradients, memory and parameters, as that of SGD. Some algorithms need that, and
+            it allows a step in one pass.
+        decay: The parameters that weight decay acts on. A step in one pass needs "all".
+        momentum: The factor of its momentum; None if it has no such parameter.
+        divisor: A method `(memory)` of one that scales each parameter's step. It returns what the last direction was
+            divided by, (rows, d), for `Snapshot.scales`.
+    """
+
+    linear: bool = False
+    decay: Decay = "all"
+    momentum: float | None = None
+    divisor: Callable[[Memory], Tensor] | None = None
 
 
 @dataclass(frozen=True)

@@ -25,7 +25,8 @@ STEPS_CHECKED = 16  # of a schedule without a shorter period
 class Schedule(Protocol):
     """The mixing matrix of each step: `schedule(step)` returns W_t (n, n) for n replicas.
 
-    `period` is the number of steps after which the matrices repeat; None if they never do.
+    `period` is the number of steps after which the matrices repeat; None if they never do. A schedule that mixes on a
+    graph has it in the attribute `topology`, which `topology_of` reads.
     """
 
     @property
@@ -227,6 +228,11 @@ def mixing(schedule: Schedule) -> Schedule:
     while isinstance(schedule, Periodic):
         schedule = schedule.inner
     return schedule
+
+
+def topology_of(schedule: Schedule) -> Topology | None:
+    """Return the graph and weights that a schedule holds itself; None for one without, or around another schedule."""
+    return getattr(schedule, "topology", None)
 
 
 def check_schedule(schedule: Schedule) -> None:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Protocol
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol
 
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.processes import ProcessesBackend
@@ -13,9 +14,18 @@ from dsgd.training.engine.loop import Keeper, Observer, Result
 from dsgd.training.engine.simulation import World
 from dsgd.training.run import Run
 
+if TYPE_CHECKING:
+    import torch
+
+    from dsgd.backends.recording import Recorded
+    from dsgd.errors import Diverged
+
 
 class Backend(Protocol):
-    """A place where runs are trained. The results are the same on every backend."""
+    """A place where runs are trained. The results are the same on every backend.
+
+    `BackendTraits` lists what a backend may declare besides.
+    """
 
     def train(
         self,
@@ -32,6 +42,31 @@ class Backend(Protocol):
             world: The training state to continue from; by default the run starts anew.
             keeper: Saves checkpoints, and can stop the run.
         """
+
+
+@dataclass(frozen=True)
+class BackendTraits:
+    """The optional attributes of a backend, with their defaults.
+
+    Args:
+        device: The name of its device: auto, cpu, cuda, or a GPU such as cuda:1.
+        torch_device: A method of a backend on this machine that returns the device, or raises ValueError if it is
+            missing. dsgd then checks before a run that the memory suffices.
+        check: A method `(run)` that raises ValueError for a run that the backend cannot train.
+        packs: A method `(runs)` that groups the runs that train faster together; each group lists indices into `runs`.
+        train_pack: A method `(runs, observers)` that trains one such group, with each run's own observers. It returns
+            each run's result, or its `Diverged` error.
+        spreads: A study's groups of runs go to `spread`, all at once.
+        spread: A method `(groups)` that trains them elsewhere, and yields each group's index and recordings as it ends.
+    """
+
+    device: str = "auto"
+    torch_device: Callable[[], torch.device] | None = None
+    check: Callable[[Run], None] | None = None
+    packs: Callable[[Sequence[Run]], list[list[int]]] | None = None
+    train_pack: Callable[[Sequence[Run], Sequence[Sequence[Observer]]], Sequence[Result | Diverged]] | None = None
+    spreads: bool = False
+    spread: Callable[[Sequence[Sequence[Run]]], Iterator[tuple[int, list[Recorded]]]] | None = None
 
 
 BACKENDS: dict[str, type[Backend]] = {"local": LocalBackend, "processes": ProcessesBackend, "ray": RayBackend}

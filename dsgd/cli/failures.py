@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import typer
 
 from dsgd.ensemble.resources import ran_out
-from dsgd.errors import UserError, cut, one_line
+from dsgd.errors import ConfigError, UserError, cut, one_line
 from dsgd.recording.signals import INTERRUPTED
 from dsgd.training.provenance.plugins import place_of
 
@@ -16,8 +16,8 @@ def told(error: BaseException) -> tuple[int, Sequence[str]]:
     """Return the exit status and the message lines for an error."""
     if isinstance(error, KeyboardInterrupt | typer.Abort):
         return INTERRUPTED, ["interrupted"]
-    if problems := getattr(error, "problems", None):
-        return 2, problems
+    if isinstance(error, ConfigError) and error.problems:
+        return 2, error.problems
     # Depending on its version typer has its own copy of click, so usage errors are recognised by their attributes.
     if hasattr(error, "format_message"):
         return 2, [f"dsgd: {error.format_message()} (see dsgd --help)"]

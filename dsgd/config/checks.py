@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from dsgd.backends import BackendTraits
 from dsgd.backends.devices import load_torch
 from dsgd.backends.processes import ProcessesBackend
+from dsgd.declarations import declared
 from dsgd.ensemble.resources import available
 from dsgd.training.settings.named_topology import blame_topology
 from dsgd.training.settings.problems import REFUSALS, ConfigError, collected, refused
 from dsgd.training.validation.fit import check, check_fit, mixing
 from dsgd.training.validation.memory import check_room, needed, weightless
 from topologies import check_schedule
+from topologies.schedules import topology_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,10 +48,11 @@ def check_model(run: Run) -> None:
 
 def check_memory(run: Run, backend: Backend) -> None:
     """Raise ConfigError if the run needs more memory than this machine has. Import torch, allocate nothing."""
-    if not hasattr(backend, "torch_device"):
+    torch_device = declared(BackendTraits, backend).torch_device
+    if torch_device is None:
         return
     _blamed("", lambda: needed(run))
-    device = backend.torch_device()
+    device = torch_device()
     # Workers check their own GPUs. A look from here would take memory on one.
     if device.type != "cuda" or not isinstance(backend, ProcessesBackend):
         check_room(run, available(device), device)
@@ -57,10 +61,11 @@ def check_memory(run: Run, backend: Backend) -> None:
 def check_backend(backend: Backend, run: Run | None = None) -> None:
     """Raise ConfigError if the device is missing, or if the run cannot be split over the workers. Import torch."""
     load_torch()
-    if hasattr(backend, "check") and run is not None:
-        _blamed("backend", lambda: backend.check(run))
-    if hasattr(backend, "torch_device"):
-        _blamed("backend", backend.torch_device)
+    traits = declared(BackendTraits, backend)
+    if (fits := traits.check) and run is not None:
+        _blamed("backend", lambda: fits(run))
+    if traits.torch_device:
+        _blamed("backend", traits.torch_device)
 
 
 def _check_graph(schedule: Schedule) -> None:
@@ -72,7 +77,7 @@ def _check_graph(schedule: Schedule) -> None:
 
 def _check_files(run: Run) -> None:
     """Check all files except those of the topology, whose graph and matrix have just been read."""
-    topology = getattr(mixing(run.topology), "topology", None)
+    topology = topology_of(mixing(run.topology))
     elsewhere = topology.files() if topology else ()
     missing = [path for path in run.files() if path not in elsewhere and not path.is_file()]
     if missing:

@@ -42,12 +42,24 @@ class Draws:
 class Augmentation(Protocol):
     """A random change of training examples: a frozen dataclass whose fields are its parameters.
 
-    A method `check(data)` may refuse a data set. A class attribute `softens = True` says that classes become
-    probabilities (rows, B, classes).
+    `AugmentationTraits` lists what an augmentation may declare besides.
     """
 
     def apply(self, x: Tensor, y: Tensor, draws: Draws) -> tuple[Tensor, Tensor]:
         """Return new inputs (rows, B, ...) and labels (rows, B, ...)."""
+
+
+@dataclass(frozen=True)
+class AugmentationTraits:
+    """The optional attributes of an augmentation, with their defaults.
+
+    Args:
+        check: A method `(data)` that raises ValueError for a data set that it cannot augment, before the run starts.
+        softens: Classes become probabilities (rows, B, classes).
+    """
+
+    check: Callable[[DataSet], None] | None = None
+    softens: bool = False
 
 
 @dataclass(frozen=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Protocol
@@ -9,8 +10,10 @@ from typing import Any, Protocol
 import numpy as np
 import numpy.typing as npt
 
+from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import Argument, Call
 from dsgd.ensemble.kernels.criteria import Targets
+from dsgd.ensemble.kernels.module_copies import embeds_tokens
 from dsgd.errors import KnobError, bad_value
 
 Pixels = npt.NDArray[np.uint8]
@@ -18,6 +21,17 @@ Inputs = npt.NDArray[np.float32]
 Labels = npt.NDArray[np.int64]
 
 DARKEST_OF = 256  # the images among which black is looked for
+
+
+@dataclass(frozen=True)
+class InputTraits:
+    """The optional method of inputs that stay in a file.
+
+    Args:
+        subset: A method that returns some of the rows, by slice, indices or mask, without reading them.
+    """
+
+    subset: Callable[[slice | npt.NDArray[Any]], Inputs] | None = None
 
 
 @dataclass(frozen=True, eq=False)
@@ -50,7 +64,8 @@ class Examples:
 
     def subset(self, chosen: slice | npt.NDArray[Any]) -> Examples:
         """Return some of the examples, by slice, indices or mask; inputs in a file stay there."""
-        x = self.x.subset(chosen) if hasattr(self.x, "subset") else self.x[chosen]
+        unread = declared(InputTraits, self.x).subset
+        x = unread(chosen) if unread else self.x[chosen]
         return Examples(x, self.y[chosen], None if self.owners is None else self.owners[chosen])
 
     def loaded(self) -> Examples:
@@ -92,7 +107,7 @@ class DataSet:
 
     def call(self, module: object) -> Call:
         """Return the way to hand these inputs to a module. dsgd's language models take tokens as they are stored."""
-        return Call(self.tokens and not hasattr(module, "embedding_width"), self.arguments)
+        return Call(self.tokens and not embeds_tokens(module), self.arguments)
 
     @cached_property
     def black(self) -> list[float]:

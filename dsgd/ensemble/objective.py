@@ -7,8 +7,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
+from dsgd.declarations import declared
 from dsgd.ensemble.kernels import Criterion, Network, network
 from dsgd.ensemble.kernels.draws import Pass
+from dsgd.ensemble.kernels.two_layer import TwoLayerByHand
 from dsgd.ensemble.params import Params
 from dsgd.errors import InputError
 
@@ -19,7 +21,10 @@ __all__ = ["Batch", "Network", "Objective", "Tilted", "network"]
 
 
 class Objective(Protocol):
-    """The loss on a mini-batch of B examples, which can be evaluated at any parameters `p` (rows, d)."""
+    """The loss on a mini-batch of B examples, which can be evaluated at any parameters `p` (rows, d).
+
+    `ObjectiveTraits` lists what an objective may declare besides.
+    """
 
     @property
     def x(self) -> Tensor:
@@ -68,6 +73,17 @@ class Objective(Protocol):
 
     def in_step(self, during: Pass) -> Objective:
         """Return the objective in a step, for a module that draws random numbers or changes its buffers."""
+
+
+@dataclass(frozen=True)
+class ObjectiveTraits:
+    """The optional attributes of an objective, with their defaults.
+
+    Args:
+        size: B, the examples of a row. By default it is the last axis of the labels, which fits classes alone.
+    """
+
+    size: int | None = None
 
 
 @dataclass(frozen=True)
@@ -128,10 +144,10 @@ class Batch:
 
     def at_worst(self, p: Params, rho: float) -> tuple[Tensor, Params] | None:
         """Return the result of `at_worst` for one example a row, if the kernels have a closed form."""
-        of_one = getattr(self.network.kernels, "at_worst", None)
-        if of_one is None or self.shared or self.y.shape[1] > 1:
+        kernels = self.network.kernels
+        if not isinstance(kernels, TwoLayerByHand) or self.shared or self.y.shape[1] > 1:
             return None
-        loss, grads = of_one(p, self.x, self.y, rho)
+        loss, grads = kernels.at_worst(p, self.x, self.y, rho)
         return loss, p.like(grads)
 
     def joint(self) -> Batch:
@@ -177,8 +193,8 @@ class Batch:
 
 
 def batch_size_of(objective: Objective) -> int:
-    """Return B, the examples of a row. An objective whose labels have further axes says it by `size`."""
-    return getattr(objective, "size", None) or objective.y.shape[-1]
+    """Return B, the examples of a row."""
+    return declared(ObjectiveTraits, objective).size or objective.y.shape[-1]
 
 
 def _in_all(counts: Callable[[str], Tensor], of: str) -> Tensor:

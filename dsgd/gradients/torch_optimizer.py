@@ -11,12 +11,14 @@ import torch
 from torch import nn
 from torch.optim import Optimizer
 
+from dsgd.declarations import declared
 from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import When
 from dsgd.errors import InputError
 from dsgd.gradients import Gradient
+from dsgd.gradients.gradient import GradientTraits
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -87,7 +89,7 @@ class Wrapped(Optimizer):
             raise InputError(
                 "got LBFGS, which asks for the loss itself between its own steps; expected another optimizer"
             )
-        if getattr(gradient, "follows_lr", False) and not lr_max > 0:
+        if declared(GradientTraits, gradient).follows_lr and not lr_max > 0:
             raise InputError(
                 "got no learning rates, which this method follows; expected the greatest and the last, lr_max and "
                 "lr_last"

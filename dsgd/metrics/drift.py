@@ -19,6 +19,7 @@ import topologies
 from dsgd.data.drift import DRIFTS
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
 from dsgd.data.stream import Session, Stream
+from dsgd.ensemble.kernels.module_copies import embeds_tokens
 from dsgd.errors import InputError, bad_value, check_least
 from dsgd.gradients.gradient import check_choice
 from dsgd.gradients.rsgs import Rsgs
@@ -127,7 +128,7 @@ class Drift:
             raise InputError(
                 "got data without new classes in the test examples; expected some, such as task emerging_classes"
             )
-        if hasattr(module, "embedding_width"):
+        if embeds_tokens(module):
             raise InputError(
                 "got tokens, which drift cannot shift little by little; expected inputs that are numbers: leave "
                 "drift out"

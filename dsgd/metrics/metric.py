@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Protocol
@@ -16,9 +16,9 @@ from dsgd.metrics.peers import ALONE, Peers
 from dsgd.metrics.step_rule import StepRule
 
 if TYPE_CHECKING:
-    from torch import Tensor
+    from torch import Tensor, nn
 
-    from dsgd.data.examples import Labels
+    from dsgd.data.examples import DataSet, Labels
 
 RECALIBRATION = 10_000  # training examples at most, in one pass
 
@@ -152,16 +152,36 @@ class Metric(Protocol):
     """A metric: a frozen dataclass that maps a snapshot to named values.
 
     `every` is the number of steps between two measurements: None is the run's `measure_every`, 0 the end of the run
-    only. A metric that does not fit all data and models has a method `check(data, module)`, which raises ValueError
-    before the run starts. The class attribute `apart` names the parameters that are part of its column names: two
-    metrics of a kind in a run must differ in them. With the class attribute `by_workers`, every worker calls the metric
-    on its own replicas, and `snapshot.peers` joins their numbers. Else the first worker gets all replicas.
+    only. `MetricTraits` lists what a metric may declare besides.
     """
 
     @property
     def every(self) -> int | None: ...
     def __call__(self, snapshot: Snapshot) -> Values:
         """Return the values by column name: numbers, lists of numbers, strings or None."""
+
+
+@dataclass(frozen=True)
+class MetricTraits:
+    """The optional attributes of a metric, with their defaults.
+
+    With the class attribute `by_workers = True`, every worker calls the metric on its own replicas, and
+    `snapshot.peers` joins their numbers. Else the first worker gets all replicas. Unlike the attributes below it is not
+    inherited, since a subclass may read all replicas.
+
+    Args:
+        check: A method `(data, module)` that raises ValueError if the metric does not fit them, before the run starts.
+        apart: The parameters that are part of its column names. Two metrics of a kind in a run must differ in them.
+        reads_gauges: The metric needs `Snapshot.gauges`.
+        reads_scales: The metric needs `Snapshot.scales`.
+        reads_rule: The metric needs `Snapshot.rule`.
+    """
+
+    check: Callable[[DataSet, nn.Module], None] | None = None
+    apart: tuple[str, ...] = ()
+    reads_gauges: bool = False
+    reads_scales: bool = False
+    reads_rule: bool = False
 
 
 def check_every(every: int | None) -> None:

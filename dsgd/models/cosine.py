@@ -9,9 +9,10 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+from dsgd.declarations import declared
 from dsgd.errors import KnobError, bad_value
 from dsgd.models.mlp import Mlp
-from dsgd.models.model import Model
+from dsgd.models.model import Model, ModelTraits
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,12 +40,12 @@ class Cosine:
     @property
     def reads_tokens(self) -> bool:
         """Return True if the features read tokens."""
-        return getattr(self.features, "reads_tokens", True)
+        return declared(ModelTraits, self.features).reads_tokens
 
     @property
     def least_batch_size(self) -> int:
         """Return the smallest mini-batch that the features need."""
-        return getattr(self.features, "least_batch_size", 1)
+        return declared(ModelTraits, self.features).least_batch_size
 
     @property
     def smooth(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
@@ -16,9 +17,7 @@ class Model(Protocol):
     `dsgd.ensemble.kernels.simplified_batch_norm` normalises by all training inputs. A torch module of your own needs
     none of this: pass it to `dsgd.Run`.
 
-    A model whose output is itself the loss has a class attribute `criterion = "output"`. A module that embeds tokens
-    has `embedding_width` (`Network.noise_shape`). A model that cannot read tokens (`DataSet.tokens`) may set
-    `reads_tokens = False`.
+    `ModelTraits` and `StartTraits` list what a model may declare besides, `ModuleTraits` what its module may.
     """
 
     @property
@@ -36,3 +35,33 @@ class Model(Protocol):
             classes: The number of outputs, the `outputs` of a `DataSet`.
         """
         ...
+
+
+@dataclass(frozen=True)
+class ModelTraits:
+    """The optional attributes of a model, with their defaults.
+
+    Args:
+        criterion: "output" for a model whose output is itself the loss.
+        reads_tokens: False for a model that would take tokens (`DataSet.tokens`) for numbers.
+        least_batch_size: The smallest mini-batch that the model can use; 2 with batch normalisation.
+    """
+
+    criterion: str | None = None
+    reads_tokens: bool = True
+    least_batch_size: int = 1
+
+
+@dataclass(frozen=True)
+class StartTraits:
+    """The optional attributes of a model that comes with its weights, so that replicas cannot draw their own.
+
+    Only a run with `starts="own"` reads them, because a property of such a name may load or build a whole model.
+
+    Args:
+        weights: The path of the initial weights.
+        module: The module, with the weights that it has.
+    """
+
+    weights: str | None = None
+    module: nn.Module | None = None

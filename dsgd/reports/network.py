@@ -52,7 +52,9 @@ def network(schedule: Schedule, of_replicas: Mapping[str, OverTime]) -> Network:
 
     Raise ValueError if the graph or its weights are invalid, for example because their file has changed.
     """
-    inner = getattr(schedule, "inner", schedule)
+    from topologies import Periodic, PostLocal
+
+    inner = schedule.inner if isinstance(schedule, Periodic | PostLocal) else schedule
     if inner.n > MOST_NODES:
         return Network(notes=[f"The network of {inner.n} replicas is not drawn: at most {MOST_NODES} can be."])
     fitting = {name: over for name, over in of_replicas.items() if all(len(one) == inner.n for one in over.values())}
@@ -62,7 +64,9 @@ def network(schedule: Schedule, of_replicas: Mapping[str, OverTime]) -> Network:
 
 
 def _graphs(schedule: Any, of_replicas: Mapping[str, OverTime]) -> tuple[list[Figure], list[str]]:
-    topology = getattr(schedule, "topology", None)
+    from topologies.schedules import topology_of
+
+    topology = topology_of(schedule)
     edges = topology.edge_count() if topology else schedule.n * (schedule.period or 1)
     if edges > MOST_EDGES:
         return [], [f"The graph's {edges} edges are not drawn: at most {MOST_EDGES} are told apart."]
@@ -125,8 +129,9 @@ def _fixed(schedule: Any) -> tuple[AnyMatrix, str] | None:
 
 def _facts(schedule: Any) -> list[Table]:
     from topologies import facts
+    from topologies.schedules import topology_of
 
-    topology = getattr(schedule, "topology", None)
+    topology = topology_of(schedule)
     if topology is None:
         return []
     known = facts(topology)

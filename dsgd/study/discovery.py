@@ -10,7 +10,7 @@ import ast
 import hashlib
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, is_dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, cast
@@ -57,9 +57,8 @@ class Report:
 class Study(Protocol):
     """A study: a Python module with these contents.
 
-    Its settings are frozen dataclasses with at least `seeds` and `seed`. Optional are `accepts_divergence = True`, if
-    the report can handle diverged runs, and `runs_after(settings, results)`, if further runs depend on the results of
-    the first ones.
+    Its settings are frozen dataclasses with at least `seeds` and `seed`. `StudyTraits` lists what the module may
+    declare besides, `SettingsTraits` what its settings may.
     """
 
     __name__: str
@@ -71,6 +70,32 @@ class Study(Protocol):
 
     def report(self, settings: Any, histories: Histories) -> Report:
         """Return the report on the finished runs."""
+
+
+@dataclass(frozen=True)
+class StudyTraits:
+    """The optional contents of a study's module, with their defaults.
+
+    Args:
+        accepts_divergence: The report can handle diverged runs, so they count as finished.
+        runs_after: A function `(settings, results)` that returns further runs, which depend on the first ones' results.
+        __file__: The study's file, beside which its pilot is looked for. Python sets it.
+    """
+
+    accepts_divergence: bool = False
+    runs_after: Callable[[Any, Histories], dict[str, Run]] | None = None
+    __file__: str | None = None
+
+
+@dataclass(frozen=True)
+class SettingsTraits:
+    """The optional fields of a study's settings, with their defaults.
+
+    Args:
+        looks: With 2 the seeds are doubled once if a verdict is inconclusive; with 1 they are not.
+    """
+
+    looks: int = 2
 
 
 def find_study(name_or_path: str) -> Study:

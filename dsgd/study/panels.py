@@ -68,7 +68,9 @@ def _over_setting(results: Results, column: str, x: str) -> Panel:
         means = [
             t_interval([y for y in found if y is not None]) if found and None not in found else None for found in ends
         ]
-        y, lo, hi = ([getattr(mean, part, None) for mean in means] for part in ("estimate", "lo", "hi"))
+        y, lo, hi = (
+            [None if mean is None else getattr(mean, part) for mean in means] for part in ("estimate", "lo", "hi")
+        )
         series.append(Series(name, [at for at, _ in order], y, lo, hi))
     wide = "x" * (not named and min(numbers) > 0 and max(numbers) >= 10 * min(numbers))
     ticks = [str(value) for value in values] if named else sorted(numbers) if len(values) <= MOST_TICKS else []

@@ -5,9 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from dsgd.declarations import declared
 from dsgd.errors import InputError
 from dsgd.storage.files import json_in
-from dsgd.study.discovery import study_name
+from dsgd.study.discovery import StudyTraits, study_name
 
 if TYPE_CHECKING:
     from dsgd.study.discovery import Study
@@ -19,7 +20,7 @@ def pilot_notes(study: Study, command: str) -> list[str]:
     Raises:
         ValueError: The file is damaged.
     """
-    file = Path(getattr(study, "__file__", None) or "").parent / "pilots" / f"{study_name(study)}.json"
+    file = Path(declared(StudyTraits, study).__file__ or "").parent / "pilots" / f"{study_name(study)}.json"
     if not file.is_file():
         return []
     pilot = json_in(file)

@@ -23,6 +23,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.declarations import declared
 from dsgd.errors import InputError, bad_value
 from dsgd.reports.figures import FOLDER, Figure, file_names, standalone
 from dsgd.statistics import Claim, Judged, judge
@@ -32,7 +33,9 @@ from dsgd.storage.locks import locked
 from dsgd.study import portable
 from dsgd.study.discovery import (
     Report,
+    SettingsTraits,
     Study,
+    StudyTraits,
     find_study,
     list_studies,
     settings_of,
@@ -114,7 +117,7 @@ def conduct(
         raise bad_value("seeds", settings.seeds, "at least 1")
     folder = Path(out) if out is not None else study_folder(study, preset, seed, words)
     _refuse_foreign(folder, study)
-    accepts = getattr(study, "accepts_divergence", False)
+    accepts = declared(StudyTraits, study).accepts_divergence
     kept = KeptRuns(folder, backend or LocalBackend(), tuple(observers), progress, key or _key, workers, accepts)
     asked = Asked(study, preset, settings, tuple(words), began, tuple(where), told=bool(words) or not changes)
     with locked(folder):
@@ -132,7 +135,7 @@ def _in_two_looks(asked: Asked, kept: KeptRuns, tell: Callable[[str], None]) -> 
     Settings with `looks` = 1 have one round.
     """
     summary = _answer(asked, kept)
-    if getattr(asked.settings, "looks", 2) < 2:
+    if declared(SettingsTraits, asked.settings).looks < 2:
         return summary
     if open_claims := [claim["name"] for claim in summary["claims"] if claim["verdict"] == "inconclusive"]:
         tell(f"inconclusive: {', '.join(open_claims)}; the seeds are doubled, once")
@@ -163,7 +166,7 @@ class Asked:
 def _answer(asked: Asked, kept: KeptRuns) -> dict[str, Any]:
     """Train the missing runs, write the report on all of them, and return the summary."""
     folders, trained = _trained(asked, asked.study.runs(asked.settings), kept)
-    if after := getattr(asked.study, "runs_after", None):
+    if after := declared(StudyTraits, asked.study).runs_after:
         with _making(asked.study, "further runs"):
             further = after(asked.settings, _histories(folders))
             if same := further.keys() & folders.keys():
@@ -261,7 +264,7 @@ def _cost(folders: set[Path]) -> dict[str, Any]:
 
 def _command(asked: Asked) -> str:
     """Return the command that repeats the study; files are given by name, without their folders."""
-    path = Path(getattr(asked.study, "__file__", None) or study_name(asked.study))
+    path = Path(declared(StudyTraits, asked.study).__file__ or study_name(asked.study))
     own = path.suffix != ".py" or study_files().get(path.stem) == path
     named = path.stem if own else path.name
     return _line(asked, named, [FOLDERS.sub("", word) for word in (*asked.words, *plugins.named())])
@@ -303,7 +306,7 @@ def _refuse_foreign(folder: Path, study: Study) -> None:
 
 
 def _stem(study: Study) -> str:
-    return Path(getattr(study, "__file__", None) or study_name(study)).stem
+    return Path(declared(StudyTraits, study).__file__ or study_name(study)).stem
 
 
 def _mark(folder: Path, asked: Asked) -> None:

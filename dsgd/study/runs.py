@@ -15,6 +15,7 @@ from pathlib import Path
 from threading import Thread
 from typing import TYPE_CHECKING
 
+from dsgd.declarations import declared
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import UserError
 from dsgd.storage import run_folder
@@ -24,7 +25,7 @@ from dsgd.training.provenance import plugins
 if TYPE_CHECKING:
     from multiprocessing.queues import SimpleQueue
 
-    from dsgd.backends import Backend
+    from dsgd.backends import Backend, BackendTraits
     from dsgd.training.engine.loop import Observer, Result
     from dsgd.training.run import Run
 
@@ -74,7 +75,7 @@ class KeptRuns:
         workers = min(self.workers, len(missing) // self.runs_a_worker)
         if missing and self.workers > 1 and (gpus := _gpus(self.backend)):
             workers = max(workers, min(self.workers, len(gpus), len(self._parts(missing))))
-        if getattr(self.backend, "spreads", False):
+        if _traits(self.backend).spreads:
             outcomes = self._spread(missing)
         else:
             outcomes = self._side_by_side(missing, workers) if workers > 1 else self._in_turn(missing)
@@ -126,8 +127,9 @@ class KeptRuns:
         parts = self._parts(missing)
         if not parts:
             return
-        spread = self.backend.spread([[run for _, run, _ in part] for part in parts])  # type: ignore[attr-defined]
-        for place, recordings in spread:
+        spread = _traits(self.backend).spread
+        assert spread is not None, "a backend that `spreads` has `spread`"
+        for place, recordings in spread([[run for _, run, _ in part] for part in parts]):
             outcomes: Outcomes = []
             for (label, run, path), recorded in zip(parts[place], recordings, strict=True):
                 folder = _folder_of(run, path, self.backend, recorded.environment)
@@ -139,7 +141,8 @@ class KeptRuns:
         """Group the runs that are trained together."""
         items = [(label, *run_and_folder) for label, run_and_folder in missing.items()]
         runs = [run for _, run, _ in items]
-        groups = self.backend.packs(runs) if hasattr(self.backend, "packs") else [[i] for i in range(len(runs))]
+        packs = _traits(self.backend).packs
+        groups = packs(runs) if packs else [[i] for i in range(len(runs))]
         return [[items[i] for i in part] for part in groups]
 
 
@@ -175,7 +178,7 @@ def _folder_of(
     """Create a new folder in place of an old one; `computed_on` describes the machine if it is not this one."""
     if folder.exists():
         shutil.rmtree(folder)
-    device = getattr(backend, "device", "auto")
+    device = _traits(backend).device
     config, files = run.describe() | plugins.recorded(), run.files()
     return run_folder.RunFolder.create(folder, config, device=device, computed_on=computed_on, files=files)
 
@@ -186,8 +189,9 @@ def _outcomes(
     """Return each run's result, or the error with which it ended. Raise OSError if `folder` cannot be written."""
     try:
         if len(runs) > 1:
-            found: Sequence[Result | Exception] = backend.train_pack(runs, observers)  # type: ignore[attr-defined]
-            return found
+            train_pack = _traits(backend).train_pack
+            assert train_pack is not None, "a backend with `packs` has `train_pack`"
+            return train_pack(runs, observers)
         return [backend.train(runs[0], observers[0])]
     except Exception as error:
         if is_unwritten(error, folder):
@@ -210,6 +214,12 @@ def default_workers(backend: Backend) -> int:
     from dsgd.backends.local import LocalBackend
 
     return (len(_gpus(backend)) or usable_cores()) if isinstance(backend, LocalBackend) else 1
+
+
+def _traits(backend: Backend) -> BackendTraits:
+    from dsgd.backends import BackendTraits  # late, so that a study's report is read without scipy and networkx
+
+    return declared(BackendTraits, backend)
 
 
 def _gpus(backend: Backend) -> list[int]:

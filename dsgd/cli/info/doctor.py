@@ -10,8 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from dsgd import __version__
+from dsgd.backends import BackendTraits
 from dsgd.backends.devices import driver, gpus_of, has_nccl, unused_gpu
 from dsgd.cli.output import say
+from dsgd.declarations import declared
 from dsgd.storage.files import writable
 from dsgd.storage.run_folder import machine
 from dsgd.training.task import TASKS
@@ -56,7 +58,8 @@ def warn_of_torch() -> None:
 
 def warn_of_gpu(backend: object) -> None:
     """Warn if a backend on this machine falls back to the CPU beside a GPU."""
-    if hasattr(backend, "torch_device") and getattr(backend, "device", "") == "auto" and (warning := unused_gpu()):
+    traits = declared(BackendTraits, backend)
+    if traits.torch_device and traits.device == "auto" and (warning := unused_gpu()):
         say(f"warning: {warning}")
 
 

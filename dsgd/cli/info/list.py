@@ -9,6 +9,8 @@ from inspect import Parameter, getdoc, signature
 from typing import TYPE_CHECKING, Any
 
 from dsgd.backends import BACKENDS
+from dsgd.declarations import declared
+from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics.landscape import KINDS as PLANES
 from dsgd.training.settings.registry import KINDS, PARTS, TWINS
 
@@ -58,7 +60,7 @@ def _entry(name: str, part: Any, hidden: tuple[str, ...]) -> Entry:
     required = tuple(knob for knob, default in knobs.items() if default in (MISSING, Parameter.empty))
     summary = (getdoc(part) or "").partition("\n")[0]
     plain = {knob: _plain(value) for knob, value in knobs.items() if knob not in required}
-    cost = getattr(part, "cost", "")
+    cost = declared(GradientTraits, part).cost
     known = getattr(part, "facts", None)
     paper = known.paper if known else paper_of(part) if cost else ""
     return Entry(name, summary, plain, required, paper, cost, known.in_words() if known else ())

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from dsgd.backends import BackendTraits
 from dsgd.backends.devices import gpus_of
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.cli import output
@@ -17,6 +18,7 @@ from dsgd.cli.plugins import refuse_changes
 from dsgd.cli.train.resume import config_of, finished
 from dsgd.config import ConfigError
 from dsgd.config.checks import check_backend, check_memory, check_model
+from dsgd.declarations import declared
 from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
 from dsgd.recording.resumed import resume
 from dsgd.recording.signals import status_of
@@ -76,7 +78,7 @@ def go_on(
 def on_all_gpus(config: Config) -> Config:
     """Return the configuration with a process for each GPU, if there are several and it names no backend."""
     check_backend(config.backend)
-    device = getattr(config.backend, "device", "cpu")
+    device = declared(BackendTraits, config.backend).device
     if config.names_backend or (count := min(config.run.n, len(gpus_of(device)))) < 2:
         return config
     output.say(f"the run takes {count} GPUs, with a process for each; backend=local keeps it on one")

@@ -9,11 +9,12 @@ from functools import cached_property, partial
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol
 
+from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import AS_IT_IS, Call
 from dsgd.ensemble.kernels.arithmetic import PLAIN, Arithmetic
 from dsgd.ensemble.kernels.criteria import Criterion, Targets, has_hits, hits_of, losses_of
 from dsgd.ensemble.kernels.draws import Pass
-from dsgd.ensemble.kernels.module_copies import copied
+from dsgd.ensemble.kernels.module_copies import ModuleTraits, copied, embeds_tokens
 from dsgd.ensemble.params import Layout, Params
 from dsgd.errors import InputError
 
@@ -144,18 +145,15 @@ class Network:
         return replace(self, module=copied(self.module).double(), free=queues())
 
     def noise_shape(self, shape: tuple[int, ...]) -> tuple[int, ...]:
-        """Return the shape of the noise for one input of `shape`: the same, or that of its tokens' embeddings.
-
-        A module that embeds tokens has the attribute `embedding_width`, and accepts noise after each token.
-        """
-        width = getattr(self.module, "embedding_width", None)
+        """Return the shape of the noise for one input of `shape`: the same, or that of its tokens' embeddings."""
+        width = declared(ModuleTraits, self.module).embedding_width
         return shape if width is None else (*shape, width)
 
     def noised(self, x: Tensor, noise: Tensor) -> Tensor:
         """Add noise (rows, B, *noise_shape) to the inputs, or to their embeddings."""
         import torch
 
-        if not hasattr(self.module, "embedding_width"):
+        if not embeds_tokens(self.module):
             return x + noise
         return torch.cat([x.unsqueeze(-1).expand(*noise.shape[:-1], 1), noise], dim=-1)
 
@@ -186,9 +184,7 @@ class Kernels(Protocol):
     """Losses and gradients at rows `p` (rows, d) on x (rows, B, ...), y (rows, B), or with `shared` x (B, ...), y (B,).
 
     `logits` are (rows, B, classes). `loss_and_grad` returns the mean of the B losses, shape (rows,), or their sum with
-    `weights` (rows, B), and its gradient (rows, d), a new tensor. Rows do not affect each other. Some kernels have
-    `at_worst(p, x, y, rho)` for one example a row, B = 1: the loss at p, and the gradient at p + rho g / |g|, g the
-    gradient at p.
+    `weights` (rows, B), and its gradient (rows, d), a new tensor. Rows do not affect each other.
     """
 
     def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor: ...

@@ -7,7 +7,10 @@ With a label for each of T positions, outputs are (..., B, T, classes) and label
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
+
+from dsgd.declarations import declared
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -16,6 +19,20 @@ Criterion = Callable[["Tensor", "Tensor"], "Tensor"]
 Targets = Literal["classes", "soft", "numbers", "positions"]
 
 IGNORED = -100  # the label of a position that does not count, as in torch
+
+
+@dataclass(frozen=True)
+class LossTraits:
+    """The optional attributes of a loss, with their defaults.
+
+    Args:
+        smooth: False for a loss that is not C^4 in the outputs.
+        capturable: A CUDA graph can stand for the loss: it reads no number of Python's that changes over the run. By
+            default that holds for the losses of torch and dsgd.
+    """
+
+    smooth: bool = True
+    capturable: bool | None = None
 
 
 def cross_entropy(outputs: Tensor, y: Tensor, smoothing: float = 0.0) -> Tensor:
@@ -63,8 +80,12 @@ def is_fixed(criterion: str | Criterion) -> bool:
 
     Any other may read Python's numbers, such as a weight that changes over the run.
     """
+    if isinstance(criterion, str):
+        return True
+    if (promised := declared(LossTraits, criterion).capturable) is not None:
+        return promised
     home = getattr(getattr(criterion, "func", criterion), "__module__", None) or ""
-    return isinstance(criterion, str) or getattr(criterion, "capturable", home.startswith(("dsgd.", "torch.")))
+    return home.startswith(("dsgd.", "torch."))
 
 
 def has_hits(criterion: str | Criterion, targets: Targets) -> bool:

@@ -1,16 +1,41 @@
-"""Copies of torch modules, and the hooks that a copy or a quick kernel would leave out."""
+"""Copies of torch modules, what a module declares, and the hooks that a copy or a quick kernel would leave out."""
 
 from __future__ import annotations
 
 from copy import deepcopy
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from dsgd.declarations import declared
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
     from torch import nn
 
 OF_LAYERS = ("_forward_hooks", "_forward_pre_hooks", "_backward_hooks", "_backward_pre_hooks")
+
+
+@dataclass(frozen=True)
+class ModuleTraits:
+    """The optional attributes of a torch module, with their defaults.
+
+    Args:
+        embedding_width: The width of the embeddings, in a module that reads tokens as they are stored. It accepts noise
+            of this width after each token (`Network.noise_shape`).
+        capturable: A CUDA graph can stand for the module, although it repeats none of its Python. By default that holds
+            for a module made of the layers of torch and dsgd.
+        channels_last: A GPU gets the filters with channels last. By default that holds for a module made of the layers
+            of torch and dsgd, without group norms.
+    """
+
+    embedding_width: int | None = None
+    capturable: bool | None = None
+    channels_last: bool | None = None
+
+
+def embeds_tokens(module: object) -> bool:
+    """True if the module reads tokens as they are stored, as dsgd's language models do."""
+    return declared(ModuleTraits, module).embedding_width is not None
 
 
 def copied(module: nn.Module) -> nn.Module:
@@ -43,7 +68,8 @@ def is_capturable(module: nn.Module) -> bool:
 
     That holds for the layers of torch and dsgd. A module with others can promise it by `capturable = True`.
     """
-    return getattr(module, "capturable", _is_standard(module))
+    promised = declared(ModuleTraits, module).capturable
+    return _is_standard(module) if promised is None else promised
 
 
 def prefers_channels_last(module: nn.Module) -> bool:
@@ -51,8 +77,10 @@ def prefers_channels_last(module: nn.Module) -> bool:
 
     Group norms would transpose again, and a user's `view` would fail: such a module decides by `channels_last`.
     """
+    if (chosen := declared(ModuleTraits, module).channels_last) is not None:
+        return chosen
     groups = any(type(layer).__name__ in ("GroupNorm", "EvoNorm") for layer in module.modules())
-    return getattr(module, "channels_last", _is_standard(module) and not groups)
+    return _is_standard(module) and not groups
 
 
 def _is_standard(module: nn.Module) -> bool:

@@ -98,6 +98,7 @@ class TwoLayerByHand:
         return (error.square() * weights).sum(dim=1), grads.matrix
 
     def at_worst(self, p: Params, x: Tensor, y: Tensor, rho: float) -> tuple[Tensor, Tensor]:
+        """Return the loss at p and the gradient at p + rho g / |g|, g the gradient at p, for one example a row."""
         x = x.flatten(2)
         lengths = _square(x).unsqueeze(2) + (self.layers.bias is not None)
         hidden, head, target = self._hidden(p, x), self._head(p), signs(y, p.matrix)

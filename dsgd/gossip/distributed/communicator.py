@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
+from dsgd.declarations import declared
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.transfers import column_blocks, to_device, to_host
 from dsgd.gossip.distributed.exchange import Blocks, Exchange, exchange
@@ -38,8 +39,8 @@ class Transport(Protocol):
     waits for it. For a buffer sent to a mate, that wait lasts until the mate has started the exchange too.
 
     `total(tensor)` replaces the tensor by its sum over all workers, identical in each to the last bit. All methods
-    raise PeerLost if a peer does not answer in time. `await_leader()` waits for the first worker without limit, and
-    the optional `await_all()` for all.
+    raise PeerLost if a peer does not answer in time. `await_leader()` waits for the first worker without limit.
+    `TransportTraits` lists what a transport may declare besides.
     """
 
     @property
@@ -55,6 +56,17 @@ class Transport(Protocol):
     ) -> tuple[dict[int, Wait], dict[int, Wait]]: ...
     def total(self, tensor: Tensor) -> None: ...
     def await_leader(self) -> None: ...
+
+
+@dataclass(frozen=True)
+class TransportTraits:
+    """The optional methods of a transport.
+
+    Args:
+        await_all: A method that waits for all workers without limit.
+    """
+
+    await_all: Callable[[], None] | None = None
 
 
 class Distributed:
@@ -116,8 +128,8 @@ class Distributed:
 
     def await_all(self) -> None:
         """Wait for all workers without limit, if the transport can: their shares of a measurement may differ."""
-        if hasattr(self.transport, "await_all"):
-            self.transport.await_all()
+        if await_all := declared(TransportTraits, self.transport).await_all:
+            await_all()
 
     def await_leader(self) -> None:
         self.transport.await_leader()

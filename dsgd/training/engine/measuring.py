@@ -7,15 +7,17 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dsgd.data.partition import Indices
+from dsgd.declarations import declared
 from dsgd.ensemble.params import finite
 from dsgd.ensemble.state import STATISTICS
-from dsgd.gossip import Distributed
+from dsgd.gossip import Distributed, Quarantine
 from dsgd.metrics import Snapshot
+from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.peers import Peers
 from dsgd.training.engine.gathering import collected
 from dsgd.training.engine.linear_stability import step_rule
 from dsgd.training.engine.step import World
-from dsgd.training.run import Run
+from dsgd.training.recipe.optimizers import OptimizerTraits
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -25,7 +27,8 @@ if TYPE_CHECKING:
 
 def own_snapshot(simulation: Simulation, world: World, counted: Sequence[int]) -> Snapshot | None:
     """Return the replicas of this worker with its peers; None if there are none."""
-    communicator = getattr(simulation.communicator, "inner", simulation.communicator)
+    outer = simulation.communicator
+    communicator = outer.inner if isinstance(outer, Quarantine) else outer
     if simulation.holds_all or not isinstance(communicator, Distributed):
         return None
     return replace(_snapshot(simulation, world, communicator.rows), peers=Peers(communicator, tuple(counted)))
@@ -45,17 +48,19 @@ def whole_snapshot(simulation: Simulation, world: World) -> Snapshot | None:
         return of_all(tensor) if counts is None else of_all(tensor)[counts]
 
     params = state.params.like(counted(state.params.matrix))
-    noted = state.memory.get("gauges", {}) if _asked(run, "reads_gauges") else {}
+    metrics = [declared(MetricTraits, metric) for metric in run.metrics]
+    noted = state.memory.get("gauges", {}) if any(metric.reads_gauges for metric in metrics) else {}
     gauges = {name: counted(gauge) for name, gauge in noted.items()}
     statistics = counted(state.buffers[STATISTICS]) if state.buffers else None
     scales = {}
-    if world.step and _asked(run, "reads_scales") and (scale := getattr(run.optimizer, "divisor", None)):
+    scaled = world.step and any(metric.reads_scales for metric in metrics)
+    if scaled and (scale := declared(OptimizerTraits, run.optimizer).divisor):
         scales = {name: scale(twin.memory["optimizer"])[0] for name, twin in world.twins.items()}
         scales[""] = counted(scale(state.memory["optimizer"])).mean(dim=0)
     if not communicator.leads:
         return None
     snapshot = _snapshot(simulation, world, range(run.n) if counts is None else counts.nonzero().flatten().tolist())
-    rule = step_rule(run, world.step) if _asked(run, "reads_rule") else None
+    rule = step_rule(run, world.step) if any(metric.reads_rule for metric in metrics) else None
     return replace(snapshot, params=params, gauges=gauges, statistics=statistics, rule=rule, scales=scales)
 
 
@@ -83,8 +88,3 @@ def _snapshot(simulation: Simulation, world: World, replicas: Sequence[int]) -> 
         recalibrate=run.running_statistics == "recalibrate",
         test_shards=on_device(simulation.test_shards),
     )
-
-
-def _asked(run: Run, what: str) -> bool:
-    """True if a metric of the run needs it."""
-    return any(getattr(metric, what, False) for metric in run.metrics)

@@ -1,12 +1,9 @@
-"""Learning rate schedules: constant, multistep and cosine, with linear warm-up.
-
-A schedule that does not fit every number of steps has a method `check(steps)`, which `Run` calls. A schedule may have
-`peak(steps)`, the step with the largest learning rate; otherwise all steps are searched.
-"""
+"""Learning rate schedules: constant, multistep and cosine, with linear warm-up."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Protocol
@@ -16,10 +13,26 @@ from dsgd.training.recipe.torch_scheduler import TorchScheduler
 
 
 class LearningRate(Protocol):
-    """A learning rate schedule: a frozen dataclass whose fields are its parameters."""
+    """A learning rate schedule: a frozen dataclass whose fields are its parameters.
+
+    `LearningRateTraits` lists what a schedule may declare besides.
+    """
 
     def at(self, step: int, steps: int) -> float:
         """Return the learning rate at `step`, from 0 on, of a run with `steps` steps."""
+
+
+@dataclass(frozen=True)
+class LearningRateTraits:
+    """The optional methods of a learning rate schedule.
+
+    Args:
+        check: A method `(steps)` that raises ValueError if the schedule does not fit so many steps. `Run` calls it.
+        peak: A method `(steps)` that returns the step with the largest learning rate; without it all are searched.
+    """
+
+    check: Callable[[int], None] | None = None
+    peak: Callable[[int], int] | None = None
 
 
 def _positive(lr: float) -> None:

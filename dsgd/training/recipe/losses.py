@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 class OwnLoss(Protocol):
     """A loss of your own: a frozen dataclass whose fields are its parameters.
 
-    Its operations must work with torch's autograd and vmap. A class attribute `smooth = False` says that it is not C^4.
+    Its operations must work with torch's autograd and vmap. `LossTraits` lists what a loss may declare besides.
     Soft labels, also those of mixup, and numbers to regress have the shape of the outputs.
     """
 
@@ -103,7 +103,7 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
 
     if isinstance(loss, OfTask):
         return
-    name = getattr(loss, "of", type(loss).__name__)
+    name = loss.of if isinstance(loss, TorchLoss) else type(loss).__name__
     if data.criterion == "output":
         raise bad_value("loss", name, "none: the model's output is itself the loss")
     of_classes = isinstance(loss, LabelSmoothing) or (isinstance(loss, TorchLoss) and name in OF_CLASSES)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
@@ -30,7 +31,7 @@ STARTS_KEPT = 64  # a study's runs with the same seed share their initial weight
 class Pretraining(Protocol):
     """The initial weights of a run: a frozen dataclass whose fields are its parameters.
 
-    One that does not fit all data has a method `check(data)`, which raises ValueError before the run starts.
+    `PretrainingTraits` lists what it may declare besides.
     """
 
     def start(self, model: Model, data: DataSet, seed: int, *whose: Key) -> nn.Module:
@@ -42,6 +43,17 @@ class Pretraining(Protocol):
             seed: The run's seed.
             whose: Empty for weights that all replicas share, else the replica's number.
         """
+
+
+@dataclass(frozen=True)
+class PretrainingTraits:
+    """The optional methods of a pre-training.
+
+    Args:
+        check: A method `(data)` that raises ValueError for a data set that does not fit, before the run starts.
+    """
+
+    check: Callable[[DataSet], None] | None = None
 
 
 @dataclass(frozen=True)

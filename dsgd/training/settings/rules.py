@@ -8,9 +8,14 @@ from numbers import Integral
 from typing import TYPE_CHECKING, Any
 
 from dsgd.algorithms import ALGORITHMS
+from dsgd.declarations import declared
 from dsgd.errors import KnobError, bad_value, check_least
 from dsgd.gossip.strategies import Once
+from dsgd.gradients.gradient import GradientTraits
+from dsgd.metrics.metric import MetricTraits
+from dsgd.models.model import ModelTraits, StartTraits
 from dsgd.models.own import Own
+from dsgd.training.recipe.learning_rates import LearningRateTraits
 from dsgd.training.recipe.pretraining import Pretrained
 from dsgd.training.settings.registry import PARTS
 from topologies.arguments import about
@@ -40,12 +45,17 @@ class Rule:
 
 
 def _has_batch_norm(run: Run) -> bool:
-    return getattr(run.model, "least_batch_size", 1) > 1
+    return declared(ModelTraits, run.model).least_batch_size > 1
 
 
 def _is_ours(model: object) -> bool:
     """True for a model of which it is known if it has running statistics."""
     return type(model).__module__.startswith("dsgd.") and not isinstance(model, Own)
+
+
+def _comes_with_weights(model: object) -> bool:
+    start = declared(StartTraits, model)
+    return bool(start.weights or start.module)
 
 
 def _is_too_small(run: Run) -> bool:
@@ -56,7 +66,7 @@ def _is_too_small(run: Run) -> bool:
 
 def _splits_too_far(run: Run) -> bool:
     """True if the gradient method takes parts of a mini-batch that batch normalisation cannot normalise."""
-    smallest = getattr(run.gradient, "smallest_part", None)
+    smallest = declared(GradientTraits, run.gradient).smallest_part
     if smallest is None or run.batch_size == FULL or not _has_batch_norm(run):
         return False
     return bool(smallest(run.batch_size) < 2)
@@ -105,9 +115,7 @@ RULES = (
     ),
     Rule(
         "starts",
-        lambda run: (
-            run.starts == "own" and bool(getattr(run.model, "weights", None) or getattr(run.model, "module", None))
-        ),
+        lambda run: run.starts == "own" and _comes_with_weights(run.model),
         "same for a model that comes with weights; or a function that draws new ones",
     ),
     Rule(
@@ -137,7 +145,7 @@ def check_rules(run: Run) -> None:
     _check_columns(run)
     if _is_too_small(run):
         raise bad_value("batch_size", run.batch_size, f"at least {run.least_batch_size}, or {FULL}")
-    if check := getattr(run.learning_rate, "check", None):
+    if check := declared(LearningRateTraits, run.learning_rate).check:
         with about("learning_rate"):
             check(run.steps)
 
@@ -146,7 +154,7 @@ def _check_columns(run: Run) -> None:
     """Raise KnobError for two metrics with the same column names."""
     seen = set()
     for metric in run.metrics:
-        apart = getattr(metric, "apart", ())
+        apart = declared(MetricTraits, metric).apart
         columns = type(metric), *(getattr(metric, knob) for knob in apart)
         if columns in seen:
             mend = f"give them another {' or '.join(apart)} each, or leave one out" if apart else "leave one out"

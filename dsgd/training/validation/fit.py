@@ -6,12 +6,20 @@ from typing import TYPE_CHECKING
 
 import topologies
 from dsgd.data import DataSet, Iid, Sampler, Text, sampler
+from dsgd.data.augmentation import AugmentationTraits
 from dsgd.data.partition import Owned
+from dsgd.declarations import declared
 from dsgd.ensemble.kernels.draws import drawing
+from dsgd.ensemble.kernels.module_copies import embeds_tokens
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError, UserError, bad_value
+from dsgd.gradients.gradient import GradientTraits
+from dsgd.metrics.metric import MetricTraits
+from dsgd.models.model import ModelTraits
 from dsgd.training.recipe.losses import check_loss
+from dsgd.training.recipe.pretraining import PretrainingTraits
 from dsgd.training.run import FULL, PARTS, Run, twin_name
+from dsgd.training.settings.traits import NameTraits
 from dsgd.training.task import module_for, outputs_of
 from topologies.arguments import about
 from topologies.schedules import mixing as mixing
@@ -32,7 +40,8 @@ def check(run: Run) -> tuple[DataSet, Sampler]:
     check_mixing(run)
     with about("task"):
         data = run.task.data.load()
-    if (getattr(run.model, "criterion", None) == "output") != (data.criterion == "output"):
+    model, gradient = declared(ModelTraits, run.model), declared(GradientTraits, run.gradient)
+    if (model.criterion == "output") != (data.criterion == "output"):
         raise bad_value(
             "model",
             _name(run.model),
@@ -40,26 +49,26 @@ def check(run: Run) -> tuple[DataSet, Sampler]:
             if data.criterion == "output"
             else "a model that reads data, or task=no_data and batch_size=full: it is a loss without data",
         )
-    if data.tokens and not getattr(run.model, "reads_tokens", True):
+    if data.tokens and not model.reads_tokens:
         name = _name(run.model)
         raise bad_value("model", name, "gpt, neural_lm or transformer: it would take tokens for numbers")
-    if getattr(run.gradient, "classifies", False) and (data.criterion == "output" or data.outputs != data.classes):
+    if gradient.classifies and (data.criterion == "output" or data.outputs != data.classes):
         raise bad_value(
             "gradient",
             _name(run.gradient),
             f"a method for data without classes: task {_name(run.task.data)} has no labels with an output for each "
             "class",
         )
-    if getattr(run.gradient, "classifies", False) and (data.targets != "classes" or _softens(run)):
+    if gradient.classifies and (data.targets != "classes" or _softens(run)):
         labels = "blended by an augmentation" if _softens(run) else data.targets
         raise bad_value(
             "gradient", _name(run.gradient), f"another: it needs a class an example, and labels are {labels}"
         )
     for k, augmentation in enumerate(run.augment):
-        if fits := getattr(augmentation, "check", None):
+        if fits := declared(AugmentationTraits, augmentation).check:
             with about(f"augment[{k}]"):
                 fits(data)
-    if fits := getattr(run.pretraining, "check", None):
+    if fits := declared(PretrainingTraits, run.pretraining).check:
         with about("pretraining"):
             fits(data)
     found = sampler_of(run, data)
@@ -84,7 +93,7 @@ def sampler_of(run: Run, data: DataSet) -> Sampler:
 
 
 def _softens(run: Run) -> bool:
-    return any(getattr(augmentation, "softens", False) for augmentation in run.augment)
+    return any(declared(AugmentationTraits, augmentation).softens for augmentation in run.augment)
 
 
 def _check_batches(run: Run, batches: Sampler) -> None:
@@ -92,7 +101,8 @@ def _check_batches(run: Run, batches: Sampler) -> None:
     shared = batches.shards is None and batches.batch_size == batches.examples  # one stream for all replicas
     joint = batches.batch_size * (1 if shared else run.n)
     needs = [("the gradient method or the model", run.least_batch_size, batches.batch_size)]
-    needs += [(f"the twin {twin_name(twin)}", getattr(twin, "least_batch_size", 1), joint) for twin in run.twins]
+    for twin in run.twins:
+        needs.append((f"the twin {twin_name(twin)}", declared(GradientTraits, twin).least_batch_size, joint))
     for who, least, there in needs:
         if there < least:
             raise bad_value("batch_size", run.batch_size, f"{least} examples or more, which {who} needs")
@@ -113,7 +123,7 @@ def rehearse(run: Run) -> None:
 def check_fit(run: Run, data: DataSet, module: nn.Module) -> None:
     """Raise ValueError if the model, loss or a metric does not fit the data, or a metric does not fit the model."""
     check_loss(run.loss, data, _softens(run))
-    if hasattr(module, "embedding_width") and not _are_tokens(data):
+    if embeds_tokens(module) and not _are_tokens(data):
         raise bad_value(
             "model",
             _name(run.model),
@@ -121,7 +131,7 @@ def check_fit(run: Run, data: DataSet, module: nn.Module) -> None:
         )
     _check_outputs(run, data, module)
     for k, metric in enumerate(run.metrics):
-        if fits := getattr(metric, "check", None):
+        if fits := declared(MetricTraits, metric).check:
             with about(f"metrics[{k}]"):
                 fits(data, module)
 
@@ -180,4 +190,4 @@ def _are_tokens(data: DataSet) -> bool:
 
 
 def _name(part: object) -> str:
-    return PARTS.get(type(part), getattr(part, "name", type(part).__name__))
+    return PARTS.get(type(part)) or declared(NameTraits, part).name or type(part).__name__

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd._imports import lazy
+from dsgd._version import __version__ as __version__
 
 if TYPE_CHECKING:
     from dsgd.config import load_config as load_config
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
     from dsgd.training.run import Run as Run
     from dsgd.training.settings.registry import register as register
     from dsgd.training.task import Task as Task
-
-__version__ = "0.2.0"
 
 __all__ = [
     "Result",

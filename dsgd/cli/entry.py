@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from dsgd import __version__
+from dsgd._version import __version__
 from dsgd.cli import output
 from dsgd.cli.commands import COMMANDS
 from dsgd.cli.failures import told

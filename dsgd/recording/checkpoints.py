@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
-from dsgd import __version__
+from dsgd._version import __version__
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.state import Memory, State, mapped
 from dsgd.ensemble.transfers import to_host

@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from dsgd import __version__
+from dsgd._version import __version__
 from dsgd.backends import BackendTraits
 from dsgd.backends.devices import driver, gpus_of, has_nccl, unused_gpu
 from dsgd.cli.output import say

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from dsgd.study.histories import History
-    from dsgd.study.results import Results
+    from dsgd.study.keys import Key
 
 WHOSE = {"_mean_model": "", "_replicas_mean": " of replicas", "_replicas_worst": " of the worst replica"}
 REPEATED = ("seed",)  # settings over whose values means are taken
@@ -27,7 +27,7 @@ MAIN = ("test_accuracy_mean_model", "perplexity_mean_model", "test_loss_mean_mod
 Group = dict[str, list[tuple[Any, "History"]]]  # runs with their value on the x-axis, by the name of their curve
 
 
-def panel(results: Results, column: str, x: str = "step") -> Panel:
+def panel(results: Mapping[Key, History], column: str, x: str = "step") -> Panel:
     """Plot a column against `x`: the step, another column, or a setting in which the runs differ.
 
     Runs that differ in the seed alone become one curve, their mean with Student's 95 % interval. Against a setting the
@@ -56,7 +56,7 @@ def _over_column(runs: Sequence[History], column: str, x: str, label: str) -> Se
     return Series(label, [place for place in places if place is not None], y, lo, hi)
 
 
-def _over_setting(results: Results, column: str, x: str) -> Panel:
+def _over_setting(results: Mapping[Key, History], column: str, x: str) -> Panel:
     values = list(dict.fromkeys(value for key in results if (value := dict(key.settings).get(x)) is not None))
     numbers = [found for value in values if (found := number_in(value)) is not None]
     if named := len(numbers) < len(values):
@@ -77,7 +77,7 @@ def _over_setting(results: Results, column: str, x: str) -> Panel:
     return Panel(in_print(x), in_print(column), series, wide + "y" * is_wide(column, series), ticks)
 
 
-def _curves(results: Results, x: str = "") -> Group:
+def _curves(results: Mapping[Key, History], x: str = "") -> Group:
     """Return the runs of each curve, by the settings in which curves differ. Diverged runs are counted in its name."""
     found: Group = {}
     for key, rows in results.items():
@@ -117,12 +117,12 @@ def in_print(column: str) -> str:
     return in_words(column)
 
 
-def main_column(results: Results) -> str:
+def main_column(results: Mapping[Key, History]) -> str:
     """Return the column that most readers look at first: the mean model's accuracy, or else its loss."""
     return next((name for name in MAIN if any(name in row for rows in results.values() for row in rows)), MAIN[0])
 
 
-def check_columns(results: Results, columns: Sequence[str]) -> None:
+def check_columns(results: Mapping[Key, History], columns: Sequence[str]) -> None:
     """Raise InputError, naming similar columns, unless the runs have each of them with numbers."""
     names = dict.fromkeys(
         name for rows in results.values() for row in rows for name, value in row.items() if number_in(value) is not None
@@ -133,7 +133,7 @@ def check_columns(results: Results, columns: Sequence[str]) -> None:
             raise InputError(f"got {column!r}, which no run has measured; expected one of {there}")
 
 
-def table(results: Results, columns: Sequence[str]) -> Table:
+def table(results: Mapping[Key, History], columns: Sequence[str]) -> Table:
     """Return the last values as means with their 95 % intervals, one row for the runs that differ in the seed alone."""
     check_columns(results, columns)
     names = dict.fromkeys(name for key in results for name, _ in key.settings if name not in REPEATED)

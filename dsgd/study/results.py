@@ -22,6 +22,7 @@ from dsgd.reports.pages import Table
 from dsgd.reports.plots import Series, curves
 from dsgd.statistics import mean_interval
 from dsgd.study.histories import History, Sample, band, cell, mean, one_a_seed, power, sample
+from dsgd.study.keys import Key as Key
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
@@ -31,35 +32,6 @@ if TYPE_CHECKING:
     from dsgd.training.run import Run
 
 Made = TypeVar("Made")
-
-
-@dataclass(frozen=True, init=False)
-class Key:
-    """The settings in which a run differs from the others, such as `Key(method="sam", seed=3)`.
-
-    >>> key = Key(method="sam", seed=3)
-    >>> print(key, key["seed"])
-    method=sam seed=3 3
-    """
-
-    settings: tuple[tuple[str, Any], ...]
-
-    def __init__(self, **settings: Any) -> None:
-        object.__setattr__(self, "settings", tuple(settings.items()))
-
-    def __getitem__(self, name: str) -> Any:
-        return dict(self.settings)[name]
-
-    def fits(self, settings: Mapping[str, Any]) -> bool:
-        """Return True if the key has all these settings."""
-        return settings.items() <= dict(self.settings).items()
-
-    def without(self, names: Sequence[str]) -> Key:
-        """Return the key without the settings of these names."""
-        return Key(**{name: value for name, value in self.settings if name not in names})
-
-    def __str__(self) -> str:
-        return " ".join(f"{name}={value}" for name, value in self.settings)
 
 
 def grid(make: Callable[..., Made], **values: Sequence[Any]) -> dict[Key, Made]:

@@ -1,0 +1,36 @@
+"""The key of a run among many: the settings in which it differs from the others."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True, init=False)
+class Key:
+    """The settings in which a run differs from the others, such as `Key(method="sam", seed=3)`.
+
+    >>> key = Key(method="sam", seed=3)
+    >>> print(key, key["seed"])
+    method=sam seed=3 3
+    """
+
+    settings: tuple[tuple[str, Any], ...]
+
+    def __init__(self, **settings: Any) -> None:
+        object.__setattr__(self, "settings", tuple(settings.items()))
+
+    def __getitem__(self, name: str) -> Any:
+        return dict(self.settings)[name]
+
+    def fits(self, settings: Mapping[str, Any]) -> bool:
+        """Return True if the key has all these settings."""
+        return settings.items() <= dict(self.settings).items()
+
+    def without(self, names: Sequence[str]) -> Key:
+        """Return the key without the settings of these names."""
+        return Key(**{name: value for name, value in self.settings if name not in names})
+
+    def __str__(self) -> str:
+        return " ".join(f"{name}={value}" for name, value in self.settings)

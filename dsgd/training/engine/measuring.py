@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from dsgd.data.partition import Indices
 from dsgd.declarations import declared
@@ -22,10 +22,34 @@ from dsgd.training.recipe.optimizers import OptimizerTraits
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from dsgd.training.engine.simulation import Simulation
+    from dsgd.ensemble.objective import Network
+    from dsgd.gossip import Communicator
+    from dsgd.metrics import Split
+    from dsgd.training.feed import Feed
 
 
-def own_snapshot(simulation: Simulation, world: World, counted: Sequence[int]) -> Snapshot | None:
+class Prepared(Protocol):
+    """A run prepared on a device, as far as a snapshot reads it; `Simulation` is one."""
+
+    @property
+    def run(self) -> Run: ...
+    @property
+    def communicator(self) -> Communicator: ...
+    @property
+    def holds_all(self) -> bool: ...
+    @property
+    def network(self) -> Network: ...
+    @property
+    def feed(self) -> Feed: ...
+    @property
+    def train(self) -> Split: ...
+    @property
+    def test(self) -> Split: ...
+    @property
+    def test_shards(self) -> Sequence[Indices] | None: ...
+
+
+def own_snapshot(simulation: Prepared, world: World, counted: Sequence[int]) -> Snapshot | None:
     """Return the replicas of this worker with its peers; None if there are none."""
     outer = simulation.communicator
     communicator = outer.inner if isinstance(outer, Quarantine) else outer
@@ -34,7 +58,7 @@ def own_snapshot(simulation: Simulation, world: World, counted: Sequence[int]) -
     return replace(_snapshot(simulation, world, communicator.rows), peers=Peers(communicator, tuple(counted)))
 
 
-def whole_snapshot(simulation: Simulation, world: World) -> Snapshot | None:
+def whole_snapshot(simulation: Prepared, world: World) -> Snapshot | None:
     """Return all replicas that are not in quarantine, on the first worker's device; None in the other workers."""
     run, communicator, state = simulation.run, simulation.communicator, world.ensemble
 
@@ -64,7 +88,7 @@ def whole_snapshot(simulation: Simulation, world: World) -> Snapshot | None:
     return replace(snapshot, params=params, gauges=gauges, statistics=statistics, rule=rule, scales=scales)
 
 
-def _snapshot(simulation: Simulation, world: World, replicas: Sequence[int]) -> Snapshot:
+def _snapshot(simulation: Prepared, world: World, replicas: Sequence[int]) -> Snapshot:
     """Return the state in this worker, with the examples of these replicas."""
     import torch
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from numbers import Integral
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.algorithms import ALGORITHMS
 from dsgd.declarations import declared
@@ -21,7 +21,13 @@ from dsgd.training.settings.registry import PARTS
 from topologies.arguments import about
 
 if TYPE_CHECKING:
-    from dsgd.training.run import Run
+    from dsgd.algorithms import Algorithm
+    from dsgd.gossip.strategies import Gossip
+    from dsgd.gradients import Gradient
+    from dsgd.metrics import Metric
+    from dsgd.models import Model
+    from dsgd.training.recipe.learning_rates import LearningRate
+    from dsgd.training.recipe.pretraining import Pretraining
 
 FULL = "full"
 CHOICES = {
@@ -35,16 +41,59 @@ LEAST = {"local_steps": 1, "steps": 1, "seed": 0, "measure_every": 1, "snapshot_
 LEAST |= {"clip_norm": 0, "micro_batch_size": 0}
 
 
+class Settings(Protocol):
+    """The settings of a `Run` that the rules read. A run checks itself by them, so they cannot import it."""
+
+    @property
+    def model(self) -> Model: ...
+    @property
+    def algorithm(self) -> str | Algorithm: ...
+    @property
+    def scheme(self) -> Algorithm: ...
+    @property
+    def local_steps(self) -> int: ...
+    @property
+    def gossip(self) -> Gossip: ...
+    @property
+    def gradient(self) -> Gradient: ...
+    @property
+    def learning_rate(self) -> LearningRate: ...
+    @property
+    def batch_size(self) -> int | str: ...
+    @property
+    def least_batch_size(self) -> int: ...
+    @property
+    def micro_batch_size(self) -> int: ...
+    @property
+    def steps(self) -> int: ...
+    @property
+    def dtype(self) -> str: ...
+    @property
+    def precision(self) -> str: ...
+    @property
+    def compile(self) -> bool: ...
+    @property
+    def not_finite(self) -> str: ...
+    @property
+    def metrics(self) -> tuple[Metric, ...]: ...
+    @property
+    def running_statistics(self) -> str: ...
+    @property
+    def starts(self) -> str: ...
+    @property
+    def pretraining(self) -> Pretraining: ...
+
+
 @dataclass(frozen=True)
 class Rule:
     """The setting `knob` cannot have its value where the rule is `broken`; `expected` says what is possible."""
 
     knob: str
-    broken: Callable[[Run], bool]
+    broken: Callable[[Settings], bool]
     expected: str
 
 
-def _has_batch_norm(run: Run) -> bool:
+def _has_batch_norm(run: Settings) -> bool:
     return declared(ModelTraits, run.model).least_batch_size > 1
 
 
@@ -58,27 +107,27 @@ def _comes_with_weights(model: object) -> bool:
     return bool(start.weights or start.module)
 
 
-def _is_too_small(run: Run) -> bool:
+def _is_too_small(run: Settings) -> bool:
     if run.batch_size == FULL:
         return False
     return isinstance(run.batch_size, str) or run.batch_size < run.least_batch_size
 
 
-def _splits_too_far(run: Run) -> bool:
+def _splits_too_far(run: Settings) -> bool:
     """True if the gradient method takes parts of a mini-batch that batch normalisation cannot normalise."""
     smallest = declared(GradientTraits, run.gradient).smallest_part
-    if smallest is None or run.batch_size == FULL or not _has_batch_norm(run):
+    if smallest is None or isinstance(run.batch_size, str) or not _has_batch_norm(run):
         return False
-    return bool(smallest(run.batch_size) < 2)
+    return smallest(run.batch_size) < 2
 
 
-def _leaves_one_example(run: Run) -> bool:
+def _leaves_one_example(run: Settings) -> bool:
     """True if a micro-batch would have a single example, which batch normalisation cannot normalise."""
     most = run.micro_batch_size
     return _has_batch_norm(run) and most > 0 and isinstance(run.batch_size, int) and (run.batch_size % most or most) < 2
 
 
-def _only_averages(run: Run) -> bool:
+def _only_averages(run: Settings) -> bool:
     return not getattr(run.scheme, "uses_graph", True)
 
 
@@ -131,7 +180,7 @@ RULES = (
 )
 
 
-def check_rules(run: Run) -> None:
+def check_rules(run: Settings) -> None:
     """Raise KnobError for the first setting that cannot be, alone or beside the others."""
     if isinstance(run.algorithm, str) and run.algorithm not in ALGORITHMS:
         raise bad_value("algorithm", run.algorithm, f"one of {', '.join(ALGORITHMS)}")
@@ -150,7 +199,7 @@ def check_rules(run: Run) -> None:
             check(run.steps)
 
 
-def _check_columns(run: Run) -> None:
+def _check_columns(run: Settings) -> None:
     """Raise KnobError for two metrics with the same column names."""
     seen = set()
     for metric in run.metrics:

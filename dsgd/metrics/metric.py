@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Protocol
 
 from dsgd.data.representatives import in_blocks, representatives
-from dsgd.ensemble.kernels.batched_network import queues
+from dsgd.ensemble.kernels.interface import queues
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import bad_value

@@ -13,10 +13,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.arguments import AS_IT_IS, Call
-from dsgd.ensemble.kernels.batched_network import Kernels, Network, trained
+from dsgd.ensemble.kernels.batched_network import KERNELS, Network, trained
 from dsgd.ensemble.kernels.criteria import Criterion, Targets, is_fixed
 from dsgd.ensemble.kernels.cuda_graphs import Captured, cuda_graph
 from dsgd.ensemble.kernels.examination import habits_of
+from dsgd.ensemble.kernels.interface import Kernels
 from dsgd.ensemble.kernels.linear_layers import Stacked, chain_of, flattens_first
 from dsgd.ensemble.kernels.module_copies import is_plain
 from dsgd.ensemble.kernels.sequential import InTurn
@@ -32,17 +33,6 @@ if TYPE_CHECKING:
 
 MOST_VECTORIZED = 2**17  # parameters of a module that is not dsgd's own; of a larger one, arithmetic takes the time
 MOST_VECTORIZED_ON_GPU = 2**20  # of any module; the activations of many larger replicas would not fit
-
-KERNELS: dict[str, Callable[[Network], Kernels]] = {
-    "vmapped": Vmapped,
-    "stacked": Stacked,
-    "captured": lambda network: (
-        Captured(Stacked(network), cuda_graph) if is_fixed(network.criterion) else Stacked(network)
-    ),
-    "in_turn": InTurn,
-    "two_layer": TwoLayerByHand,
-    "sim_bn": SimBnByHand,
-}
 
 
 def network(

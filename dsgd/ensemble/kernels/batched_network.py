@@ -1,43 +1,45 @@
-"""A torch module as a function of one row of parameters, and the interface of the kernels for many rows."""
+"""A torch module as a function of one row of parameters, and the kernels that compute it for many rows."""
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
-from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Self
 
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import AS_IT_IS, Call
 from dsgd.ensemble.kernels.arithmetic import PLAIN, Arithmetic
-from dsgd.ensemble.kernels.criteria import Criterion, Targets, has_hits, hits_of, losses_of
+from dsgd.ensemble.kernels.criteria import Criterion, Targets, has_hits, hits_of, is_fixed, losses_of
+from dsgd.ensemble.kernels.cuda_graphs import Captured, cuda_graph
 from dsgd.ensemble.kernels.draws import Pass
+from dsgd.ensemble.kernels.interface import Copies, Kernels, queues
+from dsgd.ensemble.kernels.linear_layers import Stacked
 from dsgd.ensemble.kernels.module_copies import ModuleTraits, copied, embeds_tokens
+from dsgd.ensemble.kernels.sequential import InTurn, recalibrated
+from dsgd.ensemble.kernels.simplified_batch_norm import SimBnByHand
+from dsgd.ensemble.kernels.two_layer import TwoLayerByHand
+from dsgd.ensemble.kernels.vmap import Vmapped
 from dsgd.ensemble.params import Layout, Params
 from dsgd.errors import InputError
 
 if TYPE_CHECKING:
-    import torch
     from torch import Tensor, nn
 
 
 EMPTY = Layout((), ())
 DETERMINISTIC = ("stacked", "captured", "two_layer", "sim_bn")  # ways for modules that are the same in an evaluation
 
-
-class Copies(defaultdict["torch.dtype", SimpleQueue[Any]]):
-    """The copies of a module that no thread uses, by the type of their numbers, and the CUDA `graphs` of others."""
-
-    @cached_property
-    def graphs(self) -> list[Any]:
-        return []
-
-
-def queues() -> Copies:
-    """Return room for the copies of a module."""
-    return Copies(SimpleQueue)
+KERNELS: dict[str, Callable[[Network], Kernels]] = {
+    "vmapped": Vmapped,
+    "stacked": Stacked,
+    "captured": lambda network: (
+        Captured(Stacked(network), cuda_graph) if is_fixed(network.criterion) else Stacked(network)
+    ),
+    "in_turn": InTurn,
+    "two_layer": TwoLayerByHand,
+    "sim_bn": SimBnByHand,
+}
 
 
 def trained(module: nn.Module) -> dict[str, nn.Parameter]:
@@ -77,8 +79,6 @@ class Network:
 
     @cached_property
     def kernels(self) -> Kernels:
-        from dsgd.ensemble.kernels import KERNELS
-
         return KERNELS[self.way](self)
 
     def by(self, arithmetic: Arithmetic) -> Network:
@@ -109,10 +109,16 @@ class Network:
         """Return the network in a step, which only matters if it draws random numbers or changes buffers."""
         return replace(self, during=during) if self.random or self.statistics_layout.d else self
 
+    def detached(self) -> Network:
+        """Return the network outside any step, and without the copies of its module."""
+        return replace(self, during=None, free=queues())
+
+    def with_module(self, module: nn.Module) -> Self:
+        """Return the network of another module with the same parameters."""
+        return replace(self, module=module)
+
     def statistics(self, p: Params, x: Tensor, shared: bool, before: Tensor | None = None) -> Tensor:
         """Return the running statistics of the inputs x alone at each row of p, (rows, numbers), without gradients."""
-        from dsgd.ensemble.kernels.sequential import recalibrated
-
         return recalibrated(self, p, x, shared, before)
 
     @cached_property
@@ -178,16 +184,3 @@ class Network:
     def hits(self, outputs: Tensor, y: Tensor) -> Tensor | None:
         """Return how right the outputs (..., B, classes) are for each example, from 0 to 1; None without classes."""
         return hits_of(self.criterion, self.targets, outputs, y)
-
-
-class Kernels(Protocol):
-    """Losses and gradients at rows `p` (rows, d) on x (rows, B, ...), y (rows, B), or with `shared` x (B, ...), y (B,).
-
-    `logits` are (rows, B, classes). `loss_and_grad` returns the mean of the B losses, shape (rows,), or their sum with
-    `weights` (rows, B), and its gradient (rows, d), a new tensor. Rows do not affect each other.
-    """
-
-    def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor: ...
-    def loss_and_grad(
-        self, p: Params, x: Tensor, y: Tensor, shared: bool, weights: Tensor | None
-    ) -> tuple[Tensor, Tensor]: ...

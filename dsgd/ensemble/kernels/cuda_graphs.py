@@ -12,7 +12,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dsgd.ensemble.kernels.batched_network import Kernels
+from dsgd.ensemble.kernels.interface import Kernels
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.ensemble.resources import without_collector

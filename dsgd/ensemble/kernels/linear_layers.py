@@ -11,7 +11,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.allocator import new_matrix
-from dsgd.ensemble.kernels.batched_network import Network
+from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.module_copies import is_plain
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import over_parts
@@ -60,7 +60,7 @@ def _is_known(layer: nn.Module) -> bool:
 class Stacked:
     """Kernels for modules that `chain_of` supports; each thread takes a block of rows."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: RowFunction) -> None:
         chain = chain_of(network.module)
         if chain is None:
             raise InputError("the module is no chain of linear layers and pointwise activations; take vmapped")

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import nullcontext
-from dataclasses import replace
 from functools import partial
 from itertools import zip_longest
 from queue import Empty
@@ -19,11 +18,11 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.kernels.batch_norm import batch_norm_class, keeping
-from dsgd.ensemble.kernels.batched_network import Network, queues
 from dsgd.ensemble.kernels.criteria import Criterion, is_fixed, losses_of
 from dsgd.ensemble.kernels.cuda_graphs import Recorded, cuda_graph, recorded
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.kernels.examination import differ
+from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.module_copies import copied, is_capturable, prefers_channels_last
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.resources import ran_out
@@ -40,11 +39,11 @@ MOST_GRAPHS, MOST_EXAMPLES, MOST_INPUTS = 4, 256, 2**20
 class Worker:
     """A thread's own copy of a network's module, with the places where a replica's numbers go."""
 
-    def __init__(self, network: Network, row: Tensor) -> None:
+    def __init__(self, network: RowFunction, row: Tensor) -> None:
         import torch
 
         self.layout, self.statistics_layout = network.layout, network.statistics_layout
-        self.read, self.module = replace(network, during=None, free=queues()).outputs, keeping(copied(network.module))
+        self.read, self.module = network.detached().outputs, keeping(copied(network.module))
         if row.dtype == torch.float64:  # metrics compute in it; in float32 a module keeps the types that it has
             self.module.double()
         self.for_gradients: Callable[..., Any] = self.module
@@ -130,7 +129,7 @@ def _place(module: nn.Module, name: str) -> tuple[nn.Module, str]:
 class InTurn:
     """Kernels for all modules; without `graphs` they capture nothing."""
 
-    def __init__(self, network: Network, graphs: bool = True) -> None:
+    def __init__(self, network: RowFunction, graphs: bool = True) -> None:
         self.network, self.graphs = network, graphs
 
     def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor:
@@ -225,7 +224,7 @@ class InTurn:
             return Worker(self.network, like)
 
 
-def _graph_for(network: Network, given: tuple[Tensor, ...]) -> Recorded | None:
+def _graph_for(network: RowFunction, given: tuple[Tensor, ...]) -> Recorded | None:
     """Return the recorded pass from a row, its buffers, x, y and any weights to loss, gradient and new buffers."""
     row, buffers, x, *_ = given
     key = network.criterion, [(tensor.shape, tensor.dtype) for tensor in given]
@@ -249,7 +248,7 @@ def _graph_for(network: Network, given: tuple[Tensor, ...]) -> Recorded | None:
     return graphs[-1][1]
 
 
-def recalibrated(network: Network, p: Params, x: Tensor, shared: bool, before: Tensor | None) -> Tensor:
+def recalibrated(network: RowFunction, p: Params, x: Tensor, shared: bool, before: Tensor | None) -> Tensor:
     """Return each row's buffers (rows, numbers) with the running statistics of x alone, without gradients.
 
     All layers but batch normalisation work as in an evaluation. Other buffers stay as they were `before` (1, numbers).

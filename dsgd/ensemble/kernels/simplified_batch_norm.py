@@ -11,13 +11,12 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from copy import copy
-from dataclasses import replace
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from dsgd.ensemble.allocator import new_matrix
-from dsgd.ensemble.kernels.batched_network import Network
 from dsgd.ensemble.kernels.criteria import signs
+from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.params import Params
 from dsgd.errors import InputError
 
@@ -25,6 +24,8 @@ if TYPE_CHECKING:
     from torch import Tensor, nn
 
 EPS = 1e-6  # a lower limit for the root, for units that are 0 on all inputs
+
+Joined = TypeVar("Joined", bound=RowFunction)
 
 
 def sim_bn(shape: tuple[int, ...], width: int, outputs: int) -> nn.Module:
@@ -46,7 +47,7 @@ def normalise_by(module: nn.Module, inputs: Tensor) -> None:
     module.inputs = inputs.flatten(1)
 
 
-def joint(networks: Sequence[Network], rows: int) -> Network:
+def joint(networks: Sequence[Joined], rows: int) -> Joined:
     """Merge networks that differ only in the inputs for normalisation into one for all their rows, `rows` each.
 
     For networks without these kernels return the first one; they must not differ (`one_for_all`).
@@ -59,10 +60,10 @@ def joint(networks: Sequence[Network], rows: int) -> Network:
     module = copy(first.module)
     inputs = torch.stack([each.module.get_buffer("inputs") for each in networks])
     module._buffers = {"inputs": inputs.repeat_interleave(rows, dim=0)}
-    return replace(first, module=module)
+    return first.with_module(module)
 
 
-def one_for_all(network: Network) -> bool:
+def one_for_all(network: RowFunction) -> bool:
     """True if runs on different training inputs can share the network's kernels, directly or by `joint`."""
     return network.way == "sim_bn" or not normalises(network.module)
 
@@ -75,7 +76,7 @@ def normalises_by_data(module: nn.Module) -> bool:
 class SimBnByHand:
     """Kernels for modules for which `normalises_by_data` is true."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: RowFunction) -> None:
         if not normalises_by_data(network.module) or network.criterion != "signed_squared_error":
             raise InputError("the network is not normalised by its training inputs under one output; take vmapped")
         self.network = network

@@ -13,8 +13,8 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dsgd.ensemble.allocator import new_matrix
-from dsgd.ensemble.kernels.batched_network import Network
 from dsgd.ensemble.kernels.criteria import signs
+from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.module_copies import is_plain
 from dsgd.ensemble.params import Params
 from dsgd.errors import InputError
@@ -71,7 +71,7 @@ class Passed(NamedTuple):
 class TwoLayerByHand:
     """Kernels for modules that `layers_of` supports."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: RowFunction) -> None:
         layers = layers_of(network.module)
         if layers is None or network.criterion != "signed_squared_error":
             raise InputError("the network is no hidden layer of ReLUs under one output without bias; take vmapped")

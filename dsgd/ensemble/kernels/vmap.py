@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from dsgd.ensemble.kernels.batched_network import Network
+from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.params import Params
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ ROW_BLOCK = 2**16  # examples at once in one vmap: limits activations and keeps 
 class Vmapped:
     """Kernels for all modules that change no state in place."""
 
-    network: Network
+    network: RowFunction
 
     def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor:
         return self._map(self.network.logits, p, x, shared=shared)

@@ -11,6 +11,7 @@ from topologies._imports import OldNames
 
 MOVED = {
     "dsgd.adaptation": "dsgd.gradients.online_adaptation",
+    "dsgd.algorithms.checks": "dsgd.algorithms.needs",
     "dsgd.atomic": "dsgd.storage.files",
     "dsgd.cli.bench": "dsgd.cli.train.bench",
     "dsgd.cli.browser": "dsgd.cli.results.browser",
@@ -107,6 +108,7 @@ MOVED = {
 MOVED_NAMES = {  # names that did not move with their module, and where they are defined now
     "dsgd.tasks.Feed": "dsgd.training.feed",
     "dsgd.tasks.Feeds": "dsgd.training.feed",
+    "dsgd.training.step.World": "dsgd.ensemble.state",
     "dsgd.training.track": "dsgd.recording.trackers",
 }
 

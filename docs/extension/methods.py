@@ -7,6 +7,7 @@ from dataclasses import is_dataclass
 from inspect import getdoc
 from typing import Any
 
+from dsgd.algorithms.traits import traits_of
 from dsgd.cli.info.list import TABLES, entries
 from extension.knobs import knobs
 from extension.prose import documentation, markdown, table
@@ -22,7 +23,7 @@ def overview(name: str) -> str:
 
 def facts(name: str) -> str:
     """One row an algorithm: what it needs of W, sends and remembers, if it is exact, and how it was checked."""
-    known = [(name_of, part.facts) for name_of, part in TABLES[name].items() if hasattr(part, "facts")]
+    known = [(name_of, its) for name_of, part in TABLES[name].items() if (its := traits_of(part).facts)]
     rows = [
         (f"[`{one}`](#{anchor(name, one)})", its.needs, str(its.sends), str(its.memory), "yes" * its.exact, its.checked)
         for one, its in known

@@ -12,6 +12,8 @@ from dsgd.ensemble.state import Memory, State
 class Memoryless:
     """An algorithm that remembers nothing between steps."""
 
+    row_wise = True
+
     def init(self, p: Params) -> Memory:
         return {}
 

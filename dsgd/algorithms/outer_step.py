@@ -23,7 +23,7 @@ class _OuterStep(ABC):
     outer_lr: float = 1.0
     momentum: float = 0.0
 
-    linear = plain_between = True
+    linear = plain_between = row_wise = True
 
     def __post_init__(self) -> None:
         if not 0 < self.outer_lr < float("inf"):
@@ -39,10 +39,9 @@ class _OuterStep(ABC):
         fast = state.params + update
         if not step.gossips:
             return state.at(fast)
-        memory = state.memory["algorithm"]
-        slow = fast.like(memory["slow"])
-        new, momentum = self._step(slow, slow - step.mix(fast), fast.like(memory["momentum"]), step)
-        return state.remember("algorithm", {"slow": new.matrix, "momentum": momentum.matrix}).at(new)
+        slow = state.recall("slow")
+        new, momentum = self._step(slow, slow - step.mix(fast), state.recall("momentum"), step)
+        return state.keep(slow=new, momentum=momentum).at(new)
 
     @abstractmethod
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:
@@ -61,6 +60,7 @@ class Diloco(_OuterStep):
     momentum: float = 0.9
 
     facts = Facts("Douillard et al. 2023, arXiv 2311.08105", "any W; complete in the paper", memory=2)
+    all_reduces = True
 
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:
         m = delta + Scaled(m, self.momentum)
@@ -97,6 +97,7 @@ class Slowmo(_OuterStep):
     momentum: float = 0.7
 
     facts = Facts("Wang et al. 2019, arXiv 1910.00643", "any W; complete in the paper", memory=2)
+    all_reduces = True
 
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:
         if step.at.lr == 0:  # the last step of some schedules: average only

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from dsgd.ensemble.params import Layout as Layout
     from dsgd.ensemble.params import Params as Params
     from dsgd.ensemble.params import Scaled as Scaled
+    from dsgd.ensemble.params import as_rows as as_rows
     from dsgd.ensemble.params import dot as dot
     from dsgd.ensemble.params import moved as moved
     from dsgd.ensemble.params import norm as norm
@@ -32,6 +33,7 @@ __all__ = [
     "Scaled",
     "State",
     "When",
+    "as_rows",
     "batch_norm",
     "dot",
     "generator",
@@ -44,7 +46,7 @@ __getattr__ = lazy(
     {
         "kernels.batch_norm": "batch_norm",
         "objective": "Batch Objective",
-        "params": "TINY Layout Params Scaled dot moved norm",
+        "params": "TINY Layout Params Scaled as_rows dot moved norm",
         "perturbations": "Noise",
         "rng": "generator",
         "state": "Memory State When",

@@ -1,9 +1,12 @@
 """Runs on which an algorithm cannot work are refused before they start, with what to do instead."""
 
+from dataclasses import dataclass, field
+
 import numpy as np
 import pytest
 
 import dsgd
+from dsgd.algorithms import D2, Consensus, Needs
 from dsgd.algorithms.by_settings import NAMED, DSgd
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.backends.ray_actors import RayBackend
@@ -14,6 +17,11 @@ from dsgd.training.validation.fit import check
 from topologies import GRAPHS, OnePeerExponential, RandomMatching, Topology
 
 UNDIRECTED = [graph for graph in GRAPHS if graph != "exponential"]
+
+
+@dataclass(frozen=True)
+class Demands(Consensus):
+    needs: Needs = field(default_factory=Needs)
 
 
 def growth(W, steps=2000):
@@ -69,11 +77,57 @@ def test_half_a_mixing_step_makes_d2_stable(small):
     check(small(n=8, algorithm="d2", gossip=Repeated(2)))
 
 
-def test_messages_may_not_be_left_out_where_corrections_sum_to_zero(small):
+def test_messages_may_not_be_left_out_where_an_algorithm_needs_all(small):
     for backend in (ProcessesBackend(2, straggler_timeout=1), RayBackend(2, straggler_timeout=1)):
         backend.check(small())
-        with pytest.raises(KnobError, match="straggler_timeout: got 1; expected 0"):
-            backend.check(small(algorithm="gradient_tracking"))
+        for algorithm in ("gradient_tracking", "relay_sgd", Demands(Needs(every_message=True))):
+            with pytest.raises(KnobError, match="straggler_timeout: got 1; expected 0"):
+                backend.check(small("path", algorithm=algorithm))
+
+
+@pytest.mark.parametrize(
+    ("knob", "needs", "settings"),
+    [
+        ("algorithm", Needs("symmetric"), {"graph": "exponential", "n": 8}),
+        ("topology", Needs("tree"), {"graph": "ring"}),
+        ("algorithm", Needs("symmetric", lambda steps: -0.3, gossip="constant"), {"graph": "ring"}),
+        ("gossip", Needs(gossip="planned"), {"gossip": Until(0.1)}),
+        ("gossip", Needs(gossip="constant"), {"gossip": Adaptive()}),
+        ("gossip", Needs(gossip="once"), {"gossip": Repeated(2)}),
+        ("optimizer", Needs(optimizer="sgd"), {"optimizer": AdamW()}),
+        ("optimizer", Needs(optimizer="sgd_without_momentum"), {"optimizer": Sgd(momentum=0.9)}),
+    ],
+)
+def test_the_needs_of_an_own_algorithm_are_checked(small, knob, needs, settings):
+    check(small("path", algorithm=Demands(needs)))
+    check(small(algorithm=Demands(), **settings))
+    with pytest.raises(KnobError, match=f"^{knob}: "):
+        check(small(algorithm=Demands(needs), **settings))
+
+
+@pytest.mark.parametrize("wrong", [{"matrix": "symetric"}, {"optimizer": "adamw"}, {"least_eigenvalue": abs}])
+def test_a_need_that_is_none_is_refused(wrong):
+    with pytest.raises(KnobError, match=f"^{next(iter(wrong))}: "):
+        Needs(**wrong)
+
+
+def test_an_attribute_needs_with_another_meaning_is_left_alone(small):
+    check(small(algorithm=Demands("a symmetric W")))
+
+
+def test_a_subclass_keeps_the_needs_unless_it_replaces_the_check(small):
+    class Daring(D2):
+        def check(self, run):
+            pass
+
+    class Careful(D2):
+        def check(self, run):
+            super().check(run)
+
+    check(small(algorithm=Daring()))
+    for refused in (Careful(), type("Same", (D2,), {})()):
+        with pytest.raises(KnobError, match=r"eigenvalue -0\.333"):
+            check(small(algorithm=refused))
 
 
 def test_two_settings_name_six_algorithms():

@@ -41,7 +41,8 @@ def test_workers_and_batches_agree(small, name, shared):
     office = Office(2, shared=shared)
     assert_same(alone, everywhere(((0, 1, 4), (2, 3)), lambda place: simulate(Simulation(run, place, CPU)), office)[0])
     runs = [replace(run, seed=seed) for seed in range(3)]
-    if len(packs(runs)) == 1:
+    assert len(packs(runs)) == (3 if name == "relay_sgd" else 1)
+    if name != "relay_sgd":
         assert_same(alone, LocalBackend("cpu").train_pack(runs, [()] * 3)[0])
 
 
@@ -55,11 +56,12 @@ def test_every_vector_is_counted_and_statistics_once(small, name):
     plain, run = (run_of(small, one, steps=1) for one in ("adapt_then_combine", name))
     plain = replace(plain, topology=run.topology)
     sent = [LocalBackend("cpu").train(one).history[-1]["bytes_sent"] for one in (plain, run)]
-    assert sent[1] == ALGORITHMS[name].facts.sends * sent[0]
+    counters = 8 * plain.topology(0).messages * (name == "relay_sgd")  # one number beside each sum
+    assert sent[1] - counters == ALGORITHMS[name].facts.sends * sent[0]
     normalised = [replace(one, model=Mlp((8,), norm="batch")) for one in (plain, run)]
     totals = [LocalBackend("cpu").train(one).history[-1]["bytes_sent"] for one in normalised]
     statistics = 2 * 8 * 8 * plain.topology(0).messages
-    assert totals[1] - statistics == ALGORITHMS[name].facts.sends * (totals[0] - statistics)
+    assert totals[1] - statistics - counters == ALGORITHMS[name].facts.sends * (totals[0] - statistics)
 
 
 @pytest.mark.parametrize("name", ["exact_diffusion", "gradient_tracking"])

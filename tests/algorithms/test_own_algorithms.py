@@ -29,6 +29,8 @@ class Tracking:
     share: float = 1.0
     noise: float = 0.0
 
+    row_wise = True
+
     def init(self, p):
         return {"correction": torch.zeros_like(p.matrix)}
 

@@ -4,6 +4,7 @@ import pytest
 import torch
 
 from dsgd.algorithms import ALGORITHMS, QgDsgdm
+from dsgd.algorithms.traits import traits_of
 from dsgd.gossip import Local, mixing
 from dsgd.gossip.fused import Linear, NotLinearError, computed
 from dsgd.gossip.strategies import Partial, Repeated
@@ -12,7 +13,7 @@ from dsgd.training.recipe.optimizers import AdamW, Sgd
 from topologies import OnePeerExponential, Topology
 
 CPU = torch.device("cpu")
-LINEAR = [name for name, kind in ALGORITHMS.items() if getattr(kind, "linear", False)]
+LINEAR = [name for name, kind in ALGORITHMS.items() if traits_of(kind).linear]
 
 
 @pytest.fixture
@@ -25,10 +26,8 @@ def compiled(monkeypatch):
 
 def after(run, fused, steps=6):
     simulation = Simulation(run, Local(run.n), CPU)
-    if not fused:
-        simulation.neighbours = lambda w: None
-    else:
-        assert simulation.neighbours(simulation.mixing_matrix(run.local_steps - 1))
+    assert simulation.one_pass == isinstance(run.optimizer, Sgd)
+    simulation.one_pass &= fused
     world = simulation.start()
     for _ in range(steps):
         world = simulation.advance(world)

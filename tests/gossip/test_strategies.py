@@ -339,7 +339,7 @@ def test_running_statistics_are_mixed_as_the_parameters_are(small, policy, targe
     after = simulation.advance(world)
     local = replace(run, running_statistics="local", gossip=Once())
     moved = Simulation(local, Local(8), CPU).advance(world).ensemble.buffers[STATISTICS]
-    rounds = (after.bytes_sent - before) // simulation.bytes_of(run.topology(3))
+    rounds = (after.bytes_sent - before) // (run.topology(3).messages * world.ensemble.params.matrix[0].nbytes)
     w = torch.linalg.matrix_power(dense(run.topology(3)), rounds)
     expected = (moved + w @ moved) / 2 if policy == "mix" else moved
     torch.testing.assert_close(after.ensemble.buffers[STATISTICS], expected, rtol=1e-12, atol=1e-12)

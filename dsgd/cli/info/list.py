@@ -8,6 +8,7 @@ from dataclasses import MISSING, dataclass, fields, is_dataclass
 from inspect import Parameter, getdoc, signature
 from typing import TYPE_CHECKING, Any
 
+from dsgd.algorithms.traits import traits_of
 from dsgd.backends import BACKENDS
 from dsgd.declarations import declared
 from dsgd.gradients.gradient import GradientTraits
@@ -61,7 +62,7 @@ def _entry(name: str, part: Any, hidden: tuple[str, ...]) -> Entry:
     summary = (getdoc(part) or "").partition("\n")[0]
     plain = {knob: _plain(value) for knob, value in knobs.items() if knob not in required}
     cost = declared(GradientTraits, part).cost
-    known = getattr(part, "facts", None)
+    known = traits_of(part).facts if isinstance(part, type) else None
     paper = known.paper if known else paper_of(part) if cost else ""
     return Entry(name, summary, plain, required, paper, cost, known.in_words() if known else ())
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dsgd.ensemble.params import Layout, Params
+from dsgd.ensemble.params import Params, as_rows
 from dsgd.gossip import Communicator, finite_rows
 from dsgd.training.run import Run
 
@@ -26,8 +26,3 @@ def collected(communicator: Communicator, tensor: Tensor) -> Tensor | None:
 def counted(run: Run, p: Params) -> Params:
     """Return the rows of all replicas that are not in quarantine."""
     return finite_rows(p) if run.not_finite == "quarantine" else p
-
-
-def as_rows(tensor: Tensor) -> Params:
-    """Wrap a tensor (rows, ...) in the type that communicators send."""
-    return Params(tensor.reshape(tensor.shape[0], -1), Layout(("rows",), (tuple(tensor.shape[1:]),)))

@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Protocol
 from dsgd.data.partition import Indices
 from dsgd.declarations import declared
 from dsgd.ensemble.params import finite
-from dsgd.ensemble.state import STATISTICS
+from dsgd.ensemble.state import STATISTICS, World
 from dsgd.gossip import Distributed, Quarantine
 from dsgd.metrics import Snapshot
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.peers import Peers
 from dsgd.training.engine.gathering import collected
 from dsgd.training.engine.linear_stability import step_rule
-from dsgd.training.engine.step import World
 from dsgd.training.recipe.optimizers import OptimizerTraits
 
 if TYPE_CHECKING:

@@ -1,76 +1,163 @@
-"""Take a step of SGD with a linear algorithm in one pass over memory, where that pays."""
+"""Three ways to take an algorithm's step faster or in less memory. None changes a result beyond rounding.
+
+- Send the parameters ahead, while the gradients are computed (`mixes_first`).
+- Write the result of a mix over the gradients, which saves one ensemble of memory (`spends_update`).
+- Compute all that follows the gradient in one pass over memory (`linear`).
+"""
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from dsgd.algorithms import Step
+from dsgd.algorithms import AlgorithmTraits, Step
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.state import Memory, State
+from dsgd.gossip.channel import Channel, Sent, size_of
 from dsgd.gossip.fused import Linear, NotLinearError, computed
+from dsgd.gossip.mixing import neighbours, way_of
+from dsgd.training.run import Run
+from topologies import Permutation, Sparse
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from dsgd.gossip.mixing import Neighbours
-    from dsgd.gossip.strategies import Plan
-    from dsgd.training.run import Run
+T = TypeVar("T")
 
 OWNERS = ("optimizer", "algorithm")  # whose memories a step changes behind the gradient
 
-
-def fuses(run: Run, plan: Plan) -> bool:
-    """True if the step behind the gradient is linear in all vectors, and mixes once."""
-    linear = getattr(run.scheme, "linear", False) and getattr(run.optimizer, "linear", False)
-    alike = getattr(run.optimizer, "decay", "all") == "all"  # the loop has one factor for a whole vector
-    return linear and alike and plan.rounds == 1 and plan.trace_xi is None
+_entries = lru_cache(2)(neighbours)
 
 
-def fused(run: Run, state: State, grads: Params, step: Step, share: float, w: Neighbours) -> tuple[State, int]:
-    """Return the state after the step, for gradients at its parameters, and the number of vectors that were mixed.
+def one_pass_pays(run: Run, traits: AlgorithmTraits, d: int) -> bool:
+    """True if a run's step is linear behind the gradient, and its n rows on the CPU are worth a compiled loop."""
+    optimizer = run.optimizer_traits
+    alike = optimizer.decay == "all"  # the loop has one factor for a whole vector
+    return traits.linear and optimizer.linear and alike and way_of(run.n, run.n, d, cuda=False) == "compiled"
 
-    The algorithm runs on `Linear` sums instead of tensors, and all results are computed together. Gossip mixes a
-    `share` by W.
 
-    Raises:
-        NotLinearError: The algorithm averages over all replicas in this step.
+@dataclass(slots=True)
+class Quick:
+    """The run's algorithm, for one step, with the shortcuts that its traits allow.
+
+    `one_pass` says that all replicas are rows of one matrix on the CPU, and that `one_pass_pays`.
     """
-    vectors = 0
-    inputs: list[Tensor] = []
 
-    def named(tensor: Tensor) -> Any:  # a sum that stands for a tensor
-        inputs.append(tensor)
-        return Linear((grads.rows, grads.layout.d), {len(inputs) - 1: 1.0}, {})
+    run: Run
+    traits: AlgorithmTraits
+    channel: Channel[Any]
+    one_pass: bool = False
 
-    def params(tensor: Tensor) -> Params:
-        return state.params.like(named(tensor))
+    def init(self, p: Params) -> Memory:
+        return self.run.scheme.init(p)
+
+    def advance(self, state: State, step: Step) -> State:
+        channel, plan = self.channel, self.channel.plan
+        if self.traits.mixes_first:
+            channel.mixer.begin(state.params, channel.w)
+        if self.traits.spends_update:
+            step = _overwriting(step, state)
+        if self.one_pass and isinstance(channel.w, Sparse | Permutation) and plan.rounds == 1 and not plan.trace_xi:
+            return self._in_one_pass(state, step)
+        return self.run.scheme.advance(state, step)
+
+    def _in_one_pass(self, start: State, step: Step) -> State:
+        """Run the algorithm on `Linear` sums in place of tensors, then compute all its results together."""
+        state, grads = step.estimate(start)
+        trace = _Trace(self.run, step, self.channel.plan.share)
+        try:
+            params, memories = trace.results(state, grads)
+        except (TypeError, AttributeError):
+            # This step asks more of a sum than it offers, such as a norm or an average. A true error comes again.
+            return self.run.scheme.advance(start, replace(step, estimate=lambda _: (state, grads)))
+        self.channel.sent += [Sent(size_of(grads), "gossip", [1] * grads.rows)] * trace.mixes
+        sums = [params, *(one for memory in memories.values() for one in memory.values())]
+        made = iter(computed(sums, trace.inputs, _entries(self.channel.w)))
+        state = state.at(state.params.like(next(made)))
+        for owner, memory in memories.items():
+            state = state.remember(owner, {name: next(made) for name in memory})
+        return state
+
+
+class _Trace:
+    """Records a step behind its gradient as sums of `inputs`. Gossip mixes a `share` by W, `mixes` times."""
+
+    def __init__(self, run: Run, step: Step, share: float) -> None:
+        self.run, self.step, self.share = run, step, share
+        self.inputs: list[Tensor] = []
+        self.mixes = 0
+
+    def results(self, state: State, grads: Params) -> tuple[Linear, dict[str, dict[str, Linear]]]:
+        """Return the next parameters, and the next memories by owner and name.
+
+        Raises:
+            TypeError, AttributeError: They are no such sums.
+        """
+
+        def sum_of(tensor: Tensor) -> Any:
+            # The compiled loop reads every input as a dense matrix (n, d) of one type, and checks no bounds.
+            if (tensor.shape, tensor.dtype) != (grads.matrix.shape, grads.matrix.dtype) or not tensor.is_contiguous():
+                raise NotLinearError
+            self.inputs.append(tensor)
+            return Linear((grads.rows, grads.layout.d), {len(self.inputs) - 1: 1.0}, {})
+
+        memories = {owner: {k: sum_of(v) for k, v in state.memory.get(owner, {}).items()} for owner in OWNERS}
+        start, found = State(grads.like(sum_of(state.params.matrix)), {}, memories), grads.like(sum_of(grads.matrix))
+        traced = replace(
+            self.step,
+            estimate=lambda at: (at, found),
+            update=self._update,
+            mix=self._mix,
+            average=_not_linear,
+            neighbours=_not_linear,
+            exchange=_not_linear,
+        )
+        after = self.run.scheme.advance(start, traced)
+        kept = {owner: {k: _linear(v) for k, v in after.memory[owner].items()} for owner in OWNERS}
+        return _linear(after.params.matrix), {owner: memory for owner, memory in kept.items() if memory}
+
+    def _update(self, state: State, grads: Params) -> tuple[State, Scaled]:
+        change, memory = self.run.optimizer.update(grads, state.memory["optimizer"], state.params, self.step.at.lr)
+        return state.remember("optimizer", memory), change
+
+    def _mix(self, p: Params, plus: Scaled | None = None) -> Params:
+        self.mixes += 1
+        mixed: Any = _linear(p.matrix).gossiped(self.share)
+        return p.like(mixed) if plus is None else p.like(mixed) + plus
+
+
+def _linear(value: object) -> Linear:
+    if not isinstance(value, Linear):
+        raise NotLinearError
+    return value
+
+
+def _not_linear(_: object) -> NoReturn:
+    raise NotLinearError
+
+
+def _overwriting(step: Step, start: State) -> Step:
+    """Let `mix` write its result over what it adds, unless a state still holds that memory."""
+    held = {_storage(start.params.matrix)}  # a gradient method may return the parameters themselves
+
+    def noted(state: State, result: T) -> tuple[State, T]:
+        held.update(_storage(tensor) for memory in state.memory.values() for tensor in memory.values())
+        return state, result
 
     def mix(p: Params, plus: Scaled | None = None) -> Params:
-        nonlocal vectors
-        vectors += 1
-        summed: Any = p.matrix
-        mixed = p.like(summed.gossiped(share))
-        return mixed if plus is None else mixed + plus
+        if plus and _storage(plus.params.matrix) not in held:
+            plus = Scaled(plus.params, plus.factor, spare=True)
+        return step.mix(p, plus)
 
-    def average(p: Params) -> Params:
-        raise NotLinearError
-
-    def update(at: State, g: Params) -> tuple[State, Scaled]:
-        change, memory = run.optimizer.update(g, at.memory["optimizer"], at.params, step.at.lr)
-        return at.remember("optimizer", memory), change
-
-    memories: dict[str, Memory] = {
-        owner: {name: named(tensor) for name, tensor in state.memory.get(owner, {}).items()} for owner in OWNERS
-    }
-    sums, found = State(params(state.params.matrix), {}, memories), params(grads.matrix)
-    after = run.scheme.advance(
-        sums, replace(step, estimate=lambda at: (at, found), update=update, mix=mix, average=average)
+    return replace(
+        step,
+        estimate=lambda state: noted(*step.estimate(state)),
+        update=lambda state, grads: noted(*step.update(state, grads)),
+        mix=mix,
     )
-    places = [(owner, name) for owner in OWNERS for name in after.memory[owner]]
-    results: list[Any] = [after.params.matrix, *(after.memory[owner][name] for owner, name in places)]
-    new, *rest = computed(results, inputs, w)
-    for owner in OWNERS:
-        if kept := {name: tensor for (whose, name), tensor in zip(places, rest, strict=True) if whose == owner}:
-            state = state.remember(owner, kept)
-    return state.at(state.params.like(new)), vectors
+
+
+def _storage(tensor: Tensor) -> int:
+    """Return where a tensor's numbers lie, the same for all its views."""
+    return tensor.untyped_storage().data_ptr()

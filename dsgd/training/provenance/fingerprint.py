@@ -13,8 +13,11 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.algorithms.traits import is_built_in
 from dsgd.training.provenance.own_modules import modules_of
 from dsgd.training.provenance.plugins import carried
+from topologies import Mean
+from topologies.schedules import gossips
 
 if TYPE_CHECKING:
     from dsgd.training.run import Run
@@ -33,9 +36,18 @@ def key(run: Run) -> str:
     It covers the run's description, its data and files, the user's own sources and `NUMERICS`. Fields with default
     values are left out, so that a later release can add a field.
     """
-    parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *own_sources(run)]
+    parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *own_sources(run), *_corrections(run)]
     parts += [_digest_of_file(path) for path in run.files()]
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()
+
+
+def _corrections(run: Run) -> Iterator[str]:
+    """Yield the corrections since 0.2.0 that change this run's result. Raising `NUMERICS` would discard every run."""
+    traits = run.algorithm_traits
+    if not is_built_in(type(run.scheme)):
+        yield "own algorithms are trained alone"
+    if traits.by_edges or (traits.all_reduces and isinstance(gossips(run.schedule, run.steps)[1](0), Mean)):
+        yield "bytes are those sent"
 
 
 def _spelled(value: Any) -> str:

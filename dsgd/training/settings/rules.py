@@ -21,7 +21,7 @@ from dsgd.training.settings.registry import PARTS
 from topologies.arguments import about
 
 if TYPE_CHECKING:
-    from dsgd.algorithms import Algorithm
+    from dsgd.algorithms import Algorithm, AlgorithmTraits
     from dsgd.gossip.strategies import Gossip
     from dsgd.gradients import Gradient
     from dsgd.metrics import Metric
@@ -49,7 +49,7 @@ class Settings(Protocol):
     @property
     def algorithm(self) -> str | Algorithm: ...
     @property
-    def scheme(self) -> Algorithm: ...
+    def algorithm_traits(self) -> AlgorithmTraits: ...
     @property
     def local_steps(self) -> int: ...
     @property
@@ -72,6 +72,8 @@ class Settings(Protocol):
     def precision(self) -> str: ...
     @property
     def compile(self) -> bool: ...
+    @property
+    def all_reduce(self) -> bool: ...
     @property
     def not_finite(self) -> str: ...
     @property
@@ -128,12 +130,13 @@ def _leaves_one_example(run: Settings) -> bool:
 
 
 def _only_averages(run: Settings) -> bool:
-    return not getattr(run.scheme, "uses_graph", True)
+    return not run.algorithm_traits.uses_graph
 
 
 COMPLETE = "; or take adapt_then_combine on the complete graph"
 RULES = (
     Rule("precision", lambda run: run.precision != "full" and run.dtype == "float64", "full with dtype float64"),
+    Rule("all_reduce", lambda run: not isinstance(run.all_reduce, bool), "true or false"),
     Rule("compile", lambda run: not isinstance(run.compile, bool), "true or false"),
     Rule("micro_batch_size", lambda run: not isinstance(run.micro_batch_size, Integral), "a whole number"),
     Rule("micro_batch_size", _leaves_one_example, "at least 2 examples in each micro-batch, for batch normalisation"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import topologies
+from dsgd.algorithms.needs import Demanding
 from dsgd.data import DataSet, Iid, Sampler, Text, sampler
 from dsgd.data.augmentation import AugmentationTraits
 from dsgd.data.partition import Owned
@@ -80,8 +81,11 @@ def check_mixing(run: Run) -> None:
     """Raise ValueError for a schedule that does not mix, or on which the algorithm cannot work."""
     with about("topology"):
         topologies.check_schedule(mixing(run.topology))
-    if fits := getattr(run.scheme, "check", None):
-        fits(run)
+    traits = run.algorithm_traits
+    if not isinstance(run.scheme, Demanding):  # these check their needs in `check`, which a subclass may replace
+        traits.needs.check(run, PARTS.get(type(run.scheme), type(run.scheme).__name__))
+    if traits.check:
+        traits.check(run)
 
 
 def sampler_of(run: Run, data: DataSet) -> Sampler:

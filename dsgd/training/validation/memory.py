@@ -85,7 +85,7 @@ def _models_held(run: Run, n: int) -> int:
     Plain SGD saves an ensemble if its algorithm writes the result of a step over the gradients.
     """
     plain = (run.gradient, run.optimizer, run.gossip, run.clip_norm) == (Plain(), Sgd(), Once(), 0)
-    if plain and run.local_steps == 1 and getattr(run.scheme, "spends_update", False):
+    if plain and run.local_steps == 1 and run.algorithm_traits.spends_update:
         return min(ENSEMBLES * n, (ENSEMBLES - 1) * n + MODELS)
     return ENSEMBLES * n
 

@@ -1,0 +1,174 @@
+"""The conditions under which an algorithm is correct, and the refusal of a run that breaks one.
+
+A new need is a value of a field of `Needs`, a function that checks it, and a row of `CHECKS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Literal, Protocol
+
+import numpy as np
+
+from dsgd.errors import KnobError, bad_value
+from dsgd.gossip.strategies import Gossip, Once, Partial, Phases, Repeated, Until
+from topologies.eigenvalues import DENSE, is_symmetric, most_negative_eigenvalue
+from topologies.schedules import Schedule, mixing
+
+if TYPE_CHECKING:
+    from dsgd.ensemble.state import When
+
+ON_THE_EDGE = 1e-9  # an eigenvalue this close to the limit is rounding away from it
+TRACKING = "or gradient_tracking, which works with every W"
+
+
+@dataclass(frozen=True)
+class Needs:
+    """The conditions under which an algorithm is correct. dsgd refuses a run that breaks one.
+
+    Args:
+        matrix: W is "any" mixing matrix; or it never changes and is "symmetric", or has the edges of a "tree".
+        least_eigenvalue: For a symmetric W with constant gossip, the limit above which the eigenvalues of a whole
+            gossip step must lie. It is a function of the steps from one gossip to the next.
+        gossip: "any"; "planned", whose rounds do not depend on what is mixed; "constant", the same in every step; or
+            "once".
+        optimizer: "any", "sgd", or "sgd_without_momentum".
+        every_message: True if no message may be left out, as `backend.straggler_timeout` would.
+    """
+
+    matrix: Literal["any", "symmetric", "tree"] = "any"
+    least_eigenvalue: Callable[[int], float] | None = None
+    gossip: Literal["any", "planned", "constant", "once"] = "any"
+    optimizer: Literal["any", "sgd", "sgd_without_momentum"] = "any"
+    every_message: bool = False
+
+    def __post_init__(self) -> None:
+        for field, checks in CHECKS.items():
+            if (value := getattr(self, field)) not in ("any", *checks):
+                raise bad_value(field, value, f"one of any, {', '.join(checks)}")
+        if self.least_eigenvalue and (self.matrix != "symmetric" or self.gossip not in ("constant", "once")):
+            raise KnobError("least_eigenvalue", "got one; expected it only with matrix symmetric and gossip constant")
+
+    def check(self, run: Settings, name: str) -> None:
+        """Raise KnobError for the first need that the run breaks. The message calls the algorithm `name`."""
+        for field, checks in CHECKS.items():
+            if check := checks.get(getattr(self, field)):
+                check(run, name)
+        if self.least_eigenvalue:
+            _check_eigenvalues(run, name, self.least_eigenvalue(run.gossip_every(0)))
+
+
+class OptimizerKind(Protocol):
+    """The traits of an optimizer that algorithms rely on."""
+
+    @property
+    def linear(self) -> bool: ...
+    @property
+    def momentum(self) -> float | None: ...
+
+
+class Settings(Protocol):
+    """The part of a `Run` that decides if an algorithm can work."""
+
+    @property
+    def topology(self) -> Schedule: ...
+    @property
+    def gossip(self) -> Gossip: ...
+    @property
+    def not_finite(self) -> str: ...
+    @property
+    def optimizer_traits(self) -> OptimizerKind: ...
+    def gossip_every(self, step: int) -> int: ...
+    def when(self, step: int) -> When: ...
+
+
+class Demanding:
+    """One of dsgd's algorithms that have needs. A subclass that overrides `check` decides itself if they hold."""
+
+    name = ""
+
+    @property
+    def needs(self) -> Needs:
+        """Return the conditions under which the algorithm is correct."""
+        return Needs()
+
+    def check(self, run: Settings) -> None:
+        """Refuse a run that breaks one of the algorithm's needs."""
+        self.needs.check(run, self.name)
+
+
+def _check_sgd(run: Settings, name: str) -> None:
+    """Refuse optimizers that scale each number by itself."""
+    if not run.optimizer_traits.linear:
+        raise KnobError("optimizer", f"got one that {name} does not correct; expected sgd, {TRACKING}")
+
+
+def _check_no_momentum(run: Settings, name: str) -> None:
+    if run.optimizer_traits.momentum != 0:
+        raise KnobError("optimizer", f"got one that may add to the momentum of {name}; expected sgd with momentum 0")
+
+
+def _check_symmetric(run: Settings, name: str) -> None:
+    schedule = mixing(run.topology)
+    if schedule.period != 1:
+        raise KnobError("algorithm", f"got {name} with a W that changes; expected schedule static, {TRACKING}")
+    if not is_symmetric(schedule(0).sparse()):
+        raise KnobError(
+            "algorithm", f"got {name} with a W that is not symmetric; expected an undirected graph, {TRACKING}"
+        )
+
+
+def _check_tree(run: Settings, name: str) -> None:
+    import networkx as nx
+
+    schedule = mixing(run.topology)
+    graph = nx.from_scipy_sparse_array(schedule(0).sparse(), create_using=nx.DiGraph)
+    graph.remove_edges_from(list(nx.selfloop_edges(graph)))
+    both_ways = all(graph.has_edge(b, a) for a, b in graph.edges)
+    if schedule.period != 1 or not both_ways or (schedule.n > 1 and not nx.is_tree(graph.to_undirected())):
+        raise KnobError(
+            "topology", "got a graph that is no tree, or that changes; expected path, star, binary_tree or another tree"
+        )
+    if run.not_finite == "quarantine":
+        raise KnobError("not_finite", f"got quarantine; expected stop with {name}, whose tree would fall apart")
+
+
+def _check_planned(run: Settings, name: str) -> None:
+    def depends(gossip: Gossip) -> bool:
+        return isinstance(gossip, Until) or (isinstance(gossip, Phases) and any(map(depends, gossip.gossips)))
+
+    if depends(run.gossip):
+        raise KnobError("gossip", f"got until; expected another with {name}, which mixes more than one vector")
+
+
+def _check_constant(run: Settings, name: str) -> None:
+    if not isinstance(run.gossip, Once | Partial | Repeated):
+        raise KnobError("gossip", f"got one that changes; expected once, partial or repeated with {name}, {TRACKING}")
+
+
+def _check_once(run: Settings, name: str) -> None:
+    if type(run.gossip) is not Once:
+        raise KnobError("gossip", f"got one with other rounds or shares; expected once with {name}")
+
+
+def _check_eigenvalues(run: Settings, name: str, least: float) -> None:
+    """Refuse a W on which the replicas' disagreement would grow."""
+    W, plan = mixing(run.topology)(0).sparse(), run.gossip.plan(run.when(0))
+    lowest = float(np.linalg.eigvalsh(W.toarray()).min()) if W.shape[0] <= DENSE else most_negative_eigenvalue(W)
+    # A gossip step mixes by (1 - share) I + share W^rounds, and an even power has no negative eigenvalue.
+    lowest = 0.0 if plan.rounds % 2 == 0 else lowest**plan.rounds
+    lowest = 1 - plan.share + plan.share * lowest
+    if lowest <= least + ON_THE_EDGE:
+        raise KnobError(
+            "algorithm",
+            f"got {name} with a W that has the eigenvalue {lowest:.3g}, on which replicas drift apart; expected "
+            f"eigenvalues strictly above {least:.3g}; or exact_diffusion, which works with every symmetric W",
+        )
+
+
+CHECKS: dict[str, dict[str, Callable[[Settings, str], None]]] = {  # by field of `Needs` and value
+    "optimizer": {"sgd": _check_sgd, "sgd_without_momentum": _check_no_momentum},
+    "matrix": {"symmetric": _check_symmetric, "tree": _check_tree},
+    "gossip": {"planned": _check_planned, "constant": _check_constant, "once": _check_once},
+}

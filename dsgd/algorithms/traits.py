@@ -1,0 +1,77 @@
+"""What an algorithm may declare beside `init` and `advance`. `traits_of` alone reads it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from dsgd.algorithms.algorithm import Facts
+from dsgd.algorithms.needs import Needs
+from dsgd.declarations import declared
+
+SHORTCUTS = ("row_wise", "mixes_first", "spends_update", "linear", "plain_between")
+
+
+@dataclass(frozen=True)
+class AlgorithmTraits:
+    """The optional class attributes of an algorithm, with their defaults.
+
+    The last five allow a faster step. They are promises about the code of `advance`, so a subclass of one of dsgd's
+    algorithms does not inherit them; it may declare them again.
+
+    Args:
+        needs: The conditions under which it is correct.
+        check: A method `check(run)` that refuses other runs on which it cannot work, by `dsgd.errors.bad_value`.
+        facts: What users compare algorithms by.
+        uses_graph: False if it only averages over all replicas.
+        by_edges: True if it calls `step.exchange`.
+        all_reduces: True if its `mix` on the complete graph stands for an all-reduce, and is counted as one.
+        sums_to_zero: The names of memories whose sum over all replicas must be 0. They start anew when a replica is
+            quarantined, and no message may be left out.
+        row_wise: It reaches other replicas through `step` alone, and keys random numbers by `step.rows`. Sweeps and
+            studies then train its runs together, as rows of one matrix.
+        mixes_first: It mixes the parameters from before the step, before it sends anything else. They can be sent
+            while gradients are computed.
+        spends_update: It reads neither gradients nor update again after it has mixed them in, so that the result can
+            take their memory.
+        linear: It takes one gradient, at the parameters of the step's start, and does no more with vectors than add
+            them, multiply them by numbers and mix them once. Large steps are then computed in one pass over memory.
+        plain_between: A step without gossip is the optimizer's alone, so `dsgd.parallel` copies nothing in it.
+    """
+
+    needs: Needs = field(default_factory=Needs)
+    check: Callable[[Any], None] | None = None
+    facts: Facts | None = None
+    uses_graph: bool = True
+    by_edges: bool = False
+    all_reduces: bool = False
+    sums_to_zero: tuple[str, ...] = ()
+    row_wise: bool = False
+    mixes_first: bool = False
+    spends_update: bool = False
+    linear: bool = False
+    plain_between: bool = False
+
+
+def traits_of(algorithm: object) -> AlgorithmTraits:
+    """Return what an algorithm, or its class, declares."""
+    traits = declared(AlgorithmTraits, algorithm)
+    # An algorithm written for dsgd 0.2 may use the name `needs` for something else.
+    needs = traits.needs if isinstance(traits.needs, Needs) else Needs()
+    if traits.sums_to_zero:
+        needs = replace(needs, every_message=True)
+    kind = algorithm if isinstance(algorithm, type) else type(algorithm)
+    inherited: dict[str, Any] = {name: False for name in SHORTCUTS if _inherits_from_dsgd(kind, name)}
+    return replace(traits, needs=needs, **inherited)
+
+
+def is_built_in(kind: type) -> bool:
+    """True for a class of dsgd itself."""
+    return kind.__module__.startswith("dsgd.")
+
+
+def _inherits_from_dsgd(kind: type, name: str) -> bool:
+    """True if a user's class has this attribute only from one of dsgd's."""
+    owner = next((base for base in kind.__mro__ if name in vars(base)), kind)
+    return is_built_in(owner) and not is_built_in(kind)

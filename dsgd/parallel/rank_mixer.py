@@ -1,0 +1,62 @@
+"""The mixer of torchrun: each rank holds one row."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from torch import Tensor
+
+from dsgd.ensemble.params import Params, Scaled
+from dsgd.gossip.neighbourhoods import Heard, heard_by_mixing
+from dsgd.parallel.ranks import Ranks
+from topologies import Identity, MixingMatrix
+
+
+class RankMixer:
+    """Mixes this rank's row with those of the others. Every message names `step`, the number of steps taken."""
+
+    def __init__(self, ranks: Ranks) -> None:
+        self.ranks, self.step = ranks, 0
+        self._ahead: tuple[Params, MixingMatrix, Callable[[Tensor], Tensor]] | None = None
+
+    def begin(self, p: Params, w: MixingMatrix) -> None:
+        """Start to send the parameters that the next step will mix."""
+        self._ahead = p, w, self.ranks.begin(p.matrix, w, f"sends ahead for step {self.step}")
+
+    def ahead_is(self, p: Params, w: MixingMatrix) -> None:
+        """Let what was sent ahead serve the `mix` of this very `p` and `w`, a step's own copies of them."""
+        if self._ahead:
+            self._ahead = p, w, self._ahead[2]
+
+    def settle(self) -> None:
+        """Wait for the parameters that were sent ahead, and drop them: the next step sends its own."""
+        if ahead := self._ahead:
+            self._ahead = None
+            ahead[2](ahead[0].matrix)
+
+    def mix(self, p: Params, w: MixingMatrix, plus: Scaled | None = None) -> Params:
+        """Return this rank's row of W p + plus."""
+        if (ahead := self._ahead) and ahead[0] is p and ahead[1] is w:
+            self._ahead = None
+            p = p.like(ahead[2](p.matrix))
+        elif not isinstance(w, Identity):
+            row = p.matrix.contiguous()
+            p = p.like(self.ranks.begin(row, w, f"mixes in step {self.step}")(row))
+        return p if plus is None else p + plus
+
+    def mix_in_place(self, rows: Sequence[Tensor], w: MixingMatrix) -> None:
+        """Replace each of these rows (1, ...) by its mix."""
+        self.ranks.mix_in_place(rows, w, f"mixes in step {self.step}")
+
+    def average(self, p: Params) -> Params:
+        """Return the mean over all ranks."""
+        return p.like(self.ranks.total(p.matrix, f"averages after {self.step} steps").div_(self.ranks.n))
+
+    def trace_xi(self, p: Params) -> Tensor:
+        """Return the ranks' mean squared distance from their mean, (1,)."""
+        square = self.average(p).matrix.sub_(p.matrix).square_().sum(dim=1, keepdim=True)
+        return self.ranks.total(square, f"measures after {self.step} steps")[0] / self.ranks.n
+
+    def neighbours(self, p: Params, w: MixingMatrix) -> Heard:
+        """Return the rows of the ranks that this one hears by W."""
+        return heard_by_mixing(self.mix, p, w, [self.ranks.rank])

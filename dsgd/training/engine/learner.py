@@ -1,0 +1,106 @@
+"""The simulator's learner: the gradients and updates of all replicas at once, row by row."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from operator import itemgetter
+from typing import TYPE_CHECKING, Protocol
+
+from dsgd.ensemble.kernels.draws import Pass
+from dsgd.ensemble.objective import Objective
+from dsgd.ensemble.params import Params, Scaled, norm
+from dsgd.ensemble.perturbations import Noise
+from dsgd.ensemble.rng import Row
+from dsgd.ensemble.state import STATISTICS, State, When, joined, mapped
+from dsgd.ensemble.transfers import to_device
+from dsgd.gradients import Estimate, Gradient
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+class Replicas(Protocol):
+    """The replicas of one run, or of several that are trained together, with their mini-batches.
+
+    `objectives` are the rows and the losses for each size of mini-batches; if all have one size, its rows may be left
+    out. `check` ends a run whose loss is not finite.
+    """
+
+    run: Run
+    rows: tuple[Row, ...]
+
+    def objectives(self, step: int) -> Sequence[tuple[list[int], Objective]]: ...
+    def noise(self, step: int, replicas: Params) -> Noise: ...
+    def check(self, loss: Tensor, step: int) -> None: ...
+
+
+class Simulated:
+    """One step of the run's gradient method and optimizer. `points` are those where it has taken gradients."""
+
+    def __init__(self, replicas: Replicas, at: When) -> None:
+        self.replicas, self.at, self.rows = replicas, at, replicas.rows
+        self.objectives = replicas.objectives(at.step)
+        self.points: list[Params] = []
+
+    def estimate(self, state: State) -> tuple[State, Params]:
+        """Return the gradients. Raise Diverged, before they are used, if a loss is not finite and the run stops so."""
+        run, noise = self.replicas.run, self.replicas.noise(self.at.step, state.params)
+        self.points.append(state.params)
+        state, found = estimated_by_size(run.gradient, self.objectives, noise, self.at, state)
+        self.replicas.check(found.loss, self.at.step)
+        return state, clipped(found.grads, run.clip_norm)
+
+    def update(self, state: State, grads: Params) -> tuple[State, Scaled]:
+        """Return what the optimizer adds to the parameters."""
+        return updated(self.replicas.run, self.at, state, grads)
+
+
+def estimated(method: Gradient, objective: Objective, noise: Noise, at: When, state: State) -> tuple[State, Estimate]:
+    """Estimate the gradient; return it with the state and its updated memories.
+
+    The module's buffers, such as running statistics, change once a step: on the mini-batch at the parameters, wherever
+    the method evaluates gradients.
+    """
+    during = Pass(noise.rows, at.step, state.params.matrix, state.buffers.get(STATISTICS))
+    objective = objective.in_step(during)
+    found = method.estimate(objective, state.params, noise, state.memory["gradient"], at)
+    if state.buffers:
+        if not during.moved:
+            objective.logits(state.params)
+        state = replace(state, buffers={STATISTICS: during.moved[0]})
+    state = state.remember("gradient", found.memory)
+    return (state.remember("gauges", found.gauges) if found.gauges else state), found
+
+
+def estimated_by_size(
+    method: Gradient, objectives: Sequence[tuple[list[int], Objective]], noise: Noise, at: When, state: State
+) -> tuple[State, Estimate]:
+    """Estimate the gradients of the rows with each size of mini-batches, one size after another."""
+    if len(objectives) == 1:
+        return estimated(method, objectives[0][1], noise, at, state)
+    import torch
+
+    states, estimates, device = [], [], state.params.matrix.device
+    for places, objective in objectives:
+        own = replace(noise, rows=tuple(noise.rows[place] for place in places))
+        after, found = estimated(method, objective, own, at, mapped(state, itemgetter(to_device(places, device))))
+        states.append(after)
+        estimates.append(found)
+    in_order = itemgetter(to_device([place for places, _ in objectives for place in places], device).argsort())
+    state = mapped(joined(states), in_order).at(state.params)
+    loss = in_order(torch.cat([found.loss for found in estimates]))
+    grads = in_order(torch.cat([found.grads.matrix for found in estimates]))
+    return state, Estimate(loss, state.params.like(grads), state.memory["gradient"])
+
+
+def clipped(grads: Params, longest: float) -> Params:
+    """Scale each replica's gradient down to a length of `longest`, as torch's `clip_grad_norm_`; 0 sets no limit."""
+    return grads * (longest / (norm(grads) + 1e-6)).clamp(max=1) if longest else grads
+
+
+def updated(run: Run, at: When, state: State, grads: Params) -> tuple[State, Scaled]:
+    """Return what the optimizer adds to the parameters, -lr g for plain SGD, and the state with its new memory."""
+    change, memory = run.optimizer.update(grads, state.memory["optimizer"], state.params, at.lr)
+    return state.remember("optimizer", memory), change

@@ -1,0 +1,131 @@
+"""No faster way changes the numbers of a user's algorithm: not stacking, one pass, or overwriting the gradients."""
+
+from dataclasses import dataclass, replace
+
+import pytest
+import torch
+
+import dsgd
+from dsgd.algorithms import ALGORITHMS, Consensus, GradientTracking
+from dsgd.algorithms.traits import SHORTCUTS, traits_of
+from dsgd.ensemble import as_rows, norm
+from dsgd.gossip import mixing
+from dsgd.training.engine import shortcuts
+from dsgd.training.engine.batched_runs import packs
+from dsgd.training.provenance import fingerprint
+from tests.algorithms.test_everywhere import assert_same
+from tests.helpers.own_algorithms import Median, Rolled, Weighed
+
+
+@dataclass(frozen=True)
+class Normalised(GradientTracking):
+    def advance(self, state, step):
+        state = super().advance(state, step)
+        return state.at(state.params * (4 / norm(state.params)))
+
+
+@dataclass(frozen=True)
+class CalledLinear(Normalised):
+    linear = True
+
+
+@dataclass(frozen=True)
+class WithScalar(GradientTracking):
+    """Linear, but one of its memories is shorter than the parameters."""
+
+    linear = True
+
+    def init(self, p):
+        return {**super().init(p), "mass": p.matrix[:, :1].clone()}
+
+    def advance(self, state, step):
+        memory = state.memory["algorithm"]
+        mass = step.mix(state.params.like(memory["mass"])).matrix
+        return super().advance(state.remember("algorithm", {**memory, "mass": mass}), step)
+
+
+@dataclass(frozen=True)
+class WithAverage(GradientTracking):
+    linear = True
+
+    def advance(self, state, step):
+        step.average(as_rows(torch.ones(len(step.rows), 1)))
+        return super().advance(state, step)
+
+
+@dataclass(frozen=True)
+class UpdatesTwice(Consensus):
+    """Reads the update again after the mix, which its parent promises not to do."""
+
+    def advance(self, state, step):
+        state, grads = step.estimate(state)
+        state, update = step.update(state, grads)
+        return state.at(step.mix(state.params, update) + update)
+
+
+@dataclass(frozen=True)
+class RolledConsensus(Consensus):
+    def advance(self, state, step):
+        state = super().advance(state, step)
+        return state.at(state.params.like(state.params.matrix.roll(1, 0)))
+
+
+def as_if_wide(monkeypatch):
+    pytest.importorskip("numba")
+    monkeypatch.setattr(mixing, "SMALL_PRODUCT", 0)
+    monkeypatch.setattr(mixing, "LARGE_MATRIX", 0)
+
+
+@pytest.mark.parametrize("kind", [Normalised, CalledLinear, WithScalar, WithAverage, UpdatesTwice])
+def test_a_subclass_has_the_same_numbers_at_every_width(small, monkeypatch, kind):
+    run = small(algorithm=kind(), steps=5)
+    narrow = dsgd.train(run)
+    as_if_wide(monkeypatch)
+    assert_same(narrow, dsgd.train(run))
+
+
+def test_a_subclass_that_declares_it_again_is_computed_in_one_pass(small, monkeypatch):
+    as_if_wide(monkeypatch)
+    passes, computed = [], shortcuts.computed
+    monkeypatch.setattr(shortcuts, "computed", lambda *given: passes.append(1) or computed(*given))
+    for declares, so_far in (({}, 0), ({"linear": True}, 3)):
+        dsgd.train(small(algorithm=type("Same", (GradientTracking,), declares)(), steps=3))
+        assert len(passes) == so_far
+
+
+def test_an_error_in_a_linear_algorithm_is_not_swallowed(small, monkeypatch):
+    as_if_wide(monkeypatch)
+    wrong = type("Wrong", (GradientTracking,), {"linear": True, "advance": lambda self, state, step: self.typo})
+    with pytest.raises(AttributeError, match="typo"):
+        dsgd.train(small(algorithm=wrong()))
+
+
+@pytest.mark.parametrize("name", ALGORITHMS)
+def test_a_subclass_inherits_all_but_the_shortcuts(name):
+    parent, child = traits_of(ALGORITHMS[name]), traits_of(type("Child", (ALGORITHMS[name],), {}))
+    assert child == replace(parent, **dict.fromkeys(SHORTCUTS, False))
+
+
+@pytest.mark.parametrize(("kind", "groups"), [(Rolled, 4), (RolledConsensus, 4), (Weighed, 2), (Median, 2)])
+def test_a_sweep_gives_the_numbers_of_each_run_alone(small, tmp_path, kind, groups):
+    runs = [small(graph, algorithm=kind(), seed=seed) for graph in ("ring", "star") for seed in (0, 1)]
+    assert len(packs(runs)) == groups
+    for run, history in zip(runs, dsgd.sweep(runs, tmp_path).values(), strict=True):
+        assert history[-1] == pytest.approx(dsgd.train(run).history[-1], rel=1e-9)
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "graph", "corrected"),
+    [
+        (Rolled(), "ring", True),
+        ("relay_sgd", "path", True),
+        ("diloco", "complete", True),
+        ("diloco", "ring", False),
+        ("consensus", "complete", False),
+    ],
+)
+def test_only_runs_that_were_wrong_in_0_2_0_have_a_new_key(small, monkeypatch, algorithm, graph, corrected):
+    run = small(graph, algorithm=algorithm, local_steps=2)
+    now = fingerprint.key(run)
+    monkeypatch.setattr(fingerprint, "_corrections", lambda run: ())
+    assert (fingerprint.key(run) != now) == corrected

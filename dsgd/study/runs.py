@@ -133,6 +133,7 @@ class KeptRuns:
             outcomes: Outcomes = []
             for (label, run, path), recorded in zip(parts[place], recordings, strict=True):
                 folder = _folder_of(run, path, self.backend, recorded.environment)
+                assert recorded.outcome is not None  # the run has ended
                 recorded.tell(folder)
                 outcomes.append((label, _closed(folder, label, run, recorded.outcome, recorded.seconds)))
             yield outcomes

@@ -8,22 +8,19 @@ gradients of one network each.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.arguments import AS_IT_IS, Call
 from dsgd.ensemble.kernels.batched_network import KERNELS, Network, trained
-from dsgd.ensemble.kernels.criteria import Criterion, Targets, is_fixed
-from dsgd.ensemble.kernels.cuda_graphs import Captured, cuda_graph
+from dsgd.ensemble.kernels.criteria import Criterion, Targets
 from dsgd.ensemble.kernels.examination import habits_of
 from dsgd.ensemble.kernels.interface import Kernels
-from dsgd.ensemble.kernels.linear_layers import Stacked, chain_of, flattens_first
+from dsgd.ensemble.kernels.linear_layers import chain_of, flattens_first
 from dsgd.ensemble.kernels.module_copies import is_plain
 from dsgd.ensemble.kernels.sequential import InTurn
-from dsgd.ensemble.kernels.simplified_batch_norm import SimBnByHand, normalises_by_data
-from dsgd.ensemble.kernels.two_layer import TwoLayerByHand, layers_of
-from dsgd.ensemble.kernels.vmap import Vmapped
+from dsgd.ensemble.kernels.simplified_batch_norm import normalises_by_data
+from dsgd.ensemble.kernels.two_layer import layers_of
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError

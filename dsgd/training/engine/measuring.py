@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from dsgd.gossip import Communicator
     from dsgd.metrics import Split
     from dsgd.training.feed import Feed
+    from dsgd.training.run import Run
 
 
 class Prepared(Protocol):

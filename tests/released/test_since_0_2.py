@@ -1,0 +1,109 @@
+"""What releases hold from 0.2.0 on: plug-ins, a torchrun loop, a table, results to load and reuse, DiLoCo resumed."""
+
+from __future__ import annotations
+
+import json
+import re
+import runpy
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+from safetensors.torch import load_file
+
+import dsgd
+from dsgd.storage import read_ensemble, read_history
+from tests.helpers.offline import offline, why_not
+from tests.helpers.rows import near
+
+HERE = Path(__file__).parent
+RELEASES = sorted(path.parents[1] for path in HERE.glob("*/folders/interrupted_diloco"))
+NUMBER = re.compile(r"-?\d+(?:\.\d+)?(?:e-?\d+)?")
+SWEEP = "task=digits topology.n=4 batch_size=4 model.widths=[2] steps=10 seed=0,1 topology.graph=ring,complete"
+
+
+def named(path):
+    return f"{path.parts[-3]}-{path.stem}"
+
+
+def check_printed(program, printed):
+    then = program.with_suffix(".txt").read_text("utf-8")
+    assert NUMBER.sub("0", printed) == NUMBER.sub("0", then)
+    assert [*map(float, NUMBER.findall(printed))] == pytest.approx([*map(float, NUMBER.findall(then))], rel=1e-4)
+
+
+@pytest.fixture(params=RELEASES, ids=lambda path: path.name)
+def folders(request, tmp_path, dsgd_command):
+    """Copies of a release's folders in the working directory."""
+    shutil.copytree(request.param / "folders", tmp_path, dirs_exist_ok=True)
+    return tmp_path
+
+
+@pytest.mark.parametrize("program", sorted(HERE.glob("*/registering/*.py")), ids=named)
+def test_a_program_that_registers_prints_what_it_printed(program, tmp_path, monkeypatch, capsys, own_parts):
+    monkeypatch.chdir(tmp_path)
+    runpy.run_path(str(program), run_name="__main__")
+    check_printed(program, capsys.readouterr().out)
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("program", sorted(HERE.glob("*/torchrun/*.py")), ids=named)
+def test_a_loop_under_torchrun_prints_what_it_printed(program, tmp_path):
+    if why := why_not():  # torchrun's store listens on all addresses, so it gets a network of its own
+        pytest.skip(why)
+    torchrun = Path(sys.executable).with_name("torchrun"), "--nproc-per-node", "2", "--master-addr", "127.0.0.1"
+    env = {
+        "HOME": str(tmp_path),
+        "GLOO_SOCKET_IFNAME": "lo",
+        "OMP_NUM_THREADS": "1",
+        "PYTHONPATH": str(HERE.parents[1]),
+    }
+    ended = offline(*torchrun, "--master-port", "29511", program, seconds=600, env=env, cwd=tmp_path).ended
+    assert ended.returncode == 0, ended.stderr
+    check_printed(program, ended.stdout)
+
+
+def test_a_run_on_a_table_opens_and_trains_again(folders, dsgd_command):
+    assert dsgd_command("show", "table")[0] == 0
+    assert dsgd_command("run", "table/config.yaml", "--out", "again")[0] == 0
+    then, now = dsgd.load("table").history[-1], read_history(folders / "again")[-1]
+    assert {name: now[name] for name in then} == near(then, rel=1e-3)
+
+
+@pytest.mark.parametrize("run", ["finished", "own_graph", "table"])
+def test_a_run_is_loaded_with_its_model(folders, run):
+    result, stored = dsgd.load(run), read_ensemble(folders / run)
+    assert result.history[-1] == near(read_history(folders / run)[-1])
+    torch.testing.assert_close(dict(result.model().state_dict()), {name: leaf.mean(0) for name, leaf in stored.items()})
+
+
+def test_the_runs_of_a_sweep_are_loaded(folders):
+    then = [read_history(run)[-1]["consensus_distance"] for run in folders.glob("sweep/runs/*ring*")]
+    assert dsgd.load_runs("sweep").final("consensus_distance", graph="ring").mean == pytest.approx(sum(then) / 2)
+
+
+@pytest.mark.parametrize(
+    ("folder", "command"),
+    [("sweep", f"run {SWEEP}"), ("study", "study ./signs.py --preset smoke --plugin sign.py")],
+    ids=["sweep", "study"],
+)
+def test_finished_runs_are_not_trained_again(folders, dsgd_command, own_parts, folder, command):
+    def events():
+        return {path: path.read_bytes() for path in (folders / folder).glob("runs/*/events.jsonl")}
+
+    then = events()
+    assert dsgd_command(*command.split(), "--out", folder)[0] == 0
+    assert then
+    assert events() == then
+
+
+def test_diloco_goes_on_inside_a_round_to_the_same_parameters(folders, dsgd_command):
+    run = folders / "interrupted_diloco"
+    assert dsgd_command("resume", run.name, "--other-version")[0] == 0
+    whole = map(json.loads, (folders / "uninterrupted_diloco.jsonl").read_text("utf-8").splitlines())
+    for then, now in zip(whole, read_history(run), strict=True):
+        del then["bytes_sent"]  # 0.2.0 counted them wrongly on the complete graph
+        assert {name: now[name] for name in then} == near(then, rel=1e-6, abs=1e-12)
+    torch.testing.assert_close(dict(read_ensemble(run)), load_file(folders / "uninterrupted_diloco.safetensors"))

@@ -1,7 +1,7 @@
 """Read what a part declares beside the methods of its protocol.
 
-Users' parts inherit from nothing: they declare by plain attributes or methods. Each kind of
-part lists these, with types and defaults, in one frozen dataclass beside its protocol.
+Users' parts inherit from nothing: they declare by plain attributes or methods. Each kind of part lists these, with
+types and defaults, in one frozen dataclass beside its protocol.
 """
 
 from dataclasses import fields
@@ -16,11 +16,11 @@ _ABSENT = object()
 
 
 def declared(traits: type[T], part: object) -> T:
-    """Return ``traits`` filled with those of the part's attributes that exist.
+    """Return `traits` filled with those of the part's attributes that exist.
 
     Args:
-        traits: a frozen dataclass whose fields all have defaults, as ``GradientTraits``.
-        part: any object. Every field is read from it, so properties are evaluated.
+        traits: A frozen dataclass whose fields all have defaults, as `GradientTraits`.
+        part: Any object. Every field is read from it, so properties are evaluated.
     """
     found = {field.name: getattr(part, field.name, _ABSENT) for field in fields(traits)}
     return traits(**{name: value for name, value in found.items() if value is not _ABSENT})

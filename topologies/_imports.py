@@ -29,8 +29,10 @@ class OldNames(MetaPathFinder, Loader):
 
     def new_name(self, name: str) -> str:
         """Return the new name of a moved module, or of a module inside one; empty if it has not moved."""
-        moved = self.modules.items()
-        return next((new + name[len(old) :] for old, new in moved if f"{name}.".startswith(f"{old}.")), "")
+        old = name
+        while old and old not in self.modules:
+            old = old.rpartition(".")[0]
+        return old and self.modules[old] + name[len(old) :]
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         return ModuleSpec(name, self) if self.new_name(name) else None

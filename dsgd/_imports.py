@@ -11,7 +11,6 @@ from topologies._imports import OldNames
 
 MOVED = {
     "dsgd.adaptation": "dsgd.gradients.online_adaptation",
-    "dsgd.algorithms.checks": "dsgd.algorithms.needs",
     "dsgd.atomic": "dsgd.storage.files",
     "dsgd.backends.supervision": "dsgd.backends.supervisor",
     "dsgd.cli.bench": "dsgd.cli.train.bench",

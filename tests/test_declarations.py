@@ -2,7 +2,7 @@
 
 import ast
 import pickle
-from dataclasses import MISSING, dataclass, fields
+from dataclasses import dataclass, fields
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -68,7 +68,6 @@ def test_no_trait_is_probed_where_it_is_used():
 def test_a_bare_part_gets_the_defaults():
     assert GradientTraits in all_traits()
     for traits in all_traits():
-        assert all(field.default is not MISSING for field in fields(traits))
         assert traits.__dataclass_params__.frozen
         assert declared(traits, object()) == traits()
 

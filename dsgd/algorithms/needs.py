@@ -83,21 +83,6 @@ class Settings(Protocol):
     def when(self, step: int) -> When: ...
 
 
-class Demanding:
-    """One of dsgd's algorithms that have needs. A subclass that overrides `check` decides itself if they hold."""
-
-    name = ""
-
-    @property
-    def needs(self) -> Needs:
-        """Return the conditions under which the algorithm is correct."""
-        return Needs()
-
-    def check(self, run: Settings) -> None:
-        """Refuse a run that breaks one of the algorithm's needs."""
-        self.needs.check(run, self.name)
-
-
 def _check_sgd(run: Settings, name: str) -> None:
     """Refuse optimizers that scale each number by itself."""
     if not run.optimizer_traits.linear:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dsgd.algorithms.algorithm import Facts, Step
+from dsgd.algorithms.traits import BuiltIn
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.state import Memory, State
 
 
-class Memoryless:
+class Memoryless(BuiltIn):
     """An algorithm that remembers nothing between steps."""
 
     row_wise = True

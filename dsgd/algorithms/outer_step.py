@@ -11,13 +11,14 @@ from dataclasses import dataclass
 
 from dsgd.algorithms.algorithm import Facts, Step
 from dsgd.algorithms.tracking import zeros
+from dsgd.algorithms.traits import BuiltIn
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.state import Memory, State
 from dsgd.errors import bad_value, check_below_one
 
 
 @dataclass(frozen=True)
-class _OuterStep(ABC):
+class _OuterStep(BuiltIn, ABC):
     """An outer learning rate and momentum; `_step` is what the subclasses do with them."""
 
     outer_lr: float = 1.0

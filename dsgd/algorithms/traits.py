@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from dsgd.algorithms.algorithm import Facts
-from dsgd.algorithms.needs import Needs
+from dsgd.algorithms.needs import Needs, Settings
 from dsgd.declarations import declared
 
 SHORTCUTS = ("row_wise", "mixes_first", "spends_update", "linear", "plain_between")
@@ -64,6 +64,26 @@ def traits_of(algorithm: object) -> AlgorithmTraits:
     kind = algorithm if isinstance(algorithm, type) else type(algorithm)
     inherited: dict[str, Any] = {name: False for name in SHORTCUTS if _inherits_from_dsgd(kind, name)}
     return replace(traits, needs=needs, **inherited)
+
+
+class BuiltIn:
+    """The base of dsgd's algorithms. A subclass that replaces `check` decides itself if the inherited needs hold."""
+
+    name = ""
+
+    def check(self, run: Settings) -> None:
+        """Refuse a run that breaks one of the algorithm's needs."""
+        traits_of(self).needs.check(run, self.name or type(self).__name__)
+
+
+def check_algorithm(algorithm: object, run: Settings, name: str) -> None:
+    """Raise ValueError if the algorithm, which a message calls `name`, cannot work on the run."""
+    traits, kind = traits_of(algorithm), type(algorithm)
+    left_to_check = isinstance(algorithm, BuiltIn) and (is_built_in(kind) or _inherits_from_dsgd(kind, "needs"))
+    if not left_to_check:
+        traits.needs.check(run, name)
+    if traits.check:
+        traits.check(run)
 
 
 def is_built_in(kind: type) -> bool:

@@ -58,6 +58,11 @@ class Neighbours:
         pairs = list(zip(self.sources.tolist(), self.weights.tolist(), strict=True))
         return [pairs[start:stop] for start, stop in zip(self.starts, self.starts[1:], strict=False)]
 
+    @property
+    def selects(self) -> bool:
+        """True if each row is a copy of one row at most."""
+        return bool((self.weights == 1).all() and (np.diff(self.starts) <= 1).all())
+
     def dense(self, like: Tensor) -> Tensor:
         """Return the dense matrix (rows, n), of the dtype and on the device of `like`."""
         matrix = np.zeros((self.rows, self.n))
@@ -107,6 +112,8 @@ Mix = Callable[["Tensor", Scaled | None], "Tensor"]
 
 def operator(w: Neighbours, like: Tensor) -> Mix:
     """Return a function (matrix, plus) -> W matrix + plus for matrices like `like` (n, d), with everything prepared."""
+    if w.selects:
+        return _selecting(w, like)
     return operator_by(w, like, way_of(w.rows, w.n, like.shape[1], like.is_cuda))
 
 
@@ -153,6 +160,19 @@ def block_diagonal(ws: Sequence[Neighbours]) -> Neighbours:
         np.concatenate([w.weights for w in ws]),
         int(columns[-1]),
     )
+
+
+def _selecting(w: Neighbours, like: Tensor) -> Mix:
+    """Copy rows instead of multiplying: no number is rounded, and zero times an infinite row spoils no other."""
+    rows, sources = to_device(np.diff(w.starts).nonzero()[0], like.device), to_device(w.sources, like.device)
+
+    def mix(matrix: Tensor, plus: Scaled | None) -> Tensor:
+        out = matrix.index_select(0, sources)
+        if len(sources) < w.rows:
+            out = matrix.new_zeros(w.rows, matrix.shape[1]).index_copy_(0, rows, out)
+        return out if plus is None else out.add_(plus.params.matrix, alpha=plus.factor)
+
+    return mix
 
 
 def _by_product(w: Tensor, matrix: Tensor, plus: Scaled | None) -> Tensor:

@@ -73,4 +73,12 @@ def heard_by_mixing(
     vectors = like.new_empty(len(found.picks), *like.shape)
     for place, pick in zip(vectors, found.picks, strict=True):
         place.copy_(mix(p, pick).matrix)
-    return Heard(vectors, to_device(found.weights[:, list(rows)], like.device, like.dtype))
+    return heard(vectors, found.weights[:, list(rows)])
+
+
+def heard(vectors: Tensor, weights: np.ndarray) -> Heard:
+    """Return the vectors with their weights on the same device; those of whole numbers have weights in float32."""
+    import torch
+
+    dtype = vectors.dtype if vectors.is_floating_point() else torch.float32
+    return Heard(vectors, to_device(weights, vectors.device, dtype))

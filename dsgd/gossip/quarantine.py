@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import topologies
-from dsgd.ensemble.params import Layout, Params, Scaled
+from dsgd.ensemble.params import Layout, Params, Scaled, finite
 from dsgd.gossip.communicator import Communicator
 from topologies import Identity, Mean, MixingMatrix
 
@@ -20,6 +20,11 @@ class Quarantine:
 
     def __init__(self, inner: Communicator) -> None:
         self.inner, self.n, self.rows, self.leads = inner, inner.n, inner.rows, inner.leads
+        self._alive: Tensor | None = None
+
+    def watch(self, params: Params) -> None:
+        """Leave out all that replicas send whose parameters are not finite, even a scalar that still is."""
+        self._alive = finite(params)[:, None]
 
     @property
     def bytes_crossed(self) -> int:
@@ -56,6 +61,8 @@ class Quarantine:
     def _finite(self, p: Params) -> tuple[Tensor, Tensor]:
         """Return which replicas are finite: those here (rows, 1), and all (n,)."""
         here = p.matrix.isfinite().all(dim=1, keepdim=True)
+        if self._alive is not None:
+            here &= self._alive
         return here, self.inner.gather(Params(here, FLAG)).matrix.flatten()
 
 

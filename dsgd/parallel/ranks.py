@@ -201,6 +201,8 @@ class Ranks:
 def _combined(own: Tensor, heard: Sequence[Tensor], links: Links, out: Tensor) -> Tensor:
     """Write the weighted sum of the rank's own row and its sources' into `out`, which may be the own one."""
     weights = [*links.sources.values()]
+    if weights == [1] and not links.own:  # a copy, also of what is not finite
+        return out.copy_(heard[0])
     if weights == [1 - links.own]:
         return torch.lerp(own, heard[0], weights[0], out=out)
     torch.mul(own, links.own, out=out)

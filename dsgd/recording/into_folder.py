@@ -54,7 +54,8 @@ def _refuse_another(run: Run, path: Path) -> None:
     """Raise ConfigError if the folder holds another run, or this one with more steps."""
     check_format(path)
     kept = {name: value for name, value in read_file(path / "config.yaml").items() if name not in BESIDE_RUN}
-    same = kept | {"steps": run.steps} == run.describe()
+    # A setting that the folder's release did not know had the value that is now its default.
+    same = Run().describe() | kept | {"steps": run.steps} == run.describe()
     if not same and (there := _run_of(path)):
         same = replace(there, steps=run.steps) == run
     if not same or run.steps < kept["steps"]:

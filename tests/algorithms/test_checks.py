@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import dsgd
-from dsgd.algorithms import D2, Consensus, Needs
+from dsgd.algorithms import D2, Consensus, Diloco, GradientTracking, Needs
 from dsgd.algorithms.by_settings import NAMED, DSgd
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.backends.ray_actors import RayBackend
@@ -14,13 +14,14 @@ from dsgd.errors import KnobError
 from dsgd.gossip.strategies import Adaptive, Partial, Phases, Repeated, Until
 from dsgd.training.recipe.optimizers import AdamW, Sgd
 from dsgd.training.validation.fit import check
+from tests.helpers.own_algorithms import Moving
 from topologies import GRAPHS, OnePeerExponential, RandomMatching, Topology
 
 UNDIRECTED = [graph for graph in GRAPHS if graph != "exponential"]
 
 
 @dataclass(frozen=True)
-class Demands(Consensus):
+class Demands(Moving):
     needs: Needs = field(default_factory=Needs)
 
 
@@ -113,6 +114,14 @@ def test_a_need_that_is_none_is_refused(wrong):
 
 def test_an_attribute_needs_with_another_meaning_is_left_alone(small):
     check(small(algorithm=Demands("a symmetric W")))
+    check(small(algorithm=type("Sub", (GradientTracking,), {"needs": "any W"})()))
+
+
+@pytest.mark.parametrize("parent", [Consensus, GradientTracking, Diloco])
+def test_a_subclass_may_call_its_parents_check_and_its_own_needs_hold_without(small, parent):
+    check(small(algorithm=type("Calls", (parent,), {"check": lambda self, run: parent.check(self, run)})()))
+    with pytest.raises(KnobError, match=r"^topology: "):
+        check(small(algorithm=type("Own", (parent,), {"needs": Needs("tree"), "check": lambda self, run: None})()))
 
 
 def test_a_subclass_keeps_the_needs_unless_it_replaces_the_check(small):

@@ -15,7 +15,7 @@ from dsgd.models import Mlp
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from tests.algorithms.test_everywhere import assert_same
-from tests.helpers.own_algorithms import Median, Rolled, Summed
+from tests.helpers.own_algorithms import Median, Moving, Rolled, Summed
 from tests.helpers.post import everywhere
 from topologies import Identity, OnePeerExponential, RandomMatching, Topology
 
@@ -37,6 +37,7 @@ def by_hand(w, x, places):
 @pytest.mark.parametrize("w", MATRICES.values(), ids=MATRICES)
 def test_one_process_and_workers_get_the_same_bits(w):
     x = torch.randn(N, 7, dtype=torch.float64)
+    x[1, 0] = torch.inf  # must reach the neighbours alone
     vectors, weights = by_hand(w, x, np.count_nonzero(w.toarray() * (1 - np.eye(N)), axis=1).max())
 
     def check(place):
@@ -54,6 +55,27 @@ def test_stacked_runs_hear_their_own_replicas():
     heard = ManyRuns(N).neighbours(as_rows(x.flatten(0, 1)), ws)
     each = zip(*(by_hand(w, own, N - 1) for w, own in zip(ws, x, strict=True)), strict=True)
     torch.testing.assert_close(tuple(heard), tuple(torch.cat(parts, dim=1) for parts in each), rtol=0, atol=0)
+
+
+def test_whole_numbers_arrive_with_their_weights():
+    vectors, weights = OneRun(Local(N)).neighbours(as_rows(torch.arange(N) + 2**60), MATRICES["ring"])
+    assert (vectors[:, 0, 0] - 2**60).tolist() == [1, 4]
+    assert weights[:, 0].tolist() == pytest.approx([1 / 3, 1 / 3])
+
+
+def test_a_lost_replica_sends_no_scalar_either(small):
+    masses = []
+
+    class Mass(Moving):
+        def combined(self, state, x, step):
+            masses.append(step.mix(as_rows(torch.tensor([5.0, 1, 1, 1]))).matrix[1:, 0].tolist())
+            return state.at(x)
+
+    simulation = Simulation(small(algorithm=Mass(), not_finite="quarantine"), Local(4), torch.device("cpu"))
+    world = simulation.advance(simulation.start())
+    world.ensemble.params.matrix[0] = torch.nan
+    simulation.advance(world)
+    assert masses == [pytest.approx([7 / 3, 1, 7 / 3]), pytest.approx([1, 1, 1])]
 
 
 def test_a_neighbour_in_quarantine_is_replaced_by_the_replica_itself():

@@ -15,6 +15,7 @@ from dsgd.training.engine.batched_runs import packs
 from dsgd.training.provenance import fingerprint
 from tests.algorithms.test_everywhere import assert_same
 from tests.helpers.own_algorithms import Median, Rolled, Weighed
+from tests.helpers.rows import near
 
 
 @dataclass(frozen=True)
@@ -104,6 +105,7 @@ def test_an_error_in_a_linear_algorithm_is_not_swallowed(small, monkeypatch):
 def test_a_subclass_inherits_all_but_the_shortcuts(name):
     parent, child = traits_of(ALGORITHMS[name]), traits_of(type("Child", (ALGORITHMS[name],), {}))
     assert child == replace(parent, **dict.fromkeys(SHORTCUTS, False))
+    assert parent.row_wise == (name not in ("relay_sgd", "dsgd"))
 
 
 @pytest.mark.parametrize(("kind", "groups"), [(Rolled, 4), (RolledConsensus, 4), (Weighed, 2), (Median, 2)])
@@ -111,7 +113,7 @@ def test_a_sweep_gives_the_numbers_of_each_run_alone(small, tmp_path, kind, grou
     runs = [small(graph, algorithm=kind(), seed=seed) for graph in ("ring", "star") for seed in (0, 1)]
     assert len(packs(runs)) == groups
     for run, history in zip(runs, dsgd.sweep(runs, tmp_path).values(), strict=True):
-        assert history[-1] == pytest.approx(dsgd.train(run).history[-1], rel=1e-9)
+        assert history[-1] == near(dsgd.train(run).history[-1], rel=1e-9)
 
 
 @pytest.mark.parametrize(

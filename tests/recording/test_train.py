@@ -108,3 +108,15 @@ def test_a_model_that_does_not_fit_leaves_no_folder(tmp_path):
     with pytest.raises(ValueError, match=r"^model: "):
         dsgd.train(model=torch.nn.Linear(3, 3), out=tmp_path / "run")
     assert not (tmp_path / "run").exists()
+
+
+def test_a_folder_from_before_a_setting_existed_is_taken_again(small, tmp_path):
+    """With a module of the user's the folder's configuration alone cannot be read as a run."""
+    run = small(model=torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(64, 10)), steps=2)
+    first, config = dsgd.train(run, out=tmp_path / "run"), tmp_path / "run" / "config.yaml"
+    lines = config.read_text().splitlines(keepends=True)
+    lines.remove("all_reduce: false\n")
+    config.write_text("".join(lines))
+    assert dsgd.train(run, out=config.parent, resume=True).seconds == first.seconds
+    with pytest.raises(ValueError, match="holds another run"):
+        dsgd.train(replace(run, all_reduce=True), out=config.parent, resume=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import topologies
-from dsgd.algorithms.needs import Demanding
+from dsgd.algorithms.traits import check_algorithm
 from dsgd.data import DataSet, Iid, Sampler, Text, sampler
 from dsgd.data.augmentation import AugmentationTraits
 from dsgd.data.partition import Owned
@@ -81,11 +81,7 @@ def check_mixing(run: Run) -> None:
     """Raise ValueError for a schedule that does not mix, or on which the algorithm cannot work."""
     with about("topology"):
         topologies.check_schedule(mixing(run.topology))
-    traits = run.algorithm_traits
-    if not isinstance(run.scheme, Demanding):  # these check their needs in `check`, which a subclass may replace
-        traits.needs.check(run, PARTS.get(type(run.scheme), type(run.scheme).__name__))
-    if traits.check:
-        traits.check(run)
+    check_algorithm(run.scheme, run, PARTS.get(type(run.scheme), type(run.scheme).__name__))
 
 
 def sampler_of(run: Run, data: DataSet) -> Sampler:

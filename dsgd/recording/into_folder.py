@@ -21,6 +21,7 @@ from dsgd.storage.run_folder import (
     read_summary,
     steps_of,
 )
+from dsgd.storage.run_record import LATER_SETTINGS
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.engine.loop import Result
 from dsgd.training.run import Run
@@ -54,8 +55,7 @@ def _refuse_another(run: Run, path: Path) -> None:
     """Raise ConfigError if the folder holds another run, or this one with more steps."""
     check_format(path)
     kept = {name: value for name, value in read_file(path / "config.yaml").items() if name not in BESIDE_RUN}
-    # A setting that the folder's release did not know had the value that is now its default.
-    same = Run().describe() | kept | {"steps": run.steps} == run.describe()
+    same = LATER_SETTINGS | kept | {"steps": run.steps} == run.describe()
     if not same and (there := _run_of(path)):
         same = replace(there, steps=run.steps) == run
     if not same or run.steps < kept["steps"]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dsgd.storage.run_record import flat
+from dsgd.storage.run_record import LATER_SETTINGS, flat
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -17,9 +17,10 @@ NOT_THE_RUN = frozenset(  # settings that do not affect curves
 def differences(configs: Sequence[Mapping[str, Any]]) -> tuple[dict[str, list[Any]], int]:
     """Return the settings that differ, with one value a configuration, and the number of equal settings.
 
-    A setting that a configuration lacks is None there.
+    A setting that a configuration lacks is None there, unless it is one that its release did not know.
     """
-    flattened = [flat(config) for config in configs]
+    later = {name: value for name, value in LATER_SETTINGS.items() if any(name in config for config in configs)}
+    flattened = [flat({**config, **{k: v for k, v in later.items() if k not in config}}) for config in configs]
     named = {name for config in flattened for name in config if name.endswith(".name")}
     for config in flattened:  # a part may be a name in one configuration, and have parameters in another
         for name in [name for name in config if f"{name}.name" in named]:

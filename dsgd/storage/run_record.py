@@ -18,6 +18,15 @@ if TYPE_CHECKING:
 
 
 CONFIG = "config.yaml"
+# Settings that a run's configuration lacks if an earlier release wrote it, with the values that its run had.
+LATER_SETTINGS: dict[str, Any] = {
+    "augment": [],
+    "clip_norm": 0.0,
+    "micro_batch_size": 0,
+    "precision": "full",
+    "compile": False,
+    "all_reduce": False,
+}
 BESIDE_METRICS = ("step", "diverged")
 
 

@@ -97,7 +97,9 @@ class VersionError(RuntimeError):
 class Sitting:
     """The state of one training run in a worker: progress, news, outcome, and the request to stop."""
 
-    def __init__(self) -> None:
+    def __init__(self, store: Store | None = None) -> None:
+        # The first worker's store outlives its training: after a stop, a slower peer may still have to read there.
+        self.store = store
         self.lock, self.stopping = Lock(), Event()
         self.step = 0
         self.news: list[tuple[str, tuple[Any, ...]]] = []
@@ -144,7 +146,7 @@ class Rank:
 
     def begin(self, job: Job, me: int, host: str, store: tuple[str, int], world: World | None) -> None:
         """Start training as worker number `me`, listening on `host`, from the beginning or from the state `world`."""
-        self._sitting = Sitting()
+        self._sitting = Sitting(self._store)
         Thread(target=train, args=(self._sitting, job, me, host, self._store or store, world), daemon=True).start()
         self._store = None
 

@@ -104,7 +104,9 @@ class _Alarm(AbstractContextManager[None]):
         return kind is TimeUp
 
     def _ring(self, number: int, frame: FrameType | None) -> None:
-        if frame is None or frame.f_code not in (_Alarm.__enter__.__code__, _Alarm.__exit__.__code__):
+        # On a busy machine the next ring can interrupt this handler, while that interrupts `__enter__` or `__exit__`.
+        unguarded = _Alarm.__enter__.__code__, _Alarm.__exit__.__code__, _Alarm._ring.__code__
+        if frame is None or frame.f_code not in unguarded:
             signal.setitimer(signal.ITIMER_REAL, 0)
             raise TimeUp
 

@@ -1,0 +1,130 @@
+"""Start workers and commands as forks of one server that has imported torch: a new interpreter takes seconds.
+
+The server has run nothing, so a fork knows no more of the test's plug-ins and patches than a new interpreter does.
+"""
+
+import multiprocessing
+import os
+import sys
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+from pkgutil import resolve_name
+from unittest.mock import patch
+
+from tests.helpers.waiting import DEADLINE, until
+
+FORKS = multiprocessing.get_context("forkserver")
+FORKS.set_forkserver_preload(
+    ["torch", "torch.multiprocessing", "pytest", "dsgd.backends.processes", "dsgd.cli.train.run", "dsgd.cli.entry"]
+)
+
+
+@contextmanager
+def forking():
+    """Let dsgd fork the workers of runs and studies during the block."""
+    with (
+        patch("torch.multiprocessing.get_context", lambda _: FORKS),
+        patch("dsgd.study.runs.get_context", lambda _: FORKS),
+    ):
+        yield
+
+
+class Command:
+    """`dsgd WORDS` in a process of its own, which is killed at the end of the `with` block.
+
+    Args:
+        words: The command line.
+        cwd: The folder in which it runs; by default the current one.
+        env: Its environment; by default that of this process.
+        stderr: A file for its messages, such as a terminal; by default `err` has them.
+        prepare: A function that the process calls first.
+        hold: The name of a method, "module:Class.method", and a value. After the first call whose first argument is at
+            least that value (None: any), the command waits for `release`. So it cannot end before the test has acted.
+    """
+
+    def __init__(self, *words, cwd=".", env=None, stderr=None, prepare=None, hold=None):
+        self._temporary = tempfile.TemporaryDirectory(prefix="dsgd-")
+        self._folder = Path(self._temporary.name)
+        for name in ("out", "err"):
+            (self._folder / name).touch()
+        files = self._folder / "out", stderr or self._folder / "err"
+        given = [*map(str, words)], Path(cwd).resolve(), dict(os.environ if env is None else env), files
+        self._process = FORKS.Process(target=_run, args=(*given, self._folder, prepare, hold), daemon=True)
+        self._process.start()
+        self.pid = self._process.pid
+
+    @property
+    def out(self):
+        return (self._folder / "out").read_bytes().decode()
+
+    @property
+    def err(self):
+        return (self._folder / "err").read_bytes().decode()
+
+    def until(self, condition):
+        """Wait for a condition; fail if the command ends first."""
+        until(lambda: condition() or not self._process.is_alive())
+        assert condition(), self.err
+
+    def held(self):
+        """Wait until the command has reached its `hold`."""
+        self.until((self._folder / "held").exists)
+
+    def release(self):
+        (self._folder / "released").touch()
+
+    def signal(self, number):
+        os.kill(self.pid, number)
+
+    def status(self):
+        """Wait for the end; return the exit status, or minus the signal that killed the process."""
+        self._process.join(DEADLINE)
+        assert self._process.exitcode is not None, f"the command hangs:\n{self.err}"
+        return self._process.exitcode
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self._process.kill()
+        self._process.join()
+        self._temporary.cleanup()
+
+
+def ended(*words, **how):
+    """Run a command to its end; return its status, stdout and stderr."""
+    with Command(*words, **how) as command:
+        return command.status(), command.out, command.err
+
+
+def _run(words, cwd, env, files, folder, prepare, hold):
+    from dsgd import cli
+
+    multiprocessing.current_process().daemon = False  # a daemon must not start workers
+    os.chdir(cwd)
+    os.environ.clear()
+    os.environ.update(env)
+    for number, file in enumerate(files, start=1):
+        opened = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_NOCTTY)
+        os.dup2(opened, number)
+        os.close(opened)
+    if prepare:
+        prepare()
+    if hold:
+        _hold(*hold, folder)
+    sys.argv = ["dsgd", *words]
+    cli.script()
+
+
+def _hold(method, least, folder):
+    owner, _, name = method.rpartition(".")
+    original = getattr(resolve_name(owner), name)
+
+    def held(self, value, *others):
+        original(self, value, *others)
+        if least is None or value >= least:
+            (folder / "held").touch()
+            until((folder / "released").exists)
+
+    setattr(resolve_name(owner), name, held)

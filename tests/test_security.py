@@ -1,16 +1,14 @@
 """What no file of ours may do: unpickle a file, run what a file says, or listen to anybody but this machine."""
 
 import ast
-import threading
-import time
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 import dsgd
-from dsgd.backends.processes import ChildPlace
-from dsgd.backends.supervisor import Terms, supervise
+from dsgd.training.engine.loop import Stopped
+from tests.helpers.fleets import Forked, Keeping, Kept, Seen, in_processes
 
 ROOT = Path(dsgd.__file__).parents[1]
 ROOMS = ("dsgd", "topologies", "experiments", "benchmarks")
@@ -19,6 +17,7 @@ UNPICKLERS = {"pickle", "cPickle", "dill", "cloudpickle", "joblib", "shelve", "m
 RUNNERS = {"eval", "exec", "os.system", "torch.load", "torch.serialization.load"} | {
     f"yaml.{name}" for name in ("load", "load_all", "unsafe_load", "unsafe_load_all", "full_load", "full_load_all")
 }
+SWITCHES = {"shell", "allow_pickle"}
 PIPES = {"dsgd/backends/processes.py"}  # between a process and the children it started, never a file
 
 
@@ -45,7 +44,7 @@ def dangers(source):
         if isinstance(node, ast.Name | ast.Attribute):
             yield from {named(node, names)} & RUNNERS
         if isinstance(node, ast.Call):
-            words = {word.arg: ast.unparse(word.value) for word in node.keywords}
+            words = {word.arg: ast.unparse(word.value) for word in node.keywords if word.arg in SWITCHES}
             if words.get("shell", "False") != "False":
                 yield "shell"
             if words.get("allow_pickle", "False" if named(node.func, names) != "numpy.load" else None) != "False":
@@ -53,8 +52,10 @@ def dangers(source):
 
 
 def named(node, names):
-    first, dot, rest = ast.unparse(node).partition(".")
-    return f"{names.get(first, first)}{dot}{rest}"
+    """Return the dotted name that an expression stands for; "?" stands for any part that is no name."""
+    if isinstance(node, ast.Attribute):
+        return f"{named(node.value, names)}.{node.attr}"
+    return names.get(node.id, node.id) if isinstance(node, ast.Name) else "?"
 
 
 @pytest.mark.parametrize("path", SOURCES, ids=lambda path: path.relative_to(ROOT).as_posix())
@@ -94,24 +95,6 @@ def test_what_runs_no_code_is_none():
     assert list(dangers(harmless)) == []
 
 
-class Watched:
-    """A fleet whose processes' listening addresses are looked at while they train."""
-
-    def __init__(self):
-        self.listening: set[str] = set()
-
-    def places(self, count, least):
-        children = [ChildPlace() for _ in range(count)]
-        threading.Thread(target=self._watch, args=(children,), daemon=True).start()
-        return list(children)
-
-    def _watch(self, children):
-        while any(child.process.is_alive() for child in children):
-            for child in children:
-                self.listening |= listening(child.process.pid or 0)
-            time.sleep(0.02)
-
-
 def listening(pid):
     """The addresses, as the kernel writes them, on which a process listens."""
     try:
@@ -137,6 +120,17 @@ def tree(pid):
 
 @pytest.mark.skipif(not Path("/proc/self/net/tcp").exists(), reason="only Linux says here who listens where")
 def test_processes_listen_on_the_loopback_alone(small):
-    fleet = Watched()
-    supervise(fleet, Terms(2, device="cpu"), small(n=4, steps=300, measure_every=300))
-    assert fleet.listening == {"0100007F"}
+    """They are looked at after each report, until they have taken steps."""
+    fleet, seen, addresses = Kept(Forked().places(2, 2)), Seen(), set()
+
+    def look():
+        for child in fleet.kept:
+            addresses.update(listening(child.process.pid))
+        return seen.steps[-1] > 0
+
+    try:
+        with pytest.raises(Stopped):
+            in_processes(fleet, small(n=4, steps=10**9), 2, seen, keeper=Keeping(0, until=look))
+    finally:
+        fleet.end()
+    assert addresses == {"0100007F"}

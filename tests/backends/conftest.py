@@ -2,12 +2,11 @@
 
 import pytest
 
-from dsgd.backends.processes import ChildPlace
-from tests.helpers.fleets import Kept
+from tests.helpers.fleets import Forked, Kept
 
 
 @pytest.fixture(scope="session")
 def fleet():
-    kept = Kept([ChildPlace() for _ in range(4)])
+    kept = Kept(Forked().places(4, 4))
     yield kept
     kept.end()

@@ -9,7 +9,9 @@ from dsgd.storage.run_folder import read_history
 from dsgd.study import runs
 from dsgd.study.runner import conduct, find_study
 from tests.helpers.commands import SMALL
+from tests.helpers.forks import forking
 from tests.helpers.rows import near
+from tests.helpers.waiting import DEADLINE
 from tests.training.test_plugins import SIGN, WHEEL
 
 pytestmark = pytest.mark.usefixtures("own_parts")
@@ -49,6 +51,7 @@ def own_files(tmp_path):
     return tmp_path
 
 
+TWO = ["backend.actors=2", f"backend.timeout={DEADLINE}"]
 OWN = [*SMALL, "gradient=sign", "topology.graph=wheel", "dtype=float64", "--plugin", "sign.py", "--plugin", "wheel.py"]
 
 
@@ -56,7 +59,7 @@ OWN = [*SMALL, "gradient=sign", "topology.graph=wheel", "dtype=float64", "--plug
 @pytest.mark.usefixtures("own_files")
 def test_processes_know_the_plug_ins_by_their_bytes(dsgd_command):
     for backend in ("local", "processes"):
-        words = ["backend.actors=2"] if backend == "processes" else []
+        words = TWO if backend == "processes" else []
         assert dsgd_command("run", *OWN, f"backend={backend}", *words, "--out", backend)[0] == 0
     here, there = read_history("local"), read_history("processes")
     for row, other in zip(here, there, strict=True):
@@ -67,8 +70,9 @@ def test_processes_know_the_plug_ins_by_their_bytes(dsgd_command):
 def test_a_plug_in_that_cannot_be_run_there_is_said_in_a_sentence(dsgd_command, tmp_path):
     assert multiprocessing.parent_process() is None
     (tmp_path / "here.py").write_text(ONLY_HERE)
-    words = ["backend=processes", "backend.actors=2", "--plugin", "here.py", "--out", "a"]
-    status, _, err = dsgd_command("run", *SMALL, *words)
+    words = ["backend=processes", *TWO, "--plugin", "here.py", "--out", "a"]
+    with forking():
+        status, _, err = dsgd_command("run", *SMALL, *words)
     said = [line for line in err.splitlines() if line.startswith("failed: ")]
     assert (status, len(said)) == (1, 1)
     assert said[0].endswith("failed: InputError: here.py cannot be loaded: OSError: not here (line 2)")
@@ -77,7 +81,8 @@ def test_a_plug_in_that_cannot_be_run_there_is_said_in_a_sentence(dsgd_command, 
 def test_the_workers_of_a_study_know_the_parts_in_its_file(own_files, tmp_path, monkeypatch):
     monkeypatch.setattr(runs, "RUNS_A_WORKER", 1)
     study = find_study(str(own_files / "study.py"))
-    summary = conduct(study, out=tmp_path / "out", backend=LocalBackend("cpu"), workers=2)
+    with forking():
+        summary = conduct(study, out=tmp_path / "out", backend=LocalBackend("cpu"), workers=2)
     assert (summary["runs"], summary["trained"]) == (2, 2)
     (own_files / "scales.py").write_text("SCALE = 0.02\n")
     for expected in (2, 0):

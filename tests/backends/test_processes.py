@@ -5,15 +5,13 @@ import pickle
 import random
 import subprocess
 import sys
-import time
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import pytest
 import torch
 
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.backends.recording import recorded
-from dsgd.backends.supervisor import Terms, supervise
 from dsgd.backends.worker import hello
 from dsgd.gossip.strategies import Adaptive, Repeated, Until
 from dsgd.gradients import GRADIENTS
@@ -27,6 +25,8 @@ from dsgd.training.recipe.learning_rates import Cosine
 from dsgd.training.recipe.optimizers import AdamW, Lamb
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.fleets import CPU, SCHEDULES, Keeping, Seen, close, combined, compared, in_processes
+from tests.helpers.tiers import combinations, crossed
+from tests.helpers.waiting import DEADLINE
 from topologies import Static, Topology
 
 COMBINATIONS = list(itertools.product(ANYWHERE, SCHEDULES, GRADIENTS))
@@ -41,10 +41,11 @@ def test_in_processes_the_numbers_are_the_local_ones(fleet, small, algorithm, sc
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("algorithm", "schedule", "gradient", "count"),
-    [(*one, 1 + random.Random(str(one)).randrange(4)) for one in COMBINATIONS],
+    ("algorithm", "schedule", "gradient"),
+    combinations(ANYWHERE, SCHEDULES, GRADIENTS, kept=crossed(ANYWHERE, SCHEDULES, GRADIENTS)),
 )
-def test_in_processes_every_combination_gives_the_local_numbers(fleet, small, algorithm, schedule, gradient, count):
+def test_in_processes_every_combination_gives_the_local_numbers(fleet, small, algorithm, schedule, gradient):
+    count = 1 + random.Random(str((algorithm, schedule, gradient))).randrange(4)
     compared(fleet, combined(small, algorithm, schedule, gradient), count)
 
 
@@ -99,14 +100,16 @@ def test_observers_hear_of_each_row_and_snapshot_once(fleet, small):
     assert seen.steps[-1] == 30
 
 
+@pytest.mark.events
 def test_a_run_stops_on_wish_and_goes_on_from_there(fleet, small):
     """Also in another number of places."""
-    run, seen = small(n=5, steps=500, measure_every=100), Seen()
-    keeper = Keeping(0, until=lambda: seen.steps[-1] > 100)
+    endless, seen = small(n=5, steps=10**9, measure_every=25), Seen()
+    keeper = Keeping(0, until=lambda: seen.steps[-1] > 25)
     with pytest.raises(Stopped) as stopped:
-        in_processes(fleet, run, 2, seen, keeper=keeper)
+        in_processes(fleet, endless, 2, seen, keeper=keeper)
     (world,) = keeper.worlds
-    assert 100 < world.step == stopped.value.step < 500
+    assert 25 < world.step == stopped.value.step
+    run = replace(endless, steps=world.step + 60)
     close(in_processes(fleet, run, 3, world=world), CPU.train(run, world=world), 1e-7)
 
 
@@ -153,29 +156,6 @@ def test_what_travels_is_no_larger_than_what_it_holds(small):
     assert len(pickle.dumps(recordings)) < 3.5 * sum(sizes)  # the end, and snapshots at steps 0 and 20
 
 
-@dataclass(frozen=True)
-class Slow:
-    """A metric that takes its time."""
-
-    seconds: float
-    every: int | None = None
-
-    def __call__(self, snapshot):
-        time.sleep(self.seconds)
-        return {"slow": float(snapshot.step)}
-
-
-@pytest.mark.slow
-def test_a_measurement_may_take_longer_than_the_timeout(fleet, small):
-    """Only the first place measures; nobody takes it for lost, nor leaves it out for being late."""
-    supervise(fleet, Terms(2, device="cpu"), small(n=4, steps=2, metrics=(Slow(0),)), ())  # imports at first use
-    run, seen = small(n=4, steps=2, metrics=(Slow(3),), measure_every=1), Seen()
-    result = supervise(fleet, Terms(2, device="cpu", timeout=2, patience=1.5), run, (seen,))
-    assert [row["slow"] for row in result.history] == [0, 1, 2]
-    assert seen.events == []
-    assert result.dropped == 0
-
-
 @pytest.mark.slow
 def test_a_place_that_is_used_again_has_nothing_left_of_before(fleet, small):
     from dsgd.training.recipe.learning_rates import Constant
@@ -204,7 +184,7 @@ ProcessesBackend(2, "cpu").train(run)
 def test_a_script_without_a_guard_is_told_so_and_not_tried_again(tmp_path):
     script = tmp_path / "script.py"
     script.write_text(UNGUARDED)
-    done = subprocess.run([sys.executable, str(script)], capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run([sys.executable, str(script)], capture_output=True, text=True, timeout=DEADLINE, check=False)
     assert done.returncode == 1
     assert "ended as it started (exit status 1" in done.stderr.splitlines()[-1]
     assert "`if __name__ == '__main__':`" in done.stderr.splitlines()[-1]

@@ -1,21 +1,22 @@
 """Places that are lost, slow, or other than the owner: replaced, waited for, or refused by name."""
 
 import os
-import random
 import signal
-import threading
-import time
 from types import SimpleNamespace
 
 import pytest
 import torch
 
-from dsgd.backends.processes import ChildPlace
 from dsgd.backends.recording import recorded
 from dsgd.backends.supervisor import Attempt, Audience, BackendError, PlaceLost, Terms, supervise
 from dsgd.backends.worker import Hello, VersionError, hello
+from dsgd.ensemble.threads import in_thread
+from dsgd.gossip.distributed.transport import store_at
+from dsgd.training.engine.loop import Stopped
 from dsgd.training.provenance.fingerprint import data_digest
-from tests.helpers.fleets import Keeping, Seen, undisturbed
+from tests.helpers.doomed import Doomed, by_signal, gated
+from tests.helpers.fleets import Forked, Keeping, Kept, Seen, patient_terms, undisturbed
+from tests.helpers.waiting import DEADLINE, MOMENT
 from topologies import Static, Topology
 
 
@@ -56,28 +57,24 @@ def test_a_task_for_another_version_is_not_computed(small):
         recorded([small()], "cpu", 1, other)
 
 
+@pytest.mark.events
 @pytest.mark.slow
 def test_a_place_frozen_with_a_message_half_read_is_noticed_in_time():
     """What is sent is larger than any pipe holds."""
-    child = ChildPlace()
+    (child,) = Forked().places(1, 1)
     try:
-        assert child.ask("hello")(60).pid == child.process.pid
-        os.kill(child.process.pid or 0, signal.SIGSTOP)
-        began = time.monotonic()
-        with pytest.raises(PlaceLost, match=r"did not answer within 0.5 s"):
-            child.ask("begin", bytes(10**8))(0.5)
-        assert time.monotonic() - began < 5
+        assert child.ask("hello")(DEADLINE).pid == child.process.pid
+        os.kill(child.process.pid, signal.SIGSTOP)
+        asked = in_thread(lambda: child.ask("begin", bytes(10**8))(MOMENT))
+        with pytest.raises(PlaceLost, match=f"did not answer within {MOMENT} s"):
+            asked.result(DEADLINE)
     finally:
         child.end()
 
 
-def test_places_do_not_hear_the_signals_of_their_owners_group():
-    child = ChildPlace()
-    try:
-        child.ask("hello")(60)
-        assert os.getpgid(child.process.pid or 0) != os.getpgid(0)
-    finally:
-        child.end()
+@pytest.mark.events
+def test_places_do_not_hear_the_signals_of_their_owners_group(fleet):
+    assert os.getpgid(fleet.kept[0].ask("hello")(DEADLINE).pid) != os.getpgid(0)
 
 
 @pytest.mark.slow
@@ -91,7 +88,7 @@ def test_places_that_read_other_files_are_refused(small, tmp_path, monkeypatch):
         ring = np.roll(np.eye(4), 1, axis=1)
         np.save(folder / "w.npy", (1 - 2 * weight) * np.eye(4) + weight * (ring + ring.T))
     monkeypatch.chdir(there)
-    elsewhere = [ChildPlace() for _ in range(2)]
+    elsewhere = Forked().places(2, 2)
     monkeypatch.chdir(here)
 
     class Fleet:
@@ -100,86 +97,85 @@ def test_places_that_read_other_files_are_refused(small, tmp_path, monkeypatch):
 
     run = small(topology=Static(Topology("ring", 4, "w.npy")))
     with pytest.raises(BackendError, match=r"the data or the files of the run are others on 127.0.0.1 than here"):
-        supervise(Fleet(), Terms(2, device="cpu"), run)
+        supervise(Fleet(), patient_terms(2), run)
 
 
-class Doomed:
-    """A fleet of real processes, one of which is struck by a signal once the run has taken some steps.
-
-    With `wake_after` it goes on so many seconds later.
-    """
-
-    def __init__(self, seen, strike, after, times=1, wake_after=None):
-        self.seen, self.strike, self.after, self.times, self.wake_after = seen, strike, after, times, wake_after
-        self.random = random.Random(0)
-        self.struck: list[int] = []
-
-    def places(self, count, least):
-        children = [ChildPlace() for _ in range(count)]
-        if len(self.struck) < self.times:
-            threading.Thread(target=self._strike, args=(self.random.choice(children),), daemon=True).start()
-        return list(children)
-
-    def _strike(self, child):
-        while self.seen.steps[-1] < self.after * (1 + len(self.struck)):
-            time.sleep(0.002)
-        self.struck.append(self.seen.steps[-1])
-        os.kill(child.process.pid or 0, self.strike)
-        if self.wake_after is not None:
-            time.sleep(self.wake_after)
-            os.kill(child.process.pid or 0, signal.SIGCONT)
-
-
+@pytest.mark.events
 @pytest.mark.slow
 @pytest.mark.parametrize("strike", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
-def test_a_lost_place_is_noticed_and_the_run_ends_with_the_undisturbed_numbers(small, strike):
-    run, seen = small(n=4, steps=600, measure_every=100, snapshot_every=200), Seen()
-    fleet = Doomed(seen, strike, after=220)
-    began = time.monotonic()
-    result = supervise(fleet, Terms(2, device="cpu", timeout=3), run, (seen,), keeper=Keeping(50))
-    assert time.monotonic() - began < 60
+def test_a_lost_place_is_noticed_and_the_run_ends_with_the_undisturbed_numbers(small, tmp_path, strike):
+    plain, seen = small(n=4, steps=150, measure_every=25, snapshot_every=50), Seen()
+    run, terms = gated(plain, tmp_path, 99), patient_terms(2, timeout=DEADLINE + 1)
+    fleet = Doomed(Forked(), [55], by_signal(strike), run.learning_rate)
+    result = supervise(fleet, terms, run, (seen,), keeper=Keeping(20))
     ((event, details),) = seen.events
     assert fleet.struck
+    assert fleet.cut_short == ([terms.timeout] if strike == signal.SIGSTOP else [])
     assert event == "place_lost"
-    assert details["step"] >= 200
-    expected = undisturbed(run, 2)
+    assert details["step"] >= 40
+    expected = undisturbed(plain, 2)
     assert all(torch.equal(result.params[name], leaf) for name, leaf in expected.params.items())
     assert result.history == expected.history == seen.rows
     assert result.bytes_crossed == expected.bytes_crossed > 0
-    assert [step for step, _ in seen.snapshots] == [0, 200, 400, 600]
+    assert [step for step, _ in seen.snapshots] == [0, 50, 100, 150]
 
 
-@pytest.mark.slow
-def test_a_slow_place_is_waited_for_or_left_out_as_the_terms_say(small):
-    """Stopped for a second and a half: with patience the others mix without it, and say how often.
+def with_a_slow_place(fleet, run, folder, goes_on, **terms):
+    """Train in two places; the second stands still after step 1 until `goes_on` accepts the steps seen in each poll."""
+    run, seen, polls = gated(run, folder, 1, pid=fleet.kept[1].process.pid), Seen(), []
 
-    At every eighth step all agree and wait for each other, whatever the patience: one stopped there is tried again.
-    """
-    run = small(n=4, steps=400, measure_every=400)
-    for _ in range(6):
-        seen = Seen()
-        fleet = Doomed(seen, signal.SIGSTOP, after=50, wake_after=1.5)
-        result = supervise(fleet, Terms(2, device="cpu", timeout=20, patience=0.1), run, (seen,))
-        assert fleet.struck
-        assert seen.events == []
-        if result.dropped:
-            break
-    assert 0 < result.dropped < 100
+    def poll():
+        polls.append(seen.steps[-1])
+        if goes_on(polls):
+            run.learning_rate.open(1)
+
+    result = supervise(fleet, patient_terms(2, **terms), run, (seen,), keeper=Keeping(0, until=poll))
+    assert seen.events == []
+    return result
+
+
+@pytest.mark.events
+def test_with_patience_a_slow_place_is_left_out_and_the_others_say_how_often(fleet, small, tmp_path):
+    """The run has seven steps, since at every eighth all wait for each other, whatever the patience."""
+    result = with_a_slow_place(fleet, small(n=4, steps=7), tmp_path, lambda polls: polls[-1] == 7, patience=MOMENT)
+    assert 5 <= result.dropped <= 2 * 7
     assert all(leaf.isfinite().all() for leaf in result.params.values())
-    waiting = Doomed(Seen(), signal.SIGSTOP, after=50, wake_after=1.5)
-    patient = supervise(waiting, Terms(2, device="cpu", timeout=20), run, (waiting.seen,))
-    expected = undisturbed(run, 2)
-    assert patient.dropped == 0
-    assert all(torch.equal(patient.params[name], leaf) for name, leaf in expected.params.items())
 
 
+@pytest.mark.events
+def test_without_patience_a_slow_place_is_waited_for(fleet, small, tmp_path):
+    run = small(n=4, steps=7)
+    result = with_a_slow_place(fleet, run, tmp_path, lambda polls: sum(step > 0 for step in polls) > 6)
+    assert result.dropped == 0
+    assert all(torch.equal(result.params[name], leaf) for name, leaf in undisturbed(run, 2).params.items())
+
+
+@pytest.mark.events
 @pytest.mark.slow
 def test_too_many_losses_end_the_run_with_a_sentence(small):
-    run, seen = small(n=4, steps=100_000, measure_every=100_000), Seen()
-    fleet = Doomed(seen, signal.SIGKILL, after=20, times=9)
+    run, seen = small(n=4, steps=10**9, measure_every=10**9), Seen()
+    fleet = Doomed(Forked(), [20] * 9, by_signal(signal.SIGKILL))
     with pytest.raises(BackendError, match=r"process \d+ is gone \(exit status -9\); gave up after 1 restart "):
-        supervise(fleet, Terms(2, device="cpu", timeout=5, restarts=1), run, (seen,))
+        supervise(fleet, patient_terms(2, restarts=1), run, (seen,))
     assert [details["restarts_left"] for _, details in seen.events] == [1, 0]
+
+
+@pytest.mark.events
+def test_the_store_of_a_stopped_run_stays_for_a_place_that_is_slower_than_the_first(fleet, small):
+    """That place still has to read there that the checkpoint is taken; else it would report the first as lost."""
+    first, second = fleet.kept[:2]
+    stores = []
+
+    def ask(method, *given):
+        if method == "begin":
+            stores.append(given[3])
+        return first.ask(method, *given)
+
+    watched = Kept([SimpleNamespace(host=first.host, ask=ask), second])
+    with pytest.raises(Stopped):
+        supervise(watched, patient_terms(2), small(n=4, steps=10**9), keeper=Keeping(0, until=lambda: True))
+    (address,) = stores
+    store_at(*address, DEADLINE).wait(["reunion 1"])
 
 
 def test_the_workers_of_a_node_get_neighbouring_blocks(small):

@@ -1,7 +1,7 @@
 """Replicas held in several places: the same numbers as in one, whatever crosses between them."""
 
 import sys
-import time
+from dataclasses import dataclass
 from functools import partial
 
 import numpy as np
@@ -22,6 +22,7 @@ from dsgd.training.recipe.optimizers import Sgd
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.post import Office, everywhere
 from tests.helpers.rows import near
+from tests.helpers.tiers import combinations, crossed
 from topologies import Dense, Identity, Mean, Permutation, RandomMatching, Sparse, Static, Topology
 
 CPU = torch.device("cpu")
@@ -36,10 +37,11 @@ def in_parts(run, blocks):
     return first.params, first.history
 
 
-@pytest.mark.sampled(21)
-@pytest.mark.parametrize("blocks", BLOCKS.values(), ids=BLOCKS)
-@pytest.mark.parametrize("name", GRADIENTS)
-@pytest.mark.parametrize("algorithm", ANYWHERE)
+@pytest.mark.sampled(23)
+@pytest.mark.parametrize(
+    ("algorithm", "name", "blocks"),
+    combinations(ANYWHERE, GRADIENTS, BLOCKS, kept=crossed(ANYWHERE, GRADIENTS, BLOCKS)),
+)
 def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
     """Also those of the twins, which average over all replicas and not only over those beside which they are held."""
     run = small(
@@ -53,7 +55,7 @@ def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
         steps=5,
         measure_every=1,
     )
-    params, history = in_parts(run, blocks)
+    params, history = in_parts(run, BLOCKS[blocks])
     whole = simulate(Simulation(run, Local(5), CPU))
     for leaf, expected in whole.params.items():
         torch.testing.assert_close(params[leaf], expected, rtol=1e-10, atol=1e-12)
@@ -122,19 +124,19 @@ def test_only_the_rows_that_w_asks_for_cross_and_each_once():
     ring, blocks = Topology("ring", 16).matrix(), (tuple(range(8)), tuple(range(8, 16)))
     p = Params(torch.randn(8, 11), Layout(("w",), ((11,),)))
 
-    def crossed(place):
+    def sent(place):
         for _ in range(3):
             place.mix(p, ring)
         place.gather(p)
         return place.bytes_crossed
 
-    assert everywhere(blocks, crossed) == [3 * 2 * 11 * 4] * 2
+    assert everywhere(blocks, sent) == [3 * 2 * 11 * 4] * 2
 
 
 FAULTS = {"delay": {"delay": 0.2}, "double": {"double": 0.5}, "both": {"delay": 0.2, "double": 0.3}}
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("faults", FAULTS.values(), ids=FAULTS)
 @pytest.mark.parametrize("seed", range(3))
 def test_late_and_doubled_messages_change_nothing(small, faults, seed):
@@ -149,8 +151,9 @@ def test_late_and_doubled_messages_change_nothing(small, faults, seed):
     ("fault", "error", "said"),
     [("drop", PeerLost, "did not answer within"), ("spoil", MessageError, "due was exchange")],
 )
+@pytest.mark.events
 def test_a_lost_message_is_missed_and_a_spoilt_header_seen(small, fault, error, said):
-    office = Office(3, timeout=3 if fault == "spoil" else 0.5, faults={fault: 0.05}, seed=1)
+    office = Office(3, faults={fault: 0.05}, seed=1)
     with pytest.raises(error, match=said):
         everywhere(BLOCKS["three"], lambda place: simulate(Simulation(small(n=5), place, CPU)), office)
 
@@ -170,6 +173,7 @@ def test_a_message_that_comes_again_in_the_next_exchange_is_refused(shared):
         everywhere(((0, 1), (2, 3)), partial(mixed, times=2), office())
 
 
+@pytest.mark.events
 def test_places_that_are_not_in_step_are_told_apart():
     """One that gathers while the other mixes is refused by the header, not mixed in."""
     p, ring = Params(torch.randn(2, 6), Layout(("w",), ((6,),))), Topology("ring", 4).matrix()
@@ -180,9 +184,10 @@ def test_places_that_are_not_in_step_are_told_apart():
         place.mix(p, ring)
 
     with pytest.raises((MessageError, PeerLost)):
-        everywhere(((0, 1), (2, 3)), out_of_step, Office(2, timeout=0.5))
+        everywhere(((0, 1), (2, 3)), out_of_step, Office(2))
 
 
+@pytest.mark.events
 def test_whoever_is_late_is_left_out_and_its_weight_stays_with_who_should_have_heard_it():
     """Rows of W still sum to one, so that equal rows stay equal; the count says how often."""
     p = Params(torch.full((2, 6), 3.0, dtype=torch.float64), Layout(("w",), ((6,),)))
@@ -200,6 +205,7 @@ def test_whoever_is_late_is_left_out_and_its_weight_stays_with_who_should_have_h
         torch.testing.assert_close(rows, p.matrix, rtol=1e-14, atol=0)
 
 
+@pytest.mark.events
 def test_with_patience_enough_nobody_is_left_out(small):
     run = small(n=5)
     found = everywhere(BLOCKS["three"], lambda place: simulate(Simulation(run, place, CPU)), patience=10.0)
@@ -208,7 +214,30 @@ def test_with_patience_enough_nobody_is_left_out(small):
     assert all(torch.equal(found[0].params[name], leaf) for name, leaf in undisturbed.items())
 
 
-@pytest.mark.sampled(5)
+@dataclass(frozen=True)
+class Slow:
+    """A metric that takes three seconds on an office's clock."""
+
+    sleep: object
+    every: int | None = None
+
+    def __call__(self, snapshot):
+        self.sleep(3)
+        return {"slow": float(snapshot.step)}
+
+
+@pytest.mark.events
+def test_a_measurement_may_take_longer_than_the_timeout(small):
+    """Only the first place measures; nobody takes it for lost, nor leaves it out for being late."""
+    office = Office(3, timeout=2)
+    run = small(n=5, steps=2, metrics=(Slow(office.sleep),), measure_every=1)
+    found = everywhere(BLOCKS["three"], lambda place: simulate(Simulation(run, place, CPU)), office, patience=1.5)
+    assert [row["slow"] for row in found[0].history] == [0, 1, 2]
+    assert [result.dropped for result in found] == [0, 0, 0]
+    assert office.now == 9
+
+
+@pytest.mark.sampled(7)
 @ON_LINUX
 @pytest.mark.parametrize("name", ["plain", "weight_diversity"])
 @pytest.mark.parametrize("algorithm", ANYWHERE)
@@ -218,7 +247,7 @@ def test_rows_handed_over_in_memory_are_those_that_would_be_sent(small, schedule
 
     That goes to each place, not round a ring.
     """
-    run = small(topology=schedule, algorithm=algorithm, gradient=GRADIENTS[name]())
+    run = small(topology=schedule, algorithm=algorithm, gradient=GRADIENTS[name](), steps=8)
     sent, handed = (
         everywhere(BLOCKS["three"], lambda place: simulate(Simulation(run, place, CPU)), Office(3, shared=shared))
         for shared in (False, True)
@@ -231,6 +260,7 @@ def test_rows_handed_over_in_memory_are_those_that_would_be_sent(small, schedule
 
 
 @ON_LINUX
+@pytest.mark.events
 def test_rows_in_memory_wait_for_a_slow_reader():
     """One place is late by more than a step, again and again: what it reads is what was meant for that step."""
     layout, ring = Layout(("w",), ((50_000,),)), Topology("ring", 4).matrix()
@@ -240,7 +270,7 @@ def test_rows_in_memory_wait_for_a_slow_reader():
         rows = start.like(start.matrix[list(place.rows)])
         for step in range(40):
             if not place.leads and step % 7 == 3:
-                time.sleep(0.01)
+                place.transport.office.sleep(0.01)
             place.begin(rows, ring)
             rows = place.mix(rows, ring)
         return rows.matrix

@@ -4,8 +4,8 @@ import gc
 import os
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from functools import partial
 
 import pytest
@@ -15,20 +15,23 @@ from dsgd.ensemble.params import Layout, Params, Scaled
 from dsgd.gossip import Distributed, Local, MessageError, PeerLost
 from dsgd.gossip.distributed.pipes import LONGEST, Line
 from dsgd.gossip.distributed.transport import Collective, Gloo, listening_store, store_at
+from tests.helpers.doomed import set_timeout
+from tests.helpers.forks import FORKS
+from tests.helpers.waiting import DEADLINE, MOMENT, Clock
 from topologies import Mean, OnePeerExponential, Topology
 
 HOST = "127.0.0.1"
 BLOCKS = ((0, 3), (1, 2, 4))
 
 
-def connected(works, timeout=20.0):
+def connected(works):
     """What each of the works returns, or the error it ends by, given a transport of its own."""
-    store, port = listening_store(HOST, 20)
+    store, port = listening_store(HOST, DEADLINE)
 
     def at(me):
-        own = store if me == 0 else store_at(HOST, port, 20)
+        own = store if me == 0 else store_at(HOST, port, DEADLINE)
         try:
-            return works[me](Gloo(own, me, len(works), HOST, timeout))
+            return works[me](Gloo(own, me, len(works), HOST, DEADLINE))
         except PeerLost as lost:
             return lost
 
@@ -62,7 +65,7 @@ def test_gloo_carries_what_w_asks_for(shared):
 
 def test_the_store_is_served_by_the_server_that_takes_an_open_socket_in_every_torch():
     """Before torch 2.8 that of libuv, the default, does not."""
-    store, _ = listening_store(HOST, 20)
+    store, _ = listening_store(HOST, DEADLINE)
     assert not store.libuvBackend
 
 
@@ -74,29 +77,63 @@ def test_places_on_one_machine_know_that_they_can_read_each_other():
     ]
 
 
-def test_a_peer_that_is_silent_is_lost_after_the_timeout():
+@pytest.mark.events
+@pytest.mark.parametrize("size", [8, LONGEST + 1], ids=["by line", "by gloo"])
+def test_a_peer_that_is_silent_is_lost_after_the_timeout(size):
+    given_up = threading.Event()
+
     def waits(place):
-        arrivals, _ = place.exchange(1, {}, {1: torch.zeros(8, dtype=torch.uint8)})
-        arrivals[1](None)
+        try:
+            assert place._group.options._timeout == timedelta(seconds=DEADLINE)
+            assert all(line._timeout == DEADLINE for line in place._lines.values())
+            set_timeout(place, MOMENT)
+            arrivals, _ = place.exchange(1, {}, {1: torch.zeros(size, dtype=torch.uint8)})
+            arrivals[1](None)
+        finally:
+            given_up.set()
 
-    began = time.monotonic()
-    lost, _ = connected([waits, lambda place: time.sleep(2.5)], timeout=1.0)
-    assert isinstance(lost, PeerLost)
-    assert "place 1 is gone, or did not answer place 0 within 1 s" in str(lost)
-    assert time.monotonic() - began < 10
+    def silent(place):
+        connected_too.set()
+        return given_up.wait(DEADLINE)
+
+    connected_too = threading.Event()  # a timeout closes all connections, also one that the peer still sets up
+    lost, stayed = connected([lambda place: connected_too.wait(DEADLINE) and waits(place), silent])
+    assert (type(lost), stayed) == (PeerLost, True)
+    assert f"place 1 is gone, or did not answer place 0 within {MOMENT} s" in str(lost)
 
 
+@pytest.mark.events
+def test_the_first_place_is_awaited_for_longer_than_the_timeout():
+    waiting, released = threading.Event(), threading.Event()
+
+    def leads(place):
+        waiting.wait(DEADLINE)
+        early = released.wait(4 * MOMENT)
+        place.await_leader()
+        return early
+
+    def follows(place):
+        set_timeout(place, MOMENT)
+        place._reunions._store.set_timeout(timedelta(seconds=MOMENT))
+        waiting.set()
+        place.await_leader()
+        released.set()
+
+    assert connected([leads, follows]) == [False, None]
+
+
+@pytest.mark.events
 def test_a_wait_with_patience_comes_back_and_the_message_later():
     buffer, given_up = torch.zeros(8, dtype=torch.uint8), threading.Event()
 
     def waits(place):
         arrivals, _ = place.exchange(1, {}, {1: buffer})
-        in_time = arrivals[1](0.05)
+        in_time = arrivals[1](MOMENT)
         given_up.set()
         return in_time, arrivals[1](None)
 
     def sends_late(place):
-        given_up.wait(5)
+        given_up.wait(DEADLINE)
         _, departures = place.exchange(1, {0: torch.full((8,), 7, dtype=torch.uint8)}, {})
         return departures[0](None)
 
@@ -108,7 +145,7 @@ def test_a_wait_with_patience_comes_back_and_the_message_later():
 def ends():
     """Makes both ends of a line, of places 0 and 1."""
 
-    def make(timeout=20.0):
+    def make(timeout=DEADLINE):
         (from_1, to_0), (from_0, to_1) = os.pipe(), os.pipe()
         return Line(0, 1, from_1, to_1, timeout), Line(1, 0, from_0, to_0, timeout)
 
@@ -129,16 +166,18 @@ def test_a_letter_is_read_as_often_as_asked_also_after_later_ones(ends):
         here.read(6, None)
 
 
+@pytest.mark.events
 def test_at_the_death_of_the_other_end_a_line_is_lost_at_once(ends):
     here, there = ends()
     there.write(1, b"last")
     del there
     assert here.read(1, None) == b"last"
     for lost in (lambda: here.read(2, None), lambda: here.write(2, b"")):
-        with pytest.raises(PeerLost, match="place 1 is gone, or did not answer place 0 within 20 s"):
+        with pytest.raises(PeerLost, match=f"place 1 is gone, or did not answer place 0 within {DEADLINE:g} s"):
             lost()
 
 
+@pytest.mark.events
 def test_an_end_that_neither_writes_nor_reads_is_lost_after_the_timeout(ends):
     here, _there = ends(0.2)
     with pytest.raises(PeerLost, match=r"within 0\.2 s"):
@@ -152,17 +191,16 @@ def test_an_end_that_neither_writes_nor_reads_is_lost_after_the_timeout(ends):
         write_on()
 
 
-def test_a_frozen_peer_is_lost_after_the_timeout_however_short_the_patience(ends):
-    here, _there = ends(0.3)
-    began = time.monotonic()
-
-    def read_on():
-        for number in range(1, 1000):
-            assert here.read(number, 0.02) is None
-
-    with pytest.raises(PeerLost):
-        read_on()
-    assert 0.25 < time.monotonic() - began < 5
+@pytest.mark.events
+def test_a_frozen_peer_is_lost_after_the_timeout_however_short_the_patience(ends, monkeypatch):
+    monkeypatch.setattr("dsgd.gossip.distributed.pipes.time", clock := Clock())
+    here, _there = ends(30)
+    for number in range(1, 31):
+        clock.sleep(1)
+        assert here.read(number, 0.001) is None
+    clock.sleep(1)
+    with pytest.raises(PeerLost, match="within 30 s"):
+        here.read(31, 0.001)
 
 
 def test_two_that_write_more_than_their_pipes_hold_read_meanwhile(ends):
@@ -246,12 +284,9 @@ def test_the_ends_of_lines_are_closed_with_their_transport():
 @pytest.mark.slow
 def test_the_group_of_torch_distributed_carries_the_same():
     """The code that NCCL runs between GPUs, here over gloo in two processes."""
-    from torch.multiprocessing import get_context
-
-    store, port = listening_store(HOST, 20)
-    spawn = get_context("spawn")
-    with spawn.Pool(2) as pool:
-        found = pool.starmap(_mixed_by_group, [(0, port), (1, port)])
+    store, port = listening_store(HOST, DEADLINE)
+    with FORKS.Pool(2) as pool:
+        found = pool.starmap_async(_mixed_by_group, [(0, port), (1, port)]).get(DEADLINE)
     p = _start()
     expected = Local(5).mix(Local(5).mix(p, Topology("ring", 5).matrix()), Mean(5)).matrix
     del store
@@ -266,10 +301,11 @@ def _start():
 def _mixed_by_group(me, port):
     import torch.distributed as dist
 
-    store = store_at(HOST, port, 20)
+    store = store_at(HOST, port, DEADLINE)
     dist.init_process_group("gloo", store=store, rank=me, world_size=2)
     place, p = Distributed(BLOCKS, Collective("cpu", store)), _start()
     rows = place.mix(p.like(p.matrix[list(place.rows)]), Topology("ring", 5).matrix())
     mixed = place.mix(rows, Mean(5)).matrix.tolist()
+    dist.barrier()
     dist.destroy_process_group()
     return mixed

@@ -6,16 +6,31 @@ from typing import Any
 import torch
 
 from dsgd.backends.local import LocalBackend
-from dsgd.backends.processes import ProcessesBackend
+from dsgd.backends.processes import ChildPlace, ProcessesBackend
 from dsgd.backends.supervisor import Terms, supervise
 from dsgd.gradients import GRADIENTS
 from dsgd.metrics import Consensus
 from dsgd.training.engine.simulation import World
 from dsgd.training.recipe.optimizers import Sgd
+from tests.helpers.forks import forking
 from tests.helpers.rows import near
+from tests.helpers.waiting import DEADLINE
 from topologies import OnePeerExponential, Periodic, Permuted, RandomMatching, Static, Topology
 
 CPU = LocalBackend("cpu")
+
+
+class Forked:
+    """A fleet of new processes that start at once."""
+
+    def places(self, count, least):
+        with forking():
+            return [ChildPlace() for _ in range(count)]
+
+
+def patient_terms(count, **others):
+    """Return terms on the CPU whose timeouts only end a hang."""
+    return Terms(count, **{"device": "cpu", "timeout": DEADLINE, "start_timeout": DEADLINE} | others)
 
 
 class Kept:
@@ -110,7 +125,7 @@ def combined(small, algorithm, schedule, gradient, **parts):
 
 
 def in_processes(fleet, run, count, *observers, **how):
-    return supervise(fleet, Terms(count, device="cpu", timeout=20), run, observers, **how)
+    return supervise(fleet, patient_terms(count), run, observers, **how)
 
 
 def compared(fleet, run, count, tolerance=1e-10):
@@ -119,4 +134,5 @@ def compared(fleet, run, count, tolerance=1e-10):
 
 @cache
 def undisturbed(run, count):
-    return ProcessesBackend(count, "cpu").train(run)
+    with forking():
+        return ProcessesBackend(count, "cpu", timeout=DEADLINE).train(run)

@@ -9,19 +9,22 @@ from contextlib import suppress
 import pytest
 
 from dsgd.storage.locks import LOCK, Busy, locked, refuse_busy
+from tests.helpers.waiting import DEADLINE
 
 HOLDER = """
-import pathlib, sys, time
+import pathlib, sys
 from dsgd.storage.locks import locked
 with locked(pathlib.Path(sys.argv[1])):
     print("held", flush=True)
-    time.sleep(60)
+    sys.stdin.read()
 """
 
 
+@pytest.mark.events
 def test_a_second_holder_is_refused_by_name_and_a_dead_one_s_lock_taken_over(tmp_path):
     folder = tmp_path / "run"
-    with subprocess.Popen([sys.executable, "-c", HOLDER, str(folder)], stdout=subprocess.PIPE) as holder:
+    command = [sys.executable, "-c", HOLDER, str(folder)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"
         said = rf"run is in use by process {holder.pid}: wait until it ends, or stop it"
@@ -30,6 +33,7 @@ def test_a_second_holder_is_refused_by_name_and_a_dead_one_s_lock_taken_over(tmp
         with pytest.raises(Busy, match=said):
             refuse_busy(folder)
         holder.kill()
+        holder.wait()
     assert (folder / LOCK).read_text() == f"{holder.pid}\n"
     refuse_busy(folder)
     with locked(folder):
@@ -72,7 +76,9 @@ def test_a_link_is_not_followed(tmp_path):
     assert not (tmp_path / "elsewhere").exists()
 
 
-def test_a_folder_that_others_look_at_can_be_taken(tmp_path):
+@pytest.mark.events
+def test_a_folder_that_others_look_at_can_be_taken(tmp_path, monkeypatch):
+    monkeypatch.setattr("dsgd.storage.locks.LONGEST_LOOK", DEADLINE)
     ended = threading.Event()
 
     def looking():

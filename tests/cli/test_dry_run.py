@@ -13,7 +13,23 @@ from dsgd.config import load
 from dsgd.metrics import Accuracy, Consensus, Curvature
 from dsgd.recording.signals import within
 from tests.helpers.commands import SMALL
+from tests.helpers.waiting import DEADLINE, MOMENT, Clock
 from topologies import OnePeerExponential, Periodic, PostLocal, Static, Topology
+
+FIRST, METRICS = DEADLINE, 3 * DEADLINE  # seconds
+
+
+@pytest.fixture(autouse=True)
+def _no_alarm_rings_by_itself(monkeypatch):
+    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_FIRST", FIRST)
+    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_METRICS", METRICS)
+
+
+def outlast(limit):
+    """Stand for work that takes longer than `limit`: the alarm, which must be set to it, rings now."""
+    assert limit - DEADLINE < signal.getitimer(signal.ITIMER_REAL)[0] <= limit
+    signal.raise_signal(signal.SIGALRM)
+    pytest.fail("the alarm has not ended the work")
 
 
 def test_the_cost_is_told_beside_the_configuration(dsgd_command, tmp_path):
@@ -59,61 +75,57 @@ def test_what_cannot_be_known_is_said_and_why(dsgd_command):
     assert "not known: only runs with backend=local are timed" in elsewhere
 
 
+@pytest.mark.events
 def test_a_slow_step_or_metric_is_cut_short(monkeypatch):
-    def slow(*_):
-        for _ in range(1000):
-            time.sleep(0.01)
-
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_METRICS", 1.5)
-    monkeypatch.setattr(Accuracy, "__call__", slow)
+    monkeypatch.setattr(Accuracy, "__call__", lambda *_: outlast(METRICS))
     found = cost_estimate.estimate(load(None, SMALL))
     assert found["seconds"] is not None
     assert found["seconds_note"] == "without accuracy, which was not timed"
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_FIRST", 0.2)
-    monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", slow)
-    began = time.monotonic()
-    assert cost_estimate.estimate(load(None, SMALL))["seconds_note"] == "the first step takes more than 0.2 s"
-    assert time.monotonic() - began < 8
+    monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", lambda *_: outlast(FIRST))
+    assert cost_estimate.estimate(load(None, SMALL))["seconds_note"] == f"the first step takes more than {FIRST:g} s"
 
 
+@pytest.mark.events
 def test_a_block_ends_when_its_seconds_are_over():
     reached = []
-    with within(0.1):
-        reached.append("begun")
-        time.sleep(5)
+    with within(MOMENT):
+        time.sleep(DEADLINE)
         reached.append("ended")
-    with within(5):
+    with within(DEADLINE):
         reached.append("quick")
-    time.sleep(0.15)
-    assert reached == ["begun", "quick"]
+    assert reached == ["quick"]
+    assert signal.getitimer(signal.ITIMER_REAL) == (0, 0)
 
 
+@pytest.mark.events
 def test_nothing_is_computed_after_a_step_was_cut_short(monkeypatch, small):
     first = [True]
 
     def slow(simulation, world):
         if not first:
-            time.sleep(30)
+            outlast(FIRST)
         first.clear()
         return world
 
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_FIRST", 0.2)
     monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", slow)
     monkeypatch.setattr(Consensus, "__call__", lambda *_: pytest.fail("measured in whatever mode torch was left"))
     found = cost_estimate.timed(small(steps=5, metrics=(Consensus(),)), LocalBackend("cpu"))
     assert (found.step is not None, found.metrics) == (True, {})
 
 
+@pytest.mark.events
 def test_steps_end_by_themselves_when_their_time_is_over(monkeypatch, small):
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_STEPS", 0.05)
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_METRICS", 30)
+    monkeypatch.setattr(cost_estimate, "time", clock := Clock())
+    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_STEPS", 5)
     monkeypatch.setattr(
-        "dsgd.training.engine.simulation.Simulation.advance", lambda simulation, world: time.sleep(0.03) or world
+        "dsgd.training.engine.simulation.Simulation.advance", lambda simulation, world: clock.sleep(3) or world
     )
     found = cost_estimate.timed(small(steps=100, metrics=(Consensus(),)), LocalBackend("cpu"))
+    assert (found.step, clock.now) == (3, 3 + 2 * 3)  # the warm-up, and two steps
     assert list(found.metrics) == ["consensus"]
 
 
+@pytest.mark.events
 def test_an_alarm_that_rings_as_a_block_ends_is_caught_too():
     for microseconds in range(4000):
         with within(2e-6 * (1 + microseconds % 60)):

@@ -3,13 +3,16 @@
 import contextlib
 import json
 import os
-import subprocess
-import sys
 
 import pytest
 
+from dsgd.ensemble.threads import in_thread
 from dsgd.recording import live, progress
 from tests.helpers.commands import SMALL
+from tests.helpers.forks import Command
+from tests.helpers.waiting import DEADLINE
+
+pytestmark = pytest.mark.events
 
 
 def test_plain_lines_come_now_and_then_and_at_the_end(small):
@@ -48,17 +51,22 @@ def on_a_terminal(folder, words, **environment):
     leader, follower = pty.openpty()
     variables = {name: value for name, value in os.environ.items() if name != "NO_COLOR"}
     variables |= {"TERM": "xterm", **environment}
-    command = [sys.executable, "-m", "dsgd.cli", *words]
-    running = subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, stderr=follower, env=variables, text=True)
+    with Command(*words, cwd=folder, env=variables, stderr=os.ttyname(follower)) as running:
+        shown = in_thread(lambda: read_to_the_end(leader))
+        status, out = running.status(), running.out
     os.close(follower)
+    seen = shown.result(DEADLINE)
+    os.close(leader)
+    assert status == 0, seen
+    return out, seen
+
+
+def read_to_the_end(terminal):
     seen = b""
     with contextlib.suppress(OSError):  # the end of a terminal that nobody writes to any more
-        while read := os.read(leader, 65536):
+        while read := os.read(terminal, 65536):
             seen += read
-    out, _ = running.communicate(timeout=60)
-    os.close(leader)
-    assert running.returncode == 0, seen
-    return out, seen.decode()
+    return seen.decode()
 
 
 @pytest.mark.slow

@@ -7,12 +7,13 @@ import re
 import signal
 import subprocess
 import sys
-import time
 
 import pytest
 
 from dsgd.config import load_config
 from tests.helpers.commands import SMALL
+from tests.helpers.interrupted import rows_in
+from tests.helpers.waiting import DEADLINE, until
 
 ROW = (
     "step",
@@ -152,14 +153,16 @@ def test_a_table_tells_of_the_twins(dsgd_command):
 
 
 @pytest.mark.slow
+@pytest.mark.events
 def test_an_interrupted_run_exits_130_and_says_where_it_is(tmp_path):
-    command = [sys.executable, "-m", "dsgd.cli", "run", *SMALL, "steps=1000000", "--out", "here"]
+    command = [sys.executable, "-m", "dsgd.cli", "run", *SMALL, f"steps={10**9}", "--out", "here"]
     running = subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    metrics, waited = tmp_path / "here" / "metrics.jsonl", time.monotonic()
-    while not (metrics.exists() and metrics.stat().st_size) and time.monotonic() - waited < 60:
-        time.sleep(0.05)
-    running.send_signal(signal.SIGINT)
-    _, err = running.communicate(timeout=60)
+    try:
+        until(lambda: rows_in(tmp_path / "here") or running.poll() is not None)
+        running.send_signal(signal.SIGINT)
+        _, err = running.communicate(timeout=DEADLINE)
+    finally:
+        running.kill()
     assert running.returncode == 130, err
     assert "Traceback" not in err
     assert re.search(r"^interrupted after \d+ steps; to go on: dsgd resume here$", err, re.M)

@@ -3,13 +3,9 @@
 import csv
 import io
 import json
-import os
 import re
 import shlex
 import signal
-import subprocess
-import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -19,6 +15,7 @@ from dsgd.statistics import mean_interval
 from dsgd.storage import run_folder
 from tests.helpers.commands import SMALL
 from tests.helpers.disks import files_up_to
+from tests.helpers.forks import Command
 from tests.helpers.rows import near
 
 SWEPT = [*SMALL, "topology.n=4,6", "seed=0,1,2"]
@@ -136,17 +133,14 @@ def test_workers_train_side_by_side(dsgd_command):
 
 
 @pytest.mark.slow
+@pytest.mark.events
 def test_an_interrupted_sweep_says_how_to_go_on(tmp_path):
     words = [*SMALL, "steps=1000000", "learning_rate.lr=0.1,0.2", "--out", "here"]
-    command = [sys.executable, "-m", "dsgd.cli", "run", *words]
-    running = subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    begun = time.monotonic()
-    while not [path for path in tmp_path.glob("here/runs/*/metrics.jsonl") if path.stat().st_size]:
-        assert time.monotonic() - begun < 100
-        time.sleep(0.1)
-    os.kill(running.pid, signal.SIGINT)
-    out, err = running.communicate(timeout=60)
-    assert (running.returncode, out) == (130, "")
+    with Command("run", *words, cwd=tmp_path) as running:
+        running.until(lambda: any(path.stat().st_size for path in tmp_path.glob("here/runs/*/metrics.jsonl")))
+        running.signal(signal.SIGINT)
+        assert (running.status(), running.out) == (130, "")
+        err = running.err
     last = err.splitlines()[-1]
     assert re.match(r"interrupted; \d of 2 runs are finished; to train the others: dsgd run task=digits ", last)
     assert last.endswith("steps=1000000 learning_rate.lr=0.1,0.2 --out here")

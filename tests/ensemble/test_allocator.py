@@ -6,6 +6,8 @@ import torch
 from dsgd.ensemble import allocator
 from dsgd.ensemble.allocator import ALIGNMENT, KEPT, LARGE, forget_freed, new_matrix
 
+pytestmark = pytest.mark.events
+
 ROWS = 4
 LIKE = torch.empty(LARGE // ROWS // 8, dtype=torch.float64)
 

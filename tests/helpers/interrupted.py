@@ -1,9 +1,6 @@
-"""Runs that are begun as commands, interrupted, and compared to the last byte."""
+"""Runs that are interrupted, and compared to the last byte."""
 
 import json
-import subprocess
-import sys
-import time
 
 SMALL = [
     "task=digits",
@@ -35,17 +32,15 @@ def events_of(folder):
     return [(event["event"], event.get("step")) for event in map(json.loads, lines)]
 
 
-LONG = [*SMALL[:4], "steps=1500", "measure_every=100", "snapshot_every=700", "checkpoint_every=150", *SMALL[7:10]]
+LONG = [*SMALL[:4], "steps=200", "measure_every=10", "snapshot_every=70", "checkpoint_every=30", *SMALL[7:10]]
 
 
-def begun(folder, *command):
-    """A command in a process of its own that has begun to train in the folder."""
-    marks = len(events_of(folder)) if (folder / "events.jsonl").exists() else 0
-    arguments = [sys.executable, "-m", "dsgd.cli", *command]
-    process = subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    metrics, waited = folder / "metrics.jsonl", time.monotonic()
-    while process.poll() is None and time.monotonic() - waited < 60:
-        if metrics.exists() and metrics.stat().st_size and len(events_of(folder)) > marks:
-            break
-        time.sleep(0.01)
-    return process
+def at_step(step):
+    """Return the `hold` of a command that waits after this step."""
+    return "dsgd.recording.recorded:Tally.stepped", step
+
+
+def rows_in(folder):
+    """Count the measurements that a run has written so far."""
+    metrics = folder / "metrics.jsonl"
+    return metrics.read_bytes().count(b"\n") if metrics.exists() else 0

@@ -6,7 +6,7 @@ import pytest
 
 from dsgd import cli
 from dsgd.recording import recorded
-from tests.helpers.interrupted import LONG
+from tests.helpers.interrupted import LONG, SMALL
 
 
 @pytest.fixture
@@ -24,9 +24,17 @@ def signalled(monkeypatch):
     return at
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def whole(tmp_path_factory):
     """The long run, uninterrupted."""
     folder = tmp_path_factory.mktemp("whole") / "run"
     assert cli.main(["run", *LONG, "--out", str(folder)]) == 0
+    return folder
+
+
+@pytest.fixture(scope="session")
+def small_whole(tmp_path_factory):
+    """The small run, uninterrupted."""
+    folder = tmp_path_factory.mktemp("small") / "whole"
+    assert cli.main(["run", *SMALL, "--out", str(folder)]) == 0
     return folder

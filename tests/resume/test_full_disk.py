@@ -12,13 +12,12 @@ from tests.helpers.disks import files_up_to
 from tests.helpers.interrupted import SMALL, assert_same_run
 
 
-def test_a_run_whose_disk_is_full_stops_where_that_is_asked(dsgd_command, monkeypatch):
+def test_a_run_whose_disk_is_full_stops_where_that_is_asked(dsgd_command, monkeypatch, small_whole):
     def full(*_):
         raise OSError(28, "No space left on device")
 
     from dsgd.recording import checkpoints
 
-    assert dsgd_command("run", *SMALL, "--out", "whole")[0] == 0
     with monkeypatch.context() as patched:
         patched.setattr(checkpoints, "sealing", full)
         status, out, err = dsgd_command("run", *SMALL, "on_full_disk=stop", "--out", "here", "--json")
@@ -28,8 +27,8 @@ def test_a_run_whose_disk_is_full_stops_where_that_is_asked(dsgd_command, monkey
     assert re.search(rf"^warning: checkpoint {sentence}; there is none before it, and the run stops$", err, re.M)
     assert re.search(rf"^failed: {sentence}; free some space, then dsgd resume here$", err.splitlines()[-1])
     assert dsgd_command("resume", "here")[0] == 0
-    assert_same_run(Path("here"), Path("whole"))
-    assert_same_run(Path("goes on"), Path("whole"))
+    assert_same_run(Path("here"), small_whole)
+    assert_same_run(Path("goes on"), small_whole)
 
 
 LIMIT = "could not be written (File too large); raise the limit on file sizes (ulimit -f), then dsgd resume here"

@@ -1,106 +1,108 @@
 """A run that is killed, terminated or short of memory goes on to the same bytes, and leaves no process behind."""
 
+import itertools
 import json
+import os
 import random
 import re
+import resource
 import shlex
 import shutil
 import signal
-import subprocess
 import sys
-import time
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from dsgd import cli
+from dsgd.backends import processes, supervisor
 from dsgd.recording.checkpoints import generations
 from dsgd.storage.run_folder import read_history, read_summary
-from tests.helpers.interrupted import LONG, assert_same_run, begun
+from tests.helpers.doomed import gated
+from tests.helpers.forks import Command, ended, forking
+from tests.helpers.interrupted import LONG, assert_same_run, at_step
 from tests.helpers.rows import near
+from tests.helpers.waiting import DEADLINE, alive, until
 from tests.test_security import tree
 
+pytestmark = [pytest.mark.slow, pytest.mark.events]
 
-@pytest.mark.slow
+
 def test_a_killed_run_goes_on(tmp_path, whole):
     folder = tmp_path / "run"
-    process = begun(folder, "run", *LONG, "--out", str(folder))
-    while not generations(folder) and process.poll() is None:
-        time.sleep(0.01)
-    process.kill()
-    process.communicate()
-    assert process.returncode == -signal.SIGKILL
+    with Command("run", *LONG, "--out", folder, hold=at_step(155)) as command:
+        command.held()
+        command.signal(signal.SIGKILL)
+        assert command.status() == -signal.SIGKILL
     assert cli.main(["resume", str(folder), "--strict"]) == 0
-    assert read_summary(folder)["resumed_at"] >= 150
+    assert read_summary(folder)["resumed_at"] == 150
     assert_same_run(folder, whole)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+def die_at_file_operation(number):
+    """Kill this process as it is about to open, make, rename or remove a file, the `number`-th time after a step."""
+    from dsgd.recording.recorded import Tally
+
+    stepped, done, begun = Tally.stepped, itertools.count(1), []
+
+    def listen(event, _):
+        if begun and event in ("open", "os.mkdir", "os.rename", "os.remove", "os.rmdir") and next(done) == number:
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    Tally.stepped = lambda self, step: (begun.append(step), stepped(self, step))
+    sys.addaudithook(listen)
+
+
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 8))])
 def test_killed_at_any_moment_again_and_again_it_goes_on(tmp_path, whole, seed):
     chance, folder = random.Random(seed), tmp_path / "run"
-    command = ("run", *LONG, "checkpoint_every=5", "--out", str(folder))
+    words = ("run", *LONG, "checkpoint_every=5", "--out", str(folder))
     for _ in range(3):
-        process = begun(folder, *command)
-        time.sleep(chance.uniform(0, 0.8))
-        process.kill()
-        process.communicate()
-        command = ("resume", str(folder), "--strict")
-    assert cli.main(list(command)) == 0
+        status, _, err = ended(*words, prepare=partial(die_at_file_operation, chance.randint(1, 120)))
+        assert status == -signal.SIGKILL, err
+        words = ("resume", str(folder), "--strict")
+    assert cli.main(list(words)) == 0
     assert_same_run(folder, whole)
 
 
-@pytest.mark.slow
-def test_two_processes_in_one_folder(tmp_path):
+def test_two_processes_in_one_folder(tmp_path, dsgd_command):
     folder = tmp_path / "run"
-    process = begun(folder, "run", *LONG, "steps=1000000", "--out", str(folder))
-    for command in (["run", *LONG, "--out", str(folder)], ["resume", str(folder)]):
-        second = subprocess.run([sys.executable, "-m", "dsgd.cli", *command], capture_output=True, text=True)
-        assert second.returncode == 2
-        assert f"in use by process {process.pid}:" in second.stderr
-    process.send_signal(signal.SIGTERM)
-    process.communicate()
-    assert process.returncode == 143
+    with Command("run", *LONG, "--out", folder, hold=at_step(1)) as first:
+        first.held()
+        for words in (["run", *LONG, "--out", str(folder)], ["resume", str(folder)]):
+            status, _, err = dsgd_command(*words)
+            assert status == 2
+            assert f"in use by process {first.pid}:" in err
+        first.signal(signal.SIGTERM)
+        first.until(lambda: "saves a checkpoint" in first.err)
+        first.release()
+        assert first.status() == 143
 
 
-@pytest.mark.slow
-def test_a_terminated_study_continues_by_the_command_that_it_says(tmp_path):
-    out = tmp_path / "out"
-    command = [sys.executable, "-m", "dsgd.cli", "study", "consensus_distance", "--preset", "smoke", "--out", str(out)]
-    process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    while not (out / "runs").exists() and process.poll() is None:
-        time.sleep(0.01)
-    process.send_signal(signal.SIGSTOP)  # or it might finish while the second one starts
-    try:
-        second = subprocess.run(command, capture_output=True, text=True)
-    finally:
-        process.send_signal(signal.SIGCONT)
-    assert (second.returncode, f"in use by process {process.pid}:" in second.stderr) == (2, True)
-    process.send_signal(signal.SIGTERM)
-    _, err = process.communicate(timeout=60)
-    assert process.returncode == 143, err
-    said = err.splitlines()[-1].partition(": dsgd ")[2]
-    continued = subprocess.run([*command[:3], *shlex.split(said), "--json"], capture_output=True, text=True)
-    assert (continued.returncode, json.loads(continued.stdout)["preset"]) == (0, "smoke"), continued.stderr
+def test_a_terminated_study_continues_by_the_command_that_it_says(tmp_path, dsgd_command):
+    words = ["study", "consensus_distance", "--preset", "smoke", "--out", str(tmp_path / "out")]
+    with Command(*words, hold=("dsgd.study.runs:Remaining.took", None)) as first:
+        first.held()
+        status, _, err = dsgd_command(*words)
+        assert (status, f"in use by process {first.pid}:" in err) == (2, True)
+        first.signal(signal.SIGTERM)
+        assert first.status() == 143, first.err
+        said = first.err.splitlines()[-1].partition(": dsgd ")[2]
+    status, out, err = dsgd_command(*shlex.split(said), "--json")
+    assert (status, json.loads(out)["preset"]) == (0, "smoke"), err
 
 
-LIMITED = """
-import resource, sys
-import dsgd.config.checks as checks
-import torch, dsgd.training.engine.simulation
-def limit(more):
-    used = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
-    resource.setrlimit(resource.RLIMIT_AS, (used + more, used + more))
-if sys.argv[1] == "run time":
-    checks.available = lambda device: None
-limit(300_000_000)
-sys.argv = ["dsgd", *sys.argv[2:]]
-from dsgd.cli import script
-script()
-"""
+def limit_memory(when):
+    """Leave this process 300 MB more; at "run time" the check before the run does not see that."""
+    from dsgd.config import checks
+
+    if when == "run time":
+        checks.available = lambda device: None
+    limit = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize() + 300_000_000
+    resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("when", "status", "expected"),
     [
@@ -114,64 +116,68 @@ script()
 )
 def test_too_little_memory_is_said_in_a_sentence(tmp_path, when, status, expected):
     arguments = ["run", "task=digits", "topology.n=64", "model.widths=[20000]", "batch_size=2", "backend.device=cpu"]
-    command = [sys.executable, "-c", LIMITED, when, *arguments, "--out", str(tmp_path / "run")]
-    done = subprocess.run(command, capture_output=True, text=True)
-    assert done.returncode == status, done.stderr
-    assert re.search(expected, done.stderr)
-    assert "Traceback" not in done.stderr
+    found, _, err = ended(*arguments, "--out", tmp_path / "run", prepare=partial(limit_memory, when))
+    assert found == status, err
+    assert re.search(expected, err)
+    assert "Traceback" not in err
     assert (tmp_path / "run").exists() == (when == "run time")
     if when == "run time":
         assert read_summary(tmp_path / "run")["status"] == "failed"
 
 
 CALM = [*LONG, "optimizer=sgd", "learning_rate.lr=0.01", "dtype=float64", "twins=[]"]
-TWO = ["backend=processes", "backend.actors=2"]
+TWO = ["backend=processes", "backend.actors=2", f"backend.timeout={DEADLINE}"]
 
 
-@pytest.mark.slow
+@pytest.fixture(scope="module")
+def whole_in_two(tmp_path_factory):
+    """The calm run in two processes, uninterrupted."""
+    folder = tmp_path_factory.mktemp("two") / "whole"
+    with forking():
+        assert cli.main(["run", *CALM, *TWO, "--out", str(folder)]) == 0
+    return folder
+
+
+def hold_workers(folder):
+    """Let the workers of this process's run wait after step 65, until they are asked to stop."""
+    supervise, pass_on_stop = processes.supervise, supervisor.Attempt._pass_on_stop
+
+    def pass_on_and_open(attempt):
+        pass_on_stop(attempt)
+        if attempt._stop_asked:
+            attempt.run.learning_rate.open(65)
+
+    supervisor.Attempt._pass_on_stop = pass_on_and_open
+    processes.supervise = lambda fleet, terms, run, *others: supervise(fleet, terms, gated(run, folder, 65), *others)
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="a process's children are looked up in /proc")
-def test_of_a_killed_owner_no_process_is_left_and_its_run_goes_on_to_the_same_bits(tmp_path):
-    assert cli.main(["run", *CALM, *TWO, "--out", str(tmp_path / "whole")]) == 0
+def test_of_a_killed_owner_no_process_is_left_and_its_run_goes_on_to_the_same_bits(tmp_path, whole_in_two):
     folder = tmp_path / "run"
-    process = begun(folder, "run", *CALM, *TWO, "--out", str(folder))
-    while not generations(folder) and process.poll() is None:
-        time.sleep(0.01)
-    started = tree(process.pid)
-    process.kill()
-    process.communicate()
-    assert process.returncode == -signal.SIGKILL
+    with Command("run", *CALM, *TWO, "--out", folder, prepare=partial(hold_workers, tmp_path)) as command:
+        command.until(lambda: generations(folder))
+        started = tree(command.pid)
+        command.signal(signal.SIGKILL)
+        assert command.status() == -signal.SIGKILL
     assert len(started) >= 3
-    deadline = time.monotonic() + 10
-    while (left := [pid for pid in started if alive(pid)]) and time.monotonic() < deadline:
-        time.sleep(0.05)
-    assert left == []
-    assert cli.main(["resume", str(folder), "--strict"]) == 0
-    assert read_summary(folder)["resumed_at"] >= 150
-    assert_same_run(folder, tmp_path / "whole")
+    until(lambda: not any(map(alive, started)))
+    with forking():
+        assert cli.main(["resume", str(folder), "--strict"]) == 0
+    assert read_summary(folder)["resumed_at"] >= 30
+    assert_same_run(folder, whole_in_two)
 
 
-def alive(pid):
-    """Whether a process is there and not only waits to be buried."""
-    try:
-        return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
-    except OSError:
-        return False
-
-
-@pytest.mark.slow
-def test_a_run_in_several_processes_goes_on_there_to_the_same_bits_and_here_to_the_same_numbers(tmp_path):
-    """Plain SGD with a small step: AdamW would make another order of sums another run within a thousand steps."""
-    assert cli.main(["run", *CALM, *TWO, "--out", str(tmp_path / "whole")]) == 0
+def test_a_run_in_several_processes_goes_on_there_to_the_same_bits_and_here_to_the_same_numbers(tmp_path, whole_in_two):
+    """Plain SGD with a small step: AdamW would make another order of sums another run."""
     folder = tmp_path / "run"
-    process = begun(folder, "run", *CALM, *TWO, "--out", str(folder))
-    while not generations(folder) and process.poll() is None:
-        time.sleep(0.01)
-    process.send_signal(signal.SIGTERM)
-    _, err = process.communicate(timeout=60)
-    assert process.returncode == 143, err
+    with Command("run", *CALM, *TWO, "--out", folder, prepare=partial(hold_workers, tmp_path)) as command:
+        command.until(lambda: generations(folder))
+        command.signal(signal.SIGTERM)
+        assert command.status() == 143, command.err
     shutil.copytree(folder, tmp_path / "here")
-    assert cli.main(["resume", str(folder), "--strict"]) == 0
-    assert_same_run(folder, tmp_path / "whole")
-    assert read_summary(folder)["bytes_crossed"] == read_summary(tmp_path / "whole")["bytes_crossed"] > 0
+    with forking():
+        assert cli.main(["resume", str(folder), "--strict"]) == 0
+    assert_same_run(folder, whole_in_two)
+    assert read_summary(folder)["bytes_crossed"] == read_summary(whole_in_two)["bytes_crossed"] > 0
     assert cli.main(["resume", str(tmp_path / "here"), "--strict", "backend=local"]) == 0
     assert read_history(tmp_path / "here")[-1] == near(read_history(folder)[-1], rel=1e-9)

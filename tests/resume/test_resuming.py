@@ -21,8 +21,8 @@ from tests.helpers.interrupted import SMALL, assert_same_run, events_of
 from topologies import Static, Topology
 
 
-def test_a_run_that_is_signalled_stops_after_its_step_and_resumes(dsgd_command, signalled):
-    assert dsgd_command("run", *SMALL, "--out", "whole")[0] == 0
+@pytest.mark.events
+def test_a_run_that_is_signalled_stops_after_its_step_and_resumes(dsgd_command, signalled, small_whole):
     before = signal.getsignal(signal.SIGINT), signal.getsignal(signal.SIGTERM)
     signalled(13)
     status, out, err = dsgd_command("run", *SMALL, "--out", "a run", "--json")
@@ -37,14 +37,14 @@ def test_a_run_that_is_signalled_stops_after_its_step_and_resumes(dsgd_command, 
     assert "interrupted after 30 steps" in err
     signalled(99)
     status, out, err = dsgd_command("resume", "a run", "--json")
-    summary, whole = json.loads(out), read_summary("whole")
+    summary, whole = json.loads(out), read_summary(small_whole)
     assert (status, summary["resumed_at"]) == (0, 30)
     assert summary.keys() == {*whole, "resumed_at"}
     assert {**summary, **dict.fromkeys(timed := ("seconds", "replica_steps_per_second", "run_dir", "resumed_at"))} == {
         **whole,
         **dict.fromkeys(timed),
     }
-    assert_same_run(Path("a run"), Path("whole"))
+    assert_same_run(Path("a run"), small_whole)
     assert events_of(Path("a run")) == [
         ("started", None),
         ("interrupted", None),
@@ -76,9 +76,8 @@ def stopped(dsgd_command, signalled):
     return Path("here")
 
 
-def test_what_a_crash_left_is_put_right(dsgd_command, stopped):
+def test_what_a_crash_left_is_put_right(dsgd_command, stopped, small_whole):
     """Rows and snapshots after the checkpoint, lines that were cut, temporary files; the user's own file stays."""
-    assert dsgd_command("run", *SMALL, "--out", "whole")[0] == 0
     dead = subprocess.Popen(["true"])
     dead.wait()
     with (stopped / "metrics.jsonl").open("a") as rows:
@@ -92,22 +91,20 @@ def test_what_a_crash_left_is_put_right(dsgd_command, stopped):
     (stopped / "mine.txt").write_text("keep")
     (stopped / LOCK).write_text(f"{dead.pid}\n")
     assert dsgd_command("resume", "here")[0] == 0
-    assert_same_run(stopped, Path("whole"))
+    assert_same_run(stopped, small_whole)
     assert (stopped / "mine.txt").read_text() == "keep"
     assert not list(stopped.rglob("*.tmp-*"))
 
 
-def test_without_a_checkpoint_a_run_starts_anew(dsgd_command, stopped):
-    assert dsgd_command("run", *SMALL, "--out", "whole")[0] == 0
+def test_without_a_checkpoint_a_run_starts_anew(dsgd_command, stopped, small_whole):
     shutil.rmtree(stopped / "checkpoints")
     status, out, err = dsgd_command("resume", "here", "--json")
     assert (status, json.loads(out)["resumed_at"]) == (0, 0)
     assert err.startswith("here has no complete checkpoint; the run starts again\n")
-    assert_same_run(stopped, Path("whole"))
+    assert_same_run(stopped, small_whole)
 
 
-def test_a_damaged_checkpoint_is_gone_back_from_or_with_strict_refused(dsgd_command, stopped):
-    assert dsgd_command("run", *SMALL, "--out", "whole")[0] == 0
+def test_a_damaged_checkpoint_is_gone_back_from_or_with_strict_refused(dsgd_command, stopped, small_whole):
     newest = generations(stopped)[-1] / "replicas.safetensors"
     newest.write_bytes(newest.read_bytes()[:-1])
     status, out, err = dsgd_command("resume", "here", "--strict")
@@ -117,7 +114,7 @@ def test_a_damaged_checkpoint_is_gone_back_from_or_with_strict_refused(dsgd_comm
     assert (status, json.loads(out)["resumed_at"]) == (0, 8)
     assert err.splitlines()[0].startswith(f"warning: {newest} has ")
     assert err.splitlines()[0].endswith("; ckpt-000008 is taken instead")
-    assert_same_run(stopped, Path("whole"))
+    assert_same_run(stopped, small_whole)
     assert [step_of(path) for path in generations(stopped)] == [8, 25]  # what was damaged is gone
 
 
@@ -177,14 +174,13 @@ def test_changed_data_are_refused_and_changed_sources_unless_accepted(dsgd_comma
     assert "here/checkpoints/ckpt-000013" in resumed["notes"][0]
 
 
-def test_a_run_goes_on_that_a_version_of_fewer_knobs_began(dsgd_command, signalled, monkeypatch):
+def test_a_run_goes_on_that_a_version_of_fewer_knobs_began(dsgd_command, signalled, monkeypatch, small_whole):
     """Twice: the checkpoints that the later version adds are of a run which that version describes otherwise."""
     from dsgd.recording import recorded
 
     def fewer(run):
         return {name: value for name, value in described(run).items() if name not in ("pretraining", "loss")}
 
-    assert dsgd_command("run", *SMALL, "--out", "whole")[0] == 0
     described = Run.describe
     with monkeypatch.context() as older:
         older.setattr(Run, "describe", fewer)
@@ -196,7 +192,7 @@ def test_a_run_goes_on_that_a_version_of_fewer_knobs_began(dsgd_command, signall
     monkeypatch.setattr(Run, "describe", lambda run: {**described(run), "added": 0})
     signalled(99)
     assert dsgd_command("resume", "here")[0] == 0
-    assert_same_run(Path("here"), Path("whole"))
+    assert_same_run(Path("here"), small_whole)
 
 
 def test_a_graph_file_that_changed_is_other_data(small, tmp_path):
@@ -208,7 +204,8 @@ def test_a_graph_file_that_changed_is_other_data(small, tmp_path):
     assert {name for name, value in origin(run).items() if value != before[name]} == {"data"}
 
 
-def test_a_folder_at_which_another_is_at_work_is_refused(dsgd_command, stopped):
+def test_a_folder_at_which_another_is_at_work_is_refused(dsgd_command, stopped, monkeypatch):
+    monkeypatch.setattr("dsgd.storage.locks.LONGEST_LOOK", 0)
     said = f"is in use by process {os.getpid()}: wait until it ends, or stop it\n"
     with locked(stopped):
         assert dsgd_command("resume", "here") == (2, "", f"here {said}")
@@ -226,12 +223,11 @@ def test_a_row_without_its_step_is_refused_in_a_line(dsgd_command, stopped):
     assert re.match(r"here/metrics.jsonl, line \d+, has no step that is a whole number$", err)
 
 
-def test_rows_whose_last_newline_was_trimmed_go_on_on_lines_of_their_own(dsgd_command, stopped):
-    assert dsgd_command("run", *SMALL, "--out", "whole")[0] == 0
+def test_rows_whose_last_newline_was_trimmed_go_on_on_lines_of_their_own(dsgd_command, stopped, small_whole):
     for name in ("metrics.jsonl", "events.jsonl"):
         (stopped / name).write_text((stopped / name).read_text().removesuffix("\n"))
     assert dsgd_command("resume", "here")[0] == 0
-    assert_same_run(stopped, Path("whole"))
+    assert_same_run(stopped, small_whole)
     assert [name for name, _ in events_of(stopped)] == ["started", "interrupted", "resumed", "finished"]
 
 

@@ -2,9 +2,6 @@
 
 import random
 import signal
-import subprocess
-import sys
-import time
 
 import pytest
 
@@ -13,7 +10,11 @@ from dsgd.backends import LocalBackend, ProcessesBackend
 from dsgd.recording import signals
 from dsgd.recording.recorded import when_stopped
 from dsgd.storage.run_folder import read_summary
-from tests.helpers.interrupted import LONG, SMALL, assert_same_run, begun
+from tests.helpers.forks import Command
+from tests.helpers.interrupted import LONG, SMALL, assert_same_run, at_step, rows_in
+from tests.helpers.waiting import alive
+
+pytestmark = pytest.mark.events
 
 
 @pytest.mark.parametrize(
@@ -56,48 +57,31 @@ def test_an_ignored_signal_stays_ignored():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 4))])
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_signalled_at_any_moment_it_goes_on(tmp_path, whole, number, status, seed):
-    chance, folder = random.Random(seed), tmp_path / "run"
-    process = begun(folder, "run", *LONG, "--out", str(folder))
-    time.sleep(chance.uniform(0, 0.8))
-    process.send_signal(number)
-    _, err = process.communicate(timeout=60)
-    assert process.returncode == status, err
-    assert f"to go on: dsgd resume {folder}" in err
+    folder, rows = tmp_path / "run", random.Random(f"{number} {seed}").randint(1, 15)
+    with Command("run", *LONG, "--out", folder, hold=at_step(190)) as command:
+        command.until(lambda: rows_in(folder) >= rows)
+        command.signal(number)
+        command.until(lambda: "saves a checkpoint" in command.err)
+        command.release()
+        assert command.status() == status, command.err
+        assert f"to go on: dsgd resume {folder}" in command.err
     assert read_summary(folder)["status"] == "interrupted"
     assert cli.main(["resume", str(folder), "--strict"]) == 0
     assert_same_run(folder, whole)
 
 
-PATIENT = """
-import sys, time
-from dsgd import cli, simulation
-advance = simulation.Simulation.advance
-def slow(self, world):
-    print("stepping", flush=True)
-    time.sleep(60)
-    return advance(self, world)
-simulation.Simulation.advance = slow
-sys.argv = ["dsgd", *sys.argv[1:]]
-cli.script()
-"""
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_a_second_signal_ends_at_once(tmp_path, number, status):
-    arguments = [sys.executable, "-c", PATIENT, "run", *SMALL, "--out", str(tmp_path / "run")]
-    process = subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    assert process.stdout is not None
-    assert process.stderr is not None
-    assert process.stdout.readline() == "stepping\n"
-    process.send_signal(signal.SIGTERM)
-    assert "stops after this step" in process.stderr.readline()
-    with pytest.raises(subprocess.TimeoutExpired):
-        process.wait(0.5)
-    process.send_signal(number)
-    assert process.wait(5) == status
-    process.communicate()
+    """The step never ends."""
+    with Command("run", *SMALL, "--out", tmp_path / "run", hold=at_step(1)) as command:
+        command.held()
+        command.signal(signal.SIGTERM)
+        command.until(lambda: "stops after this step" in command.err)
+        assert alive(command.pid)
+        command.signal(number)
+        assert command.status() == status
     assert cli.main(["resume", str(tmp_path / "run")]) == 0

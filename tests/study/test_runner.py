@@ -5,7 +5,6 @@ import math
 import re
 import subprocess
 import sys
-import time
 from dataclasses import dataclass, replace
 from types import SimpleNamespace
 
@@ -14,6 +13,7 @@ import torch
 
 from dsgd.reports.figures import standalone
 from dsgd.study.runner import Claim, Figure, Report, StudyError, conduct
+from tests.helpers.waiting import DEADLINE, Clock, alive, until
 
 
 @dataclass(frozen=True)
@@ -241,21 +241,22 @@ def test_progress_tells_what_is_done_what_comes_and_how_long_it_takes(run_study)
     assert told[2][3] == 0
 
 
-def test_runs_that_are_trained_together_share_their_time(run_study):
+@pytest.mark.events
+def test_runs_that_are_trained_together_share_their_time(run_study, monkeypatch):
+    monkeypatch.setattr("dsgd.study.runs.time", clock := Clock())
+
     class Together(Trainer):
         def packs(self, runs):
             return [[0, 1], [2, 3]]
 
         def train_pack(self, runs, observers):
-            time.sleep(0.2)
+            clock.sleep(20)
             return [self.train(run, some) for run, some in zip(runs, observers, strict=True)]
 
     told, study = [], a_study()
     study.presets = {"standard": Settings(4)}
     run_study(study, Together(), progress=lambda *what: told.append(what[3]))
-    assert told[0] is None
-    assert told[1] == pytest.approx(told[2], rel=0.5)
-    assert told[3:] == [0, 0]
+    assert told == [None, 20, 20, 0, 0]
 
 
 def test_observers_follow_every_run(run_study):
@@ -313,6 +314,7 @@ def test_changed_settings_have_a_default_folder_of_their_own(run_study, tmp_path
 
 
 @pytest.mark.slow
+@pytest.mark.events
 def test_workers_end_with_the_process_that_started_them(tmp_path):
     """Also when it is killed and can tell nobody."""
     program = """
@@ -327,20 +329,8 @@ if __name__ == "__main__":
     os.kill(os.getpid(), signal.SIGKILL)
 """
     (tmp_path / "parent.py").write_text(program)
-    told = subprocess.run([sys.executable, "parent.py"], cwd=tmp_path, capture_output=True, text=True, timeout=60)
-    worker, deadline = int(told.stdout), time.monotonic() + 20
-    while _lives(worker):
-        assert time.monotonic() < deadline, "the worker outlived its parent"
-        time.sleep(0.1)
-
-
-def _lives(pid):
-    """Whether the process is there and not merely waiting to be buried."""
-    try:
-        with open(f"/proc/{pid}/stat") as stat:
-            return stat.read().rpartition(")")[2].split()[0] != "Z"
-    except FileNotFoundError:
-        return False
+    told = subprocess.run([sys.executable, "parent.py"], cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
+    until(lambda: not alive(int(told.stdout)))
 
 
 def test_an_unknown_preset_is_refused_with_the_known_ones(run_study):

@@ -5,7 +5,7 @@ BIN := $(VENV)/bin
 # Keep compiled modules where a machine is set to compile them at every start.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test lowest slow simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check image-check bench docs pictures clean
+.PHONY: demo test lowest slow thorough simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check image-check bench docs pictures clean
 
 demo: $(VENV)/installed
 	$(BIN)/dsgd study equivalence --preset demo
@@ -23,14 +23,28 @@ LOWEST_TESTS := config training/test_checkpoints.py gossip/test_mixing.py report
 lowest:
 	$(PYTHON) -m venv --clear $(LOWEST)
 	PIP_COMPILE=0 $(LOWEST)/bin/python requirements/install.py lowest
-	OMP_NUM_THREADS=1 $(LOWEST)/bin/python -m pytest -n 2 --dist loadfile $(addprefix tests/,$(LOWEST_TESTS))
+	OMP_NUM_THREADS=1 $(LOWEST)/bin/python -m pytest $(addprefix tests/,$(LOWEST_TESTS))
+
+# Each process takes a stretch of neighbouring tests, which share their fixtures.
+SPREAD := -n auto --maxprocesses 4 --dist worksteal
+ORDINARY := not gpu and not cluster and not chaos and not wheel
 
 slow: $(VENV)/installed-dev
-	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -n auto --maxprocesses 4 -m "slow and not gpu and not cluster and not chaos"
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "slow and not thorough and $(ORDINARY)"
+
+# All that continuous integration leaves out, each kind as its own target runs it. A kind may have no such test.
+OR_NONE := || [ $$? = 5 ]
+
+thorough: $(VENV)/installed-dev
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "thorough and $(ORDINARY)"
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "thorough and gpu" --simulated-gpu tests/gpu $(OR_NONE)
+	$(BIN)/python -m pytest -m "thorough and wheel" tests/test_wheel.py $(OR_NONE)
+	$(BIN)/python -m pytest -m "thorough and cluster" $(OR_NONE)
+	$(BIN)/python -m pytest -m "thorough and chaos" tests/test_chaos.py $(OR_NONE)
 
 # The tests for GPUs without a card; needs g++ and a CPU build of torch.
 simulated-gpu: $(VENV)/installed-dev
-	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m gpu --simulated-gpu tests/gpu
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "gpu and not thorough" --simulated-gpu tests/gpu
 
 # Malformed inputs: configurations (DSGD_FUZZ of them, from DSGD_FUZZ_FROM on), files, folders, plug-ins, command lines.
 fuzz: $(VENV)/installed-dev
@@ -39,8 +53,8 @@ fuzz: $(VENV)/installed-dev
 # torchrun; Ray clusters on this machine, and over hosts that are network namespaces (needs root); five actors killed at random, in
 # a process of their own: Ray keeps a process's first token.
 cluster: $(VENV)/installed-dev
-	$(BIN)/python -m pytest -m cluster
-	$(BIN)/python -m pytest -m chaos tests/test_chaos.py
+	$(BIN)/python -m pytest -m "cluster and not thorough"
+	$(BIN)/python -m pytest -m "chaos and not thorough" tests/test_chaos.py
 
 # Actors are killed at random steps, a line for each run; another DSGD_CHAOS_SEED draws other runs.
 chaos: $(VENV)/installed-dev
@@ -87,13 +101,20 @@ lock:
 
 # The wheel and the sdist; the wheel, installed alone, runs from a folder whose files have our names.
 wheel-check: $(VENV)/installed-dev
-	$(BIN)/python -m pytest -m wheel tests/test_wheel.py
+	$(BIN)/python -m pytest -m "wheel and not thorough" tests/test_wheel.py
 
 # The trackers themselves, Hugging Face's data sets and models, Ray Train and Fabric: the other tests do without.
+# They go into an environment that also sees the packages of .venv, so that .venv stays as it is locked.
+TRACK := build/track
+PACKAGES := -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
+
 track-check: $(VENV)/installed-dev
-	$(BIN)/pip install --quiet --constraint constraints.txt --editable ".[track,train]" datasets transformers lightning-fabric
-	$(BIN)/python -m pytest -rs tests/models/test_hugging_face.py tests/training/test_trackers.py tests/cli/test_tracking.py tests/data/test_own_data.py tests/data/test_data_files.py tests/docs/test_extending.py
-	$(BIN)/python -m pytest -rs -m cluster tests/parallel -k example_with
+	$(BIN)/python -m venv --without-pip $(TRACK)
+	$(BIN)/python $(PACKAGES) > "$$($(TRACK)/bin/python $(PACKAGES))/locked.pth"
+	$(TRACK)/bin/python -m pip install --quiet --no-compile --no-build-isolation --constraint constraints.txt \
+		--editable ".[track,train]" datasets transformers lightning-fabric
+	OMP_NUM_THREADS=1 $(TRACK)/bin/python -m pytest -rs tests/models/test_hugging_face.py tests/training/test_trackers.py tests/cli/test_tracking.py tests/data/test_own_data.py tests/data/test_data_files.py tests/docs/test_extending.py
+	$(TRACK)/bin/python -m pytest -rs -m cluster tests/parallel -k example_with
 
 # The CPU image, built without a Docker daemon; as root, with buildah and debootstrap.
 image-check:

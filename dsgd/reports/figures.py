@@ -10,7 +10,7 @@ import hashlib
 import io
 import re
 import unicodedata
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from html import escape
 from typing import TYPE_CHECKING, Any, Protocol
@@ -129,7 +129,15 @@ def rendered(drawing: Canvas, title: str, caption: str = "") -> Figure:
         if (shown := without_controls(label.get_text())) != label.get_text():
             label.set_text(shown)
     title, caption, text = without_controls(title), without_controls(caption), io.StringIO()
-    drawing.savefig(text, format="svg", transparent=True, metadata=dict.fromkeys(("Date", "Creator", "Format", "Type")))
+    # savefig would draw everything twice, the first time only to arrange it. We arrange it as savefig does: in the
+    # units of SVG, and leaving it as it is if that fails.
+    dpi, drawing.dpi = drawing.dpi, 72
+    if engine := drawing.get_layout_engine():
+        with suppress(ValueError):
+            engine.execute(drawing)
+        drawing.set_layout_engine(None)
+    metadata = dict.fromkeys(("Date", "Creator", "Format", "Type"))
+    drawing.savefig(text, format="svg", dpi=dpi, transparent=True, metadata=metadata)
     return Figure(title, inlined(text.getvalue(), title), caption)
 
 

@@ -1,13 +1,14 @@
 """What the tests share: small runs."""
 
 import gc
+import re
 import signal
 import sys
 from collections import Counter
 
 import pytest
 import torch
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from dsgd import cli
 from dsgd.data import Digits
@@ -23,10 +24,16 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # as a shell sets it behi
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # For other examples: pytest -m hypothesis --hypothesis-profile=default
-settings.register_profile("seeded", derandomize=True, deadline=None)
+settings.register_profile("seeded", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("seeded")
 
-LONG = "test_a_program_prints_what_it_printed[0.1.0-readme_1]"  # in tests/released, whose files stay as they are
+# With its default of 700 new objects, the garbage collector takes a tenth of the tests' time.
+gc.set_threshold(50_000)
+
+# The slow tests of tests/released, whose files stay as they are.
+LONG = re.compile(
+    r"test_a_program_prints_what_it_printed\[.*-readme_1\]|test_a_run_is_shown_reported_and_read\[(?!0\.1\.0-finished)"
+)
 
 
 def pytest_addoption(parser):
@@ -50,7 +57,7 @@ def pytest_collection_modifyitems(items):
             if seen[function] % sampled.args[0]:
                 item.add_marker("slow")
             seen[function] += 1
-        if item.name == LONG:
+        if LONG.match(item.name):
             item.add_marker("slow")
 
 
@@ -62,7 +69,21 @@ def pytest_collection_finish():
 
 @pytest.fixture(autouse=True)
 def _one_start():
-    torch.manual_seed(0)
+    # torch.manual_seed would format a traceback for each kind of device that is not there.
+    torch.default_generator.manual_seed(0)
+    if torch.cuda.is_available():
+        torch.manual_seed(0)
+
+
+@pytest.fixture
+def undrawn(monkeypatch):
+    """Figures are put together but come out empty: their layout takes most of a report's time."""
+
+    def blank(drawing, file, **_):
+        file.write('<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 1 1"></svg>')
+
+    monkeypatch.setattr("matplotlib.layout_engine.ConstrainedLayoutEngine.execute", lambda engine, drawing: None)
+    monkeypatch.setattr("matplotlib.figure.Figure.savefig", blank)
 
 
 @pytest.fixture

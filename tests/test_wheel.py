@@ -44,7 +44,8 @@ def installed(wheel, tmp_path_factory):
     """The folder of commands of a new environment that has the wheel and what it asks for, and nothing else."""
     environment = tmp_path_factory.mktemp("fresh") / "venv"
     subprocess.run([sys.executable, "-m", "venv", str(environment)], check=True)
-    pip = [str(environment / "bin" / "pip"), "install", "--quiet", "--constraint", str(ROOT / "constraints.txt")]
+    pip = [str(environment / "bin" / "pip"), "install", "--quiet", "--no-compile"]
+    pip += ["--constraint", str(ROOT / "constraints.txt")]
     subprocess.run([*pip, str(wheel)], check=True, capture_output=True, text=True)
     return environment / "bin"
 
@@ -77,7 +78,8 @@ def test_the_wheel_holds_our_two_packages_and_the_licence(wheel):
     assert {"dsgd/_experiments/equivalence.py", "dsgd/_benchmarks/suite.py"} < {*names}
     templates = {path.relative_to(ROOT).as_posix() for path in (ROOT / "dsgd" / "reports" / "templates").iterdir()}
     assert templates < {*names}
-    inner = {part for name in names for part in name.split("/")[1:-1]}
+    # The package dsgd.cli.results is code; no other folder may have that name.
+    inner = {part for name in names for part in name.replace("dsgd/cli/results/", "dsgd/cli/").split("/")[1:-1]}
     assert not inner & {"tests", "docs", "results", "pilots", "runs", "__pycache__", "requirements"}
 
 
@@ -183,6 +185,11 @@ def test_a_type_checker_sees_our_types(installed, tmp_path):
     (tmp_path / "theirs.py").write_text(
         "import dsgd\nfrom topologies import Topology\n\n"
         "reveal_type(dsgd.Run(steps=3).steps)\nreveal_type(Topology('ring', 4).n)\ndsgd.Run(steps='three')\n"
+    )
+    # Reading the types of these would take mypy most of a minute.
+    others = ",".join(f"{name}.*" for name in ("torch", "ray", "numpy", "scipy", "matplotlib", "pydantic", "rich"))
+    (tmp_path / "mypy.ini").write_text(
+        f"[mypy]\n[mypy-{others}]\nfollow_imports = skip\nfollow_imports_for_stubs = true\n"
     )
     command = [sys.executable, "-m", "mypy", "--python-executable", str(installed / "python"), "theirs.py"]
     environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "MYPYPATH")}

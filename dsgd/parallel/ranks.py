@@ -28,6 +28,10 @@ TEXT_BYTES = 128
 PIECE, AHEAD = 2**20, 4  # the numbers of a message over gloo, and the messages under way
 SAME_STEPS = "all ranks must make the same calls, and gossip.even(loader) ends an epoch with the shortest loader"
 
+# After an error about one peer, the others must still get our text and be rid of theirs. gloo drops a message whose
+# work is freed, and the error may free the whole `Ranks`, as in the constructor of `Gossip`. So those works stay here.
+_UNFINISHED: list[object] = []
+
 
 class OutOfStep(UserError, RuntimeError):
     """Another rank is at another step, has ended, or does not answer. The training cannot go on."""
@@ -91,18 +95,21 @@ class Ranks:
             raise InputError("got a Gossip that is closed; expected this call before close()")
         said = torch.frombuffer(bytearray(doing.encode().ljust(TEXT_BYTES)[:TEXT_BYTES]), dtype=torch.uint8)
         heard, works = {peer: torch.empty_like(said) for peer in sorted({*peers} - {self.rank})}, dict[int, Any]()
-        for peer, text in heard.items():
-            with self._awaiting(doing, [peer]):
-                there = self._members[peer]
-                works[peer] = dist.isend(said, there, self._texts), dist.irecv(text, there, self._texts)
-        self._under_way = works  # after an error about one peer, the others must still get our text
-        for peer, text in heard.items():
-            with self._awaiting(doing, [peer]):
-                for work in works[peer]:
-                    work.wait()
-            if not torch.equal(text, said):
-                other = text.numpy().tobytes().decode().strip()
-                raise OutOfStep(f"rank {self.rank} {doing}, but rank {peer} {other}: {remedy}")
+        try:
+            for peer, text in heard.items():
+                with self._awaiting(doing, [peer]):
+                    there = self._members[peer]
+                    works[peer] = dist.isend(said, there, self._texts), dist.irecv(text, there, self._texts)
+            for peer, text in heard.items():
+                with self._awaiting(doing, [peer]):
+                    for work in works[peer]:
+                        work.wait()
+                if not torch.equal(text, said):
+                    other = text.numpy().tobytes().decode().strip()
+                    raise OutOfStep(f"rank {self.rank} {doing}, but rank {peer} {other}: {remedy}")
+        except OutOfStep:
+            _UNFINISHED.append(works)
+            raise
 
     def begin(self, row: Tensor, w: MixingMatrix, doing: str) -> Callable[[Tensor], Tensor]:
         """Start to send a row, which must not change meanwhile.

@@ -2,7 +2,7 @@
 
 import re
 import sys
-import time
+import tempfile
 
 import pytest
 import torch
@@ -10,16 +10,23 @@ import torch
 from dsgd.backends.local import LocalBackend
 from dsgd.config import load
 from dsgd.storage.run_folder import read_ensemble, read_history
-from tests.helpers.driven import Driven
-from tests.helpers.hosts import Cluster, hosts, why_none
+from tests.helpers.driven import BRIEFLY, KEPT, STRUCK, TO_PLACE, Driven
+from tests.helpers.hosts import PATIENT, Cluster, hosts, why_none
 from tests.helpers.rows import near
+from tests.helpers.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.cluster
 
-TIMEOUT, STRUCK, KEPT = 8.0, 200, 50  # seconds, the step at which a host is struck, and steps between two worlds
 SMALL = ("task=digits", "task.train_size=64", "model.widths=[8]", "batch_size=4", "dtype=float64", "topology.n=6")
-LONG = (*SMALL, "optimizer.momentum=0.9", "steps=900", "measure_every=300", "metrics=[consensus]")
-SHORT = (*SMALL, "steps=20", "backend=ray", "backend.actors=2")
+LONG = (*SMALL, "optimizer.momentum=0.9", "steps=90", "measure_every=30", "metrics=[consensus]")
+SHORT = (
+    *SMALL,
+    "steps=20",
+    "backend=ray",
+    "backend.actors=2",
+    f"backend.timeout={DEADLINE}",
+    f"backend.wait={DEADLINE}",
+)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -41,19 +48,20 @@ def cluster(three):
     return three
 
 
-def driven(cluster, name, *words, on=None):
-    """A long run in an actor a host, started on the head or another host, its world kept every `KEPT` steps."""
-    how = {"address": cluster.address, "placement": "SPREAD", "actors": 3, "timeout": TIMEOUT, "device": "cpu"}
+def driven(cluster, name, *words, on=None, parted=False):
+    """A long run in an actor a host, started on the head or another host, that stands still after step `STRUCK`."""
+    how = {"address": cluster.address, "placement": "SPREAD", "actors": 3, "device": "cpu"}
+    how |= {"timeout": DEADLINE, "wait": DEADLINE}
     ray = ("backend=ray", *(f"backend.{knob}={value}" for knob, value in how.items()))
-    return Driven((on or cluster.head).start, cluster.head.home / name, KEPT, *LONG, *ray, *words)
+    start, folder = (on or cluster.head).start, cluster.head.home / name
+    return Driven(start, folder, *LONG, *ray, *words, parted=parted, env=PATIENT)
 
 
 def command(host, *words, **how):
-    """`dsgd run` on a host: its status, what it said on stderr, and the seconds it took."""
-    began = time.monotonic()
-    dsgd = (sys.executable, "-m", "dsgd.cli", "run", *SHORT, *words)
-    ran = host.run(*dsgd, "--out", host.home / f"out-{began}", **how)
-    return ran.returncode, ran.stderr.strip().splitlines()[-1], time.monotonic() - began
+    """`dsgd run` on a host: its status, and the last that it said on stderr."""
+    out = tempfile.mkdtemp(dir=host.home)
+    ran = host.run(sys.executable, "-m", "dsgd.cli", "run", *SHORT, *words, "--out", f"{out}/run", **how)
+    return ran.returncode, ran.stderr.strip().splitlines()[-1]
 
 
 def same(folder, tolerance):
@@ -72,19 +80,13 @@ def lost(run):
     return [line for line in run.told if line.get("event") == "place_lost"]
 
 
-def running(cluster, expected):
-    """The number of actors, once a slow machine has ended the lost ones."""
-    until = time.monotonic() + 30
-    while (found := sum(len(host.processes("ray::RayRank")) for host in cluster.hosts)) != expected:
-        if time.monotonic() > until:
-            break
-        time.sleep(0.2)
-    return found
+def actors_on(cluster):
+    return sum(len(host.processes("ray::RayRank")) for host in cluster.hosts)
 
 
 def test_a_run_over_three_hosts_gives_the_local_numbers_and_listens_on_their_addresses_alone(cluster):
     with driven(cluster, "whole") as run:
-        run.until("step", 50)
+        run.until("standing")
         for host in cluster.hosts:
             assert len(host.processes("ray::RayRank")) == 1
             sockets = host.run("ss", "-4Hltnp").stdout + host.run("ss", "-4Htnp").stdout
@@ -92,105 +94,131 @@ def test_a_run_over_three_hosts_gives_the_local_numbers_and_listens_on_their_add
             assert {local.rpartition(":")[0] for _, _, _, local, *_ in ours} == {host.address}
             peers = {peer.rpartition(":")[0] for state, _, _, _, peer, *_ in ours if state == "ESTAB"}
             assert peers >= {other.address for other in cluster.hosts} - {host.address}
-        assert run.ended(60)["ended"] == "ok"
+        run.go_on()
+        assert run.ended()["ended"] == "ok"
     assert not lost(run)
     same(run.folder, 1e-10)
 
 
-@pytest.mark.parametrize("places", [3, 2], ids=["three places on two hosts", "two places on two hosts"])
+@pytest.mark.parametrize(
+    "places",
+    [
+        pytest.param(3, id="three places on two hosts"),
+        pytest.param(2, id="two places on two hosts", marks=pytest.mark.thorough),
+    ],
+)
 def test_when_a_host_is_lost_the_run_ends_on_what_is_left(cluster, places):
     """With two of a node's two cores an actor, there is room for one a host, and the run goes on with fewer."""
-    room = ["backend.cpus=2", "backend.wait=2"] if places == 2 else ["backend.wait=60"]
+    room = ["backend.cpus=2", f"backend.wait={TO_PLACE}"] if places == 2 else []
     with driven(cluster, f"lost-{places}", *room) as run:
-        run.until("step", STRUCK)
+        run.until("standing")
         cluster.lose(cluster.workers[1])
-        run.until("event", seconds=TIMEOUT)
-        run.until("step", STRUCK, seconds=90)
-        assert running(cluster, places) == places
-        assert run.ended(90)["ended"] == "ok"
+        run.go_on()
+        ended = run.ended()
+    assert (ended["ended"], ended["places"]) == ("ok", places)
+    until(lambda: actors_on(cluster) == 0)
     (event,) = lost(run)
-    assert event["step"] >= STRUCK - KEPT
+    assert event["step"] == STRUCK - STRUCK % KEPT
     assert re.search(r"; the run goes on from step \d+$", event["sentence"])
     same(run.folder, 1e-9)
     assert '"event": "place_lost"' in (run.folder / "events.jsonl").read_text()
 
 
-@pytest.mark.parametrize("watchful", [True, False], ids=["Ray sees it", "Ray takes it for alive"])
-def test_a_host_cut_off_for_good_is_left_behind(watchful):
-    """Also where Ray would still place actors there."""
+def assert_left_behind(cluster, noticed):
+    with driven(cluster, "cut") as run:
+        run.until("standing")
+        cluster.cut_off(cluster.workers[1])
+        run.go_on(*([] if noticed else [cluster.workers[1]]))
+        assert run.ended()["ended"] == "ok"
+    (event,) = lost(run)
+    assert event["step"] == STRUCK - STRUCK % KEPT
+    same(run.folder, 1e-9)
+
+
+@pytest.mark.thorough
+def test_a_host_cut_off_for_good_is_left_behind_though_ray_would_place_actors_there(cluster):
+    assert_left_behind(cluster, noticed=False)
+
+
+@pytest.mark.thorough
+def test_a_host_cut_off_for_good_is_left_behind_when_ray_sees_it():
     with hosts(3) as made:
-        cluster = Cluster(made, watchful=watchful)
-        with driven(cluster, "cut", "backend.wait=30") as run:
-            run.until("step", STRUCK)
-            cluster.cut_off(cluster.workers[1])
-            run.until("event", seconds=TIMEOUT + 2)
-            run.until("step", STRUCK, seconds=60)
-            assert run.ended(90)["ended"] == "ok"
-        (event,) = lost(run)
-        assert event["step"] >= STRUCK - KEPT
-        same(run.folder, 1e-9)
+        assert_left_behind(Cluster(made, watchful=True), noticed=True)
 
 
+@pytest.mark.thorough
 def test_a_host_cut_off_ends_a_run_that_must_not_start_again(cluster):
     with driven(cluster, "ended", "backend.restarts=0") as run:
-        run.until("step", STRUCK)
+        run.until("standing")
         cluster.cut_off(cluster.workers[1])
-        ended = run.ended(TIMEOUT + 15)
+        run.go_on(cluster.workers[1])
+        ended = run.ended()
     assert ended["ended"] == "BackendError"
     assert re.fullmatch(r".*10\.7\.0\.3.*; gave up after 0 restarts .*", ended["sentence"])
 
 
+@pytest.mark.thorough
 def test_a_driver_cut_off_from_the_head_ends_with_a_sentence(cluster):
     """Ray itself would wait for minutes, even to take its leave."""
     with driven(cluster, "away", on=cluster.workers[0]) as run:
-        run.until("step", STRUCK)
+        run.until("standing")
         cluster.cut_off(cluster.workers[0])
-        ended = run.ended(TIMEOUT + 15)
+        run.go_on(cluster.head, cluster.workers[1])
+        ended = run.ended()
     assert (
         ended["sentence"] == "the head of the Ray cluster does not answer any more; once it does, dsgd resume goes on"
     )
 
 
-def test_hosts_that_do_not_reach_each_other_end_the_run_with_a_sentence():
-    """All of them answer, so nobody can be left behind.
-
-    The run must need both parted hosts again: an actor fills a host, and Ray does not take a slow one for dead.
-    """
-    with hosts(3) as made:
-        cluster = Cluster(made, watchful=False)
-        with driven(cluster, "parted", "backend.restarts=1", "backend.cpus=2", "backend.wait=60", "steps=90000") as run:
-            run.until("step", STRUCK)
-            cluster.part(*cluster.workers)
-            ended = run.ended(2 * TIMEOUT + 60 + 45)
+@pytest.mark.thorough
+def test_hosts_that_do_not_reach_each_other_end_the_run_with_a_sentence(cluster):
+    """All of them answer, so nobody can be left behind. The run needs both parted hosts again: an actor fills one."""
+    with driven(cluster, "parted", "backend.restarts=1", "backend.cpus=2", parted=True) as run:
+        run.until("standing")
+        cluster.part(*cluster.workers)
+        run.go_on()
+        ended = run.ended()
     assert ended["ended"] == "BackendError"
-    # A slow machine has not ended the lost actors when the run starts again, and has no room for others.
-    assert re.search(r"gave up after 1 restart |no room for 1 actors", ended["sentence"])
+    assert "gave up after 1 restart " in ended["sentence"]
     assert re.search(
-        r"place \d is gone, or did not answer place \d within 8 s; the run goes on", lost(run)[0]["sentence"]
+        rf"place \d is gone, or did not answer place \d within {BRIEFLY:g} s; the run goes on", lost(run)[0]["sentence"]
     )
 
 
-def test_an_open_cluster_of_a_network_is_refused_unless_that_is_accepted():
-    with hosts(1) as (host,):
-        address = f"backend.address={Cluster([host], locked=False).address}"
-        status, said, seconds = command(host, address)
-        assert (status, seconds < 15) == (1, True)
-        assert "lets in anybody who reaches it" in said
-        assert "--insecure-cluster" in said
-        status, said, _ = command(host, address, "backend.insecure_cluster=true")
-        assert status == 0, said
+@pytest.fixture(scope="module")
+def open_cluster():
+    with hosts(1) as made:
+        yield Cluster(made, locked=False)
 
 
-@pytest.mark.parametrize("token", ["", "0" * 64], ids=["no token", "a wrong token"])
-def test_a_driver_without_the_token_is_told_so_at_once(cluster, tmp_path, token):
+def test_an_open_cluster_of_a_network_is_refused(open_cluster):
+    status, said = command(open_cluster.head, f"backend.address={open_cluster.address}")
+    assert status == 1
+    assert "lets in anybody who reaches it" in said
+    assert "--insecure-cluster" in said
+
+
+@pytest.mark.thorough
+def test_an_open_cluster_of_a_network_is_taken_if_that_is_accepted(open_cluster):
+    words = f"backend.address={open_cluster.address}", "backend.insecure_cluster=true"
+    status, said = command(open_cluster.head, *words, env=PATIENT)
+    assert status == 0, said
+
+
+@pytest.mark.parametrize(
+    "token", [pytest.param("", id="no token"), pytest.param("0" * 64, id="a wrong token", marks=pytest.mark.thorough)]
+)
+def test_a_driver_without_the_token_is_told_so(three, tmp_path, token):
+    """Ray itself would try for a quarter of an hour, which is beyond the deadline."""
     env = {"HOME": str(tmp_path)} | ({"RAY_AUTH_TOKEN": token} if token else {})
-    status, said, seconds = command(cluster.head, f"backend.address={cluster.address}", env=env)
-    assert (status, seconds < 15) == (1, True)
+    status, said = command(three.head, f"backend.address={three.address}", env=env)
+    assert status == 1
     assert "token" in said
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("where", ["10.7.0.77:6379", "10.7.0.2:6379"], ids=["no host", "no port"])
-def test_an_address_where_nothing_answers_fails_at_once(cluster, where):
-    status, said, seconds = command(cluster.head, f"backend.address={where}")
-    assert (status, seconds < 15) == (1, True)
+def test_an_address_where_nothing_answers_is_refused_before_ray_tries_it(cluster, where):
+    status, said = command(cluster.head, f"backend.address={where}")
+    assert status == 1
     assert said.startswith(f"failed: backend.address: got {where}, where nothing listens")

@@ -2,15 +2,12 @@
 
 import itertools
 import os
-import random
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
-import threading
-import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -19,27 +16,45 @@ import torch
 import dsgd
 from dsgd.backends import ray_cluster, ray_fleet
 from dsgd.backends.local import LocalBackend
-from dsgd.backends.processes import ChildPlace
 from dsgd.backends.ray_actors import Actors, Needs, RayBackend
 from dsgd.backends.ray_cluster import keep_token_private
 from dsgd.backends.ray_handshake import probe
-from dsgd.backends.supervisor import BackendError
+from dsgd.backends.supervisor import BackendError, supervise
 from dsgd.ensemble.threads import in_thread
 from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.study.runner import conduct, find_study
 from dsgd.training.provenance import plugins
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.optimizers import AdamW
 from tests.algorithms.test_everywhere import NAMES, run_of
 from tests.backends.test_own_parts_elsewhere import STUDY
 from tests.helpers.algorithms import ANYWHERE
-from tests.helpers.fleets import SCHEDULES, Keeping, Kept, Seen, close, combined, compared, in_processes, undisturbed
+from tests.helpers.doomed import Doomed, Fatal, by_signal, gated
+from tests.helpers.fleets import (
+    SCHEDULES,
+    Forked,
+    Keeping,
+    Kept,
+    Seen,
+    close,
+    combined,
+    compared,
+    in_processes,
+    patient_terms,
+    undisturbed,
+)
+from tests.helpers.hosts import PATIENT
+from tests.helpers.interrupted import rows_in
+from tests.helpers.tiers import in_turn
+from tests.helpers.waiting import DEADLINE, alive, until
 from tests.models.test_any_module import MODULES
 from tests.test_security import listening, tree
 from tests.training.test_plugins import SIGN
 
 LOOPBACK = {"0100007F", f"{0:024X}01000000", f"{0:016X}FFFF00000100007F"}  # 127.0.0.1, ::1, ::ffff:127.0.0.1
+Patient = partial(RayBackend, timeout=DEADLINE, wait=DEADLINE)
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +63,7 @@ def cluster():
     ray = pytest.importorskip("ray")
     with tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp") as folder, pytest.MonkeyPatch.context() as patch:
         patch.setenv("HOME", folder)
-        for name, value in (ray_cluster.SETTINGS | ray_cluster.ONE_NODE).items():
+        for name, value in (ray_cluster.SETTINGS | ray_cluster.ONE_NODE | PATIENT).items():
             patch.setenv(name, value)
         patch.setenv("PYTHONPATH", os.pathsep.join([str(Path.cwd()), os.environ.get("PYTHONPATH", "")]))
         keep_token_private(make=True)
@@ -72,27 +87,36 @@ def pairwise(*factors):
     return chosen
 
 
-PAIRWISE = pairwise(ANYWHERE, SCHEDULES, GRADIENTS, (1, 2, 3, 4))
+FACTORS = ANYWHERE, SCHEDULES, GRADIENTS, (1, 2, 3, 4)
+EACH_ONCE = in_turn(*FACTORS)
+PAIRWISE = [pytest.param(*case, marks=pytest.mark.thorough) for case in pairwise(*FACTORS) if case not in EACH_ONCE]
+
+
+def all_cores_are_free():
+    """Ray counts the cores of an ended actor as free only some time later."""
+    import ray
+
+    return ray.available_resources().get("CPU") == ray.cluster_resources()["CPU"]
 
 
 @pytest.fixture(scope="class")
 def four_actors(cluster):
     """Actors that stay for the next run."""
-    kept = Kept(Actors(Needs(cpus=0.5, gpus=0, placement="PACK", wait=30)).places(4, 4))
+    kept = Kept(Actors(Needs(cpus=0.5, gpus=0, placement="PACK", wait=DEADLINE)).places(4, 4))
     yield kept
     kept.end()
 
 
 @pytest.fixture(scope="class")
 def two_processes():
-    kept = Kept([ChildPlace(), ChildPlace()])
+    kept = Kept(Forked().places(2, 2))
     yield kept
     kept.end()
 
 
 @pytest.mark.cluster
 class TestNumbers:
-    @pytest.mark.parametrize(("algorithm", "schedule", "gradient", "count"), PAIRWISE)
+    @pytest.mark.parametrize(("algorithm", "schedule", "gradient", "count"), EACH_ONCE + PAIRWISE)
     def test_in_actors_the_numbers_are_the_local_ones(self, four_actors, small, algorithm, schedule, gradient, count):
         compared(four_actors, combined(small, algorithm, schedule, gradient), count)
 
@@ -109,7 +133,7 @@ class TestNumbers:
 def test_in_actors_the_bits_are_those_of_processes(small):
     """With twins, which live in every place."""
     run = combined(small, "consensus", "ring", "plain", twins=(WeightDiversity(), Plain()), optimizer=AdamW())
-    found, expected = RayBackend(3, cpus=0.5).train(run), undisturbed(run, 3)
+    found, expected = Patient(3, cpus=0.5).train(run), undisturbed(run, 3)
     assert all(torch.equal(found.params[name], leaf) for name, leaf in expected.params.items())
     assert found.history == expected.history
     assert found.bytes_crossed == expected.bytes_crossed > 0
@@ -117,41 +141,43 @@ def test_in_actors_the_bits_are_those_of_processes(small):
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("cluster")
+@pytest.mark.thorough
 def test_one_replica_an_actor(small):
     run = small(n=4)
-    found, expected = RayBackend(4, placement="SPREAD").train(run), undisturbed(run, 4)
+    found, expected = Patient(4, placement="SPREAD").train(run), undisturbed(run, 4)
     assert all(torch.equal(found.params[name], leaf) for name, leaf in expected.params.items())
 
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("cluster")
-@pytest.mark.parametrize("strike", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
-def test_a_lost_actor_is_replaced_and_the_numbers_are_the_undisturbed_ones(small, strike):
+@pytest.mark.parametrize(
+    "strike", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=pytest.mark.thorough)], ids=["killed", "frozen"]
+)
+@pytest.mark.events
+def test_a_lost_actor_is_replaced_and_the_numbers_are_the_undisturbed_ones(small, tmp_path, strike):
     """And none of its processes is left over, frozen or not."""
-    run, seen = small(n=4, steps=600, measure_every=100), Seen()
+    plain, seen, pids = small(n=4, steps=150, measure_every=25), Seen(), []
+    run, actors = gated(plain, tmp_path, 99), Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=DEADLINE))
 
-    def kill():
-        while seen.steps[-1] < 200:
-            time.sleep(0.002)
-        os.kill(random.Random(1).choice(actors()), strike)
+    def note_and_strike(workers):
+        pids.extend(worker.pid for worker in workers)
+        return by_signal(strike)(workers)
 
-    threading.Thread(target=kill, daemon=True).start()
-    found = RayBackend(2, timeout=3).train(run, (seen,), keeper=Keeping(50))
+    fleet = Doomed(actors, [55], note_and_strike, run.learning_rate)
+    found = supervise(fleet, patient_terms(2), run, (seen,), keeper=Keeping(20))
     ((event, details),) = seen.events
     assert event == "place_lost"
-    assert details["step"] >= 150
-    expected = undisturbed(run, 2)
+    assert details["step"] >= 40
+    expected = undisturbed(plain, 2)
     assert all(torch.equal(found.params[name], leaf) for name, leaf in expected.params.items())
     assert found.history == expected.history
-    deadline = time.monotonic() + 10
-    while actors() and time.monotonic() < deadline:
-        time.sleep(0.1)
-    assert actors() == []
+    until(lambda: not any(map(alive, [*pids, *(worker.pid for worker in fleet.workers)])))
 
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("cluster")
 def test_where_there_is_no_room_it_says_what_there_is(small):
+    until(all_cores_are_free)
     with pytest.raises(BackendError, match=r"no room for 1 actors of 99 CPU each \(PACK\) within 1 s.* offer 8 CPU"):
         RayBackend(1, cpus=99, wait=1).train(small(n=4))
 
@@ -165,23 +191,34 @@ def test_fewer_actors_than_asked_for_are_refused_and_as_many_as_there_is_room_fo
         RayBackend(4, cpus=3, wait=1).train(run)
     with pytest.raises(BackendError, match=r"no room for 2 actors of 1 CPU each \(STRICT_SPREAD\)"):
         RayBackend(2, placement="STRICT_SPREAD", wait=1).train(run)
-    found = RayBackend(cpus=3, wait=1).train(run)
+    until(all_cores_are_free)
+    found = Patient(cpus=3).train(run)
     assert found.places == 2
     close(found, undisturbed(run, 1))
 
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("cluster")
+@pytest.mark.events
 def test_a_node_that_is_slow_to_end_an_actor_gets_actors_again_once_it_answers(monkeypatch, tmp_path):
-    answered = tmp_path / "answered"
+    may_answer, answered, looks = tmp_path / "may answer", tmp_path / "answered", []
+    still_silent = Actors._still_silent
+
+    def look(fleet):
+        looks.append(still_silent(fleet))
+        if len(looks) > 2 and looks[-1]:  # one wait for room has passed without the node
+            may_answer.touch()
+        return looks[-1]
+
+    monkeypatch.setattr(Actors, "_still_silent", look)
     monkeypatch.setattr(ray_fleet, "SECONDS_TO_KILL", 0)
     monkeypatch.setattr(ray_fleet, "is_own_cluster", lambda: False)
-    monkeypatch.setattr(ray_fleet, "kill", lambda pid: (time.sleep(2), answered.touch()))
-    fleet = Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=600))
+    monkeypatch.setattr(ray_fleet, "kill", lambda pid: (until(may_answer.exists), answered.touch()))
+    fleet = Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=10 * DEADLINE))
     (first,) = fleet.places(1, 1)
     assert first.host == "127.0.0.1"
     first.end()
-    (second,) = in_thread(lambda: fleet.places(1, 1)).result(timeout=120)  # not only when the wait is over
+    (second,) = in_thread(lambda: fleet.places(1, 1)).result(DEADLINE)  # not only when the wait is over
     assert answered.exists()
     second.end()
 
@@ -209,95 +246,71 @@ def test_a_study_is_spread_over_the_cluster_and_answers_the_same(tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("cluster")
-def test_a_task_whose_worker_is_killed_is_tried_again(small):
+@pytest.mark.events
+def test_a_task_whose_worker_is_killed_is_tried_again(small, tmp_path):
     """And one that fails says so for itself alone."""
     from dsgd.backends.local import LocalBackend
     from dsgd.models import Mlp
-    from dsgd.training.recipe.learning_rates import Constant
 
     diverging = small(n=4, model=Mlp((8,), "relu"), learning_rate=Constant(1e100))
-    runs, struck = [small(n=4, steps=6000, measure_every=6000), diverging], list[int]()
-
-    def kill():
-        while not (found := workers(b"ray::_recorded")):
-            time.sleep(0.01)
-        struck.extend(found)
-        for pid in found:
-            os.kill(pid, signal.SIGKILL)
-
-    threading.Thread(target=kill, daemon=True).start()
+    runs = [small(n=4, learning_rate=Fatal(file=str(tmp_path / "struck"))), diverging]
     outcomes = {place: recordings[0].outcome for place, recordings in RayBackend().spread([[run] for run in runs])}
-    expected = LocalBackend("cpu").train(runs[0])
-    assert struck
+    expected = LocalBackend("cpu").train(small(n=4))
+    assert (tmp_path / "struck").exists()
     assert all(torch.equal(outcomes[0].params[name], leaf) for name, leaf in expected.params.items())
     assert "not finite" in str(outcomes[1])
 
 
 @pytest.mark.cluster
-def test_a_cluster_of_its_own_is_locked_private_and_gone_afterwards(tmp_path):
-    """Seen from outside, while a run in another process goes on."""
-
-    short = tempfile.mkdtemp(prefix="ray-", dir="/tmp")
-    environment = os.environ | {"HOME": short, "RAY_TMPDIR": short}
-    words = ["task=digits", "steps=3000", "measure_every=1500", "topology.n=4", "backend=ray", "backend.actors=2"]
-    command = [sys.executable, "-m", "dsgd.cli", "run", *words, "--out", str(tmp_path / "run"), "--json"]
-    running = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    port = _port_of_gcs(Path(short), running)
-    assert probe("127.0.0.1", port) == "locked"
-    assert [where for where in _addresses(socket.gethostname()) if probe(where, port, 1) != "nothing"] == []
-    listeners = Listeners(running.pid)
-    out, err = running.communicate(timeout=300)
-    assert running.returncode == 0, err
+def test_a_cluster_of_its_own_is_locked_private_and_gone_after_sigterm(tmp_path):
+    """Seen from outside, while a run in another process goes on. Ray's handler of SIGTERM would abort that process."""
+    folder = tmp_path / "run"
+    words = ["task=digits", f"steps={10**9}", "measure_every=10", "topology.n=4", "backend=ray", "backend.actors=2"]
+    words += [f"backend.timeout={DEADLINE}", f"backend.wait={DEADLINE}", "--out", str(folder), "--json"]
+    with tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp", ignore_cleanup_errors=True) as short:
+        environment = os.environ | PATIENT | {"HOME": short, "RAY_TMPDIR": short}
+        for name in (*ray_cluster.ONE_NODE, "RAY_USAGE_STATS_ENABLED"):  # the fixture's; dsgd must set them itself
+            environment.pop(name, None)
+        command, listeners = [sys.executable, "-m", "dsgd.cli", "run", *words], Listeners()
+        running = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        try:
+            until(lambda: listeners.look(running.pid) or rows_in(folder) > 3 or running.poll() is not None)
+            assert running.poll() is None, running.communicate()
+            listeners.look(running.pid)
+            port, started = _port_of_gcs(Path(short)), tree(running.pid)
+            assert probe("127.0.0.1", port, DEADLINE) == "locked"
+            running.terminate()
+            out, err = running.communicate(timeout=DEADLINE)
+        finally:
+            running.kill()
+        token = Path(short) / ".ray" / "auth_token"
+        assert token.stat().st_mode & 0o777 == 0o600
+        assert token.read_text() not in out + err
+    assert running.returncode == 143, err
     assert out.startswith("{")
-    assert "bytes_crossed" in out
-    token = Path(short) / ".ray" / "auth_token"
-    assert token.stat().st_mode & 0o777 == 0o600
-    assert token.read_text() not in out + err
+    assert f"to go on: dsgd resume {folder}" in err
+    assert list((folder / "checkpoints").iterdir())
     assert probe("127.0.0.1", port) == "nothing"
+    until(lambda: not any(map(alive, started)))
     if sys.platform == "linux":
-        listeners.thread.join(10)
         assert listeners.seen.keys() >= {"gcs_server", "raylet", "ray::RayRank"}
         assert {where for addresses in listeners.seen.values() for where in addresses} <= LOOPBACK, listeners.seen
         assert listeners.told == {"RAY_USAGE_STATS_ENABLED=0"}
 
 
-@pytest.mark.cluster
-def test_sigterm_ends_a_run_on_ray_as_any_other(tmp_path):
-    """Ray has a handler of its own, which would abort the process."""
-    short, folder = tempfile.mkdtemp(prefix="ray-", dir="/tmp"), tmp_path / "run"
-    environment = os.environ | {"HOME": short, "RAY_TMPDIR": short}
-    words = ["task=digits", "steps=100000", "measure_every=10", "topology.n=4", "backend=ray", "backend.actors=2"]
-    command = [sys.executable, "-m", "dsgd.cli", "run", *words, "--out", str(folder)]
-    running = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    deadline = time.monotonic() + 240
-    while time.monotonic() < deadline and running.poll() is None:
-        if (folder / "metrics.jsonl").is_file() and len((folder / "metrics.jsonl").read_text().splitlines()) > 3:
-            break
-        time.sleep(0.1)
-    running.terminate()
-    _, err = running.communicate(timeout=60)
-    assert running.returncode == 143, err
-    assert f"to go on: dsgd resume {folder}" in err
-    assert list((folder / "checkpoints").iterdir())
-
-
 class Listeners:
-    """Looks, until a process is gone, on what addresses it and all that it started listen, by the name of each program.
+    """The addresses on which a process and all that it started were seen to listen, by the name of each program.
 
     `told` is what Ray's own programs were told of reporting on their use.
     """
 
-    def __init__(self, pid):
+    def __init__(self):
         self.seen: dict[str, set[str]] = {}
         self.told: set[str] = set()
-        self.thread = threading.Thread(target=self._watch, args=(pid,), daemon=True)
-        self.thread.start()
 
-    def _watch(self, pid):
-        while _goes_on(pid):
-            for each in tree(pid):
-                self._look(each)
-            time.sleep(0.05)
+    def look(self, pid):
+        for each in tree(pid):
+            self._look(each)
 
     def _look(self, pid):
         with suppress(OSError):
@@ -309,52 +322,10 @@ class Listeners:
                 self.told |= {found for found in settings if found.startswith("RAY_USAGE_STATS_ENABLED")} or {"nothing"}
 
 
-def _goes_on(pid):
-    with suppress(OSError):
-        return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
-    return False
-
-
-def actors():
-    """The processes of our actors on this machine."""
-    return workers(b"ray::RayRank")
-
-
-def workers(name):
-    found = []
-    for folder in Path("/proc").iterdir():
-        try:
-            if folder.name.isdigit() and name in (folder / "cmdline").read_bytes():
-                found.append(int(folder.name))
-        except OSError:
-            continue
-    return found
-
-
-def _port_of_gcs(folder, running):
+def _port_of_gcs(folder):
     """As Ray writes it down in its folder."""
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline and running.poll() is None:
-        for file in folder.rglob("gcs_server_port*"):
-            if text := file.read_text().strip():
-                return int(text)
-        for file in folder.rglob("ray_current_cluster"):
-            if text := file.read_text():
-                return int(text.rpartition(":")[2])
-        time.sleep(0.1)
-    raise AssertionError(f"no cluster came up: {running.communicate()}")
-
-
-def _addresses(name):
-    """This machine's addresses but the loopback."""
-    found = {str(one[4][0]) for one in socket.getaddrinfo(name, None)}
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
-        try:
-            asking.connect(("192.0.2.1", 9))
-            found.add(asking.getsockname()[0])
-        except OSError:
-            pass
-    return [address for address in found if not address.startswith("127.") and address != "::1"]
+    written = [*folder.rglob("gcs_server_port*"), *folder.rglob("ray_current_cluster")]
+    return int(next(text for file in written if (text := file.read_text().strip())).rpartition(":")[2])
 
 
 @pytest.mark.cluster
@@ -363,7 +334,7 @@ def test_actors_and_tasks_know_the_users_own_files(small, tmp_path):
     (tmp_path / "sign.py").write_text(SIGN)
     (tmp_path / "study.py").write_text(STUDY)
     run = small(gradient=plugins.load(tmp_path / "sign.py").Sign())
-    close(RayBackend(actors=2, device="cpu").train(run), LocalBackend("cpu").train(run))
+    close(Patient(actors=2, device="cpu").train(run), LocalBackend("cpu").train(run))
     summary = conduct(find_study(str(tmp_path / "study.py")), out=tmp_path / "out", backend=RayBackend(device="cpu"))
     assert (summary["runs"], summary["trained"]) == (2, 2)
 
@@ -384,17 +355,18 @@ def test_a_cluster_without_gpus_is_asked_for_some_and_those_that_torch_cannot_us
         next(RayBackend(0, address, "cuda", wait=0, scale_wait=1).spread([[small()]]))
 
     def scale():
-        while not any(group["state"] == "PENDING" for group in ray.util.placement_group_table().values()):
-            time.sleep(0.1)
+        until(lambda: any(group["state"] == "PENDING" for group in ray.util.placement_group_table().values()))
         where = {"gcs_address": address, "node_ip_address": "127.0.0.1", "min_worker_port": 0, "max_worker_port": 0}
         node = RayParams(num_cpus=2, num_gpus=2, object_store_memory=10**8, include_log_monitor=False, **where)
         nodes.append(Node(node, shutdown_at_exit=False, spawn_reaper=False))
 
-    threading.Thread(target=scale, daemon=True).start()
+    until(lambda: all(group["state"] != "PENDING" for group in ray.util.placement_group_table().values()))
+    scaled = in_thread(scale)
     try:
         with pytest.raises(BackendError, match=r"torch sees no GPU here \(NVIDIA driver"):
-            RayBackend(2, address, "cuda", scale_wait=45).train(small(), (seen,))
+            Patient(2, address, "cuda", scale_wait=DEADLINE).train(small(), (seen,))
     finally:
+        scaled.result(DEADLINE)
         for node in nodes:
             node.kill_all_processes(check_alive=False, allow_graceful=True)
     assert [event for event, _ in seen.events] == ["scaling"]

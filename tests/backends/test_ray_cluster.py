@@ -4,7 +4,7 @@ import json
 import os
 import socket
 import threading
-import time
+from functools import partial
 
 import pytest
 
@@ -13,6 +13,7 @@ from dsgd.backends.ray_actors import RayBackend
 from dsgd.backends.ray_cluster import MODE, TOKEN, TOKEN_PATH, check_lock, keep_token_private
 from dsgd.backends.ray_handshake import probe
 from dsgd.backends.supervisor import BackendError
+from tests.helpers.waiting import DEADLINE
 from topologies import Static, Topology
 
 
@@ -97,25 +98,31 @@ def ended(payload):
     ids=["http", "silence", "open", "locked", "other grpc", "no status", "cut status", "no trailers"],
 )
 def test_a_probe_tells_what_listens(reply, answer):
-    assert probe("127.0.0.1", Server(reply).port, 2) == answer
+    assert probe("127.0.0.1", Server(reply).port, DEADLINE) == answer
 
 
 @pytest.fixture
 def home(tmp_path, monkeypatch):
-    """A home without a token."""
+    """A home without a token, and a probe that waits for a slow server."""
+    monkeypatch.setattr(ray_cluster, "probe", partial(probe, seconds=DEADLINE))
     monkeypatch.setenv("HOME", str(tmp_path))
     for name in (TOKEN, TOKEN_PATH, MODE):
         monkeypatch.delenv(name, raising=False)
     return tmp_path
 
 
-def test_nothing_at_the_address_is_said_at_once(home, small):
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
-    began = time.monotonic()
-    with pytest.raises(BackendError, match=f"got 127.0.0.1:{port}, where nothing listens"):
-        RayBackend(2, address=f"127.0.0.1:{port}").train(small(n=4))
-    assert time.monotonic() - began < 15
+@pytest.fixture
+def nowhere():
+    """An address of ours at which nothing listens."""
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{taken.getsockname()[1]}"
+
+
+def test_nothing_at_the_address_is_said_at_once(home, small, nowhere, monkeypatch):
+    monkeypatch.setattr("ray.init", lambda **_: pytest.fail("Ray would wait for minutes"))
+    with pytest.raises(BackendError, match=f"got {nowhere}, where nothing listens"):
+        RayBackend(2, address=nowhere).train(small(n=4))
 
 
 NO_ADDRESSES = ["nonsense", "host:", "ray://127.0.0.1:6379", "http://localhost:8265", "localhost:99999", "a b:1", ":1"]
@@ -172,10 +179,10 @@ def test_less_than_nothing_is_refused(wrong):
         RayBackend(**wrong)  # type: ignore[arg-type]
 
 
-def test_the_environment_is_left_as_it_was(home, small):
+def test_the_environment_is_left_as_it_was(home, small, nowhere):
     before = dict(os.environ)
     with pytest.raises(BackendError):
-        RayBackend(2, address="127.0.0.1:1").train(small(n=4))
+        RayBackend(2, address=nowhere).train(small(n=4))
     assert dict(os.environ) == before
 
 

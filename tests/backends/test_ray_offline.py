@@ -1,13 +1,15 @@
 """A Ray cluster asks nobody outside: not one that dsgd starts, nor one that is started as docs/cluster.md says."""
 
+import json
 import sys
 import tempfile
 from pathlib import Path
 
 import pytest
 
-from tests.helpers.hosts import QUIET, ask_nobody
+from tests.helpers.hosts import PATIENT, QUIET, ask_nobody
 from tests.helpers.offline import offline, why_not
+from tests.helpers.waiting import DEADLINE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(why := why_not()), reason=why)]
 
@@ -30,7 +32,7 @@ with contextlib.suppress(OSError):
 with contextlib.suppress(OSError):
     socket.create_connection(("192.0.2.1", 80), 1)
 """
-    tried = offline(sys.executable, "-c", script, seconds=30, env={}, cwd=home)
+    tried = offline(sys.executable, "-c", script, env={}, cwd=home)
     assert tried.ended.returncode == 0, tried.ended.stderr
     assert set(tried.names) == {"somewhere.invalid"}
     assert tried.unroutable > 0
@@ -38,9 +40,11 @@ with contextlib.suppress(OSError):
 
 def test_a_run_in_ray_actors_asks_nobody_outside(home):
     words = ("run", "task=digits", "steps=5", "topology.n=4", "backend=ray", "backend.actors=2", "--json")
-    tried = offline(BIN / "dsgd", *words, seconds=240, env={"HOME": str(home)}, cwd=home)
+    patient = f"backend.timeout={DEADLINE}", f"backend.wait={DEADLINE}"
+    tried = offline(BIN / "dsgd", *words, *patient, env={"HOME": str(home), **PATIENT}, cwd=home)
     assert tried.ended.returncode == 0, tried.ended.stderr
     assert '"status": "ok"' in tried.ended.stdout
+    assert json.loads(tried.ended.stdout)["bytes_crossed"] > 0
     assert set(tried.names) <= OF_LOOPBACK
     assert tried.unroutable == 0
 
@@ -52,8 +56,8 @@ def test_a_cluster_of_ray_start_asks_nobody_outside(home):
         f"{BIN}/ray start --head --node-ip-address 127.0.0.1 --temp-dir {home}/ray --num-cpus 1 --disable-usage-stats"
     )
     said = f"grep -rqs 'Usage reporting is disabled' {home}/ray/session_latest/logs"
-    script = f"{start} && for k in $(seq 60); do {said} && sleep 5 && exit 0; sleep 1; done; exit 1"
-    tried = offline("sh", "-c", script, seconds=240, env={"HOME": str(home), **QUIET}, cwd=home)
+    script = f"{start} && until {said}; do sleep 0.2; done && sleep 5"
+    tried = offline("sh", "-c", script, env={"HOME": str(home), **QUIET, **PATIENT}, cwd=home)
     assert tried.ended.returncode == 0, tried.ended.stdout + tried.ended.stderr
     assert tried.names == []
     assert tried.unroutable == 0

@@ -14,19 +14,39 @@ import tempfile
 import time
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+
+from dsgd.ensemble.threads import in_thread
+from tests.helpers.waiting import DEADLINE
 
 ROOT = Path(__file__).resolve().parents[2]
 PORT = 6379
-SECONDS_TO_START, SECONDS_TO_SEE_A_LOSS = 60.0, 5.0
 QUIET = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_USAGE_STATS_REPORT_URL": "none"}
 LOCKED, OPEN = {"RAY_AUTH_MODE": "token"}, {"RAY_AUTH_MODE": "disabled"}
-WATCHFUL = {
-    "RAY_health_check_initial_delay_ms": "1000",
-    "RAY_health_check_period_ms": "1000",
-    "RAY_health_check_timeout_ms": "1000",
+# Ray's own limits for a start, and dsgd's for a cluster that does not answer, are seconds.
+PATIENT = {
+    "RAY_worker_niceness": "0",  # at Ray's 15, workers hardly run beside other busy processes
+    "RAY_NUM_REDIS_GET_RETRIES": "20",
+    **dict.fromkeys(
+        ("RAY_py_gcs_connect_timeout_s", "RAY_gcs_rpc_server_connect_timeout_s", "RAY_raylet_start_wait_time_s"),
+        str(int(DEADLINE)),
+    ),
+}
+# A node whose process is gone refuses these checks at once, so Ray soon sees that loss; a slow node is waited for.
+CHECKS = {
+    "RAY_health_check_initial_delay_ms": "500",
+    "RAY_health_check_period_ms": "500",
+    "RAY_health_check_timeout_ms": str(int(1000 * DEADLINE)),
     "RAY_health_check_failure_threshold": "3",
 }
+WATCHFUL = {"RAY_health_check_timeout_ms": "10000"}
+AWAIT_LOSS = """
+import ray, sys, time
+ray.init(address=sys.argv[1])
+while any(node["Alive"] and node["NodeManagerAddress"] in sys.argv[2:] for node in ray.nodes()):
+    time.sleep(0.1)
+"""
 
 
 def why_none():
@@ -56,9 +76,11 @@ class Host:
         """A process of this host."""
         return subprocess.Popen(self._there(command), text=True, **self._how(**how))
 
-    def run(self, *command, seconds=SECONDS_TO_START, **how):
+    def run(self, *command, **how):
         """A process of this host once it has ended; subprocess.TimeoutExpired where it does not."""
-        return subprocess.run(self._there(command), text=True, capture_output=True, timeout=seconds, **self._how(**how))
+        return subprocess.run(
+            self._there(command), text=True, capture_output=True, timeout=DEADLINE, **self._how(**how)
+        )
 
     def processes(self, said=""):
         """The numbers of the processes here, those whose command line says so."""
@@ -130,11 +152,12 @@ def _plug_in(host):
 class Cluster:
     """A Ray cluster on hosts, the first of which is its head; locked by a token that all of them have, or open.
 
-    A `watchful` one sees within seconds that a host is cut off; with Ray's own settings that takes a minute.
+    Only a `watchful` one takes a silent host for dead, after half a minute.
     """
 
-    def __init__(self, hosts, locked=True, watchful=True):
-        self.hosts, self._settings = hosts, QUIET | (LOCKED if locked else OPEN) | (WATCHFUL if watchful else {})
+    def __init__(self, hosts, locked=True, watchful=False):
+        self.hosts, self._settings = hosts, QUIET | PATIENT | CHECKS
+        self._settings |= (LOCKED if locked else OPEN) | (WATCHFUL if watchful else {})
         self.head, *self.workers = hosts
         self.address = f"{self.head.address}:{PORT}"
         self._struck: list[Host] = []
@@ -144,8 +167,8 @@ class Cluster:
                 _write_token(host.home, token)
         ask_nobody(self.head.home)
         self._start(self.head, "--head", "--port", str(PORT), "--include-dashboard", "false")
-        for worker in self.workers:
-            self._start(worker, "--address", self.address)
+        for started in [in_thread(partial(self._start, worker, "--address", self.address)) for worker in self.workers]:
+            started.result()
 
     def lose(self, host):
         """A host is gone with all that ran there."""
@@ -163,14 +186,17 @@ class Cluster:
             host.isolate()
 
     def mend(self):
-        """Every cable is in, and a host that Ray took for dead, which it remains, is started anew."""
+        """Every cable is in, and a struck host is started anew once Ray takes it for dead."""
+        for host in self._struck:
+            host.end()
         for host in self.hosts:
             host.plug()
             host.isolate(False)
         if self._struck:
-            time.sleep(SECONDS_TO_SEE_A_LOSS)
+            lost = (host.address for host in self._struck)
+            seen = self.head.run(sys.executable, "-c", AWAIT_LOSS, self.address, *lost, env=self._settings)
+            assert seen.returncode == 0, seen.stderr
         for host in self._struck:
-            host.end()
             self._start(host, "--address", self.address)
         self._struck.clear()
 
@@ -203,4 +229,4 @@ def _command_line(pid):
 
 
 def _ip(*words):
-    return subprocess.run(["ip", *words], check=True, capture_output=True, text=True, timeout=10).stdout
+    return subprocess.run(["ip", *words], check=True, capture_output=True, text=True, timeout=DEADLINE).stdout

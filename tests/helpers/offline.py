@@ -18,6 +18,8 @@ import threading
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.helpers.waiting import DEADLINE
+
 ROOT = Path(__file__).resolve().parents[2]
 APART = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
 APART += [] if os.geteuid() == 0 else ["--map-root-user"]
@@ -40,14 +42,14 @@ def why_not():
     return made.stderr.strip()
 
 
-def offline(*command, seconds, env, cwd):
-    """Run a command without any network; subprocess.TimeoutExpired where it takes longer."""
+def offline(*command, env, cwd):
+    """Run a command without any network; subprocess.TimeoutExpired where it hangs."""
     with tempfile.TemporaryDirectory() as folder:
         found = Path(folder, "found.json")
         inside = [*APART, sys.executable, "-m", "tests.helpers.offline", str(found), *map(str, command)]
         own = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)}
         ended = subprocess.run(
-            inside, env=own | dict(env), cwd=cwd, capture_output=True, text=True, timeout=seconds, check=False
+            inside, env=own | dict(env), cwd=cwd, capture_output=True, text=True, timeout=DEADLINE * 2, check=False
         )
         return Tried(ended, **json.loads(found.read_text()))
 

@@ -2,11 +2,12 @@
 
 import os
 import sys
-import time
 import warnings
 from copy import deepcopy
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 import torch
 import torch.distributed as dist
@@ -20,6 +21,8 @@ from dsgd.errors import UserError
 from dsgd.gradients import Sam
 from dsgd.parallel import Gossip
 from dsgd.training import Cosine, Sgd
+from tests.helpers.doomed import with_timeout
+from tests.helpers.waiting import DEADLINE, until
 
 STEPS = 12
 SIX = ("consensus", "adapt_then_combine", "gradient_tracking", "qg_dsgdm", "momentum_tracking", "diloco")
@@ -66,7 +69,7 @@ def prepared(run, folder):
     kind = partial(torch.optim.SGD, momentum=run.optimizer.momentum) if sgd else torch.optim.AdamW
     optimizer = kind(model.parameters(), lr=0.1, weight_decay=0.01)
     optimizer = dsgd.wrap(run.gradient, model, optimizer) if run.gradient == Sam() else optimizer
-    named = {"gossip": run.gossip, "running_statistics": run.running_statistics, "timeout": 120}
+    named = {"gossip": run.gossip, "running_statistics": run.running_statistics, "timeout": DEADLINE}
     gossip = Gossip(model, optimizer, run.topology, run.algorithm, run.local_steps, **named)
     return model, (gossip, optimizer, torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, STEPS))
 
@@ -105,7 +108,7 @@ def line(**settings):
     model.register_buffer("mask", torch.tensor([-torch.inf, 0.7]))
     optimizer = torch.optim.SGD([nn.init.zeros_(model.weight)], lr=1.0)
     scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 100)
-    gossip = Gossip(model, optimizer, **{"timeout": 60, **settings})
+    gossip = Gossip(model, optimizer, **{"timeout": DEADLINE, **settings})
 
     def step(gradient=1.0):
         model.weight.grad = torch.full((1, 1), gradient)
@@ -150,8 +153,15 @@ def short_loader(rank):
 
 
 def absent(rank):
-    *_, step = line(topology="star", timeout=8)
-    return step() if rank else time.sleep(10)
+    """The first rank never takes its step. The timeout is short only from then on."""
+    _, _, gossip, step = line(topology="star")
+    ranks = gossip._ranks
+    texts = ranks._texts._get_backend(torch.device("cpu"))
+    assert (ranks.timeout, texts.options._timeout) == (DEADLINE, timedelta(seconds=DEADLINE))
+    dist.barrier()
+    ranks.timeout = 0.5
+    with patch.multiple(dist, isend=with_timeout(dist.isend, 0.5), irecv=with_timeout(dist.irecv, 0.5)):
+        return step() if rank else None
 
 
 def other_settings(rank):
@@ -200,7 +210,9 @@ def main(folder):
         dist.barrier()
     *_, step = line(topology="star")
     dist.barrier()
-    torch.save(found | {"ended": outcome(step) if rank else time.sleep(1)}, file)
+    (folder / f"ready-{rank}").touch()
+    until(lambda: len([*folder.glob("ready-*")]) == dist.get_world_size())  # the first must not end in their barrier
+    torch.save(found | {"ended": outcome(step) if rank else None}, file)
     os._exit(0)  # the first rank leaves as after an exception, but with a status for which torchrun spares the others
 
 

@@ -23,7 +23,7 @@ EXAMPLES = ROOT / "docs" / "examples"
 def started(*command):
     with tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp", ignore_cleanup_errors=True) as home:
         env = {"HOME": home, "GLOO_SOCKET_IFNAME": "lo", "OMP_NUM_THREADS": "1"}
-        tried = offline(*command, seconds=600, env=env, cwd=home)
+        tried = offline(*command, env=env, cwd=home)
     assert tried.ended.returncode == 0, tried.ended.stderr
     return tried
 
@@ -78,7 +78,7 @@ def test_ranks_mix_within_their_group(found):
     ("scene", "sentence"),
     [
         ("short_loader", "OutOfStep: rank 1 mixes in step 1 .*, but rank 0 averages after 1 steps"),
-        ("absent", "OutOfStep: rank 1 .* rank 0 has not come within timeout=8"),
+        ("absent", "OutOfStep: rank 1 .* rank 0 has not come within timeout=0.5"),
         ("ended", "OutOfStep: rank 1 .* rank 0 has ended"),
         ("other_settings", "OutOfStep: .* same model and arguments"),
         ("other_rank", "InputError: got a state with rank 2; expected 1"),

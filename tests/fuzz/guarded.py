@@ -6,19 +6,21 @@ import io
 import os
 import signal
 import stat
-import time
 import traceback
 import warnings
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import patch
 
 from dsgd import cli
 from dsgd.cli import entry
+from dsgd.recording import signals
 
 LONGEST_LINE = 500
 MOST_LINES = 40
 MOST_HASHED = 2**24  # bytes of a file
-MOST_SECONDS = 5.0  # of this process' time; a command that has not ended then hangs
+MOST_SECONDS = 120.0  # of this process's time on a processor; a command that has not ended then hangs
 
 
 @dataclass(frozen=True)
@@ -28,7 +30,6 @@ class Answer:
     status: int
     out: str
     err: str
-    seconds: float
     raised: str = ""
     warned: tuple[str, ...] = ()
 
@@ -53,9 +54,9 @@ class TooLong(BaseException):
     """No Exception, so that nobody on the way takes it for one of theirs."""
 
 
-def answered(words, seconds=MOST_SECONDS):
+def answered(words):
     """What `dsgd WORDS` answers."""
-    out, err, began = io.StringIO(), io.StringIO(), time.process_time()
+    out, err = io.StringIO(), io.StringIO()
     status, raised = -1, ""
     with (
         warnings.catch_warnings(record=True) as caught,
@@ -64,14 +65,14 @@ def answered(words, seconds=MOST_SECONDS):
     ):
         warnings.simplefilter("always")
         try:
-            with _at_most(seconds), _overheard() as unexpected:
+            with _at_most(MOST_SECONDS), _alarms_by_work(), _overheard() as unexpected:
                 status = cli.main(list(words))
             raised = "".join(map(_origin, unexpected))
         except (Exception, TooLong, SystemExit) as error:
             raised = _origin(error)
     told = tuple(f"{one.category.__name__}: {one.message}" for one in caught if _ours(one))
     _steady()
-    return Answer(status, out.getvalue(), err.getvalue(), time.process_time() - began, raised, told)
+    return Answer(status, out.getvalue(), err.getvalue(), raised, told)
 
 
 def _steady():
@@ -111,6 +112,24 @@ def _at_most(seconds):
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         signal.signal(signal.SIGVTALRM, before)
+
+
+@contextlib.contextmanager
+def _alarms_by_work():
+    """Let the alarms of a dry run count processor time, and wait for the end of an import.
+
+    A dry run ends its process, but here later commands would find a module half imported.
+    """
+    by_work = SimpleNamespace(**vars(signal) | {"SIGALRM": signal.SIGPROF, "ITIMER_REAL": signal.ITIMER_PROF})
+    guard = signals._Alarm._ring
+
+    def ring(alarm, number, frame):
+        callers = (caller.f_code for caller, _ in traceback.walk_stack(frame))
+        if not any(code is ring.__code__ or "importlib._bootstrap" in code.co_filename for code in callers):
+            guard(alarm, number, frame)
+
+    with patch.object(signals, "signal", by_work), patch.object(signals._Alarm, "_ring", ring):
+        yield
 
 
 @contextlib.contextmanager

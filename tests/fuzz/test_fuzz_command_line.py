@@ -9,7 +9,6 @@ import shutil
 import subprocess
 import sys
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -21,10 +20,11 @@ from tests.fuzz import hostile
 from tests.fuzz.configurations import drawn
 from tests.fuzz.damage import DAMAGES, put_back
 from tests.fuzz.guarded import contents
+from tests.helpers.forks import ended
+from tests.helpers.waiting import DEADLINE
 
 COUNT = 60
 FIRST = int(os.environ.get("DSGD_FUZZ_FROM", "0")) * COUNT
-SECONDS = 120
 SMALL = ["task=digits", "task.train_size=60", "model.widths=[3]", "topology.n=3", "batch_size=4", "steps=4"]
 OPTIONS = (
     *("--json", "--dry-run", "--out", "--device", "--plugin", "--track", "--workers", "--strict", "--step", "--seed"),
@@ -147,7 +147,14 @@ def trained(tmp_path_factory):
     return path
 
 
-def faults(number, trained, room):
+def in_new_interpreter(*words, cwd):
+    command = [sys.executable, "-m", "dsgd.cli", *(word.encode("utf-8", "surrogateescape") for word in words)]
+    env = {**os.environ, "PYTHONPATH": str(Path(cli.__file__).parents[2])}
+    done = subprocess.run(command, cwd=cwd, capture_output=True, timeout=DEADLINE, env=env, check=False)
+    return done.returncode, done.stdout.decode(), done.stderr.decode()
+
+
+def faults(number, trained, room, run):
     """How the process ended, and what is wrong with that."""
     asked = line(number)
     room.mkdir()
@@ -162,29 +169,21 @@ def faults(number, trained, room):
     if asked.damaged:
         DAMAGES[asked.damaged[1]](room / "run" / asked.damaged[0])
     before = contents(room)
-    done = subprocess.run(
-        [sys.executable, "-m", "dsgd.cli", *(word.encode("utf-8", "surrogateescape") for word in asked.words)],
-        cwd=room,
-        capture_output=True,
-        timeout=SECONDS,
-        env={**os.environ, "PYTHONPATH": str(Path(cli.__file__).parents[2])},
-        check=False,
-    )
-    out, err = done.stdout.decode(), done.stderr.decode()
-    failed = done.returncode == 1 and "\nfailed: " in f"\n{err}"
-    found = [] if done.returncode in (0, 2) or failed else [f"status {done.returncode}"]
+    status, out, err = run(*asked.words, cwd=room)
+    failed = status == 1 and "\nfailed: " in f"\n{err}"
+    found = [] if status in (0, 2) or failed else [f"status {status}"]
     found += ["a traceback"] if "Traceback" in out + err else []
-    found += ["no sentence"] if done.returncode == 2 and not err.strip() else []
+    found += ["no sentence"] if status == 2 and not err.strip() else []
     found += [f"a line of {len(one)}" for one in err.splitlines() if len(one) > 700]
     found += ["not printable"] if not all(one.isprintable() for one in err.splitlines()) else []
-    if done.returncode == 2 and contents(room) != before:
+    if status == 2 and contents(room) != before:
         found.append(f"changed {sorted({*contents(room).items()} ^ {*before.items()})}")
     if (room / "hit").exists():
         found.append("ran what it was given")
-    if done.returncode == 0 and "--json" in asked.words and not {"--help", "--version"} & {*asked.words}:
+    if status == 0 and "--json" in asked.words and not {"--help", "--version"} & {*asked.words}:
         found += parsed(out)
     shutil.rmtree(room)
-    return done.returncode, [f"{number} {asked.words} {asked.damaged}: {fault}\n{err[:1500]}" for fault in found]
+    return status, [f"{number} {asked.words} {asked.damaged}: {fault}\n{err[:1500]}" for fault in found]
 
 
 def parsed(out):
@@ -196,11 +195,10 @@ def parsed(out):
 
 
 @pytest.mark.slow
-def test_command_lines_end_in_0_or_2_or_in_1_that_says_what_failed(trained, tmp_path, capsys):
-    numbers = range(FIRST, FIRST + COUNT)
-    with ThreadPoolExecutor(min(4, os.cpu_count() or 1)) as pool:
-        ended = list(pool.map(lambda number: faults(number, trained, tmp_path / str(number)), numbers))
-    wrong = [fault for _, found in ended for fault in found]
+@pytest.mark.parametrize("run", [ended, pytest.param(in_new_interpreter, marks=pytest.mark.thorough)])
+def test_command_lines_end_in_0_or_2_or_in_1_that_says_what_failed(trained, tmp_path, capsys, run):
+    outcomes = [faults(number, trained, tmp_path / str(number), run) for number in range(FIRST, FIRST + COUNT)]
+    wrong = [fault for _, found in outcomes for fault in found]
     assert not wrong, f"{len(wrong)} faults\n\n" + "\n".join(wrong[:20])
     with capsys.disabled():
-        print(f"\n{COUNT} command lines: {dict(Counter(status for status, _ in ended))}")
+        print(f"\n{COUNT} command lines: {dict(Counter(status for status, _ in outcomes))}")

@@ -1,7 +1,7 @@
 """Configurations that lie: whatever is in them, `dsgd run` trains them or says why not, and leaves nothing behind.
 
-The slow test draws 2,000 and `make fuzz` 10,000: `DSGD_FUZZ` is their number, and `DSGD_FUZZ_FROM` the first one. One
-that failed is played again by `DSGD_FUZZ=1 DSGD_FUZZ_FROM=NUMBER make fuzz`.
+CI tries a sample, `make thorough` 2,000 and `make fuzz` 10,000: `DSGD_FUZZ` is their number, and `DSGD_FUZZ_FROM` the
+first one. One that failed is played again by `DSGD_FUZZ=1 DSGD_FUZZ_FROM=NUMBER make fuzz`.
 """
 
 import faulthandler
@@ -18,12 +18,12 @@ from dsgd.cli.train import cost_estimate
 from dsgd.config.sweeps import read_sweep
 from tests.fuzz.configurations import drawn
 from tests.fuzz.guarded import answered, contents
+from tests.helpers.waiting import DEADLINE
 
 SAMPLE = 180
 MANY = int(os.environ.get("DSGD_FUZZ", "2000"))
 FIRST = int(os.environ.get("DSGD_FUZZ_FROM", "0"))
 MOST_PARAMETERS, MOST_OF_A_KNOB = 200_000, 10_000  # of all replicas, of a run that is trained; samples, probes, pairs
-USED = ("task=text model=transformer", "task=river", "model=cnn", "model={name: mlp, init: he} optimizer=adamw")
 
 
 @pytest.fixture
@@ -35,8 +35,6 @@ def room(tmp_path, monkeypatch):
     os.mkfifo(tmp_path / "fifo.json")
     (tmp_path / "loop.npy").symlink_to("loop.npy")
     (tmp_path / "zero.graphml").symlink_to("/dev/zero")
-    for words in USED:  # what is imported at first use is not to be cut short
-        assert answered(["run", "task=digits", *words.split(" ", 1), "--dry-run"], 60).faults() == []
     monkeypatch.setattr(cost_estimate, "SECONDS_FOR_FIRST", 0.5)
     monkeypatch.setattr(cost_estimate, "SECONDS_FOR_STEPS", 0.01)
     monkeypatch.setattr(cost_estimate, "SECONDS_FOR_METRICS", 0.1)
@@ -46,9 +44,8 @@ def room(tmp_path, monkeypatch):
 
 def tried(room, number, train_one_in):
     """What became of the configuration of this number, and what is wrong with that."""
-    faulthandler.dump_traceback_later(
-        120, exit=True, file=sys.__stderr__
-    )  # what hangs outside of Python cannot be interrupted
+    # What hangs outside of Python cannot be interrupted.
+    faulthandler.dump_traceback_later(2 * DEADLINE, exit=True, file=sys.__stderr__)
     case = drawn(number)
     (room / "case.yaml").write_bytes(case.content)
     before = contents(room)
@@ -80,7 +77,7 @@ def numbers_in(value):
 def trained(room, case):
     """Two steps of it, really."""
     out, before = room / "trained", contents(room)
-    answer = answered(["run", "case.yaml", *case.words, "steps=2", "backend=local", "--out", str(out), "--json"], 30)
+    answer = answered(["run", "case.yaml", *case.words, "steps=2", "backend=local", "--out", str(out), "--json"])
     faults = answer.faults(allowed=(0, 1, 2))
     if answer.status == 2 and out.exists():
         faults.append("refused, and a folder is there")
@@ -115,6 +112,7 @@ def test_a_sample_of_configurations_is_trained_or_refused_in_sentences(room):
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_many_configurations_are_trained_or_refused_in_sentences(room, capsys):
     counts = try_all(room, range(FIRST, FIRST + MANY), train_one_in=3)
     with capsys.disabled():

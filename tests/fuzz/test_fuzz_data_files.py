@@ -47,7 +47,7 @@ def room(tmp_path, monkeypatch):
 
 
 def refused(*words, by=(2,)):
-    answer = answered(["run", *words, "steps=1", "--out", "out"], seconds=20)
+    answer = answered(["run", *words, "steps=1", "--out", "out"])
     assert answer.faults(allowed=by) == []
     assert Path("out").exists() == (answer.status != 2)
     return answer.err
@@ -61,9 +61,7 @@ def test_images_that_are_not_the_published_ones_are_refused(room, damage):
 
 def test_a_gzip_bomb_is_not_unpacked(room):
     (room / "data" / "train-images-idx3-ubyte").unlink()
-    with gzip.open(room / "data" / "train-images-idx3-ubyte.gz", "wb", compresslevel=9) as bomb:
-        for _ in range(256):
-            bomb.write(bytes(2**20))
+    (room / "data" / "train-images-idx3-ubyte.gz").write_bytes(256 * gzip.compress(bytes(2**20)))
     taken = []
     read = fashion_mnist._decompressed
 

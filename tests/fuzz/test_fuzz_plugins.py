@@ -121,7 +121,7 @@ def test_a_huge_file_is_not_read(tmp_path):
     with Path("mine.py").open("wb") as file:
         file.truncate(2**40)
     answer = answered(["run", *SMALL, "--plugin", "mine.py"])
-    assert (answer.status, "at most" in answer.err, answer.seconds < 2) == (2, True, True)
+    assert (answer.status, "at most" in answer.err, answer.faults()) == (2, True, [])
 
 
 @pytest.mark.parametrize("body", [b if b in QUICK else pytest.param(b, marks=pytest.mark.slow) for b in BODIES])

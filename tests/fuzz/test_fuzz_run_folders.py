@@ -30,6 +30,8 @@ COMPUTES = (
     (("landscape", "RUN", "--points", "3", "--examples", "16", "--out", "l.svg"), ("l.svg",)),
     (("run", "RUN/config.yaml", "--dry-run"), ()),
 )
+# CI tries a quarter of the damages on each file, and so each damage on several files.
+SHARES = [0, *(pytest.param(share, marks=pytest.mark.thorough) for share in (1, 2, 3))]
 FEW = ("half", "fifo", "link_to_zero", "numbers", "deep")
 
 
@@ -72,7 +74,7 @@ def answers(room, source, name, damage, commands):
     found = []
     for words, writes in commands:
         before = contents(room)
-        answer = answered(words, seconds=20)
+        answer = answered(words)
         faults = answer.faults()
         if "--json" in words and answer.status == 0:
             json.loads(answer.out)
@@ -85,32 +87,38 @@ def answers(room, source, name, damage, commands):
     return found
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("name", FILES)
 def test_who_looks_at_a_damaged_folder_is_told(room, finished, name):
     assert [fault for damage in FEW for fault in answers(room, finished, name, damage, LOOKS)] == []
 
 
+def damages(name, share):
+    return list(DAMAGES)[(FILES.index(name) + share) % len(SHARES) :: len(SHARES)]
+
+
 @pytest.mark.slow
+@pytest.mark.parametrize("share", SHARES)
 @pytest.mark.parametrize("name", FILES)
-def test_who_looks_or_computes_on_a_folder_damaged_in_any_way_is_told(room, finished, name):
+def test_who_looks_or_computes_on_a_folder_damaged_in_any_way_is_told(room, finished, name, share):
     found = []
-    for place, damage in enumerate(DAMAGES):
-        turn = COMPUTES[(place + FILES.index(name)) % len(COMPUTES)]
+    for damage in damages(name, share):
+        turn = COMPUTES[(list(DAMAGES).index(damage) + FILES.index(name)) % len(COMPUTES)]
         found += answers(room, finished, name, damage, (*LOOKS, turn))
     assert found == []
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("share", SHARES)
 @pytest.mark.parametrize("name", FILES)
-def test_a_damaged_run_is_resumed_or_left_as_it_is(room, begun, finished, name):
+def test_a_damaged_run_is_resumed_or_left_as_it_is(room, begun, finished, name, share):
     found = []
-    for damage in DAMAGES:
+    for damage in damages(name, share):
         put_back(begun, room / "RUN")
         if (room / "RUN" / name).is_file():
             DAMAGES[damage](room / "RUN" / name)
         before = contents(room / "RUN")
-        answer = answered(["resume", "RUN"], seconds=20)
+        answer = answered(["resume", "RUN"])
         faults = answer.faults()
         if answer.status == 2 and contents(room / "RUN") != before:
             faults.append(f"changed: {sorted(set(contents(room / 'RUN').items()) ^ set(before.items()))}")

@@ -10,8 +10,8 @@ from tests.fuzz.guarded import Answer, contents
 @pytest.mark.parametrize("status", [0, 2])
 def test_a_traceback_is_a_fault_at_any_status(status):
     said = "Traceback (most recent call last):"
-    assert Answer(status, "", said, 0.0).faults() == ["a traceback is printed"]
-    assert Answer(status, "", "seed: -1 given", 0.0).faults() == []
+    assert Answer(status, "", said).faults() == ["a traceback is printed"]
+    assert Answer(status, "", "seed: -1 given").faults() == []
 
 
 def test_a_folder_is_another_where_a_byte_is(tmp_path):

@@ -1,4 +1,4 @@
-"""A run of an earlier release equals the same run of today, whose configuration has more settings."""
+"""Settings of `Run` that a release did not know do not tell its runs from those of today."""
 
 from pathlib import Path
 
@@ -19,6 +19,6 @@ def test_every_setting_since_the_first_release_is_listed_with_its_default():
 @pytest.mark.parametrize("folder", FINISHED, ids=lambda path: path.parts[-3])
 def test_a_later_setting_is_a_difference_only_with_another_value(folder):
     then = read_record(folder).config
-    now = then | dsgd.load(folder).run.describe()
+    now = dsgd.load(folder).run.describe() | then
     assert differences([then, now])[0] == {}
     assert differences([then, now | {"all_reduce": True}])[0] == {"all_reduce": [False, True]}

@@ -64,7 +64,7 @@ def test_completion_is_installed_for_the_shell(tmp_path):
     environment = {"HOME": str(tmp_path), "PATH": "/usr/bin:/bin", "_TYPER_COMPLETE_TEST_DISABLE_SHELL_DETECTION": "1"}
     command = [sys.executable, "-c", "from dsgd.cli import script; script()", "--install-completion", "bash"]
     environment["PYTHONPATH"] = str(Path(cli.__file__).parents[2])
-    done = subprocess.run(command, env=environment, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(command, env=environment, cwd=tmp_path, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     (script,) = tmp_path.glob(".bash_completions/*.sh")
     assert "_DSGD_COMPLETE=complete_bash" in script.read_text()

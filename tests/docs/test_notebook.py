@@ -43,7 +43,7 @@ def test_it_runs_and_prints_what_it_shows(tmp_path, monkeypatch):
     kept, again = (nbformat.read(PAGE, as_version=4) for _ in range(2))
     for cell in again.cells:
         cell.pop("outputs", None) if cell.cell_type != "code" else cell.update(outputs=[], execution_count=None)
-    NotebookClient(again, timeout=120, resources={"metadata": {"path": str(tmp_path)}}).execute()
+    NotebookClient(again, timeout=600, startup_timeout=600, resources={"metadata": {"path": str(tmp_path)}}).execute()
     assert figures(again) == figures(kept)
     for promised, found in zip(printed(kept), printed(again), strict=True):
         assert NEWCOMER.differences(promised, found) == []

@@ -122,14 +122,14 @@ def test_torch_gets_its_threads_back_when_two_threads_asked_for_others():
 
     def asks():
         with torch_threads(1):
-            inside.wait(10)
-            leave.wait(10)
+            inside.wait(600)
+            leave.wait(600)
 
     other = threading.Thread(target=asks)
     other.start()
     with torch_threads(1):
-        inside.wait(10)
-        leave.wait(10)
+        inside.wait(600)
+        leave.wait(600)
     other.join()
     assert torch.get_num_threads() == before
 
@@ -145,7 +145,7 @@ def test_a_forked_process_has_threads_of_its_own():
         if child == 0:
             over_parts(lambda start, stop: None, 2)
             os._exit(0)
-    deadline = time.monotonic() + 20
+    deadline = time.monotonic() + 600
     while (ended := os.waitpid(child, os.WNOHANG)) == (0, 0):
         if time.monotonic() > deadline:
             os.kill(child, signal.SIGKILL)

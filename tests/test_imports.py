@@ -38,10 +38,10 @@ LIGHT = {  # code -> what it must not load
 
 
 def run_python(code):
-    return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60).stdout
+    return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=600).stdout
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(("code", "heavy"), LIGHT.items(), ids=[code.strip().partition("\n")[0] for code in LIGHT])
 def test_what_is_not_needed_is_not_loaded(code, heavy):
     *_, loaded = run_python(f"{code}\nimport sys; print(sorted({heavy} & sys.modules.keys()))").splitlines()

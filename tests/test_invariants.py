@@ -5,7 +5,7 @@ from dataclasses import replace
 import networkx as nx
 import pytest
 import torch
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import dsgd
@@ -49,6 +49,7 @@ def test_every_schedule_is_covered():
     assert set(SCHEDULES) == set(topologies.SCHEDULES)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("schedule", SCHEDULES)
 @pytest.mark.parametrize("algorithm", ANYWHERE)
 def test_every_algorithm_learns_on_every_schedule(small, algorithm, schedule):
@@ -59,6 +60,7 @@ def test_every_algorithm_learns_on_every_schedule(small, algorithm, schedule):
     assert history[-1]["train_loss_mean_model"] < 0.97 * history[0]["train_loss_mean_model"]
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("optimizer", OPTIMIZERS)
 @pytest.mark.parametrize("algorithm", ANYWHERE)
 def test_one_replica_is_plain_sgd(small, algorithm, optimizer):
@@ -100,7 +102,7 @@ def test_identical_data_keep_the_replicas_equal(small):
     assert train(run, device="cpu").history[-1]["consensus_distance"] < 1e-12
 
 
-@settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=30)
 @given(
     graph=st.sampled_from(sorted(topologies.GRAPHS)),
     n=st.sampled_from([4, 8, 16]),
@@ -134,6 +136,7 @@ def test_switched_off_every_method_is_the_plain_gradient(small, gradient):
     torch.testing.assert_close(final(small(n=n, gradient=gradient)), final(small(n=n)), rtol=1e-12, atol=1e-12)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", [name for name, kind in GRADIENTS.items() if not getattr(kind, "classifies", False)])
 def test_every_method_descends_a_quadratic(name):
     run = Run(

@@ -29,6 +29,7 @@ OBJECTS = [
 MARKING = "import pathlib; pathlib.Path('hit').mkdir()\n"
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("key", ["model", "task", "metrics"])
 @pytest.mark.parametrize("named", OBJECTS)
 def test_rule_2_a_configuration_names_no_python_object(dsgd_command, tmp_path, named, key):
@@ -135,6 +136,7 @@ def test_rule_3_a_link_in_the_place_of_a_run_is_not_followed(dsgd_command, tmp_p
 SECRET = "s3cr3t-that-nobody-may-read"
 
 
+@pytest.mark.slow
 def test_rule_8_no_secret_of_the_environment_is_recorded(dsgd_command, tmp_path, monkeypatch):
     for name in ("AWS_SECRET_ACCESS_KEY", "WANDB_API_KEY", "GITHUB_TOKEN", "HTTP_PROXY", "RAY_AUTH_TOKEN", "DSGD_KEY"):
         monkeypatch.setenv(name, f"http://me:{SECRET}@localhost")

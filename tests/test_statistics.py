@@ -56,6 +56,7 @@ def test_from_20_values_on_the_interval_is_bootstrapped_and_follows_the_skew():
     assert symmetric.hi - symmetric.estimate == pytest.approx(symmetric.estimate - symmetric.lo)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("n", "trials", "coverage"), [(3, 2000, 0.95), (10, 2000, 0.95), (20, 600, 0.926)])
 def test_intervals_cover_the_mean_of_normal_values_as_often_as_measured(n, trials, coverage):
     """The bootstrap's 0.926 at n = 20 is what 12,000 other samples gave, not its nominal 0.95; t gives that."""
@@ -191,6 +192,7 @@ def test_values_without_spread_count_among_the_others_as_certain(n):
     assert verdicts(claim([0.5] * n, low=1.0), other) == ["refuted", "inconclusive"]
 
 
+@pytest.mark.slow
 def test_wrong_support_is_as_rare_as_stated():
     stream = np.random.default_rng(5)
 
@@ -201,6 +203,7 @@ def test_wrong_support_is_as_rare_as_stated():
     assert rate < 0.06
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("test", "low", "high"), [(equivalence_p, 0.0, None), (equivalence_p, 0.0, 9.0), (outside_p, -9.0, 0.0)]
 )

@@ -138,6 +138,7 @@ def test_parts_in_a_list_are_compared_by_their_names():
     assert found.settings == {"metrics.a.every": [1, 2], "metrics.b.name": [None, "b"]}
 
 
+@pytest.mark.slow
 def test_hostile_labels_are_text(dsgd_command, runs):
     for name, odd in (("a", "<b>\u0001\x1b[31m$x_1$"), ("b", "_<script>alert(1)</script>")):
         text = (runs / name / "config.yaml").read_text()
@@ -171,6 +172,7 @@ def test_what_cannot_be_compared_is_refused(dsgd_command, runs, arguments, expec
     assert sorted(runs.rglob("*")) == before
 
 
+@pytest.mark.slow
 def test_runs_of_a_sweep_are_drawn_as_means_over_seeds(dsgd_command, runs):
     words = ["topology.graph=ring,complete", "seed=0,1,2", "steps=4", "measure_every=2"]
     assert dsgd_command("run", *SMALL, *words, "--out", "sweep")[0] == 0

@@ -42,6 +42,8 @@ def data(tmp_path):
     return data
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 @pytest.mark.usefixtures("own_parts")
 def test_a_folder_is_read_elsewhere_after_its_files_are_gone(dsgd_command, data, tmp_path, monkeypatch):
     plugin = ("--plugin", str(tmp_path / "net.py"))

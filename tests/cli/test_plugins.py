@@ -122,6 +122,7 @@ def test_a_sweep_names_the_files_for_who_goes_on_with_it(dsgd_command, sign):
     assert read_file(run / "config.yaml")["plugins"][0]["file"] == "sign.py"
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_what_is_shown_of_a_run_names_them_too(dsgd_command, trained):
     _, out, _ = dsgd_command("show", "a")
     assert "dsgd probe a --plugin sign.py" in out

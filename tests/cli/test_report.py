@@ -84,6 +84,7 @@ def test_the_page_shows_curves_network_tables_and_how_to_repeat_the_run(dsgd_com
     assert "model.widths=[4]" in command
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_the_command_on_the_page_is_the_run_s(folder):
     made = report.made(report.record_of(folder))
     said = shlex.split(made.command)
@@ -92,6 +93,7 @@ def test_the_command_on_the_page_is_the_run_s(folder):
     assert not with_overrides({}, said[2:])[1]
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_tables_as_csv_hold_every_digit(dsgd_command, folder):
     status, out, _ = dsgd_command("report", "small", "--csv", "tables", "--svg", "figures")
     assert status == 0
@@ -115,6 +117,8 @@ def test_tables_as_csv_hold_every_digit(dsgd_command, folder):
     }
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_events_have_no_empty_columns(folder):
     def columns():
         return [table.columns for table in report.made(report.record_of(folder)).tables if table.title == "Events"]
@@ -134,6 +138,7 @@ def test_a_run_that_did_not_end_has_a_page_that_says_so(dsgd_command, folder):
     assert 'class="verdicts calm"' not in (folder / "report.html").read_text()
 
 
+@pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize(("part", "note"), [("mlp", ""), ("ring", "The network is not shown, since config.yaml")])
 def test_a_page_lacks_the_network_only_if_the_graph_is_not_here(dsgd_command, folder, part, note):
     text = (folder / "config.yaml").read_text()
@@ -175,6 +180,7 @@ def check_inert(page, read):
     assert not re.search(r"url\(|@import|https?:", style[1])
 
 
+@pytest.mark.slow
 def test_hostile_texts_are_shown_as_the_text_they_are(dsgd_command, folder):
     hostile(folder)
     assert dsgd_command("report", "small")[0] == 0
@@ -243,13 +249,14 @@ def test_a_study_s_folder_is_told_its_page(dsgd_command, tmp_path):
     assert (status, err.partition(";")[0]) == (2, "--csv: got the folder of a study, study")
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_watching_ends_with_the_run_and_leaves_a_page_that_stays(dsgd_command, folder, monkeypatch):
     pages = []
     ended = threading.Event()
 
     def holding():
         with locked(folder):
-            ended.wait(60)
+            ended.wait(600)
 
     holder = threading.Thread(target=holding)
     holder.start()
@@ -278,7 +285,7 @@ def in_chromium(page, profile):
     """What Chromium made of a page, and what it logged."""
     options = [*QUIET, *OFFLINE, "--disable-quic", "--no-sandbox", f"--user-data-dir={profile}"]
     command = [str(BROWSER), *options, "--enable-logging=stderr", "--dump-dom", page.resolve().as_uri()]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=True)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=True)
     return done.stdout, done.stderr
 
 

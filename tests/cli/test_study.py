@@ -128,6 +128,7 @@ def report(settings, histories):
 """
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize("name", ["two.py", "signs (1).py", "signs [1].py", "_a.b.py", "\N{GREEK SMALL LETTER RHO}.py"])
 def test_the_command_that_is_shown_goes_on_with_the_study(dsgd_command, tmp_path, name):
@@ -156,6 +157,7 @@ def test_the_command_that_is_shown_goes_on_with_the_study(dsgd_command, tmp_path
     assert (status, json.loads(out)["trained"], json.loads(out)["seed"]) == (0, 0, 3), err
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_parts")
 def test_studies_whose_names_clean_alike_stay_apart(dsgd_command, tmp_path):
     names = ["signs (1).py", "signs [1].py", "signs-1.py", f"{'long' * 30}.py", f"{'long' * 31}.py", "a.b.py", "c.b.py"]

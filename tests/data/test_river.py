@@ -28,6 +28,7 @@ def test_every_stream_is_standardised_and_numbered(stream):
     assert np.isfinite(found.test.x).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stream", ["sea_drift", "rbf_drift", "shuttle"])
 def test_another_split_is_another_draw_and_the_same_one_the_same(stream):
     pytest.importorskip("river")

@@ -64,6 +64,7 @@ def test_the_domains_are_what_they_say():
     assert {"\t", "\r", "é"}.isdisjoint("".join(map(whole, DOMAINS)))
 
 
+@pytest.mark.slow
 def test_the_hash_is_of_all_domains_and_the_same_for_each(monkeypatch):
     before = Text("prose").load().sha256
     assert Text("all", 20, 30, 30).load().sha256 == SMALL.load().sha256 == before
@@ -94,6 +95,7 @@ def test_it_has_its_row():
     assert DATASETS["text"] is Text
 
 
+@pytest.mark.slow
 def test_the_bible_is_text_where_it_is_installed(tmp_path, monkeypatch):
     """By a program of its name that prints as many verses; one that prints fewer is another."""
     program = tmp_path / "bible"
@@ -115,6 +117,7 @@ def test_the_bible_is_text_where_it_is_installed(tmp_path, monkeypatch):
     texts._tokens.cache_clear()
 
 
+@pytest.mark.slow
 def test_what_every_python_has_is_all():
     assert "bible" not in DOMAINS
     assert len(Text("all", 8, 10, 10).load().train) == 10 * len(DOMAINS)

@@ -46,6 +46,7 @@ def test_resnet20_has_the_papers_size_and_mixes_examples_by_batch_norm_alone(nor
     assert torch.allclose(module(x)[:2], module(x[:2]), atol=1e-4) == ("batch" not in norm)
 
 
+@pytest.mark.slow
 def test_only_the_published_task_is_held_against_the_published_numbers():
     settings = replace(STANDARD, lrs=(0.2,))
     found = Results({key: [{"test_accuracy_replicas_mean": 0.8 + key["seed"] / 1e4}] for key in STUDY.runs(settings)})

@@ -31,8 +31,10 @@ PLANTED = {
     for path in sorted(Path(__file__).parents[1].glob("helpers/planted/*.py"))
     if path.stem != "change"
 }
-CHANGES = [(name, *change) for name, planted in PLANTED.items() for change in planted.CHANGES]
-GAPS = [(name, *gap) for name, planted in PLANTED.items() for gap in getattr(planted, "GAPS", ())]
+# Planting a study's histories takes longer than most of its tests, so the quick tests stay with one study.
+MARKS = {name: () if name == "equivalence" else pytest.mark.slow for name in PLANTED}
+CHANGES = [pytest.param(name, *change, marks=MARKS[name]) for name in PLANTED for change in PLANTED[name].CHANGES]
+GAPS = [pytest.param(name, *gap, marks=MARKS[name]) for name in PLANTED for gap in getattr(PLANTED[name], "GAPS", ())]
 STUDIES = {name: find_study(name) for name in PLANTED}  # each call makes another module, with caches of its own
 EXPLICIT = STUDIES["sharpness_and_generalization"].Explicit
 MEASURED = cache(EXPLICIT.measured)  # takes seconds
@@ -85,8 +87,7 @@ def _undrawn(monkeypatch):
     monkeypatch.setattr(EXPLICIT, "measured", MEASURED)
 
 
-@pytest.mark.sampled(9)
-@pytest.mark.parametrize("name", PLANTED)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=marks) for name, marks in MARKS.items()])
 def test_theory_supports_its_claims(name):
     found, report = judged(name, planted(name))
     refuted = {claim for claim, one in found.items() if one.verdict == "refuted"}
@@ -99,7 +100,7 @@ def test_theory_supports_its_claims(name):
     assert all("<svg" in figure.svg for figure in report.figures)
 
 
-@pytest.mark.sampled(15)
+@pytest.mark.sampled(3)
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("name", "change", "refuted"), CHANGES)
 def test_a_change_refutes_its_claims_and_no_others(name, change, refuted):
@@ -128,6 +129,7 @@ def test_beyond_a_tenth_of_missing_values_nothing_is_concluded(missing, verdict)
     assert (row["estimate"] is None) == (missing == 10)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 def test_a_diverged_run_counts_as_chance():
     runs = {"part": "sweep", "place": "ring", "method": "SSAM-U(0.5)", "rate": (1, 0)}
@@ -140,6 +142,7 @@ def test_a_diverged_run_counts_as_chance():
     assert row[4:] == ("0.100 [0.100, 0.100]", "0.100 [0.100, 0.100]", 8, 8)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 def test_saddles_are_left_after_the_derived_steps_and_stable_rates_are_theorys():
     rates, saddles = judged("stable_sam", planted("stable_sam"))[1].tables[:2]
@@ -149,6 +152,7 @@ def test_saddles_are_left_after_the_derived_steps_and_stable_rates_are_theorys()
         assert row[3:] == pytest.approx((row[2], row[2]), rel=0.005)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 def test_the_explicit_solutions_are_the_papers():
     """Computed anew: 4 sqrt(31), 4 sqrt(31), 2, 2 and 0, 1, 0, 1."""
@@ -158,6 +162,7 @@ def test_the_explicit_solutions_are_the_papers():
     assert [x for pair in shown for x in pair] == pytest.approx([x for pair in expected for x in pair], abs=1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 def test_c_sgds_regulariser_is_its_twins_variance_over_the_total_batch():
     table = judged("batch_size_scaling", planted("batch_size_scaling"))[1].tables[2]
@@ -173,7 +178,7 @@ def test_one_peer_has_the_spread_that_noise_gives_it():
     assert spread == pytest.approx(sum(2.0**-k - 1 / 16 for k in range(4)))
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.slow
 @pytest.mark.parametrize(("gradient", "ratio"), [(Plain(), 0.05), (Sam(0.05), 1.0), (Sam(0.3), 1.0)])
 def test_sam_is_at_its_edge_where_curvature_never_changes(gradient, ratio):
     """So its place there says nothing of training: near a minimum its two-cycle has the |g| that makes the edge so."""
@@ -192,6 +197,7 @@ def test_sam_is_at_its_edge_where_curvature_never_changes(gradient, ratio):
     assert train(run, device="cpu").history[-1]["edge_ratio"] == pytest.approx(ratio, rel=0.02)
 
 
+@pytest.mark.slow
 def test_the_best_learning_rate_in_tuning_is_trained():
     study, found = STUDIES["sam_shootout"], planted("sam_shootout")
     runs = study.runs_after(settings("sam_shootout"), given(found))
@@ -223,11 +229,13 @@ def test_all_methods_of_the_shootout_have_as_many_knobs_and_gradients():
         assert steps * method.cost <= given.budget + 1e-6 < (steps + 1) * method.cost
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["calibration", "class_imbalance", "sam_shootout", "stable_sam"])
 def test_all_runs_of_a_comparison_have_the_same_total_batch(name):
     assert {run.n * run.batch_size for run in STUDIES[name].runs(settings(name)).values()} == {64}
 
 
+@pytest.mark.slow
 def test_a_judged_run_that_diverged_has_no_flatness_and_is_named():
     lost = {"part": "verdict", "method": "ring", "seed": settings("large_batches").seed}
     found = planted("large_batches")

@@ -273,7 +273,7 @@ def test_the_replicas_are_left_as_they_are_and_the_loss_is_that_at_them(small, n
         torch.testing.assert_close(found.loss, objective.loss(p))
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(7)
 @pytest.mark.parametrize("name", [name for name in GRADIENTS if name != "rsgs"])
 def test_every_method_learns_the_digits(small, name):
     run = small(gradient=GRADIENTS[name](), model=Mlp((8,)), batch_size=16, steps=100)
@@ -295,6 +295,7 @@ def test_with_a_learning_rate_of_nothing_the_replicas_stay_to_the_bit(small):
         assert torch.equal(world.ensemble.params.matrix, start.ensemble.params.matrix), name
 
 
+@pytest.mark.slow
 def test_decentralized_sam_on_the_complete_graph_is_m_sam(small):
     """A replica is a part of the joint mini-batch: 200 steps with momentum."""
     run = small(

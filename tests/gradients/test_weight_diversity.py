@@ -61,6 +61,7 @@ def test_the_cubature_gives_the_exact_expectation_of_a_cubic(symmetric, rows_of_
     torch.testing.assert_close(estimate(WeightDiversity(samples=0), symmetric, replicas, p), exact)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows_of_p", [1, 3])
 def test_antithetic_samples_converge_to_it(symmetric, rows_of_p):
     replicas = torch.randn(4, 5, dtype=torch.float64)
@@ -146,6 +147,7 @@ def test_under_additive_noise_the_twin_is_nearer_than_centralized_sgd(small):
     assert end["average_direction_sam_distance"] < 0.2 * end["centralized_distance"]
 
 
+@pytest.mark.slow
 def test_on_mini_batches_the_mean_path_is_its_own_and_a_single_one_is_not(small):
     """Each replica meets the Hessian of its own mini-batch, which averages out over draws from one start alone."""
     metrics = (Consensus(every=0, offsets=True),)

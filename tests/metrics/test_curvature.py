@@ -36,6 +36,7 @@ def on_a_quadratic(small, snapshot_of, n=4):
     return snapshot_of(replace(run, learning_rate=Constant(0.02)))
 
 
+@pytest.mark.slow
 def test_what_is_reported_is_what_the_dense_hessian_has(trained):
     found = Curvature(eigenvalues=3, probes=64)(trained)
     for name, loss in probe_losses(trained, 64).items():
@@ -109,6 +110,7 @@ def test_the_trace_is_unbiased_and_known_directions_are_exact():
     assert exact.tolist() == pytest.approx([float(A.trace())] * 2, rel=1e-9)
 
 
+@pytest.mark.slow
 def test_a_loss_in_parts_has_the_numbers_of_the_whole(trained, monkeypatch):
     metrics = (Curvature(), Sharpness(), GradientNoise())
     whole = [metric(trained) for metric in metrics]
@@ -131,6 +133,7 @@ def test_no_product_takes_more_examples_than_a_part(trained, monkeypatch):
     assert sum(seen) == 64
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("metric", [Curvature(eigenvalues=2), Sharpness(), GradientNoise()])
 def test_the_order_of_the_replicas_is_nothing_to_them(trained, metric):
     turned = replace(trained, params=trained.params.like(trained.params.matrix[[2, 0, 3, 1]]))
@@ -157,6 +160,7 @@ def test_with_normalisation_it_is_the_curvature_of_the_judged_model(small, snaps
     assert GradientNoise()(snapshot)["gradient_variance"] > 0  # type: ignore[operator]
 
 
+@pytest.mark.slow
 def test_a_residual_network_has_curvature(small, snapshot_of):
     snapshot = snapshot_of(small(model=ResNet8(activation="gelu"), n=2, steps=2))
     found = Curvature(examples=8, probes=2)(snapshot)

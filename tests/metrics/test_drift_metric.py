@@ -66,6 +66,7 @@ def number(values, name):
     return value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statistics", ["batch", "source"])
 def test_without_adaptation_it_is_a_direct_evaluation(trained, statistics):
     metric = replace(FEW, statistics=statistics)
@@ -79,6 +80,7 @@ def test_without_adaptation_it_is_a_direct_evaluation(trained, statistics):
     assert found["x_kept"] == 1.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("knobs", [{"margin": 0.0}, {"lr": 0.0}, {"lr": 0.0, "statistics": "source"}])
 @pytest.mark.parametrize("method", ["sar", "rsgs"])
 def test_what_is_never_sure_or_never_steps_is_frozen(trained, method, knobs):
@@ -96,6 +98,7 @@ def test_replicas_that_never_step_are_frozen_on_their_parts_of_the_batches(train
     assert replace(source, replicas=4)(trained) == source(trained)
 
 
+@pytest.mark.slow
 def test_methods_are_rsgs_without_its_parts_and_differ(trained):
     far = replace(FEW, lr=2.0, rho=1.0, alpha=1.0, examples=144)
     found = {method: replace(far, method=method)(trained) for method in ("frozen", "tent", "sar", "rsgs")}
@@ -104,6 +107,7 @@ def test_methods_are_rsgs_without_its_parts_and_differ(trained):
     assert len({str(values) for values in found.values()}) == 4
 
 
+@pytest.mark.slow
 def test_gossip_is_on_the_graph_or_not_at_all(trained):
     far = replace(FEW, method="tent", lr=0.5, replicas=4)
     found = [replace(far, graph=graph)(trained) for graph in ("ring", "complete", "none")]

@@ -260,6 +260,7 @@ def test_the_limit_values_are_those_of_the_smallest_scale_above_rounding():
     assert found["cosine"] < found["limit_cosine"] <= 1
 
 
+@pytest.mark.slow
 def test_replicas_that_differ_by_rounding_only_are_equal():
     run = dsgd.Run(batch_size=4, steps=1, metrics=(dsgd.metrics.Equivalence(8, every=1),))
     start, end = dsgd.train(run).history
@@ -267,6 +268,7 @@ def test_replicas_that_differ_by_rounding_only_are_equal():
     assert end["equivalence_rank"] == 15
 
 
+@pytest.mark.slow
 def test_isotropic_noise_of_the_same_trace_explains_its_share_of_a_direction():
     """Of a cubic in the one coordinate of d along which the replicas lie: 1 / d, where N(0, Xi) explains all."""
     from dsgd.metrics.gradient_comparison import Probe, beside_isotropic

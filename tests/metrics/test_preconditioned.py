@@ -13,6 +13,7 @@ from dsgd.training import AdamW, Constant, Lamb, Sgd
 EPS = 1e-3
 
 
+@pytest.mark.slow
 def test_it_is_the_largest_eigenvalue_of_the_dense_preconditioned_hessian(small, snapshot_of):
     """After one step of full batches, AdamW has divided by |g| + eps, g the gradient at the start."""
     how = {"batch_size": "full", "dtype": "float64", "optimizer": AdamW(eps=EPS), "steps": 1}

@@ -108,6 +108,7 @@ def test_of_a_cubic_all_is_known_from_the_draws(c):
     assert found["bound_to_beta"] == pytest.approx(alpha * (2 / math.pi) ** 0.5 / (c + farthest), rel=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isotropic", [False, True])
 def test_cosines_are_smoothed_as_in_closed_form(isotropic):
     """On the same lines, the smoothed constants of f are the own ones of its average, and closer with more draws."""
@@ -230,6 +231,7 @@ def test_smoothing_grows_with_the_scale_where_waves_are_all_there_is():
     assert 1 > ratios[0] > ratios[1] > ratios[2]
 
 
+@pytest.mark.slow
 def test_the_order_of_the_replicas_matters_no_more_than_other_draws():
     rows = replicas()
     one, two = (measure(Lines(r, cosines(), 64, 256)) for r in (rows, rows[[3, 1, 4, 0, 2]]))
@@ -266,6 +268,7 @@ def trained(*metrics, **changes):
     return dsgd.train(replace(run, **changes)).history
 
 
+@pytest.mark.slow
 def test_the_metric_is_the_measurement_on_the_first_training_examples(monkeypatch):
     seen = []
 

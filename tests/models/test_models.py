@@ -216,6 +216,7 @@ def test_a_fixed_head_is_a_buffer():
     assert [tuple(leaf.shape) for leaf in model.buffers()] == [(10, 100), (10,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("norm", ["none", "layer", "batch"])
 def test_he_s_start_keeps_the_size_of_activations_and_pytorch_s_own_lets_it_shrink(norm):
     """A layer and its ReLU pass on all of the input's mean square, or half of a uniform weight's third."""

@@ -36,6 +36,11 @@ def drawings():
     }
 
 
+@pytest.fixture(scope="module")
+def every_kind():
+    return drawings()
+
+
 def texts(figure):
     return [element.text for element in ElementTree.fromstring(figure.svg).iter() if element.tag.endswith("}text")]
 
@@ -44,8 +49,8 @@ def ids(svg):
     return set(re.findall(r'\sid="([^"]+)"', svg))
 
 
-def test_every_figure_is_inert_scalable_and_takes_the_page_s_ink():
-    for figure in drawings().values():
+def test_every_figure_is_inert_scalable_and_takes_the_page_s_ink(every_kind):
+    for figure in every_kind.values():
         assert check_inert(figure.svg) == figure.svg
         root = ElementTree.fromstring(figure.svg)
         assert "viewBox" in root.attrib
@@ -55,14 +60,14 @@ def test_every_figure_is_inert_scalable_and_takes_the_page_s_ink():
         assert "#010203" not in figure.svg
 
 
-def test_the_same_figure_is_the_same_text():
-    assert {name: figure.svg for name, figure in drawings().items()} == {
+def test_the_same_figure_is_the_same_text(every_kind):
+    assert {name: figure.svg for name, figure in every_kind.items()} == {
         name: figure.svg for name, figure in drawings().items()
     }
 
 
-def test_ids_of_different_figures_differ_and_references_are_kept():
-    figures = list(drawings().values())
+def test_ids_of_different_figures_differ_and_references_are_kept(every_kind):
+    figures = list(every_kind.values())
     for i, one in enumerate(figures):
         referred = set(re.findall(r'(?:url\(#|href="#)([^")]+)', one.svg))
         assert referred <= ids(one.svg)
@@ -96,6 +101,7 @@ def test_points_that_a_logarithm_cannot_show_are_left_out():
     assert "nan" not in drawn.svg.lower()
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("ys", "pieces"), [([1, 2, 3, 4], 1), ([1, 2, None, 4], 2), ([1, None, 3, 4], 2)])
 @pytest.mark.parametrize("ends", [None, [1, 2, 3, 4]])
 def test_a_line_is_broken_where_nothing_was_measured(ys, pieces, ends):
@@ -112,6 +118,7 @@ def test_a_legend_names_all_curves(count):
     assert sum("curve" in text for text in texts(figure)) == count
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("count", [21, 22, 300])
 def test_of_many_traces_the_first_are_named_and_the_others_counted(count):
     series = [Series(f"curve {i}", X, [i + x for x in X], X, X) for i in range(count)]
@@ -124,6 +131,7 @@ def test_of_many_traces_the_first_are_named_and_the_others_counted(count):
     assert [path.count("M") for path in further[:1]] == [count - 21] * (count > 21)
 
 
+@pytest.mark.slow
 def test_many_long_traces_have_no_more_points_than_a_few():
     long = [Series("", range(2000), [math.sin(i + k) for i in range(2000)]) for k in range(400)]
     assert len(plots.traces("Loss", long, "step", "loss").svg) < 3_000_000

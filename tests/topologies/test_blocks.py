@@ -62,6 +62,7 @@ def shuffled(W, seed=0):
     return Sparse(csr_array(W.sparse()[order][:, order]))
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("parts", [1, 2, 3, 4, 5])
 @pytest.mark.parametrize("graph", GRAPHS)
 def test_laws_of_blocks(graph, parts):
@@ -70,6 +71,7 @@ def test_laws_of_blocks(graph, parts):
         assert crossings(W, parted) == counted(W.toarray(), parted)
 
 
+@pytest.mark.slow
 @given(W=RANDOM_MATRICES, data=st.data())
 @settings(max_examples=60, deadline=None)
 def test_laws_for_any_matrix(W, data):

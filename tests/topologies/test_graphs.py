@@ -177,6 +177,7 @@ def test_numpy_integers_are_numbers():
     assert build_graph("ring", np.int64(5)).number_of_nodes() == 5
 
 
+@pytest.mark.slow
 def test_a_knob_that_leaves_no_size_is_refused_at_once():
     with pytest.raises(ValueError, match="n: "):
         build_graph("watts_strogatz", 16, k=10**9)

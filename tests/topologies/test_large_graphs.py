@@ -132,6 +132,7 @@ def test_a_large_bipartite_ring_without_self_weights_never_mixes():
     assert slem(neighbours) == 1
 
 
+@pytest.mark.slow
 def test_an_expander_of_20_000_nodes_is_never_factorised(cost):
     """Its LU would fill in: the cost that a fallback to shift-invert would hide."""
     gap = spectral_gap(Topology("random_regular", 20_000).matrix())

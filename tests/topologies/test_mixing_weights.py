@@ -28,6 +28,7 @@ def test_most_pairs_are_accepted():
     assert len(CASES) == 14 * 6 + 2 + 7  # undirected without uniform, the digraph's auto and uniform, regular graphs
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(("name", "rule"), CASES)
 def test_laws_of_a_mixing_matrix(name, rule):
     graph = build_graph(name, SIZES.get(name, 12))

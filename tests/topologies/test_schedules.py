@@ -109,6 +109,7 @@ def test_random_matching_is_fresh_each_step_and_keyed_by_its_seed():
     assert len(set(partners)) == 4
 
 
+@pytest.mark.slow
 def test_random_matching_of_the_complete_graph_meets_everybody_alike():
     schedule = RandomMatching(Topology("complete", 6))
     met = sum(schedule(step).toarray() for step in range(3000)) / 3000
@@ -150,6 +151,7 @@ def test_permuted_mean_is_the_mean():
     assert Permuted(Topology("complete", 5))(7) == Mean(5)
 
 
+@pytest.mark.slow
 def test_permuted_ring_contracts_like_a_random_relabelling():
     """dsgd-sam.md 1.6, third column: S_AWC = 1.318, from E tr(W Pi W^T) = (||W||_F^2 - 1) / (m - 1) a step."""
     schedule = Permuted(Topology("ring", 16))

@@ -50,7 +50,7 @@ def assert_equal_worlds(one, other):
         assert torch.equal(tensor, tensors(other)[place]), place
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("gradient", GRADIENTS)
 @pytest.mark.parametrize("optimizer", ALL_OPTIMIZERS)
 def test_a_world_comes_back_bit_by_bit(small, tmp_path, gradient, optimizer):
@@ -148,6 +148,7 @@ def test_a_damaged_checkpoint_is_named_and_the_one_before_taken(three, tmp_path,
         newest(folder, a_run(), strict=True)
 
 
+@pytest.mark.slow
 def test_every_bit_of_the_manifest_is_vouched_for(three, tmp_path):
     folder = shutil.copytree(three, tmp_path / "run")
     path = folder / "checkpoints" / "ckpt-000030" / MANIFEST

@@ -105,6 +105,7 @@ RECIPES = {
 }
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", RECIPES)
 def test_it_ends_where_a_loop_of_torch_ends(name, small):
     settings, loop = RECIPES[name]
@@ -127,6 +128,7 @@ def test_tf32_is_allowed_in_steps_alone(small):
     assert (set(seen), torch.backends.cuda.matmul.allow_tf32) == ({True}, False)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("method", GRADIENTS)
 def test_micro_batches_change_no_gradient_method_also_on_small_shards(method, small):
     run = small(gradient=method, steps=2, task=UNEVEN, batch_size=16, model=Mlp((8,), norm="layer"))

@@ -152,7 +152,8 @@ def test_one_replica_an_actor(small):
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize(
     "strike",
-    [pytest.param(signal.SIGKILL, id="killed"), pytest.param(signal.SIGSTOP, id="frozen", marks=pytest.mark.thorough)],
+    [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=pytest.mark.thorough)],
+    ids=lambda number: number.name,
 )
 @pytest.mark.events
 def test_a_lost_actor_is_replaced_and_the_numbers_are_the_undisturbed_ones(small, tmp_path, strike):

@@ -33,6 +33,7 @@ def assert_same(one, other):
     assert other.history[-1]["bytes_sent"] == one.history[-1]["bytes_sent"]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("shared", [False, pytest.param(True, marks=ON_LINUX)], ids=["sent", "in memory"])
 @pytest.mark.parametrize("name", NAMES)
 def test_workers_and_batches_agree(small, name, shared):

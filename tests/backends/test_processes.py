@@ -25,6 +25,7 @@ from dsgd.training.recipe.learning_rates import Cosine
 from dsgd.training.recipe.optimizers import AdamW, Lamb
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.fleets import CPU, SCHEDULES, Keeping, Seen, close, combined, compared, in_processes
+from tests.helpers.own_algorithms import Median, Weighed
 from tests.helpers.tiers import combinations, crossed
 from tests.helpers.waiting import DEADLINE
 from topologies import Static, Topology
@@ -63,6 +64,8 @@ MORE = {
     "quarantine": {"not_finite": "quarantine"},
     "full batches": {"batch_size": "full"},
     "own starts": {"starts": "own", "twins": (Plain(),)},
+    "neighbours": {"algorithm": Median(), "topology": Static(Topology("star", 5))},
+    "a scalar": {"algorithm": Weighed()},
     "one replica each": {"topology": Static(Topology("ring", 3))},
 }
 

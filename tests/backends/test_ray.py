@@ -47,6 +47,7 @@ from tests.helpers.fleets import (
 )
 from tests.helpers.hosts import PATIENT
 from tests.helpers.interrupted import rows_in
+from tests.helpers.own_algorithms import Median, Weighed
 from tests.helpers.tiers import in_turn
 from tests.helpers.waiting import DEADLINE, alive, until
 from tests.models.test_any_module import MODULES
@@ -120,7 +121,7 @@ class TestNumbers:
     def test_in_actors_the_numbers_are_the_local_ones(self, four_actors, small, algorithm, schedule, gradient, count):
         compared(four_actors, combined(small, algorithm, schedule, gradient), count)
 
-    @pytest.mark.parametrize("name", [*MODULES, *NAMES])
+    @pytest.mark.parametrize("name", [*MODULES, *NAMES, Median(), Weighed()], ids=str)
     def test_modules_and_algorithms_have_the_bits_of_processes(self, four_actors, two_processes, small, name):
         run = small(model=MODULES[name], steps=6) if name in MODULES else run_of(small, name, local_steps=2)
         on_ray, here = (in_processes(fleet, run, 2) for fleet in (four_actors, two_processes))

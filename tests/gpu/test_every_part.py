@@ -13,6 +13,7 @@ from dsgd.metrics import Drift
 from dsgd.models import Cosine, Mlp
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.settings.registry import KINDS
+from tests.helpers.own_algorithms import Median, Weighed
 from tests.helpers.rows import near
 from tests.models.test_any_module import MODULES
 
@@ -56,6 +57,8 @@ CASES |= {
     "micro-batches": BATCH_NORM | {"micro_batch_size": 2, "clip_norm": 0.1},
     "another loss": {"model": "cnn", "gradient": "csam"},
     "unequal batches": {"task": {"name": "digits", "train_size": 62, "partition": "shards"}, "batch_size": "full"},
+    "neighbours": {"algorithm": Median(), "graph": "star"},
+    "a scalar": {"algorithm": Weighed()},
     "quarantine": {"not_finite": "quarantine"},
 }
 DRIFT = {

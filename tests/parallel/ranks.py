@@ -22,6 +22,7 @@ from dsgd.gradients import Sam
 from dsgd.parallel import Gossip
 from dsgd.training import Cosine, Sgd
 from tests.helpers.doomed import with_timeout
+from tests.helpers.own_algorithms import Median, Weighed
 from tests.helpers.waiting import DEADLINE, until
 
 STEPS = 12
@@ -43,6 +44,10 @@ CASES = {
     "directed": {"topology": {"graph": "exponential"}, "gossip": {"name": "repeated", "times": 2}},
     "adaptive": {"gossip": "adaptive"},
     "until": {"gossip": {"name": "until", "trace_xi": 1e-4}},
+    "neighbours": {"algorithm": Median(), "topology": {"graph": "star"}, "local_steps": 2},
+    "neighbours, directed": {"algorithm": Median(), "topology": {"schedule": "one_peer_exponential"}},
+    "a scalar": {"algorithm": Weighed()},
+    "all-reduce": {"algorithm": "diloco", "local_steps": 3, "topology": {"graph": "complete"}},
     "local statistics": {"running_statistics": "local"},
     "SAM": {"gradient": Sam(), "optimizer": Sgd(0.9, weight_decay=0.01)},
     "AdamW": {"algorithm": "diloco", "local_steps": 4, "optimizer": "adamw"},
@@ -97,7 +102,7 @@ def trained(case, folder):
             nn.functional.cross_entropy(model(x), y).backward()
             optimizer.step()
         scheduler.step()
-    found = deepcopy(model.state_dict()), gossip.consensus_distance(), gossip.average().state_dict()
+    found = deepcopy(model.state_dict()), gossip.consensus_distance(), gossip.average().state_dict(), gossip.bytes_sent
     gossip.close()
     return found
 

@@ -3,6 +3,7 @@
 import re
 import sys
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -45,7 +46,7 @@ def found(tmp_path_factory):
 @pytest.mark.parametrize("case", sorted(CASES))
 def test_the_loop_ends_where_the_simulator_ends(case, found):
     result = dsgd.train(run := simulated(case))
-    for rank, (own, distance, mean) in enumerate(found[case]):
+    for rank, (own, distance, mean, _) in enumerate(found[case]):
         torch.testing.assert_close(mean, result.model().state_dict(), rtol=0, atol=1e-12)
         if run.algorithm == "combine_then_adapt":  # the model is where the next gradient is taken
             weights = torch.from_numpy(run.schedule(STEPS).toarray()[rank])
@@ -54,6 +55,19 @@ def test_the_loop_ends_where_the_simulator_ends(case, found):
         else:
             torch.testing.assert_close(own, result.model(replica=rank).state_dict(), rtol=0, atol=1e-12)
             assert distance == pytest.approx(result.history[-1]["consensus_distance"], abs=1e-10)
+
+
+@pytest.mark.parametrize(
+    "case", ["local statistics", "adapt_then_combine", "relay_sgd", "neighbours", "a scalar", "all-reduce"]
+)
+def test_the_loop_counts_the_simulators_bytes(case, found):
+    # The simulator also mixes the counter of batches, one number a message, beside the 12 running statistics.
+    run = simulated(case)
+    mixed, local = (
+        dsgd.train(replace(run, running_statistics=one)).history[-1]["bytes_sent"]
+        for one in (run.running_statistics, "local")
+    )
+    assert [sent for *_, sent in found[case]] == [local + (mixed - local) * 12 // 13] * 4
 
 
 def test_a_gradient_that_overflowed_on_one_rank_counts_as_zero(found):

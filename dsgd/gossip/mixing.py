@@ -164,12 +164,15 @@ def block_diagonal(ws: Sequence[Neighbours]) -> Neighbours:
 
 def _selecting(w: Neighbours, like: Tensor) -> Mix:
     """Copy rows instead of multiplying: no number is rounded, and zero times an infinite row spoils no other."""
-    rows, sources = to_device(np.diff(w.starts).nonzero()[0], like.device), to_device(w.sources, like.device)
+    hears, picked = np.diff(w.starts) > 0, np.zeros(w.rows, dtype=np.int64)
+    picked[hears] = w.sources
+    sources = to_device(picked, like.device)
+    empty = None if hears.all() else to_device((~hears).nonzero()[0], like.device)
 
     def mix(matrix: Tensor, plus: Scaled | None) -> Tensor:
         out = matrix.index_select(0, sources)
-        if len(sources) < w.rows:
-            out = matrix.new_zeros(w.rows, matrix.shape[1]).index_copy_(0, rows, out)
+        if empty is not None:
+            out.index_fill_(0, empty, 0)
         return out if plus is None else out.add_(plus.params.matrix, alpha=plus.factor)
 
     return mix

@@ -50,7 +50,7 @@ simulated-gpu: $(VENV)/installed-dev
 fuzz: $(VENV)/installed-dev
 	DSGD_FUZZ=$${DSGD_FUZZ:-10000} OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "slow or not slow" tests/fuzz tests/test_security_rules.py
 
-# torchrun; Ray clusters on this machine, and over hosts that are network namespaces (needs root); five actors killed at random, in
+# torchrun; Ray clusters on this machine, and over hosts that are network namespaces (needs root); actors killed at random, in
 # a process of their own: Ray keeps a process's first token.
 cluster: $(VENV)/installed-dev
 	$(BIN)/python -m pytest -m "cluster and not thorough"

@@ -5,12 +5,14 @@ import re
 import signal
 import sys
 from collections import Counter
+from unittest.mock import patch
 
 import pytest
 import torch
 from hypothesis import HealthCheck, settings
 
 from dsgd import cli
+from dsgd.cli.train import cost_estimate
 from dsgd.data import Digits
 from dsgd.metrics import Consensus
 from dsgd.models import Mlp
@@ -18,6 +20,7 @@ from dsgd.training.provenance import own_modules, plugins
 from dsgd.training.run import PARTS, Run
 from dsgd.training.settings.registry import KINDS
 from dsgd.training.task import Task
+from tests.helpers.waiting import DEADLINE
 from topologies import Static, Topology
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # as a shell sets it behind `&`, and commands would inherit it
@@ -73,6 +76,16 @@ def _one_start():
     torch.default_generator.manual_seed(0)
     if torch.cuda.is_available():
         torch.manual_seed(0)
+
+
+@pytest.fixture(autouse=True)
+def _patient_dry_runs(request):
+    """An alarm could leave torch in any mode for later tests. The fuzz tests need these limits, and guard them."""
+    if request.path.parent.name == "fuzz":
+        yield
+        return
+    with patch.multiple(cost_estimate, SECONDS_FOR_FIRST=DEADLINE, SECONDS_FOR_METRICS=DEADLINE):
+        yield
 
 
 @pytest.fixture

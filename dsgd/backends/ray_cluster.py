@@ -172,7 +172,7 @@ def check_lock(address: str, insecure: bool) -> bool:
             `insecure`.
     """
     host, port = _parted(address)
-    answer = probe(host, port)
+    answer = probe(host, port, patience=60)  # a busy head must not pass for another program
     match answer:
         case "nothing":
             raise BackendError(

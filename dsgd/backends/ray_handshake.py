@@ -21,8 +21,11 @@ END_STREAM, ACK, END_HEADERS = 1, 1, 4
 STATUS = b"grpc-status"
 
 
-def probe(host: str, port: int, seconds: float = 3.0) -> Answer:
-    """Return what answers at the address: nothing, something other than Ray, an open cluster, or one with a token."""
+def probe(host: str, port: int, seconds: float = 3.0, patience: float = 0.0) -> Answer:
+    """Return what answers at the address: nothing, something other than Ray, an open cluster, or one with a token.
+
+    It waits `seconds` for the connection, and then as long for the answer, or `patience` if that is longer.
+    """
     try:
         connection = socket.create_connection((host, port), seconds)
     except OSError:
@@ -30,7 +33,7 @@ def probe(host: str, port: int, seconds: float = 3.0) -> Answer:
     with connection:
         try:
             connection.sendall(PREFACE + _frame(SETTINGS, 0, 0, b"") + _question(f"{host}:{port}"))
-            for kind, flags, payload in _frames(connection, time.monotonic() + seconds):
+            for kind, flags, payload in _frames(connection, time.monotonic() + max(seconds, patience)):
                 if kind == SETTINGS and not flags & ACK:
                     connection.sendall(_frame(SETTINGS, ACK, 0, b""))
                 if kind == HEADERS and flags & END_STREAM:

@@ -151,11 +151,7 @@ def test_one_replica_an_actor(small):
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("cluster")
-@pytest.mark.parametrize(
-    "strike",
-    [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=pytest.mark.thorough)],
-    ids=lambda number: number.name,
-)
+@pytest.mark.parametrize("strike", [signal.SIGKILL, signal.SIGSTOP], ids=lambda number: number.name)
 @pytest.mark.events
 def test_a_lost_actor_is_replaced_and_the_numbers_are_the_undisturbed_ones(small, tmp_path, strike):
     """And none of its processes is left over, frozen or not."""

@@ -192,3 +192,11 @@ def test_stationary_graph_is_shared_out_by_few_edges():
 
     ring = Static(Topology("ring", 12))
     assert crossings(ring, blocks(ring, 3)) == 6
+
+
+def test_a_head_that_is_gone_is_told_with_the_way_on(monkeypatch):
+    monkeypatch.setattr(ray_cluster, "head_answers", lambda: True)
+    ray_cluster.check_head()
+    monkeypatch.setattr(ray_cluster, "head_answers", lambda: False)
+    with pytest.raises(BackendError, match=r"head .* does not answer .* dsgd resume"):
+        ray_cluster.check_head()

@@ -38,10 +38,13 @@ with contextlib.suppress(OSError):
     assert tried.unroutable > 0
 
 
-def test_a_run_in_ray_actors_asks_nobody_outside(home):
+def test_a_run_in_ray_actors_asks_nobody_outside_and_its_cluster_ends(home):
     words = ("run", "task=digits", "steps=5", "topology.n=4", "backend=ray", "backend.actors=2", "--json")
     patient = f"backend.timeout={DEADLINE}", f"backend.wait={DEADLINE}"
-    tried = offline(BIN / "dsgd", *words, *patient, env={"HOME": str(home), **PATIENT}, cwd=home)
+    # The namespace would end what is left unseen. The brackets keep the pattern from finding itself.
+    then_gone = '"$@" && while grep -qasE "[g]cs_server|[r]aylet" /proc/[0-9]*/cmdline; do sleep 0.1; done'
+    command = "sh", "-c", then_gone, "sh", BIN / "dsgd", *words, *patient
+    tried = offline(*command, env={"HOME": str(home), **PATIENT}, cwd=home)
     assert tried.ended.returncode == 0, tried.ended.stderr
     assert '"status": "ok"' in tried.ended.stdout
     assert json.loads(tried.ended.stdout)["bytes_crossed"] > 0

@@ -2,6 +2,7 @@
 
 import json
 from importlib import import_module
+from itertools import cycle
 
 import pytest
 import torch
@@ -21,6 +22,13 @@ def tiny(suite, monkeypatch):
     """One workload of a moment's length."""
     speed, workloads, memory = (import_module(f"dsgd_benchmarks.{name}") for name in ("speed", "workloads", "memory"))
     monkeypatch.setattr(memory, "PROCESSES", 2)
+    fresh, peaks = memory._fresh, cycle([3, 5])
+
+    def with_a_known_peak(workload):
+        found = fresh(workload)
+        return found | {"peak_bytes": next(peaks) * found["ensemble_bytes"]}
+
+    monkeypatch.setattr(memory, "_fresh", with_a_known_peak)
     monkeypatch.setattr(speed, "WARM_UP", 1)
     monkeypatch.setattr(speed, "LEAST", 2)
     tiny = workloads.Workload(n=4, batch_size=2)
@@ -36,7 +44,7 @@ def test_a_command_gives_the_figures_and_writes_them(tiny, tmp_path, capsys):
     assert row["over_floor"] == pytest.approx(row["seconds"]["ours"] / row["floor"])
     assert row["floor"] == pytest.approx(row["seconds"]["kernels"] + 1.5 * row["seconds"]["copy"])
     assert set(row["times_faster_than"]) == {"paper's loop", "sparse loop"}
-    assert 0 < row["peak_over_ensemble"] <= row["worst_peak_over_ensemble"]
+    assert (row["peak_over_ensemble"], row["worst_peak_over_ensemble"]) == (4, 5)
     assert "x floor" in err
     assert {path.name for path in (tmp_path / "figures").iterdir()} == {"speed.json", "speed.md"}
 

@@ -54,8 +54,8 @@ class TooLong(BaseException):
     """No Exception, so that nobody on the way takes it for one of theirs."""
 
 
-def answered(words):
-    """What `dsgd WORDS` answers."""
+def answered(words, seconds=MOST_SECONDS):
+    """What `dsgd WORDS` answers within so much processor time."""
     out, err = io.StringIO(), io.StringIO()
     status, raised = -1, ""
     with (
@@ -65,7 +65,7 @@ def answered(words):
     ):
         warnings.simplefilter("always")
         try:
-            with _at_most(MOST_SECONDS), _alarms_by_work(), _overheard() as unexpected:
+            with _at_most(seconds), _alarms_by_work(), _overheard() as unexpected:
                 status = cli.main(list(words))
             raised = "".join(map(_origin, unexpected))
         except (Exception, TooLong, SystemExit) as error:

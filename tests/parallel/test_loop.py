@@ -11,6 +11,7 @@ import torch
 
 import dsgd
 from tests.helpers.documented import NEWCOMER
+from tests.helpers.hosts import PATIENT
 from tests.helpers.offline import ROOT, offline, why_not
 from tests.parallel.ranks import CASES, STEPS, simulated
 
@@ -23,7 +24,7 @@ EXAMPLES = ROOT / "docs" / "examples"
 
 def started(*command):
     with tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp", ignore_cleanup_errors=True) as home:
-        env = {"HOME": home, "GLOO_SOCKET_IFNAME": "lo", "OMP_NUM_THREADS": "1"}
+        env = {"HOME": home, "GLOO_SOCKET_IFNAME": "lo", "OMP_NUM_THREADS": "1", **PATIENT}
         tried = offline(*command, env=env, cwd=home)
     assert tried.ended.returncode == 0, tried.ended.stderr
     return tried

@@ -60,7 +60,7 @@ def test_a_loop_under_torchrun_prints_what_it_printed(program, tmp_path):
         "OMP_NUM_THREADS": "1",
         "PYTHONPATH": str(HERE.parents[1]),
     }
-    ended = offline(*torchrun, "--master-port", "29511", program, seconds=600, env=env, cwd=tmp_path).ended
+    ended = offline(*torchrun, "--master-port", "29511", program, env=env, cwd=tmp_path).ended
     assert ended.returncode == 0, ended.stderr
     check_printed(program, ended.stdout)
 

@@ -149,7 +149,7 @@ def test_a_locked_cluster_wants_a_token(home):
 
 
 def test_an_open_cluster_is_taken_on_the_loopback_and_elsewhere_only_if_that_is_accepted(home, monkeypatch):
-    monkeypatch.setattr(ray_cluster, "probe", lambda host, port: "open")
+    monkeypatch.setattr(ray_cluster, "probe", lambda host, port, patience: "open")
     check_lock("127.0.0.1:6379", insecure=False)
     check_lock("10.1.2.3:6379", insecure=True)
     with pytest.raises(BackendError, match=r"lets in anybody who reaches it.*--insecure-cluster"):

@@ -118,6 +118,7 @@ def tree(pid):
     return []
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not Path("/proc/self/net/tcp").exists(), reason="only Linux says here who listens where")
 def test_processes_listen_on_the_loopback_alone(small):
     """They are looked at after each report, until they have taken steps."""

@@ -33,7 +33,7 @@ from topologies import Static, Topology
 COMBINATIONS = list(itertools.product(ANYWHERE, SCHEDULES, GRADIENTS))
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(10)
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize(("algorithm", "schedule", "gradient"), random.Random(4).sample(COMBINATIONS, 12))
 def test_in_processes_the_numbers_are_the_local_ones(fleet, small, algorithm, schedule, gradient, count):
@@ -70,7 +70,7 @@ MORE = {
 }
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(10)
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("name", MORE)
 def test_whatever_a_run_is_made_of_the_numbers_are_the_local_ones(fleet, small, name, count):

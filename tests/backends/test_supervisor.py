@@ -72,6 +72,7 @@ def test_a_place_frozen_with_a_message_half_read_is_noticed_in_time():
         child.end()
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_places_do_not_hear_the_signals_of_their_owners_group(fleet):
     assert os.getpgid(fleet.kept[0].ask("hello")(DEADLINE).pid) != os.getpgid(0)

@@ -74,6 +74,7 @@ def test_many_runs_are_a_line_each(dsgd_command, runs):
     assert out.splitlines()[0].split()[:2] == ["setting", "run"]
 
 
+@pytest.mark.slow
 def test_the_page_overlays_the_curves_and_csv_equals_the_numbers(dsgd_command, runs):
     status, out, _ = dsgd_command("compare", *"abc", "--out", "all.html", "--csv", "tables", "--svg", "figures")
     assert status == 0

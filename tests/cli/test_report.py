@@ -249,6 +249,7 @@ def test_a_study_s_folder_is_told_its_page(dsgd_command, tmp_path):
     assert (status, err.partition(";")[0]) == (2, "--csv: got the folder of a study, study")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_watching_ends_with_the_run_and_leaves_a_page_that_stays(dsgd_command, folder, monkeypatch):
     pages = []

@@ -1,5 +1,6 @@
 """Whatever is given, it is a run or a list of problems."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -61,6 +62,7 @@ PARTS = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(st.dictionaries(st.sampled_from(KEYS), PARTS, max_size=6))
 def test_anything_is_a_run_or_a_list_of_problems(config):

@@ -45,6 +45,7 @@ def test_examples_in_a_random_order_are_not_sorted(classes):
     assert not any(in_blocks(draw.integers(0, classes, 50)) for _ in range(2000))
 
 
+@pytest.mark.slow
 def test_of_dsgds_own_data_the_first_are_taken():
     """Their published numbers are of these."""
     made = [LongTail(Digits(test_size=530), 120, 0.02, split=0), EmergingClasses(Digits()), LabelNoise(Digits())]

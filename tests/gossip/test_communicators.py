@@ -37,7 +37,7 @@ def in_parts(run, blocks):
     return first.params, first.history
 
 
-@pytest.mark.sampled(23)
+@pytest.mark.sampled(46)
 @pytest.mark.parametrize(
     ("algorithm", "name", "blocks"),
     combinations(ANYWHERE, GRADIENTS, BLOCKS, kept=crossed(ANYWHERE, GRADIENTS, BLOCKS)),

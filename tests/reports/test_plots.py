@@ -49,6 +49,7 @@ def ids(svg):
     return set(re.findall(r'\sid="([^"]+)"', svg))
 
 
+@pytest.mark.slow
 def test_every_figure_is_inert_scalable_and_takes_the_page_s_ink(every_kind):
     for figure in every_kind.values():
         assert check_inert(figure.svg) == figure.svg

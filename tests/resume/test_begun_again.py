@@ -82,7 +82,7 @@ def test_every_schedule_is_here():
     assert ALL_SCHEDULES.keys() == SCHEDULES.keys()
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(14)
 @pytest.mark.parametrize("schedule", ALL_SCHEDULES)
 @pytest.mark.parametrize("algorithm", ANYWHERE)
 def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algorithm, schedule):
@@ -103,7 +103,7 @@ def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algor
     assert_goes_on(run, tmp_path / "run", sorted(chance.sample(range(1, run.steps), 2)))
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(10)
 @pytest.mark.parametrize("name", GRADIENTS)
 def test_every_method_begun_again_is_the_same_run(small, tmp_path, name):
     """With momentum, the method's memory and running statistics; stopped within LookSAM's period."""
@@ -119,6 +119,7 @@ def test_every_method_begun_again_is_the_same_run(small, tmp_path, name):
     assert_goes_on(run, tmp_path / "run", [5, 13])
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", GOSSIPS)
 def test_every_gossip_begun_again_is_the_same_run(small, tmp_path, name):
     run = small(

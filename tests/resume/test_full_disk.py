@@ -48,6 +48,7 @@ def test_a_run_whose_result_finds_no_room_says_so_early_and_resumes(dsgd_command
     assert_same_run(Path("here"), Path("whole"))
 
 
+@pytest.mark.slow
 def test_a_run_whose_measurements_find_no_room_resumes(dsgd_command):
     often = [*SMALL, "snapshot_every=0", "measure_every=1"]
     assert dsgd_command("run", *often, "--out", "whole")[0] == 0

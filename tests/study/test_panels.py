@@ -84,6 +84,7 @@ def test_latex_aligns_and_escapes(found):
     assert escaped(r"50 % of a_b\c") == r"50 \% of a\_b\textbackslash{}c"
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("ending", ["pdf", "svg", "png"])
 def test_a_figure_has_its_printed_size_and_is_the_same_again(found, tmp_path, ending):

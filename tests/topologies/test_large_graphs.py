@@ -78,6 +78,7 @@ def test_gap_in_closed_form(graph, n, gap):
     assert spectral_gap(Topology(graph, n).matrix()) == pytest.approx(gap, rel=1e-6)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "graph",
     [

@@ -50,7 +50,7 @@ def assert_equal_worlds(one, other):
         assert torch.equal(tensor, tensors(other)[place]), place
 
 
-@pytest.mark.sampled(13)
+@pytest.mark.sampled(26)
 @pytest.mark.parametrize("gradient", GRADIENTS)
 @pytest.mark.parametrize("optimizer", ALL_OPTIMIZERS)
 def test_a_world_comes_back_bit_by_bit(small, tmp_path, gradient, optimizer):

@@ -94,6 +94,7 @@ def test_two_files_of_one_name_are_refused(sign, tmp_path):
         plugins.load(other)
 
 
+@pytest.mark.slow
 def test_another_process_knows_the_classes_though_the_file_is_gone(sign, tmp_path):
     made = plugins.load(sign).Sign(0.25)
     (tmp_path / "sent").write_bytes(pickle.dumps((plugins.carried(), made)))

@@ -43,16 +43,29 @@ def _parts(value: Any, seen: dict[int, Any]) -> Iterator[str | bytes]:
     yield type(value).__name__
     if isinstance(value, ModuleType) or "Uninitialized" in type(value).__name__:
         yield getattr(value, "__name__", "")
-    elif hasattr(value, "untyped_storage"):
-        value = value.detach().cpu().contiguous().flatten()
-        yield f"{value.dtype} {len(value)}"
-        yield value.view(sys.modules["torch"].uint8).numpy().tobytes() if len(value) else b""
+    elif "torch" in sys.modules and isinstance(value, sys.modules["torch"].Tensor):
+        yield from _of_tensor(value)
     elif isinstance(value, np.ndarray):
         yield f"{value.dtype} {value.shape}"
         yield value.tobytes()
     else:
         for part in _inside(value):
             yield from _parts(part, seen)
+
+
+def _of_tensor(tensor: Any) -> Iterator[str | bytes]:
+    """Yield a tensor's type and entries; a sparse one by indices and values, one without data by its shape."""
+    torch = sys.modules["torch"]
+    if tensor.is_meta:
+        yield f"{tensor.dtype} {tensor.shape}"
+    elif tensor.layout != torch.strided:
+        entries = tensor.detach().to_sparse_coo().coalesce()
+        yield f"{tensor.layout} {tensor.shape}"
+        yield from (*_of_tensor(entries.indices()), *_of_tensor(entries.values()))
+    else:
+        flat = tensor.detach().cpu().resolve_conj().resolve_neg().contiguous().flatten()
+        yield f"{flat.dtype} {len(flat)}"
+        yield flat.view(torch.uint8).numpy().tobytes() if len(flat) else b""
 
 
 def _inside(value: Any) -> Iterator[Any]:

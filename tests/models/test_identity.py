@@ -94,3 +94,23 @@ def test_lazy_layers_and_buffers_have_a_digest():
     module[2].running_mean += 1
     assert digest(module) != before
     assert torch.equal(module[2].running_mean, torch.ones(3))
+
+
+def test_the_classes_of_tensors_are_no_tensors():
+    def using(kind):
+        return lambda x: isinstance(x, kind)
+
+    assert digest(using(torch.Tensor)) != digest(using(nn.Parameter))
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        lambda k: (k * torch.eye(3)).to_sparse(),
+        lambda k: torch.tensor([k * 1j, 1]).conj(),
+        lambda k: torch.empty(k, device="meta"),
+    ],
+    ids=["sparse", "conjugate", "meta"],
+)
+def test_tensors_of_other_forms_have_a_digest(form):
+    assert digest(form(1)) == digest(form(1)) != digest(form(2))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import re
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import fmean
 from typing import TYPE_CHECKING, ClassVar, Literal
 
@@ -147,6 +147,15 @@ class Drift:
         for session in self.stream(snapshot).sessions(_examples(snapshot.test), snapshot.seed):
             found.append(_marks(learners, session, snapshot))
         return {f"{self.label}_{name}": value for name, value in _summary(found).items()}
+
+    def try_out(self, snapshot: Snapshot) -> Values:
+        """Learn a new class and adapt to one batch. Two examples make no stream, so their labels are invented."""
+        x, y = snapshot.train.x[[0, -1]], snapshot.train.y
+        train, test = Split(x, y.new_tensor([0, 1])), Split(x[[0, 1, 1]], y.new_tensor([0, 1, 2]))
+        learners = self.learners(replace(snapshot, train=train, test=test))
+        learners.learn(x, y.new_tensor([2, 2]))
+        learners.adapt(x[[0, 1] * self.replicas])
+        return {}
 
     def stream(self, snapshot: Snapshot) -> Stream:
         """Return the stream, which depends on the run's seed and not on the method."""

@@ -161,6 +161,15 @@ class Equivalence:
             found |= beside_isotropic(instrument, self.isotropic)
         return _flat("own_shards" if self.own_shards else "equivalence", found)
 
+    def try_out(self, snapshot: Snapshot) -> Values:
+        """Take each kind of derivative once: gradients, a product with the Hessian, and the losses of several rows."""
+        instrument = self.instrument(snapshot)
+        if self.own_shards:
+            instrument.g_d(1.0)
+        instrument.grads(instrument.rows)
+        instrument.loss_gap(1.0)
+        return {}
+
     def instrument(self, snapshot: Snapshot) -> Probe:
         """Return the snapshot's replicas and their loss on the chosen examples, in float64."""
         rows = snapshot.params.matrix.double()

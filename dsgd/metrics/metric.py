@@ -175,6 +175,8 @@ class MetricTraits:
         reads_gauges: The metric needs `Snapshot.gauges`.
         reads_scales: The metric needs `Snapshot.scales`.
         reads_rule: The metric needs `Snapshot.rule`.
+        try_out: A method `(snapshot)` that does the metric's kind of work once, on two replicas and two examples,
+            before the first step. It returns columns, or `{}`. If it raises, the run does not start.
     """
 
     check: Callable[[DataSet, nn.Module], None] | None = None
@@ -182,6 +184,7 @@ class MetricTraits:
     reads_gauges: bool = False
     reads_scales: bool = False
     reads_rule: bool = False
+    try_out: Callable[[Snapshot], Values] | None = None
 
 
 def check_every(every: int | None) -> None:

@@ -7,13 +7,13 @@ of the round. At its end, delta = s - W w is what the round changed, averaged wi
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from dsgd.algorithms.algorithm import Facts, Step
 from dsgd.algorithms.tracking import zeros
 from dsgd.algorithms.traits import BuiltIn
 from dsgd.ensemble.params import Params, Scaled
-from dsgd.ensemble.state import Memory, State
+from dsgd.ensemble.state import Memory, State, When
 from dsgd.errors import bad_value, check_below_one
 
 
@@ -91,7 +91,7 @@ class Slowmo(_OuterStep):
     """s - outer_lr lr m, m = momentum m + delta / lr: momentum over rounds, in units of the learning rate.
 
     Wang et al. 2019, arXiv 1910.00643, algorithm 1, whose workers average with all others at the end of a round: take
-    the complete graph.
+    the complete graph. The paper has one rate for a whole round. Where it changes within a round, lr is its mean.
     """
 
     outer_lr: float = 1.0
@@ -99,9 +99,31 @@ class Slowmo(_OuterStep):
 
     facts = Facts("Wang et al. 2019, arXiv 1910.00643", "any W; complete in the paper", memory=2)
     all_reduces = True
+    plain_between = False  # it notes the rate of each step
+
+    def advance(self, state: State, step: Step) -> State:
+        at, memory = step.at, dict(state.memory["algorithm"])
+        if not step.gossips:
+            return super().advance(state.remember("algorithm", self.note_step(memory, at)), step)
+        noted = memory.pop("rates", None)
+        count, mean = (0, at.lr) if noted is None else noted[0].tolist()
+        if at.lr_max == at.lr_last > 0 and count < step.every - 1:  # the steps that were not noted had the top rate
+            count, mean = step.every - 1, at.lr_max + (mean - at.lr_max) * count / (step.every - 1)
+        lr = mean + (at.lr - mean) / (count + 1)
+        return super().advance(state.remember("algorithm", memory), replace(step, at=replace(at, lr=lr)))
+
+    def note_step(self, memory: Memory, at: When) -> Memory:
+        """Return the memory with this step in `rates` (rows, 2): the round's number of noted rates, and their mean."""
+        if at.lr == at.lr_max == at.lr_last:  # with a constant rate the memory holds vectors alone, as `linear` needs
+            return memory
+        slow = memory["slow"]
+        noted = memory["rates"].clone() if "rates" in memory else slow.new_zeros(slow.shape[0], 2).double()
+        noted[:, 0] += 1
+        noted[:, 1] += (at.lr - noted[:, 1]) / noted[:, 0]  # of equal rates this mean is exact
+        return {**memory, "rates": noted}
 
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:
-        if step.at.lr == 0:  # the last step of some schedules: average only
+        if step.at.lr == 0:  # the last round of some schedules: average only
             return slow - delta, m
         m = m * self.momentum + Scaled(delta, 1 / step.at.lr)
         return slow + Scaled(m, -self.outer_lr * step.at.lr), m

@@ -15,7 +15,7 @@ from dsgd.data.assembly import assembled
 from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.labels import Array, Kind, check_kind
 from dsgd.data.partition import Indices
-from dsgd.data.reading import as_images
+from dsgd.data.reading import as_images, check_ids
 from dsgd.errors import InputError, KnobError, bad_value
 from topologies.formats.files import version
 
@@ -113,6 +113,8 @@ def _load(spec: Arrays, versions: object) -> DataSet:
             raise KnobError(f"{prefix}y", f"got {len(labels)} labels; expected {len(inputs)}, as there are inputs")
         if not inputs.flags.c_contiguous:
             raise KnobError(f"{prefix}x", "got an array in Fortran's order; expected C's: save np.ascontiguousarray(x)")
+        if tokens:
+            check_ids(inputs, f"{prefix}x")
         path, one = Path(str(inputs.filename)), inputs.shape[1:] or (1,)
         rows = FileRows(path, inputs.offset, inputs.dtype, one, np.arange(len(inputs)), tokens)
         parts.append(Examples(cast("Inputs", rows), np.array(labels[:, 0] if labels.shape[1:] == (1,) else labels)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -16,13 +17,12 @@ from dsgd.data.assembly import assembled
 from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.items import Several, pairs
 from dsgd.data.labels import Array, Kind, check_kind, kind_of, stacked
-from dsgd.data.reading import class_names, read_class, read_input
+from dsgd.data.reading import EXACT, RENUMBER, check_ids, class_names, read_class, read_input
 from dsgd.ensemble.kernels.arguments import Argument
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
 
-EXACT = 2**24  # float32 holds all whole numbers up to here
 BYTES_BESIDE = 1024  # of Python's objects for an example that is being read
 
 
@@ -135,6 +135,7 @@ def from_hugging_face(
     columns = [x] if isinstance(x, str) else list(x)
     read = partial(read_input, columns=columns), partial(read_class, names=names, column=y)
     parts = [_read(tables.rows(found[name], x, y, name), f"{name}, row", *read) for name in (train, test)]
+    _warn_of_ids(parts)
     data = assembled(parts[0].examples, parts[1].examples, "classes", classes, names=names)
     return Own(str(dataset) if isinstance(dataset, str | Path) else type(dataset).__name__, data.sha256, data)
 
@@ -158,8 +159,24 @@ def _of_torch(of: str, parts: Sequence[_Read], classes: int | None, labels: Kind
         tokens = first.kind == "long" and kind_of(train.examples.y, labels) == "positions"
     elif tokens and not several and (train.examples.x % 1).any():
         raise bad_value("tokens", tokens, "inputs that are whole numbers with it, of another type than uint8")
+    if tokens and not several:
+        check_ids(train.examples.x, "train")
+        check_ids(test.examples.x, "test")
+    elif not several:
+        _warn_of_ids(parts)
     data = assembled(train.examples, test.examples, labels, classes, tokens=tokens and not several, arguments=several)
     return Own(of, data.sha256, data)
+
+
+def _warn_of_ids(parts: Sequence[_Read]) -> None:
+    """Warn of whole numbers that float32 has rounded: a model may make ids of them again."""
+    whole = [part.examples.x for part in parts if part.arguments[0].kind == "long"]
+    if any(max(x.max(), -x.min()) >= EXACT for x in whole):
+        warnings.warn(
+            f"got inputs with whole numbers from {EXACT} on, which float32 rounds, so that neighbours fall together; "
+            "number ids from 0 on, and give other inputs as floats",
+            stacklevel=4,
+        )
 
 
 def _owned(sources: Sequence[Any], name: str, limit: int | None) -> _Read:
@@ -219,7 +236,10 @@ def _row(x: Any, input_of: Callable[[Any], Inputs]) -> tuple[Inputs, tuple[Argum
         given = np.asarray(value)
         arguments.append(Argument(name, parts[-1].shape if given.ndim else (), _kind(given)))
         if arguments[-1].kind == "long" and np.abs(given).max() > EXACT:
-            raise InputError(f"input {name or len(parts) - 1}: got {given.max()}; expected whole numbers up to {EXACT}")
+            wanted = f"whole numbers up to {EXACT}, which float32 holds: {RENUMBER}"
+            raise InputError(
+                f"input {name or len(parts) - 1}: got {given.flat[np.abs(given).argmax()]}; expected {wanted}"
+            )
     return np.concatenate([part.ravel() for part in parts]), tuple(arguments)
 
 

@@ -13,6 +13,8 @@ from dsgd.data.examples import Inputs
 from dsgd.errors import InputError
 
 MOST_CLASSES = 2**20
+EXACT = 2**24  # float32 holds all whole numbers up to here
+RENUMBER = "number the ids from 0 on, or hash them first"
 # missing values, as tables and their readers write them
 MISSING = {"", "?", "na", "n/a", "nan", "nat", "none", "null", "<na>"}
 LARGEST = float(np.finfo(np.float32).max)
@@ -41,6 +43,14 @@ def read_input(given: Any, columns: Sequence[str] = ()) -> Inputs:
             _numbers(given, x.ndim, columns)
         raise InputError("got an input with numbers that are not finite; expected finite ones")
     return np.ascontiguousarray(x if x.ndim else x[None])
+
+
+def check_ids(x: npt.NDArray[Any], name: str) -> None:
+    """Raise InputError, with `name`, if tokens x are so large that some fall together in float32."""
+    # They may be rounded already, and EXACT + 1 becomes EXACT.
+    if (largest := max(float(x.max()), -float(x.min()))) >= EXACT:
+        wanted = f"whole numbers up to {EXACT - 1}, which float32 holds: {RENUMBER}"
+        raise InputError(f"{name}: got a token of about {largest:.0f}; expected {wanted}")
 
 
 def as_images(x: Inputs) -> Inputs:

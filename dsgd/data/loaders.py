@@ -1,0 +1,121 @@
+"""Take the examples out of a DataLoader. Its order, batch size and `drop_last` do not matter: dsgd draws batches."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterable, Iterator, Mapping
+from copy import copy
+from itertools import islice
+from typing import Any
+
+from dsgd.ensemble.kernels.draws import drawing
+from dsgd.errors import InputError
+
+
+def is_loader(source: Any) -> bool:
+    """True for a DataLoader, or what stands for one."""
+    return hasattr(source, "collate_fn") and hasattr(source, "dataset")
+
+
+def is_stream(source: Any) -> bool:
+    """True for an IterableDataset, of torch or of Hugging Face."""
+    return any(kind.__name__ == "IterableDataset" for kind in type(source).__mro__)
+
+
+def adds_nothing(loader: Any) -> bool:
+    """True if the loader only stacks the examples of its data set, and takes each equally often over the epochs."""
+    from torch.utils import data
+
+    whole = is_stream(loader.dataset) or _takes_all(loader.sampler, loader.dataset)
+    return whole and loader.batch_size is not None and loader.collate_fn is data.default_collate
+
+
+def _takes_all(order: Any, dataset: Any) -> bool:
+    from torch.utils import data
+
+    return type(order) in (data.SequentialSampler, data.RandomSampler) and len(order.data_source) == len(dataset)
+
+
+def one_pass(loader: Any, name: str, seed: int = 0) -> Iterator[Any]:
+    """Yield the examples of one epoch, the same for the same `seed`. Errors name the split, `name`."""
+    import torch
+
+    with drawing(seed, torch.device("cpu")):
+        for batch in _batches(loader, name):
+            try:
+                yield from [batch] if loader.batch_sampler is None else _unbatched(batch)
+            except (TypeError, ValueError):
+                wanted = "one that stacks examples into tensors, or the loader's dataset"
+                raise InputError(f"{name}: got a collator whose batches cannot be split; expected {wanted}") from None
+
+
+def _batches(loader: Any, name: str) -> Iterator[Any]:
+    """Yield the batches of one epoch, with the last one that `drop_last` would leave out."""
+    complete, count = _completed(loader), 0
+    try:
+        for batch in complete:
+            count += 1
+            yield batch
+    except Exception as error:
+        # If the loader itself has this batch too, the error is not about a short one.
+        if complete is loader or next(islice(loader, count, None), None) is not None:
+            raise
+        warnings.warn(
+            f"{name}: got a collator that fails on the short batch that drop_last leaves out ({error}), so its "
+            "examples are never used; let the collator take batches of any size",
+            stacklevel=2,
+        )
+
+
+def _completed(loader: Any) -> Any:
+    """Return the loader, or a copy of it that leaves out no examples by `drop_last` or a short epoch."""
+    from torch.utils import data
+
+    batches = loader.batch_sampler
+    if type(batches) is not data.BatchSampler or not isinstance(loader, data.DataLoader):
+        return loader
+    order: Any = batches.sampler
+    draws_some = type(order) is data.RandomSampler and (order.replacement or len(order) < len(order.data_source))
+    if draws_some and _takes_all(order, loader.dataset):
+        order = data.SequentialSampler(order.data_source)
+    if order is batches.sampler and not batches.drop_last:
+        return loader
+    # A DataLoader refuses to have these set. Persistent workers belong to the user's loader.
+    complete = object.__new__(type(loader))
+    changed = {"batch_sampler": data.BatchSampler(order, batches.batch_size, False), "drop_last": False}
+    vars(complete).update(vars(loader), **changed, persistent_workers=False, _iterator=None)
+    return complete
+
+
+def _unbatched(batch: Any) -> Iterable[Any]:
+    if isinstance(batch, Mapping):
+        return (dict(zip(batch, one, strict=True)) for one in zip(*map(_unbatched, batch.values()), strict=True))
+    nested = isinstance(batch, tuple | list) and not any(isinstance(one, str | int | float) for one in batch)
+    return zip(*map(_unbatched, batch), strict=True) if nested else batch
+
+
+def index_batches(loader: Any, later: bool = False) -> Iterator[Any]:
+    """Yield what the loader asks its data set for in an epoch, batch by batch; with `later`, in another epoch."""
+    from torch.utils import data
+
+    batches = _completed(loader).batch_sampler
+    if not later:
+        return iter(loader.sampler if batches is None else batches)
+    if type(batches) is data.BatchSampler:
+        return iter(data.BatchSampler(_next_epoch(batches.sampler), batches.batch_size, batches.drop_last))
+    return iter(_next_epoch(loader.sampler if batches is None else batches))
+
+
+def _next_epoch(sampler: Any) -> Any:
+    """Return the sampler as a training loop has it in the next epoch: a DistributedSampler must be told."""
+    if not hasattr(sampler, "set_epoch"):
+        return sampler
+    later = copy(sampler)
+    later.set_epoch(vars(sampler).get("epoch", 0) + 1)
+    return later
+
+
+def collated(loader: Any, indices: Any) -> Any:
+    """Return the batch that the loader makes of one item of `index_batches`."""
+    dataset = loader.dataset
+    return loader.collate_fn(dataset[indices] if loader.batch_sampler is None else [dataset[i] for i in indices])

@@ -62,10 +62,12 @@ class Accuracy:
         return values | _gaps(values, judged.twins)
 
 
-def evaluate(network: Network, params: Params, split: Split, peers: Peers = ALONE) -> tuple[Tensor, Tensor | None]:
+def evaluate(
+    network: Network, params: Params, split: Split, peers: Peers = ALONE, weights: Tensor | None = None
+) -> tuple[Tensor, Tensor | None]:
     """Return mean loss and accuracy of each row of `params`, both (rows,). The accuracy is None without labels.
 
-    `peers` have the same `params`, and share the examples.
+    `peers` have the same `params`, and share the examples. `weights` (N,), whose mean is 1, weigh the losses.
     """
     import torch
 
@@ -74,7 +76,7 @@ def evaluate(network: Network, params: Params, split: Split, peers: Peers = ALON
         replicas, examples = 1, max(1, examples // split.y.shape[1])
     parts = [slice(start, start + examples) for start in peers.share(range(0, len(split.y), examples))]
     with torch.no_grad():
-        blocks = [_sums(network, params.like(rows), split, parts) for rows in params.matrix.split(replicas)]
+        blocks = [_sums(network, params.like(rows), split, parts, weights) for rows in params.matrix.split(replicas)]
     loss, accuracy = peers.total(torch.cat(blocks, dim=1)) / len(split.y)
     return loss, accuracy if network.has_hits else None
 
@@ -84,13 +86,14 @@ def of_all(peers: Peers, loss: Tensor, accuracy: Tensor | None) -> tuple[Tensor,
     return peers.joined(loss), None if accuracy is None else peers.joined(accuracy)
 
 
-def _sums(network: Network, params: Params, split: Split, parts: Iterable[slice]) -> Tensor:
+def _sums(network: Network, params: Params, split: Split, parts: Iterable[slice], weights: Tensor | None) -> Tensor:
     """Return each row's summed losses and number of correct predictions, (2, rows)."""
     sums = params.matrix.new_zeros(2, params.rows)
     for part in parts:
         batch = Batch(network, split.x[part], split.y[part], shared=True)
         outputs = batch.logits(params)
-        sums[0] += network.criterion_of(outputs, batch.y.expand(params.rows, *batch.y.shape)).sum(dim=1)
+        losses = network.criterion_of(outputs, batch.y.expand(params.rows, *batch.y.shape))
+        sums[0] += (losses if weights is None else losses * weights[part]).sum(dim=1)
         if (hits := network.hits(outputs, batch.y)) is not None:
             sums[1] += hits.sum(dim=1)
     return sums

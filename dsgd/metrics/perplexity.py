@@ -10,6 +10,7 @@ from statistics import fmean
 from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.data import DataSet, DataSource
+from dsgd.ensemble.kernels.criteria import IGNORED
 from dsgd.ensemble.params import Params
 from dsgd.errors import InputError, KnobError
 from dsgd.metrics.accuracy import evaluate
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Perplexity:
-    """Perplexity exp(mean test loss) of a language model, also on texts that it was not trained on.
+    """Perplexity exp(mean test loss of a token) of a language model, also on texts that it was not trained on.
 
     `perplexity_WHOSE` is on the run's own text, `perplexity_of_K_WHOSE` on the K-th other one, and
     `zero_shot_perplexity_WHOSE` the mean over the others. WHOSE is mean_model or replicas_mean; values of a twin start
@@ -69,7 +70,11 @@ class Perplexity:
 
 def _perplexity(judged: Judged, params: Params, split: Split, peers: Peers) -> float:
     """Return the mean over the rows of `params`."""
-    losses = evaluate(judged.network, params, split, peers if params is judged.mean else ALONE)[0]
+    weights = None
+    if judged.network.targets == "positions":  # a text's loss is the mean over its tokens, and texts may be padded
+        tokens = (split.y != IGNORED).sum(dim=1).to(params.matrix.dtype)
+        weights = tokens / tokens.mean()
+    losses = evaluate(judged.network, params, split, peers if params is judged.mean else ALONE, weights)[0]
     if params is judged.replicas:
         losses = peers.joined(losses)
     return float(losses.double().exp().mean())

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import warnings
 from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from dsgd.ensemble.kernels.criteria import cross_entropy, is_fixed
+from dsgd.ensemble.kernels.criteria import IGNORED, cross_entropy, is_fixed
 from dsgd.errors import KnobError, bad_value, check_below_one
 
 if TYPE_CHECKING:
@@ -57,13 +58,17 @@ class TorchLoss:
     function: Any = field(repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        def given(name: str, default: Any) -> Any:
-            return getattr(self.function, name, getattr(self.function, "keywords", {}).get(name, default))
-
-        uneven = given("weight", None) is not None or given("ignore_index", -1) >= 0
-        if (reduction := given("reduction", "mean")) != "none" and (reduction != "mean" or uneven):
+        reduction, ignored = self.setting("reduction", "mean"), self.setting("ignore_index", IGNORED)
+        if reduction != "none" and ignored >= 0:
+            wanted = f"labels of {IGNORED} at the positions that do not count, and no ignore_index"
+            raise KnobError("loss", f"got {self.of} with ignore_index={ignored}; expected {wanted}")
+        if reduction != "none" and (reduction != "mean" or self.setting("weight", None) is not None):
             wanted = "reduction='none': dsgd takes the plain mean over the examples, which is another number"
             raise KnobError("loss", f"got {self.of} with reduction={reduction!r}; expected {wanted}")
+
+    def setting(self, name: str, default: Any) -> Any:
+        """Return an argument with which the module was made, or that `functools.partial` gave to the function."""
+        return getattr(self.function, name, getattr(self.function, "keywords", {}).get(name, default))
 
     @property
     def capturable(self) -> bool:
@@ -109,6 +114,8 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
     of_classes = isinstance(loss, LabelSmoothing) or (isinstance(loss, TorchLoss) and name in OF_CLASSES)
     if of_classes and data.criterion != "cross_entropy":
         raise bad_value("loss", name, f"of_task: these data have the loss {data.criterion}, no cross-entropy")
+    if isinstance(loss, TorchLoss):
+        _warn_of_padding(loss, data)
     outputs, labels = torch.zeros(2, 3, data.outputs), {}
     if data.targets in ("classes", "positions"):
         labels["classes (..., B), or data with labels='numbers'"] = torch.zeros(2, 3, dtype=torch.int64)
@@ -125,3 +132,26 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
         if given != (2, 3):
             wanted = "(2, 3), a number for each example"
             raise KnobError("loss", f"got {name} with results of shape {given}; expected {wanted}")
+
+
+def _warn_of_padding(loss: TorchLoss, data: DataSet) -> None:
+    """Warn if torch's loss would leave out or weigh these labels in another way than dsgd does."""
+    if data.targets not in ("classes", "positions"):
+        return
+    by_position, ignored = data.targets == "positions", loss.setting("ignore_index", IGNORED)
+    if ignored >= 0 and any((part.y == ignored).any() for part in (data.train, data.test)):
+        remedy = f"give these positions the label {IGNORED}" if by_position else "leave these examples out"
+        warnings.warn(
+            f"loss: got {loss.of} with ignore_index={ignored}; such labels still count in the means of the loss, the "
+            f"accuracy and the perplexity: {remedy}",
+            stacklevel=2,
+        )
+    if by_position and loss.setting("reduction", "mean") == "mean":
+        counts = (data.train.y != IGNORED).sum(axis=1)
+        if counts.min() < counts.max():
+            warnings.warn(
+                f"loss: got {loss.of} with reduction='mean', in torch the mean over a batch's tokens, and texts of "
+                f"{counts.min()} to {counts.max()} tokens; dsgd weighs each text equally: pack the texts to one "
+                "length, or accept that by reduction='none'",
+                stacklevel=2,
+            )

@@ -1,0 +1,47 @@
+"""Texts of several lengths: the perplexity is that of a token, and a torch loss with another mean causes a warning."""
+
+import warnings
+
+import pytest
+import torch
+from torch import nn
+from torch.nn.functional import cross_entropy
+
+import dsgd
+from dsgd.data import from_torch
+
+X = torch.randint(1, 6, (8, 5), generator=torch.Generator().manual_seed(0))
+FULL = X % 5 + 1
+PADDED = FULL.where(torch.arange(5) <= torch.arange(8)[:, None], -100)
+
+
+def trained(y, **settings):
+    texts = list(zip(X, y, strict=True))
+    model = nn.Sequential(nn.Embedding(6, 4), nn.Linear(4, 6))
+    run = {"n": 3, "batch_size": 2, "steps": 2, "dtype": "float64", "metrics": ["perplexity"]}
+    return dsgd.train(task=from_torch(texts, texts, 6), model=model, **run, **settings)
+
+
+def test_perplexity_weighs_every_token_equally(monkeypatch):
+    monkeypatch.setattr("dsgd.metrics.accuracy.EXAMPLES_AT_ONCE", 15)  # three texts
+    result = trained(PADDED)
+    mean, *replicas = (
+        cross_entropy(result.model(j)(X).flatten(0, 1), PADDED.flatten()).exp().item() for j in (None, 0, 1, 2)
+    )
+    assert result.history[-1]["perplexity_mean_model"] == pytest.approx(mean, rel=1e-12)
+    assert result.history[-1]["perplexity_replicas_mean"] == pytest.approx(sum(replicas) / 3, rel=1e-12)
+
+
+def test_the_mean_of_torch_causes_a_warning_only_where_it_is_another():
+    with pytest.warns(UserWarning, match="^loss: .*1 to 5 tokens"):
+        trained(PADDED, loss=cross_entropy)
+    with warnings.catch_warnings(action="error"):
+        trained(FULL, loss=nn.CrossEntropyLoss())
+        trained(PADDED, loss=nn.CrossEntropyLoss(reduction="none", ignore_index=0))
+
+
+def test_ignore_index_leads_to_labels_that_do_not_count():
+    with pytest.raises(ValueError, match="ignore_index=0; expected labels of -100"):
+        dsgd.Run(loss=nn.CrossEntropyLoss(ignore_index=0))
+    with pytest.warns(UserWarning, match="ignore_index=0.*-100"):
+        trained(PADDED.clamp(min=0), loss=nn.CrossEntropyLoss(ignore_index=0, reduction="none"))

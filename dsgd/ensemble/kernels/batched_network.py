@@ -77,8 +77,13 @@ class Network:
     free: Copies = field(default_factory=queues, repr=False)
     compiled_for: set[tuple[int, ...]] = field(default_factory=set, repr=False)
 
-    @cached_property
+    @property
     def kernels(self) -> Kernels:
+        # Kernels point back to their network. Kept here, they would hold a step's replicas until a collection.
+        return self._lasting_kernels if self.way in DETERMINISTIC else KERNELS[self.way](self)
+
+    @cached_property
+    def _lasting_kernels(self) -> Kernels:
         return KERNELS[self.way](self)
 
     def by(self, arithmetic: Arithmetic) -> Network:

@@ -68,6 +68,12 @@ class Curvature:
                 values |= _of_spread(loss, spectrum, snapshot.params.matrix, trace.get("hessian_trace"))
         return values
 
+    def try_out(self, snapshot: Snapshot) -> Values:
+        """Take one product with the Hessian."""
+        loss = probe_losses(snapshot, self.examples)[""]
+        loss.hessian.products(loss.point[None])
+        return {}
+
     def _trace(self, loss: ProbeLoss, spectrum: Spectrum, seed: int) -> dict[str, float | None]:
         if not self.probes:
             return {}

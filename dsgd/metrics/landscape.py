@@ -198,6 +198,14 @@ class Landscape:
             values[named(name, f"{prefix}_loss")] = [loss if math.isfinite(loss) else None for loss in found.tolist()]
         return values | ({} if self.kind == "random" else _of_replicas(prefix, replicas, along[""].rows))
 
+    def try_out(self, snapshot: Snapshot) -> Values:
+        """Take the losses of the replicas, and for eigenvectors one product with the Hessian."""
+        around = probe_losses(snapshot, self.examples)[""]
+        if self.kind == "eigenvectors":
+            around.hessian.products(around.point[None])
+        around.losses(snapshot.params.matrix.double())
+        return {}
+
 
 def _of_replicas(prefix: str, replicas: Tensor, axes: Tensor) -> Values:
     """Return the replicas' coordinates, and the share of their squared distances from the mean along these axes."""

@@ -5,7 +5,7 @@ Source: as in Sherborne et al. 2024, arXiv 2310.03646, appendix B: perplexity of
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import fmean
 from typing import TYPE_CHECKING, ClassVar
 
@@ -66,6 +66,10 @@ class Perplexity:
             found |= {"zero_shot_perplexity": fmean(elsewhere)} if elsewhere else {}
             values |= {named.format(name): value for name, value in found.items()}
         return values
+
+    def try_out(self, snapshot: Snapshot) -> Values:
+        """Leave out the other texts, which `check` has compared with the run's."""
+        return replace(self, others=())(snapshot)
 
 
 def _perplexity(judged: Judged, params: Params, split: Split, peers: Peers) -> float:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble.rng import generator
@@ -49,6 +49,11 @@ class Preconditioned:
             values[named(name, "preconditioned_lambda_max")] = value
             values[named(name, "preconditioned_residual")] = residual
         return values
+
+    def try_out(self, snapshot: Snapshot) -> Values:
+        """Take the fewest Lanczos steps."""
+        replace(self, products=2)(snapshot)
+        return {}
 
     def _of(self, loss: ProbeLoss, scale: Tensor | None, seed: int) -> tuple[float | None, float | None]:
         import torch

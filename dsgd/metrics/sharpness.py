@@ -65,6 +65,12 @@ class Sharpness:
                 values |= self._rise("sharpness_isotropic", loss, self._isotropic(loss.point, spread, snapshot.seed))
         return values
 
+    def try_out(self, snapshot: Snapshot) -> Values:
+        """Take the gradient, and the losses of two points."""
+        loss = probe_losses(snapshot, self.examples)[""]
+        loss.losses(_ascended(loss, self.rho).repeat(2, 1))
+        return {}
+
     def _rise(self, name: str, loss: ProbeLoss, offsets: Tensor) -> Values:
         """Return the mean rise over the offsets (samples, d) and their negatives, with its interval."""
         rises = loss.losses(loss.point + antithetic(offsets)) - loss.losses(loss.point[None])

@@ -60,6 +60,11 @@ class Smoothing:
         found = unavailable() if equal else measure(self.lines(snapshot))
         return {f"{self.prefix}_{name}": value for name, value in found.items()}
 
+    def try_out(self, snapshot: Snapshot) -> Values:
+        """Take the gradient of each replica."""
+        gradients_on(snapshot.differentiable, snapshot.train)(snapshot.params.matrix.double())
+        return {}
+
     @property
     def prefix(self) -> str:
         """Return the prefix of the names."""

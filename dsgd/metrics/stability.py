@@ -7,7 +7,7 @@ our own derivation.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import fmean
 from typing import TYPE_CHECKING, ClassVar
 
@@ -67,6 +67,10 @@ class StabilityEdge:
             each = [self._of(loss, rule, snapshot.seed) for loss in losses]
         values |= {f"edge_{name}_replicas": _mean([one[name] for one in each]) for name in mean}
         return values | {"edge_ensemble": self._of_ensemble(losses, rule, snapshot.seed)}
+
+    def try_out(self, snapshot: Snapshot) -> Values:
+        """Take the fewest Lanczos steps, for the mean model alone."""
+        return replace(self, products=2, replicas=False)(snapshot)
 
     def _of(self, loss: ProbeLoss, rule: StepRule | None, seed: int) -> dict[str, float | None]:
         start = _start(loss.point, seed)

@@ -106,6 +106,10 @@ class Uncertainty:
         values |= exam.marks("replicas", exam.answers(given(judged.replicas), apart))
         return values | (self._of_draws(exam, snapshot.params, judged.mean, snapshot.seed) if self.samples else {})
 
+    def try_out(self, snapshot: Snapshot) -> Values:
+        """Judge one draw at one scale."""
+        return replace(self, samples=min(self.samples, 1), scales=self.scales[:1])(snapshot)
+
     def _of_draws(self, exam: Exam, p: Params, mean: Params, seed: int) -> Values:
         """Return the scores of the samples, at their own scale and at the best."""
         values: Values = {}

@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
+import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from dsgd.recording.checkpoints import NotKept, generations, make_way, save, step_of
-from dsgd.storage.files import FULL, remedy, room
+from dsgd.recording.checkpoints import FOLDER, NotKept, generations, make_way, save, step_of
+from dsgd.storage.files import ASIDE, FULL, flush_folder, remedy, room
+from dsgd.storage.manifest import remove
+from dsgd.storage.snapshots import ENSEMBLE, write_leaves
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from torch import Tensor
 
     from dsgd.storage.run_folder import RunFolder
     from dsgd.training.engine.simulation import World
@@ -63,7 +69,7 @@ class FolderKeeper:
     def keep(self, world: World) -> None:
         """Write a checkpoint, after all earlier measurements. If that fails, the older checkpoints remain.
 
-        The last step needs no checkpoint, since the result is saved.
+        The last step is left to `keep_last`.
         """
         if world.step == self.steps:
             return
@@ -76,6 +82,56 @@ class FolderKeeper:
                 self.failure = None
         except (NotKept, OSError) as error:
             self._not_kept(error, world.ensemble.params.matrix.nbytes)
+
+    def keep_last(self, world: World, params: Mapping[str, Tensor]) -> None:
+        """Write the trained replicas, and a checkpoint from which a resume only has to measure.
+
+        Both are a precaution: if the disk refuses them, the run goes on. `finish` reports a result that does not fit.
+        """
+        path, seconds = self.folder.path, self.seconds + time.perf_counter() - self.began
+        # Written beside the others, it would push the oldest of them out, although it does not stay.
+        aside = path / f"last{ASIDE}{os.getpid()}"
+        with contextlib.suppress(NotKept, OSError):
+            self.folder.flush()
+            write_leaves(path / ENSEMBLE, params)
+            if self.has_last:  # the run was resumed from it
+                return
+            try:
+                written = save(aside, world, self.origin, seconds)
+                (path / FOLDER).mkdir(exist_ok=True)
+                remove(path / FOLDER / written.name)
+                written.rename(path / FOLDER / written.name)
+                flush_folder(path / FOLDER)
+                self.damaged = [found for found in self.damaged if found.name != written.name]
+            finally:
+                shutil.rmtree(aside, ignore_errors=True)
+
+    @property
+    def has_last(self) -> bool:
+        """True if the folder has the checkpoint of `keep_last`."""
+        return any(step_of(found) == self.steps for found in generations(self.folder.path) if found not in self.damaged)
+
+    def finish(self, params: Mapping[str, Tensor], **facts: object) -> dict[str, Any]:
+        """Write the result and the summary, and remove the checkpoint of `keep_last`. Return the summary."""
+        path = self.folder.path
+        try:
+            summary = self.folder.finish(params, **facts)
+        except OSError as error:
+            if error.errno not in FULL:
+                raise
+            # The precautions must not take the room of the result, or of the checkpoint before them.
+            self._remove_last()
+            (path / ENSEMBLE).unlink(missing_ok=True)
+            summary = self.fitted(lambda: self.folder.finish(params, **facts))
+        self._remove_last()
+        return summary
+
+    def _remove_last(self) -> None:
+        for found in generations(self.folder.path):
+            if step_of(found) == self.steps:
+                remove(found)
+        with contextlib.suppress(OSError):  # if there are others
+            (self.folder.path / FOLDER).rmdir()
 
     def fitted(self, write: Callable[[], Written]) -> Written:
         """Call `write`; while the disk is full, delete old checkpoints, but never the newest complete one."""

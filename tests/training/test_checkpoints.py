@@ -236,11 +236,13 @@ def test_one_of_the_same_step_is_replaced(small, tmp_path):
 
 
 @pytest.mark.parametrize(("every", "expected"), [(5, [5, 10, 15]), (0, []), (20, []), (200, [])])
-def test_checkpoints_come_every_so_many_steps_but_not_at_the_end(small, tmp_path, every, expected):
+def test_checkpoints_come_every_so_many_steps_and_the_last_goes_with_the_result(small, tmp_path, every, expected):
     run = small()
     folder = RunFolder.create(tmp_path / "run", run.describe(), device="cpu")
     keeper = FolderKeeper(folder, Keeping(every), run.steps, origin(run), lambda: False, print)
-    simulate(Simulation(run, Local(4), CPU), (folder,), keeper=keeper)
+    result = simulate(Simulation(run, Local(4), CPU), (folder,), keeper=keeper)
+    assert [checkpoints.step_of(path) for path in generations(folder.path)] == [*expected, 20]
+    keeper.finish(result.params)
     assert [checkpoints.step_of(path) for path in generations(folder.path)] == expected
 
 

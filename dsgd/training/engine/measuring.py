@@ -1,8 +1,8 @@
-"""Prepare the snapshot of a training state that metrics measure: all replicas in one worker, or each worker's own."""
+"""Prepare the snapshot that metrics measure, of all replicas or of each worker's own, and check what they return."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Protocol
 
@@ -10,13 +10,15 @@ from dsgd.data.partition import Indices
 from dsgd.declarations import declared
 from dsgd.ensemble.params import finite
 from dsgd.ensemble.state import STATISTICS, World
+from dsgd.errors import InputError
 from dsgd.gossip import Distributed, Quarantine
-from dsgd.metrics import Snapshot
+from dsgd.metrics import Metric, Snapshot, Values
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.peers import Peers
 from dsgd.training.engine.gathering import collected
 from dsgd.training.engine.linear_stability import step_rule
 from dsgd.training.recipe.optimizers import OptimizerTraits
+from dsgd.training.run import PARTS
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
     from dsgd.metrics import Split
     from dsgd.training.feed import Feed
     from dsgd.training.run import Run
+
+VALUES = "a number, a list of numbers, a string or None"
 
 
 class Prepared(Protocol):
@@ -55,7 +59,7 @@ def own_snapshot(simulation: Prepared, world: World, counted: Sequence[int]) -> 
     communicator = outer.inner if isinstance(outer, Quarantine) else outer
     if simulation.holds_all or not isinstance(communicator, Distributed):
         return None
-    return replace(_snapshot(simulation, world, communicator.rows), peers=Peers(communicator, tuple(counted)))
+    return replace(snapshot_here(simulation, world, communicator.rows), peers=Peers(communicator, tuple(counted)))
 
 
 def whole_snapshot(simulation: Prepared, world: World) -> Snapshot | None:
@@ -83,12 +87,12 @@ def whole_snapshot(simulation: Prepared, world: World) -> Snapshot | None:
         scales[""] = counted(scale(state.memory["optimizer"])).mean(dim=0)
     if not communicator.leads:
         return None
-    snapshot = _snapshot(simulation, world, range(run.n) if counts is None else counts.nonzero().flatten().tolist())
+    snapshot = snapshot_here(simulation, world, range(run.n) if counts is None else counts.nonzero().flatten().tolist())
     rule = step_rule(run, world.step) if any(metric.reads_rule for metric in metrics) else None
     return replace(snapshot, params=params, gauges=gauges, statistics=statistics, rule=rule, scales=scales)
 
 
-def _snapshot(simulation: Prepared, world: World, replicas: Sequence[int]) -> Snapshot:
+def snapshot_here(simulation: Prepared, world: World, replicas: Sequence[int]) -> Snapshot:
     """Return the state in this worker, with the examples of these replicas."""
     import torch
 
@@ -112,3 +116,27 @@ def _snapshot(simulation: Prepared, world: World, replicas: Sequence[int]) -> Sn
         recalibrate=run.running_statistics == "recalibrate",
         test_shards=on_device(simulation.test_shards),
     )
+
+
+def name_of(metric: Metric) -> str:
+    """Return the metric's name in a configuration, or else that of its class."""
+    return PARTS.get(type(metric), type(metric).__name__)
+
+
+def columns_of(metric: Metric, found: object, taken: Collection[str]) -> Values:
+    """Return a metric's values as columns. Raise ValueError for anything else, and for a column that is `taken`."""
+    name = name_of(metric)
+    if not isinstance(found, Mapping):
+        raise InputError(f"metric {name}: got a {type(found).__name__}; expected a dict of numbers")
+    for column, value in found.items():
+        if not isinstance(column, str) or not _is_value(value):
+            kind = type(value).__name__
+            raise InputError(f"metric {name}: got {kind} for {column!r}; expected names, each with {VALUES}")
+        if column in taken:
+            raise InputError(f"metric {name}: got the column {column}, which is there already; expected another name")
+    return dict(found)
+
+
+def _is_value(value: object) -> bool:
+    """True if a history can store the value; scalars of NumPy and torch have `item`."""
+    return isinstance(value, int | float | list | tuple | str | None) or getattr(value, "shape", None) == ()

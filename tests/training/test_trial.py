@@ -1,0 +1,243 @@
+"""Training is never lost to a metric: it is tried before step 1, and the replicas are saved before the last one."""
+
+import math
+import warnings
+from dataclasses import dataclass, field, replace
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+
+import dsgd
+from dsgd.backends.local import LocalBackend
+from dsgd.data import Digits, Text
+from dsgd.errors import KnobError
+from dsgd.metrics import METRICS, Consensus, Curvature, Drift, Equivalence, Landscape
+from dsgd.metrics.purity import is_pure
+from dsgd.models import MODELS
+from dsgd.recording.checkpoints import generations, step_of
+from dsgd.storage.run_folder import read_ensemble
+from dsgd.training.engine import loop
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.engine.trial import untried
+from tests.helpers.fleets import Seen
+from tests.helpers.post import everywhere
+
+CALLS = []
+
+
+class Once(torch.autograd.Function):
+    """The identity, without a second derivative."""
+
+    @staticmethod
+    def forward(ctx, x):
+        return x.clone()
+
+    @staticmethod
+    def backward(ctx, grad):
+        if torch.is_grad_enabled():
+            raise NotImplementedError("no second derivative")
+        return grad
+
+
+class Rough(nn.Linear):
+    def forward(self, x):
+        return Once.apply(super().forward(x.flatten(1)))
+
+
+@dataclass(frozen=True)
+class Own:
+    """A metric that only computes, by its `kind`."""
+
+    kind: str
+    every: int | None = 0
+
+    def __call__(self, snapshot):
+        if self.kind == "typo":
+            return {"size": snapshot.parameters}
+        if self.kind == "large":
+            return {"size": float(snapshot.test.x[100].sum() + snapshot.params.matrix[3].sum()) / snapshot.step}
+        if self.kind == "trained":
+            return {"size": 1 / int(snapshot.params.matrix.std() > 1)}
+        return {"trace_xi": math.pi * np.sqrt(2)}
+
+
+@dataclass(frozen=True)
+class Counting:
+    every: int | None = 0
+
+    def __call__(self, snapshot):
+        CALLS.append(snapshot.step)
+        return {"calls": len(CALLS)}
+
+
+@dataclass(frozen=True)
+class Trying(Counting):
+    def try_out(self, snapshot):
+        CALLS.append((len(snapshot.train.y), len(snapshot.test.y), snapshot.params.rows))
+        warnings.warn("only in the trial", stacklevel=1)
+        snapshot.params.matrix.add_(torch.rand(1))
+        snapshot.train.x.zero_()
+        return {}
+
+
+@dataclass(frozen=True)
+class Failing:
+    """Fails as long as `CALLS` has an error."""
+
+    every: int | None = 0
+
+    def __call__(self, snapshot):
+        if CALLS:
+            raise CALLS[0]
+        return {"passed": 1.0}
+
+
+@pytest.fixture(autouse=True)
+def _no_calls():
+    CALLS.clear()
+
+
+@pytest.mark.parametrize("metric", [Curvature(), Curvature(every=5), Equivalence(every=5)], ids=repr)
+def test_a_metric_that_the_model_does_not_allow_ends_the_run_before_step_1(small, metric):
+    seen = Seen()
+    with pytest.raises(KnobError, match=rf"^metrics\[1\]: got {type(metric).__name__.lower()}, .*Error.*leave it out"):
+        dsgd.train(small(model=Rough(64, 10), metrics=(Consensus(), metric)), observers=[seen])
+    assert seen.steps == [0]
+
+
+@pytest.mark.parametrize(("kind", "cause"), [("typo", "AttributeError: .*parameters"), ("taken", "trace_xi")])
+def test_a_fault_in_a_metric_of_ones_own_is_named_in_stacked_runs(small, kind, cause):
+    run, seen = small(metrics=(Consensus(), Own(kind))), Seen()
+    with pytest.raises(KnobError, match=rf"^metrics\[1\]: got Own, .*{cause}"):
+        LocalBackend("cpu").train_pack([run, replace(run, seed=1)], [[seen], []])
+    assert seen.steps == [0]
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_metric_that_needs_more_examples_replicas_and_steps_is_no_alarm(small):
+    assert "size" in dsgd.train(small(metrics=(Own("large"),), steps=1)).history[-1]
+
+
+def test_a_failure_that_training_may_mend_is_a_warning(small):
+    with pytest.warns(UserWarning, match=r"^metrics\[0\]: got Own.*ZeroDivisionError"):
+        assert dsgd.train(small(metrics=(Own("trained"),), steps=1, lr=1000.0)).history[-1]["size"] == 1
+
+
+def test_a_metric_with_state_is_called_as_often_as_it_is_due(small):
+    assert dsgd.train(small(metrics=(Counting(),), steps=2)).history[-1]["calls"] == 1
+
+
+@pytest.mark.filterwarnings("error")
+def test_the_trial_is_small_and_leaves_no_trace(small):
+    run = small(task=dsgd.Task(Digits(train_size=4)), steps=2, dtype="float32")
+    plain, before = dsgd.train(run), torch.get_rng_state()
+    tried = dsgd.train(replace(run, metrics=(*run.metrics, Trying())))
+    assert CALLS == [(2, 2, 2), 2]
+    assert torch.get_rng_state().equal(before)
+    assert tried.history == [plain.history[0], plain.history[1] | {"calls": 2}]
+    torch.testing.assert_close(tried.params, plain.params, rtol=0, atol=0)
+
+
+def test_the_first_worker_alone_tries(small):
+    run = small(metrics=(Trying(),), steps=1)
+    everywhere(((0,), (1, 2, 3)), lambda place: loop.simulate(Simulation(run, place, torch.device("cpu"))))
+    assert CALLS == [(2, 2, 2), 1]
+
+
+def test_what_step_0_or_the_tests_have_tried_is_not_tried_again(small):
+    metrics = (Trying(every=1), Curvature(), Own("typo"), Consensus())
+    assert untried(small(metrics=metrics), metrics[::3]) == [2]
+    assert untried(small(metrics=metrics, model=Rough(64, 10)), metrics[::3]) == [1, 2]
+
+
+def test_only_code_without_state_and_effects_counts_as_pure():
+    count, kept = 0, []
+
+    def counts():
+        nonlocal count
+        count += 1
+
+    @dataclass(frozen=True)
+    class Holding:
+        held: object = field(default=(1, "a"))
+
+    @dataclass
+    class Changing:
+        calls: int = 0
+
+    pure = [Own("typo"), Holding(), Holding(Curvature()), Holding(lambda x: torch.cat([x, x]).log().sum())]
+    effects = [lambda: print(1), lambda x: torch.save(x, "x"), lambda x: x.zero_(), lambda: warnings.warn]
+    state = [counts, kept, kept.append, lambda x: kept + x, nn.Linear(1, 1), Counting(), Trying(), Changing()]
+    assert all(map(is_pure, pure))
+    assert not any(is_pure(Holding(one)) for one in effects + state)
+
+
+@pytest.mark.parametrize("error", [MemoryError(), KeyboardInterrupt()], ids=repr)
+def test_an_error_of_the_last_measurement_has_the_trained_result(small, error):
+    plain = dsgd.train(run := small(steps=2))
+    CALLS.append(error)
+    with pytest.raises(type(error)) as raised:
+        dsgd.train(replace(run, metrics=(*run.metrics, Failing())))
+    torch.testing.assert_close(raised.value.result.model().state_dict(), plain.model().state_dict(), rtol=0, atol=0)
+    assert raised.value.result.history == plain.history[:1]
+
+
+class Dying:
+    """Ends the run when the last row has been written."""
+
+    def measured(self, row):
+        if row["step"]:
+            raise SystemExit
+
+
+@pytest.mark.parametrize("late", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["in it", "behind it"])
+def test_after_a_failure_in_the_last_measurement_a_resume_only_measures(small, tmp_path, monkeypatch, late):
+    run, out = small(steps=4, twins=["centralized"], metrics=(Consensus(), Failing())), tmp_path / "run"
+    whole = dsgd.train(run)
+    CALLS.extend([] if late else [ZeroDivisionError()])
+    with pytest.raises(SystemExit if late else ZeroDivisionError):
+        dsgd.train(run, out=out, observers=[Dying()], checkpoint_every=1)
+    torch.testing.assert_close(read_ensemble(out), whole.params, rtol=0, atol=0)
+    CALLS.clear()
+    monkeypatch.delattr(Simulation, "advance")
+    assert dsgd.train(run, out=out, resume=True).history == whole.history
+    assert [step_of(path) for path in generations(out)] == [1, 2, 3]
+
+
+ALL = [kind() for name, kind in METRICS.items() if name not in ("drift", "features")]
+ALL += [Landscape("eigenvectors"), Equivalence(own_shards=True)]
+TASKS = dict.fromkeys(("neural_lm", "transformer"), Text("prose", 5, 60, 30))
+TASKS |= {"gpt": {"name": "text", "context": 5, "train_size": 60, "test_size": 30, "labels": "each"}}
+TASKS |= {"quadratic": "no_data", "quadratic_regression": "no_data"}
+
+
+def try_all(run):
+    """Try every metric, also those that the run would leave out."""
+    simulation = Simulation(run, dsgd.gossip.Local(run.n), torch.device("cpu"))
+    for place in range(len(run.metrics)):
+        loop.try_metrics(simulation, simulation.start(), [place], ())
+
+
+@pytest.mark.parametrize(
+    "model",
+    [
+        pytest.param(name, marks=pytest.mark.slow if name in ("mlp", "gpt") else pytest.mark.thorough)
+        for name in MODELS
+        if name != "resnet18"
+    ],  # resnet8 has its layers
+)
+def test_every_metric_works_on_every_model_of_dsgd(small, model):
+    """So runs need not try these pairs."""
+    task = TASKS.get(model, {"name": "digits", "train_size": 64, "partition": "shards"})
+    metrics = [one for one in ALL if not (model.startswith("quadratic") and type(one) is METRICS["perplexity"])]
+    try_all(small(task=task, model=model, metrics=metrics, optimizer="adamw", batch_size="full"))
+
+
+@pytest.mark.slow
+def test_no_metric_raises_a_false_alarm_on_a_module_of_ones_own(small):
+    layers = nn.Conv2d(1, 2, 3), nn.BatchNorm2d(2), nn.ReLU(), nn.Dropout(), nn.Flatten(), nn.Linear(72, 10)
+    metrics = [*ALL, Drift(method="rsgs", replicas=2)]
+    task = {"name": "emerging_classes", "source": "digits"}
+    try_all(small(task=task, model=nn.Sequential(*layers), metrics=metrics, running_statistics="recalibrate"))

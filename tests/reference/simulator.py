@@ -1,0 +1,83 @@
+"""The reference simulator: n torch modules, n torch optimizers, and a loop over W. It imports nothing of dsgd.
+
+Parameters are vectors (d,), and those of all replicas a matrix (n, d). `equations.py` has what it can be given.
+"""
+
+from copy import deepcopy
+
+import torch
+from torch.nn.functional import cross_entropy
+from torch.nn.utils import parameters_to_vector, vector_to_parameters
+
+
+class Replica:
+    """One module with its optimizers. `x` and `y` are its mini-batch; a gradient method may use `memory`."""
+
+    def __init__(self, module, optimizer):
+        self.module, self.memory = deepcopy(module), {}
+        self.leaves = dict(self.module.named_parameters())
+        self.optimizers = optimizer(self.leaves)
+        self.groups = [(group, group["lr"]) for one in self.optimizers for group in one.param_groups]
+
+    def logits(self, w):
+        vector_to_parameters(w.clone(), self.leaves.values())
+        return self.module(self.x)
+
+    def grad(self, w, loss=cross_entropy):
+        """Return the gradient at w of `loss(logits, labels)` on the mini-batch."""
+        return parameters_to_vector(torch.autograd.grad(loss(self.logits(w), self.y), [*self.leaves.values()]))
+
+    def split(self, vector):
+        """Return the parts of a vector that belong to each tensor of the module."""
+        return vector.split([leaf.numel() for leaf in self.leaves.values()])
+
+    def update(self, w, g, lr):
+        """Return what the optimizers add to w for the gradient g."""
+        vector_to_parameters(w.clone(), self.leaves.values())
+        for leaf, part in zip(self.leaves.values(), self.split(g.clone()), strict=True):
+            leaf.grad = part.view_as(leaf)
+        for group, factor in self.groups:
+            group["lr"] = factor * lr
+        for optimizer in self.optimizers:
+            optimizer.step()
+        return parameters_to_vector(self.leaves.values()).detach() - w
+
+
+class Simulator:
+    """The replicas of a run. An algorithm loops over `steps()`, and calls `gradients`, `update` and `mix`.
+
+    Args:
+        module: The module with the initial weights.
+        batches: For each step, the inputs and labels of each replica.
+        matrices: W (n, n) of each step, until the last round ends; the identity in a local step.
+        rates: The learning rate of each step.
+        gradient, optimizer, gossip: Functions of `equations.py`, with their parameters.
+    """
+
+    def __init__(self, module, batches, matrices, rates, gradient, optimizer, gossip):
+        self.batches, self.matrices, self.rates, self.method, self.gossip = batches, matrices, rates, gradient, gossip
+        self.replicas = [Replica(module, optimizer) for _ in batches[0]]
+        self.start = parameters_to_vector(module.parameters()).detach().repeat(len(self.replicas), 1)
+
+    def steps(self):
+        """Go through the steps. `H` is the length of the step's round, which ends with the step that `gossips`."""
+        ends = [t for t, W in enumerate(self.matrices) if not W.equal(torch.eye(len(W), dtype=W.dtype))]
+        for t, batch in enumerate(self.batches):
+            self.t, self.lr, self.W, self.gossips = t, self.rates[t], self.matrices[t], t in ends
+            self.H = min(end for end in ends if end >= t) - max((end for end in ends if end < t), default=-1)
+            for replica, (x, y) in zip(self.replicas, batch, strict=True):
+                replica.x, replica.y = x, y
+            yield t
+
+    def gradients(self, x):
+        return torch.stack([self.method(self, replica, w) for replica, w in zip(self.replicas, x, strict=True)])
+
+    def update(self, x, g):
+        return torch.stack([replica.update(*own, self.lr) for replica, *own in zip(self.replicas, x, g, strict=True)])
+
+    def round(self, x):
+        """Return W x."""
+        return torch.stack([sum(weight * w for weight, w in zip(row, x, strict=True)) for row in self.W.tolist()])
+
+    def mix(self, x):
+        return self.gossip(self, x) if self.gossips else x

@@ -1,0 +1,123 @@
+"""Every pair of algorithm, gradient method, optimizer, gossip and schedules trains as the reference simulator does."""
+
+import ast
+from dataclasses import dataclass
+from itertools import combinations
+from pathlib import Path
+
+import pytest
+import torch
+from torch.nn.utils import parameters_to_vector
+
+import dsgd
+from dsgd.errors import UserError
+from dsgd.gradients import Sam
+from tests.reference import ways
+from tests.reference.cases import FIRST, REFUSED, covering, label, limits, refusal, refused_text, run_of
+from tests.reference.rows import NO_REFERENCE, NOT_STACKED, ROWS, missing
+
+# A gap is the largest error of a parameter, divided by the largest change of one in the run. Rounding is far smaller,
+# but dsgd adds 1e-12 to the lengths that it divides by, and the papers do not.
+MOST_GAP = 1e-7
+
+
+def matrix_of(result):
+    return torch.cat([result.params[name].flatten(1) for name in ("1.weight", "1.bias", "3.weight", "3.bias")], dim=1)
+
+
+def gaps(case, tried):
+    """Return the gap of each way from the judge: the reference, or without one the plainest way of dsgd."""
+    runs = [run_of(case, seed) for seed in (1, 0, 2)]
+    run, stacks = runs[ways.JUDGED], NOT_STACKED not in limits(case)
+    assert len(ways.BACKEND.packs(runs)) == (1 if stacks else len(runs)), "only rows with NOT_STACKED train alone"
+    if NO_REFERENCE in limits(case):
+        expected, tried = matrix_of(ways.plainly(runs)), [way for way in tried if way is not ways.plainly]
+    else:
+        expected = ways.by_reference(case, run)
+    results = {way.__name__: way(runs) for way in tried if stacks or way not in ways.STACKING}
+    sent = {name: result.history[-1]["bytes_sent"] for name, result in results.items()}
+    assert len(set(sent.values())) == 1, f"the ways send different bytes: {sent}"
+    moved = (expected - parameters_to_vector(ways.first_module(run).parameters()).detach()).abs().max()
+    return {name: float((matrix_of(result) - expected).abs().max() / moved) for name, result in results.items()}
+
+
+def assert_right(cases, *tried):
+    wrong = []
+    for case in cases:
+        try:
+            found = gaps(case, tried)
+        except Exception as error:
+            error.add_note(label(case))
+            raise
+        wrong += [f"{name}, gap {gap:.1e}: {label(case)}" for name, gap in found.items() if not gap < MOST_GAP]
+    assert cases
+    assert not wrong, "\n".join(wrong)
+
+
+def test_every_part_of_the_registry_has_a_row_with_its_parameters():
+    assert not (sentences := missing()), "\n".join(sentences)
+
+
+def test_every_value_alone_and_stacked():
+    cases, refused = covering(1)
+    assert not refused, f"dsgd refuses {label(dict(refused[0]))}: {refusal(FIRST | dict(refused[0]))}"
+    assert_right(cases, ways.alone, ways.stacked)
+
+
+@pytest.mark.slow
+def test_every_value_in_a_sweep_and_in_the_plainest_way():
+    assert_right(covering(1)[0], ways.alone, ways.swept, ways.plainly)
+
+
+@pytest.mark.thorough
+def test_every_value_in_a_wide_stack():
+    assert_right(covering(1)[0], ways.alone, ways.stacked_and_wide)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("algorithm", ROWS["algorithm"], ids=lambda row: row.name)
+def test_every_pair(algorithm):
+    cases = [case for case in covering(2)[0] if case["algorithm"] is algorithm]
+    assert_right(cases, ways.alone, ways.swept, ways.alone_and_wide)
+
+
+@pytest.mark.slow
+def test_the_refused_pairs_are_those_of_the_list():
+    remedy = "if that is intended, run python -m tests.reference.cases and commit the list"
+    assert refused_text().splitlines() == REFUSED.read_text().splitlines(), remedy
+    for pair in covering(2)[1]:
+        with pytest.raises(UserError):
+            dsgd.train(run_of(FIRST | dict(pair)))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("setting", ROWS)
+def test_the_runs_tell_all_values_of_a_setting_apart(setting):
+    """A value that changed nothing, such as a filter that no example passes, would be right for no good reason."""
+    rows = [row for row in ROWS[setting] if row.name != "dsgd"]  # another name of gradient_tracking
+    ends = {row.name: matrix_of(ways.BACKEND.train(run_of(FIRST | {setting: row}))) for row in rows}
+    assert [pair for pair in combinations(ends, 2) if (ends[pair[0]] - ends[pair[1]]).abs().max() < 1e-4] == []
+
+
+@pytest.mark.usefixtures("own_parts")
+def test_a_new_part_or_parameter_is_asked_for(monkeypatch):
+    @dataclass(frozen=True)
+    class Later(Sam):
+        power: float = 1.0
+
+    before = missing()
+    dsgd.register("gradient", "later")(Later)
+    monkeypatch.setitem(dsgd.gradients.GRADIENTS, "sam", Later)
+    assert [sentence for sentence in missing() if sentence not in before] == [
+        "The gradient sam lacks a parameter: add power=... to its row in tests/reference/rows.py.",
+        'The gradient later has no row: add row("later", EQUATIONS or None, rho=..., milestones=..., rhos=..., '
+        'power=...) to ROWS["gradient"] in tests/reference/rows.py.',
+    ]
+
+
+@pytest.mark.parametrize("file", ["simulator.py", "equations.py"])
+def test_the_reference_imports_nothing_of_dsgd(file):
+    nodes = list(ast.walk(ast.parse(Path(__file__).with_name(file).read_text())))
+    modules = [node.module for node in nodes if isinstance(node, ast.ImportFrom)]
+    modules += [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
+    assert not {name.partition(".")[0] for name in modules} & {"dsgd", "topologies", "tests"}

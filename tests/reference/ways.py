@@ -1,0 +1,88 @@
+"""The ways to train a case: the reference simulator, and those of dsgd.
+
+Each way of dsgd is given the runs of a small sweep, and returns the `Result` of the one that is judged.
+"""
+
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
+
+import torch
+from torch import nn
+
+import dsgd
+from dsgd.backends.local import LocalBackend
+from dsgd.ensemble import kernels
+from dsgd.gossip import mixing
+from dsgd.training.engine import simulation
+from dsgd.training.validation.fit import sampler_of
+from tests.reference.simulator import Simulator
+
+BACKEND = LocalBackend("cpu")
+JUDGED = 1  # the middle one of three runs: a stack that confuses its runs most likely takes the first or the last
+
+
+def first_module(run):
+    """Return a torch module with the run's initial weights."""
+    module = nn.Sequential(nn.Flatten(), nn.Linear(5, 4), nn.Tanh(), nn.Linear(4, 3))
+    module.load_state_dict(run.pretraining.start(run.model, run.task.data.load(), run.seed).state_dict())
+    return module.double()
+
+
+def by_reference(case, run):
+    """Return the reference's last parameters (n, d). It takes the initial weights, the mini-batches and W from dsgd."""
+    data = run.task.data.load()
+    x, y, sampler = torch.from_numpy(data.train.x).double(), torch.from_numpy(data.train.y), sampler_of(run, data)
+    batches = [[(x[own], y[own]) for own in sampler.indices(t)] for t in range(run.steps)]
+    local = [torch.eye(run.n, dtype=torch.float64)] * (run.local_steps - 1)
+    rounds = range(run.steps // run.local_steps + 2)
+    matrices = [W for k in rounds for W in (*local, torch.from_numpy(run.topology(k).toarray()))]
+    parts = {setting: case[setting].reference for setting in ("gradient", "optimizer", "gossip")}
+    simulator = Simulator(first_module(run), batches, matrices, case["learning_rate"].reference(run.steps), **parts)
+    return case["algorithm"].reference(simulator, simulator.start)
+
+
+def alone(runs):
+    return BACKEND.train(runs[JUDGED])
+
+
+def plainly(runs):
+    """Train one replica after another, by the algorithm's own code without shortcuts, and mix by a dense product."""
+    with (
+        patch.object(simulation, "Quick", lambda run, *_: run.scheme),
+        patch.object(kernels, "way_of", lambda *_: "in_turn"),
+    ):
+        result = alone(runs)
+    assert result.kernels == "in_turn"
+    return result
+
+
+def stacked(runs):
+    """Train the runs as the rows of one matrix, as a sweep does."""
+    return BACKEND.train_pack(runs, [()] * len(runs))[JUDGED]
+
+
+def swept(runs):
+    """Train the runs by `dsgd.sweep`, which must stack them, and read the result from its folder."""
+    spy = patch.object(LocalBackend, "train_pack", autospec=True, side_effect=LocalBackend.train_pack)
+    with TemporaryDirectory() as folder, spy as train_pack:
+        result = dsgd.sweep(runs, folder, backend=BACKEND).result(run=JUDGED)
+    assert [len(call.args[1]) for call in train_pack.call_args_list] == [len(runs)]
+    return result
+
+
+def as_if_wide():
+    """Return a context in which dsgd mixes as for a large model: by compiled loops, and in one pass where it can."""
+    return patch.multiple(mixing, SMALL_PRODUCT=0, LARGE_MATRIX=0)
+
+
+def alone_and_wide(runs):
+    with as_if_wide():
+        return alone(runs)
+
+
+def stacked_and_wide(runs):
+    with as_if_wide():
+        return stacked(runs)
+
+
+STACKING = (stacked, swept, stacked_and_wide)

@@ -1,136 +1,404 @@
-"""Identify functions and torch modules of a user's own by all that decides what they compute.
+"""Identify functions, torch modules and other objects of a user's own by all that decides what they compute.
 
 Two functions of one name differ in the values that they enclose, and a function changes with the classes that it calls.
+A value is taken apart into named parts, so that a message can say which one differs:
+
+    first.weight   first.weight.requires_grad   bend   Net.forward()   build().WIDTH
+
+The parts are the same in every process. Installed code counts by its name. A value that cannot be read equals nothing.
 """
 
 from __future__ import annotations
 
 import hashlib
-import inspect
+import io
+import random
+import re
 import sys
-import sysconfig
-from collections.abc import Iterator, Mapping
-from functools import partial
-from pathlib import Path
-from types import CodeType, FunctionType, MethodType, ModuleType
+import uuid
+import weakref
+from collections import ChainMap, OrderedDict, defaultdict
+from collections.abc import Collection, Iterable, Iterator, MutableMapping
+from dataclasses import dataclass, field, fields, is_dataclass
+from enum import Enum
+from functools import cached_property, partial
+from pathlib import PurePath
+from types import (
+    BuiltinFunctionType,
+    FunctionType,
+    GetSetDescriptorType,
+    MappingProxyType,
+    MemberDescriptorType,
+    MethodType,
+    ModuleType,
+    UnionType,
+)
 from typing import Any
 
 import numpy as np
 
-INSTALLED = ("site-packages", "dist-packages")
-PLAIN = (bool, int, float, complex, str, bytes, type(None))
-SETTINGS = (*PLAIN, tuple)  # what a class or a module holds that serves as a configuration
-OURS = ("builtins", "dsgd", "numpy", "topologies", "torch")
+from dsgd.models import own_code
+from dsgd.models.former_identity import note_former
+from dsgd.models.torch_contents import Named, entries_of, graph_of, inside_module, inside_tensor
+
+NUMBERS = (bool, int, float, complex, type(None))
+PLAIN = (*NUMBERS, str, bytes)
+HASHED, UNREADABLE = "#", "unreadable "  # begin the text of a part
+MOST_NAMED = 32  # items of a container with a name each; a longer one is a single part
+ADDRESS = re.compile(r" at 0x[0-9a-fA-F]{6,}")
+HEAP_TYPE, IMMUTABLE_TYPE = 1 << 9, 1 << 8  # flags of a class
+VIEWS: tuple[type, ...] = (type({}.keys()), type({}.values()), type({}.items()))
+CONTAINERS = (dict, list, tuple, set, frozenset, MappingProxyType, *VIEWS)
+HOLDERS: dict[type, tuple[str, ...]] = {  # classes that pickle cannot take apart, or not by name
+    BuiltinFunctionType: ("__name__", "__self__"),
+    MethodType: ("__func__", "__self__"),
+    cached_property: ("func",),
+    classmethod: ("__func__",),
+    defaultdict: ("default_factory",),
+    partial: ("func", "args", "keywords"),
+    property: ("fget", "fset"),
+    staticmethod: ("__func__",),
+}
+
+# Objects from these modules report or coordinate. They decide no number, and refer to half the process.
+BYSTANDERS = re.compile(
+    r"(_?thread(ing)?|_?queue|asyncio|concurrent|multiprocessing|logging|loguru|tqdm|rich|wandb|mlflow|tensorboardX?"
+    r"|torch\.utils\.tensorboard)(\.|$)|torch\.utils\.hooks\.RemovableHandle"
+)
+# Hugging Face keeps Python's salted hash of a configuration, and the versions that made it.
+INCIDENTAL = ("_original_object_hash", "transformers_version", "peft_version")
 
 
 def digest(value: Any) -> str:
-    """Return the SHA-256 of a function, a module or plain values."""
-    found, seen = hashlib.sha256(), dict[int, Any]()
-    for part in _parts(value, seen):
-        found.update(part if isinstance(part, bytes) else part.encode())
-        found.update(b"\0")
-    return found.hexdigest()
+    """Return the SHA-256 of a function or module that a run is made with. It is neither changed nor called."""
+    sha256 = read(value).sha256
+    note_former(sha256, value)
+    return sha256
 
 
-def _parts(value: Any, seen: dict[int, Any]) -> Iterator[str | bytes]:
-    """Yield what makes a value, with everything that it refers to, once."""
-    if isinstance(value, PLAIN):
-        yield repr(value)
-        return
-    if id(value) in seen:
-        return
-    seen[id(value)] = value  # so that its id is not used again
-    yield type(value).__name__
-    if isinstance(value, ModuleType) or "Uninitialized" in type(value).__name__:
-        yield getattr(value, "__name__", "")
-    elif "torch" in sys.modules and isinstance(value, sys.modules["torch"].Tensor):
-        yield from _of_tensor(value)
-    elif isinstance(value, np.ndarray):
-        yield f"{value.dtype} {value.shape}"
-        yield value.tobytes()
-    else:
-        for part in _inside(value):
-            yield from _parts(part, seen)
+def read(value: Any, *, logs: bool = True) -> Reading:
+    """Take a value apart.
+
+    Args:
+        value: A function, a module or any other value.
+        logs: Include the counters, logs and caches that its functions write to. Without them a value has the same parts
+            before and after a run.
+    """
+    reading = Reading(logs)
+    reading.add("", value)
+    return reading
 
 
-def _of_tensor(tensor: Any) -> Iterator[str | bytes]:
-    """Yield a tensor's type and entries; a sparse one by indices and values, one without data by its shape."""
-    torch = sys.modules["torch"]
-    if tensor.is_meta:
-        yield f"{tensor.dtype} {tensor.shape}"
-    elif tensor.layout != torch.strided:
-        entries = tensor.detach().to_sparse_coo().coalesce()
-        yield f"{tensor.layout} {tensor.shape}"
-        yield from (*_of_tensor(entries.indices()), *_of_tensor(entries.values()))
-    else:
-        flat = tensor.detach().cpu().resolve_conj().resolve_neg().contiguous().flatten()
-        yield f"{flat.dtype} {len(flat)}"
-        yield flat.view(torch.uint8).numpy().tobytes() if len(flat) else b""
+@dataclass
+class Reading:
+    """The parts of a value, in the order in which they were found.
+
+    Args:
+        logs: See `read`.
+        found: Each part's name and text. Texts are stored and shown, so a user's strings appear only as hashes.
+        seen: The objects that were read, each with its name, by `id`. Holding them keeps their ids from being reused.
+        beyond_files: True if the user's files alone do not say what its functions compute: one of them reads a
+            variable, or has no file.
+    """
+
+    logs: bool
+    found: list[tuple[str, str]] = field(default_factory=list)
+    seen: MutableMapping[int, tuple[str, Any]] = field(default_factory=dict)
+    beyond_files: bool = False
+
+    @property
+    def sha256(self) -> str:
+        return hashlib.sha256(ascii(self.found).encode()).hexdigest()
+
+    @property
+    def parts(self) -> dict[str, str]:
+        """Return the texts by name. Those of one name, as of two lambdas, are joined."""
+        parts: dict[str, str] = {}
+        for name, text in self.found:
+            parts[name] = _joined([parts[name], text]) if name in parts else text
+        return parts
+
+    def add(self, name: str, value: Any) -> None:
+        """Add the parts of a value, and of everything that it refers to."""
+        if type(value) is int and value in self.seen:
+            self.found.append((name, f"the id of {self.seen[value][0]}"))
+        elif _is_plain(value):
+            self.found.append((name, _spelled(value)))
+        elif id(value) in self.seen:
+            self.found.append((name, f"the same as {self.seen[id(value)][0] or 'the whole'}"))
+        else:
+            try:
+                self._add_object(name, value)
+            except Exception:  # objects of any library arrive here, and fail in their own ways
+                self.found.append((name, f"{UNREADABLE}{type(value).__name__} {uuid.uuid4().hex}"))
+
+    def _add_object(self, name: str, value: Any) -> None:
+        kind = type(value)  # `isinstance` would ask the object, which a proxy answers for another
+        torch = sys.modules.get("torch")
+        # A function may read a whole data set, so the usual items of one skip the questions.
+        usual = kind in (tuple, list, np.ndarray) or (torch and kind is torch.Tensor)
+        if not usual and (text := _by_name(value)) is not None:
+            self.found.append((name, text))
+            return
+        # Whether two equal tuples are one object is Python's choice, and decides nothing.
+        if kind not in (tuple, frozenset, MethodType):
+            self.seen[id(value)] = name, value
+        if kind is FunctionType:
+            self._add_function(name, value)
+        elif issubclass(kind, type):
+            self._add_class(name, value)
+        elif issubclass(kind, ModuleType):
+            self._add_module(name, value)
+        elif torch and issubclass(kind, torch.Tensor):
+            if kind not in (torch.Tensor, torch.nn.Parameter):
+                self.add(_dotted(name, "__class__"), kind)
+            if torch.nn.parameter.is_lazy(value):
+                self.add(_dotted(name, "requires_grad"), value.requires_grad)
+            else:
+                self.found.append((name, HASHED + entries_of(value)[:32]))
+                self._add_all(name, inside_tensor(value))
+        elif torch and kind is torch.jit.ScriptFunction:
+            self.add(name, graph_of(value))
+        elif torch and issubclass(kind, torch.nn.Module):
+            self.add(name, kind)
+            self._add_all(name, inside_module(value))
+        elif kind in (np.ndarray, np.memmap) and not value.dtype.hasobject:
+            entries = hashlib.sha256(np.ascontiguousarray(value).reshape(-1).view(np.uint8).data).hexdigest()
+            self.found.append((name, _hashed(f"{value.dtype} {value.shape} {entries}")))
+        elif kind in (tuple, list):
+            self.found.append((name, f"a {kind.__name__} of {len(value)}"))
+            self._add_items(name, [*enumerate(value)])
+        else:
+            self.add(name, kind)
+            self._add_items(name, self._items(value))
+            self._add_all(name, _attributes(value, self.logs))
+
+    def _add_all(self, name: str, inside: Iterable[tuple[str, Any]]) -> None:
+        for attribute, value in inside:
+            if attribute not in INCIDENTAL:
+                self.add(_dotted(name, attribute), value)
+
+    def _items(self, value: Any) -> list[tuple[Any, Any]]:
+        """List a container's keys and items, without calling the methods of a subclass, which may load or compute."""
+        kind = type(value)
+        for table in (OrderedDict, dict, MappingProxyType, weakref.WeakKeyDictionary, weakref.WeakValueDictionary):
+            if issubclass(kind, table):
+                return [*table.items(value)]
+        for row in (list, tuple):
+            if issubclass(kind, row):
+                return [*enumerate(row.__iter__(value))]
+        if kind in VIEWS:
+            return [*enumerate(value)]
+        if issubclass(kind, set | frozenset | weakref.WeakSet):
+            return [*enumerate(sorted(value, key=self._rank))]
+        return []
+
+    def _rank(self, member: Any) -> str:
+        """Order the members of a set by their content: Python's order depends on addresses and on a salt."""
+        aside = Reading(self.logs, seen=ChainMap({}, self.seen))
+        aside.add("", member)
+        return aside.sha256
+
+    def _add_items(self, name: str, items: list[tuple[Any, Any]]) -> None:
+        start = len(self.found)
+        for place, (key, item) in enumerate(items):
+            named = type(key) is str and key.isidentifier()
+            if not named and (type(key) is not int or key != place):
+                self.add(f"{name}.keys[{place}]", key)
+            self.add(f"{name}[{key if named else place}]", item)
+        if len(items) > MOST_NAMED:
+            self.found[start:] = [(name, _joined([text for part in self.found[start:] for text in part]))]
+
+    def _add_function(self, name: str, function: FunctionType) -> None:
+        """Add a function's code, and what it reads from outside: defaults, enclosed values and global names."""
+        if original := vars(function).get("_torchdynamo_orig_callable"):  # the rest is the compiler's
+            self.add(name, original)
+            return
+        # A decorator copies the name and module of the function that it wraps, but not those of its code.
+        code = function.__code__
+        own, home = f"{code.co_qualname.rpartition('<locals>.')[2]}()", function.__globals__.get("__name__")
+        self.found.append((name, f"the function {own[:-2]}"))
+        outside = dict(_enclosed(function))
+        defaults = function.__defaults__ or ()
+        given = dict(zip(code.co_varnames[: code.co_argcount][::-1], defaults[::-1], strict=False))
+        given |= (function.__kwdefaults__ or {}) | vars(function)
+        if own_code.is_installed(home):
+            self.found.append((own, f"{home}.{code.co_qualname}"))
+        else:
+            source = own_code.source_of(code)
+            self.found.append((own, _hashed(source or own_code.bytecode_of(code))))
+            there = function.__globals__
+            for file in own_code.files_imported(code, there.get("__package__")):
+                self.found.append((f"{own}.{file.name}", _hashed(repr(file.read_bytes()))))
+            outside |= {one: there[one] for one in own_code.globals_read(code) if one in there}
+            for log in () if self.logs else own_code.names_written(code):
+                outside.pop(log, None)
+            variables = [one for one in outside.values() if not isinstance(one, type | ModuleType | FunctionType)]
+            self.beyond_files |= bool(variables) or "<locals>" in code.co_qualname or "__file__" not in there
+        attributes = own_code.attributes_read(code)
+        for variable, value in (*given.items(), *outside.items()):
+            if isinstance(value, ModuleType) and "getattr" not in code.co_names:
+                self._add_module(f"{own}.{variable}", value, attributes)
+            else:
+                self.add(f"{own}.{variable}", value)
+
+    def _add_module(self, name: str, module: ModuleType, used: Collection[str] | None = None) -> None:
+        """Add the attributes `used` of a Python module of the user's, or all public ones."""
+        if own_code.is_installed(module.__name__):
+            self.found.append((name, f"the module {module.__name__}"))
+            return
+        for attribute, value in sorted(vars(module).items()):
+            if attribute.startswith("_") if used is None else attribute not in used:
+                continue
+            self.beyond_files |= not isinstance(value, type | ModuleType | FunctionType)
+            if isinstance(value, ModuleType) and used is not None:
+                self._add_module(f"{name}.{attribute}", value, {*used} - {attribute})
+            else:
+                self.add(f"{name}.{attribute}", value)
+
+    def _add_class(self, name: str, kind: type) -> None:
+        """Add a class of the user's, or one that a library made for this model, as parametrizations do."""
+        self.found.append((name, f"the class {kind.__name__}"))
+        for place, base in enumerate(kind.__bases__):
+            self.add(f"{kind.__name__}.__bases__[{place}]", base)
+        for attribute, value in sorted(vars(kind).items()):
+            if not _is_bookkeeping(kind, attribute, value):
+                self.add(f"{kind.__name__}.{attribute}", value)
 
 
-def _inside(value: Any) -> Iterator[Any]:
-    """Yield the values that another one consists of."""
-    if isinstance(value, Mapping):
-        for key, one in value.items():
-            yield from (str(key), one)
-    elif isinstance(value, list | tuple):
-        yield from value
-    elif isinstance(value, set | frozenset):
-        yield from sorted(map(repr, value))
-    elif isinstance(value, partial):
-        yield from (value.func, value.args, value.keywords)
-    elif isinstance(value, MethodType):
-        yield from (value.__func__, value.__self__)
-    elif isinstance(value, FunctionType):
-        yield from _of_function(value)
-    elif isinstance(value, type):
-        yield f"{value.__module__}.{value.__qualname__}"
-        if not _is_installed(value.__module__):
-            yield from (*value.__bases__, *(one for one in vars(value).values() if isinstance(one, FunctionType)))
-            yield {name: one for name, one in vars(value).items() if name[0] != "_" and isinstance(one, SETTINGS)}
-    elif isinstance(value, CodeType):
-        yield from (value.co_code, value.co_names, value.co_consts)
-    else:
-        yield type(value)
-        whole = callable(value) or hasattr(value, "state_dict") or not _is_installed(type(value).__module__)
-        for name, one in sorted(getattr(value, "__dict__", {}).items()):
-            if whole or isinstance(one, PLAIN):  # others, such as a logger, refer to half the process
-                yield from (name, one)
+def _is_plain(value: Any) -> bool:
+    return type(value) in PLAIN or (type(value) is tuple and all(map(_is_plain, value)))
 
 
-def _of_function(function: FunctionType) -> Iterator[Any]:
-    """Yield a function's source, and what it reads from outside: defaults, enclosed values and global names."""
-    yield f"{function.__module__}.{function.__qualname__}"
-    if _is_installed(function.__module__):
-        return
-    code = function.__code__
-    try:  # a lambda's source is the whole statement around it
-        yield code if function.__name__ == "<lambda>" else inspect.getsource(function)
-    except (OSError, TypeError):
-        yield code
-    yield from (function.__defaults__, function.__kwdefaults__)
-    for cell in function.__closure__ or ():
-        try:
-            yield cell.cell_contents
-        except ValueError:  # a name that has no value yet
-            yield None
-    names = sorted(_names(code))
-    for read in (function.__globals__[name] for name in names if name in function.__globals__):
-        yield read
-        if isinstance(read, ModuleType) and not _is_installed(read.__name__):
-            yield {name: vars(read)[name] for name in names if isinstance(vars(read).get(name, read), SETTINGS)}
+def _spelled(plain: Any) -> str:
+    """Return numbers as they are, and the hash of anything else: a string may be a password."""
+    if type(plain) is bytes:
+        return HASHED + hashlib.sha256(plain).hexdigest()[:32]
+    text = ADDRESS.sub("", repr(plain))
+    return text if len(text) <= 40 and not {"'", '"'} & {*text} else _hashed(text)
 
 
-def _names(code: CodeType) -> set[str]:
-    inner = (one for one in code.co_consts if isinstance(one, CodeType))
-    return {*code.co_names, *(name for one in inner for name in _names(one))}
+def _hashed(text: str) -> str:
+    return HASHED + hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:32]
 
 
-def _is_installed(module: str | None) -> bool:
-    """True for Python's own modules and for installed ones."""
-    if module is None or module == "__main__" or module not in sys.modules:
-        return False
-    file = getattr(sys.modules[module], "__file__", None)
-    if file is None or module.partition(".")[0] in OURS:
+def _joined(texts: list[str]) -> str:
+    return next((text for text in texts if text.startswith(UNREADABLE)), None) or _hashed(ascii(texts))
+
+
+def _dotted(name: str, attribute: str) -> str:
+    return f"{name}.{attribute}" if name else attribute
+
+
+def _by_name(value: Any) -> str | None:
+    """Return the text of a value that its name identifies; None for any other."""
+    kind, torch = type(value), sys.modules.get("torch")
+    if kind is FunctionType or issubclass(kind, type):
+        bases = value.__mro__[:-1] if issubclass(kind, type) else ()
+        native = any(map(_is_native, bases if own_code.is_installed(value.__module__) else bases[:1]))
+        return f"{value.__module__}.{value.__qualname__}" if native or own_code.is_importable(value) else None
+    if kind is BuiltinFunctionType and not _is_bound(value):
+        return f"{value.__module__}.{value.__name__}"
+    of_torch = (torch.dtype, torch.device, torch.layout, torch.finfo, torch.iinfo) if torch else ()
+    if kind.__module__ in ("typing", "torch._ops") or kind in (UnionType, *of_torch):
+        return ADDRESS.sub("", str(value))
+    if issubclass(kind, np.generic) and not issubclass(kind, np.void | np.character):
+        return f"{kind.__name__}({value.item()!r})"
+    if issubclass(kind, PurePath):
+        return _hashed(f"the path {value}")
+    # A run seeds the global generators, which `from random import random` brings along.
+    seeded = (random.random.__self__, np.random.rand.__self__, torch and torch.default_generator)  # type: ignore[attr-defined]  # bound methods
+    output = issubclass(kind, io.IOBase) and (value.closed or not value.readable())
+    reports = BYSTANDERS.match(f"{kind.__module__}.{kind.__name__}") and own_code.is_installed(kind.__module__)
+    if output or value is sys.stdout or value is sys.stderr or reports or any(value is one for one in seeded):
+        return "a stream" if issubclass(kind, io.IOBase) else f"a {kind.__name__}"
+    return None
+
+
+def _is_bound(builtin: BuiltinFunctionType) -> bool:
+    """True for a method of an object, such as `weights.mul`. Functions of C++ have a record of their own there."""
+    owner = builtin.__self__
+    return not (owner is None or isinstance(owner, ModuleType) or re.search("PyCapsule|pybind11", str(type(owner))))
+
+
+def _is_native(kind: type) -> bool:
+    """True for a class that is written in C, whose objects may hold more than attributes."""
+    python = kind.__flags__ & HEAP_TYPE and not kind.__flags__ & IMMUTABLE_TYPE
+    return not python or isinstance(vars(kind).get("__new__"), BuiltinFunctionType)
+
+
+def _is_bookkeeping(kind: type, attribute: str, value: Any) -> bool:
+    """True for what Python itself writes into a class, some of it only when an object is first copied."""
+    if isinstance(value, MemberDescriptorType | GetSetDescriptorType) or attribute == "_abc_impl":
         return True
-    return any(part in INSTALLED for part in Path(file).parts) or file.startswith(sysconfig.get_path("stdlib"))
+    if issubclass(kind, Enum) and attribute[0] == attribute[-1] == "_" and not isinstance(value, FunctionType):
+        return True
+    if not attribute.startswith("__") or not attribute.endswith("__"):
+        return False
+    if is_dataclass(kind) and isinstance(value, FunctionType):  # its generated methods follow from the fields
+        return "__create_fn__" in value.__code__.co_qualname or own_code.is_installed(value.__globals__.get("__name__"))
+    return not isinstance(value, FunctionType | staticmethod | classmethod)
+
+
+def _enclosed(function: FunctionType) -> Named:
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        try:
+            yield name, cell.cell_contents
+        except ValueError:  # a name that has no value yet
+            yield name, None
+
+
+def _attributes(value: Any, logs: bool) -> Named:
+    """Yield what an object holds beside a container's items. Raise an exception if that cannot be known."""
+    kind = type(value)
+    if kind in weakref.ProxyTypes:
+        yield "referent", value.__repr__.__self__  # a proxy passes on its referent's bound methods
+        return
+    if issubclass(kind, weakref.WeakSet | weakref.WeakKeyDictionary | weakref.WeakValueDictionary):
+        return
+    if issubclass(kind, Enum):
+        yield from (("name", value.name), ("value", value.value))
+        return
+    # What a dataclass holds beside its fields is a cache, if it is a part of a run.
+    if is_dataclass(kind) and (not logs or kind.__module__.startswith(("dsgd.", "topologies."))):
+        yield from ((f.name, getattr(value, f.name)) for f in fields(kind) if f.init)
+        return
+    if issubclass(kind, weakref.ref):
+        yield "referent", value()
+    elif named := next((names for holder, names in HOLDERS.items() if issubclass(kind, holder)), ()):
+        yield from ((name, getattr(value, name)) for name in named)
+    elif not issubclass(kind, CONTAINERS) and any(map(_is_native, kind.__mro__[:-1])):
+        yield "state", _pickled(value)
+    elif not issubclass(kind, CONTAINERS) and own_code.is_installed(kind.__module__) and _says_its_state(kind):
+        yield "state", _pickled(value)
+        return
+    yield from _slots(value)
+    if kind.__dictoffset__ and kind is not cached_property:
+        yield from sorted(vars(value).items())
+
+
+def _says_its_state(kind: type) -> bool:
+    """True if a class tells pickle what its objects are. It then leaves out caches and handles, as pandas does."""
+    return any({"__getstate__", "__reduce__", "__reduce_ex__"} & vars(base).keys() for base in kind.__mro__[:-1])
+
+
+def _slots(value: Any) -> Iterator[tuple[str, Any]]:
+    for base in type(value).__mro__:
+        for name, slot in vars(base).items() if "__slots__" in vars(base) else ():
+            if isinstance(slot, MemberDescriptorType):
+                try:
+                    yield name, slot.__get__(value)
+                except AttributeError:  # a slot that has no value yet
+                    continue
+
+
+def _pickled(value: Any) -> Any:
+    """Return the values from which pickle would rebuild an object; it raises TypeError if there are none."""
+    if isinstance(value, re.Pattern):
+        return value.pattern, value.flags
+    if isinstance(value, np.ufunc):
+        return value.__name__ if "(vectorized)" not in value.__name__ else value.__reduce__()
+    reduced = value.__reduce_ex__(4)
+    if isinstance(reduced, str):
+        return reduced
+    return [[*one] if isinstance(one, Iterator) else one for one in reduced]

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,6 +21,7 @@ from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.state import Memory, State, mapped
 from dsgd.ensemble.transfers import to_host
 from dsgd.errors import InputError, UserError
+from dsgd.recording.identity import Numbers, recorded_identity
 from dsgd.storage.files import naming, not_written
 from dsgd.storage.manifest import Damaged, check_files, manifest_of, remove, sealing
 from dsgd.storage.snapshots import save_tensors
@@ -47,13 +49,18 @@ class Refused(InputError):
     """The checkpoint is complete, but does not belong to this run."""
 
 
+class OtherSources(Refused):
+    """A file of the user's that defines a part of the run has changed since the checkpoint."""
+
+
 @dataclass(frozen=True)
 class Checkpoint:
-    """The training state read from `path`, and the `seconds` that its run had trained."""
+    """The training state read from `path`, the `seconds` that its run had trained, and its module's `numbers`."""
 
     path: Path
     world: World
     seconds: float
+    numbers: Numbers = ()
 
 
 def save(
@@ -69,6 +76,9 @@ def save(
     path = run_folder / FOLDER / f"ckpt-{world.step:06d}"
     tensors = {_name(place): tensor for place, tensor in _placed(world)}
     state = {"origin": dict(origin), "seconds": seconds, **_described(world)}
+    with suppress(OSError, ValueError):  # a damaged record must not cost the checkpoint
+        if (recorded := recorded_identity(run_folder)) and recorded.numbers:
+            state["numbers"] = recorded.numbers
     note = {"format": FORMAT, "versions": {"dsgd": __version__, "torch": torch.__version__}}
     try:
         with naming(path, sum(tensor.nbytes for tensor in tensors.values())), sealing(path, note) as temporary:
@@ -162,7 +172,7 @@ def load(
     _compare_sources(path, manifest["versions"], state["origin"]["sources"], origin["sources"], warn, other_parts)
     tensors = {_place(name): tensor for name, tensor in load_file(path / TENSORS).items()}
     _refuse_misfits(path, state, tensors, layout)
-    return Checkpoint(path, _world(state, tensors, layout), state["seconds"])
+    return Checkpoint(path, _world(state, tensors, layout), state["seconds"], state.get("numbers", ()))
 
 
 def _refuse_other(path: Path, state: Mapping[str, Any], origin: Mapping[str, str], layout: Layout) -> None:
@@ -186,7 +196,9 @@ def _compare_sources(
     """Refuse or warn if the run was trained so far with other plug-ins, or another dsgd or torch."""
     (then, _, own_then), (ours, _, own_now) = (sources.partition(OWN) for sources in (kept, now))
     if own_then != own_now and not other_parts:
-        raise Refused(f"{path} was written with other parts of your own; put them back, or go on with --other-version")
+        raise OtherSources(
+            f"{path} was written with other parts of your own; put them back, or go on with --other-version"
+        )
     if kept == now:
         return
     told = f"dsgd {versions['dsgd']} and torch {versions['torch']} wrote {path}"

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dsgd.errors import ConfigError, UserError
+from dsgd.errors import ConfigError
 from dsgd.recording.checkpointing import Keeping
-from dsgd.recording.job import BESIDE_RUN, Config
+from dsgd.recording.identity import identity_of
+from dsgd.recording.job import Config
 from dsgd.recording.recorded import Listeners, record, refuse_taken
 from dsgd.recording.resumed import resume as resume_run
+from dsgd.recording.same_run import refuse_another_model, refuse_another_run, run_in
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.run_folder import (
+    RunFolder,
     check_format,
     is_finished,
     name_like,
@@ -21,8 +23,6 @@ from dsgd.storage.run_folder import (
     read_summary,
     steps_of,
 )
-from dsgd.storage.run_record import LATER_SETTINGS
-from dsgd.storage.safe_yaml import read_file
 from dsgd.training.engine.loop import Result
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import rehearse
@@ -38,28 +38,19 @@ def train_into(
     config = Config(name_like(path.name), run, backend, Keeping(checkpoint_every))
     check_trackers(listeners.track)
     if resume and (path / "config.yaml").is_file():
-        _refuse_another(config.run, path)
+        refuse_another_run(path, run)
         if _finished(path) and steps_of(path) == run.steps:
-            return load(path, run)
+            return result_in(path, run)
         _, error = resume_run(config, path, listeners, strict=False, other_version=False)
     else:
         refuse_taken(path)
         rehearse(run)
+        identity = identity_of(run).record()
         _, error = record(config, path, listeners)
+        RunFolder(path).identify(identity)
     if error is not None:
         raise error
-    return load(path, run)
-
-
-def _refuse_another(run: Run, path: Path) -> None:
-    """Raise ConfigError if the folder holds another run, or this one with more steps."""
-    check_format(path)
-    kept = {name: value for name, value in read_file(path / "config.yaml").items() if name not in BESIDE_RUN}
-    same = LATER_SETTINGS | kept | {"steps": run.steps} == run.describe()
-    if not same and (there := _run_of(path)):
-        same = replace(there, steps=run.steps) == run
-    if not same or run.steps < kept["steps"]:
-        raise ConfigError(f"out: got {path}, which holds another run; expected the folder of this one, or a new one")
+    return result_in(path, run)
 
 
 def _finished(path: Path) -> bool:
@@ -80,9 +71,16 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
         The trained replicas and the measurements, as `dsgd.train` returns them.
 
     Raises:
-        ConfigError: The folder holds no finished run.
+        ConfigError: The folder holds no finished run, or one with another model or other data than `run`.
     """
-    path = Path(folder)
+    result = result_in(Path(folder), run)
+    if run is not None:
+        refuse_another_model(Path(folder), run, result.params)
+    return result
+
+
+def result_in(path: Path, run: Run | None) -> Result:
+    """Return the result in a folder that is known to be this run's. Raise ConfigError if it is not finished."""
     if not (path / "config.yaml").is_file():
         raise ConfigError(f"{path}: got no run; expected the folder of a finished run")
     check_format(path)
@@ -91,14 +89,5 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
     summary = read_summary(path)
     counts = {name: summary[name] for name in ("bytes_crossed", "dropped", "places", "kernels") if name in summary}
     found = summary.get("data_sha256") or ""
-    run = run or _run_of(path)
+    run = run or run_in(path)
     return Result(read_ensemble(path), read_history(path), summary["seconds"], found, **counts, run=run)
-
-
-def _run_of(path: Path) -> Run | None:
-    """Return the run that a folder describes; None if it has parts of the user's own without a name."""
-    kept = {name: value for name, value in read_file(path / "config.yaml").items() if name not in BESIDE_RUN}
-    try:
-        return Run(**kept)
-    except UserError:
-        return None

@@ -7,6 +7,7 @@ from typing import Any
 
 from dsgd.backends import BACKENDS, Backend
 from dsgd.recording.checkpointing import Keeping
+from dsgd.training.provenance.own_parts import described
 from dsgd.training.provenance.plugins import recorded
 from dsgd.training.run import Run
 
@@ -35,4 +36,4 @@ def resolved(config: Config) -> dict[str, Any]:
     backend: Any = config.backend
     name = next(name for name, kind in BACKENDS.items() if type(backend) is kind)
     where = {"backend": {"name": name, **asdict(backend)}}
-    return {"name": config.name, **config.run.describe(), **asdict(config.keeping), **where, **recorded()}
+    return {"name": config.name, **described(config.run), **asdict(config.keeping), **where, **recorded()}

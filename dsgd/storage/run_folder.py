@@ -2,6 +2,7 @@
 
     config.yaml  env.json  metrics.jsonl  events.jsonl  snapshots/step-000200.safetensors  ensemble.safetensors
     summary.json  checkpoints/ckpt-000200 (see dsgd.recording.checkpoints)  inputs/ (see dsgd.storage.inputs)
+    identity.json (see dsgd.recording.identity)
 
 All files are YAML, JSON and safetensors, so reading them cannot run code. JSON contains null instead of NaN and
 infinities. `summary.json` is written last and atomically, so a folder without it is an unfinished run.
@@ -43,7 +44,7 @@ Row = dict[str, Any]
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 RUNS = Path("runs")  # the default folder for runs
-METRICS, EVENTS = "metrics.jsonl", "events.jsonl"
+METRICS, EVENTS, IDENTITY = "metrics.jsonl", "events.jsonl", "identity.json"
 FORMAT = 1  # of run folders, in env.json; a folder without a number has format 1
 RECORDED_VERSIONS = ("dsgd", "torch", "numpy", "networkx", "scipy", "numba", "ray")
 
@@ -63,6 +64,7 @@ class RunFolder:
         device: str = "auto",
         computed_on: Mapping[str, object] | None = None,
         files: Collection[Path] = (),
+        identity: Mapping[str, object] | None = None,
     ) -> RunFolder:
         """Create a run's folder.
 
@@ -74,6 +76,7 @@ class RunFolder:
             device: The device that trains the run, for the description of the machine.
             computed_on: The description of the machine, if it is not this one.
             files: The user's files that the run reads; they are copied into the folder.
+            identity: The record of the user's own objects and data, if the run has some.
 
         Raises:
             FileExistsError: `path` exists and is not an empty folder.
@@ -87,6 +90,7 @@ class RunFolder:
             "env.json": to_json({"format": FORMAT, **(computed_on or environment(device))}, indent=2) + "\n",
             METRICS: "",
             EVENTS: "",
+            **({IDENTITY: to_json(identity, indent=2) + "\n"} if identity else {}),
             "config.yaml": to_text(renamed(plain, names)),  # written last: if it exists, all files do
         }
         folder.path.mkdir(parents=True, exist_ok=True)
@@ -117,6 +121,11 @@ class RunFolder:
         """Append a line to events.jsonl: the time in UTC, the event, and its details."""
         now = datetime.now(UTC).isoformat(timespec="milliseconds")
         self._append(EVENTS, {"time": now, "event": event, **details})
+
+    def identify(self, identity: Mapping[str, object]) -> None:
+        """Replace the record of the user's own objects and data, for a run that continues with changed plug-ins."""
+        if identity:
+            write_atomically(self.path / IDENTITY, to_json(identity, indent=2) + "\n")
 
     def flush(self) -> None:
         """Wait until all measurements and events are on disk."""

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
+from inspect import isfunction
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.recording import load
+from dsgd.recording.into_folder import result_in
 from dsgd.recording.progress import study_progress
 from dsgd.recording.train_run import named_backend
 from dsgd.storage.locks import locked
 from dsgd.study.results import Key, Results
 from dsgd.study.runs import KeptRuns
 from dsgd.training.provenance.fingerprint import key as key_of
+from dsgd.training.provenance.own_parts import own_parts
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend
@@ -49,12 +52,31 @@ def sweep(
     named = dict(runs) if isinstance(runs, Mapping) else {Key(run=i): run for i, run in enumerate(runs)}
     folder, where = Path(out), named_backend(backend)
     labels = {str(key): run for key, run in named.items()}
+    _warn_of_late_binding(labels)
     with study_progress() if progress else nullcontext(_ignore) as count, locked(folder):
         kept = KeptRuns(folder, where, (), count, key_of, workers)
         folders = kept.folders(labels)
         kept.train_missing(labels, folders)
     recorded = {key: (folders[str(key)], run) for key, run in named.items()}
-    return Results({key: load(*found).history for key, found in recorded.items()}, recorded)
+    return Results({key: result_in(*found).history for key, found in recorded.items()}, recorded)
+
+
+def _warn_of_late_binding(runs: Mapping[str, Run]) -> None:
+    """Warn if runs that were made with different functions now have the same, as lambdas over a loop's variable do."""
+    first: dict[tuple[str, str], tuple[str, str]] = {}
+    for label, run in runs.items():
+        # A scheduler's rates are computed when its run is made.
+        for part in (one for one in own_parts(run) if isfunction(one.value) and one.place != "learning_rate"):
+            if part.sha256 is None:
+                continue
+            other, was = first.setdefault((part.place, part.read().sha256), (label, part.sha256))
+            if was != part.sha256:
+                warnings.warn(
+                    f"{part.place}: got a function that reads a variable which has changed since the runs were made, "
+                    f"so that {other} and {label} now have the same; bind the value by functools.partial",
+                    stacklevel=3,
+                )
+                return
 
 
 def _ignore(done: int, total: int, label: str, left: float | None) -> None:

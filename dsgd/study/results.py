@@ -236,14 +236,14 @@ class Results(Mapping[Key, History]):
         Raises:
             InputError: There is no such run, or there are several, or they have no folders.
         """
-        from dsgd.recording import load
+        from dsgd.recording.into_folder import result_in
 
         first, *others = self.select(**settings)
         if others:
             raise InputError(f"got settings of {1 + len(others)} runs; expected those of one, such as {first}")
         if first not in self._recorded:
             raise InputError("got runs without folders; expected those of dsgd.sweep or dsgd.load_runs")
-        return load(*self._recorded[first])
+        return result_in(*self._recorded[first])
 
     def values_of(self, name: str) -> list[Any]:
         """Return the values that a setting has, in the order of the runs."""

@@ -59,7 +59,9 @@ class KeptRuns:
 
         Raise FileNotFoundError if a run's data are missing.
         """
-        return {label: self.folder / "runs" / self.key(run)[:20] for label, run in runs.items()}
+        from dsgd.recording.same_run import distinct_folders
+
+        return distinct_folders(runs, {label: self.folder / "runs" / self.key(run)[:20] for label, run in runs.items()})
 
     def train_missing(self, runs: Mapping[str, Run], folders: Mapping[str, Path]) -> int:
         """Train the runs that are not finished, and return their number.
@@ -177,11 +179,16 @@ def _folder_of(
     run: Run, folder: Path, backend: Backend, computed_on: Mapping[str, object] | None = None
 ) -> run_folder.RunFolder:
     """Create a new folder in place of an old one; `computed_on` describes the machine if it is not this one."""
+    from dsgd.recording.identity import identity_of
+    from dsgd.training.provenance.own_parts import described
+
     if folder.exists():
         shutil.rmtree(folder)
     device = _traits(backend).device
-    config, files = run.describe() | plugins.recorded(), run.files()
-    return run_folder.RunFolder.create(folder, config, device=device, computed_on=computed_on, files=files)
+    config, identity = described(run) | plugins.recorded(), identity_of(run).record()
+    return run_folder.RunFolder.create(
+        folder, config, device=device, computed_on=computed_on, files=run.files(), identity=identity
+    )
 
 
 def _outcomes(

@@ -11,8 +11,10 @@ from types import SimpleNamespace
 import pytest
 import torch
 
+from dsgd.models import Mlp
 from dsgd.reports.figures import standalone
 from dsgd.study.runner import Claim, Figure, Report, StudyError, conduct
+from dsgd.training import Task
 from tests.helpers.waiting import DEADLINE, Clock, alive, until
 
 
@@ -27,6 +29,8 @@ class FakeRun:
     graph: str
     seed: int
     steps: int = 10
+
+    task, model = Task(), Mlp()
 
     def describe(self):
         return {"graph": self.graph, "seed": self.seed}

@@ -27,6 +27,7 @@ from dsgd.config.overrides import with_overrides
 from dsgd.config.sweeps import file_name_of, label_of, read_sweep
 from dsgd.recording.progress import Together, study_progress
 from dsgd.recording.recorded import warn_of_large_files
+from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.signals import status_of, terminable
 from dsgd.storage import run_folder
 from dsgd.storage.files import disk_error, writable, write_atomically
@@ -184,7 +185,8 @@ def _steps_to_take(points: Sequence[Point], folders: dict[str, Path]) -> int:
 
 def folders_of(points: Sequence[Point], folder: Path) -> dict[str, Path]:
     """Return each run's folder, named by its values and the digest of the run."""
-    return {p.label: folder / "runs" / f"{file_name_of(p.choice)}-{key(p.config.run)[:8]}" for p in points}
+    named = {p.label: folder / "runs" / f"{file_name_of(p.choice)}-{key(p.config.run)[:8]}" for p in points}
+    return distinct_folders({p.label: p.config.run for p in points}, named)
 
 
 def _summary(asked: Asked, folder: Path, rows: list[dict[str, Any]]) -> dict[str, Any]:

@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.algorithms.traits import is_built_in
+from dsgd.models.identity import ADDRESS
 from dsgd.training.provenance.own_modules import modules_of
+from dsgd.training.provenance.own_parts import OURS, described, undescribed
 from dsgd.training.provenance.plugins import carried
 from topologies import Mean
 from topologies.schedules import gossips
@@ -22,7 +24,6 @@ from topologies.schedules import gossips
 if TYPE_CHECKING:
     from dsgd.training.run import Run
 
-OURS = ("dsgd", "topologies")
 SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own sources
 
 # Raise it when a change makes any run's numbers others, so that studies and sweeps train their runs again instead of
@@ -33,11 +34,12 @@ NUMERICS = 1
 def key(run: Run) -> str:
     """Return the digest that identifies a run's result.
 
-    It covers the run's description, its data and files, the user's own sources and `NUMERICS`. Fields with default
-    values are left out, so that a later release can add a field.
+    It covers the run's description, its data and files, the user's own objects and sources, and `NUMERICS`. Fields with
+    default values are left out, so that a later release can add a field.
     """
     parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *own_sources(run), *_corrections(run)]
     parts += [_digest_of_file(path) for path in run.files()]
+    parts += undescribed(run)
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()
 
 
@@ -51,11 +53,11 @@ def _corrections(run: Run) -> Iterator[str]:
 
 
 def _spelled(value: Any) -> str:
-    """Return the value's repr without fields that have their default."""
+    """Return the value's repr without fields that have their default, and without addresses."""
     if isinstance(value, tuple):
         return f"({', '.join(map(_spelled, value))})"
     if not is_dataclass(value):
-        return repr(value)
+        return repr(value) if isinstance(value, str) else ADDRESS.sub("", repr(value))
     spelled = {f: _spelled(getattr(value, f.name)) for f in fields(value) if f.repr}
     given = (f"{f.name}={text}" for f, text in spelled.items() if text != _default(f))
     return f"{type(value).__qualname__}({', '.join(given)})"
@@ -72,7 +74,7 @@ def origin(run: Run) -> dict[str, str]:
     """Return the digests that a checkpoint stores: of the run's description, its data and files, and dsgd's sources."""
     own = hashlib.sha256("\n".join(own_sources(run)).encode()).hexdigest()[:12] if own_sources(run) else ""
     return {
-        "run": digest_of(run.describe()),
+        "run": digest_of(described(run)),
         "data": data_digest(run),
         "sources": f"{source_digest()} with torch {torch_series()}{f' and own parts {own}' if own else ''}",
     }
@@ -89,19 +91,27 @@ def data_digest(run: Run) -> str:
 
 def own_sources(run: Run) -> list[str]:
     """Return the hashes of the user's files that define parts of the run, and of the modules that they import."""
-    return [digest for name in sorted({*_modules(run)}) for digest in _sources_of(name)]
+    return [digest for _, digest in own_files(run)]
 
 
-def _sources_of(name: str) -> list[str]:
+def own_files(run: Run) -> list[tuple[str, str]]:
+    """Return the files of `own_sources`, each as its name and hash."""
+    return [(Path(file).name, digest) for name in sorted({*_modules(run)}) for file, digest in _sources_of(name)]
+
+
+def _sources_of(name: str) -> list[tuple[str, str]]:
     """Return the hashes of a plug-in as it was loaded, also for a part from one of its imported modules."""
     plugins = [plugin for plugin in carried() if name in (plugin.name, *(module.name for module in plugin.imports))]
     if plugins:
-        return [digest for plugin in plugins for digest in (plugin.sha256, *(one.sha256 for one in plugin.imports))]
+        found = []
+        for plugin in plugins:
+            found += [(plugin.file, plugin.sha256), *((module.file, module.sha256) for module in plugin.imports)]
+        return found
     file = getattr(sys.modules.get(name), "__file__", None)
     if not file:
         return []
     imports = modules_of(name, file, Path(file).read_bytes())
-    return [_digest_of_file(Path(file)), *(module.sha256 for module in imports)]
+    return [(file, _digest_of_file(Path(file))), *((module.file, module.sha256) for module in imports)]
 
 
 def _modules(value: Any) -> Iterator[str]:
@@ -111,8 +121,10 @@ def _modules(value: Any) -> Iterator[str]:
     if isinstance(value, tuple):
         for item in value:
             yield from _modules(item)
-    elif callable(value) and not is_dataclass(value) and value.__module__.partition(".")[0] not in (*OURS, "torch"):
-        yield value.__module__
+    elif callable(value) and not is_dataclass(value):
+        home = getattr(value, "__module__", None)  # a method of C has none
+        if home and home.partition(".")[0] not in (*OURS, "torch"):
+            yield home
     elif is_dataclass(value):
         named = (GRAPHS.get(value.graph), WEIGHTS.get(value.weights)) if isinstance(value, Topology) else ()
         for defined in (type(value), *filter(None, named)):

@@ -1,0 +1,139 @@
+"""Read a user's code without running it: which modules are the user's, what a function says, which names it uses."""
+
+from __future__ import annotations
+
+import ast
+import dis
+import inspect
+import sys
+import sysconfig
+import textwrap
+from collections.abc import Iterator
+from functools import cache, lru_cache
+from importlib.machinery import PathFinder
+from importlib.util import resolve_name
+from pathlib import Path
+from types import CodeType
+from typing import Any
+
+INSTALLED = ("site-packages", "dist-packages")
+OURS = ("dsgd", "numpy", "topologies", "torch")  # also if they run from their sources
+FILLING = ("add", "append", "appendleft", "extend", "insert", "setdefault", "update")  # methods of containers
+
+
+def is_installed(module: str | None) -> bool:
+    """True for Python's own modules and for installed ones."""
+    package = (module or "").partition(".")[0]
+    if package in OURS or package in sys.builtin_module_names:
+        return True
+    if package == "__main__":
+        return False
+    file = _file(module or "") or _file(package)
+    return file is not None and _is_in_library(file)
+
+
+def _file(module: str) -> str | None:
+    """Return a module's file. A lazy module would import on an unknown attribute, so none is asked for."""
+    return vars(sys.modules[module]).get("__file__") if sys.modules.get(module) is not None else None
+
+
+@cache
+def _is_in_library(file: str) -> bool:
+    return any(part in INSTALLED for part in Path(file).parts) or file.startswith(sysconfig.get_path("stdlib"))
+
+
+def is_importable(value: Any) -> bool:
+    """True for a function or class that an installed module has under its name, which then identifies it."""
+    if not is_installed(value.__module__):
+        return False
+    found: Any = sys.modules.get(value.__module__)
+    for name in value.__qualname__.split("."):
+        found = inspect.getattr_static(found, name, None)
+    return found is value
+
+
+def source_of(code: CodeType) -> str | None:
+    """Return a function's source without comments, docstring and layout; None if it has none of its own.
+
+    Unlike bytecode, it is the same under another version of Python.
+    """
+    if code.co_name == "<lambda>":  # its source is the whole statement around it
+        return None
+    try:
+        (function,) = ast.parse(textwrap.dedent(inspect.getsource(code))).body
+    except (OSError, TypeError, SyntaxError, ValueError):
+        return None
+    if not isinstance(function, ast.FunctionDef) or function.name != code.co_name:  # the file has been edited
+        return None
+    function.body = function.body[ast.get_docstring(function) is not None :]
+    return ast.unparse(function)
+
+
+def bytecode_of(code: CodeType) -> str:
+    """Return a function's instructions, names and constants, without its file and lines."""
+
+    def spelled(constant: Any) -> str:
+        if isinstance(constant, CodeType):
+            return bytecode_of(constant)
+        return repr(sorted(map(repr, constant)) if isinstance(constant, frozenset) else constant)
+
+    arguments = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+    names = (code.co_names, code.co_freevars, arguments)
+    return repr((code.co_code, code.co_exceptiontable, names, [*map(spelled, code.co_consts)]))
+
+
+def globals_read(code: CodeType) -> list[str]:
+    """List the global names that a function reads. An attribute `self.model` is not the script's `model`."""
+    return sorted({name for operation, name in _instructions(code) if operation in ("LOAD_GLOBAL", "LOAD_NAME")})
+
+
+def files_imported(code: CodeType, package: str | None) -> list[Path]:
+    """List the user's files that a function imports in its body, whether it has run yet or not."""
+    steps, names = _instructions(code), list[str]()
+    for place, (operation, name) in enumerate(steps):
+        if operation == "IMPORT_NAME":
+            (_, level), (_, members) = [step for step in steps[:place] if step[0] != "EXTENDED_ARG"][-2:]
+            if package or not level:
+                module = resolve_name("." * level + name, package)
+                names += [module, *(f"{module}.{member}" for member in members or ())]
+    found = (_found(name) for name in names if name.partition(".")[0] not in OURS)
+    return sorted({Path(file) for file in found if file and not _is_in_library(file)})
+
+
+def _found(module: str) -> str | None:
+    """Return the file that an import would run, without running those of the packages above it."""
+    folders, file = sys.path, None
+    for name in module.split("."):
+        if (spec := PathFinder.find_spec(name, folders)) is None:
+            return None
+        folders, file = [*(spec.submodule_search_locations or ())], spec.origin
+    return file
+
+
+def attributes_read(code: CodeType) -> set[str]:
+    """Return the attributes that a function reads, of any object."""
+    return {name for operation, name in _instructions(code) if operation in ("LOAD_ATTR", "LOAD_METHOD")}
+
+
+def names_written(code: CodeType) -> set[str]:
+    """Return the global and enclosed names that a function assigns or fills, as it does a counter, a log or a cache."""
+    steps = _instructions(code)
+    written = {name for operation, name in steps if operation == "STORE_GLOBAL"}
+    written |= {name for operation, name in steps if operation == "STORE_DEREF" and name in code.co_freevars}
+    for (operation, name), following, third in zip(steps, steps[1:], steps[2:], strict=False):
+        fills = following[0] in ("LOAD_ATTR", "LOAD_METHOD") and following[1] in FILLING
+        stores = third[0] in ("STORE_SUBSCR", "COPY")  # `name[key] = ...` and `name[key] += ...`
+        if operation in ("LOAD_GLOBAL", "LOAD_DEREF") and (fills or stores):
+            written.add(name)
+    return written
+
+
+@lru_cache(maxsize=1024)
+def _instructions(code: CodeType) -> tuple[tuple[str, Any], ...]:
+    def within(outer: CodeType) -> Iterator[tuple[str, Any]]:
+        yield from ((one.opname, one.argval) for one in dis.get_instructions(outer))
+        for inner in outer.co_consts:
+            if isinstance(inner, CodeType):
+                yield from within(inner)
+
+    return tuple(within(code))

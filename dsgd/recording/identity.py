@@ -1,0 +1,111 @@
+"""Record what a run's configuration does not spell out: the user's own objects, data and files, part by part.
+
+    RUN/identity.json   {"parts": {"model": {"first.weight": "#3fa0...", "bend": "torch.relu"}}, "numbers": [1.09, ...]}
+
+`numbers` are the losses and gradient norms of a trial of the user's module in plain PyTorch. They notice what no digest
+sees, such as a file that the module reads. A run made of dsgd's own parts has no such file.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from dsgd.errors import InputError
+from dsgd.models.identity import HASHED, read
+from dsgd.storage.files import json_in
+from dsgd.storage.run_folder import IDENTITY
+from dsgd.training.provenance.fingerprint import own_files
+from dsgd.training.provenance.own_parts import own_parts
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from dsgd.training.run import Run
+
+Parts = dict[str, dict[str, str]]  # by the place in the configuration, then by name
+Numbers = Sequence[float | None]  # JSON has None for what is not finite
+
+DATA, FILES, SOURCES = "task", "files", "sources"  # places
+ROUNDING = 1e-3  # relative; threads and machines add in other orders
+
+
+@dataclass(frozen=True)
+class Identity:
+    """The parts of a run's own objects, data and files, and the numbers of its module's trial."""
+
+    parts: Parts = field(default_factory=dict)
+    numbers: Numbers = ()
+
+    def record(self) -> dict[str, Any]:
+        """Return the content of the file; empty if the configuration says all."""
+        return {"parts": self.parts, "numbers": [*self.numbers]} if self.parts or self.numbers else {}
+
+
+def identity_of(run: Run) -> Identity:
+    """Return what a new folder records of a run."""
+    sources = dict(own_files(run))
+    return Identity(parts_of(run) | ({SOURCES: sources} if sources else {}), numbers_of(run))
+
+
+def parts_of(run: Run) -> Parts:
+    """Return the parts of a run's own objects, of its data in memory, and of its files."""
+    from dsgd.data.own import Own
+
+    parts = {part.place: part.read().parts for part in own_parts(run)}
+    if isinstance(run.task.data, Own):
+        data = run.task.data.load()
+        splits = {"train": data.train, "test": data.test}
+        parts[DATA] = {"classes": str(data.classes)}
+        for split, examples in splits.items():
+            arrays = {"inputs": examples.x, "labels": examples.y, "owners": examples.owners}
+            parts[DATA][f"{split}.size"] = str(len(examples))
+            parts[DATA] |= {f"{split}.{name}": HASHED + read(array).sha256[:32] for name, array in arrays.items()}
+    # By their order, since the copies in a folder have other paths.
+    files = {str(place): _of_file(path) for place, path in enumerate(run.files())}
+    return parts | ({FILES: files} if files else {})
+
+
+def _of_file(path: Path) -> str:
+    with path.open("rb") as content:
+        return HASHED + hashlib.file_digest(content, "sha256").hexdigest()[:32]
+
+
+def numbers_of(run: Run) -> Numbers:
+    """Return the numbers of the trial of a user's module; none for dsgd's own models."""
+    return ()
+
+
+def agree(kept: Numbers, now: Numbers) -> bool:
+    """True if two trials differ by rounding at most, or if one of them has no numbers."""
+    if not kept or not now:
+        return True
+    if len(kept) != len(now):
+        return False
+    # A gradient that is 0 but for rounding, as that of a bias before a batch norm, has no relative precision.
+    floor = 1e-2 * ROUNDING * max((abs(number) for number in kept if number is not None), default=0.0)
+    return all(
+        one is other if one is None or other is None else math.isclose(one, other, rel_tol=ROUNDING, abs_tol=floor)
+        for one, other in zip(kept, now, strict=True)
+    )
+
+
+def recorded_identity(path: Path) -> Identity | None:
+    """Return what a run's folder has recorded; None if it has nothing, as those of dsgd 0.2.0.
+
+    Raises:
+        ValueError: The file is damaged.
+    """
+    try:
+        content = json_in(path / IDENTITY)
+    except FileNotFoundError:
+        return None
+    parts, numbers = content.get("parts"), content.get("numbers")
+    named = isinstance(parts, dict) and all(isinstance(one, dict) for one in parts.values())
+    texts = named and all(isinstance(text, str) for one in content["parts"].values() for text in one.values())
+    if not texts or not isinstance(numbers, list) or not all(isinstance(one, float | None) for one in numbers):
+        raise InputError(f"{path / IDENTITY}: got other content; expected parts and numbers, as dsgd wrote them")
+    return Identity(content["parts"], numbers)

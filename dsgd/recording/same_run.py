@@ -1,0 +1,231 @@
+"""Decide if a folder holds the run at hand, and name what differs if it does not."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from dsgd.errors import ConfigError, UserError
+from dsgd.models.former_identity import former_digests
+from dsgd.models.identity import HASHED, UNREADABLE
+from dsgd.recording.console import say
+from dsgd.recording.identity import DATA, FILES, SOURCES, Numbers, Parts, agree, numbers_of, parts_of, recorded_identity
+from dsgd.recording.job import BESIDE_RUN
+from dsgd.storage.run_folder import check_format, jsonable, read_summary
+from dsgd.storage.run_record import LATER_SETTINGS
+from dsgd.storage.safe_yaml import read_file
+from dsgd.training.provenance.fingerprint import own_files
+from dsgd.training.provenance.own_parts import OwnPart, described, own_parts
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+    from pathlib import Path
+
+NAMED = 4  # differences in a message
+ABSENT = "nothing"
+OTHER_NUMBERS = (
+    "model: a trial gives other losses or gradients, so something that it reads has changed, such as a file, a "
+    "package, or random numbers without a seed"
+)
+
+
+def run_in(path: Path) -> Run | None:
+    """Return the run that a folder describes; None if it has parts of the user's own without a name."""
+    try:
+        return Run(**_settings_in(path))
+    except UserError:
+        return None
+
+
+def refuse_another_run(path: Path, run: Run) -> None:
+    """Raise ConfigError, naming what differs, if the folder holds another run, or this one with more steps."""
+    check_format(path)
+    kept, recorded = LATER_SETTINGS | _settings_in(path), recorded_identity(path)
+    settings = _differing(_leaves(kept | {"steps": max(run.steps, kept["steps"])}), _leaves(jsonable(described(run))))
+    # The folder names its own copies of files, and may lack parameters that a later release added.
+    if settings and run.steps >= kept["steps"] and (there := run_in(path)) and replace(there, steps=run.steps) == run:
+        settings = {}
+    own, parts = own_parts(run), dict[str, str]()
+    if recorded is None:
+        for part in own:
+            if (key := f"{part.place}.sha256") in settings and _is_former(part, settings[key][0], path):
+                del settings[key]
+    else:
+        # A digest from when the run was made decides for its part. Metrics change no training, and may read a clock.
+        settled = {part.place for part in own if part.sha256 and f"{part.place}.sha256" not in settings}
+        now = {place: named for place, named in parts_of(run).items() if place not in settled}
+        for place in filter(recorded.parts.__contains__, now):
+            if not place.startswith("metrics") and (found := _of_place(run, place, recorded.parts, now)):
+                parts |= found
+                settings.pop(f"{place}.sha256", None)
+    differences = [*(_sentence(name, *pair) for name, pair in settings.items()), *parts.values()]
+    differences = differences or _of_data(path, run)
+    if not differences and recorded and not agree(recorded.numbers, numbers_of(run)):
+        differences = [OTHER_NUMBERS]
+    if differences:
+        raise ConfigError(
+            f"out: got {path}, which holds another run ({_listed(differences)}); expected the folder of this one, or a "
+            "new one"
+        )
+
+
+def refuse_other_numbers(path: Path, run: Run, kept: Numbers) -> None:
+    """Raise ConfigError if the run's module gives other numbers than those of a folder or checkpoint."""
+    if kept and not agree(kept, numbers_of(run)):
+        raise ConfigError(f"{path} is of another run ({OTHER_NUMBERS}); put back what it was, or run anew")
+
+
+def edited_sources(path: Path, run: Run) -> list[str]:
+    """List the user's Python files that have changed since the folder was created, as far as it has recorded them."""
+    recorded = recorded_identity(path)
+    kept = recorded.parts.get(SOURCES, {}) if recorded else {}
+    return [name for name, sha256 in dict(own_files(run)).items() if kept.get(name, sha256) != sha256]
+
+
+def refuse_another_model(path: Path, run: Run, saved: Collection[str]) -> None:
+    """Raise ConfigError, naming what differs, if the folder's replicas were trained as another model or on other data.
+
+    What may differ without changing the trained model is a warning.
+
+    Args:
+        path: The run's folder.
+        run: The run in whose model the replicas will be loaded.
+        saved: The names of the tensors that the folder holds. Their initial values may differ.
+    """
+    kept, recorded = _settings_in(path), recorded_identity(path)
+    model = next((part for part in own_parts(run) if part.place == "model"), None)
+    ours = jsonable(described(run))
+    settings = _differing(_leaves({"model": kept.get("model")}), _leaves({"model": ours["model"]}))
+    other_digest = settings.pop("model.sha256", None)
+    if settings and (there := run_in(path)) and there.model == run.model:
+        settings = {}
+    differences, doubts = [_sentence(name, *pair) for name, pair in settings.items()], []
+    data = _of_data(path, run)
+    if recorded is None:
+        # The digest of 0.2.0 does not tell other initial weights, which do no harm here, from another model.
+        if model and other_digest and other_digest[0] not in former_digests(model.sha256 or ""):
+            doubts.append("model: its initial weights or its code differ")
+    else:
+        now = parts_of(run)
+        if data and DATA in now and DATA in recorded.parts:
+            data = [*_of_place(run, DATA, recorded.parts, now).values()] or data
+        if model and "model" in recorded.parts and (other_digest or model.sha256 is None):
+            for name, sentence in _of_place(run, "model", recorded.parts, now).items():
+                inside = name.removeprefix("model.")
+                if now["model"].get(inside, "").startswith(UNREADABLE):
+                    doubts.append(sentence)
+                elif inside not in saved and inside.rpartition(".")[2] != "training":
+                    differences.append(sentence)
+        same = not differences and not data and LATER_SETTINGS | kept == ours
+        if same and not agree(recorded.numbers, numbers_of(run)):
+            doubts.append(OTHER_NUMBERS)
+    if differences or data:
+        raise ConfigError(
+            f"{path}: got another model or other data than the run was trained with ({_listed(differences + data)}); "
+            "expected the same: put them back"
+        )
+    if doubts:
+        say(f"warning: {path} may have been trained with another model ({_listed(doubts)})")
+
+
+def distinct_folders(runs: Mapping[str, Run], folders: Mapping[str, Path]) -> dict[str, Path]:
+    """Return each run's folder, or `FOLDER-2` and so on if a run with other numbers has it, on disk or among these."""
+    taken: dict[Path, Numbers] = {}
+    found = {}
+    for label, run in runs.items():
+        numbers, folder, again = numbers_of(run), folders[label], 1
+        while numbers and not agree(taken.setdefault(folder, _numbers_in(folder) or numbers), numbers):
+            again += 1
+            folder = folder.with_name(f"{folders[label].name}-{again}")
+        found[label] = folder
+    return found
+
+
+def _numbers_in(path: Path) -> Numbers:
+    try:
+        recorded = recorded_identity(path)
+    except (OSError, ValueError):
+        return (None,)  # damaged numbers equal none
+    return recorded.numbers if recorded else ()
+
+
+def _settings_in(path: Path) -> dict[str, Any]:
+    return {name: value for name, value in read_file(path / "config.yaml").items() if name not in BESIDE_RUN}
+
+
+def _is_former(part: OwnPart, kept: Any, path: Path) -> bool:
+    """True if a folder of dsgd 0.2.0 has this part's digest, or one that no other process can compute again."""
+    former = former_digests(part.sha256 or "")
+    if kept in former:
+        return True
+    if salted := None in former:
+        say(
+            f"warning: {path} knows its {part.place} by a digest of dsgd 0.2.0 that differs in each process; dsgd "
+            "cannot compare it with yours, and takes it for the same"
+        )
+    return salted
+
+
+def _of_data(path: Path, run: Run) -> list[str]:
+    """Compare the data of a finished run, which its configuration may name by a file alone."""
+    with suppress(FileNotFoundError):
+        kept = read_summary(path).get("data_sha256")
+        if kept and kept != run.task.data.load().sha256:
+            task = described(run)["task"]
+            files = [value for value in task.values() if isinstance(value, str) and os.path.isfile(value)]
+            return [f"task: the examples of {', '.join(files) or task['name']} differ"]
+    return []
+
+
+def _of_place(run: Run, place: str, kept: Parts, now: Parts) -> dict[str, str]:
+    """Return a sentence for each part that differs at one place of the configuration, by its name."""
+    differing = _differing(kept[place], now[place])
+    if place == FILES:
+        files = {str(number): file for number, file in enumerate(run.files())}
+        return {f"{FILES}.{name}": f"the file {files[name]} differs" for name in differing if name in files}
+    named = {f"{place}.{name}" if name else place: pair for name, pair in differing.items()}
+    return {name: _sentence(name, *pair) for name, pair in named.items()}
+
+
+def _differing(kept: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, tuple[Any, Any]]:
+    """Return the folder's value and the present one where they differ. Names that both have come first."""
+    names = sorted({**now, **kept}, key=lambda name: name not in kept or name not in now)
+    pairs = {name: (kept.get(name, ABSENT), now.get(name, ABSENT)) for name in names}
+    return {name: pair for name, pair in pairs.items() if pair[0] != pair[1]}
+
+
+def _leaves(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Flatten a configuration to names such as `augment[0].sha256`, which are the places of own parts."""
+
+    def within(name: str, value: Any) -> Iterator[tuple[str, Any]]:
+        if isinstance(value, dict) and value:
+            for key, item in value.items():
+                yield from within(f"{name}.{key}", item)
+        elif isinstance(value, list) and any(isinstance(item, dict) for item in value):
+            for index, item in enumerate(value):
+                yield from within(f"{name}[{index}]", item)
+        else:
+            yield name, value
+
+    return dict(leaf for name, value in settings.items() for leaf in within(name, value))
+
+
+def _sentence(name: str, kept: Any, now: Any) -> str:
+    if str(now).startswith(UNREADABLE):
+        return (
+            f"{name} is a {now.split()[1]}, which dsgd cannot read and never takes for equal: hold plain values instead"
+        )
+    if ABSENT in (kept, now):
+        return f"{name} is {'new' if kept == ABSENT else 'missing'}"
+    if name.endswith(".sha256") or any(str(text).startswith((HASHED, UNREADABLE)) for text in (kept, now)):
+        return f"{name.removesuffix('.sha256')} differs"
+    return f"{name} is {now} instead of {kept}"
+
+
+def _listed(differences: Sequence[str]) -> str:
+    more = f"; and {len(differences) - NAMED} more" if len(differences) > NAMED else ""
+    return "; ".join(differences[:NAMED]) + more

@@ -1,0 +1,122 @@
+"""Find the user's own objects in a run, which its description names but does not identify."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, fields, is_dataclass
+from pathlib import PurePath
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from dsgd.models.identity import Reading, read
+from dsgd.training.provenance.own_modules import ROOMS
+from dsgd.training.provenance.plugins import carried
+from topologies import GRAPHS, WEIGHTS, Topology
+
+if TYPE_CHECKING:
+    from dsgd.training.run import Run
+
+OURS = ("dsgd", "topologies")
+SPELLED = (int, float, str, type(None), PurePath, np.number, np.bool_)  # their repr says all
+
+
+@dataclass(frozen=True)
+class OwnPart:
+    """An object of the user's in a run.
+
+    Args:
+        place: Its key in the configuration, such as `model` or `augment[0]`.
+        value: The module, function or other object.
+        sha256: The digest that it had when the run was made; None if the run holds the object as it is.
+    """
+
+    place: str
+    value: Any
+    sha256: str | None = None
+
+    def read(self) -> Reading:
+        """Take the object apart. Without a digest from before the run, what a run writes to cannot count."""
+        return read(self.value, logs=self.sha256 is not None)
+
+
+def own_parts(run: Run) -> list[OwnPart]:
+    """List the user's modules, functions and parts in a run. Data sets in memory have a hash of their own."""
+    return [part for f in fields(run) for part in _within(f.name, getattr(run, f.name))]
+
+
+def _within(place: str, value: Any) -> Iterator[OwnPart]:
+    if isinstance(value, SPELLED):
+        return
+    if isinstance(value, tuple | list):
+        for index, item in enumerate(value):
+            yield from _within(f"{place}[{index}]", item)
+    elif isinstance(value, Mapping):
+        for name, item in value.items():
+            yield from _within(f"{place}.{name}", item)
+    elif not _is_ours(type(value)):
+        yield OwnPart(place, value)
+    elif is_dataclass(value):
+        shown = {f.name: getattr(value, f.name) for f in fields(value) if f.repr}
+        if isinstance(value, Topology):
+            named = {"graph": GRAPHS.get(value.graph), "weights": WEIGHTS.get(value.weights)}
+            shown |= {name: function for name, function in named.items() if function and not _is_ours(function)}
+        for name, item in shown.items():
+            yield from _within(f"{place}.{name}", item)
+        hidden = (getattr(value, f.name) for f in fields(value) if not f.repr)
+        if "sha256" in shown and (function := next(filter(callable, hidden), None)) is not None:
+            yield OwnPart(place, function, shown["sha256"])
+
+
+def _is_ours(defined: Any) -> bool:
+    return str(defined.__module__).partition(".")[0] in OURS
+
+
+def undescribed(run: Run) -> Iterator[str]:
+    """Yield the digests of those parts that the run's description and the user's files do not identify.
+
+    Such a part holds a tensor or a function, hides a field, or reads a variable that the script sets.
+    """
+    files = {name for plugin in carried() for name in (plugin.name, *(module.name for module in plugin.imports))}
+    for part in own_parts(run):
+        if part.sha256 is not None:
+            continue
+        # A function in such a place is a registered graph or rule, whose parameters the topology spells.
+        registered = part.place.startswith("topology") and part.place.endswith((".graph", ".weights"))
+        spelled = registered or _is_spelled(part.value)
+        defined = part.value if registered else type(part.value)
+        home = str(defined.__module__)
+        if spelled and (home in files or home.partition(".")[0] in ROOMS) and "<locals>" not in defined.__qualname__:
+            continue
+        if (reading := part.read()).beyond_files or not spelled:
+            yield reading.sha256
+
+
+def _is_spelled(value: Any) -> bool:
+    """True if the value's repr shows all that it holds."""
+    if isinstance(value, tuple | list):
+        return all(map(_is_spelled, value))
+    if isinstance(value, Mapping):
+        return _is_spelled([*value.items()])
+    if not is_dataclass(value) or isinstance(value, type):
+        return isinstance(value, SPELLED)
+    given = [f for f in fields(value) if f.init and (f.repr or not _is_ours(type(value)))]
+    return all(f.repr and _is_spelled(getattr(value, f.name)) for f in given)
+
+
+def described(run: Run) -> dict[str, Any]:
+    """Return `run.describe()` in JSON's types. Any other object, such as a loss function, stands as name and digest."""
+    return {name: _plain(value) for name, value in run.describe().items()}
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _plain(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_plain(item) for item in value]
+    if isinstance(value, np.generic):
+        return value.item()
+    if isinstance(value, SPELLED):
+        return str(value) if isinstance(value, PurePath) else value
+    name = getattr(value, "__name__", type(value).__name__).strip("<>")
+    return {"name": name, "sha256": read(value, logs=False).sha256}

@@ -1,0 +1,270 @@
+"""A folder knows its run: the same one continues, and any other is refused by the name of what differs."""
+
+import re
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from uuid import uuid4
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+
+import dsgd
+from dsgd.data import from_torch
+from dsgd.errors import ConfigError, InputError
+from dsgd.models import former_identity, own
+from dsgd.recording.identity import agree
+from dsgd.training.provenance.fingerprint import key
+from dsgd.training.settings import run_fields
+
+X = np.linspace(-1, 1, 32, dtype=np.float32).reshape(16, 2)
+Y = np.arange(16) % 2
+SCALE = 1.0
+CALLS = []
+
+
+class Net(nn.Module):
+    def __init__(self, bend=torch.tanh, frozen=False, start=0.5, eps=1e-5):
+        super().__init__()
+        self.first, self.last, self.bend, self.eps = nn.Linear(2, 3), nn.Linear(3, 2), bend, eps
+        for leaf in self.parameters():
+            leaf.data = torch.linspace(-1, start, leaf.numel()).view_as(leaf)
+        self.first.requires_grad_(not frozen)
+
+    def forward(self, x):
+        return self.last(self.bend(self.first(x)) + self.eps)
+
+
+def losses(outputs, y):
+    return nn.functional.cross_entropy(outputs.flatten(0, -2), y.flatten(), reduction="none").view(y.shape)
+
+
+class ModuleLoss(nn.Module):
+    def __init__(self, scale):
+        super().__init__()
+        self.scale = scale
+
+    def forward(self, outputs, y):
+        return self.scale * losses(outputs, y)
+
+
+@dataclass(frozen=True)
+class Hiding:
+    scale: float = field(repr=False)
+
+    def __call__(self, outputs, y):
+        return self.scale * losses(outputs, y)
+
+
+@dataclass(frozen=True)
+class Holding:
+    weights: torch.Tensor
+
+    def __call__(self, outputs, y):
+        return self.weights[y] * losses(outputs, y)
+
+
+@dataclass(frozen=True)
+class ByGlobal:
+    def __call__(self, outputs, y):
+        CALLS.append(len(y))
+        return SCALE * losses(outputs, y)
+
+
+def data(y=Y):
+    return from_torch([*zip(X, y, strict=True)], [*zip(X, Y, strict=True)])
+
+
+def a_run(**settings):
+    usual = {"task": data(), "model": Net(), "n": 2, "steps": 4, "batch_size": 4, "metrics": ["consensus"]}
+    return dsgd.Run(**usual | settings)
+
+
+class Ending:
+    def stepped(self, step):
+        if step == 3:
+            raise KeyboardInterrupt
+
+
+def interrupt(run, out):
+    with pytest.raises(KeyboardInterrupt):
+        dsgd.train(run, out=out, checkpoint_every=2, observers=[Ending()])
+
+
+def same(one, other):
+    return all(torch.equal(one.params[name], leaf) for name, leaf in other.params.items())
+
+
+CHANGES = {  # what the error says, and the settings as a function of 0 or 1
+    "model.bend is torch.sigmoid instead of torch.tanh": lambda k: {"model": Net((torch.tanh, torch.sigmoid)[k])},
+    "model.first.weight.requires_grad is False": lambda k: {"model": Net(frozen=bool(k))},
+    "model.first.weight differs": lambda k: {"model": Net(start=k)},
+    "model.keywords[eps] is 1 instead of 0": lambda k: {"model": partial(Net, eps=k)},
+    "task.train.labels differs": lambda k: {"task": data(Y ^ k)},
+    "augment[0].<lambda>().k": lambda k: {"augment": [lambda x: x + k]},
+    "optimizer.keywords[nesterov] is True": lambda k: {
+        "optimizer": partial(torch.optim.SGD, momentum=0.5, nesterov=bool(k))
+    },
+    "learning_rate.keywords[gamma]": lambda k: {
+        "lr": 0.1,
+        "learning_rate": partial(torch.optim.lr_scheduler.ExponentialLR, gamma=np.float32(1 - k / 2)),
+    },
+    "loss.label_smoothing is 0.5": lambda k: {"loss": nn.CrossEntropyLoss(label_smoothing=k / 2)},
+    "loss.scale is 2 instead of 1": lambda k: {"loss": ModuleLoss(1 + k)},
+    "loss.scale is 3 instead of 1": lambda k: {"loss": Hiding(1 + 2 * k)},
+    "loss.weights differs": lambda k: {"loss": Holding(torch.tensor([1, 1 + k * 1e-6]))},
+    "loss.<lambda>().k": lambda k: {"loss": lambda outputs, y: (1 + k) * losses(outputs, y)},
+    "seed is 1 instead of 0": lambda k: {"seed": k},
+}
+
+
+@pytest.mark.parametrize("settings", CHANGES.values(), ids=CHANGES)
+def test_runs_that_differ_have_different_keys(settings):
+    assert key(a_run(**settings(0))) == key(a_run(**settings(0))) != key(a_run(**settings(1)))
+
+
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("said", CHANGES)
+def test_a_change_is_refused_by_name_and_the_same_run_continues(tmp_path, said):
+    settings = CHANGES[said]
+    interrupt(a_run(**settings(0)), tmp_path)
+    for _ in ("interrupted", "finished"):
+        with pytest.raises(ConfigError, match=rf"^out: .* holds another run \(.*{re.escape(said)}"):
+            dsgd.train(a_run(**settings(1)), out=tmp_path, resume=True)
+        assert same(dsgd.train(a_run(**settings(0)), out=tmp_path, resume=True), dsgd.train(a_run(**settings(0))))
+
+
+def test_a_variable_that_a_part_reads_counts_and_its_log_does_not(tmp_path, monkeypatch):
+    run = a_run(loss=ByGlobal())
+    before = key(run)
+    dsgd.train(run, out=tmp_path)
+    assert CALLS
+    assert key(run) == before
+    dsgd.train(run, out=tmp_path, resume=True)
+    monkeypatch.setitem(globals(), "SCALE", 2.0)
+    assert key(run) != before
+    with pytest.raises(ConfigError, match=r"SCALE is 2\.0 instead of 1\.0"):
+        dsgd.train(run, out=tmp_path, resume=True)
+
+
+def test_a_sweep_warns_of_lambdas_that_share_a_variable(tmp_path):
+    runs = [a_run(model=lambda: Net(eps=eps), steps=1) for eps in (0, 1)]  # noqa: B023  # the mistake under test
+    with pytest.warns(UserWarning, match=r"^model: .*functools\.partial"):
+        dsgd.sweep(runs, tmp_path)
+
+
+def test_replicas_load_only_into_their_model(tmp_path):
+    trained = dsgd.train(a_run(model=Net(frozen=True)), out=tmp_path).model()
+    # The folder holds the trained tensors, so their initial values do not matter; it lacks the frozen ones.
+    anew = Net(frozen=True).eval()
+    anew.last.reset_parameters()
+    assert torch.equal(dsgd.load(tmp_path, a_run(model=anew, steps=9)).model().last.weight, trained.last.weight)
+    for said, settings in {
+        "model.first.weight differs": {"model": Net(frozen=True, start=2)},
+        "model.eps is 1": {"model": Net(frozen=True, eps=1)},
+        "task.train.labels differs": {"model": Net(frozen=True), "task": data(1 - Y)},
+        "model.name is mlp instead of Net": {"model": "mlp"},
+    }.items():
+        with pytest.raises(ConfigError, match=re.escape(said)):
+            dsgd.load(tmp_path, a_run(**settings))
+
+
+def test_an_unreadable_value_is_never_the_same_run_but_its_result_loads(tmp_path, capsys):
+    def made():
+        rates = (k for k in range(3))
+        return a_run(model=lambda: rates and Net())
+
+    dsgd.train(made(), out=tmp_path)
+    with pytest.raises(ConfigError, match="rates is a generator, which dsgd cannot read"):
+        dsgd.train(made(), out=tmp_path, resume=True)
+    assert isinstance(dsgd.load(tmp_path, made()).model(), Net)
+    assert "rates is a generator" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("content", ["[]", '{"parts": {"model": 1}, "numbers": []}', '{"parts": {}, "numbers": ["1"]}'])
+def test_a_damaged_record_is_named(tmp_path, content):
+    dsgd.train(a_run(steps=1), out=tmp_path)
+    (tmp_path / "identity.json").write_text(content)
+    with pytest.raises(InputError, match=r"identity\.json"):
+        dsgd.train(a_run(steps=1), out=tmp_path, resume=True)
+
+
+def write_table(last):
+    rows = [f"{a},{b},{label}" for (a, b), label in zip(X, Y, strict=True)]
+    Path("rows.csv").write_text("\n".join(["a,b,label", *rows, f"{last},0,1"]))
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_a_changed_file_of_data_is_noticed(tmp_path, dsgd_command):
+    write_table(0)
+    run = a_run(task={"name": "table", "file": "rows.csv"}, model="mlp", batch_size=2)
+    dsgd.train(run, out="run")
+    assert dsgd_command("probe", "run")[0] == 0
+    write_table(0.75)
+    with pytest.raises(ConfigError, match=r"examples of rows\.csv differ"):
+        dsgd.train(run, out="run", resume=True)
+    for command in (["probe", "run"], ["landscape", "run", "--out", "plane.svg"]):
+        status, _, said = dsgd_command(*command)
+        assert status == 2
+        assert "examples of rows.csv differ" in said
+
+
+def former_digest(value):
+    former_identity.note_former(name := uuid4().hex, value)
+    (found,) = former_identity.former_digests(name) - {None}
+    return found
+
+
+def as_released(monkeypatch):
+    """Let runs be made with the digest of dsgd 0.2.0."""
+    for user in (own, run_fields):
+        monkeypatch.setattr(user, "digest", former_digest)
+
+
+def doubled(x, by=(2, "times")):
+    return by[0] * x
+
+
+def test_the_former_digest_is_that_of_the_release(monkeypatch):
+    monkeypatch.setattr(doubled, "__module__", "__main__")
+    released = "ab85d849400b1ac9950c8055545b83989f27478a8ea1cfd679bf0f82ab22c753"
+    assert former_digest(partial(doubled, np.ones(2), by=torch.ones(2))) == released
+
+
+@pytest.mark.parametrize("salted", [False, True])
+def test_a_folder_with_the_former_digest_continues(tmp_path, monkeypatch, capsys, salted):
+    def made(salt, eps=0):
+        model = Net(eps=eps)
+        model.bend = lambda x: x + model.eps  # its copy has another former digest
+        if salted:
+            model._original_object_hash = salt
+        return a_run(model=model, augment=[doubled], optimizer=torch.optim.Adam)
+
+    with monkeypatch.context() as released:
+        as_released(released)
+        interrupt(made(1), tmp_path)
+    (tmp_path / "identity.json").unlink()
+    if not salted:
+        with pytest.raises(ConfigError, match="model differs"):
+            dsgd.train(made(2, eps=1), out=tmp_path, resume=True)
+    assert same(dsgd.train(made(2), out=tmp_path, resume=True), dsgd.train(made(2)))
+    assert ("differs in each process" in capsys.readouterr().err) == salted
+    dsgd.load(tmp_path, made(2, eps=1))
+    assert "another model" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("now", "agrees"),
+    [
+        ((1.0005, 2e-8, None), True),
+        ((), True),
+        ((1.002, 1e-8, None), False),
+        ((1.0, 1e-3, None), False),
+        ((1.0, 1e-8, 1.0), False),
+        ((1.0, 1e-8), False),
+    ],
+)
+def test_numbers_agree_up_to_rounding(now, agrees):
+    assert agree((1.0, 1e-8, None), now) == agrees

@@ -13,10 +13,13 @@ from topologies import Identity, MixingMatrix
 
 
 class RankMixer:
-    """Mixes this rank's row with those of the others. Every message names `step`, the number of steps taken."""
+    """Mixes this rank's row with those of the others. Every message names `step`, the number of steps taken.
 
-    def __init__(self, ranks: Ranks) -> None:
-        self.ranks, self.step = ranks, 0
+    Parameters are `finite`, which allows a faster sum. Buffers may hold -inf.
+    """
+
+    def __init__(self, ranks: Ranks, step: int = 0, finite: bool = True) -> None:
+        self.ranks, self.step, self._finite = ranks, step, finite
         self._ahead: tuple[Params, MixingMatrix, Callable[[Tensor], Tensor]] | None = None
 
     def begin(self, p: Params, w: MixingMatrix) -> None:
@@ -41,7 +44,7 @@ class RankMixer:
             p = p.like(ahead[2](p.matrix))
         elif not isinstance(w, Identity):
             row = p.matrix.contiguous()
-            p = p.like(self.ranks.begin(row, w, f"mixes in step {self.step}")(row))
+            p = p.like(self.ranks.begin(row, w, f"mixes in step {self.step}", self._finite)(row))
         return p if plus is None else p + plus
 
     def mix_in_place(self, rows: Sequence[Tensor], w: MixingMatrix) -> None:
@@ -54,7 +57,8 @@ class RankMixer:
 
     def trace_xi(self, p: Params) -> Tensor:
         """Return the ranks' mean squared distance from their mean, (1,)."""
-        square = self.average(p).matrix.sub_(p.matrix).square_().sum(dim=1, keepdim=True)
+        gap = self.average(p).matrix.sub_(p.matrix)
+        square = (gap.abs() if gap.is_complex() else gap).square_().sum(dim=1, keepdim=True)
         return self.ranks.total(square, f"measures after {self.step} steps")[0] / self.ranks.n
 
     def neighbours(self, p: Params, w: MixingMatrix) -> Heard:

@@ -7,6 +7,7 @@ timeouts and lost connections are exceptions; those of NCCL end the process.
 
 from __future__ import annotations
 
+import json
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -70,12 +71,12 @@ class Ranks:
 
     def __init__(self, group: Any, device: torch.device, timeout: float) -> None:
         self.n, self.rank, self.timeout = size_of(group), dist.get_rank(group), timeout
-        self._members = dist.get_process_group_ranks(group or dist.group.WORLD)
+        self.members = dist.get_process_group_ranks(group or dist.group.WORLD)
         by_nccl = device.type == "cuda" and dist.get_backend(group) != "gloo"
         self._device = device if by_nccl else torch.device("cpu")  # gloo sends from main memory alone
         self.closed = False
         some = self.n < dist.get_world_size()
-        new = partial(dist.new_group, self._members, timedelta(seconds=timeout), use_local_synchronization=some)
+        new = partial(dist.new_group, self.members, timedelta(seconds=timeout), use_local_synchronization=some)
         with self._awaiting("starts", range(self.n)):  # groups of our own keep clear of the script's messages
             self._texts, self._numbers = new(backend="gloo"), new(backend="nccl" if by_nccl else "gloo")
         self.total(torch.zeros(1, 1), "starts")  # NCCL needs all ranks in a group's first operation
@@ -98,7 +99,7 @@ class Ranks:
         try:
             for peer, text in heard.items():
                 with self._awaiting(doing, [peer]):
-                    there = self._members[peer]
+                    there = self.members[peer]
                     works[peer] = dist.isend(said, there, self._texts), dist.irecv(text, there, self._texts)
             for peer, text in heard.items():
                 with self._awaiting(doing, [peer]):
@@ -111,8 +112,8 @@ class Ranks:
             _UNFINISHED.append(works)
             raise
 
-    def begin(self, row: Tensor, w: MixingMatrix, doing: str) -> Callable[[Tensor], Tensor]:
-        """Start to send a row, which must not change meanwhile.
+    def begin(self, row: Tensor, w: MixingMatrix, doing: str, finite: bool = True) -> Callable[[Tensor], Tensor]:
+        """Start to send a row, which must not change meanwhile. Rows that are not `finite` are summed more slowly.
 
         Returns:
             A function of the rank's own row that waits for the neighbours' rows, and returns sum_j W[rank, j] row_j.
@@ -123,6 +124,8 @@ class Ranks:
         links = _links(w, self.rank)
         self.meet(links.peers, _with_size(doing, row))
         heard = self._swap(row, links, doing)
+        if not finite:
+            return lambda own: _combined_with_infinities(own, heard(), links)
         return lambda own: _combined(own, heard(), links, out=new_matrix(1, own))
 
     def mix_in_place(self, rows: Sequence[Tensor], w: MixingMatrix, doing: str) -> None:
@@ -151,8 +154,8 @@ class Ranks:
         """Start to send a row; return the function that waits until it is sent, and returns those of the sources."""
         sent = row.to(self._device)
         heard = {j: new_matrix(1, sent) if sent.numel() > PIECE else torch.empty_like(sent) for j in links.sources}
-        moves = [dist.P2POp(dist.irecv, into, self._members[j], self._numbers) for j, into in heard.items()]
-        moves += [dist.P2POp(dist.isend, sent, self._members[i], self._numbers) for i in links.targets]
+        moves = [dist.P2POp(dist.irecv, into, self.members[j], self._numbers) for j, into in heard.items()]
+        moves += [dist.P2POp(dist.isend, sent, self.members[i], self._numbers) for i in links.targets]
         with self._awaiting(doing, links.peers):
             works = dist.batch_isend_irecv(moves) if moves else []
 
@@ -180,12 +183,24 @@ class Ranks:
 
         return summed
 
+    def gather(self, value: Any, doing: str) -> list[Any]:
+        """Return every rank's value, which JSON must be able to hold, in the order of the ranks."""
+        self.meet(range(self.n), doing)
+        text = json.dumps(value).encode()
+        longest = torch.tensor([len(text)], device="cpu")
+        with self._awaiting(doing, range(self.n)):
+            dist.all_reduce(longest, dist.ReduceOp.MAX, self._texts)
+            said = torch.frombuffer(bytearray(text.ljust(int(longest))), dtype=torch.uint8)
+            heard = [torch.empty_like(said) for _ in range(self.n)]
+            dist.all_gather(heard, said, self._texts)
+        return [json.loads(one.numpy().tobytes()) for one in heard]
+
     def copy_first(self, tensors: Iterable[Tensor]) -> None:
         """Give the tensors the values that they have in the first rank."""
         for tensor in tensors:
             sent = tensor.detach().to(self._device).contiguous()
             with self._awaiting("starts", range(self.n)):
-                dist.broadcast(sent, self._members[0], self._numbers)
+                dist.broadcast(sent, self.members[0], self._numbers)
             if not torch.equal(sent := sent.to(tensor.device), tensor):  # an expanded constant cannot be written
                 tensor.detach().copy_(sent)
 
@@ -216,6 +231,15 @@ def _combined(own: Tensor, heard: Sequence[Tensor], links: Links, out: Tensor) -
     for other, weight in zip(heard, weights, strict=True):
         out.add_(other, alpha=weight)
     return out
+
+
+def _combined_with_infinities(own: Tensor, heard: Sequence[Tensor], links: Links) -> Tensor:
+    """Return the weighted sum also where a row is infinite: lerp takes a difference, and the own weight may be 0."""
+    mixed = _combined(own, heard, links, out=torch.empty_like(own))
+    if not mixed.isnan().any():
+        return mixed
+    terms = zip((own, *heard), (links.own, *links.sources.values()), strict=True)
+    return mixed.where(~mixed.isnan(), torch.stack([row * weight for row, weight in terms if weight]).sum(dim=0))
 
 
 def _with_size(doing: str, row: Tensor) -> str:

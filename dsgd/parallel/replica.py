@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from functools import reduce, wraps
 from itertools import compress
 from types import MethodType
@@ -16,6 +16,7 @@ from torch.optim import Optimizer
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.params import Layout, Params, Scaled
 from dsgd.errors import KnobError
+from dsgd.parallel.optimizers import may_repeat_closure, needs_closure
 from dsgd.training.recipe.optimizers import AdamW, Sgd
 
 LARGE = 2**16  # the numbers of a tensor that is worth a message of its own
@@ -34,7 +35,7 @@ def as_row(tensors: Sequence[Tensor], names: Sequence[str] = ()) -> Params:
 def write(row: Params, tensors: Sequence[Tensor]) -> None:
     """Copy a row into the tensors that it was made of."""
     for tensor, part in zip(tensors, row.layout.leaves(row.matrix[0]).values(), strict=True):
-        tensor.detach().copy_(part)
+        tensor.detach().copy_(part if tensor.is_complex() else part.real)  # one complex tensor makes the row so
     torch.clear_autocast_cache()
 
 
@@ -42,9 +43,11 @@ class Replica:
     """The parameters of a model that an optimizer trains; without an optimizer, all that are not frozen."""
 
     def __init__(self, model: nn.Module, optimizer: Optimizer | None) -> None:
-        _check(model, optimizer)
+        check_plain(model)
         self.model: nn.Module = model
         self.optimizer: Any = optimizer
+        self.closure: Callable[[], Any] | None = None  # during a step, if the optimizer is to call it
+        self._loss: Any = None
         self.parameters = self._trained()
         names = {id(leaf): name for name, leaf in model.named_parameters()}
         if not self.parameters or not all(id(leaf) in names for leaf in self.parameters):
@@ -55,7 +58,8 @@ class Replica:
 
     def _trained(self) -> list[Tensor]:
         groups = self.optimizer.param_groups if self.optimizer else [{"params": self.model.parameters()}]
-        return [leaf for group in groups for leaf in group["params"] if leaf.requires_grad]
+        listed = {id(leaf): leaf for group in groups for leaf in group["params"] if leaf.requires_grad}
+        return [*listed.values()]  # a tied weight may be listed twice
 
     @property
     def kind(self) -> Sgd | AdamW:
@@ -89,37 +93,57 @@ class Replica:
         """Return a copy of the gradients, with 0 where a parameter has none."""
         return as_row([torch.zeros_like(p) if p.grad is None else p.grad for p in self.parameters], self.names)
 
-    def set_gradients(self, grads: Params) -> None:
-        """Replace the gradients, as an algorithm that corrects or averages them needs it."""
-        for leaf, part in zip(self.parameters, grads.values(), strict=True):
-            leaf.grad = torch.empty_like(leaf).copy_(part[0])
+    def set_gradients(self, grads: Params, unused: Collection[int]) -> None:
+        """Replace the gradients by an algorithm's. Parameters at `unused` keep none, so the optimizer skips them."""
+        for k, (leaf, part) in enumerate(zip(self.parameters, grads.values(), strict=True)):
+            if k not in unused:
+                leaf.grad = torch.empty_like(leaf).copy_(part[0] if leaf.is_complex() else part[0].real)
 
-    def update(self, before: Params, grads: Params) -> Scaled:
-        """Let the optimizer step from the parameters `before`, and return the change as a direction times -lr."""
-        self.own_step()
-        change = self.row().matrix.sub_(before.matrix)
+    def own_step(self) -> None:
+        """Take the optimizer's own step, with the script's closure if that is left to it."""
+        if self.closure is None:
+            self._step()
+        else:
+            self._loss = self._step(closure=self.closure)
+
+    def update(self, before: Params, grads: Params, in_float32: bool) -> Scaled:
+        """Let the optimizer step from the parameters `before`, and return the change as a direction times -lr.
+
+        16-bit weights round most of a small step away. `in_float32` keeps it, for a momentum that sums such steps.
+        """
+        with _widened(self.parameters) if in_float32 else nullcontext():
+            self.own_step()
+            change = self.row().matrix.sub_(before.matrix)
         if lr := self.lr:
             return Scaled(before.like(change.div_(-lr)), -lr)
         return Scaled(before.like(change), 1.0) if change.any() else Scaled(grads, 0.0)
 
-    def intercept(self, step: Callable[[], None]) -> None:
+    def intercept(self, step: Callable[[], None], reads_gradients: bool) -> None:
         """Make `optimizer.step()` call `step`, which may call `own_step`.
 
         Torch's hooks would not do: an algorithm stands around the optimizer's step, not before or behind it.
+
+        An optimizer from elsewhere may call a closure twice, or at other weights, so it gets the closure. But if
+        `step` possibly `reads_gradients`, the closure is called before, unless the optimizer cannot do without it.
         """
         optimizer = self.optimizer
-        self.own_step = optimizer.step
+        self._step = optimizer.step
+        hands_on = needs_closure(optimizer) or (may_repeat_closure(optimizer) and not reads_gradients)
 
-        @wraps(getattr(self.own_step, "__func__", self.own_step))  # a scheduler looks for its mark on the function
+        @wraps(getattr(self._step, "__func__", self._step))  # a scheduler looks for its mark on the function
         def intercepted(_: Optimizer, closure: Callable[[], Any] | None = None) -> Any:
             if [*map(id, self._trained())] != [*map(id, self.parameters)]:
-                raise KnobError("optimizer", "got other parameters to train; expected gossip.close(), and a new Gossip")
-            with torch.enable_grad():
-                loss = closure() if closure else None
-            with torch.no_grad():
-                self._unscale()
-                step()
-            return loss
+                remedy = 'gossip.close(), and a new Gossip with starts="own" unless the algorithm is centralized'
+                raise KnobError("optimizer", f"got other parameters to train; expected {remedy}")
+            closure = closure and torch.enable_grad()(lambda given=closure: given())
+            self.closure, self._loss = (closure, None) if hands_on else (None, closure and closure())
+            try:
+                with torch.no_grad():
+                    self._unscale()
+                    step()
+                return self._loss
+            finally:
+                self.closure = self._loss = None  # they hold a mini-batch and its graph
 
         self._scales = getattr(optimizer, "_step_supports_amp_scaling", False)
         optimizer.step, optimizer._gossips = MethodType(intercepted, optimizer), True
@@ -128,7 +152,7 @@ class Replica:
     def release(self) -> None:
         """Give the optimizer its own step back."""
         optimizer = self.optimizer
-        optimizer.step, optimizer._gossips, optimizer._step_supports_amp_scaling = self.own_step, False, self._scales
+        optimizer.step, optimizer._gossips, optimizer._step_supports_amp_scaling = self._step, False, self._scales
 
     def _unscale(self) -> None:
         """Do a GradScaler's work. Gradients that overflowed count as 0, since the neighbours need this step."""
@@ -144,14 +168,31 @@ class Replica:
                 gradient.div_(scale)
 
 
-def _check(model: nn.Module, optimizer: Optimizer | None) -> None:
+@contextmanager
+def _widened(parameters: Sequence[Tensor]) -> Iterator[None]:
+    """Let 16-bit parameters and their gradients be float32 copies during the block, and then what they were."""
+    narrow = [(leaf, leaf.data, leaf.grad) for leaf in parameters if leaf.element_size() < 4]
+    try:
+        for leaf, weights, gradient in narrow:
+            leaf.grad = None  # torch wants a gradient of its parameter's dtype at all times
+            leaf.data = weights.float()
+            leaf.grad = None if gradient is None else gradient.float()
+        yield
+    finally:
+        for leaf, weights, gradient in narrow:
+            leaf.grad = None
+            leaf.data = weights
+            leaf.grad = gradient
+
+
+def check_plain(model: nn.Module) -> None:
+    """Refuse what is no module, has no weights yet, or contains a part that torch averages or shards."""
     if not isinstance(model, nn.Module):
         raise KnobError("model", f"got {type(model).__name__}; expected a torch module")
-    if any("DataParallel" in name or "FSDP" in name for name in (type(one).__name__ for one in model.modules())):
-        raise KnobError("model", "got one that DDP or FSDP averages already; expected the plain module")
+    for kind in {type(one) for one in model.modules()}:
+        # `replicate` and `fully_shard` wrap nothing; they give the module a new class.
+        replicated = any(base.__name__ == "DDP" and base.__module__.startswith("torch.") for base in kind.__mro__)
+        if replicated or "DataParallel" in kind.__name__ or "FSDP" in kind.__name__:
+            raise KnobError("model", "got one that DDP or FSDP averages already; expected the plain module")
     if any(map(nn.parameter.is_lazy, model.parameters())):
         raise KnobError("model", "got lazy layers without weights; expected a forward pass before")
-    if optimizer is not None and (not isinstance(optimizer, Optimizer) or isinstance(optimizer, torch.optim.LBFGS)):
-        raise KnobError("optimizer", f"got {type(optimizer).__name__}; expected a torch optimizer other than LBFGS")
-    if getattr(optimizer, "_gossips", False):
-        raise KnobError("optimizer", "got one that gossips already; expected gossip.close() before")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from operator import attrgetter
 from typing import Any
 
 from torch import Tensor, nn
@@ -43,7 +44,11 @@ class Buffers:
             # What all ranks change alike between steps, as a counter or a temperature, would only be rounded by a mix.
             more = {name for name, one in found.items() if one.marked and one.alike and (count == 1 or not one.equal)}
             self.moving = [name for name in self._names if name in more or name in self.moving]
-        return [*map(self._model.get_buffer, self.moving)]
+        return self.tensors()
+
+    def tensors(self) -> list[Tensor]:
+        """Return the moving buffers, which the model may have replaced since the last call."""
+        return [attrgetter(name)(self._model) for name in self.moving]  # a scripted module has no `get_buffer`
 
     def state_dict(self) -> dict[str, Any]:
         """Return what a resumed rank needs to mix the same buffers in the same steps."""

@@ -16,6 +16,7 @@ from dsgd.gradients.torch_optimizer import Wrapped
 
 # Classes are known by name, since their packages are slow to import or not installed. OSS is fairscale's.
 SHARDED = {"ZeroRedundancyOptimizer", "OSS"}
+HALVES = ({"first_step", "second_step"}, {"ascent_step", "descent_step"})  # a loop calls these in place of `step`
 GATHERS = {"all_gather", "all_gather_into_tensor", "reduce_scatter", "reduce_scatter_tensor"}
 
 
@@ -28,9 +29,9 @@ def stepping_optimizer(optimizer: Any) -> Optimizer:
     if isinstance(optimizer, Wrapped):
         optimizer = optimizer.base
     elif isinstance(optimizer, Optimizer) and len(inner := _inner(optimizer)) == 1:
-        # Such a wrapper has `first_step` and `second_step`, or the like, and a loop need never call its `step`.
-        halves = [name for name in dir(type(optimizer)) if name.endswith("_step") and not name.startswith("_")]
-        optimizer = inner[0] if len(halves) > 1 or needs_closure(optimizer) else optimizer
+        # Other wrappers, as Lookahead, change weights after the inner step, so the gossip belongs after their own.
+        in_halves = any(halves <= {*dir(type(optimizer))} for halves in HALVES)
+        optimizer = inner[0] if in_halves or needs_closure(optimizer) else optimizer
     if not isinstance(optimizer, Optimizer) or isinstance(optimizer, torch.optim.LBFGS):
         wanted = "a torch optimizer other than LBFGS; of a wrapper, pass the inner one"
         raise KnobError("optimizer", f"got {type(optimizer).__name__}; expected {wanted}")

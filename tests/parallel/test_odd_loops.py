@@ -137,6 +137,10 @@ def test_minus_infinity_stays_what_it_is(strategy, share, found):
     assert found(f"infinite: {strategy}") == [([-inf, -inf, own], [-inf, -inf]) for own in (share, 1 - share)]
 
 
+def test_a_scripted_model_has_its_buffers_mixed(found):
+    assert found("scripted") == [(0.25, 0.5), (0.75, 0.5)]
+
+
 def test_caches_are_neither_mixed_nor_averaged(found):
     assert found("cache: same length") == [[0], [1]]
     assert found("cache: other length") == [[0], [1, 1]]

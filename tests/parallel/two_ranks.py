@@ -81,7 +81,7 @@ class Climbing(SGD):
 
 
 class Around(Optimizer):
-    """A wrapper that halves the weights after the inner step."""
+    """A wrapper that limits the weights after the inner step."""
 
     def __init__(self, parameters, lr):
         self.inner = SGD(parameters, lr=lr)
@@ -89,9 +89,15 @@ class Around(Optimizer):
 
     def step(self, closure=None):
         loss = self.inner.step(closure)
-        for leaf in self.param_groups[0]["params"]:
-            leaf.data /= 2
+        self.clamp_step()
         return loss
+
+    def clamp_step(self):
+        for leaf in self.param_groups[0]["params"]:
+            leaf.data.clamp_(-0.3, 0.3)
+
+    def validate_step(self):
+        """Have one more method whose name ends like those of SAM."""
 
 
 class TwoSteps(Around):
@@ -292,6 +298,16 @@ def state_without_buffers(rank):
     gossip.load_state_dict(state)
     optimizer.step()
     return model.bias.item()
+
+
+@scene()
+def scripted(rank):
+    with warnings.catch_warnings(action="ignore"):  # torch's own, that scripting is deprecated
+        model = torch.jit.script(with_buffers(bias=[0.0]))
+    optimizer, gossip = joined(model)
+    model.bias += rank
+    optimizer.step()
+    return model.bias.item(), gossip.average().bias.item()
 
 
 @scene("once", "partial")

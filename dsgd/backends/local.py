@@ -17,6 +17,7 @@ from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
 from dsgd.training.engine.loop import Keeper, Observer, Result, simulate
 from dsgd.training.engine.simulation import Simulation, World
 from dsgd.training.run import Run
+from dsgd.training.validation.module_check import check_keeps_state
 
 if TYPE_CHECKING:
     import torch
@@ -47,6 +48,8 @@ class LocalBackend:
         keep_freed_memory()
         with using(device := self.torch_device()):
             simulation = Simulation(run, Local(run.n), device)
+            if keeper and 0 < keeper.every < run.steps:
+                check_keeps_state(simulation.network, "a checkpoint")
             with side_by_side(threads_for(simulation.multiplications)):
                 return simulate(simulation, observers, world, keeper)
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import re
-from copy import deepcopy
 from dataclasses import dataclass, replace
 from statistics import fmean
 from typing import TYPE_CHECKING, ClassVar, Literal
@@ -19,7 +18,7 @@ import topologies
 from dsgd.data.drift import DRIFTS
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
 from dsgd.data.stream import Session, Stream
-from dsgd.ensemble.kernels.module_copies import embeds_tokens
+from dsgd.ensemble.kernels.module_copies import copied, embeds_tokens
 from dsgd.errors import InputError, bad_value, check_least
 from dsgd.gradients.gradient import check_choice
 from dsgd.gradients.rsgs import Rsgs
@@ -136,7 +135,7 @@ class Drift:
         for _ in self._stream(known, (0.0, 1.0)).sessions(data.test, 0):
             pass
         if self.method != "frozen":
-            features = with_output(deepcopy(module), lambda last: nn.Identity())
+            features = with_output(copied(module), lambda last: nn.Identity())
             Csfa(Prototypes(features, torch.zeros(known, 1)), self._gradient())
 
     def __call__(self, snapshot: Snapshot) -> Values:
@@ -174,7 +173,7 @@ class Drift:
 
         start = classifier(snapshot)
         start.train(self.statistics == "batch")
-        copies = [deepcopy(start) for _ in range(self.replicas)]
+        copies = [copied(start) for _ in range(self.replicas)]
         w = torch.from_numpy(self._w())
         if self.method == "frozen":
             return Gossiping([Frozen(copy, self.calibration) for copy in copies], w)
@@ -210,8 +209,7 @@ def classifier(snapshot: Snapshot) -> Prototypes:
     from dsgd.models.cosine import with_output
 
     judged = snapshot.judged()
-    module = deepcopy(judged.network.module).to(judged.mean.matrix.dtype).eval()
-    module.load_state_dict({name: leaf[0] for name, leaf in judged.mean.items()})
+    module = judged.network.module_at(judged.mean.matrix[0], snapshot.train.x[:2])
     features = with_output(module, lambda last: nn.Identity())
     with torch.no_grad():
         found = torch.cat([normalize(features(x), dim=1) for x in snapshot.train.x[:].split(EXAMPLES_AT_ONCE)])

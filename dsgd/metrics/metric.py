@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Protocol
 
 from dsgd.data.representatives import in_blocks, representatives
-from dsgd.ensemble.kernels.interface import queues
+from dsgd.ensemble.kernels.batched_network import DETERMINISTIC
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import bad_value
@@ -79,6 +79,7 @@ class Snapshot:
             the replicas, and one for each twin. Empty for an optimizer that does not scale each parameter by itself.
         test_shards: The indices of each replica's own test examples; None if they have none.
         peers: The other workers, for a metric with `by_workers`, whose snapshot has one worker's replicas.
+        replicas: The number of each row's replica, if they are not 0 to n - 1.
     """
 
     step: int
@@ -98,28 +99,36 @@ class Snapshot:
     scales: Mapping[str, Tensor] = field(default_factory=dict)
     test_shards: tuple[Tensor, ...] | None = None
     peers: Peers = ALONE
+    replicas: tuple[int, ...] = ()
 
     def judged(self) -> Judged:
         """Return the models for an evaluation: the replicas, their mean and the twins.
 
         The mean model has the mean of the replicas' running statistics, or with `recalibrate` those of 10,000 training
-        examples. The twins have their own.
+        examples. The twins have their own. Of state in Python the mean model has that of the first replica.
         """
-        params, network = self.params, self.network
-        mean = params.like(self.peers.mean(params.matrix).to(params.matrix.dtype))
-        if self.statistics is None:  # of an ensemble that was saved without them: the examples' own are used
-            return Judged(network if network.statistics_layout.d else network.judging, params, mean, self.twins)
-
-        def beside(p: Params, statistics: Tensor) -> Params:
-            return Params(torch.cat([p.matrix, statistics], dim=1), network.judging.layout)
-
         import torch
 
-        own = self.peers.mean(self.statistics).to(self.statistics.dtype)
-        if self.recalibrate:
+        params, network = self.params, self.network
+        mean = params.like(self.peers.mean(params.matrix).to(params.matrix.dtype))
+        if self.statistics is None and not network.remembers:
+            # An ensemble that was saved without its running statistics takes those of the examples.
+            return Judged(network if network.statistics_layout.d else network.judging, params, mean, self.twins)
+
+        def beside(p: Params, statistics: Tensor | None, owners: Sequence[int | str]) -> Params:
+            parts = [p.matrix, *([] if statistics is None else [statistics])]
+            if network.real and network.remembers:
+                parts.append(p.matrix.new_tensor([[network.real.number_of(owner)] for owner in owners]))
+            return Params(torch.cat(parts, dim=1), network.judging.layout)
+
+        own = None if self.statistics is None else self.peers.mean(self.statistics).to(self.statistics.dtype)
+        if self.recalibrate and own is not None:
             own = network.statistics(mean, self.train.head(RECALIBRATION).x, shared=True, before=own)
-        twins = {name: beside(twin, self.twin_statistics[name]) for name, twin in self.twins.items()}
-        return Judged(network.judging, beside(params, self.statistics), beside(mean, own), twins)
+        twins = {name: beside(twin, self.twin_statistics.get(name), [name]) for name, twin in self.twins.items()}
+        replicas = self.replicas or range(params.rows)
+        return Judged(
+            network.judging, beside(params, self.statistics, replicas), beside(mean, own, replicas[:1]), twins
+        )
 
     @cached_property
     def differentiable(self) -> Network:
@@ -127,15 +136,12 @@ class Snapshot:
 
         dsgd's own modules are as in training. Any other is in evaluation mode, with the mean model's buffers.
         """
-        from dsgd.ensemble.kernels.sequential import Worker
-
-        if self.network.way not in ("in_turn", "vmapped") or type(self.network.module).__module__.startswith("dsgd."):
-            return self.network
+        network = self.network
+        ours = network.way in ("in_turn", "vmapped") and type(network.module).__module__.startswith("dsgd.")
+        if ours or network.way in DETERMINISTIC:
+            return network
         judged = self.judged()
-        mean = judged.mean.matrix[0].double()
-        worker = Worker(judged.network, mean)
-        worker.take(mean)
-        return replace(judged.network, module=worker.module.eval(), layout=self.network.layout, free=queues())
+        return judged.network.around(network.layout, judged.mean.matrix[0].double())
 
 
 @dataclass(frozen=True)

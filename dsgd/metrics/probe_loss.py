@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
-from functools import cached_property, partial
+from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import TYPE_CHECKING
 
-from dsgd.ensemble.kernels.batched_network import called
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Layout, Params
 from dsgd.metrics.hessian import Hessian, Loss
@@ -97,12 +96,16 @@ class ProbeLoss:
 
     def outputs_at(self, row: Tensor, x: Tensor) -> Tensor:
         """Return each example's outputs at parameters `row` (d,)."""
+        return self._of_parameters.logits(row, x)
+
+    @cached_property
+    def _of_parameters(self) -> Network:
+        """Return the network with its running statistics held fixed."""
         import torch
 
-        numbers = torch.cat([self.point, self.statistics])
-        fixed = {} if not len(self.statistics) else self.network.layout.leaves(numbers)
-        leaves = fixed | self.own.leaves(row)
-        return self.network.outputs(partial(called, self.network.module, leaves), x)
+        leaves = self.network.layout.leaves(torch.cat([self.point, self.statistics]))
+        constants = {name: leaf for name, leaf in leaves.items() if name not in self.own.spans}
+        return replace(self.network, layout=self.own, constants=constants)
 
     @property
     def _block(self) -> int:

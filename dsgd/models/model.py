@@ -8,14 +8,15 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from torch import nn
 
+    from dsgd.ensemble.modules.state import ModuleState
+
 
 class Model(Protocol):
     """A model: a frozen dataclass that builds a torch module; its fields are parameters.
 
-    The module must be deterministic, change nothing in place, and treat examples separately. There are two exceptions.
-    `dsgd.ensemble.kernels.batch_norm` stores its running statistics beside the parameters, and
-    `dsgd.ensemble.kernels.simplified_batch_norm` normalises by all training inputs. A torch module of your own needs
-    none of this: pass it to `dsgd.Run`.
+    A model of your own may build any module: each run checks it against a plain PyTorch loop. Those of dsgd are not
+    checked, so they must be deterministic, change nothing in place, and treat examples separately, but for
+    `dsgd.ensemble.kernels.batch_norm` and `dsgd.ensemble.kernels.simplified_batch_norm`.
 
     `ModelTraits` and `StartTraits` list what a model may declare besides, `ModuleTraits` what its module may.
     """
@@ -45,11 +46,15 @@ class ModelTraits:
         criterion: "output" for a model whose output is itself the loss.
         reads_tokens: False for a model that would take tokens (`DataSet.tokens`) for numbers.
         least_batch_size: The smallest mini-batch that the model can use; 2 with batch normalisation.
+        of_user: True for a model of dsgd that wraps a user's module. All such modules are checked before a run.
+        original: The user's module with its state, if `build` returns copies of it.
     """
 
     criterion: str | None = None
     reads_tokens: bool = True
     least_batch_size: int = 1
+    of_user: bool = False
+    original: ModuleState | None = None
 
 
 @dataclass(frozen=True)

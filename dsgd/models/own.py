@@ -6,9 +6,10 @@ import inspect
 from collections.abc import Callable
 from dataclasses import dataclass, field, make_dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, get_type_hints
+from typing import TYPE_CHECKING, Any, ClassVar, get_type_hints
 
 from dsgd.ensemble.kernels.module_copies import copied
+from dsgd.ensemble.modules.state import ModuleState
 from dsgd.errors import InputError, KnobError
 from dsgd.models.identity import digest
 from dsgd.models.weights import load_weights
@@ -74,7 +75,8 @@ class Own:
         smooth: True if the loss is C^4 in the parameters.
         factory: The function. It gets the inputs' shape and the number of classes, or nothing, and draws its weights
             from torch's generator.
-        module: The module, with the weights that it has.
+        module: A copy of the module, with the weights that it had when the run was made.
+        original: The module itself with its state at that time, which a plain loop runs. It stays in this process.
     """
 
     name: str
@@ -82,6 +84,20 @@ class Own:
     smooth: bool = False
     factory: Callable[..., nn.Module] | None = field(default=None, repr=False, compare=False)
     module: nn.Module | None = field(default=None, repr=False, compare=False)
+    original: ModuleState | None = field(default=None, repr=False, compare=False)
+    of_user: ClassVar[bool] = True
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave the original behind, and take along the hooks of the parameters, which pickle would drop."""
+        leaves = self.module.parameters() if self.module is not None else ()
+        return vars(self) | {"original": None, "hooks": [[*(leaf._backward_hooks or {}).values()] for leaf in leaves]}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update({name: value for name, value in state.items() if name != "hooks"})
+        if self.module is not None:
+            for leaf, hooks in zip(self.module.parameters(), state.get("hooks", ()), strict=False):
+                for hook in hooks:
+                    leaf.register_hook(hook)
 
     def build(self, shape: tuple[int, ...], classes: int) -> nn.Module:
         """Return a copy of the module, or a new one."""
@@ -108,7 +124,11 @@ def own_model(given: Any) -> Any:
             raise KnobError("model", f"got {name}; expected {wanted}")
         return Own(name, digest(given), factory=given)
     check_module(given, name)
-    return Own(name, digest(given), module=copied(given))
+    from torch.nn.parameter import is_lazy
+
+    # The first pass builds lazy layers for good, so their copy has to stand in.
+    original = None if any(map(is_lazy, given.parameters())) else ModuleState(given)
+    return Own(name, digest(given), module=copied(given), original=original)
 
 
 def _needs(factory: Callable[..., Any]) -> int:
@@ -135,14 +155,8 @@ def _knobs(factory: Callable[..., Any], name: str) -> list[Any]:
 
 
 def check_module(module: nn.Module, name: str) -> None:
-    """Raise ValueError for anything but a torch module, and for embeddings that change their weights in place."""
+    """Raise ValueError for anything but a torch module."""
     from torch import nn
 
     if not isinstance(module, nn.Module):
         raise InputError(f"{name}: got {type(module).__name__}; expected a torch.nn.Module")
-    for at, layer in module.named_modules():
-        if isinstance(layer, nn.Embedding | nn.EmbeddingBag) and layer.max_norm is not None:
-            raise InputError(
-                f"{name}: got {type(layer).__name__} at {at or 'its top'} with max_norm, which changes its weights; "
-                "remove it"
-            )

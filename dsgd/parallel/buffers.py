@@ -8,7 +8,7 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from dsgd.ensemble.kernels.examination import running_statistics
+from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.parallel.ranks import Ranks
 from dsgd.parallel.survey import checksum, is_mixable, survey
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from torch import Tensor, nn
 
-from dsgd.ensemble.kernels.examination import running_statistics
+from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.parallel.buffers import saved_buffers
 from dsgd.parallel.ranks import Ranks
 from dsgd.parallel.survey import is_mixable, some_of, survey

@@ -26,6 +26,7 @@ LATER_SETTINGS: dict[str, Any] = {
     "precision": "full",
     "compile": False,
     "all_reduce": False,
+    "plain": False,
 }
 BESIDE_METRICS = ("step", "diverged")
 

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition
-from dsgd.ensemble.kernels.arguments import Call
 from dsgd.ensemble.kernels.simplified_batch_norm import normalise_by, normalises
 from dsgd.models import Model
 
 if TYPE_CHECKING:
-    import numpy.typing as npt
     from torch import nn
 
 TASKS = DATASETS
@@ -43,19 +41,3 @@ def module_for(model: Model, data: DataSet) -> nn.Module:
             x = torch.from_numpy(data.train.x[:2]).to(next(module.parameters()).device, copy=True)
             data.call(module)(module, x)  # lazy layers draw their weights at the first pass
     return module
-
-
-def outputs_of(module: nn.Module, x: npt.NDArray[Any], call: Call) -> tuple[int, ...]:
-    """Return the shape of the module's outputs for inputs x. Keep the module's state."""
-    import torch
-
-    leaf = next(module.parameters(), torch.empty(0))
-    modes = {each: each.training for each in module.modules()}
-    try:
-        with torch.no_grad():
-            inputs = torch.from_numpy(x).to(leaf.device, leaf.dtype, copy=True)
-            found = call(module.eval(), inputs)
-    finally:
-        for each, training in modes.items():
-            each.training = training
-    return tuple(found.shape)

@@ -7,14 +7,16 @@ sampling, sharding and metrics need not know of them.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal
 
-from dsgd.errors import KnobError
+from dsgd.ensemble.resources import ran_out
+from dsgd.errors import KnobError, UserError
 
 if TYPE_CHECKING:
-    from torch import Tensor
+    from torch import Tensor, nn
 
 
 @dataclass(frozen=True)
@@ -50,6 +52,21 @@ class Call:
 
 
 AS_IT_IS = Call()
+
+
+@contextmanager
+def naming_failures(module: nn.Module, x: Tensor) -> Iterator[None]:
+    """Turn an error of a pass on the inputs x into a KnobError that names the module, its mode and the error."""
+    try:
+        yield
+    except UserError:
+        raise
+    except Exception as error:
+        if ran_out(error):
+            raise
+        mode, said = "training" if module.training else "evaluation", str(error).partition("\n")[0]
+        given = f"{type(module).__name__}, which fails in {mode} on inputs of shape {tuple(x.shape)}"
+        raise KnobError("model", f"got {given}: {type(error).__name__}: {said}") from error
 
 
 def _outputs_in(found: Any) -> Tensor:

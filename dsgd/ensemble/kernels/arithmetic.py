@@ -26,12 +26,12 @@ PLAIN = Arithmetic()
 
 
 @contextmanager
-def tensor_float() -> Iterator[None]:
-    """Let matrix products and convolutions on GPUs round their factors to TF32 during the block."""
+def tensor_float(allowed: bool = True) -> Iterator[None]:
+    """Let matrix products and convolutions on GPUs round their factors to TF32 during the block, or forbid it."""
     from torch.backends import cuda, cudnn
 
     before = cuda.matmul.allow_tf32, cudnn.allow_tf32
-    cuda.matmul.allow_tf32 = cudnn.allow_tf32 = True
+    cuda.matmul.allow_tf32 = cudnn.allow_tf32 = allowed
     try:
         yield
     finally:

@@ -30,6 +30,25 @@ def keeping(module: nn.Module) -> nn.Module:
     return module
 
 
+def norm_layers(module: nn.Module) -> dict[str, nn.Module]:
+    """Return the layers of torch and dsgd that can keep running statistics, by name."""
+    from torch.nn.modules.batchnorm import _NormBase
+
+    return {at: layer for at, layer in module.named_modules() if isinstance(layer, _NormBase | batch_norm_class())}
+
+
+def running_statistics(module: nn.Module, moving: bool = False) -> tuple[str, ...]:
+    """Return the names of the buffers of these layers; with `moving`, of those in training mode alone."""
+    layers = {at: layer for at, layer in norm_layers(module).items() if layer.training or not moving}
+    return tuple(f"{at}.{name}".lstrip(".") for at, layer in layers.items() for name, _ in layer.named_buffers())
+
+
+def recalibrating(module: nn.Module) -> None:
+    """Let the next pass replace the running statistics by those of its inputs."""
+    for layer in norm_layers(module).values():
+        setattr(layer.train(), "momentum", 1.0)  # noqa: B010  # a module's attributes have no types
+
+
 @cache
 def batch_norm_class() -> Any:
     """Return the layer's class. A function creates it, because naming a model must not import torch."""

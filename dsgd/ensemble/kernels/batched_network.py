@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Self
@@ -12,18 +13,25 @@ from dsgd.ensemble.kernels.arguments import AS_IT_IS, Call
 from dsgd.ensemble.kernels.arithmetic import PLAIN, Arithmetic
 from dsgd.ensemble.kernels.criteria import Criterion, Targets, has_hits, hits_of, is_fixed, losses_of
 from dsgd.ensemble.kernels.cuda_graphs import Captured, cuda_graph
+from dsgd.ensemble.kernels.derivatives import differentiable, twice_differentiable
 from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.kernels.interface import Copies, Kernels, queues
 from dsgd.ensemble.kernels.linear_layers import Stacked
-from dsgd.ensemble.kernels.module_copies import ModuleTraits, copied, embeds_tokens
-from dsgd.ensemble.kernels.sequential import InTurn, recalibrated
+from dsgd.ensemble.kernels.module_copies import constants_of, copied, embeds_tokens
+from dsgd.ensemble.kernels.plain import OWNER, Plain
+from dsgd.ensemble.kernels.sequential import InTurn, Worker, recalibrated
 from dsgd.ensemble.kernels.simplified_batch_norm import SimBnByHand
 from dsgd.ensemble.kernels.two_layer import TwoLayerByHand
 from dsgd.ensemble.kernels.vmap import Vmapped
+from dsgd.ensemble.modules.real import RealModule
+from dsgd.ensemble.modules.tensors import from_real, in_float64
+from dsgd.ensemble.modules.traits import ModuleTraits
+from dsgd.ensemble.modules.verdict import Verdict
 from dsgd.ensemble.params import Layout, Params
 from dsgd.errors import InputError
 
 if TYPE_CHECKING:
+    import torch
     from torch import Tensor, nn
 
 
@@ -37,14 +45,10 @@ KERNELS: dict[str, Callable[[Network], Kernels]] = {
         Captured(Stacked(network), cuda_graph) if is_fixed(network.criterion) else Stacked(network)
     ),
     "in_turn": InTurn,
+    "plain": Plain,
     "two_layer": TwoLayerByHand,
     "sim_bn": SimBnByHand,
 }
-
-
-def trained(module: nn.Module) -> dict[str, nn.Parameter]:
-    """Return the parameters that training changes, by name; frozen ones stay in the module."""
-    return {name: leaf for name, leaf in module.named_parameters() if leaf.requires_grad}
 
 
 def called(module: nn.Module, leaves: dict[str, Tensor], /, *ordered: Tensor, **named: Tensor) -> Any:
@@ -62,6 +66,10 @@ class Network:
     (..., B). `way` names the kernels that compute it for many rows. `buffers` are those that training changes, such as
     running statistics: each replica has its own. `random` is true for a module that draws random numbers. `call`
     hands it its inputs, and `targets` is the kind of the labels. `during` is the step that the module is in.
+
+    A user's module has a `real` one, for the plain way, and the `verdict` of its check. In a network that `evaluates`
+    or `derives` the module is in evaluation mode; the second is for derivatives of any order. `constants` are buffers
+    by name that all rows share.
     """
 
     module: nn.Module
@@ -76,6 +84,11 @@ class Network:
     during: Pass | None = None
     free: Copies = field(default_factory=queues, repr=False)
     compiled_for: set[tuple[int, ...]] = field(default_factory=set, repr=False)
+    real: RealModule | None = field(default=None, repr=False)
+    verdict: Verdict | None = None
+    evaluates: bool = False
+    derives: bool = False
+    constants: Mapping[str, Tensor] = field(default_factory=dict, repr=False, hash=False)
 
     @property
     def kernels(self) -> Kernels:
@@ -90,6 +103,8 @@ class Network:
         """Return the network for training steps. Autocast and the compiler get the module as it is."""
         if arithmetic == self.arithmetic:
             return self
+        if self.way == "plain":
+            return replace(self, arithmetic=replace(arithmetic, compiled=False))
         way = "in_turn" if arithmetic.precision == "bf16" or arithmetic.compiled else self.way
         return replace(self, arithmetic=arithmetic, way=way, free=queues(), compiled_for=set())
 
@@ -110,6 +125,10 @@ class Network:
         """Return names and shapes of the buffers that training changes; empty if there are none."""
         return self.buffers
 
+    def dtype_of(self, name: str) -> torch.dtype:
+        """Return the type that one of these buffers has in the module."""
+        return self.verdict.habits.dtypes[name] if self.verdict else self.module.get_buffer(name).dtype
+
     def within(self, during: Pass) -> Network:
         """Return the network in a step, which only matters if it draws random numbers or changes buffers."""
         return replace(self, during=during) if self.random or self.statistics_layout.d else self
@@ -118,12 +137,19 @@ class Network:
         """Return the network outside any step, and without the copies of its module."""
         return replace(self, during=None, free=queues())
 
+    def copy(self) -> nn.Module:
+        """Return a copy of the module. It shares the large tensors that the check has found to stay as they are."""
+        changing = (*self.layout.names, *self.statistics_layout.names)
+        return copied(self.module, constants_of(self.module, changing).values() if self.real else ())
+
     def with_module(self, module: nn.Module) -> Self:
         """Return the network of another module with the same parameters."""
         return replace(self, module=module)
 
     def statistics(self, p: Params, x: Tensor, shared: bool, before: Tensor | None = None) -> Tensor:
         """Return the running statistics of the inputs x alone at each row of p, (rows, numbers), without gradients."""
+        if self.way == "plain":
+            return Plain(self).recalibrated(p, x, shared, before)
         return recalibrated(self, p, x, shared, before)
 
     @cached_property
@@ -131,14 +157,25 @@ class Network:
         """Return the network for evaluation: its rows contain the running statistics after the parameters."""
         if self.way in DETERMINISTIC:
             return self
-        both = self.layout, self.statistics_layout
-        layout = Layout(sum((each.names for each in both), ()), sum((each.shapes for each in both), ()))
-        module = copied(self.module).eval()
-        return replace(self, module=module, layout=layout, buffers=EMPTY, during=None, free=queues())
+        parts = self.layout, self.statistics_layout, OWNER if self.remembers else EMPTY
+        layout = Layout(sum((each.names for each in parts), ()), sum((each.shapes for each in parts), ()))
+        module = self.module if self.way == "plain" else self.copy().eval()
+        return replace(self, module=module, layout=layout, buffers=EMPTY, during=None, free=queues(), evaluates=True)
+
+    @property
+    def remembers(self) -> bool:
+        """True if each replica has state in Python. A row of `judging` then ends with a number for its owner."""
+        return bool(self.verdict and self.verdict.habits.remembered)
 
     def logits(self, row: Tensor, x: Tensor) -> Tensor:
-        """Return outputs (B, classes) at parameters `row` (d,) for inputs `x` (B, ...)."""
-        return self.outputs(partial(called, self.module, self.layout.leaves(row)), x)
+        """Return outputs (B, classes) at parameters `row` (d,) for inputs `x` (B, ...), for autograd and torch.func."""
+        if self.way == "plain":
+            return differentiable(Plain(self).graph, row, x)
+        leaves = self.layout.leaves(row)
+        for name, part in self.constants.items():
+            leaves[name] = from_real(part, self.module.get_buffer(name).dtype)
+        with twice_differentiable() if self.derives else nullcontext():
+            return self.outputs(partial(called, self.module, leaves), x)
 
     def outputs(self, module: Callable[..., Any], x: Tensor) -> Tensor:
         """Return the module's outputs (B, classes). Those of Hugging Face's models are their `logits`."""
@@ -153,7 +190,27 @@ class Network:
     @cached_property
     def exact(self) -> Network:
         """Return the network with its frozen weights and buffers in float64, for derivatives in it."""
-        return replace(self, module=copied(self.module).double(), free=queues())
+        if self.verdict and not self.verdict.functional:
+            return replace(self, way="plain", derives=True)
+        return replace(self, module=in_float64(self.copy()), free=queues(), derives=True)
+
+    def around(self, layout: Layout, row: Tensor) -> Network:
+        """Return `exact` as a function of the parameters in `layout` alone; all else is that of a `row` in float64."""
+        exact = self.exact
+        if exact.way == "plain":
+            constants = {name: part for name, part in self.layout.leaves(row).items() if name not in layout.spans}
+            return replace(exact, layout=layout, constants=constants)
+        worker = Worker(self, row)
+        worker.take(row)
+        return replace(exact, module=worker.module, layout=layout, free=queues())
+
+    def module_at(self, row: Tensor, x: Tensor) -> nn.Module:
+        """Return a new module in evaluation mode with the numbers of a row. A user's is tried on the inputs x."""
+        if self.verdict:
+            return Plain(self).copy(row, x)
+        worker = Worker(self, row)
+        worker.take(row.clone())
+        return worker.module.eval()
 
     def noise_shape(self, shape: tuple[int, ...]) -> tuple[int, ...]:
         """Return the shape of the noise for one input of `shape`: the same, or that of its tokens' embeddings."""

@@ -10,16 +10,24 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from dsgd.ensemble.process_state import PROCESS_STATE
-from dsgd.ensemble.rng import Row, stream_key
+from dsgd.ensemble.rng import Key, Row, stream_key
 
 if TYPE_CHECKING:
     import torch
     from torch import Tensor
+
+
+@dataclass
+class Rewritten:
+    """The parameters (rows, d) after a pass that wrote to them, if one did; `possible` after any plain pass."""
+
+    possible: bool = False
+    matrix: Tensor | None = None
 
 
 @dataclass(frozen=True)
@@ -27,8 +35,8 @@ class Pass:
     """The passes of one step through a module in training mode; all of them draw the same random numbers.
 
     `buffers` (rows, numbers) are the module's buffers from before the step. The first pass at the replicas' parameters
-    `start`, on the `whole` mini-batch, adds their new values to `moved`; all others change nothing. `part` is the first
-    example of a part of the mini-batch.
+    `start`, on the `whole` mini-batch, adds their new values to `moved`, and those of the parameters to `rewritten`;
+    all others change nothing. `part` is the first example of a part of the mini-batch. `twin` names a reference model.
     """
 
     rows: Sequence[Row]
@@ -38,6 +46,16 @@ class Pass:
     whole: bool = True
     part: int = 0
     moved: list[Tensor] = field(default_factory=list)
+    twin: tuple[Key, ...] = ()
+    rewritten: Rewritten = field(default_factory=Rewritten)
+
+    def moves(self, matrix: Tensor) -> bool:
+        """True if the next pass at these parameters is the one whose changes to the module last."""
+        return self.whole and not self.moved and matrix is self.start
+
+    def owner(self, row: int) -> Key:
+        """Return the number of a row's replica, or the name of the reference model."""
+        return self.twin[0] if self.twin else self.rows[row % len(self.rows)][1]
 
     def seed(self, row: int) -> int:
         """Return the seed of a row. Rows beyond the replicas are samples around these, which share their numbers."""
@@ -65,6 +83,15 @@ def own_draws(device: torch.device) -> Iterator[Callable[[int], None]]:
         finally:
             random.setstate(before[0])
             np.random.set_state(before[1])  # noqa: NPY002
+
+
+def generator_states(device: torch.device) -> list[Any]:
+    """Return the states of the process's generators, as lists and bytes that can be compared."""
+    import torch
+
+    numbers: Any = np.random.get_state()  # noqa: NPY002
+    of_torch = [torch.get_rng_state(), *([torch.cuda.get_rng_state(device)] if device.type == "cuda" else [])]
+    return [torch.cat(of_torch).numpy().tobytes(), random.getstate(), numbers[1].tobytes(), numbers[2]]
 
 
 @contextmanager

@@ -1,36 +1,22 @@
-"""Copies of torch modules, what a module declares, and the hooks that a copy or a quick kernel would leave out."""
+"""Copies of torch modules, and the hooks that a copy or a quick kernel would leave out."""
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
 from copy import deepcopy
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dsgd.declarations import declared
+from dsgd.ensemble.modules.closures import rebind, rebound
+from dsgd.ensemble.modules.state import ModuleState
+from dsgd.ensemble.modules.tensors import SMALL, has_memory, tensors_of
+from dsgd.ensemble.modules.traits import ModuleTraits
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
-    from torch import nn
+    from torch import Tensor, nn
 
 OF_LAYERS = ("_forward_hooks", "_forward_pre_hooks", "_backward_hooks", "_backward_pre_hooks")
-
-
-@dataclass(frozen=True)
-class ModuleTraits:
-    """The optional attributes of a torch module, with their defaults.
-
-    Args:
-        embedding_width: The width of the embeddings, in a module that reads tokens as they are stored. It accepts noise
-            of this width after each token (`Network.noise_shape`).
-        capturable: A CUDA graph can stand for the module, although it repeats none of its Python. By default that holds
-            for a module made of the layers of torch and dsgd.
-        channels_last: A GPU gets the filters with channels last. By default that holds for a module made of the layers
-            of torch and dsgd, without group norms.
-    """
-
-    embedding_width: int | None = None
-    capturable: bool | None = None
-    channels_last: bool | None = None
 
 
 def embeds_tokens(module: object) -> bool:
@@ -38,27 +24,60 @@ def embeds_tokens(module: object) -> bool:
     return declared(ModuleTraits, module).embedding_width is not None
 
 
-def copied(module: nn.Module) -> nn.Module:
-    """Return a deep copy with the hooks of the parameters. Raise KnobError if the module cannot be copied."""
+def copied(module: nn.Module, shared: Iterable[Tensor] = ()) -> nn.Module:
+    """Return a deep copy whose closures and hooks call its own layers. It uses the memory of the `shared` tensors.
+
+    Tensors that a pass has left behind lose their history, and objects without a copy, such as a lock, stay the same.
+
+    Raises:
+        KnobError: The module cannot be copied.
+    """
+    import torch
+
+    state, copies = ModuleState(module), dict[int, Any]()
+    for tensor in shared:
+        frozen = isinstance(tensor, torch.nn.Parameter)
+        copies[id(tensor)] = torch.nn.Parameter(tensor.data, requires_grad=False) if frozen else tensor.data
+    copies |= {id(tensor): data.clone() for tensor, data, *_ in state.tensors.values() if not tensor.is_leaf}
     try:
-        made = deepcopy(module)
+        try:
+            made = deepcopy(module, memo := dict(copies))
+        except Exception:
+            without_copy = {id(one): one for one in state.values().values() if not _has_copy(one)}
+            made = deepcopy(module, memo := copies | without_copy)
     except Exception as error:
         said = str(error).partition(". ")[0]
-        wanted = "a module without computed tensors: weight norm of torch.nn.utils.parametrizations, nothing kept"
+        wanted = "one that copy.deepcopy takes, or a function that builds it"
         raise KnobError(
             "model", f"got {type(module).__name__}, which has no copy ({said}); expected {wanted}"
         ) from error
+    rebind(made, memo)
     for own, other in zip(module.parameters(), made.parameters(), strict=True):
         for hook in (own._backward_hooks or {}).values():
-            other.register_hook(hook)
+            other.register_hook(rebound(hook, memo))
     return made
+
+
+def _has_copy(held: object) -> bool:
+    import torch
+
+    try:
+        return isinstance(held, torch.Tensor) or deepcopy(held) is not None
+    except Exception:
+        return False
+
+
+def constants_of(module: nn.Module, changing: Collection[str] = ()) -> dict[str, Tensor]:
+    """Return the large frozen parameters and buffers, which all copies can share, but for the `changing` ones."""
+    found = {name: tensor for name, tensor in tensors_of(module).items() if has_memory(tensor) and name not in changing}
+    return {name: tensor for name, tensor in found.items() if not tensor.requires_grad and tensor.numel() > SMALL}
 
 
 def is_plain(module: nn.Module) -> bool:
     """True if no layer or parameter has hooks, and no layer with parameters stands in two places."""
     layers = [layer for _, layer in module.named_modules(remove_duplicate=False)]
     hooked = any(getattr(layer, hooks, None) for layer in layers for hooks in OF_LAYERS)
-    hooked = hooked or any(leaf._backward_hooks for leaf in module.parameters())
+    hooked = hooked or any(leaf._backward_hooks or leaf._post_accumulate_grad_hooks for leaf in module.parameters())
     own = [id(layer) for layer in layers if layer._parameters]
     return not hooked and len({*own}) == len(own)
 

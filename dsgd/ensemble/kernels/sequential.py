@@ -1,4 +1,4 @@
-"""Run a torch module as it is, one replica after another: any module, and the fastest way for convolutions.
+"""Run copies of a torch module, one replica after another: the fastest way for convolutions and for large modules.
 
 A replica's numbers take the place of the module's parameters, without a copy. The activations of one replica's
 mini-batch stay in the cache, those of the joint batch do not. So n replicas in turn take less time than one step on the
@@ -17,17 +17,18 @@ from queue import Empty
 from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.allocator import new_matrix
-from dsgd.ensemble.kernels.batch_norm import batch_norm_class, keeping
+from dsgd.ensemble.kernels.arguments import naming_failures
+from dsgd.ensemble.kernels.batch_norm import keeping, recalibrating
 from dsgd.ensemble.kernels.criteria import Criterion, is_fixed, losses_of
 from dsgd.ensemble.kernels.cuda_graphs import Recorded, cuda_graph, recorded
 from dsgd.ensemble.kernels.draws import own_draws
-from dsgd.ensemble.kernels.examination import differ
 from dsgd.ensemble.kernels.interface import RowFunction
-from dsgd.ensemble.kernels.module_copies import copied, is_capturable, prefers_channels_last
+from dsgd.ensemble.kernels.module_copies import is_capturable, prefers_channels_last
+from dsgd.ensemble.modules.state import ModuleState
+from dsgd.ensemble.modules.tensors import in_float64
 from dsgd.ensemble.params import Params
-from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.threads import over_parts, side_by_side
-from dsgd.errors import KnobError, UserError
+from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -43,9 +44,9 @@ class Worker:
         import torch
 
         self.layout, self.statistics_layout = network.layout, network.statistics_layout
-        self.read, self.module = network.detached().outputs, keeping(copied(network.module))
+        self.read, self.module = network.detached().outputs, keeping(network.copy())
         if row.dtype == torch.float64:  # metrics compute in it; in float32 a module keeps the types that it has
-            self.module.double()
+            in_float64(self.module)
         self.for_gradients: Callable[..., Any] = self.module
         if network.arithmetic.compiled:  # with torch's own random numbers, so that all passes see the same masks
             self.for_gradients = torch.compile(self.module, dynamic=False, options={"fallback_random": True})
@@ -53,22 +54,16 @@ class Worker:
         names = *self.layout.names, *self.statistics_layout.names
         self.parameters = [leaves[name] for name in names if name in leaves]
         self.buffers = [_place(self.module, name) for name in names if name not in leaves]
-        saved = self.module.state_dict().keys() - {*names}  # a buffer that is not saved is a cache
-        self._fixed = {name: (one, one._version) for name, one in self.module.named_buffers() if name in saved}
         self.channels_last = row.is_cuda and prefers_channels_last(self.module)
+        self._start = ModuleState(self.module) if network.real and self.module.training else None
+        if self._start:
+            self._start.restore(copies=True)
+        self._addresses: list[int] = []
 
     def outputs(self, x: Tensor, for_gradients: bool = False) -> Tensor:
         """Return the module's outputs. Raise KnobError naming the module and its error."""
-        try:
+        with naming_failures(self.module, x):
             return self.read(self.for_gradients if for_gradients else self.module, x)
-        except UserError:
-            raise
-        except Exception as error:
-            if ran_out(error):
-                raise
-            mode, said = "training" if self.module.training else "evaluation", str(error).partition("\n")[0]
-            given = f"{type(self.module).__name__}, which fails in {mode} on inputs of shape {tuple(x.shape)}"
-            raise KnobError("model", f"got {given}: {type(error).__name__}: {said}") from error
 
     def take(self, row: Tensor, buffers: Tensor | None = None) -> None:
         """Put a replica's numbers into the module; without `buffers` it keeps those that it has."""
@@ -82,8 +77,9 @@ class Worker:
             leaf.data = part.to(leaf.dtype, memory_format=torch.channels_last if last else torch.preserve_format)
         for (owner, name), part in zip(self.buffers, parts[len(self.parameters) :], strict=False):
             buffer = owner.get_buffer(name)
-            whole = not (buffer.is_floating_point() or buffer.is_complex())
-            owner._buffers[name] = (part.round() if whole else part).to(buffer.dtype, copy=True)
+            owner._buffers[name] = (part if buffer.is_floating_point() else part.round()).to(buffer.dtype, copy=True)
+        if self._start:
+            self._addresses = [leaf.data_ptr() for leaf in self.parameters]
 
     def differentiate(
         self, criterion: Criterion, into: Tensor, x: Tensor, y: Tensor, weights: Tensor | None = None
@@ -99,13 +95,18 @@ class Worker:
             place.zero_() if grad is None else place.copy_(grad.to_dense())
         return loss.detach()
 
-    def check_fixed(self, original: nn.Module) -> None:
-        """Raise KnobError if training has changed a buffer that all replicas share as a constant."""
-        for name, (before, version) in self._fixed.items():
-            now = self.module.get_buffer(name)
-            if (now is not before or now._version != version) and differ(now, original.get_buffer(name).to(now)):
-                wanted = "one that never changes, or does in the first pass, so that each replica gets its own"
-                raise KnobError("model", f"got the buffer {name}, which began to change later; expected {wanted}")
+    def check_parameters(self) -> None:
+        """Raise KnobError if a pass of a user's module has put other numbers in the place of a parameter."""
+        for name, leaf, address in zip(self.layout.names, self.parameters, self._addresses, strict=False):
+            if leaf.data_ptr() != address and not leaf.is_cuda:  # cuDNN moves the weights of recurrent layers
+                raise KnobError(
+                    "model", f"got {name}, which a pass began to change after the check; expected plain=True"
+                )
+
+    def changes(self) -> list[str]:
+        """Return the paths of all that training has changed in the copy of a user's module, beside a replica's row."""
+        names = {*self.layout.names, *self.statistics_layout.names}
+        return self._start.differences(ModuleState(self.module), beside=names) if self._start else []
 
     def release(self) -> None:
         """Forget the replica's numbers, whose matrix would else stay in memory."""
@@ -190,8 +191,7 @@ class InTurn:
         during = self.network.during
         if not during or during.buffers is None:
             return None, None
-        moves = during.whole and not during.moved and p.matrix is during.start
-        return during.buffers, during.buffers.clone() if moves else None
+        return during.buffers, during.buffers.clone() if during.moves(p.matrix) else None
 
     def _each(self, p: Params, take: Callable[[Worker, int], None]) -> None:
         """Call `take` for every row, with the replica's numbers in the module. Keep its buffers where they move."""
@@ -206,10 +206,9 @@ class InTurn:
                     if seeded:
                         seeded(during.seed(i) if during else 0)
                     take(worker, i)
+                    worker.check_parameters()
                     if moved is not None:
                         moved[i] = worker.kept(moved)
-            if worker.module.training:
-                worker.check_fixed(network.module)
             worker.release()
             network.free[p.matrix.dtype].put(worker)
 
@@ -254,13 +253,9 @@ def recalibrated(network: RowFunction, p: Params, x: Tensor, shared: bool, befor
     All layers but batch normalisation work as in an evaluation. Other buffers stay as they were `before` (1, numbers).
     """
     import torch
-    from torch.nn.modules.batchnorm import _NormBase
 
     worker = Worker(network, p.matrix)
-    for layer in worker.module.eval().modules():
-        if isinstance(layer, _NormBase | batch_norm_class()):
-            layer.momentum = 1.0
-            layer.train()
+    recalibrating(worker.module.eval())
     rows = []
     with torch.no_grad():
         for i in range(p.rows):

@@ -8,41 +8,36 @@ from typing import TYPE_CHECKING
 
 from dsgd.data import DataSet
 from dsgd.ensemble.allocator import new_matrix
-from dsgd.ensemble.kernels import Criterion, trained
-from dsgd.ensemble.objective import Network, network
-from dsgd.ensemble.rng import Key
-from dsgd.training.recipe import losses
+from dsgd.ensemble.modules.modes import start_training, warn_of_evaluation
+from dsgd.ensemble.modules.tensors import row_of, tensors_of
+from dsgd.ensemble.objective import Network
+from dsgd.training.recipe.pretraining import Pretraining
 from dsgd.training.run import Run
+from dsgd.training.validation.fit import check_fit
+from dsgd.training.validation.module_check import in_type, network_of, real_module
 
 if TYPE_CHECKING:
     import torch
-    from torch import Tensor, nn
+    from torch import Tensor
 
 
-MOST_TRIED = 64  # examples, where a mini-batch is all
-
-
-def start_network(run: Run, data: DataSet, dtype: torch.dtype, device: torch.device) -> Network:
-    """Create the network with the initial weights of `run.seed` and its training loss."""
-    module = _drawn(run, data).to(device)
-    if not module.training:  # as those of Hugging Face come; single layers may stay in evaluation mode
-        module.train()
-    return tried(module, data, losses.criterion(run.loss, data), run.micro_batch_size or run.batch_size, dtype)
-
-
-def tried(
-    module: nn.Module, data: DataSet, criterion: str | Criterion, batch_size: int | str, dtype: torch.dtype
+def start_network(
+    run: Run, data: DataSet, dtype: torch.dtype, device: torch.device, instead: Pretraining | None = None
 ) -> Network:
-    """Create a module's network, which is tried on as many examples as a mini-batch has."""
+    """Create the network with the initial weights of `run.seed`, or of a pre-training `instead`, and its loss.
+
+    Raises:
+        ValueError: The module does not fit the data, the loss or a metric, or fails in a plain PyTorch loop.
+    """
     import torch
 
-    kinds = {leaf.dtype for leaf in module.parameters()}
-    if dtype == torch.float64 or dtype not in kinds:  # else the module keeps the types that it has
-        module.to(dtype)
-    count = batch_size if isinstance(batch_size, int) else MOST_TRIED
-    leaf = next(module.parameters(), torch.empty(0))
-    x = torch.from_numpy(data.train.x[:count]).to(leaf.device, dtype)
-    return network(module, criterion, x, data.call(module), data.targets)
+    module = in_type((instead or run.pretraining).start(run.model, data, run.seed).to(device), dtype)
+    left = start_training(module)
+    real = real_module(run, module)
+    if instead is None:
+        warn_of_evaluation(module, left)
+        check_fit(run, data, module, real)
+    return network_of(run, data, module, real, torch.empty(0, dtype=dtype, device=device))
 
 
 def starts(run: Run, network: Network, replicas: Sequence[int], dtype: torch.dtype) -> tuple[Tensor, Tensor]:
@@ -55,8 +50,10 @@ def starts(run: Run, network: Network, replicas: Sequence[int], dtype: torch.dty
     if run.starts == "own":
         data = run.task.data.load()
         for i, replica in enumerate(replicas):
-            own = replace(network, module=_drawn(run, data, replica).to(row.device))
-            matrix[i : i + 1], buffers[i : i + 1] = start_row(own, dtype)
+            # On the CPU, so that all devices get the same
+            own = run.pretraining.start(run.model, data, run.seed, replica)
+            start_training(own)
+            matrix[i : i + 1], buffers[i : i + 1] = start_row(replace(network, module=own.to(row.device)), dtype)
     return matrix, buffers
 
 
@@ -64,12 +61,6 @@ def start_row(network: Network, dtype: torch.dtype) -> tuple[Tensor, Tensor]:
     """Return the parameters (1, d) of a network's module, and the buffers (1, numbers) that training changes."""
     import torch
 
-    module, names = network.module, network.statistics_layout.names
-    leaves = [leaf.detach().reshape(-1).to(dtype) for leaf in trained(module).values()]
-    buffers = [module.get_buffer(name).reshape(-1).to(dtype) for name in names]
-    return torch.cat(leaves)[None], torch.cat(buffers or [leaves[0][:0]])[None]
-
-
-def _drawn(run: Run, data: DataSet, *whose: Key) -> nn.Module:
-    """Build the model with the weights of the seed, or of one replica; on the CPU, so that all devices get the same."""
-    return run.pretraining.start(run.model, data, run.seed, *whose)
+    there = tensors_of(network.module)
+    like = torch.empty(0, dtype=dtype, device=there[network.layout.names[0]].device)
+    return row_of(there, network.layout, like)[None], row_of(there, network.statistics_layout, like)[None]

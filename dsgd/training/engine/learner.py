@@ -60,18 +60,24 @@ class Simulated:
 def estimated(method: Gradient, objective: Objective, noise: Noise, at: When, state: State) -> tuple[State, Estimate]:
     """Estimate the gradient; return it with the state and its updated memories.
 
-    The module's buffers, such as running statistics, change once a step: on the mini-batch at the parameters, wherever
-    the method evaluates gradients.
+    The module's buffers, such as running statistics, and all else that its passes change, do so once a step: on the
+    mini-batch at the parameters, wherever the method evaluates gradients.
     """
-    during = Pass(noise.rows, at.step, state.params.matrix, state.buffers.get(STATISTICS))
+    during = Pass(noise.rows, at.step, state.params.matrix, state.buffers.get(STATISTICS), twin=noise.path)
     objective = objective.in_step(during)
     found = method.estimate(objective, state.params, noise, state.memory["gradient"], at)
-    if state.buffers:
-        if not during.moved:
-            objective.logits(state.params)
-        state = replace(state, buffers={STATISTICS: during.moved[0]})
+    if state.buffers or during.rewritten.possible:
+        state = _after_pass(objective, during, state)
     state = state.remember("gradient", found.memory)
     return (state.remember("gauges", found.gauges) if found.gauges else state), found
+
+
+def _after_pass(objective: Objective, during: Pass, state: State) -> State:
+    """Return the state with all that the module has changed in the step's pass at the parameters."""
+    if not during.moved:
+        objective.logits(state.params)
+    params = state.params if during.rewritten.matrix is None else state.params.like(during.rewritten.matrix)
+    return replace(state, params=params, buffers={STATISTICS: during.moved[0]} if state.buffers else {})
 
 
 def estimated_by_size(
@@ -89,7 +95,7 @@ def estimated_by_size(
         states.append(after)
         estimates.append(found)
     in_order = itemgetter(to_device([place for places, _ in objectives for place in places], device).argsort())
-    state = mapped(joined(states), in_order).at(state.params)
+    state = mapped(joined(states), in_order)
     loss = in_order(torch.cat([found.loss for found in estimates]))
     grads = in_order(torch.cat([found.grads.matrix for found in estimates]))
     return state, Estimate(loss, state.params.like(grads), state.memory["gradient"])

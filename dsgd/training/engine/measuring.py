@@ -115,6 +115,7 @@ def snapshot_here(simulation: Prepared, world: World, replicas: Sequence[int]) -
         twin_statistics={name: twin.buffers[STATISTICS] for name, twin in world.twins.items() if twin.buffers},
         recalibrate=run.running_statistics == "recalibrate",
         test_shards=on_device(simulation.test_shards),
+        replicas=tuple(replicas),
     )
 
 

@@ -6,13 +6,15 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dsgd.ensemble.kernels.sequential import Worker
+from dsgd.ensemble.kernels import Network
+from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.ensemble.params import Params
 from dsgd.errors import InputError
 from dsgd.metrics.metric import RECALIBRATION, Snapshot
-from dsgd.training.engine.initialization import start_network
+from dsgd.training.engine.initialization import start_network, start_row
 from dsgd.training.feed import split_on
 from dsgd.training.recipe.pretraining import Pretrained, Scratch
+from dsgd.training.validation.module_check import check_keeps_state
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -33,20 +35,25 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
     dtype, data = getattr(torch, run.dtype), run.task.data.load()
     # Only frozen weights are kept of the start, and pretraining would take long.
     start = Scratch() if isinstance(run.pretraining, Pretrained) else run.pretraining
-    network = start_network(replace(run, pretraining=start), data, dtype, torch.device("cpu"))
+    network = start_network(run, data, dtype, torch.device("cpu"), start)
+    if network.remembers:
+        network = _with_states(run, network, step)
     layout, buffers = network.layout, network.statistics_layout
     for name, shape in zip(layout.names, layout.shapes, strict=True):
         found = tuple(leaves[name].shape[1:]) if name in leaves else None
         if found != shape:
             raise InputError(f"got {name} with shape {found}; expected {shape}, as the model has")
 
-    def rows(names: tuple[str, ...]) -> Tensor:
-        return torch.cat([leaves[name].reshape(len(leaves[name]), -1).to(dtype) for name in names], dim=1)
-
-    statistics = rows(buffers.names) if buffers.d and all(name in leaves for name in buffers.names) else None
+    rows = torch.cat([leaves[name].reshape(len(leaves[name]), -1).to(dtype) for name in layout.names], dim=1)
+    statistics = None
+    if buffers.d and all(name in leaves for name in running_statistics(network.module) if name in buffers.spans):
+        # dsgd 0.2 saved no frozen weights that training changes: they stay as at the start.
+        statistics = start_row(network, dtype)[1].repeat(len(leaves[layout.names[0]]), 1)
+        for name in buffers.spans.keys() & leaves.keys():
+            buffers.leaf(statistics, name).copy_(leaves[name])
     return Snapshot(
         step,
-        Params(rows(layout.names), layout),
+        Params(rows, layout),
         network,
         split_on(data.train, torch.device("cpu"), dtype),
         split_on(data.test, torch.device("cpu"), dtype),
@@ -55,6 +62,15 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
         statistics=statistics,
         recalibrate=run.running_statistics == "recalibrate",
     )
+
+
+def _with_states(run: Run, network: Network, step: int) -> Network:
+    """Return the network that trained the run in this process, since it alone has the replicas' state in Python."""
+    trained = run.checks.trained
+    if trained and trained.real and trained.real.steps == step and not next(trained.module.parameters()).is_cuda:
+        return trained
+    check_keeps_state(network, "a saved model")
+    return network
 
 
 def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None) -> nn.Module:
@@ -66,9 +82,7 @@ def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None) 
         model = snapshot.judged().replicas.row(replica)
     else:
         model = _without_lost(run, snapshot).judged().mean
-    worker = Worker(snapshot.network.judging, model.matrix)
-    worker.take(model.matrix[0].clone())
-    return worker.module.eval()
+    return snapshot.network.judging.module_at(model.matrix[0], snapshot.train.x[:2])
 
 
 def _without_lost(run: Run, snapshot: Snapshot) -> Snapshot:
@@ -77,7 +91,8 @@ def _without_lost(run: Run, snapshot: Snapshot) -> Snapshot:
     if run.not_finite != "quarantine" or there.all():
         return snapshot
     statistics = None if snapshot.statistics is None else snapshot.statistics[there]
-    return replace(snapshot, params=snapshot.params.like(snapshot.params.matrix[there]), statistics=statistics)
+    params, replicas = snapshot.params.like(snapshot.params.matrix[there]), there.nonzero().flatten().tolist()
+    return replace(snapshot, params=params, statistics=statistics, replicas=tuple(replicas))
 
 
 def recalibrated(snapshot: Snapshot) -> tuple[Snapshot, dict[str, str]]:

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Protocol
 from dsgd.data import DataSet, DataSource
 from dsgd.data.sampling import reshuffled_passes
 from dsgd.ensemble.kernels import trained
+from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.ensemble.kernels.criteria import losses_of
 from dsgd.ensemble.kernels.draws import drawing
-from dsgd.ensemble.kernels.examination import running_statistics
 from dsgd.ensemble.rng import Key, stream_key
 from dsgd.ensemble.threads import torch_threads
 from dsgd.errors import KnobError, bad_value, check_least

@@ -138,6 +138,16 @@ def _restore(stores: list[dict[str, Any]], saved: Mapping[str, Tensor]) -> None:
             stores[int(place)][key] = tensor.to("cpu" if key == "step" else tensor.device, copy=True)
 
 
+def _check_parameters(optimizer: Any, given: list[Tensor], name: str) -> None:
+    """Raise KnobError if the optimizer holds other parameters than it was given: the replicas would never train."""
+    held = {id(leaf) for group in optimizer.param_groups for leaf in group["params"]}
+    if others := held - {*map(id, given)}:
+        wanted = "groups of those in its first argument, which belong to a replica, in the order of model.parameters()"
+        raise KnobError(
+            "optimizer", f"got {name}, which holds {len(others)} parameters that it was not given; expected {wanted}"
+        )
+
+
 def _try_out(create: Create, name: str, layout: Layout) -> None:
     """Raise InputError unless some steps on small tensors end where those of one lasting optimizer do."""
     import torch
@@ -149,12 +159,15 @@ def _try_out(create: Create, name: str, layout: Layout) -> None:
         memory: Memory = {}
         try:
             lasting, slower = (create(leaves, lr=lr) for lr in (SOME_LR, SOME_LR / 2))
+            _check_parameters(lasting, leaves, name)
             for gradient in gradients:
                 change, memory = _stepped(create, p.like(gradient), memory, p, SOME_LR)
                 p = p + change
                 for leaf, part in zip(leaves, small.leaves(gradient[0]).values(), strict=True):
                     leaf.grad = part
                 lasting.step()
+        except KnobError:
+            raise
         except Exception as error:
             wanted = "a torch optimizer that is created by (parameters, lr=...) and steps without a closure"
             raise InputError(f"got {name}, which fails ({type(error).__name__}: {error}); expected {wanted}") from error

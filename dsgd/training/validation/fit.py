@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import topologies
 from dsgd.algorithms.traits import check_algorithm
@@ -10,8 +10,11 @@ from dsgd.data import DataSet, Iid, Sampler, Text, sampler
 from dsgd.data.augmentation import AugmentationTraits
 from dsgd.data.partition import Owned
 from dsgd.declarations import declared
+from dsgd.ensemble.kernels.arguments import Call
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.module_copies import embeds_tokens
+from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError, UserError, bad_value
 from dsgd.gradients.gradient import GradientTraits
@@ -21,11 +24,13 @@ from dsgd.training.recipe.losses import check_loss
 from dsgd.training.recipe.pretraining import PretrainingTraits
 from dsgd.training.run import FULL, PARTS, Run, twin_name
 from dsgd.training.settings.traits import NameTraits
-from dsgd.training.task import module_for, outputs_of
+from dsgd.training.task import module_for
+from dsgd.training.validation.module_check import is_users, real_module
 from topologies.arguments import about
 from topologies.schedules import mixing as mixing
 
 if TYPE_CHECKING:
+    import numpy.typing as npt
     from torch import Tensor, nn
 
 SMALL = 2**24  # parameters of a model that is quick to build
@@ -120,7 +125,7 @@ def rehearse(run: Run) -> None:
     check_fit(run, data, _with_weights(run, data))
 
 
-def check_fit(run: Run, data: DataSet, module: nn.Module) -> None:
+def check_fit(run: Run, data: DataSet, module: nn.Module, real: RealModule | None = None) -> None:
     """Raise ValueError if the model, loss or a metric does not fit the data, or a metric does not fit the model."""
     check_loss(run.loss, data, _softens(run))
     if embeds_tokens(module) and not _are_tokens(data):
@@ -129,14 +134,14 @@ def check_fit(run: Run, data: DataSet, module: nn.Module) -> None:
             _name(run.model),
             f"a model for numbers: it reads tokens, whole numbers from 0 below {data.outputs}, as the task text has",
         )
-    _check_outputs(run, data, module)
+    _check_outputs(run, data, module, real)
     for k, metric in enumerate(run.metrics):
         if fits := declared(MetricTraits, metric).check:
             with about(f"metrics[{k}]"):
                 fits(data, module)
 
 
-def _check_outputs(run: Run, data: DataSet, module: nn.Module) -> None:
+def _check_outputs(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> None:
     """Raise ValueError if the module does not accept the inputs, or has not one output for each class.
 
     Two examples are passed through it. For a module without memory for weights torch computes shapes alone, but needs a
@@ -148,7 +153,7 @@ def _check_outputs(run: Run, data: DataSet, module: nn.Module) -> None:
     if any(leaf.is_meta for leaf in module.parameters()) and sum(map(_size, module.parameters())) <= SMALL:
         module = _with_weights(run, data)
     try:
-        found = outputs_of(module, x, data.call(module))
+        found = _shape_of_outputs(module, real or _real_of(run, module), x, data.call(module))
     except UserError:
         raise
     except Exception as error:
@@ -169,6 +174,32 @@ def _check_outputs(run: Run, data: DataSet, module: nn.Module) -> None:
             f"got {_name(run.model)} with outputs of shape {found} for {len(x)} examples; expected {wanted}, as the "
             f"task has {data.classes} {has}{remedy}",
         )
+
+
+def _real_of(run: Run, module: nn.Module) -> RealModule | None:
+    """Return the real module of one that was just built, unless it has no weights."""
+    if not is_users(run.model) or any(leaf.is_meta for leaf in module.parameters()):
+        return None
+    start_training(module)
+    return real_module(run, module)
+
+
+def _shape_of_outputs(module: nn.Module, real: RealModule | None, x: npt.NDArray[Any], call: Call) -> tuple[int, ...]:
+    """Return the shape of the module's outputs for inputs x. Keep the module's state."""
+    import torch
+
+    leaf = next((one for one in module.parameters() if one.is_floating_point()), torch.empty(0))
+    inputs = torch.from_numpy(x).to(leaf.device, leaf.dtype, copy=True)
+    if real:
+        with drawing(0, leaf.device):
+            return tuple(real.evaluate(call, inputs).shape)
+    modes = {each: each.training for each in module.modules()}
+    try:
+        with torch.no_grad():
+            return tuple(call(module.eval(), inputs).shape)
+    finally:
+        for each, training in modes.items():
+            each.training = training
 
 
 def _with_weights(run: Run, data: DataSet) -> nn.Module:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dsgd.ensemble.kernels import trained
+from dsgd.ensemble.modules import tensors
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, InputError
@@ -43,9 +43,7 @@ def weightless(run: Run) -> nn.Module:
 
 def layout_of(run: Run) -> Layout:
     """Return names and shapes of one replica's parameters without allocating them."""
-    module = weightless(run)
-    shapes = {name: tuple(leaf.shape) for name, leaf in trained(module).items()}
-    return Layout(tuple(shapes), tuple(shapes.values()))
+    return tensors.layout_of(tensors.trained(weightless(run)))
 
 
 def needed(run: Run, replicas: int = 0, layout: Layout | None = None) -> int:

@@ -1,0 +1,197 @@
+"""Let a plain PyTorch loop judge the fast way for a user's module. A gap costs time, never a refusal.
+
+The fast way takes each step from the very numbers that the plain loop had there, so rounding does not add up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from statistics import median
+from typing import TYPE_CHECKING
+
+from dsgd.ensemble.kernels.arithmetic import tensor_float
+from dsgd.ensemble.kernels.batched_network import Network
+from dsgd.ensemble.kernels.draws import Pass, drawing
+from dsgd.ensemble.kernels.interface import Kernels, queues
+from dsgd.ensemble.kernels.sequential import InTurn
+from dsgd.ensemble.kernels.trial import ROWS, Examples, Replica, ShapesChange, Trial
+from dsgd.ensemble.modules.tensors import row_of, tensors_of, trained
+from dsgd.ensemble.modules.verdict import Habits, Verdict, listed
+from dsgd.ensemble.params import Layout, Params
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.ensemble.resources import ran_out
+from dsgd.errors import KnobError
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+EXAMPLES = 8
+TOLERANCE = 1e-3  # of a gap; healthy modules stay below 1e-5, and a lost gradient has 1
+FLOOR = 1e-2  # a tensor counts as at least this share of the usual one, since its true gradient may be 0
+
+Batches = Callable[[int], Sequence[Examples]]  # two mini-batches of this many examples
+
+
+@dataclass
+class Checks:
+    """The checks of one run's module, so that each is made once, however often the run is prepared.
+
+    Args:
+        verdicts: The verdict by the type of the device.
+        numbers: Those of one plain pass on the CPU; empty if there are none, None before they are asked for.
+        trained: The network that holds the replicas' state in Python, if they have any.
+        travelled: The run has come from another process.
+    """
+
+    verdicts: dict[str, Verdict] = field(default_factory=dict)
+    numbers: tuple[float, ...] | None = None
+    trained: Network | None = None
+    travelled: bool = False
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Checks, (self.verdicts, self.numbers, None, True)
+
+
+def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor) -> Verdict:
+    """Compare the way of a network with a plain loop over its real module.
+
+    Args:
+        network: The network, with the way that the fixed rule proposes; "plain" compares nothing.
+        batches: The source of the examples.
+        batch_size: The examples of a pass in the run. The trial takes as many if the module does not work with 8.
+        like: A tensor with the type and device of the replicas.
+
+    Raises:
+        KnobError: The module fails in a plain loop, or rows cannot hold it.
+    """
+    row, count = row_of(trained(network.module), network.layout, like), min(EXAMPLES, batch_size)
+    with tensor_float(False):
+        try:
+            trial = Trial(network, row, batches(count), whole=count == batch_size)
+        except (KnobError, ShapesChange):
+            if count == batch_size:
+                raise
+            trial = Trial(network, row, batches(count := batch_size), whole=True)
+        habits = trial.habits
+        if reason := "plain=True asks for it" if network.way == "plain" else _beyond_fast_ways(network, habits):
+            return Verdict("plain", reason, habits, count)
+        # The copies' closures may still reach the real module, and vmap leaves its own tensors in what it calls.
+        with trial.real.lent(), drawing(0, row.device):
+            trial.real.enter(trial.real.start, {})
+            return _compared(replace(network, buffers=habits.buffers), trial, count)
+
+
+def _beyond_fast_ways(network: Network, habits: Habits) -> str:
+    """Return what a module does that equal numbers in two steps would not vouch for; empty if there is nothing."""
+    parameters, there = dict(network.module.named_parameters()), tensors_of(network.module)
+    kept = dict(zip(habits.buffers.names, habits.buffers.shapes, strict=True))
+    found = {
+        "training changes Python state": habits.attributes,
+        "a pass writes to parameters": (*habits.rewrites, *(n for n in parameters if n in kept or n in habits.written)),
+        "eval() or an evaluation changes state": habits.in_evaluation,
+        "a pass changes the shape or type of buffers": [
+            name for name in kept if name not in there or (kept[name], habits.dtypes[name]) != _form(there[name])
+        ],
+        "parameters are complex": [name for name, leaf in trained(network.module).items() if leaf.is_complex()],
+    }
+    named = (f"{what} ({listed([*dict.fromkeys(names)])})" for what, names in found.items() if names)
+    return next(named, "" if habits.repeats else "the same pass gives another loss when it is repeated")
+
+
+def _form(tensor: Tensor) -> tuple[object, ...]:
+    return tuple(tensor.shape), tensor.dtype
+
+
+def _compared(network: Network, trial: Trial, count: int) -> Verdict:
+    """Return the verdict on the network's way, or on `in_turn` if that way cannot take the module."""
+    habits, failure = trial.habits, ""
+    pure = not (habits.buffers.d or habits.random)
+    for way in dict.fromkeys([network.way if pure else "in_turn", "in_turn"]):
+        # With `random` both replicas pass through one copy, so that a leak from one to the other shows.
+        tried = replace(network, way=way, random=way == "in_turn", free=queues())
+        try:
+            with filtered_warnings("error", "There is a performance drop"):  # vmap would loop, and say so
+                gap, name = max(_gaps(tried, trial))
+        except Exception as error:  # vmap refuses changes in place, hooks, and branches that depend on numbers
+            if ran_out(error):
+                raise
+            failure = f"{type(error).__name__}: {str(error).partition(chr(10))[0][:200]}"
+            continue
+        if not gap <= TOLERANCE:
+            return Verdict("plain", f"the way {way} differs by {gap:.1g} in {name}", habits, count, gap)
+        return Verdict(way, "", habits, count, gap, functional=way != "in_turn" or _is_functional(tried, trial))
+    return Verdict("plain", f"the faster ways fail ({failure})", habits, count)
+
+
+def _kernels(network: Network) -> Kernels:
+    """Return a network's kernels without CUDA graphs, which would be recorded for the trial's shapes alone."""
+    if network.way == "in_turn":
+        return InTurn(network, graphs=False)
+    return replace(network, way="stacked").kernels if network.way == "captured" else network.kernels
+
+
+def _gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
+    """Yield the gap of the network's way in each quantity of the trial, with its name."""
+    import torch
+
+    buffers = network.statistics_layout
+
+    def buffers_of(replicas: Sequence[Replica]) -> Tensor:
+        return torch.stack([row_of(replica.tensors, buffers, replica.row) for replica in replicas])
+
+    ends = [taken.after for taken in trial.steps[-1]]
+    judging = network.judging
+    rows = Params(torch.cat([torch.stack([end.row for end in ends]), buffers_of(ends)], dim=1), judging.layout)
+    with torch.no_grad():  # first, since most ways that fail do so here, before any backward pass
+        outputs = _kernels(judging).logits(rows, trial.batches[0][0], True)
+    del rows
+    for found, wanted in zip(outputs, trial.outputs, strict=True):
+        yield from _relative({"the outputs in evaluation mode": found}, {"the outputs in evaluation mode": wanted})
+    for step, steps in enumerate(trial.steps):
+        p = Params(torch.stack([taken.before.row for taken in steps]), network.layout)
+        before, after = buffers_of([taken.before for taken in steps]), buffers_of([taken.after for taken in steps])
+        during = Pass(ROWS, step, p.matrix, before if buffers.d else None)
+        x, y = (torch.stack(part) for part in zip(*(taken.examples for taken in steps), strict=True))
+        losses, grads = _kernels(network.within(during)).loss_and_grad(p, x, y, False, None)
+        for i, taken in enumerate(steps):
+            yield from _relative({"the loss": losses[i]}, {"the loss": taken.loss})
+            yield from _relative(*(_named("the gradient of ", p.layout, one) for one in (grads[i], taken.gradient)))
+            if buffers.d:
+                yield from _relative(*(_named("", buffers, one[i]) for one in (during.moved[0], after)))
+
+
+def _named(prefix: str, layout: Layout, row: Tensor) -> dict[str, Tensor]:
+    return {prefix + name: leaf for name, leaf in layout.leaves(row).items()}
+
+
+def _relative(found: Mapping[str, Tensor], wanted: Mapping[str, Tensor]) -> Iterator[tuple[float, str]]:
+    """Yield each tensor's error over its size, both as root mean squares. Numbers that are not finite must be equal."""
+
+    def size(tensor: Tensor) -> float:
+        return float(tensor.nan_to_num(0, 0, 0).norm()) / max(1, tensor.numel()) ** 0.5
+
+    sizes = {name: size(tensor) for name, tensor in wanted.items()}
+    floor = FLOOR * median([one for one in sizes.values() if one] or [1e-28])
+    for name, tensor in wanted.items():
+        alike = found[name].shape == tensor.shape and found[name].isfinite().equal(tensor.isfinite())
+        yield (size(found[name] - tensor) / (sizes[name] + floor) if alike else float("inf")), name
+
+
+def _is_functional(network: Network, trial: Trial) -> bool:
+    """True if torch.func can differentiate the module's evaluation at other parameters. It takes no backward pass."""
+    import torch
+    from torch.func import vjp, vmap
+
+    end, x, judging = trial.steps[-1][0].after, trial.batches[0][0], network.judging
+    constants = judging.layout.leaves(torch.cat([end.row, row_of(end.tensors, network.statistics_layout, end.row)]))
+    buffers = {name: constants[name] for name in network.statistics_layout.names}
+    function = replace(judging, layout=network.layout, constants=buffers, derives=True)
+    try:
+        with filtered_warnings("error", "There is a performance drop"):
+            outputs = vmap(lambda row, x: vjp(lambda at: function.logits(at, x), row)[0])(end.row[None], x[None])
+    except Exception as error:
+        if ran_out(error):
+            raise
+        return False
+    return max(_relative({"": outputs[0]}, {"": trial.outputs[0]}))[0] <= TOLERANCE

@@ -1,0 +1,102 @@
+"""Derivatives of any order through modules that torch.func cannot enter, or whose fast kernels have only the first.
+
+torch.func refuses recurrent layers, checkpoints, branches on numbers and most custom functions. `differentiable` hides
+a module from it: vmap becomes a loop, and each derivative is one more pass with ordinary autograd.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
+
+from dsgd.ensemble.modules.tensors import as_real
+from dsgd.ensemble.process_state import PROCESS_STATE
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# From a row (d,), inputs and cotangents: the leaves that hold the row's numbers, and tensors that depend on them
+Computed = tuple[Sequence["Tensor"], tuple["Tensor", ...]]
+Graph = Callable[..., AbstractContextManager[Computed]]
+
+
+def differentiable(graph: Graph, row: Tensor, x: Tensor) -> Tensor:
+    """Return the one output of `graph(row, x)` as a function of the row, for autograd, `grad`, `jacrev` and `vmap`."""
+    outputs: Tensor = _function().apply(graph, row, x)[0]
+    return outputs
+
+
+@contextmanager
+def _pulled_back(graph: Graph, count: int, row: Tensor, x: Tensor, *vectors: Tensor) -> Iterator[Computed]:
+    """The graph of another one's derivatives, by the row and by its `count` vectors; the others are its cotangents."""
+    import torch
+
+    with graph(row, x, *vectors[:count]) as (leaves, outputs):
+        inputs = [*leaves, *vectors[:count]]
+        # Through the cotangents this sum has a graph, even where all outputs are constant.
+        total = sum((one * vector).sum() for one, vector in zip(outputs, vectors[count:], strict=True))
+        found = torch.autograd.grad(total, inputs, create_graph=True, materialize_grads=True)  # type: ignore[arg-type]
+        by_row = torch.cat([as_real(one).reshape(-1).to(row.dtype) for one in found[: len(leaves)]])
+        yield leaves, (by_row, *found[len(leaves) :])
+
+
+@cache
+def _function() -> Any:
+    """Return the autograd function of a graph. A function creates it, because naming a model must not import torch."""
+    import torch
+
+    class Opaque(torch.autograd.Function):
+        @staticmethod
+        def forward(graph: Graph, row: Tensor, x: Tensor, *vectors: Tensor) -> tuple[Tensor, ...]:
+            leaves = (vector.detach().requires_grad_() for vector in vectors)
+            with torch.enable_grad(), graph(row.detach(), x.detach(), *leaves) as (_, outputs):
+                return tuple(one.detach().clone() for one in outputs)
+
+        @staticmethod
+        def setup_context(ctx: Any, inputs: tuple[Any, ...], output: Any) -> None:
+            ctx.graph = inputs[0]
+            ctx.save_for_backward(*inputs[1:])
+
+        @staticmethod
+        def backward(ctx: Any, *cotangents: Tensor) -> tuple[Tensor | None, ...]:
+            row, x, *vectors = ctx.saved_tensors
+            pulled = partial(_pulled_back, ctx.graph, len(vectors))
+            by_row, *by_vectors = Opaque.apply(pulled, row, x, *vectors, *cotangents)
+            return None, by_row, None, *by_vectors
+
+        @staticmethod
+        def vmap(info: Any, axes: tuple[int | None, ...], graph: Graph, *tensors: Tensor) -> tuple[Any, ...]:
+            def one(i: int) -> Any:
+                pairs = zip(tensors, axes[1:], strict=True)
+                return Opaque.apply(graph, *(each if axis is None else each.select(axis, i) for each, axis in pairs))
+
+            outputs = tuple(map(torch.stack, zip(*map(one, range(info.batch_size)), strict=True)))
+            return outputs, (0,) * len(outputs)
+
+    return Opaque
+
+
+@contextmanager
+def twice_differentiable() -> Iterator[None]:
+    """Let the block avoid what has no second derivative: fused attention, cuDNN's recurrent layers, and checkpoints."""
+    from unittest.mock import patch
+
+    from torch.backends import cudnn, mha
+    from torch.nn.attention import SDPBackend, sdpa_kernel
+    from torch.utils.checkpoint import CheckpointFunction
+
+    def at_once(function: Callable[..., Any], _: bool, *inputs: Any) -> Any:
+        return function(*inputs)
+
+    # A reentrant checkpoint hides its parameters from all but `backward()`, and torch has no switch for it.
+    with PROCESS_STATE, sdpa_kernel(SDPBackend.MATH), patch.object(CheckpointFunction, "apply", at_once):
+        before = mha.get_fastpath_enabled(), cudnn.enabled
+        mha.set_fastpath_enabled(False)
+        cudnn.enabled = False
+        try:
+            yield
+        finally:
+            mha.set_fastpath_enabled(before[0])
+            cudnn.enabled = before[1]

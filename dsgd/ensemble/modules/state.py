@@ -1,0 +1,212 @@
+"""Record all that a module holds, put it back in place, and name what differs between two records.
+
+Put back in place, every layer, list and parameter stays the object that it was, so closures, hooks and ties survive. A
+record copies no tensor: it keeps the memory, and `restore` gives the module copies of those that a pass may write to.
+It does not reach global names, attributes of classes, or what functions enclose. Copies of a module share these, too.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+from argparse import Namespace
+from collections import OrderedDict, deque
+from collections.abc import Callable, Collection
+from functools import cache
+from operator import is_
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from dsgd.ensemble.modules.tensors import SMALL, differ
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+ATOMS = frozenset({bool, int, float, complex, str, bytes, type(None)})
+REGISTERS = ("_modules", "_parameters", "_buffers")  # left out of paths, which so are the names of a state dict
+MOST_IN_ARRAY = 2**20  # numbers of a NumPy array that is copied; a larger one counts as a constant
+DEEPEST = 3  # objects within objects, beside layers; further ones soon reach half the process
+TORCH_OWN = ("torch._", "torch.jit", "torch.fx", "torch.distributed", "torch.cuda")
+
+Close = Callable[["Tensor", "Tensor"], bool]
+Access = tuple[Callable[[Any], Any], Callable[[Any, Any], Any]]  # reads the state of an object, and writes it
+
+
+class ModuleState:
+    """The attributes of a module and of all that it holds, each with its path, such as `body.0.calls`.
+
+    Args:
+        module: The module.
+
+    Attributes:
+        containers: Each dict, list, set and tuple, with its path and a copy of its items.
+        tensors: Each tensor by path, with its memory, `requires_grad` and `grad`.
+    """
+
+    def __init__(self, module: nn.Module) -> None:
+        self.module = module
+        self.containers: list[tuple[str, Any, Any]] = []
+        self.tensors: dict[str, tuple[Tensor, Tensor, bool, Tensor | None]] = {}
+        self._objects: dict[str, tuple[Any, Access, Any]] = {}
+        self._torch, self._seen = sys.modules["torch"], set[int]()
+        self._walk(module, "", 0)
+        self._seen.clear()
+
+    def _walk(self, held: Any, path: str, depth: int) -> None:
+        if id(held) in self._seen:
+            return
+        self._seen.add(id(held))
+        torch = self._torch
+        if isinstance(held, dict):
+            self._walk_items(held, dict(held), path, depth)
+        elif isinstance(held, list | tuple | deque):
+            self._walk_items(held, dict(enumerate(held)), path, depth)
+        elif isinstance(held, set):
+            self.containers.append((path, held, set(held)))
+        elif isinstance(held, torch.Tensor):
+            if not torch.nn.parameter.is_lazy(held):
+                self.tensors[path] = held, held.data, held.requires_grad, held.grad if held.is_leaf else None
+        elif isinstance(held, torch.jit.ScriptModule):  # its attributes are in C++
+            self._objects[joined(path, "training")] = held, _TRAINING, held.training
+            for name, one in (*held.named_parameters(recurse=False), *held.named_buffers(recurse=False)):
+                self._walk(one, joined(path, name), depth)
+            for name, layer in held.named_children():
+                self._walk(layer, joined(path, name), depth)
+        elif isinstance(held, torch.nn.Module):
+            self._walk(vars(held), path, 0)
+        elif access := _access(held):
+            self._objects[path] = held, access, access[0](held)
+        elif depth < DEEPEST and _holds_state(type(held)):
+            self._walk(vars(held), path, depth + 1)
+
+    def _walk_items(self, container: Any, items: dict[Any, Any], path: str, depth: int) -> None:
+        self.containers.append((path, container, items))
+        for key, one in items.items():
+            if type(one) not in ATOMS:
+                self._walk(one, joined(path, key), depth)
+
+    def restore(self, copies: bool = False, written: Collection[str] = ()) -> None:
+        """Put the state back into the module.
+
+        Args:
+            copies: Give it copies of the small tensors and of those in `written`, so that a pass leaves the record
+                whole.
+            written: The paths of large tensors that a pass changes in place.
+        """
+        for _, container, items in self.containers:
+            if container or items:
+                _refill(container, items)
+        for held, (_, write), state in self._objects.values():
+            write(held, state)
+        for path, (tensor, memory, requires_grad, grad) in self.tensors.items():
+            if tensor.is_leaf:
+                tensor.grad = None
+                tensor.data = memory.clone() if copies and (memory.numel() <= SMALL or path in written) else memory
+                tensor.requires_grad, tensor.grad = requires_grad, grad
+
+    def values(self) -> dict[str, Any]:
+        """Return every value by its path. A container stands for its type, since its items have paths of their own."""
+        found: dict[str, Any] = {}
+        walked = {id(container) for _, container, _ in self.containers}
+        first = {id(tensor): f"the tensor {path}" for path, (tensor, *_) in self.tensors.items()}  # of several names
+        for path, _, items in self.containers:
+            if isinstance(items, set):
+                found[path] = items
+                continue
+            for key, one in items.items():
+                whole = id(one) in walked or (_holds_state(type(one)) and id(vars(one)) in walked)
+                found[joined(path, key)] = type(one) if whole else first.get(id(one), one)
+        found |= {path: memory for path, (_, memory, _, _) in self.tensors.items()}
+        found |= {f"{path}.requires_grad": flag for path, (_, _, flag, _) in self.tensors.items() if flag}
+        return found | {path: state for path, (_, _, state) in self._objects.items()}
+
+    def differences(self, other: ModuleState, beside: Collection[str] = (), close: Close | None = None) -> list[str]:
+        """Return the paths whose values differ in another record of the same module, but for those `beside`.
+
+        Tensors must be equal, or `close`.
+        """
+        ours, theirs, absent = self.values(), other.values(), object()
+        paths = (path for path in ours | theirs if path not in beside)
+        return [path for path in paths if not _equal(ours.get(path, absent), theirs.get(path, absent), close)]
+
+
+def joined(path: str, key: object) -> str:
+    """Return the path of an item."""
+    name = key if isinstance(key, str) else type(key).__name__ if hasattr(key, "__dict__") else str(key)
+    return path if name in REGISTERS else f"{path}.{name}" if path else name
+
+
+def is_below(path: str, tops: Collection[str]) -> bool:
+    """True if the path is one of `tops`, or leads through one."""
+    return any(path == top or path.startswith(f"{top}.") for top in tops)
+
+
+def outermost(paths: Collection[str]) -> tuple[str, ...]:
+    """Return the paths that lead through no other one."""
+    known = {*paths}
+    inner = {path for path in known if any(path[:at] in known for at, sign in enumerate(path) if sign == ".")}
+    return tuple(path for path in dict.fromkeys(paths) if path not in inner)
+
+
+def _refill(container: Any, items: Any) -> None:
+    """Give a container these items again, past the methods of a subclass, which may refuse or count."""
+    if isinstance(container, dict):
+        if [*container] != [*items] or not all(map(is_, container.values(), items.values())):
+            base: Any = OrderedDict if isinstance(container, OrderedDict) else dict
+            base.clear(container)
+            for key, one in items.items():
+                base.__setitem__(container, key, one)
+    elif isinstance(container, set):
+        container.intersection_update(items)
+        container.update(items)
+    elif len(container) != len(items) or not all(map(is_, container, items.values())):
+        container.clear()
+        container.extend(items.values())
+
+
+def _equal(one: Any, other: Any, close: Close | None) -> bool:
+    tensor = sys.modules["torch"].Tensor
+    if one is other:
+        return True
+    if isinstance(one, tensor) and isinstance(other, tensor):
+        return not differ(one, other) or bool(close and close(one, other))
+    if type(one) is not type(other):
+        return False
+    if isinstance(one, np.ndarray):
+        return one.shape == other.shape and one.tobytes() == other.tobytes()
+    try:
+        np.testing.assert_equal(one, other)  # NaN equals NaN, also within the state of a generator
+    except Exception:
+        return False
+    return True
+
+
+_TRAINING: Access = (lambda layer: layer.training, lambda layer, mode: setattr(layer, "training", mode))
+_ARRAY: Access = (np.copy, np.copyto)
+_GENERATOR: Access = (lambda source: source.get_state(), lambda source, state: source.set_state(state))
+_BITS: Access = (lambda own: own.bit_generator.state, lambda own, state: setattr(own.bit_generator, "state", state))
+_PYTHONS: Access = (random.Random.getstate, random.Random.setstate)
+
+
+def _access(held: object) -> Access | None:
+    """Return the way to the state of a NumPy array or of a generator of random numbers."""
+    if isinstance(held, np.ndarray):
+        return _ARRAY if held.size <= MOST_IN_ARRAY and held.flags.writeable else None
+    if isinstance(held, np.random.RandomState | sys.modules["torch"].Generator):
+        return _GENERATOR
+    return _BITS if isinstance(held, np.random.Generator) else _PYTHONS if type(held) is random.Random else None
+
+
+@cache
+def _holds_state(kind: type) -> bool:
+    """True if the attributes of such an object belong to the module; those of a logger or a function do not."""
+    if issubclass(kind, SimpleNamespace | Namespace | sys.modules["torch"].nn.Module):
+        return True
+    homes = [base.__module__ or "" for base in kind.__mro__ if base.__module__ not in ("builtins", "abc", "typing")]
+    homes = [home for home in homes if home != "collections.abc"]
+    shared = any(home.partition(".")[0] in sys.stdlib_module_names or home.startswith(TORCH_OWN) for home in homes)
+    return (
+        bool(homes and kind.__dictoffset__) and not shared and not issubclass(kind, type | sys.modules["torch"].Tensor)
+    )

@@ -1,0 +1,98 @@
+"""The findings of the check of a user's module, as plain values that workers, records and reports share."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from dsgd.ensemble.params import Layout
+
+if TYPE_CHECKING:
+    import torch
+
+MOST_NAMED = 3
+
+
+@dataclass(frozen=True)
+class Habits:
+    """The things that a module does in a plain PyTorch loop, beside computing its outputs.
+
+    Args:
+        buffers: The buffers and frozen parameters that training changes. Each replica has its own.
+        dtypes: The type of each of them.
+        random: It draws from the generators of the process.
+        rewrites: The trained parameters that a pass writes to.
+        written: The paths of all other tensors that a pass or `eval()` writes to in place.
+        attributes: The Python attributes that training changes.
+        remembered: Those of them that a later pass depends on. The others are caches, or kept activations.
+        in_evaluation: The tensors and attributes that `eval()` or an evaluation changes.
+        modes: The `training` flag of each layer in an evaluation, if setting these gives the outputs of `eval()`
+            without its work, which may hide parameters from derivatives; else empty.
+        unused: The trained parameters that got no gradient.
+        repeats: The same pass from the same state gave the same loss twice.
+    """
+
+    buffers: Layout = field(default_factory=lambda: Layout((), ()))
+    dtypes: Mapping[str, torch.dtype] = field(default_factory=dict)
+    random: bool = False
+    rewrites: tuple[str, ...] = ()
+    written: frozenset[str] = frozenset()
+    attributes: tuple[str, ...] = ()
+    remembered: tuple[str, ...] = ()
+    in_evaluation: tuple[str, ...] = ()
+    modes: tuple[bool, ...] = ()
+    unused: tuple[str, ...] = ()
+    repeats: bool = True
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The way that a module is computed, and why.
+
+    Args:
+        way: The name of the kernels; "plain" for the module itself.
+        reason: The reason for the plain way; empty for any other.
+        habits: The module's habits.
+        examples: The size of the trial's mini-batches.
+        gap: The largest relative gap between the plain loop and the fast way; None if none was compared.
+        functional: torch.func can call the module with other parameters, as derivatives do.
+    """
+
+    way: str
+    reason: str
+    habits: Habits
+    examples: int
+    gap: float | None = None
+    functional: bool = False
+
+    def sentence(self) -> str:
+        """Say what was compared, and which way was taken."""
+        trial = f"2 steps of 2 replicas on {self.examples} example{'s' * (self.examples > 1)}"
+        if self.way == "plain":
+            said = f"The module ran the plain way, as in a PyTorch loop, after a trial of {trial}: {self.reason}."
+        else:
+            said = (
+                f"The module ran the fast way {self.way}. In {trial} its losses, gradients, buffers and evaluations "
+                f"were those of a plain PyTorch loop, to {self.gap:.0e}."
+            )
+        return f"{said} No gradient reached {listed(self.habits.unused)}." if self.habits.unused else said
+
+    def record(self) -> dict[str, Any]:
+        """Return the verdict for a run's summary."""
+        habits = self.habits
+        return {
+            "way": self.way,
+            "sentence": self.sentence(),
+            "examples": self.examples,
+            "gap": self.gap,
+            "tensors_of_each_replica": [*habits.buffers.names],
+            "attributes_of_each_replica": [*habits.attributes],
+            "without_gradient": [*habits.unused],
+        }
+
+
+def listed(names: Sequence[str]) -> str:
+    """Return the first few names, and the number of the others."""
+    more = len(names) - MOST_NAMED
+    return ", ".join(names[:MOST_NAMED]) + (f" and {more} more" if more > 0 else "")

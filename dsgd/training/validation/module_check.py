@@ -1,0 +1,166 @@
+"""Check a run's module against a plain PyTorch loop, once a run, and refuse what would lose its state."""
+
+from __future__ import annotations
+
+import math
+import warnings
+from dataclasses import dataclass, fields, is_dataclass, replace
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from dsgd.data import DataSet
+from dsgd.declarations import declared
+from dsgd.ensemble.kernels import Network, permitted, proposed
+from dsgd.ensemble.kernels.batch_norm import keeping
+from dsgd.ensemble.kernels.check import EXAMPLES, verdict_of
+from dsgd.ensemble.kernels.plain import Plain
+from dsgd.ensemble.kernels.trial import Examples
+from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.modules.real import RealModule
+from dsgd.ensemble.modules.tensors import close, in_float64, row_of, trained
+from dsgd.ensemble.modules.verdict import listed
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.errors import KnobError
+from dsgd.models import Model
+from dsgd.models.model import ModelTraits
+from dsgd.training.recipe import losses
+from dsgd.training.recipe.pretraining import Scratch
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    import torch
+    from torch import nn
+
+MOST_TRIED = 64  # examples, where a mini-batch is all
+SAME_NUMBERS = 1e-3  # relative; threads and machines round differently
+
+
+def is_users(model: Model) -> bool:
+    """True unless dsgd has written all of the model's module."""
+    inner = (getattr(model, f.name) for f in fields(model)) if is_dataclass(model) else ()
+    ours = type(model).__module__.startswith("dsgd.") and not declared(ModelTraits, model).of_user
+    return not ours or any(is_users(part) for part in inner if is_dataclass(part) and "build" in dir(part))
+
+
+def real_module(run: Run, module: nn.Module) -> RealModule | None:
+    """Return the module that the plain way runs, given the one that was built; None if the run needs no check."""
+    if not (run.plain or is_users(run.model)):
+        return None
+    return RealModule(module, declared(ModelTraits, run.model).original, prepare=keeping)
+
+
+def in_type(module: nn.Module, dtype: torch.dtype) -> nn.Module:
+    """Convert a module to the run's type. In float32 one that has such parameters keeps its other types, too."""
+    import torch
+
+    if dtype == torch.float64:
+        return in_float64(module)
+    return module if dtype in {leaf.dtype for leaf in module.parameters()} else module.float()
+
+
+def network_of(run: Run, data: DataSet, module: nn.Module, real: RealModule | None, like: torch.Tensor) -> Network:
+    """Create the network of a run's module: by the fixed rule, or for a `real` one by the way that its check permits.
+
+    `like` has the type and the device of the replicas.
+    """
+    found = _proposed(run, data, module, like)
+    if real is None:
+        return found
+    found, checks = replace(found, real=real), run.checks
+    if checks.travelled and checks.numbers:
+        _check_arrival(run)
+    if like.device.type not in checks.verdicts:
+        # Training steps under autocast or the compiler take one replica after another.
+        in_turn = found.by(run.arithmetic).way == "in_turn"
+        way = "plain" if run.plain else "in_turn" if in_turn else found.way
+        verdict = verdict_of(replace(found, way=way), lambda count: _batches(data, count, like), _size(run, data), like)
+        checks.verdicts[like.device.type] = verdict
+        if not verdict.habits.repeats:
+            warnings.warn(
+                "model: got another loss from the same pass, so its state is in a global, a class or a closure, or it "
+                "draws unseeded numbers; replicas share such state, and runs do not repeat: keep it in the module",
+                stacklevel=2,
+            )
+    return permitted(found, checks.verdicts[like.device.type])
+
+
+def _proposed(run: Run, data: DataSet, module: nn.Module, like: torch.Tensor) -> Network:
+    x = like.new_empty(0, *data.train.shape)
+    return proposed(module, losses.criterion(run.loss, data), x, data.call(module), data.targets)
+
+
+def _size(run: Run, data: DataSet) -> int:
+    """Return the examples that pass through the module at once."""
+    batch = run.batch_size if isinstance(run.batch_size, int) else MOST_TRIED
+    return min(batch, run.micro_batch_size or batch, len(data.train))
+
+
+def _batches(data: DataSet, count: int, like: torch.Tensor) -> list[Examples]:
+    """Return two mini-batches from all over the training examples, which may be sorted."""
+    import torch
+
+    spread = np.linspace(0, len(data.train) - 1, 2 * count).round().astype(np.int64)
+    chosen = ((data.train.x[some], data.train.y[some]) for some in (spread[::2], spread[1::2]))
+    return [(torch.from_numpy(x).to(like), torch.from_numpy(y).to(like.device)) for x, y in chosen]
+
+
+def check_keeps_state(network: Network, loser: str) -> None:
+    """Raise KnobError if the module has state in Python, which the `loser`, such as a checkpoint, would not have."""
+    if network.verdict and (names := network.verdict.habits.remembered):
+        remedy = "tensors of register_buffer, or one process without checkpoints"
+        raise KnobError("model", f"got state in Python ({listed(names)}), which {loser} would lose; expected {remedy}")
+
+
+@dataclass(frozen=True)
+class Check:
+    """The numbers of a user's module in plain PyTorch: the loss and the gradient's length of one pass on the CPU.
+
+    Equal numbers do not prove that two models are the same, but different ones prove that they are not.
+    """
+
+    numbers: tuple[float, ...]
+
+    def record(self) -> dict[str, Any]:
+        """Return the check for a run's folder."""
+        return {"numbers": [*self.numbers]}
+
+
+def check_of(run: Run) -> Check | None:
+    """Return the numbers of a run's module, computed once a run.
+
+    It is None for dsgd's own models, and for a module that fails on the CPU or does not repeat its numbers.
+    """
+    if not is_users(run.model):
+        return None
+    if run.checks.numbers is None:
+        run.checks.numbers = _numbers(run)
+    return Check(run.checks.numbers) if run.checks.numbers else None
+
+
+def _numbers(run: Run) -> tuple[float, ...]:
+    import torch
+
+    data, like = run.task.data.load(), torch.empty(0, dtype=getattr(torch, run.dtype))
+    try:
+        with filtered_warnings("ignore"):  # the run itself will show them
+            module = in_type(Scratch().start(run.model, data, run.seed), like.dtype)
+            start_training(module)
+            plain = Plain(replace(_proposed(run, data, module, like), real=real_module(run, module)))
+            row = row_of(trained(module), plain.network.layout, like)
+            x, y = _batches(data, min(EXAMPLES, _size(run, data)), like)[0]
+            loss, gradient = plain.once(row, x, y)
+            repeats = close(plain.once(row, x, y, backward=False)[0], loss)
+    except Exception:  # the run itself will name the cause, if there is one on its device and with its mini-batches
+        return ()
+    numbers = float(loss), float(gradient.norm())
+    return numbers if repeats and all(map(math.isfinite, numbers)) else ()
+
+
+def _check_arrival(run: Run) -> None:
+    """Raise KnobError if the module computes other numbers here than in the process that sent the run."""
+    sent, here = run.checks.numbers or (), _numbers(run)
+    if here and not np.allclose(here, sent, rtol=SAME_NUMBERS, atol=0):
+        given = "a module whose loss or gradient is another in a worker, since pickle leaves out a part of it"
+        raise KnobError("model", f"got {given}; expected a function that builds it, or backend=local")
+    run.checks.travelled = False

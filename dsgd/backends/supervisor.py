@@ -15,9 +15,10 @@ from operator import itemgetter
 from typing import Any, Protocol
 
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
+from dsgd.declarations import declared
 from dsgd.ensemble.state import mapped
 from dsgd.errors import Diverged, UserError
-from dsgd.training.engine.loop import Keeper, Observer, Result, Stopped, complete
+from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped, complete
 from dsgd.training.engine.simulation import World
 from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.provenance.plugins import carried
@@ -89,7 +90,7 @@ def supervise(
 
     It also raises what `simulate` raises.
     """
-    audience = Audience(complete(observers), keeper, world)
+    audience = Audience(complete(observers), keeper, world, world is not None and world.step == run.steps)
     for left in reversed(range(terms.restarts + 1)):
         workers = fleet.places(terms.count, terms.count if left == terms.restarts else 1)
         try:
@@ -110,17 +111,26 @@ def supervise(
 class Audience:
     """Pass the workers' reports to observers and keeper, each once, and hold the training state to restart from."""
 
-    def __init__(self, observers: Sequence[Observer], keeper: Keeper | None, world: World | None) -> None:
+    def __init__(
+        self, observers: Sequence[Observer], keeper: Keeper | None, world: World | None, last: bool = False
+    ) -> None:
         self.observers, self.keeper, self.world = observers, keeper, world
+        self.keep_last = declared(KeeperTraits, keeper).keep_last
         self.history: list[Any] = []
         self._told = {"stepped": 0, "measured": -1, "snapshotted": -1}
         if world is not None:
             self._told = dict.fromkeys(self._told, world.step)
+            if last:  # the state of the last step is saved before its measurement
+                self._told |= {"measured": world.step - 1, "snapshotted": world.step - 1}
 
     def hear(self, report: Report) -> None:
         for method, arguments in report.news:
             if method == "keep":
                 self._keep(*arguments)
+            elif method == "keep_last":
+                assert self.keep_last
+                self.world = arguments[0]
+                self.keep_last(*arguments)
             else:
                 self._tell(method, arguments[0]["step"] if method == "measured" else arguments[0], *arguments)
         self._tell("stepped", report.step, report.step)
@@ -193,6 +203,7 @@ class Attempt:
             terms.start_timeout,
             terms.patience,
             self.audience.keeper.every if self.audience.keeper else 0,
+            self.audience.keep_last is not None,
         )
         world, answers = self.audience.world, []
         for k, (place, block) in enumerate(zip(self.places, job.blocks, strict=True)):
@@ -228,7 +239,7 @@ class Attempt:
                 reports = self._reports()
             outcomes = [report.outcome for report in reports]
             ended = [outcome for outcome in outcomes if outcome]
-            _raise_failure(outcomes)
+            _raise_failure(outcomes, self.audience.history)
             if len(ended) == len(outcomes):
                 return ended
             self._pass_on_stop()
@@ -254,13 +265,17 @@ class Attempt:
         return [answer(timeout) for answer in answers]
 
 
-def _raise_failure(outcomes: Sequence[Outcome | None]) -> None:
+def _raise_failure(outcomes: Sequence[Outcome | None], history: list[Any]) -> None:
     """Raise the error of the first worker that failed. Errors about lost peers come last, as consequences."""
     kinds = {outcome.kind: (k, outcome) for k, outcome in reversed(list(enumerate(outcomes))) if outcome}
     if "diverged" in kinds:
         raise Diverged(kinds["diverged"][1].sentence, kinds["diverged"][1].step)
     if "failed" in kinds:
-        raise BackendError(f"place {kinds['failed'][0]} failed: {kinds['failed'][1].sentence}")
+        place, outcome = kinds["failed"]
+        error = BackendError(f"place {place} failed: {outcome.sentence}")
+        if outcome.result:
+            vars(error)["result"] = replace(outcome.result, history=history, places=len(outcomes))
+        raise error
     if "stopped" in kinds and all(outcome and outcome.kind == "stopped" for outcome in outcomes):
         raise Stopped(kinds["stopped"][1].step)
     if "peer_lost" in kinds:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.backends.devices import gpus_of, load_torch
 from dsgd.ensemble.resources import available
-from dsgd.ensemble.state import State, mapped
+from dsgd.ensemble.state import mapped
 from dsgd.ensemble.transfers import to_host
 from dsgd.errors import Diverged
 from dsgd.gossip import Distributed, PeerLost
@@ -45,7 +45,7 @@ class Job:
 
     A peer that is silent for `timeout` seconds is lost. All workers must be ready within `start_timeout`. With
     `patience`, a gossip step skips a peer that is late by so many seconds. A checkpoint is saved every `keep_every`
-    steps; 0 saves one only when the run is stopped.
+    steps; 0 saves one only when the run is stopped. With `keeps_last` one is saved before the last measurement.
     """
 
     run: Run
@@ -57,6 +57,7 @@ class Job:
     start_timeout: float
     patience: float | None
     keep_every: int
+    keeps_last: bool = False
 
 
 @dataclass(frozen=True)
@@ -82,7 +83,7 @@ class Outcome:
 class Report:
     """The progress of a worker, its news since the last report, and the outcome once it has ended.
 
-    `news` are pairs (method, arguments): calls for the observers, and `keep` for the keeper.
+    `news` are pairs (method, arguments): calls for the observers, and `keep` and `keep_last` for the keeper.
     """
 
     step: int
@@ -170,7 +171,10 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
     except PeerLost as error:
         sitting.end(Outcome("peer_lost", str(error)))
     except BaseException as error:
-        sitting.end(Outcome("failed", f"{type(error).__name__}: {error}"))
+        sentence = " ".join([f"{type(error).__name__}: {error}", *vars(error).get("__notes__", ())])
+        trained = vars(error).get("result")  # of an error in the last measurement
+        trained = replace(trained, params=own_leaves(trained.params)) if isinstance(trained, Result) else None
+        sitting.end(Outcome("failed", sentence, result=trained))
 
 
 def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None) -> Result:
@@ -190,7 +194,8 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
     simulation = Simulation(job.run, Distributed(job.blocks, transport, job.patience), device)
     check_room(job.run, free, device, len(job.blocks[me]), simulation.network.layout)
     with side_by_side(threads_for(simulation.multiplications)):
-        return simulate(simulation, (_Teller(sitting),), world, _Keeper(sitting, job.keep_every))
+        keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job.keep_every)
+        return simulate(simulation, (_Teller(sitting),), world, keeper)
 
 
 def _transport(job: Job, me: int, host: str, meeting: Any, device: Any) -> Transport:
@@ -237,14 +242,22 @@ class _Keeper:
         self.sitting, self.every = sitting, every
 
     def keep(self, world: World) -> None:
-        def on_cpu(state: State) -> State:
-            return mapped(state, to_host)
-
-        twins = {name: on_cpu(twin) for name, twin in world.twins.items()}
-        self.sitting.tell("keep", replace(world, ensemble=on_cpu(world.ensemble), twins=twins))
+        self.sitting.tell("keep", _on_cpu(world))
 
     def stopping(self) -> bool:
         return self.sitting.stopping.is_set()
+
+
+class _LastKeeper(_Keeper):
+    """A keeper that sends the trained state too. Collecting it takes time, so it must be asked for."""
+
+    def keep_last(self, world: World, params: Mapping[str, Tensor]) -> None:
+        self.sitting.tell("keep_last", _on_cpu(world), own_leaves(params))
+
+
+def _on_cpu(world: World) -> World:
+    twins = {name: mapped(twin, to_host) for name, twin in world.twins.items()}
+    return replace(world, ensemble=mapped(world.ensemble, to_host), twins=twins)
 
 
 def device_of(job: Job, me: int) -> Any:

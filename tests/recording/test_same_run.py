@@ -16,6 +16,7 @@ from dsgd.data import from_torch
 from dsgd.errors import ConfigError, InputError
 from dsgd.models import former_identity, own
 from dsgd.recording.identity import agree
+from dsgd.training.provenance import plugins
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.settings import run_fields
 
@@ -209,6 +210,33 @@ def test_a_changed_file_of_data_is_noticed(tmp_path, dsgd_command):
         status, _, said = dsgd_command(*command)
         assert status == 2
         assert "examples of rows.csv differ" in said
+
+
+PLUGIN = """
+import dsgd
+from dsgd.models import from_torch
+from torch import nn
+
+@dsgd.register("model", "bent")
+@from_torch
+def bent(shape, classes):
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, classes), nn.Tanh())
+"""
+
+
+@pytest.mark.usefixtures("own_parts")
+def test_commands_refuse_a_changed_model_of_a_plug_in(tmp_path, dsgd_command):
+    file = tmp_path / "bent.py"
+    file.write_text(PLUGIN)
+    plugins.load(file)
+    dsgd.train(a_run(task={"name": "digits", "train_size": 16}, model="bent"), out="run")
+    file.write_text(PLUGIN + "# a remark\n")
+    assert dsgd_command("probe", "run", "--plugin", str(file))[0] == 0
+    file.write_text(PLUGIN.replace("Tanh", "Sigmoid"))
+    for command in (["probe", "run"], ["landscape", "run", "--out", "plane.svg"]):
+        status, _, said = dsgd_command(*command, "--plugin", str(file))
+        assert status == 2
+        assert "model.bent() differs" in said
 
 
 def former_digest(value):

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.algorithms.traits import is_built_in
-from dsgd.models.identity import ADDRESS
+from dsgd.models.object_contents import ADDRESS
 from dsgd.training.provenance.own_modules import modules_of
 from dsgd.training.provenance.own_parts import OURS, described, undescribed
 from dsgd.training.provenance.plugins import carried

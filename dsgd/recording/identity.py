@@ -2,8 +2,8 @@
 
     RUN/identity.json   {"parts": {"model": {"first.weight": "#3fa0...", "bend": "torch.relu"}}, "numbers": [1.09, ...]}
 
-`numbers` are the losses and gradient norms of a trial of the user's module in plain PyTorch. They notice what no digest
-sees, such as a file that the module reads. A run made of dsgd's own parts has no such file.
+`numbers` are the loss and the gradient's length in a trial of the user's module in plain PyTorch. They notice what
+no digest sees, such as a file that the module reads. A run of dsgd's own parts has no such file.
 """
 
 from __future__ import annotations
@@ -76,7 +76,10 @@ def _of_file(path: Path) -> str:
 
 def numbers_of(run: Run) -> Numbers:
     """Return the numbers of the trial of a user's module; none for dsgd's own models."""
-    return ()
+    from dsgd.training.validation.module_check import check_of
+
+    check = check_of(run)
+    return check.numbers if check else ()
 
 
 def agree(kept: Numbers, now: Numbers) -> bool:

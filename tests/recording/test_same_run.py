@@ -83,9 +83,12 @@ def a_run(**settings):
     return dsgd.Run(**usual | settings)
 
 
+@dataclass
 class Ending:
+    step: int = 3
+
     def stepped(self, step):
-        if step == 3:
+        if step == self.step:
             raise KeyboardInterrupt
 
 
@@ -126,7 +129,7 @@ def test_runs_that_differ_have_different_keys(settings):
     assert key(a_run(**settings(0))) == key(a_run(**settings(0))) != key(a_run(**settings(1)))
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.slow
 @pytest.mark.parametrize("said", CHANGES)
 def test_a_change_is_refused_by_name_and_the_same_run_continues(tmp_path, said):
     settings = CHANGES[said]
@@ -296,3 +299,48 @@ def test_a_folder_with_the_former_digest_continues(tmp_path, monkeypatch, capsys
 )
 def test_numbers_agree_up_to_rounding(now, agrees):
     assert agree((1.0, 1e-8, None), now) == agrees
+
+
+def by_file(file):
+    """Return a run whose model depends on a file, of which the digest knows the path alone."""
+    return a_run(model=lambda: Net(eps=float(file.read_text())))
+
+
+def test_other_numbers_are_another_run(tmp_path, capsys):
+    file, out = tmp_path / "eps", tmp_path / "run"
+    file.write_text("0")
+    interrupt(by_file(file), out)
+    file.write_text("1")
+    with pytest.raises(ConfigError, match="a trial gives other losses"):
+        dsgd.train(by_file(file), out=out, resume=True)
+    file.write_text("1e-6")  # as little as rounding
+    dsgd.train(by_file(file), out=out, resume=True)
+    file.write_text("1")
+    with pytest.raises(ConfigError, match="a trial gives other losses"):
+        dsgd.train(by_file(file), out=out, resume=True)
+    dsgd.load(out, by_file(file))
+    assert "a trial gives other losses" in capsys.readouterr().err
+    (out / "identity.json").unlink()
+    dsgd.train(by_file(file), out=out, resume=True)
+
+
+def test_a_checkpoint_knows_its_numbers(tmp_path):
+    file, out = tmp_path / "eps", tmp_path / "run"
+    file.write_text("0")
+    with pytest.raises(KeyboardInterrupt):
+        dsgd.train(by_file(file), out=out, checkpoint_every=1, observers=[Ending(2)])
+    with pytest.raises(KeyboardInterrupt):
+        dsgd.train(by_file(file), out=out, resume=True, checkpoint_every=1, observers=[Ending()])
+    (out / "identity.json").unlink()
+    file.write_text("1")
+    with pytest.raises(ConfigError, match=r"ckpt-\d+ is of another run"):
+        dsgd.train(by_file(file), out=out, resume=True)
+
+
+def test_a_sweep_keeps_runs_with_other_numbers_apart(tmp_path):
+    file, found = tmp_path / "eps", []
+    for text in "010":
+        file.write_text(text)
+        found.append(dsgd.sweep([by_file(file)], tmp_path / "sweep").final("consensus_distance").mean)
+    assert found[0] == found[2] != found[1]
+    assert len([*(tmp_path / "sweep" / "runs").iterdir()]) == 2

@@ -3,6 +3,7 @@
 Each way of dsgd is given the runs of a small sweep, and returns the `Result` of the one that is judged.
 """
 
+from dataclasses import replace
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
@@ -11,7 +12,6 @@ from torch import nn
 
 import dsgd
 from dsgd.backends.local import LocalBackend
-from dsgd.ensemble import kernels
 from dsgd.gossip import mixing
 from dsgd.training.engine import simulation
 from dsgd.training.validation.fit import sampler_of
@@ -46,13 +46,10 @@ def alone(runs):
 
 
 def plainly(runs):
-    """Train one replica after another, by the algorithm's own code without shortcuts, and mix by a dense product."""
-    with (
-        patch.object(simulation, "Quick", lambda run, *_: run.scheme),
-        patch.object(kernels, "way_of", lambda *_: "in_turn"),
-    ):
-        result = alone(runs)
-    assert result.kernels == "in_turn"
+    """Train the module as PyTorch does, by the algorithm's own code without shortcuts, and mix by a dense product."""
+    with patch.object(simulation, "Quick", lambda run, *_: run.scheme):
+        result = BACKEND.train(replace(runs[JUDGED], plain=True))
+    assert result.kernels == "plain"
     return result
 
 

@@ -18,11 +18,13 @@ from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, ch
 from dsgd.declarations import declared
 from dsgd.ensemble.state import mapped
 from dsgd.errors import Diverged, UserError
+from dsgd.models.model import ModelTraits
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped, complete
 from dsgd.training.engine.simulation import World
 from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run
+from dsgd.training.validation.module_check import check_of
 from topologies import blocks
 
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.005, 0.1  # seconds between two reports
@@ -90,6 +92,8 @@ def supervise(
 
     It also raises what `simulate` raises.
     """
+    if declared(ModelTraits, run.model).original:
+        check_of(run)  # its numbers go with the run, so that each worker can see that the module has arrived whole
     audience = Audience(complete(observers), keeper, world, world is not None and world.step == run.steps)
     for left in reversed(range(terms.restarts + 1)):
         workers = fleet.places(terms.count, terms.count if left == terms.restarts else 1)

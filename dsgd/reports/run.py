@@ -89,7 +89,9 @@ def run_report(record: Record, command: str, schedule: Schedule | None, notes: S
     further = [figure for quantity, figure in curves if quantity not in MAIN_FIGURES]
     tables = [last_table(record), history_table(record), replicas_table(record), *found.tables]
     tables += [config_table(record), events_table(record)]
-    return RunReport(record, command, main, found.figures, further, tables, found.gap, [*notes, *found.notes], constant)
+    check = record.summary.get("check")
+    notes = [*([str(check.get("sentence"))] if isinstance(check, dict) else []), *notes, *found.notes]
+    return RunReport(record, command, main, found.figures, further, tables, found.gap, notes, constant)
 
 
 def render(report: RunReport, refresh: int = 0) -> str:

@@ -77,19 +77,9 @@ def test_weights_from_a_file_are_where_it_starts(small, tmp_path):
         replace(run, starts="own")
 
 
-@pytest.mark.parametrize(
-    ("model", "message"),
-    [
-        (
-            of(nn.Embedding(4, 2, max_norm=1)),
-            "^made: got Embedding at 0 with max_norm, which changes its weights; remove it$",
-        ),
-        (from_torch(lambda shape, classes: 3)(), "got int"),
-    ],
-)
-def test_what_replicas_cannot_share_is_refused(model, message):
-    with pytest.raises(ValueError, match=message):
-        model.build((1, 8, 8), 10)
+def test_a_function_must_build_a_module():
+    with pytest.raises(ValueError, match="got int"):
+        from_torch(lambda shape, classes: 3)().build((1, 8, 8), 10)
 
 
 @pytest.mark.parametrize(

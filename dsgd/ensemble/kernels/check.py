@@ -11,7 +11,7 @@ from statistics import median
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.arithmetic import tensor_float
-from dsgd.ensemble.kernels.batched_network import Network
+from dsgd.ensemble.kernels.batched_network import DETERMINISTIC, Network
 from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.kernels.interface import Kernels, queues
 from dsgd.ensemble.kernels.sequential import InTurn
@@ -120,7 +120,7 @@ def _compared(network: Network, trial: Trial, count: int) -> Verdict:
             continue
         if not gap <= TOLERANCE:
             return Verdict("plain", f"the way {way} differs by {gap:.1g} in {name}", habits, count, gap)
-        return Verdict(way, "", habits, count, gap, functional=way != "in_turn" or _is_functional(tried, trial))
+        return Verdict(way, "", habits, count, gap, functional=way in DETERMINISTIC or _is_functional(tried, trial))
     return Verdict("plain", f"the faster ways fail ({failure})", habits, count)
 
 
@@ -187,11 +187,18 @@ def _is_functional(network: Network, trial: Trial) -> bool:
     constants = judging.layout.leaves(torch.cat([end.row, row_of(end.tensors, network.statistics_layout, end.row)]))
     buffers = {name: constants[name] for name in network.statistics_layout.names}
     function = replace(judging, layout=network.layout, constants=buffers, derives=True)
+
+    def at(row: Tensor, x: Tensor) -> Tensor:
+        outputs: Tensor = vjp(lambda row: function.logits(row, x), row)[0]
+        return outputs
+
     try:
         with filtered_warnings("error", "There is a performance drop"):
-            outputs = vmap(lambda row, x: vjp(lambda at: function.logits(at, x), row)[0])(end.row[None], x[None])
+            found = vmap(at, (0, None))(end.row[None], x)[0], vmap(at, (None, 0))(end.row, x[None])[0]
     except Exception as error:
         if ran_out(error):
             raise
         return False
-    return max(_relative({"": outputs[0]}, {"": trial.outputs[0]}))[0] <= TOLERANCE
+    # Outputs with a history have read a parameter of the module itself, as a closure does.
+    gaps = (gap for one in found for gap, _ in _relative({"": one.detach()}, {"": trial.outputs[0]}))
+    return not found[0].requires_grad and max(gaps) <= TOLERANCE

@@ -6,8 +6,9 @@ a module from it: vmap becomes a loop, and each derivative is one more pass with
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
@@ -42,6 +43,20 @@ def _pulled_back(graph: Graph, count: int, row: Tensor, x: Tensor, *vectors: Ten
         yield leaves, (by_row, *found[len(leaves) :])
 
 
+@contextmanager
+def _with_saving_hooks() -> Iterator[None]:
+    """Allow the hooks that checkpoints use. torch.func forbids them even inside a function that hides from it."""
+    from torch._C import _autograd as engine
+
+    refusal = engine._saved_tensors_hooks_get_disabled_error_message()
+    engine._saved_tensors_hooks_enable()
+    try:
+        yield
+    finally:
+        if refusal is not None:
+            engine._saved_tensors_hooks_disable(refusal)
+
+
 @cache
 def _function() -> Any:
     """Return the autograd function of a graph. A function creates it, because naming a model must not import torch."""
@@ -51,7 +66,7 @@ def _function() -> Any:
         @staticmethod
         def forward(graph: Graph, row: Tensor, x: Tensor, *vectors: Tensor) -> tuple[Tensor, ...]:
             leaves = (vector.detach().requires_grad_() for vector in vectors)
-            with torch.enable_grad(), graph(row.detach(), x.detach(), *leaves) as (_, outputs):
+            with torch.enable_grad(), _with_saving_hooks(), graph(row.detach(), x.detach(), *leaves) as (_, outputs):
                 return tuple(one.detach().clone() for one in outputs)
 
         @staticmethod
@@ -80,9 +95,8 @@ def _function() -> Any:
 
 @contextmanager
 def twice_differentiable() -> Iterator[None]:
-    """Let the block avoid what has no second derivative: fused attention, cuDNN's recurrent layers, and checkpoints."""
-    from unittest.mock import patch
-
+    """Let the block avoid kernels without a true second derivative: fused attention and weight norm, and cuDNN's."""
+    import torch
     from torch.backends import cudnn, mha
     from torch.nn.attention import SDPBackend, sdpa_kernel
     from torch.utils.checkpoint import CheckpointFunction
@@ -90,13 +104,21 @@ def twice_differentiable() -> Iterator[None]:
     def at_once(function: Callable[..., Any], _: bool, *inputs: Any) -> Any:
         return function(*inputs)
 
-    # A reentrant checkpoint hides its parameters from all but `backward()`, and torch has no switch for it.
-    with PROCESS_STATE, sdpa_kernel(SDPBackend.MATH), patch.object(CheckpointFunction, "apply", at_once):
-        before = mha.get_fastpath_enabled(), cudnn.enabled
+    def weight_norm(direction: Tensor, length: Tensor, dim: int = 0) -> Tensor:
+        return direction * (length / torch.norm_except_dim(direction, 2, dim))
+
+    # torch has no switch for the first three. A reentrant checkpoint hides its parameters from all but `backward()`,
+    # and the second derivative of the fused weight norm takes the norm for a constant.
+    changes: list[tuple[Any, str, Any]] = [
+        (CheckpointFunction, "apply", at_once),
+        (torch, "_weight_norm", weight_norm),
+        (sys.modules["torch.nn.utils.weight_norm"], "_weight_norm", weight_norm),
+        (cudnn, "enabled", False),
+    ]
+    with PROCESS_STATE, sdpa_kernel(SDPBackend.MATH), ExitStack() as undo:
+        undo.callback(mha.set_fastpath_enabled, mha.get_fastpath_enabled())
         mha.set_fastpath_enabled(False)
-        cudnn.enabled = False
-        try:
-            yield
-        finally:
-            mha.set_fastpath_enabled(before[0])
-            cudnn.enabled = before[1]
+        for owner, name, value in changes:
+            undo.callback(setattr, owner, name, getattr(owner, name))
+            setattr(owner, name, value)
+        yield

@@ -74,10 +74,11 @@ def constants_of(module: nn.Module, changing: Collection[str] = ()) -> dict[str,
 
 
 def is_plain(module: nn.Module) -> bool:
-    """True if no layer or parameter has hooks, and no layer with parameters stands in two places."""
+    """True if no layer or parameter has hooks or a new `forward`, and no layer with parameters stands in two places."""
     layers = [layer for _, layer in module.named_modules(remove_duplicate=False)]
     hooked = any(getattr(layer, hooks, None) for layer in layers for hooks in OF_LAYERS)
     hooked = hooked or any(leaf._backward_hooks or leaf._post_accumulate_grad_hooks for leaf in module.parameters())
+    hooked = hooked or any("forward" in vars(layer) for layer in layers)
     own = [id(layer) for layer in layers if layer._parameters]
     return not hooked and len({*own}) == len(own)
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.kernels.arguments import naming_failures
-from dsgd.ensemble.kernels.batch_norm import recalibrating
+from dsgd.ensemble.kernels.batch_norm import keeping, recalibrating
 from dsgd.ensemble.kernels.derivatives import Computed, twice_differentiable
 from dsgd.ensemble.kernels.draws import drawing, own_draws
 from dsgd.ensemble.kernels.interface import RowFunction
@@ -35,8 +35,7 @@ class Plain:
     """Kernels for every module that a PyTorch loop can train."""
 
     def __init__(self, network: RowFunction) -> None:
-        assert network.real is not None
-        self.network, self.real = network, network.real
+        self.network, self.real = network, network.real or RealModule(network.module, prepare=keeping)
 
     def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor:
         import torch

@@ -95,7 +95,8 @@ class RealModule:
             if name in self.leaves:
                 self.leaves[name].data = from_real(part, self.leaves[name].dtype)
                 continue
-            dtype, buffer = self.habits.dtypes[name], there.get(name)
+            buffer = there.get(name)
+            dtype = self.habits.dtypes.get(name) or there[name].dtype
             reshaped = buffer is None or buffer.shape != part.shape[: buffer.dim() if dtype.is_complex else None]
             if reshaped and part.isnan().all():  # the first pass will give it its shape
                 continue

@@ -14,7 +14,7 @@ from dsgd.ensemble.objective import Network
 from dsgd.training.recipe.pretraining import Pretraining
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import check_fit
-from dsgd.training.validation.module_check import in_type, network_of, real_module
+from dsgd.training.validation.module_check import checked, in_type, proposed_for, real_module
 
 if TYPE_CHECKING:
     import torch
@@ -34,10 +34,11 @@ def start_network(
     module = in_type((instead or run.pretraining).start(run.model, data, run.seed).to(device), dtype)
     left = start_training(module)
     real = real_module(run, module)
+    network = proposed_for(run, data, module, real)
     if instead is None:
         warn_of_evaluation(module, left)
         check_fit(run, data, module, real)
-    return network_of(run, data, module, real, torch.empty(0, dtype=dtype, device=device))
+    return checked(run, data, network, torch.empty(0, dtype=dtype, device=device))
 
 
 def starts(run: Run, network: Network, replicas: Sequence[int], dtype: torch.dtype) -> tuple[Tensor, Tensor]:

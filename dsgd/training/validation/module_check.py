@@ -59,22 +59,31 @@ def in_type(module: nn.Module, dtype: torch.dtype) -> nn.Module:
     return module if dtype in {leaf.dtype for leaf in module.parameters()} else module.float()
 
 
-def network_of(run: Run, data: DataSet, module: nn.Module, real: RealModule | None, like: torch.Tensor) -> Network:
-    """Create the network of a run's module: by the fixed rule, or for a `real` one by the way that its check permits.
+def proposed_for(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> Network:
+    """Create the network of a run's module, with the way of the fixed rule."""
+    import torch
+
+    criterion, x = losses.criterion(run.loss, data), torch.empty(0, *data.train.shape)
+    return replace(proposed(module, criterion, x, data.call(module), data.targets), real=real)
+
+
+def checked(run: Run, data: DataSet, network: Network, like: torch.Tensor) -> Network:
+    """Return the network with the way that its check permits, if it has a real module.
 
     `like` has the type and the device of the replicas.
     """
-    found = _proposed(run, data, module, like)
-    if real is None:
-        return found
-    found, checks = replace(found, real=real), run.checks
+    if network.real is None:
+        return network
+    checks = run.checks
     if checks.travelled and checks.numbers:
         _check_arrival(run)
     if like.device.type not in checks.verdicts:
         # Training steps under autocast or the compiler take one replica after another.
-        in_turn = found.by(run.arithmetic).way == "in_turn"
-        way = "plain" if run.plain else "in_turn" if in_turn else found.way
-        verdict = verdict_of(replace(found, way=way), lambda count: _batches(data, count, like), _size(run, data), like)
+        in_turn = network.by(run.arithmetic).way == "in_turn"
+        way = "plain" if run.plain else "in_turn" if in_turn else network.way
+        verdict = verdict_of(
+            replace(network, way=way), lambda count: _batches(data, count, like), _size(run, data), like
+        )
         checks.verdicts[like.device.type] = verdict
         if not verdict.habits.repeats:
             warnings.warn(
@@ -82,12 +91,7 @@ def network_of(run: Run, data: DataSet, module: nn.Module, real: RealModule | No
                 "draws unseeded numbers; replicas share such state, and runs do not repeat: keep it in the module",
                 stacklevel=2,
             )
-    return permitted(found, checks.verdicts[like.device.type])
-
-
-def _proposed(run: Run, data: DataSet, module: nn.Module, like: torch.Tensor) -> Network:
-    x = like.new_empty(0, *data.train.shape)
-    return proposed(module, losses.criterion(run.loss, data), x, data.call(module), data.targets)
+    return permitted(network, checks.verdicts[like.device.type])
 
 
 def _size(run: Run, data: DataSet) -> int:
@@ -146,7 +150,7 @@ def _numbers(run: Run) -> tuple[float, ...]:
         with filtered_warnings("ignore"):  # the run itself will show them
             module = in_type(Scratch().start(run.model, data, run.seed), like.dtype)
             start_training(module)
-            plain = Plain(replace(_proposed(run, data, module, like), real=real_module(run, module)))
+            plain = Plain(proposed_for(run, data, module, real_module(run, module)))
             row = row_of(trained(module), plain.network.layout, like)
             x, y = _batches(data, min(EXAMPLES, _size(run, data)), like)[0]
             loss, gradient = plain.once(row, x, y)

@@ -1,0 +1,212 @@
+"""Odd modules train as in a plain PyTorch loop: in every worker, with every gradient method and metric."""
+
+import pickle
+from dataclasses import fields, replace
+
+import cloudpickle
+import pytest
+import torch
+from torch import nn
+from torch.nn import functional as F
+
+import dsgd
+from dsgd.ensemble.modules.state import ModuleState
+from dsgd.errors import KnobError
+from dsgd.gossip import Local
+from dsgd.gradients import GRADIENTS
+from dsgd.metrics import METRICS
+from dsgd.metrics.equivalence import gradients_on
+from dsgd.metrics.probe_loss import probe_losses
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.validation.module_check import check_of
+from tests.helpers import own_modules
+from tests.helpers.own_modules import CPU, HEALTHY, ODD, TEST, built, by_hand, outputs_of, run_of
+from tests.helpers.post import everywhere
+from tests.resume.test_begun_again import assert_goes_on
+
+NEAR = {"rtol": 1e-4, "atol": 1e-5}
+QUICK = [name for name in ODD if name != "compiled"]  # the compiler takes seconds to import
+FORGETFUL = [name for name in QUICK if not ODD[name][2]]
+
+
+def assert_same_row(one, other):
+    assert one.history[-1].keys() == other.history[-1].keys()
+    for column, value in one.history[-1].items():
+        assert value == pytest.approx(other.history[-1][column], rel=1e-4, abs=1e-6), column
+
+
+def frozen_state(module):
+    """The module's state, whose tensors nothing can write to any more."""
+    state = ModuleState(module)
+    state.restore(copies=True, written=state.tensors)
+    return state
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("as_module", [True, False])
+@pytest.mark.parametrize("name", [*QUICK, pytest.param("compiled", marks=pytest.mark.slow)])
+def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
+    make, way, remembers = ODD[name]
+    module = built(make)
+    before = frozen_state(module)
+    run = run_of(module if as_module else make)
+    result, (mean, second) = dsgd.train(run), by_hand(make, run)
+    torch.testing.assert_close(outputs_of(result.model()), outputs_of(mean), **NEAR)
+    torch.testing.assert_close(outputs_of(result.model(1)), outputs_of(second), **NEAR)
+    loss = F.cross_entropy(outputs_of(mean), TEST[1])
+    assert result.history[-1]["test_loss_mean_model"] == pytest.approx(float(loss), rel=1e-4)
+    assert result.kernels == result.check["way"] == (way or result.kernels)
+    assert bool(run.checks.verdicts["cpu"].habits.remembered) == remembers
+    assert before.differences(ModuleState(module)) == []
+    assert all(leaf.grad is None for leaf in module.parameters())
+
+
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("name", FORGETFUL)
+def test_workers_and_checkpoints_give_the_same(name, tmp_path):
+    run = run_of(ODD[name][0])
+    alone = dsgd.train(run)
+    divided = everywhere(((0,), (1,)), lambda place: simulate(Simulation(replace(run), place, CPU)))[0]
+    torch.testing.assert_close(divided.params, alone.params, **NEAR)
+    assert_same_row(divided, alone)
+    assert_goes_on(run, tmp_path / "run", [3])
+
+
+@pytest.mark.parametrize("algorithm", ["consensus", "combine_then_adapt"])
+def test_workers_send_the_parameters_that_the_pass_left(algorithm):
+    run = run_of(ODD["norm limit"][0], algorithm=algorithm)
+    divided = everywhere(((0,), (1,)), lambda place: simulate(Simulation(replace(run), place, CPU)))[0]
+    torch.testing.assert_close(divided.params, dsgd.train(run).params, **NEAR)
+
+
+@pytest.mark.slow
+def test_a_module_with_closures_and_hooks_reaches_other_processes():
+    module = built(lambda: nn.Sequential(own_modules.adapter_in_hook(), own_modules.Keeps()))
+    module[0][0].bias.register_hook(lambda grad: 0 * grad)
+    alone, divided = (dsgd.train(run_of(module), backend=where) for where in (None, {"name": "processes", "actors": 2}))
+    torch.testing.assert_close(divided.params, alone.params, **NEAR)
+    torch.testing.assert_close(outputs_of(divided.model()), outputs_of(alone.model()), **NEAR)
+    assert divided.check == alone.check
+
+
+def test_a_module_that_pickle_changes_is_refused_in_the_worker():
+    run = run_of(built(own_modules.after_accumulating))
+    assert check_of(run)
+    with pytest.raises(KnobError, match=r"^model: .* another in a worker"):
+        dsgd.train(pickle.loads(cloudpickle.dumps(run)))
+
+
+@pytest.mark.parametrize(("name", "state"), [("counter", "1.clock.calls"), ("running maximum", "1.most")])
+def test_state_in_python_is_refused_by_name_where_it_would_be_lost(name, state, tmp_path):
+    run = run_of(ODD[name][0])
+    named = rf"^model: got state in Python \({state}\), which "
+    with pytest.raises(KnobError, match=named + "another worker"):
+        everywhere(((0,), (1,)), lambda place: Simulation(replace(run), place, CPU))
+    with pytest.raises(KnobError, match=named + "a checkpoint"):
+        dsgd.train(run, out=tmp_path / "refused", checkpoint_every=2)
+    simulation = Simulation(run, Local(2), CPU)
+    with pytest.raises(KnobError, match=named + "a checkpoint"):
+        simulate(simulation, world=simulation.advance(simulation.start()))
+    kept = dsgd.train(run, out=tmp_path / "run").model()
+    torch.testing.assert_close(outputs_of(kept), outputs_of(by_hand(ODD[name][0], run)[0]), **NEAR)
+    with pytest.raises(KnobError, match=named + "a saved model"):
+        dsgd.load(tmp_path / "run", replace(run)).model()
+
+
+def test_each_replica_and_twin_is_evaluated_with_its_own_state():
+    result = dsgd.train(run_of(ODD["running maximum"][0], twins=["centralized"]))
+    models = [result.model(j) for j in range(2)]
+    losses = [float(F.cross_entropy(outputs_of(model), TEST[1])) for model in models]
+    assert models[0][1].most != models[1][1].most
+    assert result.history[-1]["test_loss_replicas_mean"] == pytest.approx(sum(losses) / 2, rel=1e-5)
+    without = dsgd.train(run_of(ODD["running maximum"][0]))
+    torch.testing.assert_close(result.params, without.params, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("name", ["counter", "starts from data", "own generators", "frozen average"])
+def test_the_second_pass_of_a_step_changes_nothing(name):
+    """Else a SAM step of no length would not be a plain one."""
+    make = ODD[name][0]
+    plain, sam = (dsgd.train(run_of(make, gradient=method)) for method in ("plain", {"name": "sam", "rho": 1e-30}))
+    torch.testing.assert_close(sam.params, plain.params, **NEAR)
+
+
+@pytest.mark.sampled(5)
+@pytest.mark.parametrize("method", GRADIENTS)
+def test_every_gradient_method_gives_the_same_on_the_plain_way(method):
+    run = run_of(HEALTHY["batch norm and dropout"], gradient=method, steps=3, twins=["average_direction_sam"])
+    fast, plain = dsgd.train(run), dsgd.train(replace(run, plain=True))
+    assert (fast.kernels, plain.kernels) == ("in_turn", "plain")
+    torch.testing.assert_close(plain.params, fast.params, **NEAR)
+    assert_same_row(plain, fast)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{"micro_batch_size": 5}, {"precision": "bf16"}, {"running_statistics": "recalibrate"}, {"starts": "own"}],
+)
+def test_other_settings_give_the_same_on_the_plain_way(settings):
+    run = run_of(HEALTHY["batch norm and dropout"], steps=2, **settings)
+    fast, plain = dsgd.train(run), dsgd.train(replace(run, plain=True))
+    torch.testing.assert_close(plain.params, fast.params, **NEAR)
+    assert_same_row(plain, fast)
+
+
+def small_metric(name):
+    kind = METRICS[name]
+    few = {"examples": 6, "probe_size": 6, "pairs": 2, "samples": 2, "probes": 2, "steps": 2, "points": 3}
+    return kind(**{field.name: few[field.name] for field in fields(kind) if field.name in few})
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", [name for name in METRICS if name not in ("drift", "features", "perplexity")])
+def test_every_metric_gives_the_same_on_the_plain_way(name):
+    def smooth():
+        return nn.Sequential(nn.Linear(8, 3), nn.BatchNorm1d(3), nn.Tanh(), nn.Linear(3, 3))
+
+    run = run_of(smooth, metrics=[small_metric(name)], steps=2, dtype="float64", optimizer="adamw", lr=0.01)
+    assert_same_row(dsgd.train(replace(run, plain=True)), dsgd.train(run))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["encoder with dropout", "lstm", "merges in eval"])
+def test_curvature_and_the_probe_work(name):
+    metrics = [small_metric("curvature"), small_metric("equivalence")]
+    row = dsgd.train(run_of(HEALTHY.get(name) or ODD[name][0], metrics=metrics, steps=2)).history[-1]
+    assert row["lambda_max"] > 0
+    assert any(column.startswith("equivalence_") and value for column, value in row.items())
+
+
+def snapshot_of(make):
+    simulation = Simulation(run_of(make), Local(2), CPU)
+    world = simulation.advance(simulation.advance(simulation.start()))
+    return simulation.snapshot(world)
+
+
+@pytest.mark.sampled(5)
+@pytest.mark.parametrize("name", [*QUICK, *HEALTHY])
+def test_derivatives_are_those_of_the_loss_that_is_reported(name):
+    """By central differences of evaluations, which take no derivative: a merged weight would hide its factors."""
+    snapshot = snapshot_of((HEALTHY.get(name) or ODD[name][0]))
+    loss = probe_losses(snapshot, 6)[""]
+    direction = torch.randn(len(loss.point), dtype=torch.float64, generator=torch.Generator().manual_seed(0))
+    step = 1e-6 * direction
+    ends = torch.stack([loss.point + step, loss.point - step])
+    evaluated = replace(loss, network=replace(loss.network, derives=False)).losses(ends)
+    gradient = loss.gradients(loss.point[None])[0]
+    if name in ("norm limit", "max_norm", "old spectral norm", "hook after accumulating"):  # nor is PyTorch's gradient
+        assert gradient.any()
+        return
+    assert float(gradient @ direction) == pytest.approx(float(evaluated[0] - evaluated[1]) / 2e-6, rel=1e-4, abs=1e-8)
+    sides = loss.gradients(ends)
+    torch.testing.assert_close(
+        loss.hessian.products(direction[None])[0], (sides[0] - sides[1]) / 2e-6, rtol=1e-4, atol=1e-6
+    )
+    head = snapshot.train.head(6)
+    torch.testing.assert_close(gradients_on(snapshot.differentiable, head)(loss.point[None])[0], gradient)
+    alone = [
+        replace(loss, split=replace(loss.split, x=loss.split.x[i : i + 1], y=loss.split.y[i : i + 1])) for i in range(6)
+    ]
+    norms = torch.stack([one.gradients(loss.point[None]).square().sum() for one in alone])
+    torch.testing.assert_close(loss.squared_gradient_norms(), norms)

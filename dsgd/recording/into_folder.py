@@ -7,14 +7,12 @@ from typing import TYPE_CHECKING
 
 from dsgd.errors import ConfigError
 from dsgd.recording.checkpointing import Keeping
-from dsgd.recording.identity import identity_of
 from dsgd.recording.job import Config
 from dsgd.recording.recorded import Listeners, record, refuse_taken
 from dsgd.recording.resumed import resume as resume_run
 from dsgd.recording.same_run import refuse_another_model, refuse_another_run, run_in
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.run_folder import (
-    RunFolder,
     check_format,
     is_finished,
     name_like,
@@ -45,9 +43,7 @@ def train_into(
     else:
         refuse_taken(path)
         rehearse(run)
-        identity = identity_of(run).record()
         _, error = record(config, path, listeners)
-        RunFolder(path).identify(identity)
     if error is not None:
         raise error
     return result_in(path, run)

@@ -131,3 +131,11 @@ def test_only_runs_that_were_wrong_in_0_2_0_have_a_new_key(small, monkeypatch, a
     now = fingerprint.key(run)
     monkeypatch.setattr(fingerprint, "_corrections", lambda run: ())
     assert (fingerprint.key(run) != now) == corrected
+
+
+def test_a_step_that_leaves_the_one_pass_keeps_what_it_noted_before_its_gradient(small, monkeypatch):
+    """SlowMo notes the learning rate of a local step first."""
+    run = small(algorithm="slowmo", local_steps=2, learning_rate="cosine", steps=6)
+    narrow = dsgd.train(run)
+    as_if_wide(monkeypatch)
+    assert_same(narrow, dsgd.train(run))

@@ -65,12 +65,18 @@ class Quick:
     def _in_one_pass(self, start: State, step: Step) -> State:
         """Run the algorithm on `Linear` sums in place of tensors, then compute all its results together."""
         state, grads = step.estimate(start)
+
+        def estimated(at: State) -> tuple[State, Params]:
+            # The algorithm may have changed its memories before it asks for the gradient.
+            noted = {owner: at.memory[owner] for owner in OWNERS if owner in at.memory}
+            return replace(state, memory={**state.memory, **noted}), grads
+
         trace = _Trace(self.run, step, self.channel.plan.share)
         try:
             params, memories = trace.results(state, grads)
         except (TypeError, AttributeError):
             # This step asks more of a sum than it offers, such as a norm or an average. A true error comes again.
-            return self.run.scheme.advance(start, replace(step, estimate=lambda _: (state, grads)))
+            return self.run.scheme.advance(start, replace(step, estimate=estimated))
         self.channel.sent += [Sent(size_of(grads), "gossip", [1] * grads.rows)] * trace.mixes
         sums = [params, *(one for memory in memories.values() for one in memory.values())]
         made = iter(computed(sums, trace.inputs, _entries(self.channel.w)))

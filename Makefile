@@ -5,7 +5,7 @@ BIN := $(VENV)/bin
 # Keep compiled modules where a machine is set to compile them at every start.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test lowest slow thorough simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check image-check bench docs pictures clean
+.PHONY: demo test lowest slow thorough simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check real-packages image-check bench docs pictures clean
 
 demo: $(VENV)/installed
 	$(BIN)/dsgd study equivalence --preset demo
@@ -35,7 +35,7 @@ slow: $(VENV)/installed-dev
 # All that continuous integration leaves out, each kind as its own target runs it. A kind may have no such test.
 OR_NONE := || [ $$? = 5 ]
 
-thorough: $(VENV)/installed-dev
+thorough: $(VENV)/installed-dev real-packages
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "thorough and $(ORDINARY)"
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "thorough and gpu" --simulated-gpu tests/gpu $(OR_NONE)
 	$(BIN)/python -m pytest -m "thorough and wheel" tests/test_wheel.py $(OR_NONE)
@@ -116,6 +116,13 @@ track-check: $(VENV)/installed-dev
 	OMP_NUM_THREADS=1 $(TRACK)/bin/python -m pytest -rs tests/models/test_hugging_face.py tests/training/test_trackers.py tests/cli/test_tracking.py tests/data/test_own_data.py tests/data/test_data_files.py tests/docs/test_extending.py
 	$(TRACK)/bin/python -m pytest -rs -m cluster tests/parallel -k example_with
 
+# loralib, peft and a pretrained language model, which is downloaded, in such an environment.
+REAL := build/real
+real-packages: $(VENV)/installed-dev
+	$(BIN)/python -m venv --without-pip $(REAL)
+	$(BIN)/python $(PACKAGES) > "$$($(REAL)/bin/python $(PACKAGES))/locked.pth"
+	$(REAL)/bin/python -m pip install --quiet --no-compile --constraint constraints.txt transformers peft loralib
+	PYTHONPATH=$(CURDIR) OMP_NUM_THREADS=1 $(REAL)/bin/python -m pytest -rs -m thorough tests/models/test_real_packages.py tests/models/test_pretrained_resume.py
 # The CPU image, built without a Docker daemon; as root, with buildah and debootstrap.
 image-check:
 	docker/image-check

@@ -1,6 +1,7 @@
 """Modules as they are: our step beside a plain PyTorch loop, in time and in what it learns.
 
 python -m benchmarks.modules              # time: n replicas beside n steps of torch's own loop, in turns
+python -m benchmarks.modules check        # the cost of the check before a run, and of the plain way
 python -m benchmarks.modules learning     # accuracy on Fashion-MNIST beside the same loop with gossip by hand
 """
 
@@ -11,6 +12,7 @@ import time
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import replace
+from functools import partial
 from statistics import fmean, median, stdev
 from typing import TYPE_CHECKING, Any
 
@@ -87,6 +89,28 @@ def time_beside_torch(n: int = 4, batch_size: int = 16) -> None:
             print(
                 f"{name}, {threads} threads: {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})", flush=True
             )
+
+
+def cost_of_check(n: int = 4, batch_size: int = 16, rounds: int = 3) -> None:
+    """Print the time of the check, and of a step on the plain way, in steps of the fast way on one thread."""
+    keep_freed_memory()
+
+    def seconds(work: Callable[[], object]) -> float:
+        began = time.process_time()
+        work()
+        return time.process_time() - began
+
+    for name, model in MODULES.items():
+        run = Run(Task(Noise((3, 32, 32))), model, batch_size=batch_size, n=n, lr=1e-3, metrics=())
+        with side_by_side(1):
+            ways = [Simulation(replace(run, plain=plain), Local(n), CPU) for plain in (False, True)]
+            steps, checks, plains = [partial(way.advance, way.advance(way.start())) for way in ways], [], []
+            for _ in range(rounds):
+                start = partial(Simulation, replace(run), Local(n), CPU)  # the second start of a run has no check
+                first, second, fast, plain = map(seconds, (start, start, *steps))
+                checks.append((first - second) / fast)
+                plains.append(plain / fast)
+        print(f"{name}: check {median(checks):.1f} steps, plain way {median(plains):.2f}", flush=True)
 
 
 def _ratios(simulation: Simulation, threads: int) -> list[float]:

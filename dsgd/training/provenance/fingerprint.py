@@ -13,11 +13,16 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.algorithms.outer_step import Slowmo
 from dsgd.algorithms.traits import is_built_in
+from dsgd.ensemble.kernels.criteria import IGNORED
+from dsgd.metrics.perplexity import Perplexity
+from dsgd.models.model import is_users
 from dsgd.models.object_contents import ADDRESS
 from dsgd.training.provenance.own_modules import modules_of
 from dsgd.training.provenance.own_parts import OURS, described, undescribed
 from dsgd.training.provenance.plugins import carried
+from dsgd.training.recipe.learning_rates import Constant
 from topologies import Mean
 from topologies.schedules import gossips
 
@@ -50,6 +55,12 @@ def _corrections(run: Run) -> Iterator[str]:
         yield "own algorithms are trained alone"
     if traits.by_edges or (traits.all_reduces and isinstance(gossips(run.schedule, run.steps)[1](0), Mean)):
         yield "bytes are those sent"
+    if is_users(run.model):
+        yield "modules are checked"
+    if isinstance(run.scheme, Slowmo) and not isinstance(run.learning_rate, Constant):
+        yield "a round has its mean rate"
+    if any(isinstance(metric, Perplexity) for metric in run.metrics) and (run.task.data.load().test.y == IGNORED).any():
+        yield "perplexity weighs tokens"
 
 
 def _spelled(value: Any) -> str:

@@ -19,13 +19,13 @@ from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError, UserError, bad_value
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics.metric import MetricTraits
-from dsgd.models.model import ModelTraits
+from dsgd.models.model import ModelTraits, is_users
 from dsgd.training.recipe.losses import check_loss
 from dsgd.training.recipe.pretraining import PretrainingTraits
 from dsgd.training.run import FULL, PARTS, Run, twin_name
 from dsgd.training.settings.traits import NameTraits
 from dsgd.training.task import module_for
-from dsgd.training.validation.module_check import is_users, real_module
+from dsgd.training.validation.module_check import real_module
 from topologies.arguments import about
 from topologies.schedules import mixing as mixing
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import warnings
-from dataclasses import dataclass, fields, is_dataclass, replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -22,8 +22,7 @@ from dsgd.ensemble.modules.tensors import close, in_float64, row_of, trained
 from dsgd.ensemble.modules.verdict import listed
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
-from dsgd.models import Model
-from dsgd.models.model import ModelTraits
+from dsgd.models.model import ModelTraits, is_users
 from dsgd.training.recipe import losses
 from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
@@ -34,13 +33,6 @@ if TYPE_CHECKING:
 
 MOST_TRIED = 64  # examples, where a mini-batch is all
 SAME_NUMBERS = 1e-3  # relative; threads and machines round differently
-
-
-def is_users(model: Model) -> bool:
-    """True unless dsgd has written all of the model's module."""
-    inner = (getattr(model, f.name) for f in fields(model)) if is_dataclass(model) else ()
-    ours = type(model).__module__.startswith("dsgd.") and not declared(ModelTraits, model).of_user
-    return not ours or any(is_users(part) for part in inner if is_dataclass(part) and "build" in dir(part))
 
 
 def real_module(run: Run, module: nn.Module) -> RealModule | None:

@@ -107,7 +107,7 @@ def cost_of_check(n: int = 4, batch_size: int = 16, rounds: int = 3) -> None:
             steps, checks, plains = [partial(way.advance, way.advance(way.start())) for way in ways], [], []
             for _ in range(rounds):
                 start = partial(Simulation, replace(run), Local(n), CPU)  # the second start of a run has no check
-                first, second, fast, plain = map(seconds, (start, start, *steps))
+                first, second, fast, plain = seconds(start), seconds(start), seconds(steps[0]), seconds(steps[1])
                 checks.append((first - second) / fast)
                 plains.append(plain / fast)
         print(f"{name}: check {median(checks):.1f} steps, plain way {median(plains):.2f}", flush=True)
@@ -189,4 +189,5 @@ def accuracy_of_mean(modules: list[nn.Module], simulation: Simulation) -> float:
 
 
 if __name__ == "__main__":
-    learn_beside_torch() if "learning" in sys.argv else time_beside_torch()
+    KINDS: dict[str, Callable[[], None]] = {"learning": learn_beside_torch, "check": cost_of_check}
+    KINDS.get(sys.argv[-1], time_beside_torch)()

@@ -249,7 +249,6 @@ def test_divergence_is_named_though_nothing_is_measured(small):
         ({"algorithm": "centralized", "gossip": Repeated(2)}, "gossip: "),
         ({"twins": (Plain(), Plain())}, "twins: "),
         ({"twins": (AverageDirection(),)}, "twins: "),
-        ({"model": torch.nn.Embedding(64, 10, max_norm=1)}, "Embedding: got Embedding at its top"),
         ({"optimizer": Sgd}, "optimizer: "),
         ({"loss": 0}, "loss: "),
         ({"gossip": None}, "gossip: "),

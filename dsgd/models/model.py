@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, fields, is_dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.declarations import declared
 
@@ -76,6 +76,6 @@ class StartTraits:
 
 def is_users(model: Model) -> bool:
     """True unless dsgd has written all of the model's module."""
-    inner = (getattr(model, f.name) for f in fields(model)) if is_dataclass(model) else ()
+    inner: list[Any] = [getattr(model, f.name) for f in fields(model)] if is_dataclass(model) else []
     ours = type(model).__module__.startswith("dsgd.") and not declared(ModelTraits, model).of_user
-    return not ours or any(is_users(part) for part in inner if is_dataclass(part) and "build" in dir(part))
+    return not ours or any(is_users(part) for part in inner if "build" in dir(part))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, get_type_hints
 
 from dsgd.ensemble.kernels.module_copies import copied
 from dsgd.ensemble.modules.state import ModuleState
+from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.errors import InputError, KnobError
 from dsgd.models.identity import digest
 from dsgd.models.weights import load_weights
@@ -127,8 +128,9 @@ def own_model(given: Any) -> Any:
     from torch.nn.parameter import is_lazy
 
     # The first pass builds lazy layers for good, so their copy has to stand in.
-    original = None if any(map(is_lazy, given.parameters())) else ModuleState(given)
-    return Own(name, digest(given), module=copied(given), original=original)
+    with PROCESS_STATE:  # another thread may have the module for a pass
+        original = None if any(map(is_lazy, given.parameters())) else ModuleState(given)
+        return Own(name, digest(given), module=copied(given), original=original)
 
 
 def _needs(factory: Callable[..., Any]) -> int:

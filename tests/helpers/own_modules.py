@@ -1,5 +1,6 @@
 """Modules as people write them, for 8 inputs and 3 classes, and a plain PyTorch loop that judges a run of them."""
 
+import dataclasses
 import functools
 import random
 import threading
@@ -57,7 +58,7 @@ def by_hand(make, run):
     feed = Feed(None, torch.from_numpy(data.train.x), torch.from_numpy(data.train.y), sampler, (0, 1))
 
     def mix(weights):
-        for pair in zip(*(module.state_dict(keep_vars=True).values() for module in modules), strict=True):
+        for pair in zip(*(dict.fromkeys(one.state_dict(keep_vars=True).values()) for one in modules), strict=True):
             if (pair[0].is_floating_point() or pair[0].is_complex()) and not pair[0].equal(pair[1]):
                 mixed = [row[0] * pair[0].data + row[1] * pair[1].data for row in weights]
                 for tensor, numbers in zip(pair, mixed, strict=False):
@@ -84,7 +85,7 @@ def around(*layers):
 
 
 class Merging(nn.Linear):
-    """A frozen layer with an update of low rank, which eval() adds to its weight. It is too large to be copied always."""
+    """A frozen layer with an update of low rank, which eval() adds to its weight. It is large."""
 
     def __init__(self, inputs, outputs):
         super().__init__(inputs, outputs)
@@ -307,6 +308,46 @@ def quietly(change):
     return make
 
 
+@dataclasses.dataclass(slots=True)
+class Clock:
+    calls: int = 0
+
+
+def with_slots():
+    module = around(WarmsUp())
+    module[1].clock = Clock()
+    return module
+
+
+class CountsInScript(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.calls = 0
+
+    def forward(self, x):
+        self.calls += int(self.training)
+        return x * max(1, self.calls - 2)
+
+
+class Shadows(nn.Linear):
+    """It keeps an average of each parameter under the parameter itself."""
+
+    def __init__(self):
+        super().__init__(16, 16)
+        self.shadow = {leaf: leaf.detach().clone() for leaf in self.parameters()}
+
+    def forward(self, x):
+        for leaf, average in self.shadow.items() if self.training else ():
+            average.lerp_(leaf.detach(), 0.5)
+        return super().forward(x) + F.linear(x, *self.shadow.values())
+
+
+def in_script(module):
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        return torch.jit.script(module)
+
+
 class LimitedTokens(nn.Embedding):
     def forward(self, x):
         return x + super().forward((x[:, 0] > 0).long())
@@ -332,6 +373,9 @@ ODD = {
     "hook after accumulating": (after_accumulating, "plain", False),
     "starts from data": (lambda: around(StartsFromData()), "plain", True),
     "counter": (lambda: around(WarmsUp()), "plain", True),
+    "counter in slots": (with_slots, "plain", True),
+    "counter in a script": (lambda: around(in_script(CountsInScript())), "plain", True),
+    "averages by parameter": (lambda: around(Shadows()), "plain", True),
     "running maximum": (lambda: around(Widest()), "plain", True),
     "own generators": (lambda: around(OwnNoise()), "plain", True),
     "checkpoint": (lambda: behind_frozen(Recomputes(False)), "in_turn", False),
@@ -384,12 +428,6 @@ def frozen_body():
     return module
 
 
-def scripted():
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")
-        return torch.jit.script(around(nn.BatchNorm1d(16), nn.Dropout(0.2)))
-
-
 def encoder(dropout):
     layer = nn.TransformerEncoderLayer(4, 2, 8, dropout, batch_first=True)
     return around(AsSequence(nn.TransformerEncoder(layer, 2, enable_nested_tensor=False)))
@@ -411,5 +449,5 @@ HEALTHY = {
     "spectral norm": lambda: around(parametrizations.spectral_norm(nn.Linear(16, 16))),
     "experts": lambda: around(Experts(nn.Linear(16, 16) for _ in range(3))),
     "frozen body": frozen_body,
-    "scripted": scripted,
+    "scripted": lambda: in_script(around(nn.BatchNorm1d(16), nn.Dropout(0.2))),
 }

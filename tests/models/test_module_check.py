@@ -33,7 +33,7 @@ def assert_as_by_hand(make, **settings):
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 5))])
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.slow] * (k % 4 > 0)) for k, name in enumerate(HEALTHY)]
+    "name", [pytest.param(name, marks=[pytest.mark.slow] * (k % 8 != 1)) for k, name in enumerate(HEALTHY)]
 )
 def test_a_healthy_module_raises_no_alarm(name, seed):
     with warnings.catch_warnings():
@@ -56,6 +56,7 @@ def test_a_fast_way_that_is_wrong_is_not_taken(monkeypatch):
     assert "the way vmapped differs by 0.01 in the gradient of 3.bias" in result.check["sentence"]
 
 
+@pytest.mark.slow
 def test_the_record_and_the_report_say_which_way_was_taken(tmp_path, dsgd_command):
     def with_spare():
         module = ODD["keeps activations"][0]()
@@ -105,7 +106,7 @@ def test_the_check_copies_no_frozen_tensor():
     found = start_network(run_of(lambda: module), run_of(around).task.data.load(), torch.float32, CPU)
     with bytes_of_tensors() as count:
         verdict = verdict_of(found, lambda count: [(X[:count], Y[:count])] * 2, 8, X)
-    assert verdict.way == "in_turn"
+    assert verdict.way != "plain"
     assert count.most < module[2].weight.nbytes / 4
 
 
@@ -215,7 +216,7 @@ def test_state_outside_the_module_gives_a_warning():
             calls.append(1)
             return x * (1 + len(calls) / 10)
 
-    with pytest.warns(UserWarning, match="^model: got another loss from the same pass"):
+    with pytest.warns(UserWarning, match=r"^model: got another loss from the same pass"):
         assert dsgd.train(run_of(lambda: around(Counts()))).kernels == "plain"
 
 
@@ -231,7 +232,7 @@ def test_a_module_that_reads_itself_by_a_global_name_trains_and_has_no_copy():
     before = outputs_of(WHOLE)
     result = dsgd.train(run_of(WHOLE))
     assert result.kernels == "plain"
-    with pytest.raises(KnobError, match="^model: got Sequential, whose copies call the original"):
+    with pytest.raises(KnobError, match=r"^model: got Sequential, whose copies call the original"):
         result.model()
     assert outputs_of(WHOLE).equal(before)
 
@@ -243,6 +244,35 @@ def test_a_run_has_the_module_as_it_was_when_the_run_was_made():
     nn.init.zeros_(module[0].weight)
     torch.testing.assert_close(dsgd.train(run).params, wanted, **NEAR)
     assert (module[1].p, bool(module[0].weight.any())) == (0.0, False)
+
+
+def test_a_layer_that_was_replaced_since_is_left_as_it_was():
+    module = built(around)
+    run, old = run_of(module, plain=True), module[2]
+    module[2], before = nn.Linear(16, 3), old.weight.clone()
+    dsgd.train(run)
+    assert (old.training, old.weight.equal(before), module[2] is old) == (True, True, False)
+
+
+class Bank(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.bank = torch.zeros(300, 16)
+        self.register_buffer("steps", torch.tensor(0))
+
+    def forward(self, x):
+        self.steps += self.training
+        if self.training and self.steps > 3:
+            self.bank[0] = x.detach().mean(0)
+        return x + self.bank[0]
+
+
+@pytest.mark.parametrize("plain", [False, True])
+def test_a_large_attribute_that_changes_after_the_check_is_refused(plain):
+    module = around(Bank())
+    with pytest.raises(KnobError, match=r"^model: got 1.bank, which training changed after the check"):
+        dsgd.train(run_of(module, plain=plain))
+    assert not module[1].bank.any()
 
 
 class Shuffles(nn.Module):

@@ -4,6 +4,7 @@ import pickle
 from dataclasses import fields, replace
 
 import cloudpickle
+import numpy as np
 import pytest
 import torch
 from torch import nn
@@ -33,7 +34,10 @@ FORGETFUL = [name for name in QUICK if not ODD[name][2]]
 def assert_same_row(one, other):
     assert one.history[-1].keys() == other.history[-1].keys()
     for column, value in one.history[-1].items():
-        assert value == pytest.approx(other.history[-1][column], rel=1e-4, abs=1e-6), column
+        wanted = other.history[-1][column]
+        if value != wanted:  # a list may have places without a number
+            both = (np.array(each, dtype=float) for each in (value, wanted))
+            np.testing.assert_allclose(*both, rtol=1e-4, atol=1e-6, err_msg=column)
 
 
 def frozen_state(module):
@@ -43,9 +47,9 @@ def frozen_state(module):
     return state
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(7)
 @pytest.mark.parametrize("as_module", [True, False])
-@pytest.mark.parametrize("name", [*QUICK, pytest.param("compiled", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("name", [*QUICK, pytest.param("compiled", marks=pytest.mark.thorough)])
 def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
     make, way, remembers = ODD[name]
     module = built(make)
@@ -62,7 +66,7 @@ def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
     assert all(leaf.grad is None for leaf in module.parameters())
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.sampled(11)
 @pytest.mark.parametrize("name", FORGETFUL)
 def test_workers_and_checkpoints_give_the_same(name, tmp_path):
     run = run_of(ODD[name][0])
@@ -97,6 +101,7 @@ def test_a_module_that_pickle_changes_is_refused_in_the_worker():
         dsgd.train(pickle.loads(cloudpickle.dumps(run)))
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("name", "state"), [("counter", "1.clock.calls"), ("running maximum", "1.most")])
 def test_state_in_python_is_refused_by_name_where_it_would_be_lost(name, state, tmp_path):
     run = run_of(ODD[name][0])
@@ -124,6 +129,7 @@ def test_each_replica_and_twin_is_evaluated_with_its_own_state():
     torch.testing.assert_close(result.params, without.params, rtol=0, atol=0)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", ["counter", "starts from data", "own generators", "frozen average"])
 def test_the_second_pass_of_a_step_changes_nothing(name):
     """Else a SAM step of no length would not be a plain one."""
@@ -132,7 +138,7 @@ def test_the_second_pass_of_a_step_changes_nothing(name):
     torch.testing.assert_close(sam.params, plain.params, **NEAR)
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(9)
 @pytest.mark.parametrize("method", GRADIENTS)
 def test_every_gradient_method_gives_the_same_on_the_plain_way(method):
     run = run_of(HEALTHY["batch norm and dropout"], gradient=method, steps=3, twins=["average_direction_sam"])
@@ -142,6 +148,7 @@ def test_every_gradient_method_gives_the_same_on_the_plain_way(method):
     assert_same_row(plain, fast)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     "settings",
     [{"micro_batch_size": 5}, {"precision": "bf16"}, {"running_statistics": "recalibrate"}, {"starts": "own"}],
@@ -155,7 +162,7 @@ def test_other_settings_give_the_same_on_the_plain_way(settings):
 
 def small_metric(name):
     kind = METRICS[name]
-    few = {"examples": 6, "probe_size": 6, "pairs": 2, "samples": 2, "probes": 2, "steps": 2, "points": 3}
+    few = {"examples": 6, "probe_size": 6, "pairs": 8, "samples": 2, "probes": 2, "steps": 2, "points": 3}
     return kind(**{field.name: few[field.name] for field in fields(kind) if field.name in few})
 
 
@@ -184,11 +191,11 @@ def snapshot_of(make):
     return simulation.snapshot(world)
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(9)
 @pytest.mark.parametrize("name", [*QUICK, *HEALTHY])
 def test_derivatives_are_those_of_the_loss_that_is_reported(name):
     """By central differences of evaluations, which take no derivative: a merged weight would hide its factors."""
-    snapshot = snapshot_of((HEALTHY.get(name) or ODD[name][0]))
+    snapshot = snapshot_of(HEALTHY.get(name) or ODD[name][0])
     loss = probe_losses(snapshot, 6)[""]
     direction = torch.randn(len(loss.point), dtype=torch.float64, generator=torch.Generator().manual_seed(0))
     step = 1e-6 * direction

@@ -257,18 +257,18 @@ PATTERNS = {
     "weight drop": (lambda: around(WeightDrop()), "right", ""),
     "stateful cell": (lambda: around(Stateful()), "right", ""),
     "scheduled dropout": (lambda: around(ScheduledDrop()), "right", ""),
-    "binary weights": (lambda: around(Binary(16, 16)), "warns", "another loss from the same pass"),
+    "binary weights": (lambda: around(Binary(16, 16)), "right", ""),
     "renormalization": (lambda: around(Renorm()), "right", ""),
-    "counter of the class": (lambda: around(Reversal()), "right", ""),
-    "global counter": (lambda: around(GlobalReversal()), "right", ""),
-    "counter in a closure": (closure_reversal, "right", ""),
+    "counter of the class": (lambda: around(Reversal()), "warns", "passes that change"),
+    "global counter": (lambda: around(GlobalReversal()), "warns", "passes that change"),
+    "counter in a closure": (closure_reversal, "warns", "passes that change"),
     "quantization": (quantized, "right", ""),
     "bias in a backward hook": (lambda: around(Balanced()), "right", ""),
     "teacher in a list": (lambda: around(HiddenTeacher()), "right", ""),
     "lazy": (lambda: around(nn.LazyLinear(16)), "right", ""),
     "late projection": (lambda: around(Projects()), "refused", r"1\.weight, .* expected plain=True"),
-    "late unfreezing": (lambda: around(Unfreezes()), "warns", r"1\.inner\.weight\.requires_grad"),
-    "late unfreezing, declared": (unfreezes_as_advised, "right", ""),
+    "late unfreezing": (lambda: around(Unfreezes()), "refused", "1.inner.weight, which a pass has unfrozen"),
+    "late unfreezing, declared": (unfreezes_as_advised, "refused", "a pass has unfrozen"),
 }
 
 
@@ -299,7 +299,6 @@ def test_it_is_right_or_warns_or_is_refused_by_name(name, as_module):
         return
     run, result = train()
     got = outputs_of(result.model()), outputs_of(result.model(1))
-    reset_counters()
     judged = partial(with_lazy_weights, make, as_module) if name == "lazy" else make
     expected = tuple(outputs_of(module) for module in by_hand(judged, run))
     torch.testing.assert_close(got[1], expected[1], **NEAR)
@@ -310,6 +309,5 @@ def test_it_is_right_or_warns_or_is_refused_by_name(name, as_module):
 
 def test_no_attribute_is_left_on_a_parameter_of_the_user():
     module = built(PATTERNS["binary weights"][0])
-    with pytest.warns(UserWarning, match="another loss"):
-        dsgd.train(run_of(module, steps=8))
+    dsgd.train(run_of(module, steps=8))
     assert not hasattr(module[1].weight, "org")

@@ -7,9 +7,8 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.batched_network import Network
-from dsgd.ensemble.kernels.module_copies import constants_of
-from dsgd.ensemble.modules.state import is_below, outermost
-from dsgd.ensemble.modules.tensors import checksum, saved_names
+from dsgd.ensemble.modules.state import ModuleState, is_below, outermost
+from dsgd.ensemble.modules.tensors import saved_names
 from dsgd.ensemble.modules.verdict import listed
 from dsgd.errors import KnobError
 
@@ -22,37 +21,37 @@ class Audit:
 
     def __init__(self, network: Network) -> None:
         self.network, self._told = network, set[str]()
-        self._sums = self._checksums()
-
-    def _checksums(self) -> dict[str, int]:
-        """Return those of the large tensors, which all replicas share without a copy to compare them with."""
-        network = self.network
-        constants = constants_of(network.module, network.statistics_layout.names) if network.real else {}
-        return {name: checksum(tensor) for name, tensor in constants.items()}
+        self._in_rows = {*network.layout.names, *network.statistics_layout.names}
+        plain = network.real if network.way == "plain" else None
+        self._checksums = plain.start.checksums(self._in_rows) if plain else {}
 
     def __call__(self) -> None:
-        """Raise KnobError for a tensor of the state dict that began to change. Warn once of each other attribute."""
-        if self.network.real is None:
+        """Raise KnobError for a tensor that began to change or to train. Warn once of each other attribute."""
+        real = self.network.real
+        if real is None:
             return
-        late = [name for name, now in self._checksums().items() if now != self._sums[name]] + self._changes()
-        remedy = "model.changes_later, so that each replica keeps its own"
+        if self.network.way == "plain":
+            starts, pairs = [(real.start, self._checksums)], [(real.start, state) for state in real.held()]
+        else:
+            workers = [worker for queue in self.network.free.values() for worker in _all_of(queue)]
+            starts = [(worker.start, worker.checksums) for worker in workers if worker.start]
+            pairs = [(start, ModuleState(start.module)) for start, _ in starts]
+        if thawed := [path for start, now in pairs for path in now.thawed_since(start)]:
+            wanted = "requires_grad=True from the start for all that ever trains; a pass may freeze it for a while"
+            raise KnobError("model", f"got {thawed[0]}, which a pass has unfrozen; expected {wanted}")
+        changed = {path: None for start, now in pairs for path in start.differences(now, self._in_rows)}
+        late = [path for path in changed if not is_below(path, real.habits.attributes)]
+        # Replicas share the large tensors, so a change of any is wrong, also outside the state dict.
+        shared = [path for start, sums in starts for path, _ in start.checksums(self._in_rows).items() - sums.items()]
         saved = saved_names(self.network.module) if late else set()
-        if tensors := [path for path in late if path in saved]:
-            raise KnobError(
-                "model", f"got {listed(tensors)}, which training changed after the check; expected it in {remedy}"
-            )
+        remedy = "model.changes_later, so that each replica keeps its own"
+        if tensors := [*dict.fromkeys([*shared, *(path for path in late if path in saved)])]:
+            given = f"{listed(tensors)}, which training changed after the check"
+            raise KnobError("model", f"got {given}; expected it in {remedy}")
         if attributes := [path for path in outermost(late) if not is_below(path, self._told)]:
             self._told.update(attributes)
             given = f"{listed(attributes)}, which training changed after the check"
             warnings.warn(f"model: got {given}; unless it is a cache, name it in {remedy}", stacklevel=2)
-
-    def _changes(self) -> list[str]:
-        network, real = self.network, self.network.real
-        assert real is not None
-        if network.way != "plain":
-            return [path for queue in network.free.values() for worker in _all_of(queue) for path in worker.changes()]
-        found = (real.start.differences(state, beside=real.habits.buffers.spans) for state in real.held())
-        return [path for paths in found for path in paths if not is_below(path, real.habits.attributes)]
 
 
 def _all_of(queue: SimpleQueue[Worker]) -> list[Worker]:

@@ -24,7 +24,8 @@ from dsgd.ensemble.kernels.simplified_batch_norm import SimBnByHand
 from dsgd.ensemble.kernels.two_layer import TwoLayerByHand
 from dsgd.ensemble.kernels.vmap import Vmapped
 from dsgd.ensemble.modules.real import RealModule
-from dsgd.ensemble.modules.tensors import from_real, in_float64
+from dsgd.ensemble.modules.state import widen
+from dsgd.ensemble.modules.tensors import from_real, widened
 from dsgd.ensemble.modules.traits import ModuleTraits
 from dsgd.ensemble.modules.verdict import Verdict
 from dsgd.ensemble.params import Layout, Params
@@ -173,7 +174,9 @@ class Network:
             return differentiable(Plain(self).graph, row, x)
         leaves = self.layout.leaves(row)
         for name, part in self.constants.items():
-            leaves[name] = from_real(part, self.module.get_buffer(name).dtype)
+            leaves[name] = from_real(
+                part, widened(self.dtype_of(name)) if row.dtype.itemsize == 8 else self.dtype_of(name)
+            )
         with twice_differentiable() if self.derives else nullcontext():
             return self.outputs(partial(called, self.module, leaves), x)
 
@@ -192,7 +195,7 @@ class Network:
         """Return the network with its frozen weights and buffers in float64, for derivatives in it."""
         if self.verdict and not self.verdict.functional:
             return replace(self, way="plain", derives=True)
-        return replace(self, module=in_float64(self.copy()), free=queues(), derives=True)
+        return replace(self, module=widen(self.copy()), free=queues(), derives=True)
 
     def around(self, layout: Layout, row: Tensor) -> Network:
         """Return `exact` as a function of the parameters in `layout` alone; all else is that of a `row` in float64."""

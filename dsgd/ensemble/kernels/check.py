@@ -88,6 +88,7 @@ def _beyond_fast_ways(network: Network, habits: Habits) -> str:
     kept = dict(zip(habits.buffers.names, habits.buffers.shapes, strict=True))
     found = {
         "training changes Python state": habits.attributes,
+        "training changes numbers outside the module": habits.outside,
         "a pass writes to parameters": (*habits.rewrites, *(n for n in parameters if n in kept or n in habits.written)),
         "eval() or an evaluation changes state": habits.in_evaluation,
         "a pass changes the shape or type of buffers": [

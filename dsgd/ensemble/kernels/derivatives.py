@@ -78,14 +78,16 @@ def _function() -> Any:
         def backward(ctx: Any, *cotangents: Tensor) -> tuple[Tensor | None, ...]:
             row, x, *vectors = ctx.saved_tensors
             pulled = partial(_pulled_back, ctx.graph, len(vectors))
-            by_row, *by_vectors = Opaque.apply(pulled, row, x, *vectors, *cotangents)
+            by_row, *by_vectors = _function().apply(pulled, row, x, *vectors, *cotangents)
             return None, by_row, None, *by_vectors
 
         @staticmethod
         def vmap(info: Any, axes: tuple[int | None, ...], graph: Graph, *tensors: Tensor) -> tuple[Any, ...]:
             def one(i: int) -> Any:
                 pairs = zip(tensors, axes[1:], strict=True)
-                return Opaque.apply(graph, *(each if axis is None else each.select(axis, i) for each, axis in pairs))
+                return _function().apply(
+                    graph, *(each if axis is None else each.select(axis, i) for each, axis in pairs)
+                )
 
             outputs = tuple(map(torch.stack, zip(*map(one, range(info.batch_size)), strict=True)))
             return outputs, (0,) * len(outputs)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from copy import deepcopy
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from dsgd.declarations import declared
 from dsgd.ensemble.modules.closures import rebind, rebound
@@ -16,6 +16,8 @@ from dsgd.errors import KnobError
 if TYPE_CHECKING:
     from torch import Tensor, nn
 
+Layer = TypeVar("Layer", bound="nn.Module")
+
 OF_LAYERS = ("_forward_hooks", "_forward_pre_hooks", "_backward_hooks", "_backward_pre_hooks")
 
 
@@ -24,7 +26,7 @@ def embeds_tokens(module: object) -> bool:
     return declared(ModuleTraits, module).embedding_width is not None
 
 
-def copied(module: nn.Module, shared: Iterable[Tensor] = ()) -> nn.Module:
+def copied(module: Layer, shared: Iterable[Tensor] = ()) -> Layer:
     """Return a deep copy whose closures and hooks call its own layers. It uses the memory of the `shared` tensors.
 
     Tensors that a pass has left behind lose their history, and objects without a copy, such as a lock, stay the same.
@@ -53,6 +55,7 @@ def copied(module: nn.Module, shared: Iterable[Tensor] = ()) -> nn.Module:
         ) from error
     rebind(made, memo)
     for own, other in zip(module.parameters(), made.parameters(), strict=True):
+        vars(other).update(deepcopy(vars(own), memo))
         for hook in (own._backward_hooks or {}).values():
             other.register_hook(rebound(hook, memo))
     return made

@@ -24,8 +24,7 @@ from dsgd.ensemble.kernels.cuda_graphs import Recorded, cuda_graph, recorded
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.module_copies import is_capturable, prefers_channels_last
-from dsgd.ensemble.modules.state import ModuleState
-from dsgd.ensemble.modules.tensors import in_float64
+from dsgd.ensemble.modules.state import ModuleState, widen
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import over_parts, side_by_side
 from dsgd.errors import KnobError
@@ -46,7 +45,7 @@ class Worker:
         self.layout, self.statistics_layout = network.layout, network.statistics_layout
         self.read, self.module = network.detached().outputs, keeping(network.copy())
         if row.dtype == torch.float64:  # metrics compute in it; in float32 a module keeps the types that it has
-            in_float64(self.module)
+            widen(self.module)
         self.for_gradients: Callable[..., Any] = self.module
         if network.arithmetic.compiled:  # with torch's own random numbers, so that all passes see the same masks
             self.for_gradients = torch.compile(self.module, dynamic=False, options={"fallback_random": True})
@@ -55,9 +54,11 @@ class Worker:
         self.parameters = [leaves[name] for name in names if name in leaves]
         self.buffers = [_place(self.module, name) for name in names if name not in leaves]
         self.channels_last = row.is_cuda and prefers_channels_last(self.module)
-        self._start = ModuleState(self.module) if network.real and self.module.training else None
-        if self._start:
-            self._start.restore(copies=True)
+        # For the audit of a user's module
+        self.start = ModuleState(self.module) if network.real and self.module.training else None
+        self.checksums = self.start.checksums(names) if self.start else {}
+        if self.start:
+            self.start.restore(copies=True)
         self._addresses: list[int] = []
 
     def outputs(self, x: Tensor, for_gradients: bool = False) -> Tensor:
@@ -76,9 +77,9 @@ class Worker:
             last = self.channels_last and part.dim() == 4
             leaf.data = part.to(leaf.dtype, memory_format=torch.channels_last if last else torch.preserve_format)
         for (owner, name), part in zip(self.buffers, parts[len(self.parameters) :], strict=False):
-            buffer = owner.get_buffer(name)
+            buffer = getattr(owner, name)
             owner._buffers[name] = (part if buffer.is_floating_point() else part.round()).to(buffer.dtype, copy=True)
-        if self._start:
+        if self.start:
             self._addresses = [leaf.data_ptr() for leaf in self.parameters]
 
     def differentiate(
@@ -103,11 +104,6 @@ class Worker:
                     "model", f"got {name}, which a pass began to change after the check; expected plain=True"
                 )
 
-    def changes(self) -> list[str]:
-        """Return the paths of all that training has changed in the copy of a user's module, beside a replica's row."""
-        names = {*self.layout.names, *self.statistics_layout.names}
-        return self._start.differences(ModuleState(self.module), beside=names) if self._start else []
-
     def release(self) -> None:
         """Forget the replica's numbers, whose matrix would else stay in memory."""
         import torch
@@ -119,12 +115,12 @@ class Worker:
         """Return the present values of the buffers, (numbers,)."""
         import torch
 
-        return torch.cat([owner.get_buffer(name).reshape(-1).to(like.dtype) for owner, name in self.buffers])
+        return torch.cat([getattr(owner, name).reshape(-1).to(like.dtype) for owner, name in self.buffers])
 
 
 def _place(module: nn.Module, name: str) -> tuple[nn.Module, str]:
     at, _, last = name.rpartition(".")
-    return module.get_submodule(at), last
+    return dict(module.named_modules())[at], last
 
 
 class InTurn:

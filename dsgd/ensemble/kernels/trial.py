@@ -15,6 +15,7 @@ from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.ensemble.kernels.draws import Pass, drawing, generator_states
 from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.plain import Plain
+from dsgd.ensemble.modules.outside import changed_outside, numbers_outside
 from dsgd.ensemble.modules.state import ModuleState, is_below, outermost
 from dsgd.ensemble.modules.tensors import close, differ, layout_of, overlapping, row_of, saved_names, tensors_of
 from dsgd.ensemble.modules.traits import ModuleTraits
@@ -80,6 +81,7 @@ class Trial:
         self._random, self._rewrites, self._unused = False, dict[str, None](), {*real.leaves}
         with real.lent():
             real.start.restore()
+            self._outside = numbers_outside(real.start)
             self._norms = running_statistics(real.module, moving=True)
             real.written.update(self._norms)  # batch_norm does not declare that it writes to them
             self._saved = saved_names(real.module)
@@ -172,7 +174,8 @@ class Trial:
             in_evaluation=in_evaluation,
             modes=modes,
             unused=tuple(name for name in real.leaves if name in self._unused),
-            repeats=self._repeats(),
+            outside=(outside := changed_outside(self._outside, real.start)),
+            repeats=not outside and self._repeats(),
         )
 
     def _is_kept(self, name: str, changed: Mapping[str, None], later: Sequence[str], afters: Sequence[Replica]) -> bool:

@@ -52,7 +52,7 @@ def _rebound(held: Any, copies: Mapping[int, Any], done: dict[int, Any]) -> Any:
 
 def _parts(held: Any) -> list[Any]:
     if isinstance(held, FunctionType):
-        cells = [_content(cell) for cell in held.__closure__ or ()]
+        cells = [content_of(cell) for cell in held.__closure__ or ()]
         return [cells, held.__defaults__, held.__kwdefaults__, vars(held), _named_layers(held)]
     if isinstance(held, MethodType):
         return [held.__func__, held.__self__]
@@ -69,7 +69,7 @@ def _assembled(like: Any, parts: list[Any]) -> Any:
     if isinstance(like, FunctionType):
         contents, defaults, named_defaults, attributes, layers = parts
         pairs = zip(like.__closure__ or (), contents, strict=True)
-        cells = tuple(cell if _content(cell) is content else CellType(content) for cell, content in pairs)
+        cells = tuple(cell if content_of(cell) is content else CellType(content) for cell, content in pairs)
         moved = any(like.__globals__[name] is not layer for name, layer in layers.items())
         names = like.__globals__ | layers if moved else like.__globals__
         made = FunctionType(like.__code__, names, like.__name__, defaults, cells)
@@ -84,7 +84,8 @@ def _assembled(like: Any, parts: list[Any]) -> Any:
     return made
 
 
-def _content(cell: CellType) -> Any:
+def content_of(cell: CellType) -> Any:
+    """Return what a function encloses."""
     try:
         return cell.cell_contents
     except ValueError:  # a name that has no value yet
@@ -94,12 +95,13 @@ def _content(cell: CellType) -> Any:
 def _named_layers(function: FunctionType) -> dict[str, Any]:
     """Return the layers and tensors that a function reads by global names, as a hook in a script does."""
     torch = sys.modules["torch"]
-    found = {name: function.__globals__.get(name) for name in _names(function.__code__)}
+    found = {name: function.__globals__.get(name) for name in names_in(function.__code__)}
     return {name: one for name, one in found.items() if isinstance(one, torch.nn.Module | torch.Tensor)}
 
 
-def _names(code: CodeType) -> Iterator[str]:
+def names_in(code: CodeType) -> Iterator[str]:
+    """Yield the global names and attributes that code reads, with its inner functions."""
     yield from code.co_names
     for inner in code.co_consts:
         if isinstance(inner, CodeType):
-            yield from _names(inner)
+            yield from names_in(inner)

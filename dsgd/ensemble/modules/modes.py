@@ -42,7 +42,7 @@ def in_evaluation(module: nn.Module) -> tuple[str, ...]:
 def warn_of_evaluation(module: nn.Module, left: Sequence[str]) -> None:
     """Warn of the layers `left` in evaluation mode that act otherwise in it, unless they are declared to stay."""
     meant = declared(ModuleTraits, module).stays_in_evaluation
-    layers = {at: module.get_submodule(at) for at in left if not is_below(at, meant)}
+    layers = {at: layer for at, layer in module.named_modules() if at in left and not is_below(at, meant)}
     layers = {at: layer for at, layer in layers.items() if _has_two_modes(layer)}
     if layers:
         kinds = Counter(type(layer).__name__ for layer in layers.values())

@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.modules.modes import start_training
-from dsgd.ensemble.modules.state import ModuleState
-from dsgd.ensemble.modules.tensors import as_real, from_real, in_float64, tensors_of, trained, widened
+from dsgd.ensemble.modules.state import ModuleState, widen
+from dsgd.ensemble.modules.tensors import as_real, from_real, tensors_of, trained, widened
 from dsgd.ensemble.modules.verdict import Habits
 from dsgd.ensemble.modules.writes import numbers_before_writes
 from dsgd.ensemble.process_state import PROCESS_STATE
@@ -44,7 +44,7 @@ class RealModule:
     ) -> None:
         self.given = original or ModuleState(built)
         self.module, self.habits, self.written = self.given.module, Habits(), set[str]()
-        self.steps = 0
+        self.steps, self._layers = 0, self.given.layers
         # By owner: the passes of the step that made its state, and the state before and after that step
         self._held: dict[Hashable, tuple[object, ModuleState, ModuleState]] = {}
         with self.lent():
@@ -60,10 +60,10 @@ class RealModule:
         self._paths = {id(tensor): path for path, (tensor, *_) in self.start.tensors.items()}
 
     def _take_tensors_of(self, built: nn.Module) -> None:
-        own = tensors_of(self.module)
-        for name, tensor in tensors_of(built).items():
-            if name in own:
-                own[name].data = tensor.data
+        own = ModuleState(self.module).tensors
+        for path, (_, memory, _, _) in ModuleState(built).tensors.items():
+            if path in own and own[path][0].is_leaf:
+                own[path][0].data = memory
 
     def learn(self, habits: Habits) -> None:
         """Take the findings of a trial."""
@@ -73,11 +73,14 @@ class RealModule:
     def lent(self) -> Iterator[None]:
         """Let the block change the module, and restore it afterwards. Other threads wait: they may have the same."""
         with PROCESS_STATE:
-            before = ModuleState(self.module)
+            # The user may have replaced a layer since the module was given, and kept the old one.
+            layers = (self.module, *self._layers - {*self.module.modules()})
+            before = [ModuleState(layer) for layer in layers]
             try:
                 yield
             finally:
-                before.restore()
+                for state in before:
+                    state.restore()
 
     def enter(self, state: ModuleState, numbers: Mapping[str, Tensor], wide: bool = False) -> None:
         """Put a replica into the module, which is then in training mode.
@@ -89,7 +92,7 @@ class RealModule:
         """
         state.restore(copies=True, written=self.written)
         if wide and self._narrow:
-            in_float64(self.module)
+            widen(self.module)
         there = tensors_of(self.module) if numbers.keys() - self.leaves.keys() else {}
         for name, part in numbers.items():
             if name in self.leaves:
@@ -103,7 +106,7 @@ class RealModule:
             value = from_real(part, widened(dtype) if wide else dtype).clone()
             if buffer is None:
                 at, _, last = name.rpartition(".")
-                self.module.get_submodule(at)._buffers[last] = value
+                dict(self.module.named_modules())[at]._buffers[last] = value
             else:
                 buffer.data = value
 

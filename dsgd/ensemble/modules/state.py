@@ -13,13 +13,13 @@ from argparse import Namespace
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection
 from functools import cache
-from operator import is_
-from types import SimpleNamespace
+from operator import attrgetter, is_
+from types import MemberDescriptorType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd.ensemble.modules.tensors import SMALL, differ
+from dsgd.ensemble.modules.tensors import SMALL, checksum, differ, has_memory, in_float64, widened
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -46,13 +46,12 @@ class ModuleState:
     """
 
     def __init__(self, module: nn.Module) -> None:
-        self.module = module
+        self.module, self.layers = module, {*module.modules()}
         self.containers: list[tuple[str, Any, Any]] = []
         self.tensors: dict[str, tuple[Tensor, Tensor, bool, Tensor | None]] = {}
         self._objects: dict[str, tuple[Any, Access, Any]] = {}
         self._torch, self._seen = sys.modules["torch"], set[int]()
         self._walk(module, "", 0)
-        self._seen.clear()
 
     def _walk(self, held: Any, path: str, depth: int) -> None:
         if id(held) in self._seen:
@@ -68,8 +67,11 @@ class ModuleState:
         elif isinstance(held, torch.Tensor):
             if not torch.nn.parameter.is_lazy(held):
                 self.tensors[path] = held, held.data, held.requires_grad, held.grad if held.is_leaf else None
+                self._walk(vars(held), path, DEEPEST)  # such as the full weights of a binary layer
         elif isinstance(held, torch.jit.ScriptModule):  # its attributes are in C++
-            self._objects[joined(path, "training")] = held, _TRAINING, held.training
+            for name, one in torch._C._jit_debug_module_iterators(held._c)["named_attributes"]:
+                if type(one) in ATOMS:
+                    self._objects[joined(path, name)] = held, _attribute(name), one
             for name, one in (*held.named_parameters(recurse=False), *held.named_buffers(recurse=False)):
                 self._walk(one, joined(path, name), depth)
             for name, layer in held.named_children():
@@ -78,14 +80,19 @@ class ModuleState:
             self._walk(vars(held), path, 0)
         elif access := _access(held):
             self._objects[path] = held, access, access[0](held)
-        elif depth < DEEPEST and _holds_state(type(held)):
-            self._walk(vars(held), path, depth + 1)
+        elif depth < DEEPEST and _holds_state(_kind_of(held)):
+            if type(held).__dictoffset__:
+                self._walk(vars(held), path, depth + 1)
+            for name in _slots(_kind_of(held)):
+                one = getattr(held, name, None)
+                self._objects[joined(path, name)] = held, _attribute(name), one
+                self._walk(one, joined(path, name), depth + 1)
 
     def _walk_items(self, container: Any, items: dict[Any, Any], path: str, depth: int) -> None:
         self.containers.append((path, container, items))
-        for key, one in items.items():
+        for place, (key, one) in enumerate(items.items()):
             if type(one) not in ATOMS:
-                self._walk(one, joined(path, key), depth)
+                self._walk(one, joined(path, key, place), depth)
 
     def restore(self, copies: bool = False, written: Collection[str] = ()) -> None:
         """Put the state back into the module.
@@ -115,12 +122,29 @@ class ModuleState:
             if isinstance(items, set):
                 found[path] = items
                 continue
-            for key, one in items.items():
-                whole = id(one) in walked or (_holds_state(type(one)) and id(vars(one)) in walked)
-                found[joined(path, key)] = type(one) if whole else first.get(id(one), one)
+            for place, (key, one) in enumerate(items.items()):
+                whole = id(one) in walked or (id(one) in self._seen and _holds_state(_kind_of(one)))
+                # A register has the path of its layer, which comes first.
+                found.setdefault(joined(path, key, place), type(one) if whole else first.get(id(one), one))
+        found |= {path: state for path, (_, _, state) in self._objects.items()}
         found |= {path: memory for path, (_, memory, _, _) in self.tensors.items()}
-        found |= {f"{path}.requires_grad": flag for path, (_, _, flag, _) in self.tensors.items() if flag}
-        return found | {path: state for path, (_, _, state) in self._objects.items()}
+        return found | {f"{path}.requires_grad": flag for path, (_, _, flag, _) in self.tensors.items() if flag}
+
+    def checksums(self, beside: Collection[str]) -> dict[str, int]:
+        """Return those of the large tensors, of which `restore` makes no copy, but for the paths `beside`."""
+        large = (
+            (path, memory) for path, (one, memory, *_) in self.tensors.items() if one.is_leaf and has_memory(memory)
+        )
+        return {path: checksum(memory) for path, memory in large if memory.numel() > SMALL and path not in beside}
+
+    def thawed_since(self, start: ModuleState) -> list[str]:
+        """Return the paths of the parameters that were frozen in another record, and are not in this one."""
+        frozen = {
+            path
+            for path, (one, _, flag, _) in start.tensors.items()
+            if isinstance(one, self._torch.nn.Parameter) and not flag
+        }
+        return [path for path, (_, _, flag, _) in self.tensors.items() if flag and path in frozen]
 
     def differences(self, other: ModuleState, beside: Collection[str] = (), close: Close | None = None) -> list[str]:
         """Return the paths whose values differ in another record of the same module, but for those `beside`.
@@ -132,9 +156,9 @@ class ModuleState:
         return [path for path in paths if not _equal(ours.get(path, absent), theirs.get(path, absent), close)]
 
 
-def joined(path: str, key: object) -> str:
-    """Return the path of an item."""
-    name = key if isinstance(key, str) else type(key).__name__ if hasattr(key, "__dict__") else str(key)
+def joined(path: str, key: object, place: int = 0) -> str:
+    """Return the path of an item. A key that is an object, such as a parameter, goes by its `place`."""
+    name = key if isinstance(key, str) else str(key) if type(key) in ATOMS else f"#{place}"
     return path if name in REGISTERS else f"{path}.{name}" if path else name
 
 
@@ -183,7 +207,22 @@ def _equal(one: Any, other: Any, close: Close | None) -> bool:
     return True
 
 
-_TRAINING: Access = (lambda layer: layer.training, lambda layer, mode: setattr(layer, "training", mode))
+def _attribute(name: str) -> Access:
+    """Return the way to an attribute that is in no dict. The same value is not written: the object may be frozen."""
+
+    def write(held: Any, one: Any) -> None:
+        if getattr(held, name, None) is not one:
+            setattr(held, name, one)
+
+    return attrgetter(name), write
+
+
+@cache
+def _slots(kind: Any) -> tuple[str, ...]:
+    members = (member for base in kind.__mro__ for member in vars(base).items())
+    return tuple(name for name, one in members if isinstance(one, MemberDescriptorType) and not name.startswith("__"))
+
+
 _ARRAY: Access = (np.copy, np.copyto)
 _GENERATOR: Access = (lambda source: source.get_state(), lambda source, state: source.set_state(state))
 _BITS: Access = (lambda own: own.bit_generator.state, lambda own, state: setattr(own.bit_generator, "state", state))
@@ -200,7 +239,7 @@ def _access(held: object) -> Access | None:
 
 
 @cache
-def _holds_state(kind: type) -> bool:
+def _holds_state(kind: Any) -> bool:
     """True if the attributes of such an object belong to the module; those of a logger or a function do not."""
     if issubclass(kind, SimpleNamespace | Namespace | sys.modules["torch"].nn.Module):
         return True
@@ -208,5 +247,19 @@ def _holds_state(kind: type) -> bool:
     homes = [home for home in homes if home != "collections.abc"]
     shared = any(home.partition(".")[0] in sys.stdlib_module_names or home.startswith(TORCH_OWN) for home in homes)
     return (
-        bool(homes and kind.__dictoffset__) and not shared and not issubclass(kind, type | sys.modules["torch"].Tensor)
+        bool(homes and (kind.__dictoffset__ or _slots(kind)))
+        and not shared
+        and not issubclass(kind, type | sys.modules["torch"].Tensor)
     )
+
+
+def _kind_of(held: object) -> Any:
+    return type(held)  # which mypy does not take for hashable
+
+
+def widen(module: nn.Module) -> nn.Module:
+    """Convert a module to float64 for a metric, with the tensors that are no parameters or buffers; return it."""
+    for tensor, memory, _, _ in ModuleState(in_float64(module)).tensors.values():
+        if tensor.is_leaf:
+            tensor.data = memory.to(widened(memory.dtype))
+    return module

@@ -30,7 +30,8 @@ class Habits:
         modes: The `training` flag of each layer in an evaluation, if setting these gives the outputs of `eval()`
             without its work, which may hide parameters from derivatives; else empty.
         unused: The trained parameters that got no gradient.
-        repeats: The same pass from the same state gave the same loss twice.
+        outside: The numbers in global names, classes and closures that the trial has changed.
+        repeats: There are none, and the same pass from the same state gave the same loss twice.
     """
 
     buffers: Layout = field(default_factory=lambda: Layout((), ()))
@@ -43,6 +44,7 @@ class Habits:
     in_evaluation: tuple[str, ...] = ()
     modes: tuple[bool, ...] = ()
     unused: tuple[str, ...] = ()
+    outside: tuple[str, ...] = ()
     repeats: bool = True
 
 

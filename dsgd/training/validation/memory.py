@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.modules import tensors
+from dsgd.ensemble.modules.modes import start_training
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, InputError
@@ -43,7 +44,9 @@ def weightless(run: Run) -> nn.Module:
 
 def layout_of(run: Run) -> Layout:
     """Return names and shapes of one replica's parameters without allocating them."""
-    return tensors.layout_of(tensors.trained(weightless(run)))
+    module = weightless(run)
+    start_training(module)  # which may freeze layers
+    return tensors.layout_of(tensors.trained(module))
 
 
 def needed(run: Run, replicas: int = 0, layout: Layout | None = None) -> int:

@@ -17,6 +17,7 @@ from dsgd.ensemble.kernels.check import EXAMPLES, verdict_of
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.trial import Examples
 from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.modules.outside import changed_outside, numbers_outside
 from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.modules.tensors import close, in_float64, row_of, trained
 from dsgd.ensemble.modules.verdict import listed
@@ -78,9 +79,11 @@ def checked(run: Run, data: DataSet, network: Network, like: torch.Tensor) -> Ne
         )
         checks.verdicts[like.device.type] = verdict
         if not verdict.habits.repeats:
+            names = verdict.habits.outside
+            given = f"passes that change {listed(names)}" if names else "another loss from the same pass"
             warnings.warn(
-                "model: got another loss from the same pass, so its state is in a global, a class or a closure, or it "
-                "draws unseeded numbers; replicas share such state, and runs do not repeat: keep it in the module",
+                f"model: got {given}; state in a global, a class or a closure is shared by all replicas and by the "
+                "check, and unseeded random numbers do not repeat: keep both in the module",
                 stacklevel=2,
             )
     return permitted(network, checks.verdicts[like.device.type])
@@ -145,8 +148,10 @@ def _numbers(run: Run) -> tuple[float, ...]:
             plain = Plain(proposed_for(run, data, module, real_module(run, module)))
             row = row_of(trained(module), plain.network.layout, like)
             x, y = _batches(data, min(EXAMPLES, _size(run, data)), like)[0]
+            outside = numbers_outside(plain.real.start)
             loss, gradient = plain.once(row, x, y)
             repeats = close(plain.once(row, x, y, backward=False)[0], loss)
+            repeats = repeats and not changed_outside(outside, plain.real.start)
     except Exception:  # the run itself will name the cause, if there is one on its device and with its mini-batches
         return ()
     numbers = float(loss), float(gradient.norm())

@@ -11,7 +11,8 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, is_dataclass
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError
@@ -55,7 +56,12 @@ def parts_of(run: Run) -> Parts:
     """Return the parts of a run's own objects, of its data in memory, and of its files."""
     from dsgd.data.own import Own
 
-    parts = {part.place: part.read().parts for part in own_parts(run)}
+    parts, paths = {}, {*map(str, run.files())}
+    for part in own_parts(run):
+        # A file counts by its content, below: the folder's copy of it has another path.
+        given = {f.name: getattr(part.value, f.name) for f in fields(part.value)} if is_dataclass(part.value) else {}
+        named = {name for name, value in given.items() if isinstance(value, str) and str(PurePath(value)) in paths}
+        parts[part.place] = {name: text for name, text in part.read().parts.items() if name not in named}
     if isinstance(run.task.data, Own):
         data = run.task.data.load()
         splits = {"train": data.train, "test": data.test}

@@ -101,6 +101,8 @@ def refuse_another_model(path: Path, run: Run, saved: Collection[str]) -> None:
     ours = jsonable(described(run))
     settings = _differing(_leaves({"model": kept.get("model")}), _leaves({"model": ours["model"]}))
     other_digest = settings.pop("model.sha256", None)
+    copies = {str(file) for file in run.files() if path.resolve() in file.resolve().parents}  # the folder's own
+    settings = {name: pair for name, pair in settings.items() if str(pair[1]) not in copies}
     if settings and (there := run_in(path)) and there.model == run.model:
         settings = {}
     differences, doubts = [_sentence(name, *pair) for name, pair in settings.items()], []

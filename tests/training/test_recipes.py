@@ -168,6 +168,7 @@ def test_a_recipe_is_the_same_in_processes(small, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("error:model. got")
 def test_one_compilation_serves_all_replicas_and_steps(small):
     from torch._dynamo.utils import counters
 

@@ -152,7 +152,8 @@ class ModuleState:
         Tensors must be equal, or `close`.
         """
         ours, theirs, absent = self.values(), other.values(), object()
-        paths = (path for path in ours | theirs if path not in beside)
+        # torch.compile leaves marks of its own on parameters.
+        paths = (path for path in ours | theirs if path not in beside and "._dynamo_" not in path)
         return [path for path in paths if not _equal(ours.get(path, absent), theirs.get(path, absent), close)]
 
 

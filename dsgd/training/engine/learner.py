@@ -89,13 +89,18 @@ def estimated_by_size(
     import torch
 
     states, estimates, device = [], [], state.params.matrix.device
+    rewritten = False
     for places, objective in objectives:
         own = replace(noise, rows=tuple(noise.rows[place] for place in places))
-        after, found = estimated(method, objective, own, at, mapped(state, itemgetter(to_device(places, device))))
+        before = mapped(state, itemgetter(to_device(places, device)))
+        after, found = estimated(method, objective, own, at, before)
+        rewritten |= after.params is not before.params
         states.append(after)
         estimates.append(found)
     in_order = itemgetter(to_device([place for places, _ in objectives for place in places], device).argsort())
-    state = mapped(joined(states), in_order)
+    # Unless a pass wrote to them, the parameters stay the very object that gossip may have begun to send.
+    ordered = mapped(joined(states), in_order)
+    state = ordered if rewritten else ordered.at(state.params)
     loss = in_order(torch.cat([found.loss for found in estimates]))
     grads = in_order(torch.cat([found.grads.matrix for found in estimates]))
     return state, Estimate(loss, state.params.like(grads), state.memory["gradient"])

@@ -170,7 +170,7 @@ def _relative(found: Mapping[str, Tensor], wanted: Mapping[str, Tensor]) -> Iter
     """Yield each tensor's error over its size, both as root mean squares. Numbers that are not finite must be equal."""
 
     def size(tensor: Tensor) -> float:
-        return float(tensor.nan_to_num(0, 0, 0).norm()) / max(1, tensor.numel()) ** 0.5
+        return float(tensor.detach().nan_to_num(0, 0, 0).norm()) / max(1, tensor.numel()) ** 0.5
 
     sizes = {name: size(tensor) for name, tensor in wanted.items()}
     floor = FLOOR * median([one for one in sizes.values() if one] or [1e-28])

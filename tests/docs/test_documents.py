@@ -20,10 +20,10 @@ def counted(study):
 
 
 def test_verdicts_in_documents_are_those_of_the_committed_results():
-    readme, results = ((ROOT / path).read_text("utf-8") for path in ("README.md", "experiments/results/README.md"))
+    results = (ROOT / "experiments" / "results" / "README.md").read_text("utf-8")
     claims, _, controls = (found.split(" of ") for found in counted("equivalence"))
-    assert f"{claims[0]} of {claims[1]} claims are supported, and all {controls[1]} controls held" in readme
-    assert controls[0] == controls[1]
+    assert f"All {claims[0]} claims are supported, and all {controls[0]} controls" in results
+    assert (claims[0], controls[0]) == (claims[1], controls[1])
     listed = re.findall(r"^\| \[(\w+)\]\(.*?\) \| (\d+ of \d+) \| (\d+) \| (\d+ of \d+) \|", results, re.M)
     there = {path.parent.name for path in (ROOT / "experiments" / "results").glob("*/summary.json")}
     assert {study: tuple(verdicts) for study, *verdicts in listed} == {one: counted(one) for one in there}

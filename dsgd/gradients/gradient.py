@@ -15,6 +15,7 @@ from dsgd.ensemble.params import Params, moved
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
 from dsgd.errors import bad_value
+from dsgd.gradients.training import Training
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -78,6 +79,9 @@ class GradientTraits:
         smallest_part: A method `(batch_size)` of one that splits the mini-batch. It returns the examples of the
             smallest part, of which batch normalisation needs two.
         follows_lr: The method reads the run's largest and last learning rate, so `dsgd.wrap` must be given them.
+        centralized: The method trains one model. The replicas average their gradients, whatever the run's algorithm.
+        within: A method `(training)` of one that depends on the `Training`. It is called before the first step, may
+            warn or refuse, and returns the gradient method that takes the steps.
     """
 
     row_wise: bool = False
@@ -86,6 +90,8 @@ class GradientTraits:
     least_batch_size: int = 1
     smallest_part: Callable[[int], int] | None = None
     follows_lr: bool = False
+    centralized: bool = False
+    within: Callable[[Training], Gradient] | None = None
 
 
 def expected(objective: Objective, p: Params, points: Iterable[Params], weight: float) -> tuple[Tensor, Params]:

@@ -19,6 +19,7 @@ from dsgd.ensemble.state import When
 from dsgd.errors import InputError
 from dsgd.gradients import Gradient
 from dsgd.gradients.gradient import GradientTraits
+from dsgd.gradients.training import Training
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -67,6 +68,16 @@ def wrap(
     return Wrapped(gradient, module, base, seed, class_counts, lr_max, lr_last)
 
 
+def _training_by(base: Optimizer) -> Training:
+    """Describe a script's training. Its optimizer counts as SGD if all parameters take the same undamped step."""
+    if type(base) is torch.optim.SGD:
+        steps = {(float(g["lr"]), g["momentum"], g["nesterov"], g["dampening"]) for g in base.param_groups}
+        _, momentum, nesterov, dampening = steps.pop()
+        if not steps and not dampening:
+            return Training(momentum=momentum, nesterov=nesterov)
+    return Training(optimizer=type(base).__name__, momentum=None)
+
+
 class Wrapped(Optimizer):
     """The optimizer that `wrap` returns.
 
@@ -104,11 +115,13 @@ class Wrapped(Optimizer):
             raise InputError(
                 "got parameters of several dtypes or devices; expected a module of one dtype on one device"
             )
+        within = declared(GradientTraits, gradient).within
+        self._method = within(_training_by(base)) if within else gradient
         super().__init__(base.param_groups, base.defaults)
         self.base, self.param_groups, self.state = base, base.param_groups, base.state
-        self._gradient, self._seed, self._span = gradient, seed, (lr_max, lr_last)
+        self.gradient, self._seed, self._span = gradient, seed, (lr_max, lr_last)
         self._within = Within(module, named, class_counts)
-        self._steps, self._memory = 0, gradient.init(self._within.read())
+        self._steps, self._memory = 0, self._method.init(self._within.read())
 
     def step(self, closure: Any = None, y: Tensor | None = None) -> Any:
         """Take a step, on a mini-batch `step(x, y)` or on a closure's loss `step(closure)`.
@@ -137,7 +150,7 @@ class Wrapped(Optimizer):
         p, at = self._within.read(), When(self._steps, self.param_groups[0]["lr"], *self._span)
         noise = Noise(self._steps, ((self._seed, 0),))
         with self._within.visit(p, objective.look):
-            found = self._gradient.estimate(objective, p, noise, self._memory, at)
+            found = self._method.estimate(objective, p, noise, self._memory, at)
         self._within.set_gradients(found.grads)
         self.base.step()
         torch.clear_autocast_cache()

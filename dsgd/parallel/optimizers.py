@@ -11,7 +11,9 @@ import torch
 import torch.distributed as dist
 from torch.optim import Optimizer
 
+from dsgd.declarations import declared
 from dsgd.errors import KnobError
+from dsgd.gradients.gradient import GradientTraits
 from dsgd.gradients.torch_optimizer import Wrapped
 
 # Classes are known by name, since their packages are slow to import or not installed. OSS is fairscale's.
@@ -38,6 +40,13 @@ def stepping_optimizer(optimizer: Any) -> Optimizer:
     if any(vars(one).get("_gossips") for one in (optimizer, *_inner(optimizer))):
         raise KnobError("optimizer", "got one that gossips already; expected gossip.close() before")
     return optimizer
+
+
+def check_many_models(optimizer: Any) -> None:
+    """Refuse a wrapped method that trains one model, where the algorithm would let the ranks spread."""
+    if isinstance(optimizer, Wrapped) and declared(GradientTraits, optimizer.gradient).centralized:
+        method = type(optimizer.gradient).__name__
+        raise KnobError("algorithm", f'got one that gossips; expected "centralized", since {method} trains one model')
 
 
 def needs_closure(optimizer: Optimizer) -> bool:

@@ -48,7 +48,7 @@ class Simulated:
         """Return the gradients. Raise Diverged, before they are used, if a loss is not finite and the run stops so."""
         run, noise = self.replicas.run, self.replicas.noise(self.at.step, state.params)
         self.points.append(state.params)
-        state, found = estimated_by_size(run.gradient, self.objectives, noise, self.at, state)
+        state, found = estimated_by_size(run.method, self.objectives, noise, self.at, state)
         self.replicas.check(found.loss, self.at.step)
         return state, clipped(found.grads, run.clip_norm)
 

@@ -132,7 +132,12 @@ def _leaves_one_example(run: Settings) -> bool:
 
 
 def _only_averages(run: Settings) -> bool:
-    return not run.algorithm_traits.uses_graph
+    """True if the run has no use for gossip. A centralized gradient method reads it, for the spread."""
+    return not run.algorithm_traits.uses_graph and not _trains_one_model(run)
+
+
+def _trains_one_model(run: Settings) -> bool:
+    return declared(GradientTraits, run.gradient).centralized
 
 
 COMPLETE = "; or take adapt_then_combine on the complete graph"
@@ -163,6 +168,11 @@ RULES = (
         "batch_size",
         _splits_too_far,
         "at least 2 examples in each part that the gradient method makes of it, for batch normalisation",
+    ),
+    Rule(
+        "starts",
+        lambda run: run.starts == "own" and _trains_one_model(run),
+        "same with a gradient method that trains one model",
     ),
     Rule(
         "starts",

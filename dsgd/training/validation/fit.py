@@ -79,6 +79,7 @@ def check(run: Run) -> tuple[DataSet, Sampler]:
             fits(data)
     found = sampler_of(run, data)
     _check_batches(run, found)
+    _ = run.method  # a method that depends on the training refuses or warns here, once
     return data, found
 
 

@@ -1,0 +1,133 @@
+"""Fit a gradient method to its run: tell it the facts of the training, if it asks for them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+import numpy as np
+
+from dsgd.algorithms import Algorithm, Step
+from dsgd.algorithms.traits import is_built_in
+from dsgd.data import Iid
+from dsgd.declarations import declared
+from dsgd.ensemble.params import Params, Scaled, as_rows
+from dsgd.ensemble.state import State, When
+from dsgd.gossip.strategies import Once, Partial, Plan, Repeated
+from dsgd.gradients.gradient import Gradient, GradientTraits
+from dsgd.gradients.training import Training
+from dsgd.models.model import is_users
+from dsgd.training.recipe.optimizers import Optimizer, Sgd
+from dsgd.training.settings.registry import PARTS
+from dsgd.training.settings.rules import Settings
+from topologies import Mean, Schedule
+
+if TYPE_CHECKING:
+    from dsgd.data import Augmentation
+    from dsgd.training.task import Task
+
+ROUNDING = 1e-12
+TRIAL_STEPS = 4
+
+
+class Trained(Settings, Protocol):
+    """The settings of a `Run` that describe its training. A run asks for its method, so this file cannot import it."""
+
+    @property
+    def task(self) -> Task: ...
+    @property
+    def topology(self) -> Schedule: ...
+    @property
+    def schedule(self) -> Schedule: ...
+    @property
+    def scheme(self) -> Algorithm: ...
+    @property
+    def optimizer(self) -> Optimizer: ...
+    @property
+    def augment(self) -> tuple[Augmentation, ...]: ...
+    @property
+    def gradient_noise(self) -> float: ...
+    @property
+    def clip_norm(self) -> float: ...
+    def when(self, step: int) -> When: ...
+
+
+def method_of(run: Trained) -> Gradient:
+    """Return the gradient method that takes the run's steps. Raise ValueError if it does not fit the run."""
+    within = declared(GradientTraits, run.gradient).within
+    if within is None:
+        return run.gradient
+    train, sgd = run.task.data.load().train, run.optimizer if type(run.optimizer) is Sgd else None
+    batch_size = None if isinstance(run.batch_size, str) or run.batch_size >= len(train) else run.batch_size
+    own_data = train.owners is not None or not isinstance(run.task.partition, Iid)
+    plan = run.gossip.plan(run.when(0)) if type(run.gossip) in (Once, Partial, Repeated) else None
+    training = Training(
+        topology=run.topology,
+        algorithm=run.algorithm if isinstance(run.algorithm, str) else _name(run.algorithm),
+        local_steps=run.local_steps,
+        plan=plan,
+        optimizer=_name(run.optimizer),
+        momentum=sgd.momentum if sgd else None,
+        nesterov=bool(sgd and sgd.nesterov),
+        batch_size=batch_size,
+        examples=len(train),
+        gradient_noise=run.gradient_noise,
+        clips=bool(run.clip_norm),
+        own_data=own_data,
+        together=_together(run, plan, same_batches=batch_size is None and not own_data),
+    )
+    return within(training)
+
+
+def _name(part: object) -> str:
+    return PARTS.get(type(part), type(part).__name__)
+
+
+def _together(run: Trained, plan: Plan | None, same_batches: bool) -> str:
+    """Return the reason why all replicas take their gradients at one point; empty if they may spread."""
+    if run.topology.n == 1:
+        return "there is one replica"
+    if not run.algorithm_traits.uses_graph:
+        return "the algorithm averages the gradients"
+    if run.starts != "same" or not is_built_in(type(run.scheme)):
+        return ""
+    # A module of the user's may draw random numbers, which part the replicas.
+    if same_batches and not (run.gradient_noise or run.augment or is_users(run.model)):
+        return "all replicas have the same full batch"
+    if plan and plan.share == 1 and _is_mean(run.schedule) and _averages_before_gradients(run.scheme):
+        return "the replicas are averaged exactly before each gradient"
+    return ""
+
+
+def _is_mean(schedule: Schedule) -> bool:
+    """True if every W_t is the mean over all replicas, as also that of a ring of three."""
+    if schedule.period != 1:
+        return False
+    if isinstance(w := schedule(0), Mean):
+        return True
+    weights = w.sparse().data
+    return len(weights) == w.n**2 and bool(np.abs(weights * w.n - 1).max() < ROUNDING)
+
+
+def _averages_before_gradients(algorithm: Algorithm) -> bool:
+    """True if two replicas with different gradients stay together, where the algorithm's gossip is their mean."""
+    import torch
+
+    gradients, gaps = as_rows(torch.tensor([[1.0], [3.0]], dtype=torch.float64)), list[float]()
+
+    def estimate(state: State) -> tuple[State, Params]:
+        gaps.append(float(state.params.matrix.std()))
+        return state, gradients * float(len(gaps) ** 2)
+
+    def mix(p: Params, plus: Scaled | None = None) -> Params:
+        mean = p.like(p.matrix.mean(dim=0, keepdim=True).repeat(2, 1))
+        return mean if plus is None else mean + plus
+
+    start = gradients * 0.0
+    state = State(start, {}, {"algorithm": algorithm.init(start)})
+    for t in range(TRIAL_STEPS):
+        step = Step(estimate, lambda at, g: (at, Scaled(g, -1.0)), mix, mix, When(t, 1.0), ((0, 0), (0, 1)))
+        try:
+            state = algorithm.advance(state, step)
+        except TypeError:  # it sends along single edges, for which this step has no means
+            return False
+    return max(gaps) < ROUNDING

@@ -6,6 +6,7 @@ from dsgd.metrics.consensus import Consensus
 from dsgd.metrics.curvature import Curvature
 from dsgd.metrics.drift import Drift
 from dsgd.metrics.equivalence import Equivalence, probe
+from dsgd.metrics.explained import Explained, gradients_needed
 from dsgd.metrics.features import Features
 from dsgd.metrics.gauges import Gauges
 from dsgd.metrics.gauss_newton import GaussNewton
@@ -39,6 +40,7 @@ METRICS: dict[str, type[Metric]] = {
     "gauss_newton": GaussNewton,
     "features": Features,
     "preconditioned": Preconditioned,
+    "explained": Explained,
 }
 
 __all__ = [
@@ -49,6 +51,7 @@ __all__ = [
     "Curvature",
     "Drift",
     "Equivalence",
+    "Explained",
     "Features",
     "Gauges",
     "GaussNewton",
@@ -65,5 +68,6 @@ __all__ = [
     "StabilityEdge",
     "Uncertainty",
     "Values",
+    "gradients_needed",
     "probe",
 ]

@@ -117,8 +117,7 @@ class ProbeLoss:
     @property
     def _part(self) -> int:
         """Return the number of examples that are evaluated together."""
-        labels = min(EXAMPLES_AT_ONCE, max(LEAST_EXAMPLES, EXAMPLES_TIMES_NUMBERS // len(self.point)))
-        return max(1, labels // self.split.y.shape[1]) if self.network.targets == "positions" else labels
+        return examples_at_once(self.network, self.split, len(self.point))
 
     def _batches(self) -> Iterator[Split]:
         for start in range(0, len(self.split.y), self._part):
@@ -133,6 +132,12 @@ class ProbeLoss:
 
         for block in rows.split(self._block):
             yield Params(torch.cat([block, self.statistics.expand(len(block), -1)], dim=1), self.network.layout)
+
+
+def examples_at_once(network: Network, split: Split, d: int | None = None) -> int:
+    """Return the number of examples that pass together through a network of d parameters."""
+    labels = min(EXAMPLES_AT_ONCE, max(LEAST_EXAMPLES, EXAMPLES_TIMES_NUMBERS // (d or network.layout.d)))
+    return max(1, labels // split.y.shape[1]) if network.targets == "positions" else labels
 
 
 def probe_losses(snapshot: Snapshot, examples: int) -> dict[str, ProbeLoss]:

@@ -13,7 +13,7 @@ from dsgd.metrics import METRICS, Snapshot, Split
 from dsgd.training.recipe.learning_rates import Constant
 
 SAMPLED = r"sharpness_xi|_(xi|xi_scaled)$|smoothing"  # draws are keyed by place: another order is another draw
-CUBATURE = ("equivalence",)  # whose axes turn with the signs of eigenvectors
+CUBATURE = ("equivalence", "explained")  # whose axes turn with the order of the replicas
 
 
 @pytest.fixture

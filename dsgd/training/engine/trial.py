@@ -14,7 +14,7 @@ from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.ensemble.rng import normal_rows
 from dsgd.ensemble.threads import side_by_side
 from dsgd.errors import KnobError, UserError
-from dsgd.metrics import Equivalence, Metric, Preconditioned, Smoothing, Snapshot, Split, Values
+from dsgd.metrics import Equivalence, Explained, Metric, Preconditioned, Smoothing, Snapshot, Split, Values
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.purity import is_pure
 from dsgd.models import MODELS
@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 
 FEW = 2  # examples and replicas
 SPREAD = 0.01  # of the invented replicas, relative to the parameters
-IDLE_AT_START = (Equivalence, Smoothing, Preconditioned)  # they need replicas that differ, or an optimizer's history
+# They need replicas that differ, or an optimizer's history.
+IDLE_AT_START = (Equivalence, Explained, Smoothing, Preconditioned)
 # Errors that the numbers of a trained model would hardly mend, unlike a division by a count that is still 0
 OF_CODE = (NameError, AttributeError, TypeError, ImportError, RuntimeError, UserError)
 

@@ -81,15 +81,17 @@ def of_run(summary: Mapping[str, Any]) -> str:
 
 
 def of_study(summary: Mapping[str, Any], folder: Path) -> str:
-    """Format a study's verdicts, their counts, its answer, and the path of the report."""
-    from dsgd.study.report import headline, paragraphs
+    """Format a study's question, answer and setting, then its verdicts and details, and the path of the report."""
+    from dsgd.study.report import headline, paragraphs, warnings_of
 
     rows = [
         (c["verdict"], c["kind"], c["name"], written(c)["estimate"], written(c)["interval"]) for c in summary["claims"]
     ]
-    counted = "\n".join(headline(summary["claims"], summary.get("preset", "")))
-    answer = [fill(paragraph, 100) for paragraph in paragraphs(summary.get("answer", ""))]
-    return "\n\n".join([columns(rows), counted, *answer, f"report: {folder / 'report.html'}"]).lstrip()
+    answer = paragraphs(summary.get("answer", ""))
+    opening = [*warnings_of(summary), summary.get("question", ""), *answer[:1], summary.get("setting", "")]
+    parts = [*(fill(text, 100) for text in opening), "\n".join(headline(summary["claims"]))]
+    parts += [*(fill(text, 100) for text in answer[1:]), columns(rows), f"report: {folder / 'report.html'}"]
+    return "\n\n".join(filter(None, parts))
 
 
 def of_studies(found: Mapping[str, Mapping[str, str]]) -> str:

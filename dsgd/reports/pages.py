@@ -66,7 +66,7 @@ def template(name: str, **filters: Callable[..., Any]) -> Template:
 
     folder, script = FileSystemLoader(TEMPLATES), (TEMPLATES / "page.js").read_text(encoding="utf-8")
     pages = Environment(loader=folder, autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True)
-    pages.filters |= {f.__name__: f for f in (exact, frames, number, paragraphs, symbols, typeset, written)} | filters
+    pages.filters |= {f.__name__: f for f in (exact, frames, number, symbols, typeset, written)} | filters
     digest = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
     pages.globals |= {"script": Markup(script), "script_hash": f"sha256-{digest}"}
     pages.globals |= {"most_rows": MOST_ROWS, "refresh": 0}

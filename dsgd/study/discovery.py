@@ -40,9 +40,11 @@ class Report:
     Args:
         claims: The claims, with their values, which are tested together.
         tables: Tables for the page.
-        figures: Figures for the page, as `curves` and `log_log` of `dsgd.reports` return them.
+        figures: Figures for the page, as `curves` and `log_log` of `dsgd.reports` return them. The first one stands
+            at the top, and should show the answer.
         notes: Sentences on the method, such as departures from the paper.
-        answer: The results in a few sentences with numbers; blank lines separate paragraphs.
+        answer: The results with numbers; blank lines separate paragraphs. The first paragraph opens the report, and
+            should answer the question in at most two sentences. The others follow the counts of verdicts.
         definitions: The meaning of the symbols in the claims.
     """
 

@@ -1,4 +1,8 @@
-"""Write the report of a study as a self-contained HTML page and as Markdown."""
+"""Write the report of a study as a self-contained HTML page and as Markdown.
+
+Both begin with the question, the first paragraph of the answer, the first figure, and the line that names the setting.
+The counts of verdicts and all details come after these.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +75,9 @@ def render_html(
     """
     page = template("report.html.j2", gaps=gaps, left_open=left_open, strip=strip, tested=tested).render(
         summary=summary,
-        headline=headline(summary["claims"], summary["preset"]),
+        warnings=warnings_of(summary),
+        answer=paragraphs(summary.get("answer", "")),
+        headline=headline(summary["claims"]),
         calm=all(claim["verdict"] == "supported" for claim in summary["claims"]),
         listings=[listing for listing in _listings(summary) if listing[-1]],
         definitions=definitions or {},
@@ -93,19 +99,19 @@ def render_markdown(
     definitions: Mapping[str, str] | None = None,
 ) -> str:
     """Return the report as GitHub Markdown, which shows the figures from the folder `figures` beside it."""
-    parts = [f"# {plain(summary['study'])}", prose(summary["question"])]
-    parts += [f"**{prose(line)}**" for line in headline(summary["claims"], summary["preset"])]
-    parts += [prose(paragraph) for paragraph in paragraphs(summary.get("answer", ""))]
+    answer = [prose(paragraph) for paragraph in paragraphs(summary.get("answer", ""))]
+    drawn = [_markdown_figure(name, figure) for name, figure in zip(file_names(figures), figures, strict=True)]
+    parts = [f"# {plain(summary['study'])}", *(f"**{prose(line)}**" for line in warnings_of(summary))]
+    parts += [prose(summary["question"]), *(f"**{first}**" for first in answer[:1]), *drawn[:1]]
+    parts += [plain(summary["setting"])] if summary.get("setting") else []
+    parts += ["## Verdicts", *(prose(line) for line in headline(summary["claims"])), *answer[1:]]
     parts += _listed("Symbols", definitions or {})
     for name, words, listed in _listings(summary):
         title, claims = _markdown_table(Table(name, CLAIM_COLUMNS, _rows(listed)))
         parts += [part for part in (title, prose(words), claims) if part]
     for table in tables:
         parts += _markdown_table(table)
-    parts += ["## Figures"] * bool(figures)
-    for name, figure in zip(file_names(figures), figures, strict=True):
-        title = prose(figure.title)
-        parts += [f"### {title}", f"![{title}]({FOLDER}/{name})", *([prose(figure.caption)] if figure.caption else [])]
+    parts += ["## More figures", *drawn[1:]] if drawn[1:] else []
     if notes:
         parts += ["## Notes", "\n".join(f"- {prose(note)}" for note in notes)]
     parts += ["## How it was run", "\n".join(f"- **{name}**: {plain(text)}" for name, text in facts(summary))]
@@ -113,12 +119,17 @@ def render_markdown(
     return "\n\n".join([*parts, prose(MEANINGS)]) + "\n"
 
 
-def headline(claims: Sequence[Mapping[str, Any]], preset: str = "") -> list[str]:
+def warnings_of(summary: Mapping[str, Any]) -> list[str]:
+    """Return the warnings that stand above the answer."""
+    return [SMOKE] if summary.get("preset") == "smoke" else []
+
+
+def headline(claims: Sequence[Mapping[str, Any]]) -> list[str]:
     """Summarise the verdicts in a few sentences, by kind.
 
     Claims with a single value, which were not tested, are counted too.
     """
-    sentences = [SMOKE] if preset == "smoke" else []
+    sentences = []
     for kind, (noun, word) in COUNTED.items():
         counted = Counter(claim["verdict"] for claim in claims if claim["kind"] == kind)
         if total := counted.total():
@@ -231,6 +242,11 @@ def _rows(claims: Sequence[Mapping[str, Any]]) -> list[list[Cell]]:
             [sign, claim["name"], claim["kind"], *measured, criterion, claim["verdict"] + (f" ({why})" if why else "")]
         )
     return rows
+
+
+def _markdown_figure(name: str, figure: Figure) -> str:
+    title = prose(figure.title)
+    return "\n\n".join(filter(None, [f"### {title}", f"![{title}]({FOLDER}/{name})", prose(figure.caption)]))
 
 
 def _markdown_table(table: Table) -> list[str]:

@@ -100,7 +100,7 @@ def conduct(
         key: Returns the name under which a run is stored; by default a digest of all that decides its result.
 
     Returns:
-        The summary, as in summary.json: claims with verdicts, the answer, versions and times.
+        The summary, as in summary.json: claims with verdicts, the answer, the setting, versions and times.
 
     Raises:
         ValueError: The study or a setting is wrong. Nothing has been written.
@@ -165,19 +165,22 @@ class Asked:
 
 def _answer(asked: Asked, kept: KeptRuns) -> dict[str, Any]:
     """Train the missing runs, write the report on all of them, and return the summary."""
-    folders, trained = _trained(asked, asked.study.runs(asked.settings), kept)
+    from dsgd.study.setting import setting_line
+
+    runs = asked.study.runs(asked.settings)
+    folders, trained = _trained(asked, runs, kept)
     if after := declared(StudyTraits, asked.study).runs_after:
         with _making(asked.study, "further runs"):
             further = after(asked.settings, _histories(folders))
             if same := further.keys() & folders.keys():
                 raise InputError(f"{min(map(str, same))} is the label of two runs; give each its own")
         more, trained_then = _trained(asked, further, kept)
-        folders, trained = folders | more, trained + trained_then
+        runs, folders, trained = {**runs, **further}, folders | more, trained + trained_then
     with _making(asked.study, "report"):
         histories = _histories(folders)
         report = asked.study.report(asked.settings, histories)
         report = replace(report, notes=[*report.notes, *pilot_notes(asked.study, _command(asked))])
-        summary = _summary(asked, report, set(folders.values()), asked.trained + trained)
+        summary = _summary(asked, report, setting_line(runs.values()), set(folders.values()), asked.trained + trained)
         _write(kept.folder, summary, report)
     return summary
 
@@ -197,7 +200,7 @@ def _histories(folders: Mapping[Any, Path]) -> Any:
     return Results(keyed) if len(keyed) == len(found) else found
 
 
-def _summary(asked: Asked, report: Report, folders: set[Path], trained: int) -> dict[str, Any]:
+def _summary(asked: Asked, report: Report, setting: str, folders: set[Path], trained: int) -> dict[str, Any]:
     summary: dict[str, Any] = run_folder.jsonable(
         {
             "study": study_name(asked.study),
@@ -209,6 +212,7 @@ def _summary(asked: Asked, report: Report, folders: set[Path], trained: int) -> 
             "git": run_folder.git_commit(),
             "question": asked.study.question,
             "answer": report.answer,
+            "setting": setting,
             "seeds": asked.settings.seeds,
             "looks": asked.look,
             **_cost(folders),

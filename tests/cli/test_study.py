@@ -51,13 +51,13 @@ def test_a_study_exits_0_whatever_its_verdicts(dsgd_command, monkeypatch):
     assert err.splitlines() == ["run 0/1  first", "run 1/1  0 s left"]
     status, out, _ = dsgd_command("study", "equivalence")
     assert out.splitlines() == [
-        "refuted  claim  it adds  2.00  [1.50, 2.50]",
+        "It adds.",
         "",
         "0 of 1 claim supported (1 refuted).",
         "",
-        "It adds.",
-        "",
         "Twice.",
+        "",
+        "refuted  claim  it adds  2.00  [1.50, 2.50]",
         "",
         "report: runs/study-equivalence-standard/report.html",
     ]

@@ -5,9 +5,11 @@ import hashlib
 import html
 import html.parser
 import re
+from pathlib import Path
 
 import pytest
 
+from dsgd.cli.output import of_study
 from dsgd.reports import pages
 from dsgd.reports.figures import Figure
 from dsgd.study import report
@@ -73,7 +75,7 @@ class Reader(html.parser.HTMLParser):
 def hostile_page():
     claim = a_claim(name=HOSTILE, criterion=HOSTILE)
     table = Table(HOSTILE, (HOSTILE, "b"), [(HOSTILE, 1.0)], HOSTILE)
-    summary = a_summary(claim, question=HOSTILE, study=HOSTILE, preset=HOSTILE, command=HOSTILE, git=HOSTILE)
+    summary = a_summary(claim, **dict.fromkeys(("question", "study", "preset", "command", "git", "setting"), HOSTILE))
     return render_html(summary, [table], [Figure(HOSTILE, SVG, HOSTILE)], [HOSTILE])
 
 
@@ -150,13 +152,25 @@ def test_the_page_shows_claims_tables_figures_notes_and_how_it_was_run():
 def test_markdown_shows_figures_by_their_files():
     figures = [Figure("|G_A - g| and s^2", SVG, "A [caption]."), Figure("Bare", SVG), Figure(HOSTILE, SVG)]
     text = render_markdown(a_summary(), figures=figures)
-    shown = (
-        "### \\|G_A − g\\| and s²\n\n![\\|G_A − g\\| and s²](figures/g-a-g-and-s-2.svg)\n\nA \\[caption\\].\n\n### Bare"
-    )
-    assert f"## Figures\n\n{shown}\n\n![Bare](figures/bare.svg)\n\n### " in text
+    shown = "### \\|G_A − g\\| and s²\n\n![\\|G_A − g\\| and s²](figures/g-a-g-and-s-2.svg)\n\nA \\[caption\\]."
+    assert f"{shown}\n\n## Verdicts" in text
+    assert "## More figures\n\n### Bare\n\n![Bare](figures/bare.svg)\n\n### " in text
     assert re.findall(r"\]\(figures/([^)]*)\)", text)[2] == "script-alert-x-script-img-src-x-onerror-alert-1-7-7.svg"
     assert "<" not in text.replace("\\<", "")
-    assert "## Figures" not in render_markdown(a_summary())
+    assert "## More figures" not in render_markdown(a_summary(), figures=figures[:1])
+
+
+@pytest.mark.parametrize("form", ["html", "markdown", "terminal"])
+def test_a_report_begins_with_its_answer_a_figure_and_its_setting(form):
+    summary = a_summary(preset="smoke", answer="Yes. It is.\n\nDetails.", setting="Data: eta x-1.")
+    shown = (summary, [Table("Rows", "a", [(1,)])], [Figure("First", SVG), Figure("Second", SVG)])
+    order = [report.SMOKE, summary["question"], "Yes. It is.", "First", "Data: eta x-1.", "1 of 1 claim", "Details."]
+    order += ["residual slope", "Second"]
+    if form == "terminal":
+        text, order = of_study(summary, Path()), [part for part in order if part not in ("First", "Second")]
+    else:
+        text = Reader(render_html(*shown)).text if form == "html" else render_markdown(*shown)
+    assert sorted(order, key=text.index) == order
 
 
 @pytest.mark.parametrize("render", [render_html, render_markdown])

@@ -14,7 +14,7 @@ import torch
 from dsgd.models import Mlp
 from dsgd.reports.figures import standalone
 from dsgd.study.runner import Claim, Figure, Report, StudyError, conduct
-from dsgd.training import Task
+from dsgd.training import Run, Task
 from tests.helpers.waiting import DEADLINE, Clock, alive, until
 
 
@@ -30,7 +30,7 @@ class FakeRun:
     seed: int
     steps: int = 10
 
-    task, model = Task(), Mlp()
+    task, model, schedule, n = Task(), Mlp(), Run(n=4).schedule, 4
 
     def describe(self):
         return {"graph": self.graph, "seed": self.seed}
@@ -86,6 +86,7 @@ def test_the_summary_is_the_contract_and_lies_in_the_folder(run_study, tmp_path)
     assert promised <= summary.keys()
     assert (summary["study"], summary["preset"], summary["seed"]) == ("fake", "standard", 7)
     assert summary["command"] == "dsgd study fake --preset standard --seed 7"
+    assert summary["setting"] == "Data: digits, shared by all replicas. Model: mlp. Graph: ring. n: 4. Steps: 10."
     (claim,) = summary["claims"]
     assert {"name", "kind", "estimate", "ci", "criterion", "verdict"} <= claim.keys()
     assert claim["verdict"] == "supported"

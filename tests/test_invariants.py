@@ -247,8 +247,6 @@ def test_divergence_is_named_though_nothing_is_measured(small):
         ({"gradient_noise": -1}, "gradient_noise: "),
         ({"algorithm": "centralized", "local_steps": 2}, "local_steps: "),
         ({"algorithm": "centralized", "gossip": Repeated(2)}, "gossip: "),
-        ({"twins": (Plain(), Plain())}, "twins: "),
-        ({"twins": (AverageDirection(),)}, "twins: "),
         ({"optimizer": Sgd}, "optimizer: "),
         ({"loss": 0}, "loss: "),
         ({"gossip": None}, "gossip: "),

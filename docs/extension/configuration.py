@@ -28,7 +28,7 @@ def keys() -> str:
     special = {
         "task": Knob("task", "a [task](#task), with its `partition`", "required", "see `dsgd list tasks`"),
         "topology": Knob("topology", "a graph, or a [mapping](#topology)", "`ring`", "see below"),
-        "twins": Knob("twins", f"list of {names(TWINS)}", "`[]`", "each once"),
+        "twins": Knob("twins", f"list of {names(TWINS)}, or of gradient methods", "`[]`", "any number"),
         "batch_size": Knob("batch_size", "integer or `full`", "`32`", "at least 1, or full"),
     }
     of_run = [special.get(knob.name, knob) for knob in knobs(Run)]

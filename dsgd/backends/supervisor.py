@@ -11,16 +11,14 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from operator import itemgetter
 from typing import Any, Protocol
 
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
 from dsgd.declarations import declared
-from dsgd.ensemble.state import mapped
 from dsgd.errors import Diverged, UserError
 from dsgd.models.model import ModelTraits
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped, complete
-from dsgd.training.engine.simulation import World
+from dsgd.training.engine.simulation import World, share_of
 from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run
@@ -211,7 +209,7 @@ class Attempt:
         )
         world, answers = self.audience.world, []
         for k, (place, block) in enumerate(zip(self.places, job.blocks, strict=True)):
-            own = world and replace(world, ensemble=mapped(world.ensemble, itemgetter(list(block))))
+            own = world and share_of(self.run, world, block)
             answers.append(place.ask("begin", job, k, place.host, (host, port), own))
         for answer in answers:
             answer(terms.start_timeout)

@@ -215,7 +215,9 @@ def _refuse_misfits(path: Path, state: Mapping[str, Any], tensors: Mapping[Place
     if missing := params - tensors.keys():
         raise Refused(f"{path} lacks {', '.join(map(_name, missing))}")
     for place, tensor in tensors.items():
-        rows = state["n"] if place[0] == "ensemble" else 1
+        # A fair twin has a row for each replica, any other a single one.
+        single = place[0] == "twins" and "twin" not in state["twins"].get(place[1], ())
+        rows = 1 if single else state["n"]
         given = str(tensor.dtype), tuple(tensor.shape)
         expected = (state["dtype"], (rows, layout.d)) if place in params else (given[0], (rows, *given[1][1:]))
         if given != expected:

@@ -63,8 +63,7 @@ class Comparison:
     @cached_property
     def columns(self) -> list[measurements.Column]:
         """Return the columns with a curve, as often as runs have them."""
-        twins = [str(t.get("name")) for r in self.records for t in r.config.get("twins") or [] if isinstance(t, dict)]
-        return [column for record in self.records for column in measurements.columns(record.rows, twins)]
+        return [column for record in self.records for column in measurements.columns(record.rows, record.twins)]
 
     @cached_property
     def groups(self) -> dict[str, list[measurements.Column]]:

@@ -77,7 +77,7 @@ def columns(rows: Iterable[Mapping[str, Any]], twins: Sequence[str] = ()) -> lis
 
 
 def _column(name: str, drawn: set[str], twins: Sequence[str]) -> Column:
-    for twin in twins:
+    for twin in sorted(twins, key=len, reverse=True):  # sam_2_distance also begins as a column of sam does
         if name.startswith(f"{twin}_"):
             quantity = name.removeprefix(f"{twin}_")
             return Column(name, OF_TWINS.get(quantity, quantity), twin.replace("_", " "), *_bounds(name, drawn))

@@ -14,7 +14,7 @@ from dsgd.storage.run_folder import Row, check_format, read_environment, read_ev
 from dsgd.storage.safe_yaml import read_file
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
 
 CONFIG = "config.yaml"
@@ -27,6 +27,7 @@ LATER_SETTINGS: dict[str, Any] = {
     "compile": False,
     "all_reduce": False,
     "plain": False,
+    "fair_twins": False,
 }
 BESIDE_METRICS = ("step", "diverged")
 
@@ -56,6 +57,11 @@ class Record:
     @property
     def name(self) -> str:
         return self.path.resolve().name
+
+    @property
+    def twins(self) -> tuple[str, ...]:
+        """Return the names with which the columns of the run's twins begin."""
+        return numbered(str(twin.get("name")) for twin in self.config.get("twins") or [] if isinstance(twin, dict))
 
     @property
     def status(self) -> str:
@@ -155,3 +161,12 @@ def _by_name(parts: Any) -> dict[str, Any]:
         return {}
     named = {str(part["name"]): part for part in parts}
     return named if len(named) == len(parts) else {}
+
+
+def numbered(names: Iterable[str]) -> tuple[str, ...]:
+    """Return the names in order, each once: the second NAME is NAME_2, the third NAME_3."""
+    found: list[str] = []
+    for name in names:
+        choices = [name, *(f"{name}_{k}" for k in range(2, len(found) + 2))]
+        found.append(next(choice for choice in choices if choice not in found))
+    return tuple(found)

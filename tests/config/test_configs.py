@@ -160,7 +160,6 @@ gradient.source.run         gradient={name: weight_diversity, source: replay}
 batch_size                  batch_size=all
 batch_size                  batch_size=2000
 batch_size                  batch_size=100 | task.partition=shards
-batch_size                  batch_size=full | task.partition=dirichlet | twins=[centralized]
 task.partition.alpha        task.partition={name: dirichlet, alpha: 0.001}
 algorithm                   algorithm=consnsus
 gossip                      gossip=twice

@@ -225,7 +225,6 @@ class Forgetful(optim.SGD):
         ({"learning_rate": STEPPED}, "lr: "),
         ({"learning_rate": lr_scheduler.ReduceLROnPlateau, "lr": 0.1}, "learning_rate: "),
         ({"learning_rate": TorchScheduler(0.1, "OneCycleLR", {"max_lr": 1, "total_steps": 20})}, "cycle_momentum"),
-        ({"task": UNEVEN, "batch_size": 16, "twins": "centralized"}, "batch_size: "),
     ],
 )
 def test_what_would_train_otherwise_than_it_says_is_refused(settings, message, small):

@@ -125,14 +125,12 @@ def test_recalibrated_the_mean_model_has_the_statistics_of_the_train_split(small
     assert others[0] != others[1]
 
 
-def test_twins_have_statistics_of_the_joint_mini_batch(small):
+def test_twins_have_the_mean_of_the_statistics_of_the_replicas_mini_batches(small):
     simulation, world = advanced(small(model=NORMALISED, batch_size=8, twins=(Plain(),)), 1)
     (twin,) = world.twins.values()
     start = simulation.start().ensemble
-    joint = simulation.objective(0).joint()
-    expected = start.buffers[STATISTICS][:1].lerp(
-        joint.network.statistics(start.params.row(0), joint.x, joint.shared), 0.1
-    )
+    each = simulation.objective(0).statistics(start.params)
+    expected = start.buffers[STATISTICS][:1].lerp(each.mean(dim=0, keepdim=True), 0.1)
     torch.testing.assert_close(twin.buffers[STATISTICS], expected)
     values = Accuracy()(simulation.snapshot(world))  # type: ignore[arg-type]
     assert 0 <= float(values["centralized_test_accuracy"]) <= 1  # type: ignore[arg-type]

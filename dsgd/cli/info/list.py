@@ -13,7 +13,8 @@ from dsgd.backends import BACKENDS
 from dsgd.declarations import declared
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics.landscape import KINDS as PLANES
-from dsgd.training.settings.registry import KINDS, PARTS, TWINS
+from dsgd.training.settings.registry import KINDS, PARTS
+from dsgd.training.settings.twins import TWINS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -7,7 +7,7 @@ through the module, and restored afterwards.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dsgd.ensemble.process_state import PROCESS_STATE
-from dsgd.ensemble.rng import Key, Row, stream_key
+from dsgd.ensemble.rng import Row, stream_key
 
 if TYPE_CHECKING:
     import torch
@@ -46,16 +46,22 @@ class Pass:
     whole: bool = True
     part: int = 0
     moved: list[Tensor] = field(default_factory=list)
-    twin: tuple[Key, ...] = ()
+    twin: str = ""
     rewritten: Rewritten = field(default_factory=Rewritten)
 
     def moves(self, matrix: Tensor) -> bool:
         """True if the next pass at these parameters is the one whose changes to the module last."""
         return self.whole and not self.moved and matrix is self.start
 
-    def owner(self, row: int) -> Key:
-        """Return the number of a row's replica, or the name of the reference model."""
-        return self.twin[0] if self.twin else self.rows[row % len(self.rows)][1]
+    def owner(self, row: int) -> Hashable:
+        """Return the key of a row's Python state: its replica, or its twin with that replica.
+
+        A twin's state on the first replica's examples has the twin's name alone, since that one is evaluated.
+        """
+        replica = self.rows[row % len(self.rows)][1]
+        if not self.twin:
+            return replica
+        return (self.twin, replica) if replica else self.twin
 
     def seed(self, row: int) -> int:
         """Return the seed of a row. Rows beyond the replicas are samples around these, which share their numbers."""

@@ -5,7 +5,8 @@ While the messages are on their way, W is applied to the rows held here.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -125,6 +126,15 @@ class Distributed:
         carried = tensor.to(self.transport.device, copy=True)
         self.transport.total(carried)
         return carried.to(tensor.device)
+
+    @contextmanager
+    def aside(self) -> Iterator[None]:
+        """Let the block send what is no part of the replicas' gossip: no byte is counted, and no peer is skipped."""
+        before, self.patience = (self.bytes_crossed, self.patience), None
+        try:
+            yield
+        finally:
+            self.bytes_crossed, self.patience = before
 
     def await_all(self) -> None:
         """Wait for all workers without limit, if the transport can: their shares of a measurement may differ."""

@@ -57,13 +57,15 @@ class Simulated:
         return updated(self.replicas.run, self.at, state, grads)
 
 
-def estimated(method: Gradient, objective: Objective, noise: Noise, at: When, state: State) -> tuple[State, Estimate]:
+def estimated(
+    method: Gradient, objective: Objective, noise: Noise, at: When, state: State, twin: str = ""
+) -> tuple[State, Estimate]:
     """Estimate the gradient; return it with the state and its updated memories.
 
     The module's buffers, such as running statistics, and all else that its passes change, do so once a step: on the
-    mini-batch at the parameters, wherever the method evaluates gradients.
+    mini-batch at the parameters, wherever the method evaluates gradients. `twin` names the twin whose rows these are.
     """
-    during = Pass(noise.rows, at.step, state.params.matrix, state.buffers.get(STATISTICS), twin=noise.path)
+    during = Pass(noise.rows, at.step, state.params.matrix, state.buffers.get(STATISTICS), twin=twin)
     objective = objective.in_step(during)
     found = method.estimate(objective, state.params, noise, state.memory["gradient"], at)
     if state.buffers or during.rewritten.possible:
@@ -81,11 +83,16 @@ def _after_pass(objective: Objective, during: Pass, state: State) -> State:
 
 
 def estimated_by_size(
-    method: Gradient, objectives: Sequence[tuple[list[int], Objective]], noise: Noise, at: When, state: State
+    method: Gradient,
+    objectives: Sequence[tuple[list[int], Objective]],
+    noise: Noise,
+    at: When,
+    state: State,
+    twin: str = "",
 ) -> tuple[State, Estimate]:
     """Estimate the gradients of the rows with each size of mini-batches, one size after another."""
     if len(objectives) == 1:
-        return estimated(method, objectives[0][1], noise, at, state)
+        return estimated(method, objectives[0][1], noise, at, state, twin)
     import torch
 
     states, estimates, device = [], [], state.params.matrix.device
@@ -93,7 +100,7 @@ def estimated_by_size(
     for places, objective in objectives:
         own = replace(noise, rows=tuple(noise.rows[place] for place in places))
         before = mapped(state, itemgetter(to_device(places, device)))
-        after, found = estimated(method, objective, own, at, before)
+        after, found = estimated(method, objective, own, at, before, twin)
         rewritten |= after.params is not before.params
         states.append(after)
         estimates.append(found)

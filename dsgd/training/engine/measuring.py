@@ -17,6 +17,7 @@ from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.peers import Peers
 from dsgd.training.engine.gathering import collected
 from dsgd.training.engine.linear_stability import step_rule
+from dsgd.training.engine.twins.together import Twins
 from dsgd.training.recipe.optimizers import OptimizerTraits
 from dsgd.training.run import PARTS
 
@@ -45,6 +46,8 @@ class Prepared(Protocol):
     def network(self) -> Network: ...
     @property
     def feed(self) -> Feed: ...
+    @property
+    def twins(self) -> Twins: ...
     @property
     def train(self) -> Split: ...
     @property
@@ -83,7 +86,9 @@ def whole_snapshot(simulation: Prepared, world: World) -> Snapshot | None:
     scales = {}
     scaled = world.step and any(metric.reads_scales for metric in metrics)
     if scaled and (scale := declared(OptimizerTraits, run.optimizer).divisor):
-        scales = {name: scale(twin.memory["optimizer"])[0] for name, twin in world.twins.items()}
+        scales = {name: scale(twin.memory["optimizer"]) for name, twin in world.twins.items()}
+        fair = run.twin_methods
+        scales = {name: (of_all(rows) if name in fair else rows).mean(dim=0) for name, rows in scales.items()}
         scales[""] = counted(scale(state.memory["optimizer"])).mean(dim=0)
     if not communicator.leads:
         return None
@@ -108,11 +113,11 @@ def snapshot_here(simulation: Prepared, world: World, replicas: Sequence[int]) -
         simulation.test,
         run.smooth,
         run.seed,
-        twins={name: twin.params for name, twin in world.twins.items()},
+        twins={name: twin.params.row(0) for name, twin in world.twins.items()},
         shards=on_device(simulation.feed.sampler.shards),
         gauges=state.memory.get("gauges", {}),
         statistics=state.buffers.get(STATISTICS),
-        twin_statistics={name: twin.buffers[STATISTICS] for name, twin in world.twins.items() if twin.buffers},
+        twin_statistics=simulation.twins.statistics(world.twins, simulation.train),
         recalibrate=run.running_statistics == "recalibrate",
         test_shards=on_device(simulation.test_shards),
         replicas=tuple(replicas),

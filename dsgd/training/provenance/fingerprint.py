@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.algorithms.outer_step import Slowmo
 from dsgd.algorithms.traits import is_built_in
+from dsgd.declarations import declared
 from dsgd.ensemble.kernels.criteria import IGNORED
 from dsgd.metrics.perplexity import Perplexity
-from dsgd.models.model import is_users
+from dsgd.models.model import ModelTraits, is_users
 from dsgd.models.object_contents import ADDRESS
+from dsgd.models.sim_bn import SimBn
 from dsgd.training.provenance.own_modules import modules_of
 from dsgd.training.provenance.own_parts import OURS, described, undescribed
 from dsgd.training.provenance.plugins import carried
@@ -57,6 +59,9 @@ def _corrections(run: Run) -> Iterator[str]:
         yield "bytes are those sent"
     if is_users(run.model):
         yield "modules are checked"
+    normalises = declared(ModelTraits, run.model).least_batch_size > 1 or isinstance(run.model, SimBn)
+    if run.twins and (run.clip_norm or normalises or is_users(run.model) or not is_built_in(type(run.loss))):
+        yield "twins take gradients by replica"
     if isinstance(run.scheme, Slowmo) and not isinstance(run.learning_rate, Constant):
         yield "a round has its mean rate"
     if any(isinstance(metric, Perplexity) for metric in run.metrics) and (run.task.data.load().test.y == IGNORED).any():

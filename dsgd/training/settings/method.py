@@ -51,11 +51,11 @@ class Trained(Settings, Protocol):
     def when(self, step: int) -> When: ...
 
 
-def method_of(run: Trained) -> Gradient:
-    """Return the gradient method that takes the run's steps. Raise ValueError if it does not fit the run."""
-    within = declared(GradientTraits, run.gradient).within
+def method_of(run: Trained, gradient: Gradient) -> Gradient:
+    """Return a gradient method, the run's or a twin's, as it takes the steps. Raise ValueError if it does not fit."""
+    within = declared(GradientTraits, gradient).within
     if within is None:
-        return run.gradient
+        return gradient
     train, sgd = run.task.data.load().train, run.optimizer if type(run.optimizer) is Sgd else None
     batch_size = None if isinstance(run.batch_size, str) or run.batch_size >= len(train) else run.batch_size
     own_data = train.owners is not None or not isinstance(run.task.partition, Iid)

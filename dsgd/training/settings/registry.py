@@ -12,8 +12,6 @@ from dsgd.data import AUGMENTATIONS, PARTITIONS, Augmentation, DataSource, Parti
 from dsgd.errors import InputError
 from dsgd.gossip.strategies import GOSSIPS, Gossip
 from dsgd.gradients import GRADIENTS, SOURCES, Gradient, Source
-from dsgd.gradients.plain import Plain
-from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import METRICS, Metric
 from dsgd.models import MODELS, Model
 from dsgd.training.recipe.learning_rates import LEARNING_RATES, LearningRate
@@ -67,7 +65,6 @@ PARTS: dict[type, str] = {
 }
 
 
-TWINS: dict[str, type[Gradient]] = {"average_direction_sam": WeightDiversity, "centralized": Plain}
 TABLES: dict[Any, dict[str, Any]] = {kind.hint: kind.table for kind in KINDS.values() if kind.hint is not None}
 
 

@@ -22,8 +22,9 @@ from dsgd.training.recipe.torch_scheduler import OwnScheduler
 from dsgd.training.settings.named_topology import read_topology
 from dsgd.training.settings.parts import PLAIN, Read, built, has_defaults, named, part, part_list, plain, reader
 from dsgd.training.settings.problems import choice, collected
-from dsgd.training.settings.registry import KINDS, PARTS, TWINS
+from dsgd.training.settings.registry import KINDS, PARTS
 from dsgd.training.settings.rules import CHOICES
+from dsgd.training.settings.twins import ALL_TWINS
 from dsgd.training.task import TASKS, Task
 from topologies import Explicit, Static, Topology
 
@@ -55,7 +56,7 @@ def read_algorithm(given: Any, path: str = "algorithm") -> Any:
 READERS: dict[str, Read] = {  # of fields that are not a part alone
     "task": read_task,
     "topology": read_topology,
-    "twins": partial(part_list, TWINS),
+    "twins": partial(part_list, ALL_TWINS),
     "algorithm": read_algorithm,
     "dtype": partial(choice, CHOICES["dtype"]),
     "batch_size": partial(plain, int | Literal["full"]),

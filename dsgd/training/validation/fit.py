@@ -24,6 +24,7 @@ from dsgd.training.recipe.losses import check_loss
 from dsgd.training.recipe.pretraining import PretrainingTraits
 from dsgd.training.run import FULL, PARTS, Run, twin_name
 from dsgd.training.settings.traits import NameTraits
+from dsgd.training.settings.twins import is_fair
 from dsgd.training.task import module_for
 from dsgd.training.validation.module_check import real_module
 from topologies.arguments import about
@@ -46,7 +47,7 @@ def check(run: Run) -> tuple[DataSet, Sampler]:
     check_mixing(run)
     with about("task"):
         data = run.task.data.load()
-    model, gradient = declared(ModelTraits, run.model), declared(GradientTraits, run.gradient)
+    model = declared(ModelTraits, run.model)
     if (model.criterion == "output") != (data.criterion == "output"):
         raise bad_value(
             "model",
@@ -58,18 +59,9 @@ def check(run: Run) -> tuple[DataSet, Sampler]:
     if data.tokens and not model.reads_tokens:
         name = _name(run.model)
         raise bad_value("model", name, "gpt, neural_lm or transformer: it would take tokens for numbers")
-    if gradient.classifies and (data.criterion == "output" or data.outputs != data.classes):
-        raise bad_value(
-            "gradient",
-            _name(run.gradient),
-            f"a method for data without classes: task {_name(run.task.data)} has no labels with an output for each "
-            "class",
-        )
-    if gradient.classifies and (data.targets != "classes" or _softens(run)):
-        labels = "blended by an augmentation" if _softens(run) else data.targets
-        raise bad_value(
-            "gradient", _name(run.gradient), f"another: it needs a class an example, and labels are {labels}"
-        )
+    _check_classes(run, data, "gradient", run.gradient)
+    for k, twin in enumerate(run.twins):
+        _check_classes(run, data, f"twins[{k}]", twin)
     for k, augmentation in enumerate(run.augment):
         if fits := declared(AugmentationTraits, augmentation).check:
             with about(f"augment[{k}]"):
@@ -79,8 +71,20 @@ def check(run: Run) -> tuple[DataSet, Sampler]:
             fits(data)
     found = sampler_of(run, data)
     _check_batches(run, found)
-    _ = run.method  # a method that depends on the training refuses or warns here, once
+    _ = run.method, run.twin_methods  # those that depend on the training refuse or warn here, once
     return data, found
+
+
+def _check_classes(run: Run, data: DataSet, key: str, method: object) -> None:
+    """Raise KnobError for a gradient method that needs classes which the data do not have."""
+    if not declared(GradientTraits, method).classifies:
+        return
+    if data.criterion == "output" or data.outputs != data.classes:
+        lack = f"task {_name(run.task.data)} has no labels with an output for each class"
+        raise bad_value(key, _name(method), f"a method for data without classes: {lack}")
+    if data.targets != "classes" or _softens(run):
+        labels = "blended by an augmentation" if _softens(run) else data.targets
+        raise bad_value(key, _name(method), f"another: it needs a class an example, and labels are {labels}")
 
 
 def check_mixing(run: Run) -> None:
@@ -103,21 +107,23 @@ def _softens(run: Run) -> bool:
 
 
 def _check_batches(run: Run, batches: Sampler) -> None:
-    """Raise KnobError if a replica's mini-batch is too small, or the joint one of the reference models."""
+    """Raise KnobError if a replica's mini-batch is too small for the gradient method, the model or a twin."""
     shared = batches.shards is None and batches.batch_size == batches.examples  # one stream for all replicas
-    joint = batches.batch_size * (1 if shared else run.n)
-    needs = [("the gradient method or the model", run.least_batch_size, batches.batch_size)]
+    needs = [("the gradient method or the model", run.least_batch_size)]
     for twin in run.twins:
-        needs.append((f"the twin {twin_name(twin)}", declared(GradientTraits, twin).least_batch_size, joint))
-    for who, least, there in needs:
-        if there < least:
+        traits, who = declared(GradientTraits, twin), f"the twin {twin_name(twin)}"
+        # Any other twin than a fair one estimates its spread from the examples of all replicas.
+        if is_fair(twin, run.fair_twins) or shared or run.n == 1:
+            needs.append((who, traits.least_batch_size))
+        least = declared(ModelTraits, run.model).least_batch_size
+        if traits.smallest_part and traits.smallest_part(batches.batch_size) < least:
+            raise bad_value("batch_size", run.batch_size, f"one that {who} splits into parts of {least} or more")
+    for who, least in needs:
+        if batches.batch_size < least:
             raise bad_value("batch_size", run.batch_size, f"{least} examples or more, which {who} needs")
-    if batches.smallest < run.least_batch_size:
-        wanted = f"{run.least_batch_size} or more, which the gradient method or the model needs"
-        raise KnobError("task.partition", f"got a replica with {batches.smallest} example; expected {wanted}")
-    if run.twins and batches.smallest < batches.batch_size:
-        wanted = f"at most {batches.smallest}, the smallest shard: twins need mini-batches of one size"
-        raise bad_value("batch_size", run.batch_size, wanted)
+        if batches.smallest < least:
+            wanted = f"{least} or more, which {who} needs"
+            raise KnobError("task.partition", f"got a replica with {batches.smallest} example; expected {wanted}")
 
 
 def rehearse(run: Run) -> None:

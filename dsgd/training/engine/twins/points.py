@@ -1,0 +1,103 @@
+"""The points around a twin at which it takes gradients, so that it follows average-direction SAM.
+
+Zhu et al. 2023, arXiv 2306.02913, theorem 1: the mean model of D-SGD follows E grad L(w + e), where e has the mean 0
+and the covariance Xi of the replicas.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from dsgd.ensemble.objective import Objective
+from dsgd.ensemble.params import Params, finite
+from dsgd.ensemble.perturbations import Cloud, Noise
+from dsgd.ensemble.rng import Key, normal
+from dsgd.ensemble.state import Memory, When
+from dsgd.ensemble.transfers import to_device
+from dsgd.gossip import Communicator
+from dsgd.gradients import Estimate, Gradient, Plain, WeightDiversity
+from dsgd.gradients.gradient import expected
+from dsgd.gradients.weight_diversity import cubature_offsets
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+Offsets = tuple[int, Iterable["Tensor"]]  # their number, and each as (rows, d) or (1, d)
+
+
+def rotation_of_replicas(n: int, seed: int, *path: Key) -> Tensor:
+    """Return a keyed orthogonal matrix Q (n, n) in float64, uniform among those with Q 1 = 1.
+
+    Deviations delta (n, d) and Q delta then have the same mean and the same covariance.
+    """
+    import torch
+
+    block = torch.eye(n, dtype=torch.float64)
+    if n == 1:
+        return block
+    q, r = torch.linalg.qr(normal((n - 1, n - 1), seed, *path))
+    block[1:, 1:] = q * r.diagonal().sign()
+    # The reflection along v swaps the first axis, which the block leaves alone, with the direction of 1.
+    v = block[0] - 1 / math.sqrt(n)
+    v /= v.norm()
+    block -= 2 * torch.outer(v, v @ block)
+    return block - 2 * torch.outer(block @ v, v)
+
+
+def rotated_deviations(communicator: Communicator, replicas: Params, seed: int, *path: Key) -> Params:
+    """Return this worker's rows of Q delta. delta are the deviations of all `replicas` from their mean."""
+    everyone, n = communicator.gather(replicas), communicator.n
+    rows = everyone.matrix
+    q = rotation_of_replicas(n, seed, *path)[list(communicator.rows)].to(rows)
+    if not (sound := finite(everyone)).all():  # n points get the covariance of the replicas outside quarantine
+        rows = rows[sound]
+        q = q[:, sound] * math.sqrt(n / max(1, len(rows)))
+    return replicas.like(q @ (rows - rows.mean(dim=0, keepdim=True)))
+
+
+def gaussian_offsets(twin: WeightDiversity, objective: Objective, p: Params, noise: Noise, at: When) -> Offsets:
+    """Return the offsets from p at which `twin` would take gradients; none while it has no spread."""
+    gaussian = twin.source.gaussian(objective, p, noise, at)
+    if gaussian is None:
+        return 0, ()
+    if not twin.samples and isinstance(gaussian, Cloud):
+        offsets = list(cubature_offsets(gaussian))
+        return len(offsets), offsets
+
+    def pairs() -> Iterator[Tensor]:
+        for k in range(twin.samples):
+            z = to_device(noise.coefficients(gaussian.size, "diversity", k), p.matrix.device, p.matrix.dtype)
+            offset = gaussian.offsets(z)
+            yield offset
+            yield -offset
+
+    return 2 * twin.samples, pairs()
+
+
+@dataclass(frozen=True)
+class Around:
+    """A gradient method: the mean of another `method`'s gradients at `offsets` from the parameters."""
+
+    method: Gradient
+    offsets: Callable[[Objective, Params, Noise], Offsets]
+
+    def init(self, p: Params) -> Memory:
+        return self.method.init(p)
+
+    def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
+        count, offsets = self.offsets(objective, p, noise)
+        if not count:
+            return self.method.estimate(objective, p, noise, memory, at)
+        points = (p.like(p.matrix + offset) for offset in offsets)
+        if type(self.method) is Plain:
+            return Estimate(*expected(objective, p, points, 1 / count), memory)
+        each = (self.method.estimate(objective, point, noise, memory, at) for point in points)
+        first = next(each)
+        loss, grads = first.loss, first.grads
+        for found in each:
+            loss, grads = loss + found.loss, grads + found.grads
+        # Memories such as masks and counters have no mean, so the method goes on from its first point.
+        return Estimate(loss / count, grads * (1 / count), first.memory)

@@ -15,43 +15,41 @@ Controls   adapt_then_combine on the complete graph is C-SGD: it has no Ξ. Unde
            on B Tr Ξ must not fall in mode A.
 Expect     Mode A refutes "does not fall"; modes B and C support it. In mode C Tr Ξ goes as B to the 0.7, less than
            the 1 of linear theory at a given noise, for the gradients' variance falls as training gets further.
+Limits     Mode A holds below the edge of stability, where noise feeds Ξ. All runs take plain SGD; for a run of your
+           own, with any optimizer, use `dsgd equivalence --batches`.
 Takes      smoke 4 seconds; standard 3 minutes on 2 cores; long (Fashion-MNIST) half an hour; paper is for a GPU.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist
+from dsgd.errors import bad_value
 from dsgd.gradients import Plain, WeightDiversity
 from dsgd.metrics import Accuracy, Consensus, Curvature, Equivalence, GradientNoise
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import log_log
-from dsgd.statistics import Kind, shown
+from dsgd.reports.estimates import estimates
+from dsgd.statistics import Judged, Kind, shown
 from dsgd.study import Claim, Figure, Key, Report, Results, Table, histories
 from dsgd.study.claims import at_most, between
 from dsgd.study.histories import History, Sample, seeds_of
 from dsgd.training import Constant, Run, Task
-from topologies import Static, Topology, stationary_consensus
-from topologies.spectral import Order
+from topologies import GRAPHS, Static, Topology, stationary_consensus
+from topologies.spectral import Order, spectrum
 
 question = "Does D-SGD's sharpness regularisation shrink as the total batch grows?"
 
-METHODS: dict[str, tuple[str, Order]] = {
-    "ring": ("ring", "consensus"),
-    "grid": ("grid", "consensus"),
-    "exponential": ("exponential", "consensus"),
-    "ring, ATC": ("ring", "adapt_then_combine"),
-    "exponential, ATC": ("exponential", "adapt_then_combine"),
-    "complete, ATC": ("complete", "adapt_then_combine"),
-}
+METHODS = ("ring", "grid", "exponential", "ring, ATC", "exponential, ATC", "complete, ATC")
 FIRST, CONTROL, NOISY = "ring", "complete, ATC", "ring, constant noise"  # the last is the first under such noise
 MODES = {
     "A": "lr fixed, local batch B grows",
     "B": "local batch fixed, n grows",
     "C": "local batch B grows, lr in proportion",
 }
+GROWTH = {"A": "larger mini-batches at a fixed rate", "B": "more replicas", "C": "larger mini-batches at a scaled rate"}
 XI, REGULARISER, SHARP, FLAT = "trace_xi", "half_trace_h_xi", "lambda_max", "hessian_trace"
 NOISE_REGULARISER, SPREAD_PER_NOISE = "noise_regulariser", "spread_per_noise"
 QUANTITIES = {
@@ -101,14 +99,15 @@ class Settings:
     """What a preset fixes: `locals` are the local batches of modes A and C, `sizes` the n of mode B.
 
     `n`, `local` and `lr` are what a mode holds fixed; in mode C the learning rate is lr at the batch `local`. `noise`
-    is the control's, additive, of a variance well above that of the smallest mini-batch's gradient.
+    is the control's, additive, of a variance well above that of the smallest mini-batch's gradient. A method is the
+    name of a graph, with ", ATC" after it for the order adapt_then_combine.
     """
 
     seeds: int = 10
     seed: int = 900
     data: DataSource = field(default_factory=Digits)
     model: Model = field(default_factory=lambda: Mlp((32,), "tanh"))
-    methods: tuple[str, ...] = tuple(METHODS)
+    methods: tuple[str, ...] = METHODS
     locals: tuple[int, ...] = (4, 8, 16, 32)
     sizes: tuple[int, ...] = (4, 8, 16, 32)
     n: int = 8
@@ -119,11 +118,32 @@ class Settings:
     examples: int = 512
     departures: tuple[str, ...] = ()
 
+    def __post_init__(self) -> None:
+        for method in self.methods:
+            if (graph := _graph_and_order(method)[0]) not in GRAPHS:
+                raise bad_value("methods", method, f"a graph, or one with ', ATC' after it: {', '.join(GRAPHS)}")
+            for n in (self.n, *self.sizes):
+                Topology(graph, n).graph_object()  # refuses an n that the graph cannot have
+        if not {FIRST, CONTROL} <= {*self.methods}:
+            raise bad_value(
+                "methods", list(self.methods), f"also {FIRST!r} and {CONTROL!r}, which the claims are about"
+            )
+        for name, values in (("locals", self.locals), ("sizes", self.sizes)):
+            if len(set(values)) < 2:
+                raise bad_value(name, list(values), "at least two different values, for a power")
+        if self.local not in self.locals and self.n not in self.sizes:
+            raise bad_value("local", self.local, "one of locals, or else n one of sizes: that run has the loss gap")
+
     def shapes(self, mode: str) -> list[tuple[int, int, float]]:
         """Replicas, local batch and learning rate at each size in a mode."""
         if mode == "B":
             return [(n, self.local, self.lr) for n in self.sizes]
         return [(self.n, size, self.lr * (size / self.local if mode == "C" else 1)) for size in self.locals]
+
+
+def _graph_and_order(method: str) -> tuple[str, Order]:
+    graph = FIRST if method == NOISY else method.removesuffix(", ATC")
+    return graph, "adapt_then_combine" if method.endswith(", ATC") else "consensus"
 
 
 FEW = ("ring", "grid", "exponential", CONTROL)
@@ -166,7 +186,7 @@ def _places(settings: Settings) -> dict[Key, Key]:
 
 def _run(settings: Settings, method: str, n: int, batch: int, lr: float, seed: int) -> Run:
     """Twins advance beside the first method; where the modes meet the order of the loss gap is measured."""
-    graph, order = METHODS.get(method, METHODS[FIRST])
+    graph, order = _graph_and_order(method)
     half, consensus = settings.steps // 2, Consensus(settings.steps // 20)
     curvature, noise = Curvature(settings.examples, probes=16, every=half), GradientNoise(settings.examples, every=half)
     measures_gap = method == FIRST and (n, batch, lr) == (settings.n, settings.local, settings.lr)
@@ -190,8 +210,10 @@ def report(settings: Settings, found: Results) -> Report:
     """The claims, and the tables and figures behind them."""
     examples = len(settings.data.load().train)
     late = Results({place: [_late(settings, examples, run, found[run])] for place, run in _places(settings).items()})
-    claims, figures = [*_claims(settings, found, late)], [_figure(late, mode) for mode in MODES]
-    return Report(claims, [*_tables(late)], figures, settings.departures, _answer(claims), DEFINITIONS)
+    claims = [*_claims(settings, found, late)]
+    judged = histories.judged(claims)
+    figures = [_first_figure(judged), *(_figure(late, mode) for mode in MODES)]
+    return Report(claims, [*_tables(late)], figures, settings.departures, _answer(settings, judged), DEFINITIONS)
 
 
 def _late(settings: Settings, examples: int, key: Key, history: History) -> dict[str, float | None]:
@@ -226,7 +248,7 @@ def _claims(settings: Settings, found: Results, late: Results) -> Iterator[Claim
     slopes = found.select(method=FIRST, n=settings.n, batch=settings.local, lr=settings.lr)
     criterion = "|mean L(w_j) − L(w) − s² tr(HΞ)/2| goes as s to the power 3 ± 0.2, s a scale on the deviations"
     yield between("loss gap", slopes.final("equivalence_slope_loss_gap"), 2.8, 3.2, criterion, "instrument")
-    graph, order = METHODS[FIRST]
+    graph, order = _graph_and_order(FIRST)
     theory = stationary_consensus(Topology(graph, settings.n).matrix(), order)
     spreads, noise = (late.final(name, mode="A", method=FIRST) for name in (XI, STEP_NOISE))
     shares = spreads.over(noise).over(theory).by_seed(max)
@@ -267,18 +289,37 @@ def _figure(late: Results, mode: str) -> Figure:
     return log_log(f"Mode {mode}: {MODES[mode]}", series, "total batch |B|", "squared distance, or loss", caption)
 
 
-def _answer(claims: Sequence[Claim]) -> str:
-    """What was found, in words and measured numbers."""
-    found = histories.judged(claims)
-    words = {"supported": "does not fall", "refuted": "falls", "inconclusive": "may fall or not"}
-    regularisers = [(mode, found[f"mode {mode}: regulariser does not fall"]) for mode in MODES]
-    said = [
-        f"{words[one.verdict]} in mode {mode} ({MODES[mode]}), as |B| to the {shown(one.interval)}"
-        for mode, one in regularisers
-    ]
-    c_sgd, ad_sam = (shown(found[f"mode C: {name}"].interval) for name in ("flatter than C-SGD", "as flat as AD-SAM"))
+def _regularisers(judged: Mapping[str, Judged]) -> dict[str, Judged]:
+    return {mode: judged[f"mode {mode}: regulariser does not fall"] for mode in MODES}
+
+
+def _first_figure(judged: Mapping[str, Judged]) -> Figure:
+    rows = {f"{mode}: {GROWTH[mode]}": one.interval for mode, one in _regularisers(judged).items()}
+    caption = "On the ring. Below 0 it shrinks, at −1 as C-SGD's does at a fixed rate. Means with 95 % intervals."
+    return estimates("How the regulariser goes with the total batch", rows, "power of |B| in tr(HΞ)/2", caption)
+
+
+def _answer(settings: Settings, judged: Mapping[str, Judged]) -> str:
+    """The answer by the verdicts on the three modes; then their powers, and the condition of mode A."""
+    found = _regularisers(judged)
+    words = {"refuted": "shrinks", "supported": "does not shrink", "inconclusive": "may or may not shrink"}
+    ways = {word: [GROWTH[mode] for mode in MODES if found[mode].verdict == verdict] for verdict, word in words.items()}
+    said = [f"{word} with {' or with '.join(modes)}" for word, modes in ways.items() if modes]
+    if any(one.verdict == "refuted" for one in judged.values() if one.claim.kind != "claim"):
+        lead = "Undecided, for a control or a check failed"
+    elif ways["shrinks"] and ways["does not shrink"]:
+        lead = "That depends on how the batch grows"
+    else:
+        lead = "Undecided" if ways["may or may not shrink"] else "Yes" if ways["shrinks"] else "No"
+    powers = "; ".join(f"{shown(one.interval)} in mode {mode} ({MODES[mode]})" for mode, one in found.items())
+    c_sgd, ad_sam = (shown(judged[f"mode C: {name}"].interval) for name in ("flatter than C-SGD", "as flat as AD-SAM"))
+    edge = (1 + spectrum(Topology(FIRST, settings.n).matrix()).real.min()) / settings.lr
     return (
-        f"Whether D-SGD's regulariser tr(HΞ)/2 shrinks depends on how the batch grows: it {'; it '.join(said)}.\n\n"
+        f"{lead}. On a ring the regulariser {'; it '.join(said)}.\n\n"
+        f"The regulariser tr(HΞ)/2 goes as |B| to the {powers}.\n\n"
+        f"Mode A has the learning rate {settings.lr:g}, at which the ring's edge of stability is λ_max = {edge:.3g}; "
+        "the last table has the runs' λ_max. A fall below that edge says nothing of runs at it, where instability "
+        "feeds Ξ and not the noise of mini-batches.\n\n"
         f"Under linear scaling λ_max at the mean model over that of C-SGD goes as |B| to the {c_sgd}, and over that of "
         f"AD-SAM to the {ad_sam}."
     )

@@ -1,4 +1,4 @@
-"""Is D-SGD average-direction SAM?
+"""Is D-SGD average-direction SAM? The test of the instrument, on small networks.
 
 Question   Does the mean of D-SGD's replicas descend E[L(w + ε)], ε ~ N(0, Ξ), with Ξ the covariance of the replicas?
 Claim      Zhu et al. 2023 (ICML, arXiv 2306.02913), theorem 1: yes, in the mean of a step, for equal data, up to terms
@@ -8,22 +8,26 @@ Instrument Orders in the deviations' scale s by Taylor's theorem, and Tr Ξ ~ lr
 Controls   Isotropic noise of Ξ's trace must explain nothing: it is Ξ's shape that counts. One path on mini-batches must
            part from AD-SAM as about lr^1.5: replica j meets the Hessian of its own mini-batch, a difference of first
            order in its deviation, and zero on average. ReLU and replicas' own data must fail the orders.
+Your run   is measured by `dsgd equivalence`. Here `data`, `smooth`, `rough`, `graphs` and `n` change the claims on
+           gradients alone: those on paths always train the built-in MLP on a ring.
 Takes      smoke 8 seconds; demo a minute; standard 2 minutes on 2 cores by its CPU time, 4 where the seeds are doubled;
            paper is for a GPU: its path was tried on random images with a small ResNet, and never timed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 
 from dsgd.data import ByLabel, Cifar10, DataSource, Digits, Partition, Shards
+from dsgd.errors import bad_value
 from dsgd.gradients import Plain, WeightDiversity
 from dsgd.metrics import Accuracy, Consensus, Equivalence
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import log_log
-from dsgd.statistics import Kind, shown
+from dsgd.reports.estimates import estimates
+from dsgd.statistics import Judged, Kind, shown
 from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid, histories, parts
 from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import median_curve, one_a_seed, ratios, reach, squared_mean
@@ -43,14 +47,16 @@ SLOPES = {  # of smooth networks over s: the quantity, its order, and the margin
 HORIZON = 4.0  # lr * steps of a path
 NOISE, BATCHES, RELU = "additive noise", "mini-batches", "ReLU, additive noise"
 AD_SAM, C_SGD = "average_direction_sam_distance", "centralized_distance"
+ISOTROPIC, ONE_PATH = "isotropic noise of the trace of Ξ", "mini-batches: one path from AD-SAM"
+MEAN_PATH, NOISY_PATH = "mini-batches: mean over draws", "additive noise: share left unexplained"
 POWERS: tuple[tuple[str, Kind, str, str, float, float | None, str], ...] = (  # of lr, in the distance of a path's end
     ("additive noise: from C-SGD", "claim", NOISE, C_SGD, 1.8, 2.1, "1.8 to 2.1"),
     ("additive noise: from AD-SAM", "claim", NOISE, AD_SAM, 2.9, None, "2.9 or more"),
-    ("mini-batches: one path from AD-SAM", "control", BATCHES, AD_SAM, 1.2, 1.8, "1.2 to 1.8, not 3"),
+    (ONE_PATH, "control", BATCHES, AD_SAM, 1.2, 1.8, "1.2 to 1.8, not 3"),
     ("ReLU, additive noise: from AD-SAM", "control", RELU, AD_SAM, 0.6, 1.2, "0.6 to 1.2, not 3"),
 )
 OWN_DATA: dict[str, Partition] = {"random disjoint shards": Shards(), "shards by label": ByLabel()}
-YES = "Yes, on average, on a ring with smooth losses and equal data: in its gradient, and in the mean of many paths."
+INSTEAD = "This study is the test of the instrument. To measure a run of your own, use the command dsgd equivalence."
 SYMBOLS = {
     "w, w_j, n": "the mean of the replicas, replica j, and their number",
     "Xi": "covariance of the replicas' deviations w_j - w: the mean of their outer products",
@@ -90,6 +96,25 @@ class Settings:
     noisy_data: DataSource = field(default_factory=lambda: Digits(512))
     departures: tuple[str, ...] = ()
     looks: int = 2
+
+    def __post_init__(self) -> None:
+        for name in ("smooth", "graphs", "rates"):
+            if not getattr(self, name):
+                raise bad_value(name, [], "at least one")
+        if kinked := [model for model in self.smooth if not model.smooth]:
+            remedy = "put it under rough, or give a model of your own smooth: true if it has none"
+            raise bad_value("smooth", kinked[0], f"models without kinks, which have the theorem's orders; {remedy}")
+        if self.rough.smooth:
+            raise bad_value("rough", self.rough, "a model with kinks, as the control; put this one under smooth")
+        if len(set(self.lrs)) < 2:
+            raise bad_value("lrs", list(self.lrs), "at least two different rates, for the powers of the paths")
+        for graph in self.graphs:
+            Topology(graph, self.n).matrix()  # refuses an unknown name, and an n that the graph cannot have
+
+    @property
+    def probed(self) -> tuple[object, ...]:
+        """The settings of the claims on gradients, which do not reach those on paths."""
+        return self.data, self.smooth, self.rough, self.graphs, self.n
 
 
 TINY = Settings(n=4, noisy_n=4, steps=40, probe_size=64, rough_probe_size=64, pairs=32, isotropic=4, lrs=(0.4, 0.2))
@@ -181,8 +206,9 @@ def report(settings: Settings, found: Results) -> Report:
     """The claims, and the tables and figures behind them."""
     smooth, paths = found.select(part="smooth"), found.select(part="path")
     claims = [*_findings(smooth, paths, found.select(part="draw")), *_orders(found, smooth)]
-    tables, figures = [*_tables(smooth, paths)], [*_figures(found)]
-    return Report(claims, tables, figures, settings.departures, _answer(settings, claims), SYMBOLS)
+    judged = histories.judged(claims)
+    tables, figures = [*_tables(smooth, paths)], [_first_figure(judged), *_figures(found)]
+    return Report(claims, tables, figures, settings.departures, _answer(settings, judged), SYMBOLS)
 
 
 def _findings(smooth: Results, paths: Results, draws: Results) -> Iterator[Claim]:
@@ -193,20 +219,20 @@ def _findings(smooth: Results, paths: Results, draws: Results) -> Iterator[Claim
         yield at_most(name, runs.final("equivalence_ratio"), 1.0, criterion)
     isotropic = smooth.final("equivalence_isotropic_residual").over(smooth.final("equivalence_drift"))
     criterion = "|G_D − G_iso| / |G_D − g| at s = 1 is in [0.95, 1.05]: nothing is explained"
-    yield between("isotropic noise of the trace of Ξ", isotropic, 0.95, 1.05, criterion, "control")
+    yield between(ISOTROPIC, isotropic, 0.95, 1.05, criterion, "control")
     for name, kind, gradients, twin, low, high, words in POWERS:
         power = paths.final(twin, gradients=gradients).power("lr")
         yield between(name, power, low, high, f"distance of the end points grows as lr to the power {words}", kind)
     least = paths.values_of("lr")[-1]
     sam, sgd = (paths.final(twin, gradients=NOISE, lr=least) for twin in (AD_SAM, C_SGD))
     criterion = f"at lr = {least:g}, |mean − AD-SAM| is at most 0.01 of |mean − C-SGD|"
-    yield at_most("additive noise: share left unexplained", sam.over(sgd), 0.01, criterion)
+    yield at_most(NOISY_PATH, sam.over(sgd), 0.01, criterion)
     # |E (mean − AD-SAM)|² / |E (mean − C-SGD)|² over the draws of each seed: one value a seed, below 0 by chance
     seeds = [[rows[-1] for rows in runs.values()] for runs in draws.groups("seed").values()]
     offsets = ("average_direction_sam_offset", "centralized_offset")
     squares = ([squared_mean([end[name] for end in ends]) for ends in seeds] for name in offsets)
     criterion = "of the squared distance between the mean paths of D-SGD and C-SGD AD-SAM leaves at most 0.1"
-    yield at_most("mini-batches: mean over draws", one_a_seed(ratios(*squares)), 0.1, criterion)
+    yield at_most(MEAN_PATH, one_a_seed(ratios(*squares)), 0.1, criterion)
 
 
 def _orders(found: Results, smooth: Results) -> Iterator[Claim]:
@@ -281,18 +307,66 @@ def _figures(found: Results) -> Iterator[Figure]:
     yield log_log("Coupled trajectories", series, *axes, caption, guides=((1.5, "lr^1.5"), (2, "lr²"), (3, "lr³")))
 
 
-def _answer(settings: Settings, claims: list[Claim]) -> str:
-    """The answer, or what did not come out as claimed; then the numbers that explain it."""
-    judged = histories.judged(claims)
-    others = histories.not_supported(judged)
+def _first_figure(judged: Mapping[str, Judged]) -> Figure:
+    rows = {f"mean gradient,{name.partition(',')[2]}": one for name, one in judged.items() if name.startswith("s = 1")}
+    rows["control: the same by isotropic noise"] = judged[ISOTROPIC]
+    rows["built-in MLP: path, additive noise"] = judged[NOISY_PATH]
+    rows["built-in MLP: mean of paths on mini-batches (squared distance)"] = judged[MEAN_PATH]
+    caption = "0: D-SGD is average-direction SAM. Means over seeds with 95 % intervals; the claims define each ratio."
+    intervals = {name: one.interval for name, one in rows.items()}
+    title = "What average-direction SAM leaves unexplained"
+    return estimates(title, intervals, "share of the difference from SGD", caption, marks=(0.0, 1.0))
+
+
+def _answer(settings: Settings, judged: Mapping[str, Judged]) -> str:
+    """The answer in two sentences; then the numbers behind it, and which claims the settings do not reach."""
     value = {name: shown(one.interval, 3) for name, one in judged.items()}
     spread = ", ".join(f"{value[name]} at {name.split(', ')[1]}" for name in value if name.startswith("s = 1"))
+    shape = ": it is the shape of Ξ that counts" if judged[ISOTROPIC].verdict == "supported" else ""
+    others = histories.not_supported(judged)
+    paths = [name for name, one in judged.items() if _is_of_paths(name) and one.claim.kind == "claim"]
+    data = "digits" if isinstance(settings.noisy_data, Digits) else "the data of the setting noisy_data"
+    built_in = f"the built-in MLP on {data}, on a ring of {settings.noisy_n}"
+
+    # Settings of the user's own reach the gradients alone, so the paths must not decide the answer about them.
+    if settings.probed in [presets[name].probed for name in ("smoke", "demo", "standard")]:
+        first = f"{_of_gradients(judged)} {_of_paths(judged)}"
+    else:
+        first = _of_gradients({name: one for name, one in judged.items() if not _is_of_paths(name)})
+        first += f" The {len(paths)} claims on paths rest on {built_in}, not on your setting: use dsgd equivalence."
     return (
-        f"{f'Not supported: {others}.' if others else YES}\n\n"
+        f"{first}\n\n{f'Not supported: {others}.' if others else 'All claims, controls and checks are supported.'}\n\n"
         f"At the runs' own spread |G_D − G_A| / |G_A − g| is {spread}. Isotropic noise of the same trace leaves "
-        f"{value['isotropic noise of the trace of Ξ']} of D-SGD's correction: it is the shape of Ξ that counts.\n\n"
-        "On mini-batches one path leaves AD-SAM's as lr to the power "
-        f"{value['mini-batches: one path from AD-SAM']}, as each replica meets the Hessian of its own mini-batch. "
-        f"Over {settings.draws} draws from one start, at lr {settings.draws_lr:g}, this averages out: AD-SAM leaves "
-        f"{value['mini-batches: mean over draws']} of the squared distance between the mean paths of D-SGD and C-SGD."
+        f"{value[ISOTROPIC]} of D-SGD's correction{shape}.\n\n"
+        f"On mini-batches one path leaves AD-SAM's as lr to the power {value[ONE_PATH]}. Over {settings.draws} draws "
+        f"from one start, at lr {settings.draws_lr:g}, AD-SAM leaves {value[MEAN_PATH]} of the squared distance "
+        "between the mean paths of D-SGD and C-SGD.\n\n"
+        f"These claims rest on {built_in}, whatever data, smooth, rough, graphs and n are: {'; '.join(paths)}. "
+        f"So do the controls and the check that are named after additive noise or mini-batches. {INSTEAD}"
     )
+
+
+def _is_of_paths(name: str) -> bool:
+    return name.startswith((NOISE, BATCHES, RELU))
+
+
+def _of_gradients(judged: Mapping[str, Judged]) -> str:
+    """One sentence: the word that these verdicts allow, and how near the gradients are."""
+    verdicts = {one.verdict for one in judged.values() if one.claim.kind == "claim"}
+    if any(one.verdict == "refuted" for one in judged.values() if one.claim.kind != "claim"):
+        word = "Undecided, for a control or a check failed"
+    elif "refuted" in verdicts:
+        word = "Only in part" if "supported" in verdicts else "No"
+    else:
+        word = "Undecided" if "inconclusive" in verdicts else "Yes"
+    found = [one.interval.estimate for name, one in judged.items() if name.startswith("s = 1")]
+    if not (known := sorted(ratio for ratio in found if ratio is not None)):
+        return f"{word}: the gradients could not be compared."
+    span = " to ".join(dict.fromkeys(f"{ratio:.2f}" for ratio in (known[0], known[-1])))
+    return f"{word}: D-SGD's mean gradient is {span} times as far from average-direction SAM's as that is from SGD's."
+
+
+def _of_paths(judged: Mapping[str, Judged]) -> str:
+    follows = {"supported": "follows", "refuted": "does not follow", "inconclusive": "may or may not follow"}
+    single = "; a single path does not" if judged[ONE_PATH].verdict == "supported" else ""
+    return f"On mini-batches the mean of many paths {follows[judged[MEAN_PATH].verdict]} average-direction SAM{single}."

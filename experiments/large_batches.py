@@ -13,7 +13,8 @@ Measured   Test accuracy of the mean model on Fashion-MNIST after 15 epochs at a
 Tuning     As many learning rates for each method and batch, on images held out of the training set.
 Controls   On the complete graph `adapt_then_combine` is C-SGD. LAMB, made for large batches, is more accurate, so that
            there is a gap to close.
-Expect     At |B| = 8,192 the ring is flatter than C-SGD and less accurate; ATC is more accurate. AD-SAM is neither.
+Expect     At |B| = 8,192 the ring is flatter than C-SGD and less accurate; ATC is more accurate. The baseline is weak:
+           no SGD has momentum, as the paper's have. AD-SAM's flatness is that at one learning rate, C-SGD's.
 Takes      smoke 5 seconds; standard an hour of one core; long, a CNN, about four; paper needs a GPU.
 """
 
@@ -28,12 +29,15 @@ from statistics import fmean
 from typing import Any
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, HeldOut
+from dsgd.errors import bad_value
 from dsgd.gradients import Sam, WeightDiversity
 from dsgd.metrics import Accuracy, Curvature
 from dsgd.models import Cnn, Mlp, Model, ResNet18
 from dsgd.reports import Series, curves
+from dsgd.reports.estimates import estimates
+from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.histories import History, seeds_of
+from dsgd.study.histories import History, judged, seeds_of
 from dsgd.training import Cosine, Lamb, Run, Task
 
 question = "At large batches, is D-SGD more accurate than centralized SGD, and why?"
@@ -50,7 +54,9 @@ METHODS: dict[str, Mapping[str, Any]] = {
     "SAM": {"n": 1, "gradient": Sam(0.05)},
     LAMB: {"n": 1, "optimizer": Lamb()},
     "post-local SGD": {"algorithm": ATC, "graph": "complete", "local": 8},
+    COMPLETE: {"algorithm": ATC, "graph": "complete"},
 }
+MAIN = (CENTRALIZED, RING, RING_ATC)
 COLUMNS = (
     *("method", "learning rate", "accuracy, %", "gain", "gain at equal training loss", "training loss", "λ_max"),
     *("tr(HΞ)/2 halfway", "flatness"),
@@ -78,7 +84,7 @@ class Settings:
     train_size: int = 50_000
     held_out: int = 10_000
     model: Model = field(default_factory=lambda: Mlp((64,), "relu"))
-    methods: tuple[str, ...] = tuple(METHODS)
+    methods: tuple[str, ...] = tuple(method for method in METHODS if method != COMPLETE)
     n: int = 16
     batches: tuple[int, ...] = (512, 8192)
     epochs: int = 15
@@ -90,6 +96,20 @@ class Settings:
     )
     tuning_seeds: tuple[int, ...] = (0, 1, 2)
     examples: int = 2000
+
+    def __post_init__(self) -> None:
+        if unknown := [method for method in self.methods if method not in METHODS]:
+            raise bad_value("methods", unknown[0], f"one of {', '.join(map(repr, METHODS))}")
+        if not {*MAIN} <= {*self.methods}:
+            raise bad_value("methods", list(self.methods), f"also those of the claims: {', '.join(map(repr, MAIN))}")
+        if not self.batches or max(self.batches) != self.batches[-1] or min(self.batches) != self.batches[0]:
+            raise bad_value("batches", list(self.batches), "at least one, the smallest first and the largest last")
+        if LAMB in self.methods and len(self.lamb_lrs) < len(self.batches):
+            raise bad_value("lamb_lrs", list(self.lamb_lrs), f"a list of rates for each of {len(self.batches)} batches")
+
+    def steps(self, batch: int) -> int:
+        """The steps of a run at a total batch."""
+        return self.epochs * self.train_size // batch
 
     def rates(self, method: str, batch: int) -> tuple[float, ...]:
         """The learning rates that are tried."""
@@ -106,45 +126,14 @@ class Settings:
         return method in (RING, AD_SAM, LAZY, RING_ATC) and batch == self.batches[-1]
 
 
-MAIN = (CENTRALIZED, RING, RING_ATC)
+TINY = Settings(2, 10, data=Digits(), train_size=800, held_out=200, model=Mlp((8,), "relu"), n=4, batches=(32, 128))
+CNN = Settings(5, looks=2, model=Cnn((8, 16), "relu", strided=True), methods=MAIN, tuning_seeds=(0, 1), examples=1000)
+PAPER = Settings(3, data=Cifar10(), train_size=45_000, held_out=5000, model=ResNet18(norm="batch"), epochs=100)
 presets = {
-    "smoke": Settings(
-        seeds=2,
-        seed=10,
-        data=Digits(),
-        train_size=800,
-        held_out=200,
-        model=Mlp((8,), "relu"),
-        n=4,
-        batches=(32, 128),
-        epochs=4,
-        lrs=(0.2, 0.8),
-        lamb_lrs=((0.02, 0.04), (0.02, 0.04)),
-        tuning_seeds=(0,),
-        examples=64,
-    ),
+    "smoke": replace(TINY, epochs=4, lrs=(0.2, 0.8), lamb_lrs=((0.02, 0.04),) * 2, tuning_seeds=(0,), examples=64),
     "standard": Settings(),
-    "long": Settings(
-        seeds=5,
-        looks=2,
-        model=Cnn((8, 16), "relu", strided=True),
-        methods=MAIN,
-        lrs=(0.28, 0.4, 0.57, 0.8, 1.13),
-        large_lrs=(0.14, 0.2, 0.28, 0.4, 0.57),
-        tuning_seeds=(0, 1),
-        examples=1000,
-    ),
-    "paper": Settings(
-        seeds=3,
-        data=Cifar10(),
-        train_size=45_000,
-        held_out=5000,
-        model=ResNet18(norm="batch"),
-        batches=(1024, 8192),
-        epochs=100,
-        lrs=(0.1, 0.2, 0.4, 0.8),
-        tuning_seeds=(0,),
-    ),
+    "long": replace(CNN, lrs=(0.28, 0.4, 0.57, 0.8, 1.13), large_lrs=(0.14, 0.2, 0.28, 0.4, 0.57)),
+    "paper": replace(PAPER, batches=(1024, 8192), lrs=(0.1, 0.2, 0.4, 0.8), tuning_seeds=(0,)),
 }
 
 
@@ -162,7 +151,7 @@ def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
     """The judged runs: every method at its best learning rate, some also at that of C-SGD, and the control."""
     tuned = Tuned(settings, found)
     data = replace(settings.data, train_size=settings.train_size)
-    make = partial(_run, settings, data, judged=True)
+    make = partial(_run, settings, data, final=True)
     chosen: dict[Key, Run] = {}
     for batch in settings.batches:
         theirs = tuned.lr(CENTRALIZED, batch)
@@ -178,29 +167,26 @@ def _runs_as(method: str) -> str:
 
 
 def _run(
-    settings: Settings, data: DataSource, method: str, batch: int, lr: float, seed: int, judged: bool = False
+    settings: Settings, data: DataSource, method: str, batch: int, lr: float, seed: int, final: bool = False
 ) -> Run:
-    knobs = dict(METHODS.get(method, {"algorithm": ATC, "graph": "complete"}))
-    steps = settings.epochs * settings.train_size // batch
-    topology = {
-        "n": knobs.pop("n", settings.n),
-        "graph": knobs.pop("graph", "ring"),
-        "weights": knobs.pop("weights", "auto"),
-    }
+    knobs = dict(METHODS[method])
+    steps = settings.steps(batch)
+    n, graph = knobs.pop("n", settings.n), knobs.pop("graph", "ring")
+    topology = {"n": n, "graph": graph, "weights": knobs.pop("weights", "auto")}
     if every := knobs.pop("local", None):
         topology["schedule"] = {"name": "post_local", "inner": "static", "every": every, "start": steps // 2}
-    accuracy = Accuracy(replicas=False, every=None if judged else 0)
+    accuracy = Accuracy(replicas=False, every=None if final else 0)
     beside = (WeightDiversity(),) if method == RING and batch == settings.batches[-1] else ()
     return Run(
         task=Task(data),
         model=settings.model,
         topology=topology,
-        batch_size=batch // topology["n"],
+        batch_size=batch // n,
         learning_rate=Cosine(lr, warmup=steps // 10),
         steps=steps,
         seed=seed,
         measure_every=max(1, steps // settings.epochs),
-        metrics=(accuracy, Curvature(settings.examples, probes=0, every=steps // 2)) if judged else (accuracy,),
+        metrics=(accuracy, Curvature(settings.examples, probes=0, every=steps // 2)) if final else (accuracy,),
         twins=beside,
         **knobs,
     )
@@ -219,6 +205,13 @@ class Tuned:
             return self.lr(CENTRALIZED, batch)
         runs = self.found.select(part="tuning", method=_runs_as(method), batch=batch)
         return _last(runs, method, "test_accuracy").best("lr")
+
+    def is_on_a_cliff(self, method: str, batch: int) -> bool:
+        """Whether the rate above the best one has less than half of its accuracy on held-out images."""
+        runs, best = self.found.select(part="tuning", method=_runs_as(method), batch=batch), self.lr(method, batch)
+        above = min((lr for lr in runs.values_of("lr") if lr > best), default=best)
+        ours, next_ = (_last(runs.select(lr=lr), method, "test_accuracy").mean or 0.0 for lr in (best, above))
+        return next_ < ours / 2
 
     def runs(self, method: str, batch: int, lr: float | None = None) -> Results:
         """The judged runs, one a seed."""
@@ -282,8 +275,10 @@ def report(settings: Settings, found: Results) -> Report:
     """The claims, a table for each batch, and accuracy against training loss."""
     tuned = Tuned(settings, found)
     tables = [_table(tuned, batch) for batch in settings.batches]
-    figures = [_figure(tuned, batch) for batch in settings.batches]
-    return Report([*_claims(tuned)], tables, figures, [*_notes(tuned)], _answer(tuned), DEFINITIONS)
+    figures = [_first_figure(tuned), *(_figure(tuned, batch) for batch in settings.batches)]
+    claims = [*_claims(tuned)]
+    answer = f"{_answer(settings, judged(claims))}\n\n{_details(tuned)}"
+    return Report(claims, tables, figures, [*_notes(tuned)], answer, DEFINITIONS)
 
 
 def _claims(tuned: Tuned) -> Iterator[Claim]:
@@ -291,7 +286,7 @@ def _claims(tuned: Tuned) -> Iterator[Claim]:
     gain = {method: tuned.gain(method, large) for method in tuned.settings.compared(large)}
     for method in (RING, RING_ATC, AD_SAM):
         yield gain[method].sample.claim(f"{method}: more accurate", "claim", 0.0, None, "gain at the largest |B| > 0")
-    for method in (RING, RING_ATC):
+    for method in (RING, RING_ATC) if small < large else ():
         growth = gain[method].minus(tuned.gain(method, small)).sample
         criterion = "gain at the largest |B| less that at the smallest > 0"
         yield growth.claim(f"{method}: the better, the larger the batch", "claim", 0.0, None, criterion)
@@ -315,11 +310,13 @@ def _claims(tuned: Tuned) -> Iterator[Claim]:
 
 def _notes(tuned: Tuned) -> Iterator[str]:
     settings = tuned.settings
-    yield f"The model is {settings.model}. Learning rates were tuned on {len(settings.tuning_seeds)} seeds."
+    yield f"Learning rates were tuned on {len(settings.tuning_seeds)} seeds."
     for batch in settings.batches:
         for method in settings.compared(batch):
             if tuned.lr(method, batch) not in settings.rates(method, batch)[1:-1]:
                 yield f"{method}, |B| = {batch:,}: the best learning rate is at an end of those tried."
+            if tuned.is_on_a_cliff(method, batch):
+                yield f"{method}, |B| = {batch:,}: the next higher rate fails in tuning, so the tuned one is at risk."
             if count := sum("diverged" in rows[-1] for rows in tuned.runs(method, batch).values()):
                 yield f"{method}, |B| = {batch:,}: {count} of {settings.seeds} runs diverged, with the accuracy 0."
             if max(each := tuned.accuracy(method, batch).available) - min(each) > 10:
@@ -350,16 +347,45 @@ def _figure(tuned: Tuned, batch: int) -> Figure:
     return curves(title, series, "training loss", "test accuracy, %", "Its second half: means over seeds by epoch.")
 
 
-def _answer(tuned: Tuned) -> str:
+def _first_figure(tuned: Tuned) -> Figure:
     large = tuned.settings.batches[-1]
-    gains = "; ".join(f"{method} {tuned.gain(method, large)}" for method in tuned.settings.compared(large)[1:])
+    gains = {one: tuned.gain(one, large).available for one in tuned.settings.compared(large) if one != CENTRALIZED}
+    rows = {method: mean_interval(values) for method, values in gains.items()}
+    caption = "Each at its own learning rate; no SGD has momentum. Means over seeds with 95 % intervals."
+    return estimates(f"Gain over centralized SGD, |B| = {large:,}", rows, "points of test accuracy", caption)
+
+
+def _answer(settings: Settings, found: Mapping[str, Judged]) -> str:
+    """Two sentences: both orders beside C-SGD, and how good that baseline is."""
+
+    def compared(claim: str) -> str:
+        gain = found[claim].interval.estimate or 0.0
+        if found[claim].verdict == "inconclusive":
+            return f"undecided ({gain:+.1f} points)"
+        return f"{abs(gain):.1f} points {'more' if gain > 0 else 'less'} accurate"
+
+    baseline = "No stronger baseline was trained."
+    if lamb := found.get("LAMB closes a gap"):
+        weak = "That baseline is weak: centralized" if lamb.verdict == "supported" else "Centralized"
+        baseline = f"{weak} LAMB is {compared(lamb.claim.name)}."
+    if found[f"{COMPLETE}: C-SGD"].verdict == "refuted":
+        baseline = "This says little: the control, which must equal centralized SGD, does not."
+    large = settings.batches[-1]
+    return (
+        f"Beside centralized SGD without momentum, in {settings.steps(large):,} steps of a total batch of {large:,}, "
+        f"a ring is {compared(f'{RING}: more accurate')}, and one that mixes after the update (ATC) is "
+        f"{compared(f'{RING_ATC}: more accurate')}. {baseline}"
+    )
+
+
+def _details(tuned: Tuned) -> str:
+    large = tuned.settings.batches[-1]
     equal, flat = (
         "; ".join(f"{method} {of(method, large)}" for method in (RING, RING_ATC))
         for of in (tuned.gain_at_equal_loss, tuned.flatness)
     )
     return (
-        f"At |B| = {large:,} C-SGD has an accuracy of {tuned.accuracy(CENTRALIZED, large)} %. The others' gains, in "
-        f"points, each at its own learning rate: {gains}.\n\nAt equal training loss the gains are: {equal}. At C-SGD's "
-        f"learning rate, log λ_max less C-SGD's is: {flat}; AD-SAM, which has the ring's Ξ alone, "
-        f"{tuned.flatness(AD_SAM, large)}."
+        f"C-SGD has an accuracy of {tuned.accuracy(CENTRALIZED, large)} %. At equal training loss the gains are: "
+        f"{equal}.\n\nAt C-SGD's learning rate of {tuned.lr(CENTRALIZED, large):g}, log λ_max less C-SGD's is: {flat}; "
+        f"AD-SAM, which borrows the ring's Ξ, {tuned.flatness(AD_SAM, large)}. This says nothing of other rates."
     )

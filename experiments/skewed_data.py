@@ -7,7 +7,7 @@ Claim      Lin et al. 2021 (arXiv 2102.04761) and Takezawa et al. 2023 (arXiv 22
 Measured   Test accuracy of the mean model on Fashion-MNIST: a small network, a ring of 16, classes split by
            Dirichlet(0.1), a partition of its own for each seed. All methods mix by the same W; exact diffusion takes
            half a mixing step by definition. Tracking sends two vectors a step, so D-SGD with two rounds of gossip
-           stands for its bytes.
+           stands for its bytes. D-SGD mixes after the update here (`adapt_then_combine`), not before it.
 Tuning     Six learning rates a method, on images held out of the training set, on two tuning seeds. Only the best one
            is trained on the verdict's seeds.
 Controls   Where all replicas draw from the same data, tracking gains nothing over D-SGD.
@@ -20,17 +20,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from math import ceil
 from typing import Any
 
 from dsgd.algorithms import MomentumTracking, QgDsgdm
 from dsgd.data import DataSource, Digits, Dirichlet, FashionMnist, HeldOut, Iid
+from dsgd.errors import bad_value
 from dsgd.gossip.strategies import Repeated
 from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Mlp, Model
 from dsgd.reports import Series, curves
-from dsgd.statistics import mean_interval
+from dsgd.reports.estimates import estimates
+from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.histories import seeds_of
+from dsgd.study.histories import judged, seeds_of
 from dsgd.training import Cosine, Run, Sgd, Task
 
 question = "With strongly skewed data, which algorithm is more accurate than D-SGD at the same number of gradients?"
@@ -60,7 +63,9 @@ BESIDE = {  # the method that a claim compares with, which sends as much or has 
     "momentum tracking": TWICE_WITH_MOMENTUM,
     "gradient tracking, momentum": TWICE_WITH_MOMENTUM,
 }
+SHARED = "the same data: tracking gains nothing"
 DEFINITIONS = {
+    "D-SGD": "the order adapt_then_combine, which mixes after the update; other studies mean consensus by it",
     "gain": "accuracy less that of D-SGD on the same partition, in percentage points",
     "two rounds": "W applied twice a step, so that a replica sends as much as in tracking",
     "momentum": "0.9, Nesterov's for the optimizer and QG-DSGDm",
@@ -83,6 +88,11 @@ class Settings:
     steps: int = 600
     lrs: tuple[float, ...] = (0.02, 0.05, 0.1, 0.2, 0.4, 0.8)
     tuning_seeds: tuple[int, ...] = (40, 41)
+
+    def __post_init__(self) -> None:
+        for name, values in (("lrs", self.lrs), ("tuning_seeds", self.tuning_seeds)):
+            if not values:
+                raise bad_value(name, [], "at least one, to tune each method")
 
 
 presets = {
@@ -140,7 +150,9 @@ def _run(settings: Settings, data: DataSource, method: str, lr: float, seed: int
 def report(settings: Settings, found: Results) -> Report:
     """The claims, the table of all methods, and accuracy against what is sent."""
     claims = [*_claims(found)]
-    return Report(claims, [_table(settings, found)], [_figure(found)], (), _answer(found), DEFINITIONS)
+    verdicts = judged(claims)
+    figures, answer = [_first_figure(verdicts), _figure(found)], f"{_answer(verdicts)}\n\n{_gains(found)}"
+    return Report(claims, [_table(settings, found)], figures, (), answer, DEFINITIONS)
 
 
 def _final(found: Results, method: str, part: str = "verdict") -> Measured:
@@ -152,7 +164,7 @@ def _claims(found: Results) -> Iterator[Claim]:
         gain = _final(found, method).minus(_final(found, other)).percent
         yield gain.sample.claim(f"{method}, beside {other}", "claim", 0.0, None, "gain in accuracy > 0 points")
     shared = _final(found, TRACKING, "control").minus(_final(found, PLAIN, "control")).percent
-    yield shared.sample.claim("the same data: tracking gains nothing", "control", -1.0, 1.0, "gain is 0 +- 1 points")
+    yield shared.sample.claim(SHARED, "control", -1.0, 1.0, "gain is 0 +- 1 points")
 
 
 def _table(settings: Settings, found: Results) -> Table:
@@ -179,12 +191,46 @@ def _figure(found: Results) -> Figure:
     return curves("Accuracy against what is sent", series, "gigabytes sent", "test accuracy, %", joined=False)
 
 
-def _answer(found: Results) -> str:
+def _by_method(verdicts: Mapping[str, Judged]) -> dict[str, Judged]:
+    """The verdicts by the methods' names as a sentence has them."""
+    return {name.replace(", ", " with "): verdicts[f"{name}, beside {other}"] for name, other in BESIDE.items()}
+
+
+def _first_figure(verdicts: Mapping[str, Judged]) -> Figure:
+    rows = {name: one.interval for name, one in _by_method(verdicts).items()}
+    caption = "D-SGD sends as much as each, and has momentum if that has. Means over seeds with 95 % intervals."
+    return estimates("Gain over a D-SGD of the same cost", rows, "points of test accuracy", caption)
+
+
+def _answer(verdicts: Mapping[str, Judged]) -> str:
+    """Two sentences: the methods that gain, and what is known of the others."""
+    gaining, others = [], []
+    for name, one in _by_method(verdicts).items():
+        gain, most = one.interval.estimate, one.interval.hi
+        if one.verdict == "supported":
+            gaining.append(f"{name} ({gain:+.1f})")
+        elif one.verdict == "refuted":
+            others.append(f"{name} is less accurate ({gain:+.1f})")
+        elif most is None:
+            others.append(f"{name} is undecided")
+        else:
+            others.append(f"{name} gains less than {max(1, ceil(10 * most)) / 10:g} points, if any")
+    rival = "a D-SGD (adapt_then_combine) of the same cost"
+    first = f"These gain points of accuracy over {rival}: {', '.join(gaining)}"
+    if not gaining:
+        first = f"No method is shown to be more accurate than {rival}"
+    if verdicts[SHARED].verdict == "refuted":
+        others.append("the control failed, so the differences need not come from the skew")
+    second = "; ".join(others)
+    return f"{first}. {second[0].upper()}{second[1:]}." if second else f"{first}."
+
+
+def _gains(found: Results) -> str:
     plain = _final(found, PLAIN)
     gains = {method: _final(found, method).minus(plain).percent for method in METHODS if method != PLAIN}
     best = max((name for name in gains if "centralized" not in name), key=lambda name: gains[name].mean or 0.0)
     others = "; ".join(f"{name} {gain}" for name, gain in gains.items() if name != best)
     return (
-        f"{best} is best on the ring: {gains[best]} points above D-SGD, which has {plain.percent} %. "
-        f"The others' gains, in points: {others}."
+        f"The highest mean on the ring is that of {best}: {gains[best]} points above plain D-SGD, which has "
+        f"{plain.percent} %. The others' gains, in points: {others}."
     )

@@ -82,7 +82,7 @@ def verdicts(name, found):
 def _undrawn(monkeypatch):
     """Figures, which take most of a report's time, have a title alone."""
     for study in STUDIES.values():
-        for kind in {"curves", "log_log", "surface"} & set(vars(study)):
+        for kind in {"curves", "estimates", "log_log", "surface"} & set(vars(study)):
             monkeypatch.setattr(study, kind, lambda title, *_, **__: Figure(title, "<svg/>"))
     monkeypatch.setattr(EXPLICIT, "measured", MEASURED)
 

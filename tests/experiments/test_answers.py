@@ -1,0 +1,199 @@
+"""The studies of the equivalence answer by their verdicts, and refuse before training what they cannot do.
+
+Each case plants a result in made-up histories, and reads the sentences that open the report.
+"""
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from dsgd.data import Digits
+from dsgd.errors import KnobError
+from dsgd.models import Cnn, Mlp
+from dsgd.reports.estimates import estimates
+from dsgd.statistics import Interval
+from tests.experiments import test_reports as reports
+from tests.experiments.test_reports import _undrawn  # noqa: F401  # a fixture
+from tests.helpers.planted import equivalence, momentum_and_adam, skewed_data
+from tests.helpers.planted.change import more, put
+
+RESULTS = Path(__file__).parents[2] / "experiments" / "results"
+SMOOTH, DRAW = equivalence.SMOOTH, equivalence.DRAW
+FAR_PATHS = put(DRAW, average_direction_sam_offset=lambda row: row["centralized_offset"])
+FAR_GRADIENTS = put(SMOOTH, equivalence_ratio=2.0)
+SAME = put({})
+
+
+def opening(report):
+    return report.answer.partition("\n\n")[0]
+
+
+def sentences(text):
+    return len(re.findall(r"\.(?: |$)", text))
+
+
+def regulariser(of_trace):
+    return put({}, half_trace_h_xi=lambda row: of_trace(row["trace_xi"]))
+
+
+def by_total(power):
+    return lambda key, row: {"half_trace_h_xi": (key["n"] * key["batch"]) ** power}
+
+
+def accuracy(method, points):
+    return more({"part": "verdict", "method": method}, 0.01, test_accuracy_mean_model=points)
+
+
+CASES = [
+    ("equivalence", SAME, r"^Yes: .* 0\.10 times .* paths follows average-direction SAM; a single path does not\.$"),
+    ("equivalence", FAR_GRADIENTS, r"^Only in part: .* 2\.00 times"),
+    ("equivalence", FAR_PATHS, r"^Only in part: .* paths does not follow"),
+    ("equivalence", equivalence.no_kinks, "^Undecided, for a control"),
+    ("equivalence", put(SMOOTH, equivalence_ratio=None), "^Undecided: the gradients could not be compared"),
+    ("equivalence", equivalence.CHANGES[6][0], r"follows average-direction SAM\.$"),
+    ("batch_size_scaling", SAME, "^That depends .* shrinks with larger mini-batches at a fixed rate; it does not"),
+    ("batch_size_scaling", regulariser(lambda xi: 1 / xi), "shrinks with more .* not shrink with .* a fixed rate"),
+    ("batch_size_scaling", by_total(1), r"^No\. On a ring the regulariser does not shrink with [^;]*$"),
+    ("batch_size_scaling", by_total(-1), r"^Yes\. On a ring the regulariser shrinks with [^;]*$"),
+    ("momentum_and_adam", SAME, r"^With momentum, yes: .* 0\.[01] % .* no: it leaves 100\.0 %"),
+    ("momentum_and_adam", momentum_and_adam.leaves("momentum", 0.6), r"^With momentum, no: .* 60\.0 %"),
+    ("momentum_and_adam", momentum_and_adam.leaves("AdamW", 0.02), r"yes: it leaves 2\.0 %"),
+    ("momentum_and_adam", momentum_and_adam.leaves("SGD", 0.6), "^With momentum, undecided, for a control failed"),
+    ("large_batches", SAME, r"without momentum, in 91 steps .* 2\.0 points less .* 0\.\d points more .* is weak"),
+    ("large_batches", accuracy("C-SGD", -5), r"ring is 3\.0 points more accurate.* says little"),
+    ("large_batches", accuracy("ring", 2), r"a ring is undecided \([+-]0\.0 points\)"),
+    ("large_batches", accuracy("LAMB", -7), r"\. Centralized LAMB is 2\.0 points less accurate"),
+    ("skewed_data", SAME, r"adapt_then_combine.* QG-DSGDm \(\+2\.0\).* \(\+4\.0\)\.$"),
+    ("skewed_data", skewed_data.gains("QG-DSGDm", -3), r"\(\+4\.0\)\. QG-DSGDm is less accurate \(-1\.0\)\.$"),
+    ("skewed_data", skewed_data.gains("exact diffusion", -0.5), r"Exact diffusion gains less than 0\.1 points"),
+    ("skewed_data", skewed_data.gains("gradient tracking", 2, "control"), "The control failed"),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_undrawn")
+@pytest.mark.parametrize(("name", "change", "said"), CASES, ids=[f"{case[0]}-{i}" for i, case in enumerate(CASES)])
+def test_the_opening_says_what_was_planted_in_two_sentences(name, change, said):
+    found = opening(reports.judged(name, reports.changed(name, change))[1])
+    assert re.search(said, found), found
+    assert sentences(found) <= 2
+
+
+@pytest.mark.usefixtures("_undrawn")
+@pytest.mark.parametrize(("left", "concluded"), [(2.0, True), (1.1, False)])
+def test_the_shape_of_xi_counts_only_if_isotropic_noise_explains_nothing(left, concluded):
+    found = reports.changed("equivalence", put(SMOOTH, equivalence_isotropic_residual=left))
+    assert ("the shape of Ξ" in reports.judged("equivalence", found)[1].answer) == concluded
+
+
+def report_of_equivalence(change, **changes):
+    found = reports.given(reports.changed("equivalence", change))
+    return reports.STUDIES["equivalence"].report(replace(reports.settings("equivalence"), **changes), found)
+
+
+@pytest.mark.usefixtures("_undrawn")
+@pytest.mark.parametrize(
+    "own",
+    [
+        {"data": Digits(300)},
+        {"smooth": (Cnn((4,), "gelu"),)},
+        {"rough": Cnn((4,), "relu")},
+        {"graphs": ("star",)},
+        {"n": 6},
+    ],
+    ids=lambda own: next(iter(own)),
+)
+def test_with_a_users_setting_the_built_in_paths_are_named_and_do_not_decide(own):
+    found = opening(report_of_equivalence(FAR_PATHS, **own))
+    assert found.startswith("Yes: ")
+    assert "4 claims on paths rest on the built-in MLP on digits" in found
+    assert "dsgd equivalence" in found
+    assert sentences(found) == 2
+
+
+@pytest.mark.usefixtures("_undrawn")
+def test_the_built_in_claims_are_those_that_a_users_runs_do_not_reach():
+    """With every value of the built-in runs missing, exactly the named claims are left without an estimate."""
+    report = report_of_equivalence(FAR_GRADIENTS, n=6)
+    assert opening(report).startswith("No: ")
+    named = re.search(r"graphs and n are: (.*?)\. So", report.answer)[1].split("; ")
+    blank = report_of_equivalence(lambda key, row: dict.fromkeys(row) if key["part"] in ("path", "draw") else {})
+    assert named == [claim.name for claim in blank.claims if claim.kind == "claim" and not claim.values]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_undrawn")
+def test_a_tuned_rate_next_to_one_that_fails_is_named():
+    fails = put({"part": "tuning", "method": "ring", "batch": 512, "lr": 0.57}, test_accuracy_mean_model=0.1)
+    notes = reports.judged("large_batches", reports.changed("large_batches", fails))[1].notes
+    assert [note.partition(":")[0] for note in notes if "next higher rate" in note] == ["ring, |B| = 512"]
+
+
+@pytest.mark.parametrize(
+    ("name", "key", "value", "said"),
+    [
+        ("equivalence", "smooth", (Mlp((4,), "tanh"), Mlp((4,), "relu")), "without kinks"),
+        ("equivalence", "smooth", (), "at least one"),
+        ("equivalence", "rough", Mlp((4,), "gelu"), "with kinks"),
+        ("equivalence", "graphs", ("ring", "rnig"), "'rnig'"),
+        ("equivalence", "lrs", (0.1, 0.1), "two different"),
+        ("batch_size_scaling", "methods", ("ring", "complete, ATC", "SAM"), "'SAM'"),
+        ("batch_size_scaling", "methods", ("ring", "complete, ATC", "ring, CTA"), "'ring, CTA'"),
+        ("batch_size_scaling", "methods", ("ring", "grid"), "also 'ring' and 'complete, ATC'"),
+        ("batch_size_scaling", "locals", (4,), "two different"),
+        ("large_batches", "methods", ("C-SGD", "ring", "ring, ATC", "hypercube"), "'hypercube'"),
+        ("large_batches", "methods", ("C-SGD", "ring"), "those of the claims"),
+        ("large_batches", "batches", (128, 32), "largest last"),
+        ("large_batches", "lamb_lrs", ((0.1,),), "each of 2 batches"),
+        ("momentum_and_adam", "lrs", (), "at least one"),
+        ("skewed_data", "tuning_seeds", (), "at least one"),
+    ],
+)
+def test_settings_that_a_study_cannot_do_are_refused(name, key, value, said):
+    with pytest.raises(KnobError, match=said) as caught:
+        replace(reports.STUDIES[name].presets["smoke"], **{key: value})
+    assert caught.value.knob == key.replace("graphs", "graph")
+
+
+def test_a_graph_that_cannot_have_one_of_the_sizes_is_refused():
+    with pytest.raises(KnobError, match="got 6; expected a power of two"):
+        replace(reports.settings("batch_size_scaling"), methods=("ring", "hypercube", "complete, ATC"), sizes=(4, 6))
+
+
+@pytest.mark.usefixtures("_undrawn")
+@pytest.mark.parametrize("fair", [False, True])
+def test_the_limit_of_twins_with_one_adamw_is_named_unless_they_are_fair(fair):
+    study, found = reports.STUDIES["momentum_and_adam"], reports.given(reports.planted("momentum_and_adam"))
+    settings = replace(reports.settings("momentum_and_adam"), fair_twins=fair)
+    assert {run.fair_twins for run in study.runs(settings).values()} == {fair}
+    assert (study.OWN_MOMENTS in study.report(settings, found).answer) != fair
+
+
+def test_a_refused_study_writes_nothing(dsgd_command, tmp_path):
+    status, out, err = dsgd_command("study", "batch_size_scaling", 'methods=[ring, "complete, ATC", hypercub]')
+    assert (status, out) == (2, "")
+    assert "methods: got 'hypercub'" in err
+    assert not [*tmp_path.iterdir()]
+
+
+def test_a_method_of_batch_size_scaling_trains_the_graph_and_order_of_its_name():
+    study = reports.STUDIES["batch_size_scaling"]
+    runs = study.runs(replace(study.presets["smoke"], methods=("ring", "hypercube", "star, ATC", "complete, ATC")))
+    assert {(key["method"], run.schedule.topology.graph, run.algorithm) for key, run in runs.items()} == {
+        ("ring", "ring", "consensus"),
+        ("ring, constant noise", "ring", "consensus"),
+        ("hypercube", "hypercube", "consensus"),
+        ("star, ATC", "star", "adapt_then_combine"),
+        ("complete, ATC", "complete", "adapt_then_combine"),
+    }
+
+
+def test_estimates_stand_in_the_rows_of_their_names(monkeypatch):
+    monkeypatch.setattr("dsgd.reports.estimates.rendered", lambda drawing, *_: drawing.axes[0])
+    rows = {"a": Interval(2.0, 1.0, 4.0, 5), "b": Interval(None, None, None, 0), "c": Interval(-1.0, None, None, 1)}
+    axes = estimates("gains", rows, "points", marks=())
+    assert [label.get_text() for label in axes.get_yticklabels()] == ["a", "b (not available)", "c"]
+    assert [line.get_xydata().tolist() for line in axes.lines] == [[[1, 0], [4, 0]], [[2, 0]], [[-1, 2]]]
+    assert axes.yaxis_inverted()

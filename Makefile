@@ -8,7 +8,7 @@ export PYTHONDONTWRITEBYTECODE :=
 .PHONY: demo test lowest slow thorough simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check real-packages image-check bench docs pictures clean
 
 demo: $(VENV)/installed
-	$(BIN)/dsgd study equivalence --preset demo
+	$(BIN)/dsgd equivalence docs/examples/ring.yaml --out runs/demo
 
 # A file's tests stay together; a process a core, four at most.
 test: $(VENV)/installed-dev

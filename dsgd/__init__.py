@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from dsgd.metrics import probe as probe
     from dsgd.recording import load as load
     from dsgd.recording import train as train
+    from dsgd.study.equivalence.measure import equivalence as equivalence
     from dsgd.study.many_runs import sweep as sweep
     from dsgd.study.recorded import load_runs as load_runs
     from dsgd.study.results import grid as grid
@@ -27,6 +28,7 @@ __all__ = [
     "Result",
     "Run",
     "Task",
+    "equivalence",
     "grid",
     "load",
     "load_config",
@@ -45,6 +47,7 @@ _public = lazy(
         "gradients.torch_optimizer": "wrap",
         "metrics": "probe",
         "recording": "load train",
+        "study.equivalence.measure": "equivalence",
         "study.recorded": "load_runs",
         "study.results": "grid",
         "study.many_runs": "sweep",

@@ -43,6 +43,7 @@ class StabilityEdge:
     - `products`: the number of Lanczos steps, each a product with the Hessian
     - `replicas`: compute the values of the replicas too
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
+    - `twins`: add `TWIN_edge_lambda_max` and `TWIN_edge_residual`, the eigenvalue at each twin
     """
 
     reads_rule: ClassVar[bool] = True
@@ -51,14 +52,21 @@ class StabilityEdge:
     products: int = 24
     replicas: bool = True
     every: int | None = None
+    twins: bool = False
 
     def __post_init__(self) -> None:
         check_every(self.every)
         check_least(self, examples=1, products=2)
 
     def __call__(self, snapshot: Snapshot) -> Values:
-        rule, mean = snapshot.rule, self._of(probe_losses(snapshot, self.examples)[""], snapshot.rule, snapshot.seed)
+        around, rule = probe_losses(snapshot, self.examples), snapshot.rule
+        mean = self._of(around.pop(""), rule, snapshot.seed)
         values: Values = {f"edge_{name}": value for name, value in mean.items()}
+        for twin, loss in around.items() if self.twins else ():
+            # Every twin begins at the mean model.
+            at_start = not snapshot.step and equal_up_to_rounding(snapshot.params.matrix)
+            own = mean if at_start else self._largest(loss, snapshot.seed)
+            values |= {f"{twin}_edge_{name}": own[name] for name in ("lambda_max", "residual")}
         if not self.replicas:
             return values
         each, alike = [mean], snapshot.shards is None and equal_up_to_rounding(snapshot.params.matrix)
@@ -72,16 +80,19 @@ class StabilityEdge:
         """Take the fewest Lanczos steps, for the mean model alone."""
         return replace(self, products=2, replicas=False)(snapshot)
 
-    def _of(self, loss: ProbeLoss, rule: StepRule | None, seed: int) -> dict[str, float | None]:
+    def _largest(self, loss: ProbeLoss, seed: int) -> dict[str, float]:
         start = _start(loss.point, seed)
         value, residual = largest_ritz_value(lambda v: loss.hessian.products(v[None])[0], start, self.products)
-        g = loss.gradients(loss.point[None])[0]
-        length, found = float(g.norm()), {"lambda_max": value, "residual": residual}
-        if rule is None:
+        return {"lambda_max": value, "residual": residual}
+
+    def _of(self, loss: ProbeLoss, rule: StepRule | None, seed: int) -> dict[str, float | None]:
+        found, g = self._largest(loss, seed), loss.gradients(loss.point[None])[0]
+        length = float(g.norm())
+        if rule is None or not rule.lr:
             return found | {"gradient": length, "gamma": None, "predicted": None, "ratio": None}
         gamma = _gamma(loss, g, rule)
         edge = rule.edge(length, gamma)
-        ratio = value / edge if edge else None
+        ratio = found["lambda_max"] / edge if edge else None
         return found | {"gradient": length, "gamma": gamma, "predicted": edge, "ratio": ratio}
 
     def _of_ensemble(self, losses: Sequence[ProbeLoss], rule: StepRule | None, seed: int) -> float | None:

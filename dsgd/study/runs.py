@@ -96,12 +96,7 @@ class KeptRuns:
         return len(missing)
 
     def _finished(self, folder: Path) -> bool:
-        try:
-            run_folder.read_history(folder)
-            summary = run_folder.read_summary(folder)
-            return summary["status"] == "ok" or (self.accepts_divergence and "diverged_after" in summary)
-        except (OSError, ValueError, KeyError):
-            return False
+        return is_finished(folder, self.accepts_divergence)
 
     def _in_turn(self, missing: Missing) -> Iterator[Outcomes]:
         for part in self._parts(missing):
@@ -147,6 +142,16 @@ class KeptRuns:
         packs = _traits(self.backend).packs
         groups = packs(runs) if packs else [[i] for i in range(len(runs))]
         return [[items[i] for i in part] for part in groups]
+
+
+def is_finished(folder: Path, accepts_divergence: bool) -> bool:
+    """True if the folder holds a run that need not be trained again."""
+    try:
+        run_folder.read_history(folder)
+        summary = run_folder.read_summary(folder)
+        return summary["status"] == "ok" or (accepts_divergence and "diverged_after" in summary)
+    except (OSError, ValueError, KeyError):
+        return False
 
 
 def trained_into(part: Part, backend: Backend, observers: tuple[Observer, ...] = ()) -> Outcomes:

@@ -9,6 +9,7 @@ from typing import Any
 from dsgd.cli.commands.bench import bench
 from dsgd.cli.commands.compare import compare
 from dsgd.cli.commands.doctor import doctor
+from dsgd.cli.commands.equivalence import equivalence
 from dsgd.cli.commands.landscape import landscape
 from dsgd.cli.commands.list import list_table
 from dsgd.cli.commands.plot import plot
@@ -26,6 +27,7 @@ from dsgd.cli.commands.topology import topology_show
 COMMANDS: Mapping[str, Callable[..., Any]] = {
     "run": run,
     "resume": resume,
+    "equivalence": equivalence,
     "study": study,
     "studies": studies,
     "runs": runs,

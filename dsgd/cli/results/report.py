@@ -63,8 +63,8 @@ def reported(folder: Path, outputs: Outputs, watch: bool) -> dict[str, Any]:
     Raises:
         ConfigError: An option or a folder is wrong.
     """
-    if kind_of(folder) == "study":
-        return _of_study(folder, outputs)
+    if (kind := kind_of(folder)) in ("study", "equivalence"):
+        return _of_study(folder, outputs, f"dsgd {kind}")
     outputs.check()
     page = outputs.page or folder / PAGE
     found = _watched(folder, page) if watch else record_of(folder)
@@ -192,18 +192,18 @@ def _sleep_while_running(folder: Path) -> None:
             time.sleep(1)
 
 
-def _of_study(folder: Path, outputs: Outputs) -> dict[str, Any]:
+def _of_study(folder: Path, outputs: Outputs, command: str) -> dict[str, Any]:
     """Return the path of a study's report, and print it to PDF if asked."""
     page = folder / PAGE
     if not page.is_file():
         raise ConfigError(
-            f"{folder}: got a study without a report; expected a finished one: dsgd study writes the report at its end"
+            f"{folder}: got a study without a report; expected a finished one: {command} writes the report at its end"
         )
     if outputs.csv or outputs.svg or outputs.page not in (None, page):
         option = "--csv" if outputs.csv else "--svg" if outputs.svg else "--out"
         refuse(
             option,
-            f"got the folder of a study, {folder}; expected that of a run: dsgd study has already written {page}",
+            f"got the folder of a study, {folder}; expected that of a run: {command} has already written {page}",
         )
     written = {"study_dir": str(folder), "report": str(page)}
     if outputs.pdf is not None:

@@ -17,20 +17,22 @@ from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import METRICS, read_history, read_summary
 from dsgd.storage.run_record import is_running
 from dsgd.storage.safe_yaml import read_file
+from dsgd.study.equivalence import MARK as EQUIVALENCE
 from dsgd.study.recorded import SWEEP
 from dsgd.study.runner import MARK as STUDY
 from dsgd.study.runner import command_of, how_begun
 from dsgd.training.settings.problems import ConfigError
 
-MARKS = {"study": STUDY, "sweep": SWEEP, "run": "config.yaml"}
+MARKS = {"study": STUDY, "sweep": SWEEP, "equivalence": EQUIVALENCE, "run": "config.yaml"}
+OF_MANY = ("study", "sweep", "equivalence")  # the kinds that hold runs
 DEEPEST = 4  # levels below the listed folder
-WRITTEN = ("summary.json", SWEEP, METRICS)  # files whose age is that of the folder
+WRITTEN = ("summary.json", SWEEP, EQUIVALENCE, METRICS)  # files whose age is that of the folder
 
 Facts = dict[str, Any]
 
 
 def kind_of(folder: Path) -> str | None:
-    """Return "run", "sweep" or "study" for a folder that dsgd wrote, else None."""
+    """Return "run", "sweep", "study" or "equivalence" for a folder that dsgd wrote, else None."""
     return next((kind for kind, mark in MARKS.items() if (folder / mark).is_file()), None)
 
 
@@ -42,7 +44,7 @@ def listed(root: Path) -> list[Facts]:
     """
     if not root.is_dir():
         raise ConfigError(f"{root}: no such folder; expected one that holds runs (dsgd run writes into runs/)")
-    start = root / "runs" if kind_of(root) in ("study", "sweep") else root
+    start = root / "runs" if kind_of(root) in OF_MANY else root
     busy = start != root and is_running(root)
     found = [facts(folder, busy) for folder in _folders(start, DEEPEST)] if start.is_dir() else []
     return sorted(found, key=lambda one: -one["age_seconds"])
@@ -61,7 +63,7 @@ def _folders(folder: Path, depth: int) -> Iterator[Path]:
 def facts(folder: Path, busy: bool = False) -> Facts:
     """Return the status of a folder. Set `busy` if a process that trains its runs has locked a parent folder."""
     kind = kind_of(folder) or ("sweep" if _is_of_program(folder) else None)
-    known = {"run": _of_run, "sweep": _of_sweep, "study": _of_study}
+    known = {"run": _of_run, "sweep": _of_sweep, "study": _of_study, "equivalence": _of_equivalence}
     if kind is None:
         raise ConfigError(
             f"{folder}: got no run, sweep or study; expected the folder of one (dsgd runs lists those that are there)"
@@ -130,6 +132,12 @@ def _of_study(folder: Path) -> Facts:
     return told | {"status": "ok", "runs": summary["runs"], "summary": summary}
 
 
+def _of_equivalence(folder: Path) -> Facts:
+    summary = json_in(folder / EQUIVALENCE)
+    status = "ok" if summary["finished"] else "unfinished"
+    return {"status": status, "runs": summary.get("runs") or _count(folder), "metrics": {}, "summary": summary}
+
+
 def _count(folder: Path) -> int:
     return sum(kind_of(inside) == "run" for inside in (folder / "runs").glob("*"))
 
@@ -145,7 +153,7 @@ def _next(folder: Path, found: Facts) -> list[str]:
         return [f"dsgd probe {name}{own}", f"dsgd landscape {name} --out landscape.svg{own}"]
     if found["status"] in ("interrupted", "unfinished", "failed"):
         whole = folder.parent.parent
-        return _next(whole, facts(whole)) if kind_of(whole) in ("study", "sweep") else [f"dsgd resume {name}{own}"]
+        return _next(whole, facts(whole)) if kind_of(whole) in OF_MANY else [f"dsgd resume {name}{own}"]
     return []
 
 

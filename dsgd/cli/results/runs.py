@@ -64,7 +64,7 @@ def _inside(folder: str, root: Path) -> str:
 def _extent(one: Facts) -> str:
     """Format the finished and the total steps, or the number of runs."""
     if one["kind"] != "run":
-        so_far = " so far" if one["status"] in ("unfinished", "running") and one["kind"] == "study" else ""
+        so_far = " so far" if one["status"] in ("unfinished", "running") and one["kind"] != "sweep" else ""
         return f"{one['kind']} of {one['runs']} runs{so_far}" if "runs" in one else one["kind"]
     if "steps" not in one:
         return "-"
@@ -80,6 +80,10 @@ def age(seconds: float) -> str:
 def _shown(found: Facts) -> str:
     if found["kind"] == "study" and "summary" in found:
         return output.of_study(found["summary"], Path(found["folder"]))
+    if found["kind"] == "equivalence" and found["status"] == "ok":
+        from dsgd.study.equivalence.found import in_text
+
+        return in_text(found["summary"] | {"folder": found["folder"]})  # the folder may have been moved
     if found["kind"] == "sweep" and "table" in found.get("summary", {}):
         from dsgd.cli.results.sweep_tables import in_print
 

@@ -1,0 +1,52 @@
+"""Arguments and help of `dsgd equivalence`."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from dsgd.cli import completion
+from dsgd.cli.options import Device, Insecure, Json, Plugin, config_and_overrides, overrides_of
+
+
+def equivalence(
+    arguments: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="[CONFIG] [a.b=c]...",
+            help="YAML configuration file, then overrides, as for dsgd run.",
+            autocompletion=completion.configurations,
+        ),
+    ],
+    seeds: Annotated[int, typer.Option(help="Number of seeds, from the run's seed on.")] = 5,
+    batches: Annotated[
+        str | None, typer.Option(metavar="B1,B2,...", help="Total batches over all replicas, in place of the run's.")
+    ] = None,
+    rate: Annotated[
+        str, typer.Option(metavar="fixed|scaled", help="Keep the learning rate, or scale it with the batch.")
+    ] = "fixed",
+    points: Annotated[int, typer.Option(help="Number of measurements during the training.")] = 4,
+    examples: Annotated[int, typer.Option(help="Training examples for gradients and sharpness.")] = 256,
+    orders: Annotated[
+        bool, typer.Option("--orders", help="Also measure the theorem's orders, with a hundred times the gradients.")
+    ] = False,
+    out: Annotated[
+        Path | None, typer.Option(metavar="DIR", help="Folder for the results. Finished runs in it are reused.")
+    ] = None,
+    device: Device = None,
+    insecure_cluster: Insecure = False,
+    plugin: Plugin = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Print the estimated cost. Do not train.")] = False,
+    workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: one a core, or one a GPU.")] = 0,
+    as_json: Json = False,
+) -> None:
+    """Measure how much of a run SAM explains.
+
+    Train any run over several seeds, beside a centralized twin and an average-direction SAM twin: dsgd equivalence
+    my.yaml --batches 512,2048,8192. The same command continues after an interruption.
+    """
+    from dsgd.cli.train.equivalence import Asked, answer
+
+    path, overrides = config_and_overrides(arguments)
+    words = (*overrides, *overrides_of(device, insecure_cluster))
+    answer(Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers), dry_run, as_json)

@@ -1,0 +1,113 @@
+"""`dsgd equivalence`: read a run, measure how much of it SAM explains, and print the answer."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+import typer
+
+from dsgd.cli import output
+from dsgd.cli.info.doctor import warn_of_gpu
+from dsgd.cli.plugins import known_parts, warn_of_changes
+from dsgd.cli.train.run import check_machine
+from dsgd.config import Config, ConfigError, load
+from dsgd.config.sweeps import read_sweep
+from dsgd.recording.signals import status_of, terminable
+from dsgd.storage.files import disk_error
+from dsgd.storage.locks import Busy
+from dsgd.storage.run_folder import RUNS, valid_name
+from dsgd.study.equivalence.found import in_text
+from dsgd.study.equivalence.measure import conduct, estimate
+from dsgd.study.equivalence.plan import Plan
+from dsgd.study.runs import RUNS_A_WORKER, StudyError, default_workers, is_unwritten
+from dsgd.training.provenance.fingerprint import key
+from dsgd.training.provenance.plugins import named
+
+OPTIONS = re.compile("^(seeds|batches|rate|points|examples|out): ")  # arguments of `dsgd.equivalence`
+
+
+@dataclass(frozen=True)
+class Asked:
+    """The command line: configuration file, overrides, and the options."""
+
+    path: Path | None
+    words: tuple[str, ...]
+    seeds: int
+    batches: str | None
+    rate: Any
+    points: int
+    examples: int
+    orders: bool
+    out: Path | None
+    workers: int
+
+    def command(self, folder: Path) -> str:
+        """Return the command that continues this one."""
+        options = {"seeds": self.seeds, "points": self.points, "examples": self.examples, "out": folder}
+        options |= {"batches": self.batches, "rate": self.rate} if self.batches else {}
+        spelled = [word for name, value in options.items() for word in (f"--{name}", str(value))]
+        given = [*([str(self.path)] if self.path else []), *self.words]
+        return shlex.join(["dsgd", "equivalence", *given, *spelled, *["--orders"] * self.orders, *named()])
+
+    def totals(self) -> tuple[int, ...]:
+        """Return the total batches."""
+        try:
+            return () if self.batches is None else tuple(int(total) for total in self.batches.split(","))
+        except ValueError:
+            raise ConfigError(f"--batches: got {self.batches!r}; expected totals such as 512,2048,8192") from None
+
+
+def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
+    """Train the missing runs and print the answer; with `dry_run` only the cost.
+
+    Raises:
+        ConfigError: The arguments are refused before any training.
+        typer.Exit: A signal ended the command, or all runs diverged.
+        StudyError: A run failed, or the folder cannot be written.
+    """
+    config = _config(asked)
+    folder = asked.out or RUNS / valid_name(f"equivalence-{config.name[:70]}-{key(config.run)[:8]}")
+    command, backend = asked.command(folder), config.backend
+    try:
+        plan = Plan(config.run, asked.seeds, asked.totals(), asked.rate, asked.points, asked.examples, asked.orders)
+        # The twins need memory too. The smallest batch stands for all: one that is too large gets a message of its own.
+        check_machine(Config(config.name, next(iter(plan.runs.values()))[0], backend, config.keeping))
+        warn_of_gpu(backend)
+        if dry_run:
+            cost = estimate(plan, folder, backend)
+            output.show(asdict(cost) | {"folder": str(folder)}, str(cost), as_json)
+            return
+        with terminable():
+            workers, least = asked.workers or default_workers(backend), 1 if asked.workers else RUNS_A_WORKER
+            found = conduct(plan, folder, backend, workers, command=command, runs_a_worker=least)
+    except KeyboardInterrupt as error:
+        output.say(f"interrupted; finished runs are kept; to train the others: {command}")
+        raise typer.Exit(status_of(error)) from None
+    except ConfigError as error:
+        raise ConfigError(*(OPTIONS.sub(r"--\1: ", problem) for problem in error.problems)) from error
+    except (ValueError, Busy) as error:
+        raise ConfigError(OPTIONS.sub(r"--\1: ", str(error))) from error
+    except OSError as error:
+        if not is_unwritten(error, folder):
+            raise
+        raise StudyError(f"{disk_error(folder, error)}, then {command}") from None
+    summary = found.summary()
+    output.show(summary, in_text(summary), as_json)
+    if all(arm.verdict == "diverged" for arm in found.arms.values()):
+        raise typer.Exit(1)
+
+
+def _config(asked: Asked) -> Config:
+    """Read the configuration; the folder of a run stands for its own."""
+    if swept := read_sweep(asked.words).swept:
+        raise ConfigError(f"{next(iter(swept))}: got several values; expected one: --seeds and --batches vary the run")
+    path = asked.path / "config.yaml" if asked.path and (asked.path / "config.yaml").is_file() else asked.path
+    with known_parts("dsgd.equivalence(run)"):
+        config = load(path, asked.words)
+    if path:
+        warn_of_changes(path)
+    return config

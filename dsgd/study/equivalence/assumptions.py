@@ -1,0 +1,110 @@
+"""The assumptions of theorem 1 of Zhu et al. 2023 (arXiv 2306.02913) that a run breaks, each by name.
+
+The theorem is about plain SGD steps on a smooth loss that all replicas share. A new assumption is a row of `CHECKS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dsgd.ensemble.params import as_rows
+from dsgd.gradients import Plain
+from dsgd.training.recipe.optimizers import AdamW, Grouped, Lamb
+from dsgd.training.recipe.torch_optim import OwnOptimizer, TorchOptimizer
+from dsgd.training.run import PARTS, Run
+from dsgd.training.validation.fit import sampler_of
+
+TORCH_ADAPTIVE = ("Adadelta", "Adafactor", "Adagrad", "Adam", "AdamW", "Adamax", "Muon", "NAdam", "RAdam", "RMSprop")
+
+
+def broken(run: Run, kinks: str) -> dict[str, str]:
+    """Return the broken assumptions by name, each with what it means for the answer.
+
+    Args:
+        run: The run.
+        kinks: The operations with kinks that its loss was seen to run, such as "relu"; empty for a smooth one.
+    """
+    found = {name: why for name, check in CHECKS.items() if (why := check(run))}
+    if kinks:
+        found["kinks"] = f"The loss has kinks ({kinks}), so what SAM leaves is not of higher order in the spread."
+    return found
+
+
+def _name(part: object) -> str:
+    if isinstance(part, TorchOptimizer):
+        return part.kind
+    return part.of if isinstance(part, OwnOptimizer) else PARTS.get(type(part), type(part).__name__)
+
+
+def _optimizers(optimizer: object) -> list[object]:
+    if isinstance(optimizer, Grouped):
+        return [*_optimizers(optimizer.optimizer), *_optimizers(optimizer.rest)]
+    return [optimizer]
+
+
+def _own_data(run: Run) -> str:
+    if sampler_of(run, run.task.data.load()).shards is None:
+        return ""
+    return "Each replica has a loss of its own, which adds a difference of first order that SAM does not have."
+
+
+def _clipping(run: Run) -> str:
+    if not run.clip_norm:
+        return ""
+    return f"Each replica cuts its gradient to a length of {run.clip_norm:g}; the share is that of unclipped gradients."
+
+
+def _is_adaptive(optimizer: object) -> bool:
+    return isinstance(optimizer, AdamW | Lamb) or _name(optimizer) in TORCH_ADAPTIVE
+
+
+def _adaptive(run: Run) -> str:
+    if not (names := [_name(one) for one in _optimizers(run.optimizer) if _is_adaptive(one)]):
+        return ""
+    return (
+        f"With {names[0]} each replica rescales its own gradient, so the mean step does not follow the mean gradient."
+    )
+
+
+def _other_optimizer(run: Run) -> str:
+    others = [one for one in _optimizers(run.optimizer) if not _is_adaptive(one) and _name(one).lower() != "sgd"]
+    if not others or run.optimizer_traits.linear:
+        return ""
+    return f"dsgd cannot tell if the steps of {_name(others[0])} are linear in the gradient, as those of SGD are."
+
+
+def _momentum(run: Run) -> str:
+    if not run.optimizer_traits.momentum or not run.optimizer_traits.linear:
+        return ""
+    return "A step also follows earlier gradients. It is linear in them, so the theorem holds for each of them."
+
+
+def _memory(run: Run) -> str:
+    import torch
+
+    facts = run.algorithm_traits.facts
+    if not (facts and facts.memory) and not run.scheme.init(as_rows(torch.zeros(run.n, 1))):
+        return ""
+    return f"The steps of {_name(run.scheme)} depend on what it remembers, and not on the mean gradient alone."
+
+
+def _other_gradient(run: Run) -> str:
+    if isinstance(run.gradient, Plain):
+        return ""
+    return f"Replicas and twins step by {_name(run.gradient)}; the share is that of plain gradients."
+
+
+def _own_starts(run: Run) -> str:
+    return "The replicas start far apart, and the theorem is about a small spread." if run.starts == "own" else ""
+
+
+CHECKS: dict[str, Callable[[Run], str]] = {  # each returns why it matters; nothing if the run keeps the assumption
+    "own data": _own_data,
+    "clipping": _clipping,
+    "an adaptive optimizer": _adaptive,
+    "another optimizer": _other_optimizer,
+    "momentum": _momentum,
+    "an algorithm with memory": _memory,
+    "another gradient method": _other_gradient,
+    "own starts": _own_starts,
+}

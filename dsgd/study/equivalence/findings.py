@@ -1,0 +1,206 @@
+"""Turn the measurements of the runs into estimates with intervals over seeds, and into a verdict."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from statistics import fmean
+from typing import Any, Literal
+
+from dsgd.statistics import Interval, log_slope, mean_interval
+from dsgd.study.equivalence.plan import CENTRALIZED, SAM, Total
+
+Row = Mapping[str, Any]
+History = Sequence[Row]
+Verdict = Literal["yes", "partly", "in the gradient only", "no", "unclear", "no spread", "diverged"]
+
+MISSING = Interval(None, None, None, 0)
+MOST, SOME = 0.5, 0.1  # the shares above which SAM explains most of a difference, and some of it
+DSGD = "dsgd"  # stands for the mean of the replicas, beside the names of the twins
+
+
+@dataclass(frozen=True)
+class Arm:
+    """The findings at one total batch. Intervals are 95 % intervals over the seeds that did not diverge.
+
+    Args:
+        batch: The total batch, or "full".
+        verdict: The answer in a word or two; docs/equivalence.md gives the rule.
+        values: Intervals by name, such as `share`, `regulariser` and `sharpness_dsgd`; docs/equivalence.md lists them.
+        course: Intervals by name and step, for what is measured at several points of the training.
+        diverged: A sentence for each seed that diverged.
+    """
+
+    batch: Total
+    verdict: Verdict
+    values: dict[str, Interval]
+    course: dict[str, dict[int, Interval]]
+    diverged: tuple[str, ...] = ()
+
+
+def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], diverged: Sequence[str] = ()) -> Arm:
+    """Return the findings of one batch's finished runs, one history for each seed."""
+    if not histories:
+        return Arm(batch, "diverged", {}, {}, tuple(diverged))
+    # The rows of one step, one for each seed.
+    at: dict[int, Sequence[Row]] = {rows[0]["step"]: rows for rows in zip(*histories, strict=True)}
+    ends, later = at[max(at)], [step for step in at if step]
+    middle = min(later, key=lambda step: abs(2 * step - max(at)))
+    course = {
+        "share": {step: _share_at(at[step]) for step in later},
+        "regulariser": {step: interval(row.get("explained_regulariser") for row in at[step]) for step in later},
+        "edge": {step: interval(row["edge_predicted"] for row in at[step]) for step in at},
+    }
+    values = {
+        "share": _at_most_one(interval(map(_share_over_training, histories))),
+        "regulariser": interval(map(regulariser_of, histories)),
+        "lr_sharpness": interval(_product(row["lr"], row["edge_lambda_max"]) for row in at[middle]),
+        "lr_edge": interval(_product(row["lr"], row["edge_predicted"]) for row in at[middle]),
+        "consensus_distance": of_positive(row["consensus_distance"] for row in at[middle]),
+    }
+    for model in (DSGD, *twins):
+        column = _sharpness(model)
+        course[f"sharpness_{model}"] = {step: of_positive(row[column] for row in at[step]) for step in at}
+        values[f"sharpness_{model}"] = course[f"sharpness_{model}"][max(at)]
+        values |= _of_model(model, ends)
+    for order in ("correction", "residual"):
+        slopes = [_mean(row.get(f"equivalence_slope_{order}") for row in rows) for rows in histories]
+        values |= {f"order_{order}": interval(slopes)} if "equivalence_slope_residual" in _columns(histories) else {}
+    values |= _of_sam_twin(ends)
+    has_spread = "explained_drift" in _columns(histories)
+    return Arm(batch, verdict_of(values) if has_spread else "no spread", values, course, tuple(diverged))
+
+
+def verdict_of(values: Mapping[str, Interval]) -> Verdict:
+    """Judge by the limits of the intervals. SAM has to explain the training too, not the gradient alone."""
+    gradient = values["share"]
+    twin = max(values["path_share"].lo or 0.0, sharpness_explained(values))
+    if gradient.lo is None or gradient.hi is None or gradient.n < 2:
+        return "unclear"
+    if twin >= SOME:
+        return "yes" if min(gradient.lo, twin) >= MOST else "partly"
+    if gradient.lo >= SOME:
+        return "in the gradient only"
+    return "no" if gradient.hi < MOST else "unclear"
+
+
+def sharpness_explained(values: Mapping[str, Interval]) -> float:
+    """Return the least share of D-SGD's change of sharpness that the SAM twin has; 0 if no change is certain."""
+    return (values["sharpness_share"].lo or 0.0) if excludes(values[f"sharpness_ratio_{DSGD}"], 1.0) else 0.0
+
+
+def excludes(found: Interval, value: float) -> bool:
+    """True if there is an interval, and the value lies outside it."""
+    return found.lo is not None and found.hi is not None and not found.lo <= value <= found.hi
+
+
+def power_of(histories: Mapping[Total, Mapping[int, History]]) -> Interval:
+    """Return the regulariser's power in the batch: a slope for each seed with a positive one at every batch."""
+    seeds = set.intersection(*(set(by_seed) for by_seed in histories.values()))
+    curves = [[regulariser_of(by_seed[seed]) or 0.0 for by_seed in histories.values()] for seed in sorted(seeds)]
+    return interval(log_slope([float(total) for total in histories], curve) for curve in curves if min(curve) > 0)
+
+
+def regulariser_of(history: History) -> float | None:
+    """Return the mean of E L(w + e) - L(w) over the points of a run."""
+    return _mean(row.get("explained_regulariser") for row in history)
+
+
+def interval(values: Iterable[float | None]) -> Interval:
+    """Return the mean of the values that are there, with its interval."""
+    there = [value for value in values if value is not None]
+    return mean_interval(there) if there else MISSING
+
+
+def of_positive(values: Iterable[float | None]) -> Interval:
+    """Return the geometric mean, whose interval stays above 0; the plain mean if a value is not positive."""
+    there = [value for value in values if value is not None]
+    if min(there, default=0.0) <= 0:
+        return interval(there)
+    # Two seeds give limits of 13 standard errors, which may be beyond a float.
+    return _mapped(interval(map(math.log, there)), lambda value: math.exp(min(value, 700.0)))
+
+
+def _share_at(rows: Sequence[Row]) -> Interval:
+    """Return the share at one point; for a single seed with the interval of its draws, if the probe has sampled."""
+    found = interval(row.get("explained_share") for row in rows)
+    if len(rows) == 1 and found.n:
+        found = replace(found, lo=rows[0].get("explained_share_lo"), hi=rows[0].get("explained_share_hi"))
+    return _at_most_one(found)
+
+
+def _share_over_training(history: History) -> float | None:
+    """Weigh the points by |G_D - g|: where a falling rate has closed the spread, a share near 1 says little."""
+    rows = [row for row in history if row.get("explained_share") is not None and row.get("explained_drift")]
+    if not rows:
+        return None
+    return fmean([row["explained_share"] for row in rows], [row["explained_drift"] for row in rows])
+
+
+def _of_model(model: str, ends: Sequence[Row]) -> dict[str, Interval]:
+    """Return the final losses and accuracy of D-SGD or a twin, its relative sharpness, and a twin's distance."""
+    column = "{}_mean_model" if model == DSGD else f"{model}_{{}}"
+    values = {
+        f"{name}_{model}": interval(row[column.format(name)] for row in ends) for name in ("train_loss", "test_loss")
+    }
+    accuracy = interval(row[column.format("test_accuracy")] for row in ends)
+    values[f"test_accuracy_{model}"] = _mapped(accuracy, lambda value: min(1.0, max(0.0, value)))
+    if model != CENTRALIZED:
+        values[f"sharpness_ratio_{model}"] = of_positive(_sharpness_ratio(row, model) for row in ends)
+    if model != DSGD:
+        values[f"distance_{model}"] = of_positive(row[f"{model}_distance"] for row in ends)
+    return values
+
+
+def _of_sam_twin(ends: Sequence[Row]) -> dict[str, Interval]:
+    """Return the shares of D-SGD's distance and change of sharpness, from centralized training, that the twin has."""
+    apart = [(row[f"{SAM}_distance"], row[f"{CENTRALIZED}_distance"]) for row in ends]
+    left = of_positive(sam / centralized for sam, centralized in apart if centralized)
+    path = _mapped(replace(left, lo=left.hi, hi=left.lo), lambda value: 1 - value)
+    ratios = [(_sharpness_ratio(row, DSGD), _sharpness_ratio(row, SAM)) for row in ends]
+    logs = [(math.log(own), math.log(sam)) for own, sam in ratios if own and sam]
+    # The mean change divides, since that of one seed may be near 0 by chance. Signs are kept, so that the scatter
+    # between seeds widens the interval instead of lowering the share.
+    change = fmean(own for own, _ in logs) if logs else 0.0
+    missed = interval((own - sam) / change for own, sam in logs) if change else MISSING
+    return {"path_share": path, "sharpness_share": _one_less_size(missed)}
+
+
+def _one_less_size(found: Interval) -> Interval:
+    """Return the interval of 1 - |x| from that of x."""
+    if found.estimate is None or found.lo is None or found.hi is None:
+        return _mapped(found, lambda value: 1 - abs(value))
+    least = min(abs(found.lo), abs(found.hi)) if excludes(found, 0.0) else 0.0
+    return Interval(1 - abs(found.estimate), 1 - max(abs(found.lo), abs(found.hi)), 1 - least, found.n)
+
+
+def _sharpness(model: str) -> str:
+    return "edge_lambda_max" if model == DSGD else f"{model}_edge_lambda_max"
+
+
+def _sharpness_ratio(row: Row, model: str) -> float | None:
+    own, centralized = row[_sharpness(model)] or 0.0, row[_sharpness(CENTRALIZED)] or 0.0
+    return own / centralized if min(own, centralized) > 0 else None
+
+
+def _columns(histories: Sequence[History]) -> set[str]:
+    return {name for history in histories for row in history for name in row}
+
+
+def _product(one: float, other: float | None) -> float | None:
+    return None if other is None else one * other
+
+
+def _mean(values: Iterable[float | None]) -> float | None:
+    there = [value for value in values if value is not None]
+    return fmean(there) if there else None
+
+
+def _at_most_one(found: Interval) -> Interval:
+    return _mapped(found, lambda value: min(1.0, value))
+
+
+def _mapped(found: Interval, function: Callable[[float], float]) -> Interval:
+    estimate, lo, hi = (None if value is None else function(value) for value in (found.estimate, found.lo, found.hi))
+    return Interval(estimate, lo, hi, found.n)

@@ -1,0 +1,117 @@
+"""The findings of `dsgd.equivalence`, and their forms: plain values, text, Markdown and a page."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from html import escape
+from pathlib import Path
+from textwrap import fill
+from typing import Any
+
+from dsgd.reports.figures import Figure
+from dsgd.reports.formatting import without_controls
+from dsgd.reports.pages import Table, inline, template
+from dsgd.statistics import Interval
+from dsgd.storage.run_folder import jsonable
+from dsgd.study.equivalence.answer import QUESTION
+from dsgd.study.equivalence.findings import Arm
+from dsgd.study.equivalence.plan import Total
+from dsgd.study.report import plain, prose
+
+FIGURE = "answer.svg"
+BREAKS = "Assumptions of the theorem that this run breaks"
+BREAKS_NONE = "This run breaks none of the theorem's assumptions that dsgd checks."
+WIDTH = 100
+
+
+@dataclass(frozen=True, repr=False)
+class Found:
+    """How much of a run average-direction SAM explains. Printed, it shows answer, table and broken assumptions.
+
+    Args:
+        answer: The answer in two sentences.
+        setting: A line of data, model, graph, n and steps.
+        assumptions: The theorem's assumptions that the run breaks, by name, each with what it means.
+        arms: The findings at each total batch: `found.arms[512].values["share"]`.
+        power: The regulariser's power in the batch; None without several batches.
+        table: All numbers with their intervals.
+        figure: The figure of the answer, as SVG.
+        notes: What else a reader must know of these numbers.
+        folder: The folder with the runs and report.html; None if there is none.
+    """
+
+    answer: str
+    setting: str
+    assumptions: dict[str, str]
+    arms: dict[Total, Arm]
+    power: Interval | None
+    table: Table
+    figure: Figure
+    notes: list[str] = field(default_factory=list)
+    folder: Path | None = None
+
+    def summary(self) -> dict[str, Any]:
+        """Return the findings as plain values, as `dsgd equivalence --json` prints them."""
+        found: dict[str, Any] = jsonable(
+            {
+                "answer": self.answer,
+                "setting": self.setting,
+                "assumptions": self.assumptions,
+                "arms": [asdict(arm) for arm in self.arms.values()],
+                "power": None if self.power is None else asdict(self.power),
+                "table": [self.table.columns, *self.table.rows],
+                "notes": self.notes,
+                "folder": self.folder,
+            }
+        )
+        return found
+
+    def __repr__(self) -> str:
+        return in_text(self.summary())
+
+    def _repr_html_(self) -> str:
+        """Return answer, figure and numbers for notebooks."""
+        rest = in_text(self.summary()).partition("\n\n")[2]
+        return f"<p><b>{escape(self.answer)}</b></p>{inline([self.figure])[0][1]}<pre>{escape(rest)}</pre>"
+
+    def page(self) -> str:
+        """Return the report as one HTML page."""
+        words = {"question": QUESTION, "breaks": BREAKS, "breaks_none": BREAKS_NONE}
+        return without_controls(
+            template("equivalence.html.j2").render(found=self, drawn=inline([self.figure]), **words)
+        )
+
+    def markdown(self) -> str:
+        """Return the report as Markdown, which shows the figure from a file beside it."""
+        lines = [self.table.columns, ["---"] * len(self.table.columns), *self.table.rows]
+        broken = [f"- **{name}**: {plain(why)}" for name, why in self.assumptions.items()]
+        parts = [
+            f"# {QUESTION}",
+            f"**{prose(self.answer)}**",
+            f"![{self.figure.title}]({FIGURE})",
+            plain(self.setting),
+            *([f"## {BREAKS}", "\n".join(broken)] if broken else [BREAKS_NONE]),
+            f"## {self.table.title}",
+            "\n".join(f"| {' | '.join(prose(str(cell)) for cell in line)} |" for line in lines),
+            prose(self.table.caption),
+            *(["## Notes", "\n".join(f"- {plain(note)}" for note in self.notes)] if self.notes else []),
+        ]
+        return "\n\n".join(parts) + "\n"
+
+
+def in_text(summary: Mapping[str, Any]) -> str:
+    """Format a summary for the terminal."""
+
+    def listed(title: str, items: list[str]) -> str:
+        return "\n".join([f"{title}:", *(fill(f"- {item}", WIDTH, subsequent_indent="  ") for item in items)])
+
+    rows = summary["table"]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    table = "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    broken = [f"{name}: {why}" for name, why in summary["assumptions"].items()]
+    parts = [fill(summary["answer"], WIDTH), fill(summary["setting"], WIDTH), table]
+    parts.append(listed(BREAKS, broken) if broken else BREAKS_NONE)
+    parts += [listed("Notes", summary["notes"])] if summary["notes"] else []
+    parts += [f"report: {Path(summary['folder'], 'report.html')}"] if summary["folder"] else []
+    return "\n\n".join(parts)

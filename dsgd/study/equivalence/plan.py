@@ -1,0 +1,121 @@
+"""The runs that measure the equivalence: the user's run for each seed and batch, with twins and metrics."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, fields, is_dataclass, replace
+from functools import cached_property
+from numbers import Integral
+from typing import Any, Literal, get_args
+
+from dsgd.algorithms import Centralized
+from dsgd.declarations import declared
+from dsgd.errors import KnobError, bad_value
+from dsgd.gradients.gradient import GradientTraits
+from dsgd.metrics import Accuracy, Consensus, Equivalence, Explained, Metric, StabilityEdge
+from dsgd.training.recipe.learning_rates import LearningRate
+from dsgd.training.run import FULL, Run
+
+Rate = Literal["fixed", "scaled"]
+Total = int | str  # a total batch in examples, or "full"
+
+CENTRALIZED, SAM = "centralized", "rotated"  # the twins that every answer rests on
+LANCZOS_STEPS = 16
+MOST_SEEDS = 1000
+
+
+@dataclass(frozen=True)
+class Plan:
+    """A run and the measurements that are asked of it; `dsgd.equivalence` describes the arguments."""
+
+    run: Run
+    seeds: int = 5
+    batches: tuple[int, ...] = ()
+    rate: Rate = "fixed"
+    points: int = 4
+    examples: int = 256
+    orders: bool = False
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.run, Run):
+            raise KnobError("run", f"got an object of type {type(self.run).__name__}; expected a dsgd.Run")
+        for name, least in (("seeds", 1), ("points", 1), ("examples", 2)):
+            if not _is_whole(value := getattr(self, name)) or value < least:
+                raise bad_value(name, value, f"a whole number, at least {least}")
+        if self.seeds > MOST_SEEDS:
+            raise bad_value("seeds", self.seeds, f"their number, at most {MOST_SEEDS}; the run's seed is the first")
+        if self.rate not in get_args(Rate):
+            raise bad_value("rate", self.rate, "fixed or scaled")
+        if self.run.n < 2:
+            raise bad_value("topology.n", self.run.n, "at least 2: one replica has no spread")
+        if isinstance(self.run.scheme, Centralized):
+            knob = "gradient" if declared(GradientTraits, self.run.gradient).centralized else "algorithm"
+            raise KnobError(knob, "got centralized training; expected replicas that gossip: dsgd adds the twins")
+        self._check_batches()
+
+    def _check_batches(self) -> None:
+        n = self.run.n
+        for total in self.batches:
+            if not _is_whole(total) or total < n or total % n:
+                raise bad_value("batches", total, f"a multiple of {n}: a total over the run's {n} replicas")
+        if len(set(self.batches)) < len(self.batches):
+            raise bad_value("batches", list(self.batches), "each total once")
+        if self.rate == "scaled" and not self.batches:
+            raise KnobError("rate", "got scaled without batches; expected the totals that the rate is scaled to")
+        if self.rate == "scaled" and self.run.batch_size == FULL:
+            raise KnobError("rate", "got scaled with batch_size full; expected the batch_size that the rate belongs to")
+
+    @property
+    def own_total(self) -> Total:
+        """Return the total batch of the run as it was given."""
+        return FULL if self.run.batch_size == FULL else int(self.run.batch_size) * self.run.n
+
+    @cached_property
+    def every(self) -> int:
+        """Return the steps between two measurements."""
+        every, between = math.ceil(self.run.steps / self.points), self.run.gossip_every(self.run.steps - 1)
+        # Right after a rare gossip the spread is at its least, or gone. One step fewer visits other phases.
+        return every - 1 if between > 1 and every % between == 0 else every
+
+    @property
+    def steps(self) -> list[int]:
+        """Return the steps after which the gradients are compared."""
+        return [*range(self.every, self.run.steps, self.every), self.run.steps]
+
+    @cached_property
+    def runs(self) -> dict[Total, list[Run]]:
+        """Return the runs of each total batch, ascending, one for each seed."""
+        metrics: list[Metric] = [
+            Consensus(every=self.every),
+            Accuracy(every=0, replicas=False),
+            Explained(examples=self.examples, every=self.every),
+            StabilityEdge(self.examples, LANCZOS_STEPS, replicas=False, every=self.every, twins=True),
+            *([Equivalence(probe_size=self.examples, every=self.every)] if self.orders else []),
+        ]
+        ours = replace(self.run, twins=(CENTRALIZED, SAM), fair_twins=True, metrics=tuple(metrics), snapshot_every=0)  # type: ignore[arg-type]  # names
+        run = replace(ours, twins=(*ours.twins, *(twin for twin in self.run.twins if twin not in ours.twins)))
+        arms = {int(total): self._with_batch(run, int(total)) for total in sorted(self.batches)}
+        seeds = range(run.seed, run.seed + self.seeds)
+        by_total: dict[Any, Run] = arms or {self.own_total: run}
+        return {total: [replace(arm, seed=seed) for seed in seeds] for total, arm in by_total.items()}
+
+    def _with_batch(self, run: Run, total: int) -> Run:
+        run = replace(run, batch_size=total // run.n)
+        if self.rate == "fixed":
+            return run
+        return replace(run, learning_rate=_scaled(run.learning_rate, total / int(self.own_total), run.steps))
+
+
+def _is_whole(value: object) -> bool:
+    return isinstance(value, Integral) and not isinstance(value, bool)
+
+
+def _scaled(schedule: LearningRate, factor: float, steps: int) -> LearningRate:
+    """Return the schedule times a factor. Raise KnobError if its `lr` does not scale all of its rates."""
+    given: Any = schedule
+    if is_dataclass(schedule) and "lr" in {f.name for f in fields(given)}:
+        scaled: LearningRate = replace(given, lr=given.lr * factor)
+        some = {*range(0, steps, max(1, steps // 100)), steps - 1}
+        if all(math.isclose(scaled.at(step, steps), factor * schedule.at(step, steps)) for step in some):
+            return scaled
+    raise KnobError("rate", "got scaled, but the learning_rate has no lr that scales all of its rates; expected fixed")

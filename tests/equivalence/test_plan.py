@@ -1,0 +1,107 @@
+"""The runs that are planned, the arguments that are refused, and the assumptions that a run breaks."""
+
+from functools import partial
+
+import pytest
+import torch
+
+import dsgd
+from dsgd.algorithms import ALGORITHMS
+from dsgd.errors import KnobError
+from dsgd.study.equivalence.assumptions import broken
+from dsgd.study.equivalence.plan import Plan
+from dsgd.training.run import twin_names
+
+ONE_CYCLE = {
+    "name": "torch",
+    "kind": "OneCycleLR",
+    "options": {"max_lr": 1, "total_steps": 20, "cycle_momentum": False},
+}
+STEP = partial(torch.optim.lr_scheduler.StepLR, step_size=5)
+
+
+@pytest.mark.parametrize(
+    "rate", [{"learning_rate": {"name": "cosine", "lr": 0.1, "warmup": 3}}, {"learning_rate": STEP, "lr": 0.1}]
+)
+def test_batches_are_totals_and_the_rate_is_fixed_or_scaled(small, rate):
+    run = small(seed=7, **rate)
+    for how, factors in (("fixed", (1, 1)), ("scaled", (0.5, 4))):
+        runs = Plan(run, 2, (64, 8), how).runs
+        assert [(total, one.batch_size, one.seed) for total in runs for one in runs[total]] == [
+            (8, 2, 7),
+            (8, 2, 8),
+            (64, 16, 7),
+            (64, 16, 8),
+        ]
+        for (one, _), factor in zip(runs.values(), factors, strict=True):
+            assert [one.when(t).lr for t in range(20)] == pytest.approx([factor * run.when(t).lr for t in range(20)])
+
+
+def test_the_twins_are_fair_and_those_of_the_run_join_them(small):
+    ((run,),) = Plan(small(twins=["own_spread", "centralized"]), seeds=1).runs.values()
+    assert (run.fair_twins, twin_names(run.twins)) == (True, ("centralized", "rotated", "own_spread"))
+
+
+def test_points_are_spread_over_the_training_and_avoid_the_moment_after_a_rare_gossip(small):
+    assert Plan(small()).steps == [5, 10, 15, 20]
+    assert Plan(small(steps=2)).steps == [1, 2]
+    assert Plan(small(local_steps=5)).steps == [4, 8, 12, 16, 20]
+
+
+@pytest.mark.parametrize(
+    ("key", "settings", "arguments"),
+    [
+        ("seeds", {}, {"seeds": 0}),
+        ("seeds", {}, {"seeds": [0, 1]}),
+        ("points", {}, {"points": 0}),
+        ("examples", {}, {"examples": 1.5}),
+        ("batches", {}, {"batches": [10]}),
+        ("batches", {}, {"batches": [8, 8]}),
+        ("batches", {}, {"batches": 64}),
+        ("batches", {}, {"batches": [8, 4000]}),
+        ("rate", {}, {"rate": "linear"}),
+        ("rate", {}, {"rate": "scaled"}),
+        ("rate", {"batch_size": "full"}, {"rate": "scaled", "batches": [8]}),
+        ("rate", {"learning_rate": ONE_CYCLE}, {"rate": "scaled", "batches": [8]}),
+        ("topology.n", {"n": 1}, {}),
+        ("algorithm", {"algorithm": "centralized"}, {}),
+        ("gradient", {"gradient": "average_direction_sam"}, {}),
+    ],
+)
+def test_what_cannot_be_measured_is_refused_and_leaves_nothing(small, tmp_path, key, settings, arguments):
+    with pytest.raises(KnobError) as refusal:
+        dsgd.equivalence(small(**settings), **arguments, out=tmp_path / "out")
+    assert refusal.value.knob == key
+    assert not any(tmp_path.iterdir())
+
+
+def test_a_folder_that_holds_something_else_is_refused(small, tmp_path):
+    (tmp_path / "notes.txt").write_text("mine")
+    with pytest.raises(ValueError, match=r"^out: "):
+        dsgd.equivalence(small(), out=tmp_path)
+    assert [path.name for path in tmp_path.iterdir()] == ["notes.txt"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "names"),
+    [
+        ({}, []),
+        ({"optimizer": torch.optim.SGD, "local_steps": 2}, []),
+        ({"task": {"name": "digits", "partition": "dirichlet"}}, ["own data"]),
+        ({"clip_norm": 1.0, "optimizer": "adamw"}, ["clipping", "an adaptive optimizer"]),
+        ({"optimizer": partial(torch.optim.RMSprop, alpha=0.9)}, ["an adaptive optimizer"]),
+        ({"optimizer": {"name": "grouped", "optimizer": "lamb"}}, ["an adaptive optimizer"]),
+        ({"optimizer": lambda parameters, lr: torch.optim.Adam(parameters, lr)}, ["another optimizer"]),
+        ({"optimizer": {"name": "sgd", "momentum": 0.9}}, ["momentum"]),
+        ({"gradient": "sam", "starts": "own"}, ["another gradient method", "own starts"]),
+    ],
+)
+def test_broken_assumptions_are_named(small, settings, names):
+    assert [*broken(small(**settings), "")] == names
+    assert "(relu)" in broken(small(**settings), "relu")["kinks"]
+
+
+@pytest.mark.parametrize("name", ALGORITHMS)
+def test_every_algorithm_but_the_plain_orders_has_memory(small, name):
+    plain = name in ("consensus", "adapt_then_combine", "combine_then_adapt", "centralized", "dsgd")
+    assert ("an algorithm with memory" in broken(small("path", algorithm=name), "")) == (not plain)

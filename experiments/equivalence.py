@@ -335,7 +335,7 @@ def _answer(settings: Settings, judged: Mapping[str, Judged]) -> str:
         first = _of_gradients({name: one for name, one in judged.items() if not _is_of_paths(name)})
         first += f" The {len(paths)} claims on paths rest on {built_in}, not on your setting: use dsgd equivalence."
     return (
-        f"{first}\n\n{f'Not supported: {others}.' if others else 'All claims, controls and checks are supported.'}\n\n"
+        f"{first}\n\n{f'Not supported: {others}. ' if others else ''}"
         f"At the runs' own spread |G_D − G_A| / |G_A − g| is {spread}. Isotropic noise of the same trace leaves "
         f"{value[ISOTROPIC]} of D-SGD's correction{shape}.\n\n"
         f"On mini-batches one path leaves AD-SAM's as lr to the power {value[ONE_PATH]}. Over {settings.draws} draws "
@@ -363,7 +363,10 @@ def _of_gradients(judged: Mapping[str, Judged]) -> str:
     if not (known := sorted(ratio for ratio in found if ratio is not None)):
         return f"{word}: the gradients could not be compared."
     span = " to ".join(dict.fromkeys(f"{ratio:.2f}" for ratio in (known[0], known[-1])))
-    return f"{word}: D-SGD's mean gradient is {span} times as far from average-direction SAM's as that is from SGD's."
+    return (
+        f"{word}: with smooth losses and equal data, D-SGD's mean gradient is {span} times as far from "
+        "average-direction SAM's as that is from SGD's."
+    )
 
 
 def _of_paths(judged: Mapping[str, Judged]) -> str:

@@ -361,7 +361,7 @@ def _answer(settings: Settings, found: Mapping[str, Judged]) -> str:
     def compared(claim: str) -> str:
         gain = found[claim].interval.estimate or 0.0
         if found[claim].verdict == "inconclusive":
-            return f"undecided ({gain:+.1f} points)"
+            return f"not shown to differ ({gain:+.1f} points)"
         return f"{abs(gain):.1f} points {'more' if gain > 0 else 'less'} accurate"
 
     baseline = "No stronger baseline was trained."

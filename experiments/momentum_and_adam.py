@@ -9,7 +9,7 @@ Measured   The distance of the mean model from the path of average-direction SAM
            Gaussian noise, a ring of 8. 0 means that AD-SAM explains the difference, 1 that it explains nothing.
 Controls   Plain SGD, where the theorem holds. AdamW with an eps so large that it is SGD with momentum.
 Expect     Yes with momentum. No with AdamW, whatever Ξ is: each replica divides by its own second moments.
-Takes      smoke 5 seconds; standard 3 minutes on 2 cores.
+Takes      smoke 5 seconds; standard 2 minutes on 2 cores.
 """
 
 from __future__ import annotations

@@ -63,7 +63,7 @@ CASES = [
     ("momentum_and_adam", momentum_and_adam.leaves("SGD", 0.6), "^With momentum, undecided, for a control failed"),
     ("large_batches", SAME, r"without momentum, in 91 steps .* 2\.0 points less .* 0\.\d points more .* is weak"),
     ("large_batches", accuracy("C-SGD", -5), r"ring is 3\.0 points more accurate.* says little"),
-    ("large_batches", accuracy("ring", 2), r"a ring is undecided \([+-]0\.0 points\)"),
+    ("large_batches", accuracy("ring", 2), r"a ring is not shown to differ \([+-]0\.0 points\)"),
     ("large_batches", accuracy("LAMB", -7), r"\. Centralized LAMB is 2\.0 points less accurate"),
     ("skewed_data", SAME, r"adapt_then_combine.* QG-DSGDm \(\+2\.0\).* \(\+4\.0\)\.$"),
     ("skewed_data", skewed_data.gains("QG-DSGDm", -3), r"\(\+4\.0\)\. QG-DSGDm is less accurate \(-1\.0\)\.$"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -11,9 +12,12 @@ from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Layout, Params, stack
 from dsgd.errors import InputError, bad_value, check_least
 from dsgd.metrics.consensus import equal_up_to_rounding
-from dsgd.metrics.gradient_comparison import SHOT_NOISE_OCTAVES, Probe, beside_isotropic, measure
+from dsgd.metrics.gradient_comparison import beside_isotropic, measure
 from dsgd.metrics.hessian import Grads
 from dsgd.metrics.metric import Snapshot, Split, Values, check_every
+from dsgd.metrics.probe_loss import examples_at_once
+from dsgd.metrics.scaled_replicas import SHOT_NOISE_OCTAVES, LocalGrads, Probe
+from dsgd.metrics.training_loss import norm_modes, statistics_of
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -107,12 +111,12 @@ def _check_loss(loss: Loss, leaves: Mapping[str, Tensor]) -> None:
         raise InputError(f"loss: got a tensor of shape {tuple(value.shape)}; expected a scalar")
 
 
-def _own_gradients(losses: Sequence[Loss], layout: Layout, fixed: dict[str, Tensor]) -> Grads:
+def _own_gradients(losses: Sequence[Loss], layout: Layout, fixed: dict[str, Tensor]) -> LocalGrads:
     import torch
     from torch.func import grad
 
-    def gradients(rows: Tensor) -> Tensor:
-        pairs = zip(losses, rows, strict=True)
+    def gradients(rows: Tensor, replicas: slice) -> Tensor:
+        pairs = zip(losses[replicas], rows, strict=True)
         return torch.stack([grad(lambda row, own=own: own(layout.leaves(row) | fixed))(row) for own, row in pairs])
 
     return gradients
@@ -166,35 +170,63 @@ class Equivalence:
         instrument = self.instrument(snapshot)
         if self.own_shards:
             instrument.g_d(1.0)
-        instrument.grads(instrument.rows)
+        instrument.grads(instrument.centre.repeat(min(2, instrument.block), 1))
         instrument.loss_gap(1.0)
         return {}
 
     def instrument(self, snapshot: Snapshot) -> Probe:
         """Return the snapshot's replicas and their loss on the chosen examples, in float64."""
-        rows = snapshot.params.matrix.double()
-        split, local = self._probe_set(snapshot)
+        rows, network = snapshot.params.matrix, snapshot.differentiable
+        pieces, local = self._probe_set(snapshot)
+        total = sum(len(piece.y) for piece in pieces)
+        parts = [_loss_on(network, piece, len(piece.y) / total) for piece in pieces]
+        each = [(gradients_on(network, piece), len(piece.y) / total) for piece in pieces]
+
+        def gradients(points: Tensor) -> Tensor:
+            found = each[0][0](points).mul_(each[0][1])
+            for of_piece, weight in each[1:]:
+                found.add_(of_piece(points), alpha=weight)
+            return found
+
         return Probe(
             rows,
-            _loss_on(snapshot.differentiable, split),
-            gradients_on(snapshot.differentiable, split),
+            lambda row: sum((part(row) for part in parts[1:]), parts[0](row)),
+            gradients,
             local,
-            block=points_at_once(split, rows),
+            block=points_at_once(pieces[0], rows),
             pairs=self.pairs,
             sampled=self.scales,
             seed=snapshot.seed,
+            parts=parts,
         )
 
-    def _probe_set(self, snapshot: Snapshot) -> tuple[Split, Grads | None]:
+    def statistics(self, snapshot: Snapshot) -> str:
+        """Say which statistics batch normalisation uses in this comparison; "" for a module without it."""
+        pieces, local = self._probe_set(snapshot)
+        of_batch = f"statistics of the {len(pieces[0].y)} examples of {'each replica' if local else 'the probe'}"
+        said = statistics_of(norm_modes(snapshot.network.module, evaluating=True), of_batch)
+        return said and f"{said}, as in an evaluation"
+
+    def _probe_set(self, snapshot: Snapshot) -> tuple[list[Split], LocalGrads | None]:
+        """Return the examples in the pieces that pass together, and the gradients of the replicas' own losses."""
         import torch
 
+        network, local = snapshot.differentiable, None
         if not self.own_shards or snapshot.shards is None:
-            return snapshot.train.head(self.probe_size), None
-        n = len(snapshot.shards)
-        count = min(max(1, self.probe_size // n), *(len(shard) for shard in snapshot.shards))
-        chosen = torch.stack([snapshot.train.head_of(shard, count) for shard in snapshot.shards])
-        own = _gradients(Batch(snapshot.differentiable, snapshot.train.x[chosen].double(), snapshot.train.y[chosen]))
-        return Split(snapshot.train.x[chosen.flatten()], snapshot.train.y[chosen.flatten()]), own
+            split = snapshot.train.head(self.probe_size)
+            count = len(split.y)
+        else:
+            count = min(max(1, self.probe_size // len(snapshot.shards)), *(len(shard) for shard in snapshot.shards))
+            chosen = torch.stack([snapshot.train.head_of(shard, count) for shard in snapshot.shards])
+            x, y = snapshot.train.x[chosen].double(), snapshot.train.y[chosen]
+            split, local = Split(x.flatten(0, 1), y.flatten(0, 1)), partial(_local_gradients, network, x, y)
+        # A layer without running statistics must see the batches of the replicas' own losses. Else pieces save memory.
+        size = count if any(norm_modes(snapshot.network.module, evaluating=True)) else examples_at_once(network, split)
+        return [Split(*piece) for piece in zip(split.x.split(size), split.y.split(size), strict=True)], local
+
+
+def _local_gradients(network: Network, x: Tensor, y: Tensor, points: Tensor, replicas: slice) -> Tensor:
+    return _gradients(Batch(network, x[replicas], y[replicas]))(points)
 
 
 def _gradients(batch: Batch) -> Grads:
@@ -211,9 +243,9 @@ def points_at_once(split: Split, rows: Tensor) -> int:
     return max(1, min(EXAMPLES_AT_ONCE // len(split.y), NUMBERS_AT_ONCE // rows.shape[1]))
 
 
-def _loss_on(network: Network, split: Split) -> Callable[[Tensor], Tensor]:
+def _loss_on(network: Network, split: Split, weight: float) -> Callable[[Tensor], Tensor]:
     x = split.x.double()
-    return lambda row: network.losses(row, x, split.y).mean()
+    return lambda row: weight * network.losses(row, x, split.y).mean()
 
 
 def _flat(prefix: str, found: Mapping[str, Any]) -> Values:

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 MOST_EXACT = 128  # directions of the cubature; with more replicas a smooth loss is sampled too
 MOST_DRAWN = 32  # directions of one draw
+LEAST_DRAWN = 6  # with fewer the draws are too skewed for an interval, so a draw then has several rotations
 MOST_GROUPS = 8  # of draws, each with a vector of d numbers in memory
 WHOLE_SHARDS = 8  # times `examples`: shards that have no more examples in all are taken whole
 CLEARANCE = 100.0  # how far above its rounding error a difference of gradients must lie
@@ -110,7 +111,7 @@ class Explained:
         shards = self._shards(snapshot)
         if shards is None:
             sets = [snapshot.train.head(self.examples)]
-        elif self._samples(len(shard) for shard in shards):
+        elif self._too_many(len(shard) for shard in shards):
             sets = [self._drawn(snapshot, replica, 0) for replica in range(len(shards))]
         else:
             sets = [Split(snapshot.train.x[shard], snapshot.train.y[shard]) for shard in shards]
@@ -123,15 +124,20 @@ class Explained:
     def _shards(self, snapshot: Snapshot) -> Sequence[Tensor] | None:
         return snapshot.shards if self.own_shards else None
 
-    def _samples(self, sizes: Iterable[int]) -> bool:
+    def _too_many(self, sizes: Iterable[int]) -> bool:
         """True if shards of these sizes are too large to be taken whole."""
         return sum(sizes) > WHOLE_SHARDS * self.examples
+
+    @property
+    def _samples_of_shards(self) -> int:
+        """Return their number. More and smaller samples cost the same, and give a narrower interval."""
+        return 2 * self.draws
 
     def _drawn(self, snapshot: Snapshot, replica: int, draw: int) -> Split:
         """Return examples of a replica. Draws may share some: disjoint ones would not be independent."""
         assert snapshot.shards is not None
         shard = snapshot.shards[replica]
-        count = min(len(shard), max(2, self.examples // self.draws))
+        count = min(len(shard), max(2, self.examples // self._samples_of_shards))
         chosen = shard[
             generator(snapshot.seed, "explained", "examples", draw, replica).choice(len(shard), count, False)
         ]
@@ -139,7 +145,7 @@ class Explained:
 
     def _terms(self, loss: TrainingLoss, smooth: bool) -> Terms:
         shards = self._shards(loss.snapshot)
-        if shards is not None and self._samples(len(shard) for shard in shards):
+        if shards is not None and self._too_many(len(shard) for shard in shards):
             return self._on_sampled_shards(loss)
         return self._on_fixed_examples(loss, smooth)
 
@@ -162,7 +168,7 @@ class Explained:
             return terms
 
         exact = smooth and n - 1 <= MOST_EXACT
-        draws, count = (1, n - 1) if exact else (self.draws, min(n - 1, MOST_DRAWN))
+        draws, count = (1, n - 1) if exact else (self.draws, pairs_of_a_draw(n))
         corrections, rise = g.new_zeros(min(draws, MOST_GROUPS), len(g)), 0.0
         for draw, (group, weight) in enumerate(_groups(draws)):
             coefficients, weights = _rule(n, count, exact, seed, draw)
@@ -178,29 +184,27 @@ class Explained:
         A sample's Hessian differs from the shard's, which adds a term of first order to G_D - g. Its mean is 0, so it
         leaves the products of two draws. In a draw each replica's examples serve one pair of points of the rule.
         """
-        import torch
-
         snapshot = loss.snapshot
         n, spread = snapshot.params.rows, Spread(snapshot.params.matrix)
-        drifts, corrections = spread.centre.new_zeros(2, min(self.draws, MOST_GROUPS), len(spread.centre))
-        rise, size, count = 0.0, 0.0, min(n - 1, MOST_DRAWN)
-        for draw, (group, weight) in enumerate(_groups(self.draws)):
+        draws, count, rise, size = self._samples_of_shards, pairs_of_a_draw(n), 0.0, 0.0
+        groups = spread.centre.new_zeros(2, min(draws, MOST_GROUPS), len(spread.centre), dtype=loss.dtype)
+        for draw, (group, weight) in enumerate(_groups(draws)):
+            differences = spread.centre.new_zeros(2, len(spread.centre))
             for replica in range(n):
                 if not (pair := replica % count):
                     coefficients, weights = _rule(n, count, False, snapshot.seed, draw, replica)
-                share = float(weights[pair]) * count / n
-                own = loss.on(self._drawn(snapshot, replica, draw), draw * n + replica, 1 / self.draws)
-                # The points w, w_j and w +- rho e, and their weights in the two differences
-                places = coefficients.new_zeros(4, n)
+                own = loss.on(self._drawn(snapshot, replica, draw), draw * n + replica, 1 / draws)
+                # The points w, w_j and w +- rho e, and their weights in G_D - g and in G_A - g
+                places, share = coefficients.new_zeros(4, n), float(weights[pair]) * count
                 places[1, replica], places[2:] = 1.0, coefficients[pair::count]
-                factors = torch.tensor([[-1 / n, 1 / n, 0, 0], [-2 * share, 0, share, share]], dtype=torch.float64)
-                for some, parts in zip(places.split(own.block), factors.to(drifts).split(own.block, 1), strict=True):
+                factors = differences.new_tensor([[-1, 1, 0, 0], [-2 * share, 0, share, share]]) / n
+                for some, parts in zip(places.split(own.block), factors.split(own.block, 1), strict=True):
                     losses, gradients = own.at(spread.points(some))
-                    drifts[group].addmv_(gradients.T, parts[0], alpha=weight)
-                    corrections[group].addmv_(gradients.T, parts[1], alpha=weight)
-                    rise += float(parts[1] @ losses) / self.draws
-                    size += float(parts[0].clamp(min=0) @ gradients.norm(dim=1).square()) / self.draws
-        return Terms(drifts, corrections, rise, _rounding(loss, size))
+                    differences.addmm_(parts, gradients)
+                    rise += float(parts[1] @ losses) / draws
+                    size += float(parts[0].clamp(min=0) @ gradients.norm(dim=1).square()) / draws
+            groups[:, group].add_(differences, alpha=weight)
+        return Terms(groups[0], groups[1], rise, _rounding(loss, size))
 
 
 def gradients_needed(n: int, smooth: bool, metric: Explained, shard_sizes: Sequence[int] | None = None) -> int:
@@ -216,10 +220,16 @@ def gradients_needed(n: int, smooth: bool, metric: Explained, shard_sizes: Seque
     >>> gradients_needed(16, True, Explained()), gradients_needed(16, False, Explained())
     (47, 137)
     """
-    if metric.own_shards and shard_sizes is not None and metric._samples(shard_sizes):
+    if metric.own_shards and shard_sizes is not None and metric._too_many(shard_sizes):
         return 4 * n
     exact = (smooth if metric.smooth is None else metric.smooth) and n - 1 <= MOST_EXACT
-    return 1 + n + 2 * (n - 1 if exact else metric.draws * min(n - 1, MOST_DRAWN))
+    return 1 + n + 2 * (n - 1 if exact else metric.draws * pairs_of_a_draw(n))
+
+
+def pairs_of_a_draw(n: int) -> int:
+    """Return the number of pairs of points in one draw for n replicas."""
+    r = max(1, n - 1)
+    return min(MOST_DRAWN, r * math.ceil(LEAST_DRAWN / r))
 
 
 def _rule(n: int, count: int, exact: bool, seed: int, *draw: Key) -> tuple[Tensor, Tensor]:
@@ -229,7 +239,8 @@ def _rule(n: int, count: int, exact: bool, seed: int, *draw: Key) -> tuple[Tenso
     r = n - 1
     drawn = generator(seed, "explained", "radii", *draw).chisquare(r + 2, count)
     squares = torch.full((count,), r, dtype=torch.float64) if exact else torch.from_numpy(drawn)
-    coefficients = directions(n, count, seed, "explained", "directions", *draw) * (squares / n).sqrt()[:, None]
+    rotations = [directions(n, min(r, count), seed, "explained", "axes", k, *draw) for k in range(math.ceil(count / r))]
+    coefficients = torch.cat(rotations) * (squares / n).sqrt()[:, None]
     return torch.cat([coefficients, -coefficients]), (r / count / (2 * squares)).repeat(2)
 
 

@@ -49,7 +49,8 @@ class Terms:
         k = len(self.corrections)
         width, found = NUMBERS_AT_ONCE // k, np.zeros((3, k, k))
         for drifts, corrections in zip(self.drifts.split(width, 1), self.corrections.split(width, 1), strict=True):
-            for total, rows in zip(found, (drifts.expand(k, -1), corrections, drifts - corrections), strict=True):
+            drift, correction = drifts.double().expand(k, -1), corrections.double()
+            for total, rows in zip(found, (drift, correction, drift - correction), strict=True):
                 total += (rows @ rows.T).cpu().numpy()
         return found[0], found[1], found[2]
 

@@ -19,14 +19,13 @@ they are further from the limit. Sampled slopes (ReLU) scatter by nature and are
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from functools import cached_property
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from dsgd.ensemble.perturbations import Cubature, antithetic, cloud, degree3, degree5, rotation
-from dsgd.ensemble.rng import normal
-from dsgd.metrics.hessian import Grads, Hessian
+from dsgd.ensemble.perturbations import Cubature, antithetic, degree3, degree5
+from dsgd.ensemble.rng import generator, normal
+from dsgd.metrics.scaled_replicas import SHOT_NOISE_OCTAVES as SHOT_NOISE_OCTAVES
+from dsgd.metrics.scaled_replicas import Probe as Probe
 from dsgd.statistics import log_slope
 
 if TYPE_CHECKING:
@@ -34,7 +33,6 @@ if TYPE_CHECKING:
 
 DEGREE5_RANK = 40  # above this rank 2r^2 + 1 gradients are too many: use degree 3, without a symmetrised residual
 OCTAVES = tuple(2.0**-k for k in range(11))
-SHOT_NOISE_OCTAVES = (1.0, *(2.0**-k for k in range(3, 9)))
 SHOT_NOISE = 2.0**-4  # the largest scale of a fit to sampled values
 FITTED = 5  # scales in a slope fit: four octaves
 STABLE = 0.5  # how much the successive slopes in a fit may differ
@@ -45,86 +43,6 @@ ROUNDING_SCALE = 2.0**-26
 
 QUANTITIES = ("correction", "residual", "symmetrised", "ratio", "one_minus_cosine", "loss_gap")
 Curves = dict[str, list[float | None]]
-
-
-@dataclass(frozen=True)
-class Probe:
-    """The replicas and the loss to compare, in float64.
-
-    Args:
-        rows: The replicas' parameters (n, d).
-        loss: Maps the parameters (d,) of one replica to a scalar.
-        kernels: Gradients (k, d) at points (k, d), if there is a faster way than differentiating `loss`.
-        local_grads: The gradients (n, d) of the replicas' own losses if these differ; `loss` is then their mean.
-        block: The number of points that are differentiated at once.
-        pairs: The number of antithetic draws for a loss that is not smooth.
-        seed: The seed of the draws.
-        sampled: The scales for a loss that is not smooth, the first of them 1.
-    """
-
-    rows: Tensor
-    loss: Callable[[Tensor], Tensor]
-    kernels: Grads | None = None
-    local_grads: Grads | None = None
-    block: int = 32
-    pairs: int = 256
-    seed: int = 0
-    sampled: tuple[float, ...] = SHOT_NOISE_OCTAVES
-
-    @cached_property
-    def centre(self) -> Tensor:
-        return self.rows.mean(dim=0)
-
-    @cached_property
-    def deviations(self) -> Tensor:
-        return cloud(self.rows).deviations
-
-    @cached_property
-    def axes(self) -> Tensor:
-        """Return a square root of Xi, shape (rank, d).
-
-        It is rotated randomly, so that no cubature point is a principal direction.
-        """
-        axes = cloud(self.rows).axes
-        return rotation(len(axes), self.seed, axes) @ axes
-
-    @cached_property
-    def grads(self) -> Grads:
-        """Return gradients (k, d) at points (k, d)."""
-        from torch.func import grad, vmap
-
-        return self.kernels or vmap(grad(self.loss), chunk_size=self.block)
-
-    @cached_property
-    def g(self) -> Tensor:
-        if self.local_grads is None:
-            return self.grads(self.centre[None])[0]
-        return self.local_grads(self.centre.expand_as(self.rows)).mean(dim=0)
-
-    def g_d(self, s: float) -> Tensor:
-        """Return D-SGD's mean gradient at scale s, shape (d,)."""
-        grads = self.local_grads or self.grads
-        return grads(self.centre + s * self.deviations).mean(dim=0)
-
-    def weighted(self, rule: Cubature, s: float) -> Tensor:
-        """Return sum_i weight_i grad L(w + s point_i @ axes), shape (d,), with at most `block` points in memory."""
-        total = self.centre.new_zeros(self.centre.shape)
-        for points, weights in zip(rule.points.split(self.block), rule.weights.split(self.block), strict=True):
-            total += weights @ self.grads(self.centre + s * (points @ self.axes))
-        return total
-
-    @cached_property
-    def half_trace_h_xi(self) -> float:
-        """Return tr(H Xi) / 2 at the mean, by n Hessian-vector products."""
-        return Hessian((self.loss,), self.centre).trace_h_xi(self.deviations) / 2
-
-    def loss_gap(self, s: float) -> float:
-        """Return mean_j L(w + s delta_j) - L(w) - s^2 tr(H Xi) / 2, with its sign: terms of order 3 and 4 compete."""
-        from torch.func import vmap
-
-        losses = vmap(self.loss, chunk_size=self.block)
-        gaps = losses(self.centre + s * self.deviations) - losses(self.centre[None])
-        return float(gaps.mean()) - s**2 * self.half_trace_h_xi
 
 
 def by_cubature(probe: Probe, s: float) -> dict[str, float | None]:
@@ -185,12 +103,17 @@ def beside_isotropic(probe: Probe, pairs: int) -> dict[str, float | None]:
 
     It uses antithetic pairs; the square is an inner product of two independent halves, as in `by_monte_carlo`.
     """
-    size = math.sqrt(float(cloud(probe.rows).trace) / len(probe.centre))
-    halves = []
-    for half in range(2):
-        draws = normal((max(1, pairs // 2), len(probe.centre)), probe.seed, "isotropic", half)
-        points = probe.centre + size * antithetic(draws.to(probe.centre))
-        halves.append(sum(probe.grads(block).sum(dim=0) for block in points.split(probe.block)) / len(points))
+    import torch
+
+    d, count = len(probe.centre), max(1, pairs // 2)
+    size = math.sqrt(probe.trace_xi / d)
+    halves = probe.centre.new_zeros(2, d)
+    for half, total in enumerate(halves):
+        stream = generator(probe.seed, "isotropic", half)
+        for start in range(0, count, probe.block):
+            draws = torch.from_numpy(stream.standard_normal((min(probe.block, count - start), d))).to(total)
+            for sign in (1, -1):
+                total += probe.grads(probe.centre + sign * size * draws).sum(dim=0) / (2 * count)
     g_d = probe.g_d(1.0)
     return {
         "drift": float((g_d - probe.g).norm()),
@@ -225,13 +148,21 @@ def measure(probe: Probe, smooth: bool) -> dict[str, Any]:
         "limit_ratio": _last(clear["ratio"]),
         "limit_cosine": _last(cosines),
         "half_trace_h_xi": probe.half_trace_h_xi,
-        "trace_xi": float(cloud(probe.rows).trace),
+        "trace_xi": probe.trace_xi,
         "slopes": {name: fitted_slope(scales[first:], clear[name][first:], stable) for name in QUANTITIES},
         "estimator": _estimator(len(probe.axes), smooth),
         "rank": len(probe.axes),
         "scales": scales,
         "curves": curves,
     }
+
+
+def gradients_of_orders(probe: Probe, smooth: bool) -> int:
+    """Return the least number of gradients that `measure` takes; an unstable slope adds up to half as many."""
+    n, rank = len(probe.rows), len(probe.axes)
+    if not smooth:
+        return (len(probe.sampled) + 1) * (4 * max(1, probe.pairs // 2) + 2 * n)
+    return (len(OCTAVES) + 1) * (2 * rank**2 + 1 + 2 * n if rank <= DEGREE5_RANK else 2 * rank + n)
 
 
 def _by_octaves(probe: Probe) -> tuple[list[float], Curves, Curves]:

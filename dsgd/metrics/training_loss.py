@@ -105,7 +105,7 @@ class TrainingLoss:
         """Say which batch statistics and which dropout the gradients use; "" for a module with neither."""
         sizes = [len(part.y) for _, part, _ in self._passes()]
         together = f"{min(sizes)} to {max(sizes)}" if min(sizes) < max(sizes) else f"{sizes[0]}"
-        said = statistics_of(self.network.module, f"batch statistics of {together} examples at a time")
+        said = statistics_of(norm_modes(self.network.module), f"batch statistics of {together} examples at a time")
         verdict = self.network.verdict
         draws = verdict.habits.random if verdict else self.network.random
         return "; ".join([*([said] if said else []), *(["one fixed dropout mask an example"] if draws else [])])
@@ -125,13 +125,17 @@ class TrainingLoss:
                 yield self.network.within(during), Split(x, y), len(y) / len(examples.y) / len(self.sets)
 
 
-def statistics_of(module: nn.Module, of_batch: str) -> str:
-    """Say which statistics the module's batch normalisation uses in its present mode; `of_batch` words those."""
+def norm_modes(module: nn.Module, evaluating: bool = False) -> list[bool]:
+    """Return for each layer of batch normalisation whether it takes the batch's statistics, not the running ones."""
     from torch.nn.modules.batchnorm import _BatchNorm
 
-    layers = [layer for layer in module.modules() if isinstance(layer, _BatchNorm | batch_norm_class())]
-    running = sum(not layer.training and layer.running_mean is not None for layer in layers)
-    if not running:
-        return of_batch if layers else ""
-    mean = "the replicas' mean running statistics"
-    return mean if running == len(layers) else f"{of_batch}, but {mean} in {running} of {len(layers)} layers"
+    layers = (layer for layer in module.modules() if isinstance(layer, _BatchNorm | batch_norm_class()))
+    return [(layer.training and not evaluating) or layer.running_mean is None for layer in layers]
+
+
+def statistics_of(modes: Sequence[bool], of_batch: str) -> str:
+    """Say which statistics layers with these `norm_modes` use; `of_batch` words those of the batch."""
+    if all(modes):
+        return of_batch if modes else ""
+    running = "the replicas' mean running statistics"
+    return f"{of_batch}, but {running} in {modes.count(False)} of {len(modes)} layers" if any(modes) else running

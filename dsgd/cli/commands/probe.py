@@ -17,15 +17,25 @@ def probe(
     run_dir: Annotated[Path, folder_argument("RUN_DIR", "Folder of a finished run.")],
     probe_size: Annotated[int, typer.Option(help="Number of training examples in the loss.")] = 512,
     step: Annotated[int | None, typer.Option(help="Use the snapshot of this step instead of the last.")] = None,
+    orders: Annotated[
+        bool,
+        typer.Option(help="Fit the orders in the spread. --no-orders needs about a hundredth of the gradients."),
+    ] = True,
+    pairs: Annotated[
+        int | None, typer.Option(help="Pairs of random points for a loss with kinks; with the orders 256 by default.")
+    ] = None,
+    own_shards: Annotated[
+        bool, typer.Option("--own-shards", help="Take each replica's gradient on its own data, if it has some.")
+    ] = False,
     plugin: Plugin = None,
     as_json: Json = False,
 ) -> None:
     """Compare D-SGD with average-direction SAM.
 
-    Measure in float64 on the saved replicas of a finished run.
+    Measure the gradients at the saved replicas of a finished run.
     """
     from dsgd.cli.results.probe import probe_folder
 
-    found = probe_folder(run_dir, probe_size, step)
-    brief = {name: value for name, value in found.items() if name not in ("scales", "curves")}
+    found = probe_folder(run_dir, probe_size, step, orders, pairs, own_shards)
+    brief = {name: value for name, value in found.items() if name not in ("scales", "curves") and value != ""}
     output.show(found, output.pairs(brief), as_json)

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from dsgd.data import Iid
+from dsgd.data.partition import by_owner
 from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.ensemble.params import Params
@@ -14,6 +16,7 @@ from dsgd.metrics.metric import RECALIBRATION, Snapshot
 from dsgd.training.engine.initialization import start_network, start_row
 from dsgd.training.feed import split_on
 from dsgd.training.recipe.pretraining import Pretrained, Scratch
+from dsgd.training.validation.fit import sampler_of
 from dsgd.training.validation.module_check import check_keeps_state
 
 if TYPE_CHECKING:
@@ -51,6 +54,7 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
         statistics = start_row(network, dtype)[1].repeat(len(leaves[layout.names[0]]), 1)
         for name in buffers.spans.keys() & leaves.keys():
             buffers.leaf(statistics, name).copy_(leaves[name])
+    shards, owners = sampler_of(run, data).shards, data.test.owners if isinstance(run.task.partition, Iid) else None
     return Snapshot(
         step,
         Params(rows, layout),
@@ -59,9 +63,16 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
         split_on(data.test, torch.device("cpu"), dtype),
         run.smooth,
         run.seed,
+        shards=None if shards is None else tuple(map(torch.from_numpy, shards)),
         statistics=statistics,
         recalibrate=run.running_statistics == "recalibrate",
+        test_shards=None if owners is None else tuple(map(torch.from_numpy, by_owner(owners, run.n))),
     )
+
+
+def finished_snapshot(run: Run, leaves: Mapping[str, Tensor]) -> Snapshot:
+    """Return the final replicas as the run's last measurement saw them, but without twins."""
+    return without_lost(run, recalibrated(saved_snapshot(run, leaves, run.steps))[0])
 
 
 def _with_states(run: Run, network: Network, step: int) -> Network:
@@ -81,18 +92,21 @@ def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None) 
     if replica is not None:
         model = snapshot.judged().replicas.row(replica)
     else:
-        model = _without_lost(run, snapshot).judged().mean
+        model = without_lost(run, snapshot).judged().mean
     return snapshot.network.judging.module_at(model.matrix[0], snapshot.train.x[:2])
 
 
-def _without_lost(run: Run, snapshot: Snapshot) -> Snapshot:
+def without_lost(run: Run, snapshot: Snapshot) -> Snapshot:
     """Leave out replicas in quarantine, which do not count in the mean."""
     there = snapshot.params.matrix.isfinite().all(dim=1)
     if run.not_finite != "quarantine" or there.all():
         return snapshot
     statistics = None if snapshot.statistics is None else snapshot.statistics[there]
     params, replicas = snapshot.params.like(snapshot.params.matrix[there]), there.nonzero().flatten().tolist()
-    return replace(snapshot, params=params, statistics=statistics, replicas=tuple(replicas))
+    shards, test_shards = (own and tuple(own[j] for j in replicas) for own in (snapshot.shards, snapshot.test_shards))
+    return replace(
+        snapshot, params=params, statistics=statistics, shards=shards, test_shards=test_shards, replicas=tuple(replicas)
+    )
 
 
 def recalibrated(snapshot: Snapshot) -> tuple[Snapshot, dict[str, str]]:

@@ -1,0 +1,140 @@
+"""The outcome of a run: its replicas and measurements, and what can be asked of them afterwards."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from html import escape
+from typing import TYPE_CHECKING, Any
+
+from dsgd.errors import InputError
+from dsgd.metrics import Equivalence, Explained, Metric, Values
+from dsgd.training.engine.afterwards import measure_saved, probe_saved
+from dsgd.training.engine.trained_model import finished_snapshot, trained_module
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    import pandas as pd  # type: ignore[import-untyped]  # its types are another package
+    from torch import Tensor, nn
+
+MAIN = ("train_loss_mean_model", "test_loss_mean_model", "test_accuracy_mean_model", "consensus_distance")
+
+
+@dataclass(frozen=True, repr=False)
+class Result:
+    """The outcome of a run. Printed, it shows the last measurement.
+
+    Args:
+        params: The replicas' parameters by name, tensors of shape (n, ...), with buffers that training changes, such as
+            running statistics.
+        history: The measurements, one dict for each, with their `step`.
+        seconds: The training time.
+        data_sha256: The hash of the data set.
+        bytes_crossed: The bytes sent between workers; 0 for a run in one process.
+        dropped: The number of messages that arrived too late.
+        places: The number of workers at the end.
+        run: The run; None if it is unknown.
+        kernels: How gradients were computed: `plain` by the module itself as in a PyTorch loop, `in_turn` by copies of
+            it for one replica after another, other names for all at once.
+        check: The findings of the check of your own module against a plain loop, with a `sentence`; else None.
+    """
+
+    params: dict[str, Tensor]
+    history: list[Values]
+    seconds: float
+    data_sha256: str
+    bytes_crossed: int = 0
+    dropped: int = 0
+    places: int = 1
+    run: Run | None = None
+    kernels: str = ""
+    check: dict[str, Any] | None = None
+
+    def model(self, replica: int | None = None) -> nn.Module:
+        """Return the trained model as a torch module in evaluation mode.
+
+        Args:
+            replica: The number of a replica, from 0 on; by default the mean of all replicas.
+        """
+        return trained_module(self._known_run(), self.params, replica)
+
+    def measure(self, metric: str | Metric, /, **parameters: Any) -> Values:
+        """Measure the trained replicas on the CPU, and return the metric's columns. A result has no twins.
+
+        Args:
+            metric: The name of a metric, or a metric.
+            parameters: The parameters of a metric that is given by name.
+
+        Raises:
+            ValueError: The metric is unknown, does not fit the run, or needs more of the training than its replicas.
+
+        >>> import dsgd
+        >>> result = dsgd.train(dsgd.Run(n=4, steps=5))
+        >>> result.measure("curvature", examples=32, probes=0)["lambda_max"] > 0
+        True
+        """
+        return measure_saved(self._known_run(), self.params, metric, parameters)
+
+    def probe(
+        self,
+        *,
+        examples: int = 256,
+        draws: int = 4,
+        own_shards: bool = True,
+        smooth: bool | None = None,
+        orders: bool = False,
+        pairs: int = 256,
+        progress: Callable[[int, int], None] | None = None,
+    ) -> dict[str, Any]:
+        """Compare D-SGD's mean gradient at the trained replicas with that of average-direction SAM, on the CPU.
+
+        Args:
+            examples: The number of training examples in the loss.
+            draws: The number of independent estimates where the comparison is sampled.
+            own_shards: Where replicas have data of their own, take each replica's gradient on its own examples.
+            smooth: True or False says if the loss is C^4. By default it is, if the model says so or one pass has no
+                kinks.
+            orders: Also scale the spread down, and fit the orders. That takes about a hundred times the gradients.
+            pairs: The number of antithetic draws at each scale of the orders, for a loss that is not smooth.
+            progress: Is called with the number of gradients that are taken, and of those that are expected in all.
+
+        Returns:
+            The columns of the metric `explained` without their prefix: `share`, `ratio` and others. `left_out` names
+            what the run's steps have beside the compared gradients, such as clipping. With `orders` there are also
+            `slopes`, and under `orders` all that `dsgd.probe` returns.
+
+        Raises:
+            ValueError: There is one replica, or all are equal up to rounding.
+        """
+        run, metric = self._known_run(), Explained(examples, draws, own_shards, smooth=smooth)
+        scaled = Equivalence(examples, pairs, own_shards) if orders else None
+        return probe_saved(run, finished_snapshot(run, self.params), metric, scaled, progress)
+
+    def table(self) -> pd.DataFrame:
+        """Return the measurements as a pandas table, with the step as index."""
+        import pandas as pd
+
+        return pd.DataFrame(self.history).set_index("step")
+
+    def __repr__(self) -> str:
+        values = ", ".join(f"{name} {value:.4g}" for name, value in self._last().items())
+        return f"Result({self._steps()} in {self.seconds:.1f} s{values and ': '}{values})"
+
+    def _repr_html_(self) -> str:
+        """Return a small table for notebooks."""
+        rows = "".join(f"<tr><th>{escape(name)}</th><td>{value:.4g}</td></tr>" for name, value in self._last().items())
+        return f"<table><caption>{self._steps()} in {self.seconds:.1f} s</caption>{rows}</table>"
+
+    def _known_run(self) -> Run:
+        if self.run is None:
+            raise InputError("run: missing; expected dsgd.load(folder, run), as the folder names a model of your own")
+        return self.run
+
+    def _steps(self) -> str:
+        return f"{self.history[-1]['step'] if self.history else 0} steps"
+
+    def _last(self) -> dict[str, float]:
+        """Return the main numbers of the last measurement; all of them where none is a main one."""
+        row = self.history[-1] if self.history else {}
+        numbers = {name: value for name, value in row.items() if isinstance(value, int | float) and name != "step"}
+        return {name: numbers[name] for name in MAIN if name in numbers} or numbers

@@ -38,6 +38,7 @@ METHODS: dict[str, Cost] = {
     "plain": Cost(Plain(), 1),
     "random_direction": Cost(GRADIENTS["random_direction"](), 1),
     "average_direction": Cost(GRADIENTS["average_direction"](), 1),
+    "average_direction_sam": Cost(GRADIENTS["average_direction_sam"](), 3),
     "m_sam": Cost(MSam(m=32)),
     "m_sam, two parts": Cost(MSam(m=16)),
     "imb_sam": Cost(GRADIENTS["imb_sam"](), 3),

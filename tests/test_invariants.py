@@ -184,7 +184,7 @@ def test_the_stacked_estimate_is_each_replicas_own(small, name):
 def _estimate(run, simulation, objective, p, noise):
     from dsgd.ensemble.state import When
 
-    return run.gradient.estimate(objective, p, noise, run.gradient.init(p), When(3, 0.1)).grads
+    return run.method.estimate(objective, p, noise, run.method.init(p), When(3, 0.1)).grads
 
 
 def test_a_steps_draws_do_not_depend_on_earlier_steps(small):

@@ -2,6 +2,7 @@
 
 from dsgd.gradients.asam import Asam
 from dsgd.gradients.average_direction import AverageDirection
+from dsgd.gradients.average_direction_sam import AverageDirectionSam
 from dsgd.gradients.covariance import SOURCES, Source
 from dsgd.gradients.csam import Csam
 from dsgd.gradients.fisher_sam import FisherSam
@@ -26,6 +27,7 @@ GRADIENTS: dict[str, type[Gradient]] = {
     "random_direction": RandomDirection,
     "average_direction": AverageDirection,
     "weight_diversity": WeightDiversity,
+    "average_direction_sam": AverageDirectionSam,
     "sam": Sam,
     "usam": Usam,
     "unified_sam": UnifiedSam,
@@ -47,6 +49,7 @@ __all__ = [
     "SOURCES",
     "Asam",
     "AverageDirection",
+    "AverageDirectionSam",
     "Csam",
     "Estimate",
     "FisherSam",

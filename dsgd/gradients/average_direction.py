@@ -1,4 +1,4 @@
-"""Average-direction SAM: the mean gradient over isotropic Gaussian perturbations of the parameters.
+"""The mean gradient over isotropic Gaussian perturbations of the parameters.
 
 Source: Zhu et al. 2023, arXiv 2306.02913, with Xi a multiple of the identity.
 """
@@ -18,9 +18,10 @@ from dsgd.gradients.gradient import Estimate, sampled
 
 @dataclass(frozen=True)
 class AverageDirection:
-    """The mean gradient around the replica, under isotropic Gaussian noise of length `rho`.
+    """The mean gradient under isotropic Gaussian noise of length `rho`; not the SAM that D-SGD follows.
 
-    g = mean of grad L_B(w + e), e ~ N(0, (rho^2 / d) I).
+    g = mean of grad L_B(w + e), e ~ N(0, (rho^2 / d) I). This is not the baseline that D-SGD is equivalent to: its
+    noise lacks the shape of the replicas' covariance. That baseline is `average_direction_sam`.
 
     - `rho`: the root mean square of |e|
     - `samples`: the number of draws of e, each of which costs a gradient

@@ -6,6 +6,7 @@ the covariance of the replicas, from one of `SOURCES`.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, ClassVar
@@ -18,6 +19,8 @@ from dsgd.ensemble.transfers import to_device
 from dsgd.errors import bad_value, check_least
 from dsgd.gradients.covariance import Gaussian, Replicas, Source, Stationary
 from dsgd.gradients.gradient import Estimate, expected
+from dsgd.gradients.stationary_spread import ROUNDING
+from dsgd.gradients.training import Training
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -27,7 +30,7 @@ if TYPE_CHECKING:
 class WeightDiversity:
     """The mean gradient around the replica, under Gaussian noise with the replicas' covariance Xi.
 
-    g = E grad L_B(w + e), e ~ N(0, Xi(t)).
+    g = E grad L_B(w + e), e ~ N(0, Xi(t)). Where the replicas do not spread, it is plain SGD and warns.
 
     - `source`: where Xi comes from: the replicas of this run, a recorded run, or theory
     - `samples`: the number of antithetic pairs +-e. 0 computes the expectation by degree-3 cubature on the axes of Xi,
@@ -50,6 +53,19 @@ class WeightDiversity:
     def least_batch_size(self) -> int:
         """Return 2 if the gradient noise is estimated from the mini-batch itself, else 1."""
         return 2 if isinstance(self.source, Stationary) else 1
+
+    def within(self, training: Training) -> WeightDiversity:
+        """Warn if Xi is 0 in this training."""
+        reason = training.together if isinstance(self.source, Replicas) else ""
+        if isinstance(self.source, Stationary) and self.source.consensus < ROUNDING:
+            reason = "the graph of its source has no spread"
+        if reason:
+            warnings.warn(
+                f"gradient: got weight_diversity, which is plain SGD here, since {reason}; for one model with the "
+                "spread of a graph take gradient=average_direction_sam",
+                stacklevel=2,
+            )
+        return self
 
     def init(self, p: Params) -> Memory:
         return {}

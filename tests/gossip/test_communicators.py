@@ -19,7 +19,7 @@ from dsgd.metrics import Consensus
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.optimizers import Sgd
-from tests.helpers.algorithms import ANYWHERE
+from tests.helpers.algorithms import ANYWHERE, paired
 from tests.helpers.post import Office, everywhere
 from tests.helpers.rows import near
 from tests.helpers.tiers import combinations, crossed
@@ -46,8 +46,7 @@ def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
     """Also those of the twins, which average over all replicas and not only over those beside which they are held."""
     run = small(
         n=5,
-        algorithm=algorithm,
-        gradient=GRADIENTS[name](),
+        **paired(algorithm, name),
         optimizer=Sgd(momentum=0.9),
         gradient_noise=0.1,
         twins=(WeightDiversity(), Plain()),

@@ -14,7 +14,7 @@ from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Layout, Params, Scaled, dot, norm
 from dsgd.ensemble.state import When
 from dsgd.gossip import Local
-from dsgd.gradients import GRADIENTS
+from dsgd.gradients import GRADIENTS, AverageDirectionSam
 from dsgd.gradients.asam import Asam
 from dsgd.gradients.average_direction import AverageDirection
 from dsgd.gradients.csam import Csam
@@ -248,7 +248,7 @@ def test_look_sam_uses_what_it_remembers_and_forgets_what_is_rounding(batch):
 @pytest.mark.parametrize("name", GRADIENTS)
 def test_where_the_gradient_is_zero_nothing_is_perturbed(name):
     """No NaN, and for methods of two passes the very point again."""
-    if getattr(GRADIENTS[name], "classifies", False) or name == "weight_diversity":
+    if getattr(GRADIENTS[name], "classifies", False) or name in ("weight_diversity", "average_direction_sam"):
         pytest.skip("needs examples, or replicas")
     flat = Quadratics((((0.0, 0.0), (0.0, 0.0)),))
     found = estimated(GRADIENTS[name](), flat, at(*START))
@@ -265,11 +265,11 @@ def test_the_replicas_are_left_as_they_are_and_the_loss_is_that_at_them(small, n
     p, memory = world.ensemble.params, world.ensemble.memory["gradient"]
     before, remembered = p.matrix.clone(), {key: value.clone() for key, value in memory.items()}
     objective = simulation.objective(1)
-    found = run.gradient.estimate(objective, p, simulation.noise(1, p), memory, run.when(1))
+    found = run.method.estimate(objective, p, simulation.noise(1, p), memory, run.when(1))
     assert torch.equal(p.matrix, before)
     assert all(torch.equal(memory[key], value) for key, value in remembered.items())
     assert found.grads.matrix.data_ptr() != p.matrix.data_ptr()
-    if name not in ("random_direction", "average_direction", "weight_diversity", "rsgs"):
+    if name not in ("random_direction", "average_direction", "weight_diversity", "average_direction_sam", "rsgs"):
         torch.testing.assert_close(found.loss, objective.loss(p))
 
 
@@ -287,7 +287,8 @@ def test_every_method_learns_the_digits(small, name):
 
 def test_with_a_learning_rate_of_nothing_the_replicas_stay_to_the_bit(small):
     for name in GRADIENTS:
-        run = small(gradient=GRADIENTS[name](), learning_rate=Constant(1e-300), n=1, optimizer=Sgd(momentum=0.9))
+        gradient = AverageDirectionSam("ring", 2) if name == "average_direction_sam" else GRADIENTS[name]()
+        run = small(gradient=gradient, learning_rate=Constant(1e-300), n=1, optimizer=Sgd(momentum=0.9))
         simulation = Simulation(run, Local(1), CPU)
         world = start = simulation.start()
         for _ in range(3):

@@ -13,7 +13,7 @@ from dsgd.ensemble.objective import Batch, network
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import When
-from dsgd.gradients import GRADIENTS
+from dsgd.gradients import GRADIENTS, AverageDirectionSam
 from dsgd.gradients.csam import Csam
 from dsgd.gradients.gsam import Gsam
 from dsgd.gradients.imb_sam import ImbSam
@@ -32,7 +32,9 @@ WRAPPED = [name for name in GRADIENTS if name != "weight_diversity"]  # which ne
 
 
 def method(name):
-    """With its defaults, but for RSGS, which moves a model of which it is sure alone."""
+    """With its defaults, but for RSGS, which moves a model of which it is sure alone, and a graph outside a run."""
+    if name == "average_direction_sam":
+        return AverageDirectionSam("ring", 16, batch_size=8)
     return Rsgs(margin=2) if name == "rsgs" else GRADIENTS[name]()
 
 
@@ -70,7 +72,8 @@ def of_one_replica(gradient, batches):
     return p.matrix[0]
 
 
-@pytest.mark.parametrize("name", WRAPPED)
+# test_average_direction_sam.py compares that method with a run, which gives it its momentum.
+@pytest.mark.parametrize("name", [name for name in WRAPPED if name != "average_direction_sam"])
 def test_a_wrapped_optimizer_takes_the_steps_of_one_replica(batches, name):
     gradient, module = method(name), model()
     optimizer = dsgd.wrap(gradient, module, sgd(module), class_counts=COUNTS, lr_max=0.1, lr_last=0.1)
@@ -165,8 +168,8 @@ def test_running_statistics_move_once_as_in_a_plain_step(name):
         optimizer.step(torch.randn(16, 6, dtype=torch.float64), torch.randint(0, 3, (16,)))
         return norm
 
-    method = MSam(m=6) if name == "m_sam" else GRADIENTS[name]()
-    found, expected = trained(method), trained(Plain())
+    gradient = MSam(m=6) if name == "m_sam" else method(name)
+    found, expected = trained(gradient), trained(Plain())
     assert torch.equal(found.running_mean, expected.running_mean)  # type: ignore[arg-type]
     assert torch.equal(found.running_var, expected.running_var)  # type: ignore[arg-type]
     assert int(found.num_batches_tracked) == 1  # type: ignore[arg-type]

@@ -8,10 +8,10 @@ import torch
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.processes import ChildPlace, ProcessesBackend
 from dsgd.backends.supervisor import Terms, supervise
-from dsgd.gradients import GRADIENTS
 from dsgd.metrics import Consensus
 from dsgd.training.engine.simulation import World
 from dsgd.training.recipe.optimizers import Sgd
+from tests.helpers.algorithms import paired
 from tests.helpers.forks import forking
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE
@@ -113,8 +113,7 @@ def combined(small, algorithm, schedule, gradient, **parts):
     return small(
         **{
             "topology": SCHEDULES[schedule],
-            "algorithm": algorithm,
-            "gradient": GRADIENTS[gradient](),
+            **paired(algorithm, gradient),
             "optimizer": Sgd(momentum=0.9),
             "metrics": (Consensus(),),
             "steps": 20,

@@ -76,6 +76,7 @@ TREE = {  # symmetric, with unequal weights
     "columns": [0, 2, 1, 2, 3, 0, 1, 2, 1, 3],
     "weights": [0.75, 0.25, 0.5, 0.125, 0.375, 0.25, 0.125, 0.625, 0.375, 0.625],
 }
+SPREAD = {"graph": "path", "n": 5, "weights": "lazy", "order": "consensus", "batch_size": 2, "samples": 2}
 
 # The first row of each setting goes with every value of the others.
 ROWS = {
@@ -105,6 +106,7 @@ ROWS = {
         row("random_direction", None, rho=0.2, samples=2),
         row("average_direction", None, rho=0.2, samples=2),
         row("weight_diversity", None, NOT_STACKED, source="replicas", samples=1),
+        row("average_direction_sam", None, NOT_STACKED, "no graph", **SPREAD),
         row("sam", eq.sam, rho=0.1, milestones=[5], rhos=[0.2]),
         row("usam", eq.usam, rho=0.2),
         row("unified_sam", eq.unified_sam, rho=0.2, lam="1-1/t"),

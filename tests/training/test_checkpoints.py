@@ -54,6 +54,8 @@ def assert_equal_worlds(one, other):
 @pytest.mark.parametrize("gradient", GRADIENTS)
 @pytest.mark.parametrize("optimizer", ALL_OPTIMIZERS)
 def test_a_world_comes_back_bit_by_bit(small, tmp_path, gradient, optimizer):
+    if gradient == "average_direction_sam" and not isinstance(ALL_OPTIMIZERS[optimizer], Sgd):
+        pytest.skip("it takes sgd alone")
     run = small(
         gradient=GRADIENTS[gradient](),
         optimizer=ALL_OPTIMIZERS[optimizer],

@@ -79,8 +79,9 @@ def test_a_replica_trains_and_is_judged_as_torchs_own_module(small):
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", GRADIENTS)
 def test_whatever_the_method_the_statistics_move_once_at_the_clean_point(small, name):
-    of_plain = advanced(small(model=NORMALISED, batch_size=8), 1)[1].ensemble.buffers[STATISTICS]
-    found = advanced(small(model=NORMALISED, batch_size=8, gradient=GRADIENTS[name]()), 1)[1].ensemble
+    run = small(model=NORMALISED, batch_size=8, gradient=GRADIENTS[name]())
+    of_plain = advanced(small(model=NORMALISED, batch_size=8, algorithm=run.scheme), 1)[1].ensemble.buffers[STATISTICS]
+    found = advanced(run, 1)[1].ensemble
     assert torch.equal(found.buffers[STATISTICS], of_plain)
     assert not torch.equal(of_plain, advanced(small(model=NORMALISED), 0)[1].ensemble.buffers[STATISTICS])
 

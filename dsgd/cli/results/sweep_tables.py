@@ -20,6 +20,7 @@ SHOWN = (
     "test_accuracy_replicas_worst",
     "perplexity",
     "consensus_distance",
+    "lambda_max",
 )
 NOT_MEASURED = ("step", "lr", "bytes_sent", "diverged")
 MOST_SHOWN = 4

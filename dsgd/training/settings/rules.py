@@ -133,7 +133,7 @@ def _leaves_one_example(run: Settings) -> bool:
 
 def _only_averages(run: Settings) -> bool:
     """True if the run has no use for gossip. A centralized gradient method reads it, for the spread."""
-    return not run.algorithm_traits.uses_graph and not _trains_one_model(run)
+    return run.algorithm == "centralized" if _trains_one_model(run) else not run.algorithm_traits.uses_graph
 
 
 def _trains_one_model(run: Settings) -> bool:

@@ -5,8 +5,10 @@ Exit status: 0 done (whatever a study's verdicts), 1 a run failed, 2 bad usage, 
 
 import os
 import sys
+import warnings
 from collections.abc import Sequence
-from typing import Annotated
+from pathlib import Path
+from typing import Annotated, Any
 
 import typer
 
@@ -55,11 +57,26 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return status
 
 
+def _show_warnings_once() -> None:
+    """Print each of dsgd's warnings once, as one line. Python would repeat it after every change of its filters."""
+    shown, usual, ours = set[str](), warnings.showwarning, f"{Path(__file__).parents[1]}{os.sep}"
+
+    def show(message: Warning | str, category: type[Warning], filename: str, *rest: Any, **more: Any) -> None:
+        if category is not UserWarning or not filename.startswith(ours):
+            usual(message, category, filename, *rest, **more)
+        elif (line := f"warning: {message}") not in shown:
+            shown.add(line)
+            output.say(line)
+
+    warnings.showwarning = show
+
+
 def script() -> None:
     """Run the command `dsgd` and end the process with its exit status.
 
     After a signal it ends at once: Python would die by the signal itself if a library's exec() had passed it on.
     """
+    _show_warnings_once()
     status = main()
     if status in (INTERRUPTED, TERMINATED):
         sys.stdout.flush()

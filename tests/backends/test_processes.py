@@ -52,6 +52,7 @@ def test_in_processes_every_combination_gives_the_local_numbers(fleet, small, al
 
 MORE = {
     "twins": {"twins": (WeightDiversity(), Plain()), "gradient_noise": 0.1},
+    "fair twins": {"twins": ["centralized", "average_direction_sam", "rotated", "own_spread"], "fair_twins": True},
     "adamw": {"optimizer": AdamW()},
     "lamb": {"optimizer": Lamb()},
     "gauges": {"gradient": Tram("input"), "metrics": (Gauges(),)},

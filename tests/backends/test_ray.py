@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tempfile
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -20,11 +21,13 @@ from dsgd.backends.ray_actors import Actors, Needs, RayBackend
 from dsgd.backends.ray_cluster import keep_token_private
 from dsgd.backends.ray_handshake import probe
 from dsgd.backends.supervisor import BackendError, supervise
+from dsgd.data import Shards
 from dsgd.ensemble.threads import in_thread
 from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.study.runner import conduct, find_study
+from dsgd.training import Task
 from dsgd.training.provenance import plugins
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.optimizers import AdamW
@@ -48,6 +51,7 @@ from tests.helpers.fleets import (
 from tests.helpers.hosts import PATIENT
 from tests.helpers.interrupted import rows_in
 from tests.helpers.own_algorithms import Median, Weighed
+from tests.helpers.own_modules import HEALTHY, TASK
 from tests.helpers.tiers import in_turn
 from tests.helpers.waiting import DEADLINE, alive, until
 from tests.models.test_any_module import MODULES
@@ -117,6 +121,16 @@ def two_processes():
 
 @pytest.mark.cluster
 class TestNumbers:
+    @pytest.mark.thorough
+    def test_fair_twins_with_one_replica_an_actor_and_resumed_in_fewer(self, four_actors, small):
+        twins = ["centralized", "average_direction_sam", "rotated", "own_spread", "look_sam"]
+        recipe = {"optimizer": AdamW(eps=1e-3), "lr": 0.01, "clip_norm": 1.0, "metrics": ["consensus", "accuracy"]}
+        run = small(model=HEALTHY["batch norm and dropout"], task=Task(TASK, Shards()), steps=4, **recipe)
+        run, keeper = replace(run, twins=twins, fair_twins=True), Keeping(2)
+        whole = dsgd.train(run)
+        close(in_processes(four_actors, run, 4, keeper=keeper), whole)
+        close(in_processes(four_actors, run, 3, world=keeper.worlds[0]), replace(whole, history=whole.history[-1:]))
+
     @pytest.mark.parametrize(("algorithm", "schedule", "gradient", "count"), EACH_ONCE + PAIRWISE)
     def test_in_actors_the_numbers_are_the_local_ones(self, four_actors, small, algorithm, schedule, gradient, count):
         compared(four_actors, combined(small, algorithm, schedule, gradient), count)
@@ -133,7 +147,8 @@ class TestNumbers:
 @pytest.mark.usefixtures("cluster")
 def test_in_actors_the_bits_are_those_of_processes(small):
     """With twins, which live in every place."""
-    run = combined(small, "consensus", "ring", "plain", twins=(WeightDiversity(), Plain()), optimizer=AdamW())
+    run = combined(small, "consensus", "ring", "plain", optimizer=AdamW())
+    run = replace(run, twins=(WeightDiversity(), Plain(), "rotated", "own_spread"))
     found, expected = Patient(3, cpus=0.5).train(run), undisturbed(run, 3)
     assert all(torch.equal(found.params[name], leaf) for name, leaf in expected.params.items())
     assert found.history == expected.history

@@ -87,6 +87,11 @@ def is_fair(twin: Twin, fair_twins: bool) -> bool:
     return fair_twins or type(twin) not in (Plain, WeightDiversity)
 
 
+def gradient_of(twin: Twin) -> Gradient | None:
+    """Return the twin if it is a gradient method of its own; None if, as a fair twin, it applies that of the run."""
+    return None if isinstance(twin, Rotated | OwnSpread) or type(twin) in (Plain, WeightDiversity) else twin
+
+
 def fair_methods(run: Twinned) -> dict[str, Gradient]:
     """Return the gradient method that each fair twin applies at its points: the run's, unless the twin is one itself.
 
@@ -96,11 +101,11 @@ def fair_methods(run: Twinned) -> dict[str, Gradient]:
     for k, (name, twin) in enumerate(zip(twin_names(run.twins), run.twins, strict=True)):
         if not is_fair(twin, run.fair_twins):
             others.append(name)
-        elif isinstance(twin, Rotated | OwnSpread) or type(twin) in (Plain, WeightDiversity):
+        elif (own := gradient_of(twin)) is None:
             methods[name] = run.method
         else:
             with about(f"twins[{k}]"):
-                methods[name] = method_of(run, twin)
+                methods[name] = method_of(run, own)
     if others and (lack := _left_out(run)):
         warnings.warn(
             f"twins: got {' and '.join(others)} without {lack}, so the distance from the mean model is not the effect "

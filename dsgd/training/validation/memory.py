@@ -10,9 +10,10 @@ from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, InputError
 from dsgd.gossip.strategies import Once
-from dsgd.gradients import Plain
+from dsgd.gradients import Plain, WeightDiversity
 from dsgd.training.recipe.optimizers import Sgd
 from dsgd.training.run import FULL
+from dsgd.training.settings.twins import OwnSpread, Rotated, gradient_of, is_fair
 from dsgd.training.task import module_for
 from topologies.arguments import about
 
@@ -50,7 +51,7 @@ def layout_of(run: Run) -> Layout:
 
 
 def needed(run: Run, replicas: int = 0, layout: Layout | None = None) -> int:
-    """Estimate the bytes that a run needs: parameters and memories of all replicas, data, and their mini-batches.
+    """Estimate the bytes that a run needs: parameters and memories of replicas and twins, data, and mini-batches.
 
     It does not count SAM's second gradient, about one ensemble, nor temporaries of AdamW and LAMB, several ensembles.
 
@@ -77,7 +78,28 @@ def needed(run: Run, replicas: int = 0, layout: Layout | None = None) -> int:
     if run.batch_size != FULL:
         inputs += n * int(run.batch_size) * (data.train.x.size // max(1, len(data.train)))
     remembered = MEMORIES * sum(tensor.nbytes for tensor in memories)
-    return (_models_held(run, n) * layout.d + inputs) * dtype.itemsize + remembered
+    return (_models_held(run, n) * layout.d + inputs) * dtype.itemsize + remembered + _of_twins(run, p)
+
+
+def _of_twins(run: Run, p: Params) -> int:
+    """Return the bytes that twins add to the replicas `p`: their states, and the temporaries of one twin's step."""
+    if not run.twins:
+        return 0
+    kept, models, temporaries = list["Tensor"](), 0, 0
+    for twin in run.twins:
+        # One that reads the replicas' spread gathers all n, in every worker, and takes their deviations.
+        gathered = 2 * run.n if isinstance(twin, Rotated | OwnSpread | WeightDiversity) else 0
+        if not is_fair(twin, run.fair_twins):
+            kept += run.optimizer.init(p.row(0)).values()
+            models, temporaries = models + 2, max(temporaries, 2 * p.rows + gathered)
+            continue
+        method = gradient_of(twin) or run.gradient
+        twice = 2 if isinstance(twin, OwnSpread) else 1  # it has deviations, and a second gradient
+        for part in (*[method] * twice, run.optimizer, run.scheme):
+            kept += part.init(p).values()
+        models, temporaries = models + 2 * twice * p.rows, max(temporaries, twice * p.rows + gathered)
+    # States from before and after the step are held together.
+    return (models + temporaries) * p.matrix[0].nbytes + 2 * sum(tensor.nbytes for tensor in kept)
 
 
 def _models_held(run: Run, n: int) -> int:

@@ -107,7 +107,7 @@ class _Learner:
         """Return the gradients at w + Q delta, for the parameters w of `state` and the deviations of `replicas`."""
         twin, beside = self.twin, self.beside
         key = twin.name, "rotation", self.at.step, self.taken
-        points = state.params + rotated_deviations(twin.communicator, replicas, twin.run.seed, *key)
+        points = state.params + rotated_deviations(twin.run, twin.communicator, replicas, *key)
         after, grads = beside.gradients(twin.method, state.at(points), beside.noise(points), owner)
         rewritten = after.params is not points  # by a module that changes its own weights
         return after.at(state.params + (after.params - points) if rewritten else state.params), grads

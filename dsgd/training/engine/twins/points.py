@@ -21,6 +21,7 @@ from dsgd.gossip import Communicator
 from dsgd.gradients import Estimate, Gradient, Plain, WeightDiversity
 from dsgd.gradients.gradient import expected
 from dsgd.gradients.weight_diversity import cubature_offsets
+from dsgd.training.run import Run
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -47,14 +48,15 @@ def rotation_of_replicas(n: int, seed: int, *path: Key) -> Tensor:
     return block - 2 * torch.outer(block @ v, v)
 
 
-def rotated_deviations(communicator: Communicator, replicas: Params, seed: int, *path: Key) -> Params:
+def rotated_deviations(run: Run, communicator: Communicator, replicas: Params, *path: Key) -> Params:
     """Return this worker's rows of Q delta. delta are the deviations of all `replicas` from their mean."""
-    everyone, n = communicator.gather(replicas), communicator.n
-    rows = everyone.matrix
-    q = rotation_of_replicas(n, seed, *path)[list(communicator.rows)].to(rows)
-    if not (sound := finite(everyone)).all():  # n points get the covariance of the replicas outside quarantine
+    everyone = communicator.gather(replicas)
+    rows, own = everyone.matrix, list(communicator.rows)
+    q = to_device(rotation_of_replicas(run.n, run.seed, *path)[own], rows.device, rows.dtype)
+    if run.not_finite == "quarantine":  # the n points get the covariance of the replicas that are left
+        sound = finite(everyone)
         rows = rows[sound]
-        q = q[:, sound] * math.sqrt(n / max(1, len(rows)))
+        q = q[:, sound] * math.sqrt(run.n / max(1, len(rows)))
     return replicas.like(q @ (rows - rows.mean(dim=0, keepdim=True)))
 
 

@@ -1,0 +1,204 @@
+"""Names and settings of twins, the form with one optimizer, checkpoints, several workers, and memory."""
+
+import warnings
+from dataclasses import dataclass, replace
+
+import pytest
+import torch
+
+import dsgd
+from dsgd.config import load
+from dsgd.errors import UserError
+from dsgd.gossip import Local
+from dsgd.gradients import Estimate, Plain, WeightDiversity
+from dsgd.gradients.covariance import Stationary
+from dsgd.recording.checkpoints import latest, save
+from dsgd.reports.measurements import columns
+from dsgd.storage.run_record import read_record
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.provenance.fingerprint import _corrections, origin
+from dsgd.training.run import twin_names
+from dsgd.training.validation.fit import check
+from dsgd.training.validation.memory import layout_of, needed
+from tests.helpers.allocations import bytes_of_tensors
+from tests.helpers.fleets import Keeping, close
+from tests.helpers.own_modules import HEALTHY, ODD, run_of
+from tests.helpers.post import everywhere
+from tests.helpers.worlds import CPU, world_after
+
+ALL = ["centralized", "average_direction_sam", "rotated", "own_spread", "look_sam"]
+UNEVEN = {"name": "digits", "train_size": 62, "test_size": 8, "partition": "shards"}
+RICH = {  # all that a twin remembers or draws
+    "n": 5,
+    "task": UNEVEN,
+    "batch_size": "full",
+    "model": {"name": "mlp", "widths": [6], "norm": "batch"},
+    "algorithm": "gradient_tracking",
+    "gradient": "vasso",
+    "optimizer": {"name": "adamw", "eps": 1e-3},
+    "lr": 0.01,
+    "gradient_noise": 0.1,
+    "clip_norm": 1.0,
+    "twins": [*ALL, {"name": "average_direction_sam", "source": "stationary"}],
+    "metrics": ["consensus", "accuracy"],
+    "steps": 3,
+}
+UNFAIR = pytest.mark.filterwarnings("ignore:twins. got")
+
+
+@dataclass(frozen=True)
+class Halved:
+    def init(self, p):
+        return {}
+
+    def estimate(self, objective, p, noise, memory, at):
+        loss, grads = objective.loss_and_grad(p)
+        return Estimate(loss, grads * 0.5, memory)
+
+
+def test_several_of_one_kind_are_numbered_read_back_and_grouped_in_reports(small, tmp_path):
+    twins = ["sam", "average_direction", {"name": "sam", "rho": 0.5}, "average_direction_sam", "rotated", "rotated"]
+    run = small(twins=[*twins, "plain", Plain(), "own_spread"], steps=3)
+    names = ("sam", "average_direction", "sam_2", "average_direction_sam", "rotated", "rotated_2")
+    names += ("plain", "centralized", "own_spread")
+    assert twin_names(run.twins) == names
+    end = dsgd.train(run, out=tmp_path / "run").history[-1]
+    assert len({end[f"{name}_distance"] for name in names[:6]}) == 6
+    assert load(tmp_path / "run" / "config.yaml", []).run == run
+    record = read_record(tmp_path / "run")
+    found = {one.name: one for one in columns(record.rows, record.twins)}
+    assert {found[f"{name}_distance"].quantity for name in names} == {"distance_to_the_mean_model"}
+
+
+def test_a_users_method_is_a_twin_by_the_name_of_its_class(small):
+    found = world_after(small(twins=[Halved()], lr=0.2), 3).twins["Halved"]
+    expected = world_after(small(algorithm="centralized", lr=0.1), 3).ensemble
+    torch.testing.assert_close(found.params.matrix, expected.params.matrix)
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"twins": [type("rotated", (Halved,), {})()]}, "twins: got the gradient method rotated, whose name"),
+        ({"twins": ["rotated"], "gradient": "rotated"}, "gradient: "),
+        ({"twins": ["csam"], "augment": ["mixup"]}, r"twins\[0\]: "),
+        ({"twins": [{"name": "m_sam", "m": 3}], "model": RICH["model"]}, "batch_size: .* the twin m_sam"),
+        ({"twins": [WeightDiversity(Stationary())], "fair_twins": True, "batch_size": 1}, "batch_size: .* the twin"),
+    ],
+)
+def test_a_twin_that_cannot_work_is_refused(small, settings, message):
+    with pytest.raises(UserError, match=message):
+        check(small(**settings))
+
+
+@pytest.mark.parametrize(
+    ("settings", "lack"),
+    [
+        ({"optimizer": "adamw"}, "an optimizer for each replica"),
+        ({"algorithm": "qg_dsgdm"}, "the momentum of qg_dsgdm"),
+        ({"algorithm": "diloco"}, "the outer step of diloco"),
+        ({"optimizer": {"name": "sgd", "momentum": 0.9}}, None),
+        ({"optimizer": "adamw", "algorithm": "centralized"}, None),
+        ({"optimizer": "adamw", "fair_twins": True}, None),
+        ({"optimizer": "adamw", "twins": ["rotated"]}, None),
+    ],
+)
+def test_a_twin_that_lacks_a_part_of_the_step_warns_once(small, settings, lack):
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        dsgd.train(small(**{"twins": ["centralized"], "steps": 1} | settings))
+    told = [str(one.message) for one in caught if "fair_twins" in str(one.message)]
+    assert [lack in sentence for sentence in told] == ([True] if lack else [])
+
+
+@pytest.mark.parametrize("batch_size", [4, pytest.param("full", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("plain", [False, True], ids=["joined", "by replica"])
+def test_with_one_optimizer_a_twin_is_its_method_on_the_joint_mini_batch(small, plain, batch_size):
+    """So it is wherever masks, batch statistics and clipping play no part, with the draws of release 0.2.0."""
+    twins = (Plain(), WeightDiversity(samples=2), WeightDiversity(samples=0), WeightDiversity(Stationary()))
+    run = small(twins=twins, gradient_noise=0.3, lr=0.5, plain=plain, batch_size=batch_size, algorithm="extra")
+    simulation = Simulation(run, Local(run.n), CPU)
+    before = simulation.advance(simulation.start())
+    after, joint = simulation.advance(before), simulation.objective(1).joint()
+    for name, method in zip(twin_names(twins), twins, strict=True):
+        noise = replace(simulation.noise(1, before.ensemble.params), rows=((run.seed, 0),), path=(name,))
+        w = before.twins[name].params
+        expected = w.matrix - 0.5 * method.estimate(joint, w, noise, {}, run.when(1)).grads.matrix
+        torch.testing.assert_close(after.twins[name].params.matrix, expected, rtol=0, atol=1e-13)
+
+
+def test_finished_runs_are_trained_again_only_if_their_twins_have_changed(small):
+    changed = [{"clip_norm": 1.0}, {"model": RICH["model"]}, {"model": HEALTHY["perceptron"]}]
+    for settings in [{}, {"optimizer": "adamw"}, *changed]:
+        assert "twins take gradients by replica" not in _corrections(small(**settings))
+        found = "twins take gradients by replica" in _corrections(small(twins=["centralized"], **settings))
+        assert found == (settings in changed)
+
+
+def test_with_own_starts_fair_twins_begin_at_the_mean_model(small):
+    world = world_after(small(starts="own", twins=ALL, fair_twins=True), 0)
+    mean = world.ensemble.params.matrix.mean(dim=0)
+    for twin in world.twins.values():
+        torch.testing.assert_close(twin.params.matrix[0], mean)
+    torch.testing.assert_close(
+        world.twins["own_spread"].memory["twin"]["deviations"], world.ensemble.params.matrix - mean
+    )
+
+
+@UNFAIR
+@pytest.mark.parametrize("fair", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_workers_and_checkpoints_change_no_number_and_twins_no_byte(small, tmp_path, fair):
+    run, keeper = small(**RICH, fair_twins=fair), Keeping(2)
+
+    def in_workers(run, blocks, **how):
+        return everywhere(blocks, lambda place: simulate(Simulation(run, place, CPU), **how))[0]
+
+    whole, first = dsgd.train(run), in_workers(run, ((0, 3), (1, 2, 4)), keeper=keeper)
+    close(first, whole)
+    save(tmp_path, keeper.worlds[0], origin(run), 1.0)
+    world = latest(tmp_path, origin(run), layout_of(run)).world
+    close(in_workers(run, [(j,) for j in range(5)], world=world), replace(whole, history=whole.history[-1:]))
+    alone = in_workers(replace(run, twins=()), ((0, 3), (1, 2, 4)))
+    assert (first.bytes_crossed, first.history[-1]["bytes_sent"]) == (
+        alone.bytes_crossed,
+        alone.history[-1]["bytes_sent"],
+    )
+    assert all(torch.equal(leaf, first.params[name]) for name, leaf in alone.params.items())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["counter", "norm limit"])
+def test_on_the_plain_way_twins_leave_the_replicas_and_each_other_alone(name):
+    run = run_of(ODD[name][0], twins=ALL, steps=3)
+    together = dsgd.train(run).history[-1]
+    for twins in ([], ["own_spread"], ["centralized"]):
+        assert dsgd.train(replace(run, twins=twins)).history[-1].items() <= together.items()
+
+
+def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
+    def of_second(twin, **settings):
+        one, two = (needed(small(twins=[twin] * k, **settings)) for k in (1, 2))
+        return (two - one) / (610 * 8)
+
+    momentum = {"optimizer": {"name": "sgd", "momentum": 0.9}}
+    assert [of_second("centralized"), of_second("centralized", **momentum)] == [2, 4]
+    assert [of_second("rotated"), of_second("rotated", **momentum), of_second("own_spread")] == [8, 16, 16]
+
+
+@pytest.mark.thorough
+@pytest.mark.events
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"twins": ALL[:4], "fair_twins": True, "optimizer": {"name": "sgd", "momentum": 0.9}},
+        *({"twins": [name], "fair_twins": True} for name in ALL[:4]),
+        *({"twins": [name], "clip_norm": 1.0} for name in ALL[:2]),
+    ],
+    ids=str,
+)
+def test_a_run_with_twins_takes_what_was_estimated(small, settings):
+    run = small(model={"name": "mlp", "widths": [500, 500]}, n=8, steps=2, **settings)
+    with bytes_of_tensors() as taken:
+        dsgd.train(run)
+    assert 0.65 < taken.most / needed(run) <= 1

@@ -1,0 +1,157 @@
+"""Where the replicas do not spread, every fair twin is the run itself: for each part of the registry."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+import dsgd
+from dsgd.data import Digits
+from dsgd.errors import UserError
+from dsgd.training.run import twin_names
+from dsgd.training.settings.registry import KINDS
+from dsgd.training.validation.fit import check
+from tests.gpu.test_every_part import NEEDS
+from tests.helpers import own_modules
+from tests.helpers.own_algorithms import Median, Summed, Weighed
+from tests.reference.cases import first_run
+from tests.reference.rows import ROWS
+from topologies import Static, Topology
+
+TWINS = ("centralized", "average_direction_sam", "rotated", "own_spread")
+ROUNDING = 1e-10
+EFFECT = 1e-5
+
+# With these the replicas spread even on the complete graph, unless they have the same examples.
+APART = {
+    "algorithm=consensus": "the update is added after the average",
+    "algorithm=extra": "the update is added after the average",
+    "algorithm=diging": "the update is added after the average",
+    "algorithm=momentum_tracking": "the update is added after the average",
+    "algorithm=exact_diffusion": "it mixes by (I + W) / 2",
+    "gossip=partial": "it mixes a share",
+    "gossip=adaptive": "it mixes a share as the learning rate falls",
+    "gossip=phases": "one phase mixes a share",
+    "local_steps=2": "replicas step alone between two averages",
+}
+FALLING = {"learning_rate": {"name": "cosine", "lr": 0.1}}
+BATCH_NORM = {"model": {"name": "mlp", "widths": [4], "norm": "batch"}}
+MODULES = own_modules.HEALTHY | {name: make for name, (make, *_) in own_modules.ODD.items()}
+del MODULES["compiled"], MODULES["averages by parameter"]  # the first takes minutes, the second works in float32 alone
+# Their backward pass moves the running statistics a second time. Average-direction SAM has none at the twin itself.
+RECOMPUTE = ("module checkpoint", "module reentrant checkpoint")
+OF_MODULES = {"task": own_modules.TASK, "n": 2, "batch_size": 12}
+DIGITS = Digits(train_size=48, test_size=8)
+
+
+def cases():
+    """Return the settings of each case by name. All parts of the reference simulator have its parameters."""
+    found = {
+        f"{setting}={row.name}": {setting: row.config} | (FALLING if setting == "gossip" else {})
+        for setting in ("algorithm", "gradient", "optimizer", "gossip", "learning_rate")
+        for row in ROWS[setting]
+    }
+    found["algorithm=relay_sgd"] |= {"graph": "path", "n": 2}  # the only tree on which no message is late
+    for name in KINDS["model"].table:
+        found[f"model={name}"] = {"task": DIGITS, "model": name} | NEEDS.get(name, {}) | {"steps": 2}
+    found["model=resnet18"] |= {"n": 2, "steps": 1, "batch_size": 2, "task": Digits(train_size=12, test_size=2)}
+    found["model=quadratic"] |= {"gradient_noise": 1.0}  # it starts at its minimum
+    found |= {f"loss={name}": {"loss": name} for name in KINDS["loss"].table}
+    found |= {f"augment={name}": {"task": DIGITS, "augment": [name]} for name in KINDS["augmentation"].table}
+    for name in KINDS["partition"].table.keys() - {"index_lists"}:  # which reads the same shares from a file
+        task = {"name": "digits", "train_size": 120, "test_size": 8, "partition": name}
+        found[f"partition={name}"] = {"task": task, "n": 5}
+    for policy in ("mix", "local", "recalibrate"):
+        found[f"running_statistics={policy}"] = BATCH_NORM | {"running_statistics": policy}
+    found |= {f"own {type(one).__name__}": {"algorithm": one} for one in (Median(), Summed(), Weighed())}
+    found |= {f"module {name}": OF_MODULES | {"model": make} for name, make in MODULES.items()}
+    everything = {"model": MODULES["batch norm and dropout"], "clip_norm": 0.3, "gradient_noise": 0.2}
+    everything |= {"micro_batch_size": 4, "gradient": "look_sam", "optimizer": {"name": "adamw", "eps": 1e-3}}
+    return found | {
+        "clip_norm": {"clip_norm": 0.1},
+        "gradient_noise": {"gradient_noise": 0.5},
+        "micro_batch_size": BATCH_NORM | {"micro_batch_size": 3},
+        "unequal batches": BATCH_NORM | {"batch_size": "full"},
+        "quarantine": {"not_finite": "quarantine"},
+        "local_steps=2": {"local_steps": 2, "steps": 5},
+        "one replica": {"n": 1, "task": DIGITS},
+        "everything": OF_MODULES | everything,
+    }
+
+
+def run_of(settings):
+    usual = {"graph": "complete", "n": 3, "algorithm": "adapt_then_combine", "batch_size": 6, "steps": 6, "lr": 0.1}
+    usual |= {"task": first_run().task, "model": first_run().model, "dtype": "float64"}
+    settings = usual | {"metrics": ["consensus", "accuracy"], "twins": TWINS, "fair_twins": True} | settings
+    if "learning_rate" in settings:
+        del settings["lr"]
+    return dsgd.Run(topology=Static(Topology(settings.pop("graph"), settings.pop("n"))), **settings)
+
+
+def with_the_same_examples(run):
+    return replace(run, task=run.task.data, batch_size="full")
+
+
+def assert_twins_are_the_run(run, evaluated=TWINS):
+    start, *_, end = dsgd.train(run).history
+    assert abs(end["train_loss_mean_model"] - start["train_loss_mean_model"]) > EFFECT
+    for twin in TWINS:
+        assert end[f"{twin}_distance"] < ROUNDING
+    for twin in evaluated:  # the loss also shows running statistics and state in Python
+        assert end[f"{twin}_train_loss"] == pytest.approx(end["train_loss_mean_model"], rel=1e-8)
+
+
+CASES = cases()
+QUICK = ("everything", "algorithm=decentlam", "unequal batches")
+SLOW = ("algorithm=consensus", "algorithm=diloco", "algorithm=relay_sgd", "algorithm=gradient_tracking", "own Median")
+SLOW += ("gradient=random_direction", "gradient=vasso", "running_statistics=recalibrate", "augment=mixup")
+SLOW += ("module counter", "module norm limit")
+
+
+def marks(name):
+    return () if name in QUICK else pytest.mark.slow if name in SLOW else pytest.mark.thorough
+
+
+@pytest.mark.filterwarnings("ignore:gradient. got weight_diversity")
+@pytest.mark.parametrize("name", [pytest.param(name, marks=marks(name)) for name in sorted(CASES)])
+def test_each_fair_twin_is_the_run(name):
+    run = run_of(CASES[name])
+    if name in APART:
+        assert dsgd.train(replace(run, twins=())).history[-1]["consensus_distance"] > EFFECT, APART[name]
+        run = with_the_same_examples(run)
+    assert_twins_are_the_run(run, [twin for twin in TWINS if twin != "average_direction_sam" or name not in RECOMPUTE])
+
+
+def accepted(algorithm, optimizer):
+    run = run_of(CASES[f"algorithm={algorithm.name}"] | {"optimizer": optimizer.config, "clip_norm": 0.5})
+    try:
+        check(run)
+    except UserError:
+        return None
+    return with_the_same_examples(run) if f"algorithm={algorithm.name}" in APART else run
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("algorithm", ROWS["algorithm"], ids=lambda row: row.name)
+def test_also_with_each_optimizer_that_an_algorithm_takes(algorithm):
+    runs = [run for optimizer in ROWS["optimizer"] if (run := accepted(algorithm, optimizer))]
+    assert runs
+    for run in runs:
+        assert_twins_are_the_run(run)
+
+
+@pytest.mark.parametrize(
+    "row",
+    [pytest.param(row, marks=() if row.name == "sam" else pytest.mark.thorough) for row in ROWS["gradient"][1:]],
+    ids=lambda row: row.name,
+)
+@pytest.mark.filterwarnings("ignore:gradient. got weight_diversity")
+def test_a_gradient_method_as_a_twin_is_the_centralized_run_with_that_method(row):
+    how = {"optimizer": {"name": "sgd", "momentum": 0.5}, "metrics": [{"name": "consensus", "offsets": True}]}
+    run = run_of(how | {"gradient": row.config, "twins": [row.config, "plain"]})
+    end = dsgd.train(run).history[-1]
+    assert end[f"{twin_names(run.twins)[0]}_distance"] < ROUNDING
+    # The twin `plain` leaves the run's method out.
+    own, plain = (dsgd.train(replace(run, gradient=one, twins=())).params for one in (run.gradient, "plain"))
+    offset = np.concatenate([(own[name][0] - plain[name][0]).flatten() for name in own])
+    np.testing.assert_allclose(end["plain_offset"], offset, atol=1e-12)

@@ -55,7 +55,7 @@ def cases():
     for name in KINDS["model"].table:
         found[f"model={name}"] = {"task": DIGITS, "model": name} | NEEDS.get(name, {}) | {"steps": 2}
     found["model=resnet18"] |= {"n": 2, "steps": 1, "batch_size": 2, "task": Digits(train_size=12, test_size=2)}
-    found["model=quadratic"] |= {"gradient_noise": 1.0}  # it starts at its minimum
+    found["model=quadratic"] |= {"model": {"name": "quadratic", "curvature": 1.0}, "gradient_noise": 1.0}
     found |= {f"loss={name}": {"loss": name} for name in KINDS["loss"].table}
     found |= {f"augment={name}": {"task": DIGITS, "augment": [name]} for name in KINDS["augmentation"].table}
     for name in KINDS["partition"].table.keys() - {"index_lists"}:  # which reads the same shares from a file
@@ -102,6 +102,7 @@ def assert_twins_are_the_run(run, evaluated=TWINS):
 
 
 CASES = cases()
+METHODS = [row for row in ROWS["gradient"] if row.part not in ("plain", *TWINS)]  # as twins these names mean others
 QUICK = ("everything", "algorithm=decentlam", "unequal batches")
 SLOW = ("algorithm=consensus", "algorithm=diloco", "algorithm=relay_sgd", "algorithm=gradient_tracking", "own Median")
 SLOW += ("gradient=random_direction", "gradient=vasso", "running_statistics=recalibrate", "augment=mixup")
@@ -142,7 +143,7 @@ def test_also_with_each_optimizer_that_an_algorithm_takes(algorithm):
 
 @pytest.mark.parametrize(
     "row",
-    [pytest.param(row, marks=() if row.name == "sam" else pytest.mark.thorough) for row in ROWS["gradient"][1:]],
+    [pytest.param(row, marks=() if row.name == "sam" else pytest.mark.thorough) for row in METHODS],
     ids=lambda row: row.name,
 )
 @pytest.mark.filterwarnings("ignore:gradient. got weight_diversity")

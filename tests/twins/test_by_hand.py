@@ -88,7 +88,7 @@ def by_hand():
     return {"ring": ring.w, "single": single.w} | {name: rows.w.mean(dim=0) for name, rows in fair.items()}
 
 
-@pytest.mark.parametrize("plain", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("plain", [False, pytest.param(True, marks=pytest.mark.thorough)])
 def test_fair_twins(plain):
     names = ["centralized", "rotated", "own_spread"]
     world, expected = world_after(run_of(twins=names, fair_twins=True, plain=plain), STEPS), by_hand()

@@ -147,7 +147,8 @@ def test_with_own_starts_fair_twins_begin_at_the_mean_model(small):
 
 
 @UNFAIR
-@pytest.mark.parametrize("fair", [True, pytest.param(False, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("fair", [True, False])
 def test_workers_and_checkpoints_change_no_number_and_twins_no_byte(small, tmp_path, fair):
     run, keeper = small(**RICH, fair_twins=fair), Keeping(2)
 
@@ -168,7 +169,7 @@ def test_workers_and_checkpoints_change_no_number_and_twins_no_byte(small, tmp_p
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["counter", "norm limit"])
+@pytest.mark.parametrize("name", ["counter", pytest.param("norm limit", marks=pytest.mark.thorough)])
 def test_on_the_plain_way_twins_leave_the_replicas_and_each_other_alone(name):
     run = run_of(ODD[name][0], twins=ALL, steps=3)
     together = dsgd.train(run).history[-1]

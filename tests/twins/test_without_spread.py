@@ -6,8 +6,9 @@ import numpy as np
 import pytest
 
 import dsgd
-from dsgd.data import Digits
+from dsgd.data import Digits, Shards
 from dsgd.errors import UserError
+from dsgd.training import Task
 from dsgd.training.run import twin_names
 from dsgd.training.settings.registry import KINDS
 from dsgd.training.validation.fit import check
@@ -71,7 +72,8 @@ def cases():
         "clip_norm": {"clip_norm": 0.1},
         "gradient_noise": {"gradient_noise": 0.5},
         "micro_batch_size": BATCH_NORM | {"micro_batch_size": 3},
-        "unequal batches": BATCH_NORM | {"batch_size": "full"},
+        "unequal batches": BATCH_NORM
+        | {"task": Task(Digits(train_size=20, test_size=8), Shards()), "batch_size": "full"},
         "quarantine": {"not_finite": "quarantine"},
         "local_steps=2": {"local_steps": 2, "steps": 5},
         "one replica": {"n": 1, "task": DIGITS},

@@ -95,8 +95,7 @@ def _of_twins(run: Run, p: Params) -> int:
             continue
         method = gradient_of(twin) or run.gradient
         twice = 2 if isinstance(twin, OwnSpread) else 1  # it has deviations, and a second gradient
-        for part in (*[method] * twice, run.optimizer, run.scheme):
-            kept += part.init(p).values()
+        kept += [*method.init(p).values()] * twice + [*run.optimizer.init(p).values(), *run.scheme.init(p).values()]
         models, temporaries = models + 2 * twice * p.rows, max(temporaries, twice * p.rows + gathered)
     # States from before and after the step are held together.
     return (models + temporaries) * p.matrix[0].nbytes + 2 * sum(tensor.nbytes for tensor in kept)

@@ -1,0 +1,50 @@
+"""Write the parts of a run as a configuration has them: plain dicts, lists, strings and numbers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import fields, is_dataclass
+from typing import Any
+
+from dsgd.training.settings.registry import PARTS
+from topologies import Periodic, PostLocal, Topology
+from topologies.schedules import topology_of
+
+
+def describe(value: Any) -> Any:
+    """Return a part as its name and parameters, and a list of parts as a list of these."""
+    if isinstance(value, tuple | list):
+        return [describe(item) for item in value]
+    if isinstance(value, Mapping):
+        return {name: describe(item) for name, item in value.items()}
+    if not is_dataclass(value):
+        return value
+    shown = (f.name for f in fields(value) if f.repr)  # a user's arrays are identified by their hash
+    return {"name": _name_of(value)} | {name: describe(getattr(value, name)) for name in shown}
+
+
+def describe_topology(schedule: Any) -> dict[str, Any]:
+    """Return graph and weights beside the schedule's own parameters, as in a configuration."""
+    if isinstance(schedule, Periodic | PostLocal):
+        inner = describe_topology(schedule.inner)
+        own = {f.name: getattr(schedule, f.name) for f in fields(schedule) if f.name != "inner"}
+        return inner | {"schedule": {"name": _name_of(schedule), **own, "inner": inner["schedule"]}}
+    n = schedule.n
+    if not is_dataclass(type(schedule)):
+        return {"n": n, "schedule": repr(schedule)}
+    topology = topology_of(schedule)
+    own = {f.name: describe(getattr(schedule, f.name)) for f in fields(schedule) if f.name not in ("topology", "n")}
+    described = {"name": _name_of(schedule)} | own
+    return _describe_graph(topology) | {"n": n, "schedule": described}
+
+
+def _describe_graph(topology: Topology | None) -> dict[str, Any]:
+    if topology is None:
+        return {}
+    graph = {"name": topology.graph, **dict(topology.knobs), "seed": topology.seed}
+    return {"graph": graph, "weights": topology.weights, "allow_disconnected": topology.allow_disconnected}
+
+
+def _name_of(part: Any) -> str:
+    """Return the name of a part in its table, or the class name of a user's own part."""
+    return PARTS.get(type(part), type(part).__qualname__)

@@ -3,6 +3,7 @@
 Each case plants a result in made-up histories, and reads the sentences that open the report.
 """
 
+import json
 import re
 from dataclasses import replace
 from pathlib import Path
@@ -13,7 +14,7 @@ from dsgd.data import Digits
 from dsgd.errors import KnobError
 from dsgd.models import Cnn, Mlp
 from dsgd.reports.estimates import estimates
-from dsgd.statistics import Interval
+from dsgd.statistics import Claim, Interval, Judged
 from tests.experiments import test_reports as reports
 from tests.experiments.test_reports import _undrawn  # noqa: F401  # a fixture
 from tests.helpers.planted import equivalence, momentum_and_adam, skewed_data
@@ -93,6 +94,7 @@ def report_of_equivalence(change, **changes):
     return reports.STUDIES["equivalence"].report(replace(reports.settings("equivalence"), **changes), found)
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(
     "own",
@@ -162,6 +164,7 @@ def test_a_graph_that_cannot_have_one_of_the_sizes_is_refused():
         replace(reports.settings("batch_size_scaling"), methods=("ring", "hypercube", "complete, ATC"), sizes=(4, 6))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize("fair", [False, True])
 def test_the_limit_of_twins_with_one_adamw_is_named_unless_they_are_fair(fair):
@@ -171,6 +174,7 @@ def test_the_limit_of_twins_with_one_adamw_is_named_unless_they_are_fair(fair):
     assert (study.OWN_MOMENTS in study.report(settings, found).answer) != fair
 
 
+@pytest.mark.slow
 def test_a_refused_study_writes_nothing(dsgd_command, tmp_path):
     status, out, err = dsgd_command("study", "batch_size_scaling", 'methods=[ring, "complete, ATC", hypercub]')
     assert (status, out) == (2, "")
@@ -190,6 +194,27 @@ def test_a_method_of_batch_size_scaling_trains_the_graph_and_order_of_its_name()
     }
 
 
+@pytest.mark.parametrize(
+    "folder",
+    ["equivalence", "batch_size_scaling", "momentum_and_adam", "large_batches", "large_batches/long", "skewed_data"],
+)
+def test_a_committed_answer_is_what_its_study_says_of_the_committed_verdicts(folder):
+    summary = json.loads((RESULTS / folder / "summary.json").read_text("utf-8"))
+    study = reports.STUDIES[summary["study"]]
+    settings = [] if folder == "skewed_data" else [study.presets[summary["preset"]]]
+    assert summary["answer"].startswith(study._answer(*settings, verdicts_in(summary)))
+
+
+def verdicts_in(summary):
+    found = {}
+    for row in summary["claims"]:
+        claim = Claim(row["name"], row["kind"], (), row["low"], row["high"], row["criterion"])
+        interval = Interval(row["estimate"], *row["ci"], row["n"])
+        found[row["name"]] = Judged(claim, interval, row["verdict"], row["margin"], row["p_inside"], row["p_outside"])
+    return found
+
+
+@pytest.mark.slow
 def test_estimates_stand_in_the_rows_of_their_names(monkeypatch):
     monkeypatch.setattr("dsgd.reports.estimates.rendered", lambda drawing, *_: drawing.axes[0])
     rows = {"a": Interval(2.0, 1.0, 4.0, 5), "b": Interval(None, None, None, 0), "c": Interval(-1.0, None, None, 1)}

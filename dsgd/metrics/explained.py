@@ -184,10 +184,13 @@ class Explained:
         A sample's Hessian differs from the shard's, which adds a term of first order to G_D - g. Its mean is 0, so it
         leaves the products of two draws. In a draw each replica's examples serve one pair of points of the rule.
         """
+        import torch
+
         snapshot = loss.snapshot
         n, spread = snapshot.params.rows, Spread(snapshot.params.matrix)
         draws, count, rise, size = self._samples_of_shards, pairs_of_a_draw(n), 0.0, 0.0
-        groups = spread.centre.new_zeros(2, min(draws, MOST_GROUPS), len(spread.centre), dtype=loss.dtype)
+        # The differences are taken in float64. Kept in float32, they lose far less than their sampling does.
+        groups = spread.centre.new_zeros(2, min(draws, MOST_GROUPS), len(spread.centre), dtype=torch.float32)
         for draw, (group, weight) in enumerate(_groups(draws)):
             differences = spread.centre.new_zeros(2, len(spread.centre))
             for replica in range(n):

@@ -10,7 +10,7 @@ import math
 import warnings
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, ClassVar, NoReturn, cast
+from typing import TYPE_CHECKING, ClassVar, NoReturn
 
 from dsgd.ensemble.objective import Objective, batch_size_of
 from dsgd.ensemble.params import Params, moved
@@ -129,7 +129,7 @@ class AverageDirectionSam:
             raise bad_value("optimizer", training.optimizer, f"sgd, with one learning rate and momentum: {because}")
         if training.plan is None:
             raise KnobError("gossip", f"got one that changes; expected once, partial or repeated: {because}")
-        order = self.order or cast("Order", training.algorithm if training.algorithm in ORDERS else "consensus")
+        order = self.order or (training.algorithm if training.algorithm in ORDERS else "consensus")
         key = "topology" if self.graph is None else "gradient"
         with about(key):
             S = stationary_spread(schedule, order, training.plan, training.momentum, training.nesterov)
@@ -146,6 +146,8 @@ class AverageDirectionSam:
         size: float | None = self.batch_size
         if size is None and training.batch_size and training.topology:
             size = training.batch_size * training.topology.n / n
+            if size < 1:
+                raise bad_value("gradient.n", n, "at most the examples of the joint batch; or set gradient.batch_size")
         share = 0.0 if size is None else sampling_noise(size, n, training.examples)
         if not share and not training.gradient_noise:
             wanted = f"mini-batches, gradient.batch_size or gradient_noise: noise makes the spread of {NAME}"

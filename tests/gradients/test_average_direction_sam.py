@@ -215,6 +215,7 @@ def test_the_file_of_its_graph_decides_the_result(tmp_path):
     ("key", "overrides"),
     [
         ("gradient.n", "topology.n=1"),
+        ("gradient.n", "gradient.graph=ring gradient.n=129"),
         ("gradient.graph", "gradient.n=4"),
         ("gradient.graph", "gradient.graph=rign"),
         ("gradient.samples", "gradient.samples=0"),

@@ -31,7 +31,9 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.statistics import Kind
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.answers import Verdicts
 from dsgd.study.histories import cell, judged, seeds_of
+from dsgd.study.refusals import check_own_split, check_shared_batch, check_unset
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
 
@@ -102,6 +104,12 @@ class Settings:
     batch_size: int = 64
     steps: int = 750
     departures: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        check_shared_batch(self.batch_size, self.n)
+        if isinstance(self.data, InputNoise) and isinstance(self.data.source, Digits):
+            check_own_split("data.source", self.data.source)
+            check_unset("data", self.data, ["draw"], "each seed has its own noise")
 
     def radius(self, method: str) -> float:
         """The radius that a method's name stands for; 0 for the weight alone."""
@@ -222,12 +230,25 @@ def _figures(settings: Settings, found: Results) -> Iterator[Figure]:
         yield curves(f"Accuracy and calibration{title}", series, *axes, caption, joined=False)
 
 
+def _opening(said: Verdicts) -> str:
+    """The answer in two sentences."""
+    sam, weight, ring = "SAM: ECE", "weight alone: ECE", "D-SGD beyond its small batches: ECE"
+    change = partial(said.number, form="+.1f")
+    return (
+        f"In one model SAM {said.verb('lower', sam)} the calibration error by a point or more (change {change(sam)}), "
+        f"and CSAM's weight on the loss, without any SAM, {said.verb('lower', weight)} it by 0.8 or more "
+        f"({change(weight)}). D-SGD {said.verb('lower', ring)} it by a point beyond centralized SGD on the same small "
+        f"batches ({change(ring)})."
+    )
+
+
 def _answer(settings: Settings, claims: Sequence[Claim]) -> str:
     """What was found, in words and measured numbers."""
     verdicts = judged(claims)
     found = {name: cell(one.claim.values, 3 if "NLL" in name else 2) for name, one in verdicts.items()}
     small, sam, large, csam = (_named(settings, (ONE, method)) for method in (SMALL, SAM, LARGE, CSAM))
     return (
+        f"{_opening(Verdicts.of(claims))}\n\n"
         f"{large} changes SGD's ECE by {found['SAM: ECE']} points and its accuracy by {found['SAM: accuracy']}; {csam} "
         f"changes {sam}'s ECE by {found['CSAM beyond SAM: ECE']}. SGD with CSAM's weight and no SAM changes SGD's by "
         f"{found['weight alone: ECE']}, and CSAM that by {found['CSAM beyond the weight: ECE']}: that SAM adds to the "

@@ -26,8 +26,11 @@ from dsgd.algorithms import QgDsgdm
 from dsgd.data import Cifar10, Crop, DataSource, Digits, FashionMnist, Flip, GroupedDirichlet, HeldOut
 from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Model, ResNet20
-from dsgd.study import Claim, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.reports import Series, curves
+from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.answers import Verdicts
 from dsgd.study.histories import seeds_of
+from dsgd.study.refusals import check_distinct
 from dsgd.training import Multistep, Run, Sgd, Task
 
 question = "Does dsgd reach the published accuracies of the field's usual comparison, CIFAR-10 on a ring of 16?"
@@ -60,10 +63,13 @@ class Settings:
     warmup_epochs: int = 5
     lrs: tuple[float, ...] = (0.2, 0.4, 0.8, 1.6)
 
+    def __post_init__(self) -> None:
+        check_distinct(alphas=self.alphas, lrs=self.lrs)
+
     @property
     def published(self) -> bool:
         """True if the published numbers are those of this task and training."""
-        decisive = ("data", "examples", "model", "n", "batch_size", "epochs")
+        decisive = ("data", "examples", "model", "n", "batch_size", "epochs", "warmup_epochs")
         return all(getattr(self, name) == getattr(Settings(), name) for name in decisive)
 
 
@@ -140,15 +146,42 @@ def report(settings: Settings, found: Results) -> Report:
     columns = ("method", *(f"α = {alpha:g}" for alpha in settings.alphas))
     table = Table("Test accuracy, %", columns, rows, "Means over replicas and seeds, at the chosen learning rate.")
     ours = "; ".join(f"{_accuracy(found, PLAIN, alpha)} % at α = {alpha:g}" for alpha in settings.alphas)
-    caveat = "" if settings.published else " This is not the published task, so the paper's numbers do not apply."
-    return Report([*_claims(settings, found)], [table], [], (), f"D-SGD reaches {ours}.{caveat}")
+    claims = [*_claims(settings, found)]
+    answer = f"{_opening(settings, Verdicts.of(claims))}\n\nD-SGD reaches {ours}."
+    return Report(claims, [table], [_figure(settings, found)], (), answer)
+
+
+def _compared(settings: Settings) -> list[float]:
+    """The alphas at which there is a published number for these settings."""
+    return [alpha for alpha in PUBLISHED if settings.published and alpha in settings.alphas]
+
+
+def _figure(settings: Settings, found: Results) -> Figure:
+    accuracies = {method: found.final_or(0.1, ACCURACY, part="verdict", method=method).percent for method in METHODS}
+    series = [accuracy.band(method, "alpha") for method, accuracy in accuracies.items()]
+    if alphas := _compared(settings):
+        series.append(Series("D-SGD, published", alphas, [PUBLISHED[alpha][0] for alpha in alphas]))
+    axes = ("α of the Dirichlet shares: more skew to the left", "test accuracy of the replicas, %")
+    return curves("Accuracy over the skew", series, *axes, "Median and range over seeds.", logarithmic="x")
+
+
+def _opening(settings: Settings, said: Verdicts) -> str:
+    """The answer in two sentences."""
+    first = "The paper has no numbers for these settings, so this run cannot tell."
+    if names := [f"D-SGD as published, α = {alpha:g}" for alpha in _compared(settings)]:
+        first = f"D-SGD {said.verb('match', *names)} the published accuracy (here {said.number(*names)} %)."
+    gain = "quasi-global above local momentum"
+    return (
+        f"{first} At the strongest skew quasi-global momentum {said.verb('beat', gain)} local momentum "
+        f"({said.number(gain, form='+.1f')} points)."
+    )
 
 
 def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
-    for alpha, (theirs, margin) in PUBLISHED.items():
-        if settings.published and alpha in settings.alphas:
-            ours, criterion = _accuracy(found, PLAIN, alpha).sample, f"accuracy is {theirs:.2f} +- {margin:g} %"
-            yield ours.claim(f"D-SGD as published, α = {alpha:g}", "claim", theirs - margin, theirs + margin, criterion)
+    for alpha in _compared(settings):
+        theirs, margin = PUBLISHED[alpha]
+        ours, criterion = _accuracy(found, PLAIN, alpha).sample, f"accuracy is {theirs:.2f} +- {margin:g} %"
+        yield ours.claim(f"D-SGD as published, α = {alpha:g}", "claim", theirs - margin, theirs + margin, criterion)
     skewed, even = min(settings.alphas), max(settings.alphas)
     gain = _accuracy(found, QG, skewed).minus(_accuracy(found, LOCAL, skewed)).sample
     yield gain.claim("quasi-global above local momentum", "claim", 0.0, None, "gain at the smallest α > 0 points")

@@ -26,12 +26,15 @@ from functools import partial
 from math import ceil, log2
 
 from dsgd.data import Cifar10, Digits, Dirichlet, FashionMnist, Iid, LongTail
+from dsgd.errors import bad_value
 from dsgd.gradients import Gradient, ImbSam, Plain, Sam
 from dsgd.metrics import Accuracy, ClassAccuracy, Consensus, Gauges
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import seeds_of
+from dsgd.study.refusals import check_own_split, check_shared_batch, check_unset
 from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
@@ -86,6 +89,17 @@ class Settings:
     epochs: int = 80
     departures: tuple[str, ...] = ()
 
+    def __post_init__(self) -> None:
+        check_shared_batch(self.batch_size, self.n)
+        if not self.as_published:
+            check_own_split("data.source", self.data.source)
+            check_unset("data", self.data, ["split"], "each seed has its own ranking of the classes")
+        if self.small is not None and not (
+            isinstance(self.model, Mlp) and self.small == replace(self.model, init="uniform") != self.model
+        ):
+            wanted = "the mlp of `model` with init uniform in place of a larger start; small=null leaves these runs out"
+            raise bad_value("small", self.small, wanted)
+
 
 TINY = LongTail(Digits(test_size=530), 60, 0.05, test_each=20)
 presets = {
@@ -131,8 +145,10 @@ def runs(settings: Settings) -> dict[Key, Run]:
 def _run(settings: Settings, place: str, method: str, seed: int) -> Run:
     n = settings.n if place == RING else 1
     each = settings.batch_size // n
-    steps = ceil(settings.epochs * int(settings.data.counts(10).sum()) / settings.batch_size)
     data = settings.data
+    # The images need not be at hand to describe their runs.
+    classes = 10 if isinstance(data.source, Digits | FashionMnist | Cifar10) else data.source.load().outputs
+    steps = ceil(settings.epochs * int(data.counts(classes).sum()) / settings.batch_size)
     if not settings.as_published:
         data = replace(data, source=own_split(data.source, seed), split=seed)
     return Run(
@@ -254,6 +270,19 @@ def _by_class(found: Results, place: str, *methods: str) -> Figure:
     return Results(gains).curves(f"What a class gains: {place}", "method", gain, "log2 of its training examples")
 
 
+def _opening(settings: Settings, said: Verdicts) -> str:
+    """The answer in two sentences."""
+    one, ring, small = "Few: ImbSAM above SGD", "ring, Few: ImbSAM above D-SGD", "Few: ImbSAM above SGD, small start"
+    gain = partial(said.number, form="+.1f")
+    first = (
+        f"SAM on the tail classes alone (ImbSAM) {said.verb('raise', one)} the accuracy of few-shot classes in one "
+        f"model ({gain(one)} points), and {said.verb('raise', ring)} it on D-SGD's ring ({gain(ring)})."
+    )
+    if not settings.small:
+        return first
+    return f"{first} From smaller initial weights it {said.verb('raise', small)} it in one model ({gain(small)})."
+
+
 def _answer(settings: Settings, found: Results, claims: Sequence[Claim]) -> str:
     """What was found, in words and measured numbers, and what did not come out as claimed."""
 
@@ -262,6 +291,7 @@ def _answer(settings: Settings, found: Results, claims: Sequence[Claim]) -> str:
 
     small = f" From PyTorch's start ImbSAM changes them by {gain(FEW, IMBSAM, place=SMALL)}." if settings.small else ""
     return (
+        f"{_opening(settings, Verdicts.of(claims))}\n\n"
         f"In one model ImbSAM changes the few-shot classes' accuracy by {gain(FEW, IMBSAM)} points against SGD, the "
         f"many-shot ones' by {gain(MANY, IMBSAM)} and that of all by {gain(ALL, IMBSAM)}. Few-shot classes change by "
         f"{gain(FEW, SAM)} with SAM, by {gain(FEW, RAREST)} with a tail of them alone, and by {gain(FEW, SGD_TWICE)} "

@@ -20,10 +20,14 @@ from statistics import fmean
 
 import topologies
 from dsgd.data import NoData
+from dsgd.errors import check_least
 from dsgd.metrics import Consensus
 from dsgd.models import Quadratic
-from dsgd.study import Claim, Key, Report, Results, Table, grid, histories
+from dsgd.reports import Series, curves
+from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid, histories
+from dsgd.study.answers import Verdicts
 from dsgd.study.histories import seeds_of
+from dsgd.study.refusals import check_distinct
 from dsgd.training import Run, Task
 from topologies import Static, Topology
 from topologies.spectral import Order
@@ -48,6 +52,10 @@ class Settings:
     graphs: tuple[str, ...] = tuple(topologies.GRAPHS)
     n: int = 16
     dimension: int = 1000
+
+    def __post_init__(self) -> None:
+        check_distinct(graphs=self.graphs)
+        check_least(self, n=2)
 
 
 presets = {"smoke": Settings(seeds=2, seed=0, graphs=("ring", "star"), n=8, dimension=500), "standard": Settings()}
@@ -81,12 +89,13 @@ def _topology(settings: Settings, graph: str) -> Topology:
 
 
 def report(settings: Settings, found: Results) -> Report:
-    """The claims, and the table behind them."""
+    """The claims, and the table and figure behind them."""
     claims = [*_claims(settings, found), *_controls(settings, found)]
     columns = ("graph", "n", "order", "S(P)", "Tr Ξ / (lr² σ²)", "error, %", "seeds")
     rows = [_row(settings, found, graph, order) for graph in settings.graphs for order in ORDERS]
     table = Table("Linear theory and simulation", columns, rows, "Means over seeds.")
-    return Report(claims, (table,), answer=_answer(rows), definitions=SYMBOLS)
+    answer = f"{_opening(Verdicts.of(claims))}\n\n{_answer(rows)}"
+    return Report(claims, [table], [_figure(rows)], answer=answer, definitions=SYMBOLS)
 
 
 def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
@@ -127,6 +136,25 @@ def _row(settings: Settings, found: Results, graph: str, order: Order) -> tuple[
     theory = topologies.stationary_consensus(topology.matrix(), order)
     error = abs(fmean(measured) / theory - 1) if theory else fmean(measured)
     return graph, topology.n, order, theory, fmean(measured), 100 * error, len(measured)
+
+
+def _figure(rows: list[tuple[str | float, ...]]) -> Figure:
+    points = {order: sorted((float(row[3]), float(row[4])) for row in rows if row[2] == order) for order in ORDERS}
+    series = [Series(order, *zip(*found, strict=True)) for order, found in points.items()]
+    axes = ("S(P), by linear theory", "Tr Xi / (lr^2 sigma^2), simulated")
+    caption = "A point for each graph, the mean over seeds. The dotted line has the power 1; a spread of 0 is left out."
+    return curves(
+        "Simulation against theory", series, *axes, caption, logarithmic="xy", joined=False, guides=[(1.0, "")]
+    )
+
+
+def _opening(said: Verdicts) -> str:
+    """The answer in two sentences."""
+    orders = [f"consensus distance: {order}" for order in ORDERS]
+    return (
+        f"Linear theory {said.verb('predict', *orders)} the spread of the replicas to within 5 %, over all graphs and "
+        f"both orders of update and gossip. On a seed's worst graph it is off by {said.number(*orders, times=100)} %."
+    )
 
 
 def _answer(rows: list[tuple[str | float, ...]]) -> str:

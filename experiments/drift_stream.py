@@ -32,7 +32,9 @@ from dsgd.metrics import Accuracy, Drift
 from dsgd.models import Cosine, Mlp, Model, ResNet18
 from dsgd.statistics import Kind, shown
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories
+from dsgd.study.answers import Verdicts
 from dsgd.study.histories import seeds_of
+from dsgd.study.refusals import check_own_split, check_shared_batch, check_unset
 from dsgd.study.splits import own_split
 from dsgd.training import Constant, Run, Sgd, Task
 from topologies import Static, Topology
@@ -107,6 +109,12 @@ class Settings:
     stream: Drift = field(default_factory=Drift)
     bars: tuple[float, float] = (0.0, 0.0)
     departures: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        check_shared_batch(self.batch_size, self.n)
+        check_own_split("data", self.data)
+        of_arms = {knob for _, knobs in ARMS.values() for knob in knobs} - STILL.keys()
+        check_unset("stream", self.stream, ["label", *of_arms], "the study compares values of its own")
 
 
 STANDARDISED = Drift(noise=0.85, contrast=0.32, rotation=24.0, brightness=1.13)  # by Fashion-MNIST's deviation, 0.353
@@ -242,6 +250,21 @@ def _sessions(found: Results) -> Figure:
     return by_session.curves("Accuracy of one model by session", "arm", "accuracy", axis)
 
 
+def _opening(said: Verdicts) -> str:
+    """The answer in two sentences."""
+    new, batch = "calibration: new classes", "batch statistics: AA"
+    rsgs = ("RSGS above frozen, lr 0.002", "RSGS above frozen, lr 0.02")
+    base, gossip = "D-SGD base: AA as of C-SGD", "replicas, stress, lr 0.2: gossip above none, AA"
+    gain = partial(said.number, form="+.2f")
+    return (
+        f"Calibrating the prototypes {said.verb('gain', new)} 1.5 points or more on new classes ({gain(new)}), "
+        f"normalising by each batch {said.verb('gain', batch)} 3 or more overall ({gain(batch)}), and adapting by "
+        f"RSGS {said.verb('gain', *rsgs)} 0.1 or more on the frozen model ({gain(*rsgs)}). A base trained by "
+        f"D-SGD {said.verb('be', base)} within 2 points of a centralized one ({gain(base)}), and gossip "
+        f"{said.verb('help', gossip)} replicas that adapt at too high a rate ({gain(gossip)})."
+    )
+
+
 def _answer(found: Results, claims: Sequence[Claim]) -> str:
     """What was found, in words and measured numbers."""
     judged = histories.judged(claims)
@@ -256,6 +279,7 @@ def _answer(found: Results, claims: Sequence[Claim]) -> str:
     above = (f"{gain(f'{name}, AA')} at lr {lr}, on new classes {gain(f'{name}, new')}" for lr, name in at_lr.items())
     of_new = gain("D-SGD base: new classes above one model's")
     return (
+        f"{_opening(Verdicts.of(claims))}\n\n"
         f"Frozen, with calibrated prototypes and the batch's statistics, one model has an AA of {level('frozen')} "
         f"points, with source statistics {level('source')}: a gain of {gain('batch statistics: AA')}. Where shots are "
         "labelled under the drift, the batch's statistics change the accuracy on new classes by "

@@ -29,6 +29,7 @@ from functools import partial
 from statistics import median, quantiles
 
 from dsgd.data import Cifar10, DataSource, Digits, Iid, NoData, Regression, Shards
+from dsgd.errors import bad_value, check_least
 from dsgd.gradients import Gradient, Plain, Sam, Ssam, Usam
 from dsgd.metrics import Accuracy, Consensus, StabilityEdge
 from dsgd.metrics.step_rule import StepRule
@@ -36,6 +37,7 @@ from dsgd.models import Mlp, QuadraticRegression
 from dsgd.reports import Series, curves
 from dsgd.statistics import Kind
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories, parts
+from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import History, one_a_seed, seeds_of
 from dsgd.training import Constant, Multistep, Run, Task
@@ -128,6 +130,13 @@ class Settings:
     quadratic_every: int = 20
     departures: tuple[str, ...] = ()
 
+    def __post_init__(self) -> None:
+        check_least(self, equal=2, shards=2, landscapes=1, every=1, quadratic_every=1)
+        if not self.scale > 0:
+            raise bad_value("scale", self.scale, "a positive number")
+        if self.every >= self.steps:
+            raise bad_value("every", self.every, f"less than steps = {self.steps}, or a run has one measurement alone")
+
 
 presets = {
     "smoke": Settings(
@@ -175,9 +184,7 @@ def runs(settings: Settings) -> dict[Key, Run]:
 def _network(settings: Settings, arm: str, seed: int) -> Run:
     how = ARMS[arm]
     n = {ONE: 1, EQUAL: settings.equal, SHARDS: settings.shards}[how.data]
-    gradient, lr = how.gradient, how.lr / settings.scale
-    if isinstance(gradient, Usam | Ssam):
-        gradient = replace(gradient, rho=gradient.rho / settings.scale)
+    lr = how.lr / settings.scale
     steps = settings.steps if n == 1 else settings.ring_steps
     edge = StabilityEdge(products=settings.products, replicas=n > 1, every=settings.every)
     return Run(
@@ -185,7 +192,7 @@ def _network(settings: Settings, arm: str, seed: int) -> Run:
         model=Mlp(settings.widths, init="lecun"),
         topology=Static(Topology(how.graph, n, how.weights)),
         algorithm=how.order,
-        gradient=gradient,
+        gradient=_gradient(settings, how),
         learning_rate=Multistep(lr, settings.warmup, milestones=()) if settings.warmup else Constant(lr),
         batch_size="full",
         gradient_noise=1e-6 if how.data == EQUAL else 0.0,  # or equal replicas would be equal for ever
@@ -193,6 +200,13 @@ def _network(settings: Settings, arm: str, seed: int) -> Run:
         seed=seed,
         metrics=(Consensus(every=settings.every), Accuracy(every=0), edge),
     )
+
+
+def _gradient(settings: Settings, arm: Arm) -> Gradient:
+    """SAM's rho is a length; that of USAM and SSAM multiplies the gradient as lr does, and is scaled with it."""
+    if isinstance(arm.gradient, Usam | Ssam):
+        return replace(arm.gradient, rho=arm.gradient.rho / settings.scale)
+    return arm.gradient
 
 
 def _quadratic(settings: Settings, rho: float, seed: int, place: int) -> Run:
@@ -289,7 +303,7 @@ def _networks_table(settings: Settings, found: Results) -> Table:
     names = (EDGE, LAMBDA, RATIO, f"{LAMBDA}_replicas", OF_REPLICAS, ENSEMBLE, "trace_xi")
     rows = []
     for name, arm in ARMS.items():
-        knobs = (arm.lr / settings.scale, getattr(arm.gradient, "rho", None))
+        knobs = (arm.lr / settings.scale, getattr(_gradient(settings, arm), "rho", None))
         rows.append((name, *knobs, *(_late(found, name, column).mean for column in names)))
     columns = ("runs", "lr", "rho", "edge", "lambda", "ratio", "replicas' lambda", "replicas' ratio", "ensemble")
     caption = "Means over seeds of medians over the second half of training."
@@ -328,6 +342,16 @@ def _figures(settings: Settings, found: Results) -> Iterator[Figure]:
     yield curves("Replicas with shards of their own", series, "step", "over the edge", caption)
 
 
+def _opening(said: Verdicts) -> str:
+    """The answer in two sentences."""
+    one, several = (*SETTLING, "SSAM-U 0.2 0.2"), (*EQUAL_GD, "D-USAM equal ring", *SHARDED)
+    return (
+        f"With large steps the curvature of one network {said.verb('settle', *one)} at the edge that lr and rho "
+        f"predict ({said.number(*one)} times the edge). With gossip it {said.verb('settle', *several)} at the edge "
+        f"that the mixing matrix predicts ({said.number(*several)} times)."
+    )
+
+
 def _answer(found: Results, claims: Sequence[Claim]) -> str:
     """What was found, in words and measured numbers, and what did not come out as claimed."""
 
@@ -337,16 +361,18 @@ def _answer(found: Results, claims: Sequence[Claim]) -> str:
     settled, models = _settled(found).available, len(found.select(part="quadratic"))
     highest = max(value for arm in NEVER for value in found.course(RATIO, part="network", arm=arm).available)
     return (
+        f"{_opening(Verdicts.of(claims))}\n\n"
         f"{len(settled)} of {models} quadratic regression models cross the edge and converge; "
-        f"lambda over it is then {histories.reach(settled)}. Where networks settle, it is "
-        f"{told(RATIO, *SETTLING, 'SSAM-U 0.2 0.2')}. Where the edge is out of reach it is {highest:.2f} at most.\n\n"
+        f"lambda over it is then {histories.reach(settled)}. For networks it is "
+        f"{told(RATIO, *SETTLING, 'SSAM-U 0.2 0.2')}. For the controls with small steps it is {highest:.2f} at "
+        "most.\n\n"
         "SAM's edge moves with |g|, which makes it equal to lambda near any minimum, on a quadratic too: that SAM is "
         "there tells nothing. Lambda itself at the same lr is "
         f"{told(LAMBDA, 'GD 0.1', 'SAM 0.1 0.05', 'SAM 0.1 0.1')}; of replicas of equal losses "
         f"{told(LAMBDA, 'D-GD equal ring', 'D-SAM equal ring')}.\n\n"
-        "Where replicas of equal losses settle, lambda over the edge of their least stable mode is "
+        "For replicas of equal losses, lambda over the edge of their least stable mode is "
         f"{told(OF_REPLICAS, *EQUAL_GD, 'D-USAM equal ring')}.\n\n"
-        f"With shards of their own the edge of the joint step is at 1: {told(ENSEMBLE, *SHARDED)}. Over the edge of "
-        f"equal losses lambda is {told(RATIO, *SHARDED)} for the mean model, and {told(OF_REPLICAS, *SHARDED)} for the "
-        f"replicas.\n\n{caveats(claims)}"
+        f"With shards of their own the joint step, whose edge is 1, is at {told(ENSEMBLE, *SHARDED)}. Over the edge "
+        f"of equal losses lambda is {told(RATIO, *SHARDED)} for the mean model, and {told(OF_REPLICAS, *SHARDED)} for "
+        f"the replicas.\n\n{caveats(claims)}"
     )

@@ -27,10 +27,12 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from dsgd.data import Cifar10, DataSource, Digits, Dirichlet, FashionMnist, Iid
+from dsgd.errors import bad_value, check_least
 from dsgd.metrics import Accuracy, Consensus, Curvature, Merging
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import Sample, seeds_of
 from dsgd.training import Constant, Run, Sgd, Task
@@ -75,6 +77,13 @@ class Settings:
     examples: int = 256
     measurements: int = 10
     departures: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        check_least(self, n=2, often=1, measurements=1)
+        if not self.often < self.rare <= self.steps:
+            raise bad_value("rare", self.rare, f"more than often = {self.often}, and at most steps = {self.steps}")
+        if self.measurements > self.steps:
+            raise bad_value("measurements", self.measurements, f"at most steps = {self.steps}")
 
 
 presets = {
@@ -204,7 +213,7 @@ def _table(found: Results) -> Table:
 
 
 def _figures(found: Results) -> Iterator[Figure]:
-    for data in DATA:
+    for data in (SKEWED, SHARED):
         runs = found.select(data=data)
         series = [
             runs.course(name, gossip=gossip).band(f"{gossip}, {words}", "step")
@@ -224,6 +233,18 @@ def _figures(found: Results) -> Iterator[Figure]:
     yield curves(title, series, *axes, caption, logarithmic="xy", joined=False, guides=((1.0, "equal"),))
 
 
+def _opening(said: Verdicts) -> str:
+    """The answer in two sentences."""
+    never, often, rare = (f"{runs}: as centralized" for runs in ("shared, never", "skewed, often", "skewed, rare"))
+    points = partial(said.number, form="+.1f", times=100)
+    return (
+        f"On shared data one averaging of replicas that never gossiped {said.verb('come', never)} within "
+        f"{100 * MARGINS[SHARED]:g} points of centralized SGD's accuracy (difference {points(never)}). On skewed data "
+        f"it {said.verb('come', often)} within {100 * MARGINS[SKEWED]:g} points after frequent gossip "
+        f"({points(often)}), and {said.verb('come', rare)} that near after rare gossip ({points(rare)})."
+    )
+
+
 def _answer(found: Results, claims: Sequence[Claim]) -> str:
     """What was found, in words and measured numbers, and what did not come out as claimed."""
 
@@ -232,6 +253,7 @@ def _answer(found: Results, claims: Sequence[Claim]) -> str:
 
     lifted = ", ".join(f"{gossip} {mean(SKEWED, gossip, LOCAL)} to {mean(SKEWED, gossip, MERGED)}" for gossip in GOSSIP)
     return (
+        f"{_opening(Verdicts.of(claims))}\n\n"
         f"On shared data replicas that never spoke are merged from an accuracy of {mean(SHARED, NEVER, LOCAL)} to "
         f"{mean(SHARED, NEVER, MERGED)}; centralized SGD has {mean(SHARED, CENTRAL, MERGED)}. On skewed data, by how "
         f"often they speak: {lifted}; centralized {mean(SKEWED, CENTRAL, MERGED)}.\n\n{caveats(claims)}"

@@ -27,12 +27,15 @@ from itertools import product
 from statistics import median
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, NoData
+from dsgd.errors import bad_value, check_least
 from dsgd.metrics import Accuracy, Consensus, Smoothing
 from dsgd.models import Mlp, Model, Quadratic, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories, parts
+from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import one_a_seed, seeds_of
+from dsgd.study.refusals import check_ascending, check_distinct
 from dsgd.training import Constant, LearningRate, Run, Task
 from topologies import Static, Topology
 
@@ -83,6 +86,25 @@ class Settings:
     pairs: int = 16
     scales: tuple[float, ...] = (0.25, 1.0, 2.0, 4.0)
     departures: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        check_least(self, n=2)
+        check_distinct(graphs=self.graphs)
+        check_ascending(scales=self.scales)
+        if 1 not in self.scales[1:-1]:
+            raise bad_value("scales", list(self.scales), "1, with values below and above it")
+        if self.early >= self.late:
+            raise bad_value("early", self.early, f"fewer steps than late = {self.late}")
+        for name, models, smooth in (("smooth", self.smooth, True), ("rough", self.rough, False)):
+            if not models or any(model.smooth != smooth for model in models):
+                raise bad_value(name, list(models), f"one or more models {'without' if smooth else 'with'} kinks")
+            if any("activation" not in vars(model) for model in models) or len(_named(models)) < len(models):
+                raise bad_value(name, list(models), "models with different values of `activation`, which names them")
+
+
+def _named(models: tuple[Model, ...]) -> dict[str, Model]:
+    """The models by their activation."""
+    return {str(vars(model)["activation"]): model for model in models}
 
 
 presets = {
@@ -146,17 +168,12 @@ def runs(settings: Settings) -> dict[Key, Run]:
     return parts(network=networks, quadratic=grid(partial(_quadratic, settings), seed=seeds_of(settings)))
 
 
-def _named(models: tuple[Model, ...]) -> dict[str, Model]:
-    """The models by their activation."""
-    return {str(vars(model)["activation"]): model for model in models}
-
-
 def _network(settings: Settings, kind: str, stage: str, activation: str, graph: str, replicas: str, seed: int) -> Run:
     training = settings.near if replicas == "near" else settings.far
     isotropic = stage == LATE and graph == settings.graphs[0]
     return Run(
         task=Task(settings.data),
-        model=_named(settings.smooth + settings.rough)[activation],
+        model=_named(settings.smooth if kind == SMOOTH else settings.rough)[activation],
         topology=Static(Topology(graph, settings.n)),
         learning_rate=training.learning_rate,
         batch_size=training.batch_size,
@@ -292,6 +309,16 @@ def _figures(settings: Settings, networks: Results) -> Iterator[Figure]:
         yield curves(title, series, *axes, caption, logarithmic="xy", joined=False)
 
 
+def _opening(said: Verdicts) -> str:
+    """The answer in two sentences."""
+    early, late = ([f"{kind} {stage}: along the span" for kind in (SMOOTH, RELU)] for stage in (EARLY, LATE))
+    return (
+        f"Early in training, averaging over the replicas' spread {said.verb('smooth', *early)} the gradient along "
+        f"their deviations: its Lipschitz constant is {said.number(*early)} times the plain one. Late in training it "
+        f"{said.verb('smooth', *late)} the gradient ({said.number(*late)} times)."
+    )
+
+
 def _answer(settings: Settings, networks: Results, claims: Sequence[Claim]) -> str:
     """What was found, in words and measured numbers, and what did not come out as claimed."""
 
@@ -303,8 +330,9 @@ def _answer(settings: Settings, networks: Results, claims: Sequence[Claim]) -> s
     shares = _scaled(networks, "bound_share", settings.scales).available
     to_beta = networks.final("smoothing_bound_to_beta").available
     return (
-        f"The global bound is vacuous: Ξ had rank {rank:g}, at most n − 1 = {settings.n - 1}, far below the number of "
-        "parameters, so σ_min is 0 and min(√2 α/σ_min, β) is β, which any average keeps to.\n\n"
+        f"{_opening(Verdicts.of(claims))}\n\n"
+        f"Ξ had rank {rank:g}, of at most n − 1 = {settings.n - 1}. For a model with more parameters σ_min is 0, so "
+        "the global bound min(√2 α/σ_min, β) is β, which any average keeps to.\n\n"
         "Averaging over the replicas' own spread smooths the gradient where the ratio is below 1. Along the span it is "
         f"{each('ratio_span')}; off the span, where 1 was expected, {each('ratio_off')}.\n\n"
         "The ratio is how much more curved the loss is where the replicas are than at their mean, "

@@ -21,13 +21,18 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import product
 from math import log
+from statistics import fmean
 from typing import Any
 
 from dsgd.data import Text
 from dsgd.data.text import TOGETHER
+from dsgd.errors import bad_value, check_least
 from dsgd.metrics import Accuracy, Consensus, Curvature, Preconditioned
 from dsgd.models import Gpt
-from dsgd.study import Claim, Key, Measured, Report, Results, Table, grid
+from dsgd.reports.estimates import estimates
+from dsgd.statistics import Interval, mean_interval
+from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.answers import Verdicts
 from dsgd.study.histories import seeds_of
 from dsgd.training import AdamW, Cosine, Run, Task
 
@@ -44,6 +49,7 @@ METHODS: dict[str, Mapping[str, Any]] = {
     "gossip on a ring": {"algorithm": "adapt_then_combine", "topology": {"graph": "ring"}},
 }
 SHARPNESS = {"lambda_max": "λ_max", "preconditioned_lambda_max": "λ_max in AdamW's units"}
+SPREAD = ("DiLoCo", "NoLoCo", "gossip on a ring")
 LOSS = "test_loss_mean_model"
 
 
@@ -61,6 +67,13 @@ class Settings:
     lr: float = 0.003
     rare: int = 25
     examples: int = 48
+
+    def __post_init__(self) -> None:
+        check_least(self, n=2, batch_size=1, rare=1)
+        if self.steps < 10:
+            raise bad_value("data.train_size", self.data.train_size, "enough windows for 10 steps of all replicas")
+        if self.rare > self.steps:
+            raise bad_value("rare", self.rare, f"at most the {self.steps} steps, or the replicas never synchronise")
 
     @property
     def steps(self) -> int:
@@ -106,9 +119,12 @@ def _run(settings: Settings, method: str, seed: int) -> Run:
 
 
 def report(settings: Settings, found: Results) -> Report:
-    """The claims, the table and the replicas' spread."""
-    figure = found.curves("How far the replicas are apart", "method", "consensus_distance")
-    return Report([*_claims(found)], [_table(found)], [figure], (), _answer(found))
+    """The claims, the table, and figures of the sharpness and of the replicas' spread."""
+    claims = [*_claims(found)]
+    spread = found.curves("How far the replicas are apart", "method", "consensus_distance")
+    losses = {method: fmean(found.final(LOSS, method=method).available) for method in METHODS}
+    answer = f"{_opening(losses, Verdicts.of(claims))}\n\n{_answer(found)}"
+    return Report(claims, [_table(found)], [_figure(found), spread], (), answer)
 
 
 def _flatness(found: Results, method: str, column: str, other: str = ONE) -> Measured:
@@ -122,7 +138,7 @@ def _claims(found: Results) -> Iterator[Claim]:
         sample = _flatness(found, method, column).sample
         if method == ALONE:
             yield sample.claim(claimed, "control", -0.1, 0.1, f"{criterion} 0 +- 0.1")
-        elif method not in (ONE, SHORT):
+        elif method in SPREAD:
             yield sample.claim(claimed, "claim", None, 0.0, f"{criterion} < 0")
     for column, name in SHARPNESS.items():
         sample, criterion = _flatness(found, "DiLoCo", column, ALONE).sample, f"log of {name} over one worker's is < 0"
@@ -137,6 +153,32 @@ def _table(found: Results) -> Table:
     } | SHARPNESS
     rows = [(method, *(str(found.final(name, method=method)) for name in names)) for method in METHODS]
     return Table("At the end", ("method", *names.values()), rows, "Means over seeds with 95 % intervals.")
+
+
+def _figure(found: Results) -> Figure:
+    rows: dict[str, dict[str, Interval]] = {}
+    for method, (column, name) in product((*SPREAD, ALONE, SHORT), SHARPNESS.items()):
+        if values := _flatness(found, method, column).available:
+            rows.setdefault(method, {})[name] = mean_interval(values)
+    caption = "Means over seeds with 95 % intervals. Left of the line is flatter than one model on the same tokens."
+    return estimates("Sharpness beside one model's", rows, "log of the sharpness over one model's", caption)
+
+
+def _opening(losses: Mapping[str, float], said: Verdicts) -> str:
+    """The answer in two sentences."""
+    claims = [f"{method}: {name}" for method in SPREAD for name in SHARPNESS.values()]
+    controls = [f"{ALONE}: {name}" for name in SHARPNESS.values()]
+    flatter, sharper, undecided = (said.count(verdict, *claims) for verdict in ("supported", "refuted", "inconclusive"))
+    least, most = (of(losses[method] for method in SPREAD) for of in (min, max))
+    meaning = "the outer steps alone explain no difference"
+    if not said.hold(*controls):
+        meaning = "a difference need not come from the replicas' spread"
+    return (
+        f"In {len(claims)} comparisons with one model, rare synchronisation ends flatter in {flatter} and sharper in "
+        f"{sharper}, with {undecided} undecided; its test loss is {least:.2f} to {most:.2f}, against "
+        f"{losses[ONE]:.2f}. The control, DiLoCo with one worker, {said.verb('be', *controls)} as sharp "
+        f"as one model, so {meaning}."
+    )
 
 
 def _answer(found: Results) -> str:

@@ -31,14 +31,17 @@ from typing import Any
 import numpy as np
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, NoData
+from dsgd.errors import bad_value, check_least
 from dsgd.gossip import Adaptive, Gossip, Once, Partial, Phases, Until
 from dsgd.metrics import Accuracy, Consensus, Curvature, GradientNoise
 from dsgd.models import Mlp, Model, Quadratic, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.statistics import rank_correlation
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories
+from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import History, Sample, one_a_seed, seeds_of
+from dsgd.study.refusals import check_ascending, check_distinct
 from dsgd.training import Cosine, Multistep, Run, Task
 from topologies import Static, Topology
 
@@ -88,6 +91,18 @@ class Settings:
     examples: int = 512
     probes: int = 16
     departures: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        # Gamma^2 and the distance are averaged over each third of the steps, without the first and the last step.
+        check_least(self, n=2, every=1, looks=4, steps=max(3 * self.every + 1, self.looks))
+        check_distinct(graphs=self.graphs, rates=self.rates)
+        check_ascending(periods=self.periods, targets=self.targets, powers=self.powers)
+        if "complete" not in self.graphs[:-1]:
+            raise bad_value("graphs", list(self.graphs), "complete, which is C-SGD, and the slowest graph last")
+        if self.periods[0] != 1 or self.periods[-1] > self.steps:
+            raise bad_value("periods", list(self.periods), f"values from 1 itself up to at most steps = {self.steps}")
+        if not self.shares or list(self.shares) != sorted(set(self.shares), reverse=True):
+            raise bad_value("shares", list(self.shares), "at least one value, in descending order")
 
     @property
     def named(self) -> tuple[str, str, str, str]:
@@ -367,6 +382,18 @@ def _figures(settings: Settings, main: Results) -> Iterator[Figure]:
     yield curves(title, series, x, y, caption, joined=False)
 
 
+def _opening(said: Verdicts) -> str:
+    """The answer in two sentences."""
+    flat, loss = "flatness by the distance", "loss by the distance"
+    return (
+        f"A larger consensus distance {said.verb('go', 'flatter')} closely with a flatter mean model (rank correlation "
+        f"{said.number('flatter')} with tr H), and {said.verb('go', 'worse optimised')} closely with a higher training "
+        f"loss ({said.number('worse optimised')}). Where its timing varies too, the mean distance alone "
+        f"{said.verb('explain', flat)} nine tenths of the flatness (R² {said.number(flat)}), and "
+        f"{said.verb('explain', loss)} as much of the loss ({said.number(loss)})."
+    )
+
+
 def _answer(settings: Settings, main: Results, fast: Results, claims: Sequence[Claim]) -> str:
     """What was found, in measured numbers, and what did not come out as claimed."""
     _, loosest, _, fading = settings.named
@@ -376,6 +403,7 @@ def _answer(settings: Settings, main: Results, fast: Results, claims: Sequence[C
         return f"{cell}: training loss {loss} times C-SGD's, tr H {trace} times, {_points(main, cell).cell()} points"
 
     return (
+        f"{_opening(Verdicts.of(claims))}\n\n"
         "Points are of test accuracy, more than C-SGD's. Distance throughout, or in one third of the training: "
         f"{'; '.join(map(changed, (loosest, *THIRDS)))}. Gossip that fades: {changed(fading)}. At a learning rate of "
         f"{settings.rates[-1]:g}, points: "

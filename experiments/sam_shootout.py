@@ -31,15 +31,19 @@ from math import log
 from statistics import fmean
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, HeldOut, LabelNoise
+from dsgd.errors import bad_value
 from dsgd.gradients import GRADIENTS
 from dsgd.metrics import Accuracy, Consensus, Curvature, Sharpness, Uncertainty
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import Series, curves
-from dsgd.statistics import mean_interval
+from dsgd.reports.estimates import estimates
+from dsgd.statistics import Interval, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import Sample, cell, one_a_seed, seeds_of
 from dsgd.study.ranks import linear_correlation, pseudo_values, rank_correlation, ranks
+from dsgd.study.refusals import check_distinct, check_own_split, check_shared_batch, check_unset
 from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
@@ -54,6 +58,7 @@ WORDS = {CLEAN: "few examples", NOISY: "noisy labels", ALONE: "one model", RING:
 
 Knobs = tuple[float, float]  # learning rate and radius
 Tuned = Mapping[tuple[str, ...], Knobs]  # by setting, place and method
+Ranks = Mapping[tuple[str, str], Mapping[str, Interval]]  # by setting and place, then by method
 
 
 @dataclass(frozen=True)
@@ -148,6 +153,21 @@ class Settings:
     tuning_seeds: int = 3
     first_tuning_seed: int = 40
     departures: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        check_shared_batch(self.batch_size, self.n)
+        check_distinct(methods=self.methods, lrs=self.lrs, plain_lrs=self.plain_lrs)
+        if not {"SGD", *LEADING} <= set(self.methods) <= METHODS.keys():
+            others = ", ".join(name for name in METHODS if name not in ("SGD", *LEADING))
+            raise bad_value("methods", list(self.methods), f"SGD, {', '.join(LEADING)}, and any of {others}")
+        if not 1 <= self.radii <= len(FACTORS):
+            raise bad_value("radii", self.radii, f"1 to {len(FACTORS)}, as many as each method has")
+        if self.tuning_seeds < 1:
+            raise bad_value("tuning_seeds", self.tuning_seeds, "at least 1")
+        if "train_size" not in vars(self.data):
+            raise bad_value("data", self.data, "a data set with the parameter train_size, such as digits")
+        check_unset("data", self.data, ["train_size"], "`few` and `some` set the number of training examples")
+        check_own_split("data", self.data)
 
     def ranked(self, place: str) -> list[str]:
         """The methods of a place: one model has no spread."""
@@ -275,11 +295,16 @@ def _data(settings: Settings, examples: int, noisy: bool, seed: int, tuning: boo
 
 
 def report(settings: Settings, found: Results) -> Report:
-    """The claims, and the tables and the figure behind them."""
+    """The claims, and the tables and figures behind them."""
     verdict, tuned = found.select(part="verdict"), _tuned(found)
-    claims, answer = [*_claims(settings, verdict), *_controls(verdict)], _answer(settings, verdict)
+    claims = [*_claims(settings, verdict), *_controls(verdict)]
+    means = {where: _mean_ranks(settings, verdict, *where) for where in product(SETTINGS, PLACES)}
+    answer = f"{_opening(means, Verdicts.of(claims))}\n\n{_answer(settings, verdict, means)}"
     tables = [_table(settings, verdict, tuned, *where) for where in product(SETTINGS, PLACES)]
-    return Report(claims, tables, [_figure(settings, verdict)], (*LIMITS, *settings.departures), answer, DEFINITIONS)
+    figures, notes = [_ranking(means), _figure(settings, verdict)], [*LIMITS, *settings.departures]
+    if (plain := len(settings.plain_lrs)) != (others := len(settings.lrs) * settings.radii):
+        notes.append(f"The methods are not tuned alike: those without a radius had {plain} trials, others {others}.")
+    return Report(claims, tables, figures, notes, answer, DEFINITIONS)
 
 
 def _points(found: Results, whose: str = "mean_model", **settings: str) -> Measured:
@@ -298,6 +323,11 @@ def _ranks(found: Results, names: Sequence[str], **where: str) -> dict[str, list
     points = (_points(found, method=name, **where).available for name in names)
     by_seed = [ranks(seed) for seed in zip(*points, strict=True)]
     return dict(zip(names, map(list, zip(*by_seed, strict=True)), strict=True))
+
+
+def _mean_ranks(settings: Settings, found: Results, setting: str, place: str) -> dict[str, Interval]:
+    placed = _ranks(found, settings.ranked(place), setting=setting, place=place)
+    return {name: mean_interval(of_seeds) for name, of_seeds in placed.items()}
 
 
 def _same_order(found: Results, names: Sequence[str], setting: str) -> Sample:
@@ -385,6 +415,18 @@ def _shown(tuned: Knobs, tried: Sequence[Knobs]) -> list[str | None]:
     return [f"{knob:g}{'*' * (knob in (min(all_), max(all_)))}" if any(all_) else None for knob, all_ in columns]
 
 
+def _ranking(means: Ranks) -> Figure:
+    rows: dict[str, dict[str, Interval]] = {}
+    for (setting, place), of_methods in means.items():
+        for name, rank in of_methods.items():
+            rows.setdefault(name, {})[f"{WORDS[setting]}, {WORDS[place]}"] = rank
+    best_first = sorted(rows.items(), key=lambda row: fmean(rank.estimate or 0.0 for rank in row[1].values()))
+    caption = "Means over seeds with 95 % intervals. The methods are ordered by the mean of their ranks."
+    return estimates(
+        "Ranks of the methods", dict(best_first), "rank in test accuracy; 1 is the best", caption, marks=()
+    )
+
+
 def _figure(settings: Settings, found: Results) -> Figure:
     series = []
     for setting in SETTINGS:
@@ -396,12 +438,25 @@ def _figure(settings: Settings, found: Results) -> Figure:
     return curves("Ranks", series, "mean rank, one model", "mean rank, ring", caption, joined=False)
 
 
-def _answer(settings: Settings, found: Results) -> str:
+def _opening(means: Ranks, said: Verdicts) -> str:
+    """The answer in two sentences."""
+    sentences = []
+    for setting in (NOISY, CLEAN):
+        alone, ring = (min(means[setting, at].items(), key=lambda row: row[1].estimate or 0.0)[0] for at in PLACES)
+        gains = (f"{setting}: SAM above SGD", f"{setting}, ring: SAM above D-SGD")
+        sentences.append(
+            f"With {WORDS[setting]} the best mean rank goes to “{alone}” in one model and to “{ring}” on the ring, and "
+            f"SAM {said.verb('beat', *gains)} plain gradients ({said.number(*gains, form='+.1f')} points)."
+        )
+    return " ".join(sentences)
+
+
+def _answer(settings: Settings, found: Results, means: Ranks) -> str:
     """What was found, in words and measured numbers."""
     said = []
     for setting, place in product(SETTINGS, PLACES):
-        placed = _ranks(found, settings.ranked(place), setting=setting, place=place)
-        best, *_, worst = sorted(placed, key=lambda name: fmean(placed[name]))
+        placed = means[setting, place]
+        best, *_, worst = sorted(placed, key=lambda name: placed[name].estimate or 0.0)
         gains = ", ".join(f"{name} {_gain(found, setting, place, name).sample.cell()}" for name in LEADING)
         sgd = _points(found, setting=setting, place=place, method="SGD").sample.cell()
         said.append(

@@ -29,14 +29,17 @@ from typing import Any, NamedTuple
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, LabelNoise
 from dsgd.ensemble import generator
+from dsgd.errors import bad_value
 from dsgd.gradients import Gradient, Plain, Sam, Ssam, Usam
 from dsgd.gradients.on_quadratics import asked, escape, stable_lr
 from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import band, seeds_of
+from dsgd.study.refusals import check_distinct, check_own_split, check_shared_batch
 from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
@@ -101,6 +104,13 @@ class Settings:
     weight_decay: float = 5e-4
     departures: tuple[str, ...] = ()
 
+    def __post_init__(self) -> None:
+        check_shared_batch(self.batch_size, self.n)
+        check_own_split("data", self.data)
+        check_distinct(sweep=self.sweep)
+        if len(self.sweep) < 4 or not self.sweep[0].lr < self.sweep[1].lr < self.sweep[2].lr:
+            raise bad_value("sweep", list(self.sweep), "at least four rates, the first three in ascending order")
+
 
 presets = {
     "smoke": Settings(
@@ -159,7 +169,8 @@ def report(settings: Settings, found: Results) -> Report:
     """The claims, and the tables and figures behind them."""
     claims = [*_exact_claims(), *_sweep_claims(settings, found), *_noise_claims(found)]
     tables, figures = [*_exact_tables(), *_tables(settings, found)], [*_figures(settings, found)]
-    return Report(claims, tables, figures, settings.departures, _answer(settings, found), DEFINITIONS)
+    answer = f"{_opening(settings, Verdicts.of(claims))}\n\n{_answer(settings, found)}"
+    return Report(claims, tables, figures, settings.departures, answer, DEFINITIONS)
 
 
 # The exact recursions: plain descent on quadratics, where nothing is random.
@@ -332,6 +343,19 @@ def _figures(settings: Settings, found: Results) -> Iterator[Figure]:
         yield curves(f"Accuracy over learning rates{where}", series, *axes, caption, logarithmic="x")
 
 
+def _opening(settings: Settings, said: Verdicts) -> str:
+    """The answer in two sentences."""
+    hot, saddles = settings.sweep[1], "saddle: SSAM leaves what traps SAM"
+    trains, breaks = ([f"{hot}: {what}", f"ring, {hot}: {what}"] for what in ("SSAM-U trains", "USAM breaks down"))
+    percent = partial(said.number, form=".0f", times=100)
+    return (
+        f"At {hot}, in one model and in D-SGD, SSAM {said.verb('exceed', *trains)} 95 % accuracy "
+        f"({percent(*trains)} %), and the same step without renormalising {said.verb('break', *breaks)} down "
+        f"(accuracy {percent(*breaks)} %). SSAM {said.verb('leave', saddles)} all the saddle points that trap SAM: "
+        f"it leaves {percent(saddles)} % of them."
+    )
+
+
 def _answer(settings: Settings, found: Results) -> str:
     """What was found, in words and measured numbers."""
 
@@ -342,8 +366,8 @@ def _answer(settings: Settings, found: Results) -> str:
     hot, noisy = settings.sweep[1], settings.noisy
     ssam, gd, usam = (f"{_stable(*case)[-1]:.2f}" for case in (("SSAM-U", 1.0), ("SGD", 0.0), ("USAM", 1.0)))
     return (
-        f"On quadratics SSAM is stable up to {ssam}, GD up to {gd}, USAM at rho 1 up to {usam}. SSAM leaves no saddle "
-        "that traps SAM: renormalising restores the length of a step, not its sign. With rho kappa < 1 it takes "
+        f"On quadratics SSAM is stable up to {ssam}, GD up to {gd}, USAM at rho 1 up to {usam}. Renormalising "
+        "restores the length of a step, not its sign. To leave a saddle with rho kappa < 1, SSAM takes "
         f"{_escape('SSAM-U', 0.45)} steps for USAM's {_escape('USAM', 0.45)} at rho 0.45, and "
         f"{_escape('SSAM-U', 0.05)} for {_escape('USAM', 0.05)} at rho 0.05.\n\n"
         f"Test accuracy at {hot}: {means('sweep', ONE, hot)}. As local steps on the ring: {means('sweep', RING, hot)}."

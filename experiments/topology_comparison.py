@@ -31,13 +31,16 @@ from statistics import fmean
 import topologies
 from dsgd.data import Cifar10, DataSource, Digits, Dirichlet, FashionMnist, Iid
 from dsgd.ensemble import generator
+from dsgd.errors import bad_value
 from dsgd.metrics import Accuracy, Consensus, Curvature
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.statistics import rank_correlation
 from dsgd.study import Claim, Figure, Key, Report, Results, Table, histories
+from dsgd.study.answers import Verdicts
 from dsgd.study.claims import between, caveats
 from dsgd.study.histories import History, Sample, one_a_seed, seeds_of
+from dsgd.study.refusals import check_distinct
 from dsgd.training import Constant, Run, Task
 from topologies import OnePeerExponential, Schedule, Static, Topology
 
@@ -115,6 +118,11 @@ class Settings:
     examples: int = 256
     departures: tuple[str, ...] = ()
 
+    def __post_init__(self) -> None:
+        check_distinct(graphs=self.graphs, rules=self.rules, sizes=self.sizes)
+        if 16 not in self.sizes:
+            raise bad_value("sizes", list(self.sizes), "16 among them, at which the graphs are shown and the lr varies")
+
     def rate(self, setting: str) -> float:
         return {SMALL: self.small_lr, LARGE: self.large_lr}.get(setting, self.lr)
 
@@ -137,6 +145,7 @@ presets = {
 
 def runs(settings: Settings) -> dict[Key, Run]:
     """Every run of the study by its setting, number of replicas, seed, graph and weight rule."""
+    _check_possible(settings)
     return {
         Key(setting=setting, n=n, seed=seed, graph=graph, rule=rule): _training(settings, setting, schedule, seed)
         for setting in CURVATURE
@@ -144,6 +153,26 @@ def runs(settings: Settings) -> dict[Key, Run]:
         for seed in seeds_of(settings)
         for (graph, rule), schedule in _schedules(settings.graphs, settings.rules, n, seed).items()
     }
+
+
+def _check_possible(settings: Settings) -> None:
+    """Refuse a graph or a rule that would be in no run, because it fits nothing else in the settings."""
+    every = product(settings.graphs, settings.sizes, settings.rules)
+    possible = [(graph, rule) for graph, n, rule in every if _matrix(Topology(graph, n, rule, seed=settings.seed))]
+    for graph in settings.graphs:
+        if all(graph != one for one, _ in possible):
+            raise bad_value("graphs", graph, "a graph that exists with one of the sizes and one of the rules")
+    for rule in settings.rules:
+        if all(rule != one for _, one in possible):
+            raise bad_value("rules", rule, "a rule that fits one of the graphs")
+
+
+def _matrix(topology: Topology) -> bytes | None:
+    """The entries of W; None if there is none: no torus has 8 nodes, no digraph Metropolis-Hastings weights."""
+    try:
+        return topology.matrix().sparse().toarray().round(12).tobytes()
+    except ValueError:
+        return None
 
 
 def _training(settings: Settings, setting: str, schedule: Schedule, seed: int) -> Run:
@@ -167,10 +196,8 @@ def _schedules(graphs: tuple[str, ...], rules: tuple[str, ...], n: int, seed: in
     """Every graph with every rule that it and n allow, but one of each W; and the one-peer schedule."""
     found: dict[bytes, Topology] = {}
     for topology in (Topology(graph, n, rule, seed=seed) for graph, rule in product(graphs, rules)):
-        try:
-            found.setdefault(topology.matrix().sparse().toarray().round(12).tobytes(), topology)
-        except ValueError:  # no torus has 8 nodes, no digraph Metropolis-Hastings weights
-            continue
+        if matrix := _matrix(topology):
+            found.setdefault(matrix, topology)
     return {(one.graph, one.weights): Static(one) for one in found.values()} | {ONE_PEER: OnePeerExponential(n)}
 
 
@@ -180,7 +207,8 @@ def report(settings: Settings, found: Results) -> Report:
     ranks = _ranks(graphs)
     claims = [*_claims(graphs, ranks)]
     tables = [*_rank_tables(settings, ranks), _graph_table(graphs)]
-    return Report(claims, tables, [*_figures(graphs)], settings.departures, _answer(ranks, claims), DEFINITIONS)
+    answer = f"{_opening(settings, Verdicts.of(claims))}\n\n{_answer(ranks, claims)}"
+    return Report(claims, tables, [*_figures(graphs)], settings.departures, answer, DEFINITIONS)
 
 
 @cache
@@ -291,12 +319,24 @@ def _figures(graphs: Results) -> Iterator[Figure]:
 
     every = "A point for each graph with its weights at 16 replicas, means over seeds"
     cloud = partial(curves, joined=False)
-    spreads = [points(setting, setting, THEORY, XI) for setting in CURVATURE]
-    caption = f"{every}; the dotted line has the power that theory gives."
-    yield cloud("Spread and linear theory", spreads, "S(P)", "Tr Xi", caption, logarithmic="xy", guides=((1.0, ""),))
     losses = [points(GAP, SKEWED, GAP, LOSS), points("n_W / n", SKEWED, NEIGHBOURS, LOSS, 1 / 16)]
     axes = "spectral gap, or n_W / n", "training loss, mean model"
     yield cloud(f"What ranks the graphs on {SKEWED}", losses, *axes, f"{every}, by two of its numbers.")
+    spreads = [points(setting, setting, THEORY, XI) for setting in CURVATURE]
+    caption = f"{every}; the dotted line has the power that theory gives."
+    yield cloud("Spread and linear theory", spreads, "S(P)", "Tr Xi", caption, logarithmic="xy", guides=((1.0, ""),))
+
+
+def _opening(settings: Settings, said: Verdicts) -> str:
+    """The answer in two sentences."""
+    learning = [f"{setting}: {TARGETS[y]}, by n_W" for setting, y in PREDICTED if y != XI]
+    spread = f"{SMALL}: {SPREAD}"
+    return (
+        f"At lr {settings.lr:g} the effective number of neighbours {said.verb('rank', *learning)} graphs by loss and "
+        f"accuracy better than the spectral gap does (lead in rank correlation {said.number(*learning, form='+.2f')}). "
+        f"At lr {settings.small_lr:g} S(P) of linear theory {said.verb('rank', spread)} them almost exactly by how far "
+        f"apart their replicas stay (rank correlation {said.number(spread)})."
+    )
 
 
 def _answer(ranks: Results, claims: Sequence[Claim]) -> str:
@@ -311,6 +351,6 @@ def _answer(ranks: Results, claims: Sequence[Claim]) -> str:
     return (
         f"Among graphs of one size, n_W and the spectral gap rank the mean model's training loss thus: {ranked}; at "
         f"{LARGE} {rho(LARGE, NEIGHBOURS, LOSS)} and {rho(LARGE, GAP, LOSS)}. S(P) ranks Tr Xi with rho {spread}.\n\n"
-        f"At {LARGE}, where replicas are far apart, rho of Tr Xi is {rho(LARGE, XI, FLAT)} with the mean model's tr H "
+        f"At {LARGE} rho of Tr Xi is {rho(LARGE, XI, FLAT)} with the mean model's tr H "
         f"and {rho(LARGE, XI, TEST)} with its test accuracy.\n\n{caveats(claims)}"
     )

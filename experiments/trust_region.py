@@ -31,13 +31,16 @@ from statistics import fmean
 
 from dsgd.data import Text
 from dsgd.data.text import DOMAINS
+from dsgd.errors import bad_value
 from dsgd.gradients import Asam, FisherSam, Gradient, Plain, Sam, Tram
 from dsgd.metrics import Consensus, Gauges, Perplexity
 from dsgd.models import Model, NeuralLm, Transformer
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import History, Sample, seeds_of
+from dsgd.study.refusals import check_shared_batch
 from dsgd.training import AdamW, Cosine, Pretrained, Run, Task
 from topologies import Static, Topology
 
@@ -72,7 +75,7 @@ DEFINITIONS = {
     "TRAM-x-SIGMA": "target: the model at embeddings with noise N(0, SIGMA^2)",
     "TRAM-previous, TRAM-initial": "target: the replica's own model of the step before, before gossip; the start",
     "TRAM-Fisher": "Fisher SAM with the squared gradient at embeddings with noise N(0, 0.1^2)",
-    "ASAM-constant": "TRAM's perturbation with the constant 0.8, about the mean of TRAM-x-1's d, in the place of d",
+    "ASAM-constant": "TRAM's perturbation with the constant 0.8 in the place of d; compare TRAM-x-1's mean d",
     "Adam-slow": "Adam at a fraction of the learning rate",
     "e": "the perturbation; w the parameters, e / w one by the other",
     "ring": "replicas on a ring, each with a share of the mini-batch; the mean of their weights is judged. Others are "
@@ -80,7 +83,7 @@ DEFINITIONS = {
 }
 LIMITS = (
     "No gain over ASAM or Fisher SAM is claimed, whose radii are not tuned here; nor anything of other models. Adam's "
-    "learning rate is not tuned either: at 0.4 of it Adam itself is better in both.",
+    "learning rate is not tuned either: Adam-slow shows what a smaller one does.",
     "What is called zero-shot was in the pre-training: it is kept or forgotten, not met for the first time.",
     "Seeds vary the start, its pre-training, mini-batches and noise, not the text: intervals say nothing of others.",
 )
@@ -104,6 +107,11 @@ class Settings:
     lr: float = 1e-3
     slow: float = 0.4
     departures: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        check_shared_batch(self.batch_size, self.n)
+        if not 0 < self.slow < 1:
+            raise bad_value("slow", self.slow, "a share of lr above 0 and below 1")
 
     def text(self, domain: str, train_size: int = 1) -> Text:
         return Text(domain, self.context, train_size, self.test_size)
@@ -249,9 +257,6 @@ def _table(found: Results) -> Table:
 
 
 def _figures(found: Results) -> Iterator[Figure]:
-    shown = (*SIGMAS, INITIAL, PREVIOUS, RING_X, RING_PREVIOUS)
-    series = [found.course(D, method=method).band(method, "step") for method in shown]
-    yield curves("d on the way", series, "step", "d", "Median and range over seeds.", logarithmic="y")
     series = [
         found.final(ZERO_SHOT, method=method).points(method, found.final(PPL, method=method))
         for method in (ADAM, SLOW, "ASAM", X, RING_ADAM, RING_X)
@@ -259,6 +264,23 @@ def _figures(found: Results) -> Iterator[Figure]:
     axes = ("perplexity in the domain", "zero-shot perplexity")
     caption = "A point a seed; each seed has a start of its own."
     yield curves("What is kept and what is learnt", series, *axes, caption, joined=False)
+    shown = (*SIGMAS, INITIAL, PREVIOUS, RING_X, RING_PREVIOUS)
+    series = [found.course(D, method=method).band(method, "step") for method in shown]
+    yield curves("d on the way", series, "step", "d", "Median and range over seeds.", logarithmic="y")
+
+
+def _opening(said: Verdicts) -> str:
+    """The answer in two sentences."""
+    kept, slow = "TRAM-x: kept, in logarithms", "TRAM-x beside small steps: zero-shot"
+    noise, previous = "TRAM-x: its noise is its radius", "TRAM-previous: zero-shot"
+    change = partial(said.number, form="+.2f")
+    return (
+        f"TRAM with noisy inputs {said.verb('keep', kept)} the other domains clearly better than Adam (their "
+        f"perplexity {change('TRAM-x: zero-shot')}), and {said.verb('keep', slow)} them as well as Adam with a "
+        f"smaller learning rate ({change(slow)}). Its gain {said.verb('grow', noise)} clearly with the noise, which "
+        f"the user must choose, and the variant by the step before {said.verb('keep', previous)} clearly more than "
+        f"Adam ({change(previous)})."
+    )
 
 
 def _answer(found: Results, claims: Sequence[Claim]) -> str:
@@ -270,10 +292,11 @@ def _answer(found: Results, claims: Sequence[Claim]) -> str:
 
     before, after, on_ring = (found.final(ZERO_SHOT, method=method).mean for method in (BEFORE, ADAM, RING_ADAM))
     return (
+        f"{_opening(Verdicts.of(claims))}\n\n"
         f"Fine-tuning with Adam takes the zero-shot perplexity from {before:.2f} to {after:.2f}. Perplexity less "
         f"Adam's: with TRAM-x at noise 1 {less(X)}; with ASAM at 0.5 {less('ASAM')}; with a smaller learning rate "
         f"alone {less(SLOW)}; with the model of the step before {less(PREVIOUS)}, where d is "
-        f"{_mean_d(found, PREVIOUS).mean:.1e} at the mean, so that it is Adam.\n\n"
+        f"{_mean_d(found, PREVIOUS).mean:.1e} at the mean.\n\n"
         f"On the ring Adam's zero-shot perplexity is {on_ring:.2f}; TRAM-x's less Adam's there "
         f"{less(RING_X, RING_ADAM)}; d of the step before is {_mean_d(found, RING_PREVIOUS).mean:.1e} there.\n\n"
         f"{caveats(claims)}"

@@ -29,12 +29,15 @@ from itertools import product
 from math import log2
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist
+from dsgd.errors import check_least
 from dsgd.metrics import Accuracy, Consensus, Uncertainty
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Judged, Key, Measured, Report, Results, Table, histories
+from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import History, seeds_of
+from dsgd.study.refusals import check_distinct, check_own_split
 from dsgd.study.splits import own_split
 from dsgd.training import Constant, Multistep, Run, Task
 from topologies import Static, Topology
@@ -53,9 +56,9 @@ DEFINITIONS = {
     "deep ensemble": "as many models trained without gossip, each from a start of its own",
 }
 LIMITS = (
-    "N(0, Xi) is no calibrated posterior, whatever the numbers: Xi has rank n - 1 at most, and graph, learning rate "
-    "and gradient noise set its size. What can be found is how its draws order examples, and what one factor mends.",
-    "MC dropout is not among the yardsticks: the models have nothing random inside.",
+    "Xi has rank n - 1 at most, and in linear theory graph, learning rate and gradient noise set its size. The study "
+    "tests how its draws order examples, and what one factor on them mends.",
+    "MC dropout is not among the yardsticks.",
 )
 METRICS = {  # those whose mean is a score, without the name of the predictor
     "errors": ("error_auroc",),
@@ -95,6 +98,12 @@ class Settings:
     samples: int = 32
     scales: tuple[float, ...] = (1 / 64, *Uncertainty().scales)
     departures: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        check_least(self, n=2, samples=2)
+        check_own_split("data", self.data)
+        check_distinct(gossip=self.gossip, rates=[rate.lr for rate in self.rates])  # the lr names a rate's runs
+        check_distinct(scales=self.scales)
 
 
 OFFICIAL = Multistep(lr=0.1, warmup=0, milestones=(0.4, 0.8), decay=0.1)
@@ -151,7 +160,7 @@ def report(settings: Settings, found: Results) -> Report:
     """The claims, and the tables and figures behind them."""
     cases = _cases(found)
     claims = [*_claims(cases), *_controls(cases)]
-    answer = _answer(settings, cases, histories.judged(claims))
+    answer = f"{_opening(settings, Verdicts.of(claims))}\n\n{_answer(settings, cases, histories.judged(claims))}"
     return Report(claims, [*_tables(found)], [_figure(cases)], (*LIMITS, *settings.departures), answer, DEFINITIONS)
 
 
@@ -268,6 +277,19 @@ def _figure(cases: Results) -> Figure:
     return curves(title, series, *axes, caption, logarithmic="xy", joined=False)
 
 
+def _opening(settings: Settings, said: Verdicts) -> str:
+    """The answer in two sentences."""
+    sizes = [f"scale of Xi, lr {rate.lr:g}" for rate in settings.rates]
+    chance, entropy = "errors: Xi above chance", "errors: Xi above the mean model's entropy"
+    factors = " and ".join(f"{2**octaves:.2g}" for octaves in said.estimates(*sizes)) or "not available"
+    return (
+        f"The spread {said.verb('have', *sizes)} the size that predicts best, to a factor of 2 (best factor on it, by "
+        f"learning rate: {factors}). It {said.verb('find', chance)} the model's errors better than chance (AUROC "
+        f"{said.number(chance)}), and {said.verb('find', entropy)} them as well as the mean model's own entropy "
+        f"({said.number(entropy, form='+.3f')})."
+    )
+
+
 def _answer(settings: Settings, cases: Results, judged: Mapping[str, Judged]) -> str:
     """What was found, in words and measured numbers."""
 
@@ -289,9 +311,8 @@ def _answer(settings: Settings, cases: Results, judged: Mapping[str, Judged]) ->
     last = f"lr {settings.rates[-1].lr:g}"
     order = WORDS[judged[f"errors: {ORDERINGS[0][0]}, {last}"].verdict]
     return (
-        "Xi is no calibrated posterior covariance: its rank is n - 1 at most, and its size follows from graph, "
-        f"learning rate and noise. Draws from it predict best when scaled by {' and by '.join(best)} (medians, "
-        f"{settings.scales[0]:g} to {settings.scales[-1]:g} were tried), where a posterior's would be by 1.\n\n"
+        f"Draws from N(0, Xi) predict best when scaled by {' and by '.join(best)} (medians, "
+        f"{min(settings.scales):g} to {max(settings.scales):g} were tried), where a posterior's would be by 1.\n\n"
         f"The NLL of the mean model, of the replicas' average and of draws from N(0, Xi) are {nll}. After one "
         f"temperature each they are {calibrated}.\n\n"
         f"The disagreement of draws from N(0, Xi) finds errors with {errors}. So draws in Xi's directions order errors "

@@ -19,7 +19,7 @@ import shlex
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -112,6 +112,9 @@ def conduct(
     began = time.perf_counter()
     study = find_study(study) if isinstance(study, str) else study
     preset, settings = settings_of(study, preset, seed)
+    known = [field.name for field in fields(settings)]
+    if unknown := [name for name in changes or {} if name not in known]:
+        raise bad_value("changes", unknown[0], f"one of {', '.join(known)}")
     settings = replace(settings, **(changes or {}))
     if settings.seeds < 1:
         raise bad_value("seeds", settings.seeds, "at least 1")

@@ -14,7 +14,7 @@ from dsgd.errors import one_line
 from dsgd.models.own import Own as OwnModel
 from dsgd.training.settings.registry import PARTS
 from topologies import Explicit, Periodic, PostLocal, Static
-from topologies.schedules import topology_of
+from topologies.schedules import gossips, topology_of
 
 if TYPE_CHECKING:
     from dsgd.training.run import Run
@@ -41,7 +41,7 @@ def setting_line(runs: Iterable[Run]) -> str:
     runs = list(runs)
     if not runs:
         return ""
-    graphs = [_graph(run.schedule) for run in runs if run.n > 1]  # one replica has no neighbours
+    graphs = [_used_graph(run) for run in runs if run.n > 1]  # one replica has no neighbours
     said = {
         "Data": _data(runs),
         "Model": _merged(_model(run.model) for run in runs),
@@ -102,6 +102,10 @@ def _model(model: Any) -> Named:
     if isinstance(model, OwnModel):
         return "own module" if model.name == "lambda" else f"own module {model.name}", {}
     return _part(model)
+
+
+def _used_graph(run: Run) -> Named:
+    return _graph(run.schedule) if gossips(run.schedule, run.steps)[0] else ("no gossip", {})
 
 
 def _graph(schedule: Any) -> Named:

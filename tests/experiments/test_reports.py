@@ -19,10 +19,12 @@ from dsgd.gradients.sam import Sam
 from dsgd.metrics import StabilityEdge
 from dsgd.models import Quadratic
 from dsgd.study import Key, Results, histories
+from dsgd.study.report import paragraphs
 from dsgd.study.runner import Figure, find_study
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.task import Task
+from tests.helpers.committed import sentences_in
 from tests.helpers.planted.change import within
 from topologies import OnePeerExponential, Static, Topology
 
@@ -38,6 +40,21 @@ GAPS = [pytest.param(name, *gap, marks=MARKS[name]) for name in PLANTED for gap 
 STUDIES = {name: find_study(name) for name in PLANTED}  # each call makes another module, with caches of its own
 EXPLICIT = STUDIES["sharpness_and_generalization"].Explicit
 MEASURED = cache(EXPLICIT.measured)  # takes seconds
+DENIALS = {  # a claim, and words that the opening of the answer has if and only if this claim is refuted
+    "calibration": ("SAM: ECE", "SAM does not lower the calibration error"),
+    "class_imbalance": ("ring, Few: ImbSAM above D-SGD", "does not raise it on D-SGD's ring"),
+    "drift_stream": ("D-SGD base: AA as of C-SGD", "D-SGD is not within 2 points"),
+    "edge_of_stability": ("D-GD equal ring", "With gossip it does not always settle"),
+    "global_merging": ("shared, never: as centralized", "never gossiped does not come within"),
+    "gradient_smoothing": ("smooth early: along the span", "spread does not"),
+    "regularization_tradeoff": ("flatter", "does not go closely with a flatter"),
+    "sam_shootout": ("noisy, ring: SAM above D-SGD", "SAM does not"),
+    "sharpness_and_generalization": ("no bias, 1-SAM: accuracy", "does not exceed 99 %"),
+    "stable_sam": ("ring, lr 1: SSAM-U trains", "does not always exceed 95 %"),
+    "topology_comparison": ("small lr: Tr Xi by S(P)", "does not rank them almost exactly"),
+    "trust_region": ("TRAM-x: its noise is its radius", "does not grow clearly"),
+    "uncertainty": ("errors: Xi above chance", "does not find the model's errors"),
+}
 
 
 @cache
@@ -96,7 +113,9 @@ def test_theory_supports_its_claims(name):
     assert open_ <= getattr(PLANTED[name], "UNDECIDED", set())
     for claim, (value, margin) in getattr(PLANTED[name], "ESTIMATES", {}).items():
         assert found[claim].interval.estimate == pytest.approx(value, abs=margin), claim
-    assert report.answer
+    assert 1 <= sentences_in(opening := paragraphs(report.answer)[0]) <= 2
+    assert name not in DENIALS or DENIALS[name][1] not in opening
+    assert report.figures
     assert all("<svg" in figure.svg for figure in report.figures)
 
 
@@ -104,7 +123,16 @@ def test_theory_supports_its_claims(name):
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("name", "change", "refuted"), CHANGES)
 def test_a_change_refutes_its_claims_and_no_others(name, change, refuted):
-    assert verdicts(name, changed(name, change))["refuted"] == refuted
+    found, report = judged(name, changed(name, change))
+    assert {claim for claim, one in found.items() if one.verdict == "refuted"} == refuted
+    if name in DENIALS:
+        claim, words = DENIALS[name]
+        assert (words in paragraphs(report.answer)[0]) == (claim in refuted)
+
+
+def test_every_denial_is_planted():
+    for name, (claim, _) in DENIALS.items():
+        assert any(claim in refuted for _, refuted in PLANTED[name].CHANGES), name
 
 
 @pytest.mark.sampled(4)

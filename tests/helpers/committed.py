@@ -5,6 +5,8 @@ import re
 from dataclasses import fields, is_dataclass
 from itertools import product
 
+from dsgd.study.report import paragraphs, plain, prose
+
 RUNS = "runs.jsonl"  # of a study that takes hours
 REPORT, SUMMARY, LINK = "report.md", "summary.json", re.compile(r"!\[.*\]\((.*)\)")
 ABSOLUTE = re.compile(r"(?<![\w.:/<-])/(?:home|root|tmp|work|mnt|Users|usr|var|opt|src)/")
@@ -16,7 +18,25 @@ def problems(folder, study, today, pilot, preset="standard"):
         return [f"{' and '.join(lacking)} lacking"]
     summary = json.loads((folder / SUMMARY).read_text(encoding="utf-8"))
     name = (folder if preset == "standard" else folder.parent).name
-    return [*_of_files(folder), *_of_summary(name, summary, study, preset), *_of_claims(summary, study, today, pilot)]
+    found = [*_of_files(folder), *unframed(folder), *_of_summary(name, summary, study, preset)]
+    return [*found, *_of_claims(summary, study, today, pilot)]
+
+
+def sentences_in(paragraph):
+    return len(re.findall(r"[.!?](?:\s|$)", paragraph))
+
+
+def unframed(folder):
+    """What a report lacks of its beginning: the question, two sentences, a figure, and the line of the setting."""
+    summary = json.loads((folder / SUMMARY).read_text(encoding="utf-8"))
+    top = (folder / REPORT).read_text(encoding="utf-8").partition("\n\n## Verdicts\n")[0]
+    opening, setting = paragraphs(summary["answer"])[0], summary.get("setting", "")
+    if not 1 <= sentences_in(opening) <= 2:
+        yield f"the answer begins with {sentences_in(opening)} sentences"
+    if f"{prose(summary['question'])}\n\n**{prose(opening)}**\n\n### " not in top or len(LINK.findall(top)) != 1:
+        yield "the question is not followed by the answer and one figure"
+    if not re.fullmatch(r"Data: .+ Model: .+ Graph: .+ n: .+ Steps: .+", setting) or not top.endswith(plain(setting)):
+        yield "the line of the setting is lacking"
 
 
 def claims_of(rows, name="name"):

@@ -38,6 +38,7 @@ def test_many_numbers_are_a_range_and_no_runs_have_no_line():
         ({"topology": OnePeerExponential(8)}, "one_peer_exponential. n: 8"),
         ({"topology": RandomMatching(RING.topology, seed=3)}, "random_matching on ring. n: 4"),
         ({"topology": Periodic(RING, 2), "local_steps": 3}, "ring (gossip every 6). n: 4"),
+        ({"topology": RING, "local_steps": 11, "steps": 10}, "no gossip. n: 4"),
         ({"topology": PostLocal(RING, 4, 100)}, "ring with less gossip later (from step 100; only every 4). n: 4"),
     ],
 )

@@ -1,0 +1,74 @@
+"""A study refuses a setting that it would replace, ignore or fail on, before it trains or writes anything."""
+
+from dataclasses import fields
+from functools import cache
+
+import pytest
+
+from dsgd.config import changes
+from dsgd.study import conduct, find_study, list_studies
+
+study = cache(find_study)
+REFUSED = """
+calibration                   n=3                                          batch_size
+calibration                   data={name: input_noise, source: digits, draw: 3}   data.draw
+class_imbalance               model={name: mlp, widths: [8], init: he}     small
+consensus_distance            graphs=[]                                    graphs
+cifar10_ring                  alphas=[1, 1]                                alphas
+drift_stream                  stream={calibration: 0.5}                    stream.calibration
+drift_stream                  data={name: digits, split: 3}                data.split
+edge_of_stability             every=20                                     every
+global_merging                rare=61                                      rare
+gradient_smoothing            smooth=[{name: mlp, activation: relu}]       smooth
+gradient_smoothing            smooth=[mlp, {name: mlp, widths: [4]}]       smooth
+gradient_smoothing            scales=[0.5, 2]                              scales
+rare_synchronisation          rare=1000                                    rare
+regularization_tradeoff       graphs=[grid, ring]                          graphs
+regularization_tradeoff       shares=[0.1, 0.3]                            shares
+regularization_tradeoff       looks=1                                      looks
+sam_shootout                  methods=[SGD, SAM]                           methods
+sam_shootout                  radii=4                                      radii
+sam_shootout                  data={name: digits, train_size: 100}         data.train_size
+sharpness_and_generalization  replicas=1                                   replicas
+stable_sam                    batch_size=9                                 batch_size
+topology_comparison           sizes=[8]                                    sizes
+topology_comparison           graphs=[ring, exponential]                   graphs
+trust_region                  slow=2                                       slow
+uncertainty                   rates=[constant, multistep]                  rates
+"""
+CASES = [[cell.strip() for cell in line.split("  ") if cell] for line in REFUSED.strip().splitlines()]
+
+
+class NoBackend:
+    def train(self, run, observers=()):
+        pytest.fail("a run was trained")
+
+
+def refusal(name, changed, folder):
+    with pytest.raises(ValueError, match="expected") as error:
+        conduct(study(name), "smoke", out=folder, backend=NoBackend(), changes=changed)
+    assert not folder.exists()
+    return str(error.value)
+
+
+@pytest.mark.parametrize(("name", "word", "setting"), CASES)
+def test_a_setting_that_a_study_cannot_honour_is_refused_by_its_name(name, word, setting, tmp_path):
+    changed = changes(study(name).presets["smoke"], [word])
+    assert refusal(name, changed, tmp_path / "out").startswith(f"{setting}: got ")
+
+
+@pytest.mark.parametrize("name", list_studies())
+def test_unknown_names_are_refused(name, tmp_path):
+    """As the name of a setting, and as the value of every setting that holds names."""
+    settings = study(name).presets["smoke"]
+    wrong = {"nonsense": 1}
+    for field in fields(settings):
+        value = getattr(settings, field.name)
+        if field.type == "str":
+            wrong[field.name] = "nonsense"
+        elif field.type == "tuple[str, ...]" and field.name != "departures":  # these are sentences
+            wrong[field.name] = ("nonsense", *value)
+        elif field.type == "tuple[tuple[str, str], ...]":
+            wrong[field.name] = (("nonsense", "nonsense"), *value)
+    for setting, value in wrong.items():
+        assert "nonsense" in refusal(name, {setting: value}, tmp_path / "out"), setting

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 from statistics import fmean
 
 import topologies
@@ -23,7 +24,8 @@ from dsgd.data import NoData
 from dsgd.errors import check_least
 from dsgd.metrics import Consensus
 from dsgd.models import Quadratic
-from dsgd.reports import Series, curves
+from dsgd.reports.estimates import estimates
+from dsgd.statistics import Interval, mean_interval
 from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid, histories
 from dsgd.study.answers import Verdicts
 from dsgd.study.histories import seeds_of
@@ -95,7 +97,7 @@ def report(settings: Settings, found: Results) -> Report:
     rows = [_row(settings, found, graph, order) for graph in settings.graphs for order in ORDERS]
     table = Table("Linear theory and simulation", columns, rows, "Means over seeds.")
     answer = f"{_opening(Verdicts.of(claims))}\n\n{_answer(rows)}"
-    return Report(claims, [table], [_figure(rows)], answer=answer, definitions=SYMBOLS)
+    return Report(claims, [table], [_figure(settings, found)], answer=answer, definitions=SYMBOLS)
 
 
 def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
@@ -138,14 +140,15 @@ def _row(settings: Settings, found: Results, graph: str, order: Order) -> tuple[
     return graph, topology.n, order, theory, fmean(measured), 100 * error, len(measured)
 
 
-def _figure(rows: list[tuple[str | float, ...]]) -> Figure:
-    points = {order: sorted((float(row[3]), float(row[4])) for row in rows if row[2] == order) for order in ORDERS}
-    series = [Series(order, *zip(*found, strict=True)) for order, found in points.items()]
-    axes = ("S(P), by linear theory", "Tr Xi / (lr^2 sigma^2), simulated")
-    caption = "A point for each graph, the mean over seeds. The dotted line has the power 1; a spread of 0 is left out."
-    return curves(
-        "Simulation against theory", series, *axes, caption, logarithmic="xy", joined=False, guides=[(1.0, "")]
-    )
+def _figure(settings: Settings, found: Results) -> Figure:
+    rows: dict[str, dict[str, Interval]] = {}
+    for graph, order in product(settings.graphs, ORDERS):
+        if theory := topologies.stationary_consensus(_topology(settings, graph).matrix(), order):
+            errors = [100 * (value / theory - 1) for value in _measured(found, graph, order)]
+            rows.setdefault(graph, {})[order] = mean_interval(errors)
+    axis = "simulated spread above linear theory, %"
+    caption = "Means over seeds with 95 % intervals. The outer lines are the bar; where theory has 0 there is no point."
+    return estimates("Simulation against theory", rows, axis, caption, marks=(-5, 0, 5))
 
 
 def _opening(said: Verdicts) -> str:

@@ -4,6 +4,7 @@
 that each refutes.
 """
 
+import re
 from dataclasses import replace
 from functools import cache
 from importlib import import_module
@@ -40,18 +41,18 @@ GAPS = [pytest.param(name, *gap, marks=MARKS[name]) for name in PLANTED for gap 
 STUDIES = {name: find_study(name) for name in PLANTED}  # each call makes another module, with caches of its own
 EXPLICIT = STUDIES["sharpness_and_generalization"].Explicit
 MEASURED = cache(EXPLICIT.measured)  # takes seconds
-DENIALS = {  # a claim, and words that the opening of the answer has if and only if this claim is refuted
+DENIALS = {  # a pattern of claims, and words that the answer opens with if and only if one of them is refuted
     "calibration": ("SAM: ECE", "SAM does not lower the calibration error"),
     "class_imbalance": ("ring, Few: ImbSAM above D-SGD", "does not raise it on D-SGD's ring"),
     "drift_stream": ("D-SGD base: AA as of C-SGD", "D-SGD is not within 2 points"),
-    "edge_of_stability": ("D-GD equal ring", "With gossip it does not always settle"),
-    "global_merging": ("shared, never: as centralized", "never gossiped does not come within"),
+    "edge_of_stability": ("D-(GD|USAM) (equal|shards) .*", "With gossip it does not"),
+    "global_merging": ("skewed, rare: as centralized", "does not come that near after rare gossip"),
     "gradient_smoothing": ("smooth early: along the span", "spread does not"),
     "regularization_tradeoff": ("flatter", "does not go closely with a flatter"),
-    "sam_shootout": ("noisy, ring: SAM above D-SGD", "SAM does not"),
+    "sam_shootout": ("(clean|noisy)(, ring)?: SAM above (D-)?SGD", "SAM does not"),
     "sharpness_and_generalization": ("no bias, 1-SAM: accuracy", "does not exceed 99 %"),
-    "stable_sam": ("ring, lr 1: SSAM-U trains", "does not always exceed 95 %"),
-    "topology_comparison": ("small lr: Tr Xi by S(P)", "does not rank them almost exactly"),
+    "stable_sam": ("(ring, )?lr 1: SSAM-U trains", "does not always exceed 95 %"),
+    "topology_comparison": (r"small lr: Tr Xi by S\(P\)", "does not rank them almost exactly"),
     "trust_region": ("TRAM-x: its noise is its radius", "does not grow clearly"),
     "uncertainty": ("errors: Xi above chance", "does not find the model's errors"),
 }
@@ -85,6 +86,10 @@ def changed(name, change):
 def judged(name, found):
     report = STUDIES[name].report(settings(name), given(found))
     return histories.judged(report.claims), report
+
+
+def denied(name, refuted):
+    return any(re.fullmatch(DENIALS[name][0], claim) for claim in refuted)
 
 
 def verdicts(name, found):
@@ -126,13 +131,12 @@ def test_a_change_refutes_its_claims_and_no_others(name, change, refuted):
     found, report = judged(name, changed(name, change))
     assert {claim for claim, one in found.items() if one.verdict == "refuted"} == refuted
     if name in DENIALS:
-        claim, words = DENIALS[name]
-        assert (words in paragraphs(report.answer)[0]) == (claim in refuted)
+        assert (DENIALS[name][1] in paragraphs(report.answer)[0]) == denied(name, refuted)
 
 
 def test_every_denial_is_planted():
-    for name, (claim, _) in DENIALS.items():
-        assert any(claim in refuted for _, refuted in PLANTED[name].CHANGES), name
+    for name in DENIALS:
+        assert any(denied(name, refuted) for _, refuted in PLANTED[name].CHANGES), name
 
 
 @pytest.mark.sampled(4)

@@ -52,9 +52,9 @@ DENIALS = {  # a pattern of claims, and words that the answer opens with if and 
     "sam_shootout": ("(clean|noisy)(, ring)?: SAM above (D-)?SGD", "SAM does not"),
     "sharpness_and_generalization": ("no bias, 1-SAM: accuracy", "does not exceed 99 %"),
     "stable_sam": ("(ring, )?lr 1: SSAM-U trains", "does not always exceed 95 %"),
-    "topology_comparison": (r"small lr: Tr Xi by S\(P\)", "does not rank them almost exactly"),
-    "trust_region": ("TRAM-x: its noise is its radius", "does not grow clearly"),
-    "uncertainty": ("errors: Xi above chance", "does not find the model's errors"),
+    "topology_comparison": ("shared data: training loss, mean model, by n_W", "does not always rank graphs"),
+    "trust_region": ("TRAM-x beside small steps: zero-shot", "does not keep them as well as Adam"),
+    "uncertainty": ("scale of Xi, .*", "does not have the size that predicts best"),
 }
 
 
@@ -119,7 +119,7 @@ def test_theory_supports_its_claims(name):
     for claim, (value, margin) in getattr(PLANTED[name], "ESTIMATES", {}).items():
         assert found[claim].interval.estimate == pytest.approx(value, abs=margin), claim
     assert 1 <= sentences_in(opening := paragraphs(report.answer)[0]) <= 2
-    assert name not in DENIALS or DENIALS[name][1] not in opening
+    assert name not in DENIALS or (DENIALS[name][1] in opening) == denied(name, refuted)
     assert report.figures
     assert all("<svg" in figure.svg for figure in report.figures)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -72,8 +72,8 @@ def probe(
     layout = p.layout
     _check_loss(loss, layout.leaves(p.matrix[0]) | fixed)
     local = None if local_losses is None else _own_gradients(local_losses, layout, fixed)
-    instrument = Probe(p.matrix, lambda row: loss(layout.leaves(row) | fixed), None, local, block, pairs, seed)
-    return measure(instrument, smooth)
+    instrument = Probe(p.matrix, lambda row: loss(layout.leaves(row) | fixed), block=block, pairs=pairs, seed=seed)
+    return measure(replace(instrument, some_local_grads=local), smooth)
 
 
 def _check_stacked(stacked: Mapping[str, Tensor], local_losses: Sequence[Loss] | None) -> None:
@@ -192,12 +192,12 @@ class Equivalence:
             rows,
             lambda row: sum((part(row) for part in parts[1:]), parts[0](row)),
             gradients,
-            local,
             block=points_at_once(pieces[0], rows),
             pairs=self.pairs,
             sampled=self.scales,
             seed=snapshot.seed,
             parts=parts,
+            some_local_grads=local,
         )
 
     def statistics(self, snapshot: Snapshot) -> str:

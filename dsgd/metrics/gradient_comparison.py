@@ -47,8 +47,8 @@ Curves = dict[str, list[float | None]]
 
 def by_cubature(probe: Probe, s: float) -> dict[str, float | None]:
     """Return the quantities at scale s with G_A by the cubature of degree 5, or 3 above rank 40."""
-    rank = len(probe.axes)
-    rule = degree5(rank, probe.axes) if rank <= DEGREE5_RANK else degree3(rank, probe.axes)
+    rank = len(probe.root)
+    rule = degree5(rank, probe.root) if rank <= DEGREE5_RANK else degree3(rank, probe.root)
     g_a = probe.weighted(rule, s) if rank else probe.g
     g_d = probe.g_d(s)
     symmetrised = float(((g_d + probe.g_d(-s)) / 2 - g_a).norm()) if rule.degree == 5 else None
@@ -75,11 +75,11 @@ def by_monte_carlo(probe: Probe, s: float) -> dict[str, float | None]:
 
     Squared norms are inner products of two independent halves, so they are unbiased; None if one is negative.
     """
-    rank = len(probe.axes)
+    rank = len(probe.root)
     halves = []
     for half in range(2):
         draws = normal((max(1, probe.pairs // 2), rank), probe.seed, "equivalence", half)
-        points = antithetic(draws.to(probe.axes))
+        points = antithetic(draws.to(probe.root))
         rule = Cubature(points, points.new_full((len(points),), 1 / len(points)), 1)
         halves.append(probe.weighted(rule, s))
     g_d, g_mean = probe.g_d(s), (halves[0] + halves[1]) / 2
@@ -150,8 +150,8 @@ def measure(probe: Probe, smooth: bool) -> dict[str, Any]:
         "half_trace_h_xi": probe.half_trace_h_xi,
         "trace_xi": probe.trace_xi,
         "slopes": {name: fitted_slope(scales[first:], clear[name][first:], stable) for name in QUANTITIES},
-        "estimator": _estimator(len(probe.axes), smooth),
-        "rank": len(probe.axes),
+        "estimator": _estimator(len(probe.root), smooth),
+        "rank": len(probe.root),
         "scales": scales,
         "curves": curves,
     }
@@ -159,7 +159,7 @@ def measure(probe: Probe, smooth: bool) -> dict[str, Any]:
 
 def gradients_of_orders(probe: Probe, smooth: bool) -> int:
     """Return the least number of gradients that `measure` takes; an unstable slope adds up to half as many."""
-    n, rank = len(probe.rows), len(probe.axes)
+    n, rank = len(probe.rows), len(probe.root)
     if not smooth:
         return (len(probe.sampled) + 1) * (4 * max(1, probe.pairs // 2) + 2 * n)
     return (len(OCTAVES) + 1) * (2 * rank**2 + 1 + 2 * n if rank <= DEGREE5_RANK else 2 * rank + n)

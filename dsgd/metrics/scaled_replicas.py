@@ -29,24 +29,26 @@ class Probe:
         rows: The replicas' parameters (n, d), of any floating type.
         loss: Maps the parameters (d,) of one replica to a scalar.
         kernels: Gradients (k, d) at points (k, d), if there is a faster way than differentiating `loss`.
-        local_grads: The gradients of the replicas' own losses if these differ; `loss` is then their mean.
+        local_grads: The gradients (n, d) of the replicas' own losses if these differ; `loss` is then their mean.
         block: The number of points that are differentiated at once.
         pairs: The number of antithetic draws for a loss that is not smooth.
         seed: The seed of the draws.
         sampled: The scales for a loss that is not smooth, the first of them 1.
         parts: Functions whose sum is `loss`, if a product with the Hessian should take one at a time.
+        some_local_grads: Takes the place of `local_grads`, for a few replicas at a time.
         tick: Is told of every gradient.
     """
 
     rows: Tensor
     loss: Loss
     kernels: Grads | None = None
-    local_grads: LocalGrads | None = None
+    local_grads: Grads | None = None
     block: int = 32
     pairs: int = 256
     seed: int = 0
     sampled: tuple[float, ...] = SHOT_NOISE_OCTAVES
     parts: Sequence[Loss] = ()
+    some_local_grads: LocalGrads | None = None
     tick: Tick = silent
 
     @cached_property
@@ -61,8 +63,18 @@ class Probe:
     def trace_xi(self) -> float:
         return float(self.spread.gram.trace()) / len(self.rows)
 
-    @cached_property
+    @property
+    def deviations(self) -> Tensor:
+        """Return all deviations from the mean as a new matrix (n, d)."""
+        return self.rows - self.centre
+
+    @property
     def axes(self) -> Tensor:
+        """Return the square root of Xi as a new matrix (rank, d)."""
+        return self.spread.offsets(self.root)
+
+    @cached_property
+    def root(self) -> Tensor:
         """Return a square root of Xi as coefficients of the deviations, shape (rank, n).
 
         It is rotated randomly, so that no cubature point is a principal direction.
@@ -76,8 +88,12 @@ class Probe:
         turned: Tensor = rotation(len(axes), self.seed, axes) @ axes
         return turned
 
-    def grads(self, points: Tensor) -> Tensor:
-        """Return gradients (k, d) at points (k, d)."""
+    @property
+    def grads(self) -> Grads:
+        """Return the function from points (k, d) to their gradients (k, d)."""
+        return self._gradients
+
+    def _gradients(self, points: Tensor) -> Tensor:
         from torch.func import grad, vmap
 
         found: Tensor = (self.kernels or vmap(grad(self.loss), chunk_size=self.block))(points)
@@ -86,25 +102,27 @@ class Probe:
 
     @cached_property
     def g(self) -> Tensor:
-        return self.grads(self.centre[None])[0] if self.local_grads is None else self.g_d(0.0)
+        return self.g_d(0.0) if self.local_grads or self.some_local_grads else self.grads(self.centre[None])[0]
 
     def g_d(self, s: float) -> Tensor:
         """Return D-SGD's mean gradient at scale s, shape (d,)."""
+        if self.local_grads:
+            return self.local_grads(self.centre + s * self.deviations).mean(dim=0)
         total = self.centre.new_zeros(self.centre.shape)
         for replicas, deviations in self._deviations():
             points = deviations.mul_(s).add_(self.centre)
-            if self.local_grads is None:
-                total += self.grads(points).sum(dim=0)
-            else:
-                total += self.local_grads(points, replicas).sum(dim=0)
+            if self.some_local_grads:
+                total += self.some_local_grads(points, replicas).sum(dim=0)
                 self.tick(len(points))
+            else:
+                total += self.grads(points).sum(dim=0)
         return total / len(self.rows)
 
     def weighted(self, rule: Cubature, s: float) -> Tensor:
         """Return sum_i weight_i grad L(w + s point_i @ axes), shape (d,)."""
         total = self.centre.new_zeros(self.centre.shape)
         for points, weights in zip(rule.points.split(self.block), rule.weights.split(self.block), strict=True):
-            total += weights @ self.grads(self.spread.points(s * (points @ self.axes)))
+            total += weights @ self.grads(self.spread.points(s * (points @ self.root)))
         return total
 
     @cached_property

@@ -24,9 +24,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import ceil, log2
+from typing import Literal
 
 from dsgd.data import Cifar10, Digits, Dirichlet, FashionMnist, Iid, LongTail
-from dsgd.errors import bad_value
 from dsgd.gradients import Gradient, ImbSam, Plain, Sam
 from dsgd.metrics import Accuracy, ClassAccuracy, Consensus, Gauges
 from dsgd.models import Mlp, Model, ResNet18
@@ -77,7 +77,7 @@ class Settings:
     many: int = 40
     few: int = 10
     model: Model = field(default_factory=lambda: Mlp((256, 128), "relu", init="he"))
-    small: Model | None = field(default_factory=lambda: Mlp((256, 128), "relu"))
+    small: Model | Literal["auto"] | None = "auto"
     eta: int = 40
     rho: float = 0.2
     far: float = 1.0
@@ -94,18 +94,18 @@ class Settings:
         if not self.as_published:
             check_own_split("data.source", self.data.source)
             check_unset("data", self.data, ["split"], "each seed has its own ranking of the classes")
-        if self.small is not None and not (
-            isinstance(self.model, Mlp) and self.small == replace(self.model, init="uniform") != self.model
-        ):
-            wanted = "the mlp of `model` with init uniform in place of a larger start; small=null leaves these runs out"
-            raise bad_value("small", self.small, wanted)
+
+    @property
+    def small_start(self) -> Model | None:
+        """The model of the runs with a small start; by default `model` itself, if it is an MLP with a larger one."""
+        if not isinstance(self.small, str):
+            return self.small
+        return replace(self.model, init="uniform") if isinstance(self.model, Mlp) and self.model.init == "he" else None
 
 
 TINY = LongTail(Digits(test_size=530), 60, 0.05, test_each=20)
 presets = {
-    "smoke": Settings(
-        2, 20, TINY, model=Mlp((16,), "relu", init="he"), small=Mlp((16,), "relu"), n=4, batch_size=32, epochs=3
-    ),
+    "smoke": Settings(2, 20, TINY, model=Mlp((16,), "relu", init="he"), n=4, batch_size=32, epochs=3),
     "standard": Settings(),
     "long": Settings(data=LongTail(FashionMnist(), 500, 0.01), many=100, few=20, eta=100),
     "paper": Settings(
@@ -137,7 +137,7 @@ def runs(settings: Settings) -> dict[Key, Run]:
     make, seeds = partial(_run, settings), seeds_of(settings)
     return (
         grid(make, place=[ALONE], method=[SGD, SGD_TWICE, SAM, IMBSAM, IMBSAM_TWICE, RAREST, FAR], seed=seeds)
-        | grid(make, place=[SMALL] if settings.small else [], method=[SGD, IMBSAM], seed=seeds)
+        | grid(make, place=[SMALL] if settings.small_start else [], method=[SGD, IMBSAM], seed=seeds)
         | grid(make, place=[RING], method=[SGD, SAM, IMBSAM, RAREST, LOCAL, SHARE], seed=seeds)
     )
 
@@ -153,7 +153,7 @@ def _run(settings: Settings, place: str, method: str, seed: int) -> Run:
         data = replace(data, source=own_split(data.source, seed), split=seed)
     return Run(
         task=Task(data, Dirichlet(settings.alpha, each) if n > 1 else Iid()),
-        model=settings.small if settings.small and place == SMALL else settings.model,
+        model=settings.small_start if settings.small_start and place == SMALL else settings.model,
         topology=Static(Topology("ring", n)),
         gradient=_gradient(settings, method),
         optimizer=Sgd(momentum=0.9, weight_decay=settings.weight_decay),
@@ -211,7 +211,7 @@ def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
     twice = gain(ALL, IMBSAM_TWICE, SGD_TWICE)
     yield at_least("ALL: ImbSAM above SGD, tail loss x 2", twice, 0, "tail loss x 2 in both: ALL: ImbSAM - SGD > 0")
     yield at_most("Few: SAM does not help", gain(FEW, SAM), 0, "Few: SAM - SGD <= 0")
-    if settings.small:
+    if settings.small_start:
         small = gain(FEW, IMBSAM, place=SMALL)
         yield at_least("Few: ImbSAM above SGD, small start", small, 0, "from PyTorch's start: Few: ImbSAM - SGD > 0")
     yield at_least("ring, Few: ImbSAM above D-SGD", ring(FEW, IMBSAM), 0, "Few: ImbSAM with global counts - D-SGD > 0")
@@ -278,7 +278,7 @@ def _opening(settings: Settings, said: Verdicts) -> str:
         f"SAM on the tail classes alone (ImbSAM) {said.verb('raise', one)} the accuracy of few-shot classes in one "
         f"model ({gain(one)} points), and {said.verb('raise', ring)} it on D-SGD's ring ({gain(ring)})."
     )
-    if not settings.small:
+    if not settings.small_start:
         return first
     return f"{first} From smaller initial weights it {said.verb('raise', small)} it in one model ({gain(small)})."
 
@@ -289,7 +289,11 @@ def _answer(settings: Settings, found: Results, claims: Sequence[Claim]) -> str:
     def gain(group: str, method: str, base: str = SGD, place: str = ALONE) -> str:
         return _gain(found, group, method, base, place).sample.cell()
 
-    small = f" From PyTorch's start ImbSAM changes them by {gain(FEW, IMBSAM, place=SMALL)}." if settings.small else ""
+    small = (
+        f" From PyTorch's start ImbSAM changes them by {gain(FEW, IMBSAM, place=SMALL)}."
+        if settings.small_start
+        else ""
+    )
     return (
         f"{_opening(settings, Verdicts.of(claims))}\n\n"
         f"In one model ImbSAM changes the few-shot classes' accuracy by {gain(FEW, IMBSAM)} points against SGD, the "

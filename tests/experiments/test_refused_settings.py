@@ -1,6 +1,6 @@
 """A study refuses a setting that it would replace, ignore or fail on, before it trains or writes anything."""
 
-from dataclasses import fields
+from dataclasses import fields, replace
 from functools import cache
 
 import pytest
@@ -12,7 +12,7 @@ study = cache(find_study)
 REFUSED = """
 calibration                   n=3                                          batch_size
 calibration                   data={name: input_noise, source: digits, draw: 3}   data.draw
-class_imbalance               model={name: mlp, widths: [8], init: he}     small
+class_imbalance               n=5                                          batch_size
 consensus_distance            graphs=[]                                    graphs
 cifar10_ring                  alphas=[1, 1]                                alphas
 drift_stream                  stream={calibration: 0.5}                    stream.calibration
@@ -72,3 +72,12 @@ def test_unknown_names_are_refused(name, tmp_path):
             wrong[field.name] = (("nonsense", "nonsense"), *value)
     for setting, value in wrong.items():
         assert "nonsense" in refusal(name, {setting: value}, tmp_path / "out"), setting
+
+
+@pytest.mark.parametrize(("model", "models"), [("cnn", 1), ("{name: mlp, widths: [5], init: he}", 2)])
+def test_the_model_of_class_imbalance_reaches_the_runs_with_a_small_start(model, models):
+    smoke = study("class_imbalance").presets["smoke"]
+    settings = replace(smoke, **changes(smoke, [f"model={model}"]))
+    found = {run.model for run in study("class_imbalance").runs(settings).values()}
+    assert len(found) == models
+    assert all(one == settings.model or replace(one, init="he") == settings.model for one in found)

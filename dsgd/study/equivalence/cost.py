@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from dsgd.backends import Backend
@@ -13,12 +12,14 @@ from dsgd.backends.local import LocalBackend, keep_freed_memory, threads_for
 from dsgd.ensemble.threads import side_by_side
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
-from dsgd.metrics import Accuracy, Explained, Snapshot
+from dsgd.metrics import Accuracy, Equivalence, Explained, Snapshot
 from dsgd.metrics.accuracy import evaluate
-from dsgd.metrics.explained import gradients_needed
+from dsgd.metrics.gradient_comparison import gradients_of_orders
 from dsgd.metrics.probe_loss import probe_losses
 from dsgd.reports.formatting import duration
 from dsgd.study.equivalence.plan import LANCZOS_STEPS, Plan
+from dsgd.training.engine.afterwards import gradients_of
+from dsgd.training.engine.loop import check_finite
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
@@ -77,27 +78,34 @@ def _seconds(plan: Plan, run: Run, backend: LocalBackend) -> float:
         simulation = Simulation(replace(run, pretraining=Scratch()), Local(run.n), device)
         with side_by_side(threads_for(simulation.multiplications)):
             world = simulation.start()
-            snapshot = simulation.snapshot(world)
-            assert snapshot is not None
-            measuring = _seconds_of_measuring(plan, snapshot)
 
             def step() -> None:
                 nonlocal world
-                with suppress(Diverged):  # the run itself will say so
-                    world = simulation.advance(world if world.step < run.steps else simulation.start())
-                    world.ensemble.params.matrix[0, 0].item()  # waits for a GPU
+                world = simulation.advance(world if world.step < run.steps else simulation.start())
+                world.ensemble.params.matrix[0, 0].item()  # waits for a GPU
 
-            return measuring + run.steps * _timed(step)
+            try:
+                training = run.steps * _timed(step)
+                check_finite(simulation, world)
+            except Diverged:
+                return 0.0  # the run itself will end as soon, and say so
+            snapshot = simulation.snapshot(world)
+            assert snapshot is not None
+            return training + _seconds_of_measuring(plan, snapshot)
 
 
 def _seconds_of_measuring(plan: Plan, snapshot: Snapshot) -> float:
     """Estimate the seconds of all measurements of one run, from one piece of each kind of work."""
-    points, models, n = len(plan.steps), 1 + len(snapshot.twins), snapshot.params.rows
+    points, models = len(plan.steps), 1 + len(snapshot.twins)
     metric = Explained(plan.examples)
     loss, smooth, _ = metric.loss_of(snapshot)
-    rows, sizes = snapshot.params.matrix[: loss.block], snapshot.shards and [len(shard) for shard in snapshot.shards]
+    rows = snapshot.params.matrix[: loss.block]
     gradient = _timed(lambda: loss.at(rows)[1].sum().item()) / len(rows)
-    comparing = points * gradients_needed(n, smooth, metric, sizes) * gradient
+    comparing = points * gradients_of(snapshot, metric, smooth) * gradient
+    if plan.orders:
+        probe = Equivalence(plan.examples).instrument(snapshot)
+        exact = _timed(lambda: probe.grads(rows.double()).sum().item()) / len(rows)
+        comparing += points * gradients_of_orders(probe, smooth) * exact
 
     around = probe_losses(snapshot, plan.examples)[""]
     product = _timed(lambda: around.hessian.products(around.point[None]).sum().item())

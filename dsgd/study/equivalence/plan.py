@@ -92,7 +92,8 @@ class Plan:
             StabilityEdge(self.examples, LANCZOS_STEPS, replicas=False, every=self.every, twins=True),
             *([Equivalence(probe_size=self.examples, every=self.every)] if self.orders else []),
         ]
-        ours = replace(self.run, twins=(CENTRALIZED, SAM), fair_twins=True, metrics=tuple(metrics), snapshot_every=0)  # type: ignore[arg-type]  # names
+        changes: dict[str, Any] = {"twins": [CENTRALIZED, SAM], "fair_twins": True, "snapshot_every": 0}
+        ours = replace(self.run, metrics=tuple(metrics), **changes)
         run = replace(ours, twins=(*ours.twins, *(twin for twin in self.run.twins if twin not in ours.twins)))
         arms = {int(total): self._with_batch(run, int(total)) for total in sorted(self.batches)}
         seeds = range(run.seed, run.seed + self.seeds)

@@ -122,7 +122,8 @@ def _check_part(kind: str, name: str, part: Any) -> None:
             raise InputError(f"{kind} {name}: got {part!r}; expected a function")
         return
     if not (isinstance(part, type) and is_dataclass(part) and _frozen(part)):
-        raise InputError(f"{kind} {name}: got {part!r}; expected a class under @dataclass(frozen=True)")
+        also = ", or a function under @dsgd.models.from_torch" if kind == "model" else ""
+        raise InputError(f"{kind} {name}: got {part!r}; expected a class under @dataclass(frozen=True){also}")
     if lacking := [member for member in members if member not in _members(part)]:
         raise InputError(f"{kind} {name}: got a class without {' and '.join(lacking)}; expected {', '.join(members)}")
     try:

@@ -7,6 +7,9 @@ G_A. With r = n - 1 orthonormal directions e_i of N(0, Xi) and radii rho_i,
 
 For rho_i^2 = r this is the cubature of degree 3. For a random rotation and rho_i^2 ~ chi^2(r + 2) it is still exact up
 to degree 3, and unbiased for every loss: the stochastic rule of Genz & Monahan 1998, here with a radius for each pair.
+
+Few replicas take the cubature of degree 5 instead. The points of degree 3 would lie too much like the replicas
+themselves: for n = 2 they are the replicas, and every share would be 1.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from dsgd.ensemble.perturbations import degree5
 from dsgd.ensemble.rng import Key, generator
 from dsgd.errors import check_least, check_most
 from dsgd.metrics.consensus import equal_up_to_rounding, trace_xi
@@ -28,6 +32,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 MOST_EXACT = 128  # directions of the cubature; with more replicas a smooth loss is sampled too
+MOST_OF_DEGREE_5 = 4  # directions; up to here it has no negative weight, and at most 32 points
 MOST_DRAWN = 32  # directions of one draw
 LEAST_DRAWN = 6  # with fewer the draws are too skewed for an interval, so a draw then has several rotations
 MOST_GROUPS = 8  # of draws, each with a vector of d numbers in memory
@@ -226,7 +231,8 @@ def gradients_needed(n: int, smooth: bool, metric: Explained, shard_sizes: Seque
     if metric.own_shards and shard_sizes is not None and metric._too_many(shard_sizes):
         return 4 * n
     exact = (smooth if metric.smooth is None else metric.smooth) and n - 1 <= MOST_EXACT
-    return 1 + n + 2 * (n - 1 if exact else metric.draws * pairs_of_a_draw(n))
+    pairs = (n - 1) ** 2 if n - 1 <= MOST_OF_DEGREE_5 else n - 1
+    return 1 + n + 2 * (pairs if exact else metric.draws * pairs_of_a_draw(n))
 
 
 def pairs_of_a_draw(n: int) -> int:
@@ -236,10 +242,14 @@ def pairs_of_a_draw(n: int) -> int:
 
 
 def _rule(n: int, count: int, exact: bool, seed: int, *draw: Key) -> tuple[Tensor, Tensor]:
-    """Return the coefficients (2 count, n) of `count` pairs of points, and the weights of their gradients less g."""
+    """Return the coefficients (points, n) of a cubature or of `count` drawn pairs, and the points' weights."""
     import torch
 
     r = n - 1
+    if exact and r <= MOST_OF_DEGREE_5:
+        axes = directions(n, r, seed, "explained", "axes", 0, *draw)
+        rule = degree5(r, axes)
+        return rule.points[1:] @ axes / math.sqrt(n), rule.weights[1:]  # the first point is w, which adds nothing to g
     drawn = generator(seed, "explained", "radii", *draw).chisquare(r + 2, count)
     squares = torch.full((count,), r, dtype=torch.float64) if exact else torch.from_numpy(drawn)
     rotations = [directions(n, min(r, count), seed, "explained", "axes", k, *draw) for k in range(math.ceil(count / r))]

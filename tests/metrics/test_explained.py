@@ -94,7 +94,7 @@ def test_the_columns_are_those_of_plain_pytorch_in_training_mode(small, snapshot
     assert found["share"] == pytest.approx(1 - expected["residual"] / expected["drift"], abs=1e-3)
     assert found["ratio"] == pytest.approx(expected["residual"] / expected["correction"], rel=0.02)
     assert (found["share_lo"], found["kinks"], found["own_shards"]) == (None, "", float(bool(partition)))
-    assert found["gradients"] == gradients_needed(3, True, Explained()) == 1 + 3 + 4
+    assert found["gradients"] == gradients_needed(3, True, Explained()) == 1 + 3 + 8
     assert found["statistics"].startswith("batch statistics of") == (make is cnn)
 
 

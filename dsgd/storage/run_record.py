@@ -8,13 +8,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.state import numbered
 from dsgd.errors import InputError
 from dsgd.storage.locks import Busy, refuse_busy
 from dsgd.storage.run_folder import Row, check_format, read_environment, read_events, read_history, read_summary
 from dsgd.storage.safe_yaml import read_file
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Mapping
 
 
 CONFIG = "config.yaml"
@@ -161,12 +162,3 @@ def _by_name(parts: Any) -> dict[str, Any]:
         return {}
     named = {str(part["name"]): part for part in parts}
     return named if len(named) == len(parts) else {}
-
-
-def numbered(names: Iterable[str]) -> tuple[str, ...]:
-    """Return the names in order, each once: the second NAME is NAME_2, the third NAME_3."""
-    found: list[str] = []
-    for name in names:
-        choices = [name, *(f"{name}_{k}" for k in range(2, len(found) + 2))]
-        found.append(next(choice for choice in choices if choice not in found))
-    return tuple(found)

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from dsgd.algorithms import DecentLam, Diloco, MomentumTracking, Noloco, QgDsgdm, Slowmo
+from dsgd.ensemble.state import numbered
 from dsgd.errors import KnobError
 from dsgd.gradients import GRADIENTS, Gradient
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
-from dsgd.storage.run_record import numbered
 from dsgd.training.recipe.optimizers import OptimizerTraits
 from dsgd.training.settings.method import Trained, method_of
 from dsgd.training.settings.registry import PARTS

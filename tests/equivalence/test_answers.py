@@ -13,7 +13,7 @@ TWINS = ("centralized", "rotated")
 WOBBLE = (-0.02, 0.0, 0.01, 0.02, -0.01)
 
 
-def history(seed, share=0.9, sharp=0.5, twin=0.5, apart=1.2, regulariser=0.1, spread=True, scatter=1.0):
+def history(seed, share=0.9, sharp=0.5, twin=0.5, apart=1.2, regulariser=0.1, spread=True, scatter=1.0, losses=(1, 1)):
     """D-SGD is `sharp` times as sharp as the centralized twin, and the SAM twin `twin` times."""
     off, rows = scatter * WOBBLE[seed], []
     for step in (0, 10, 20):
@@ -23,6 +23,7 @@ def history(seed, share=0.9, sharp=0.5, twin=0.5, apart=1.2, regulariser=0.1, sp
         row |= {"rotated_distance": apart * math.exp(off)}
         for name in ("train_loss", "test_loss", "test_accuracy"):
             row |= dict.fromkeys((f"{name}_mean_model", *(f"{one}_{name}" for one in TWINS)), 0.5 + off)
+        row |= {"train_loss_mean_model": losses[0] * (0.5 + off), "rotated_train_loss": losses[1] * (0.5 + off)}
         if step and spread:
             row |= {"explained_share": share + off, "explained_drift": 1.0}
             row |= {"explained_regulariser": regulariser * math.exp(off)}
@@ -37,15 +38,31 @@ def arm(seeds=5, batch=64, **planted):
 @pytest.mark.parametrize(
     ("planted", "verdict", "said"),
     [
-        ({}, "yes", "^Yes: .* explains 90 % .* 0.50 .* times as sharp .* shows most of this change, with 0.50"),
-        ({"sharp": 2.0, "twin": 2.0}, "yes", "ends 2.00 .* shows most"),
+        (
+            {},
+            "yes",
+            "^Yes: .* explains 90 % .* 0.50 .* times as sharp .* SAM 0.50 .* times: it repeats most of this change.$",
+        ),
+        ({"sharp": 2.0, "twin": 2.0}, "yes", "ends 2.00 .* repeats most"),
         ({"sharp": 1.0, "twin": 1.0, "apart": 0.1}, "yes", "explains 90 % .* of the distance between the two"),
-        ({"twin": 0.8}, "partly", "^Partly: .* shows a part of this change, with 0.80"),
-        ({"share": 0.0}, "partly", "^Partly: .* explains nothing of .* shows most"),
+        ({"twin": 0.8}, "partly", "^Partly: .* SAM 0.80 .* repeats a part of this change"),
+        ({"losses": (1.2, 1)}, "partly", "repeats most of this change but less clearly that of the loss"),
+        (
+            {"losses": (1.2, 1.2), "twin": 1.0},
+            "partly",
+            "most of D-SGD's change of the training loss, but not clearly this",
+        ),
+        (
+            {"losses": (1.2, 1.2), "sharp": 1.0},
+            "yes",
+            "no clear change, and .* most of D-SGD's change of the training loss",
+        ),
+        ({"losses": (1.2, 1), "sharp": 1.0}, "in the gradient only", "no clear share"),
+        ({"share": 0.0}, "partly", "^Partly: .* explains nothing of .* repeats most"),
         ({"twin": 1.0}, "in the gradient only", "^In the gradient only: .* do not show that a twin .* it has 1.00"),
         ({"twin": 2.0}, "in the gradient only", "do not show that a twin"),
         ({"twin": 0.1}, "in the gradient only", "do not show that a twin"),
-        ({"sharp": 1.0, "twin": 1.0}, "in the gradient only", "no clear change of sharpness"),
+        ({"sharp": 1.0, "twin": 1.0}, "in the gradient only", "no clear change, and .* no clear share"),
         ({"share": -0.5, "twin": 1.0}, "no", r"^No: .* explains nothing of .* \(its share is -50 %"),
         ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "^Unclear: "),
         ({"seeds": 1}, "unclear", "^One seed cannot decide: .* 88 % of"),

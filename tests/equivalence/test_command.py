@@ -9,6 +9,7 @@ from pathlib import Path
 import networkx as nx
 import pytest
 import torch
+from numpy.polynomial.hermite_e import hermegauss
 from torch import nn
 
 import dsgd
@@ -153,6 +154,26 @@ def test_the_demo_gives_the_answer_of_the_readme(dsgd_command):
     (promised,) = re.findall(r"```text\n(Yes: .*?)\n```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL)
     # At the edge of stability rounding decides a path, so the numbers vary between machines.
     assert (status, re.sub(r"[\d.\s]", "", out).startswith(re.sub(r"[\d.\s]", "", promised))) == (0, True)
+
+
+def test_two_replicas_are_not_explained_by_construction(small):
+    """Xi has one direction, along which Gauss-Hermite quadrature gives G_A."""
+    result = dsgd.train(small(model=net, n=2, lr=1.0, steps=5))
+    module, data = result.model(), result.run.task.data.load()
+    x, y = torch.from_numpy(data.train.x[:]).double(), torch.from_numpy(data.train.y)
+
+    def gradient(z):
+        at = {
+            name: (both.mean(0) + z * (both[0] - both.mean(0))).requires_grad_() for name, both in result.params.items()
+        }
+        loss = nn.functional.cross_entropy(torch.func.functional_call(module, at, (x,)), y)
+        return torch.cat([one.flatten() for one in torch.autograd.grad(loss, [*at.values()])])
+
+    points, weights = hermegauss(12)
+    g_a = sum(weight * gradient(z) for z, weight in zip(points, weights / weights.sum(), strict=True))
+    g_d = (gradient(1) + gradient(-1)) / 2
+    left = float((g_d - g_a).norm() / (g_d - gradient(0)).norm())
+    assert 1 - result.probe()["share"] == pytest.approx(left, rel=0.2)
 
 
 def test_the_sharpness_of_twins_is_that_of_the_metric_curvature(small):

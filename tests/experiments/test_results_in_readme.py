@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[2]
 README = (ROOT / "experiments" / "results" / "README.md").read_text("utf-8")
 PAPERS = README.partition("## Papers and studies")[2]
 ROWS = re.findall(r"\[(\w+)\]\(\w+/report\.md\) \| (.*) \|\n", PAPERS)
-DEMO = (  # the claims behind the table of `make demo`, row by row, and the digits shown
+TABLE = (  # the claims behind the table of the equivalence, row by row, and the digits shown
     ("s = 1, lr 0.1", 2),
     ("s = 1, lr 0.3", 2),
     ("isotropic noise of the trace of Ξ", 3),
@@ -42,12 +42,12 @@ def test_the_table_of_papers_is_read():
     assert len(ROWS) >= 8
 
 
-def test_the_table_of_the_demo_is_that_of_the_committed_claims():
+def test_the_table_of_the_equivalence_is_that_of_the_committed_claims():
     (table,) = re.findall(r"\| \| expected \| measured.*\n.*\n((?:\|.*\n)+)", README)
-    found = [claims("equivalence")[name] for name, _ in DEMO]
+    found = [claims("equivalence")[name] for name, _ in TABLE]
     cells = [
         shown(Interval(one["estimate"], *one["ci"], one["n"]), digits).replace("-", "−")
-        for one, (_, digits) in zip(found, DEMO, strict=True)
+        for one, (_, digits) in zip(found, TABLE, strict=True)
     ]
     assert [line.split(" | ")[-1].removesuffix(" |") for line in table.splitlines()] == cells
     assert {one["verdict"] for one in found} == {"supported"}

@@ -8,7 +8,7 @@ from functools import partial
 
 from dsgd.reports.pages import Table
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.findings import DSGD, MISSING, MOST, SOME, Arm, excludes, sharpness_explained
+from dsgd.study.equivalence.findings import DSGD, MISSING, MOST, SOME, Arm, changes_explained, excludes
 from dsgd.study.equivalence.plan import CENTRALIZED, SAM, Rate
 
 QUESTION = "Does average-direction SAM explain how this run of D-SGD differs from centralized training?"
@@ -72,7 +72,7 @@ def answer_of(arms: Sequence[Arm], power: Interval | None, rate: Rate) -> str:
 
 def _of_gradient(arm: Arm) -> str:
     share = arm.values["share"]
-    opening = "One seed cannot decide" if share.n == 1 else arm.verdict.capitalize()
+    opening = "One seed cannot decide" if arm.seeds == 1 else arm.verdict.capitalize()
     if share.estimate is None:
         return f"{opening}: {DIFFERENCE} is below what the probe can resolve."
     if share.estimate <= 0:
@@ -81,26 +81,38 @@ def _of_gradient(arm: Arm) -> str:
 
 
 def _of_training(arm: Arm) -> str:
-    values = arm.values
-    own, path, explained = values[f"sharpness_ratio_{DSGD}"], values["path_share"], sharpness_explained(values)
+    """Say how sharp D-SGD ends, and what of its training the SAM twin repeats."""
+    values, twin = arm.values, "a twin that trains by SAM"
+    path, explained = values["path_share"], changes_explained(values)
     sam = hundredths(values[f"sharpness_ratio_{SAM}"])
-    sharp = f"D-SGD ends {hundredths(own)} times as sharp as centralized training"
-    if own.lo is None:
-        return f"{sharp}, and a twin that trains by SAM {sam} times."
-    if explained >= max(SOME, path.lo or 0.0):
-        much = "most" if explained >= MOST else "a part"
-        return f"{sharp}, and a twin that trains by SAM shows {much} of this change, with {sam}."
-    if (path.lo or 0.0) >= SOME:
-        return f"{sharp}, and a twin that trains by SAM explains {percent(path)} of the distance between the two."
-    if excludes(own, 1.0):
-        return f"{sharp}, but these seeds do not show that a twin that trains by SAM does the same: it has {sam}."
-    return f"{sharp}, so there is no clear change of sharpness for SAM to explain."
+    sharp = f"D-SGD ends {hundredths(values[f'sharpness_ratio_{DSGD}'])} times as sharp as centralized training"
+    if arm.seeds == 1:
+        return f"{sharp}, and {twin} {sam} times."
+    if explained.get("sharpness", 0.0) >= SOME:
+        loss = " but less clearly that of the loss" if explained.get("train_loss", 1.0) < MOST else ""
+        return f"{sharp}, and {twin} {sam} times: it repeats {_much(explained['sharpness'])} of this change{loss}."
+    other = ""
+    if explained.get("train_loss", 0.0) >= SOME:
+        other = f"repeats {_much(explained['train_loss'])} of D-SGD's change of the training loss"
+    elif (path.lo or 0.0) >= SOME:
+        other = f"explains {percent(path)} of the distance between the two"
+    if "sharpness" not in explained:
+        return (
+            f"{sharp}, which is no clear change, and {twin} {other or 'shows no clear share of any other difference'}."
+        )
+    if other:
+        return f"{sharp}; {twin} {other}, but not clearly this, with {sam}."
+    return f"{sharp}, but these seeds do not show that {twin} does the same: it has {sam}."
+
+
+def _much(least: float) -> str:
+    return "most" if least >= MOST else "a part"
 
 
 def _of_batches(arms: Sequence[Arm]) -> str:
     verdicts = {arm.verdict for arm in arms}
     opening = arms[0].verdict.capitalize() if len(verdicts) == 1 else "It depends on the batch"
-    if max(arm.values["share"].n for arm in arms) == 1:
+    if max(arm.seeds for arm in arms) == 1:
         opening = "One seed cannot decide"
     first, last = (percent(arm.values["share"]) for arm in (arms[0], arms[-1]))
     further = f", and {last} at {arms[-1].batch}" if len(arms) > 1 else ""
@@ -143,9 +155,12 @@ def _quantities(
     models = {model: label_of(model) for model in (DSGD, *twins)}
     yield "share of the gradient explained, in all", "share", percent
     yield from ((f"sharpness: {label}", f"sharpness_{model}", digits) for model, label in models.items())
-    if any(excludes(arm.values.get(f"sharpness_ratio_{DSGD}", MISSING), 1.0) for arm in arms):
+    certain = {name for arm in arms if arm.values for name in changes_explained(arm.values)}
+    if "sharpness" in certain:
         yield "share of the change of sharpness explained", "sharpness_share", percent
     yield from ((f"training loss: {label}", f"train_loss_{model}", digits) for model, label in models.items())
+    if "train_loss" in certain:
+        yield "share of the change of loss explained", "train_loss_share", percent
     if known(f"test_accuracy_{DSGD}"):
         tenths = partial(percent, decimals=1)
         yield from ((f"test accuracy: {label}", f"test_accuracy_{model}", tenths) for model, label in models.items())

@@ -17,6 +17,7 @@ Verdict = Literal["yes", "partly", "in the gradient only", "no", "unclear", "no 
 
 MISSING = Interval(None, None, None, 0)
 MOST, SOME = 0.5, 0.1  # the shares above which SAM explains most of a difference, and some of it
+CHANGES = ("sharpness", "train_loss")  # of D-SGD against centralized training, which the SAM twin should repeat
 DSGD = "dsgd"  # stands for the mean of the replicas, beside the names of the twins
 
 
@@ -37,6 +38,11 @@ class Arm:
     values: dict[str, Interval]
     course: dict[str, dict[int, Interval]]
     diverged: tuple[str, ...] = ()
+
+    @property
+    def seeds(self) -> int:
+        """Return the number of seeds that did not diverge."""
+        return self.values.get(f"train_loss_{DSGD}", MISSING).n
 
 
 def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], diverged: Sequence[str] = ()) -> Arm:
@@ -60,7 +66,7 @@ def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], div
         "consensus_distance": of_positive(row["consensus_distance"] for row in at[middle]),
     }
     for model in (DSGD, *twins):
-        column = _sharpness(model)
+        column = _column("sharpness", model)
         course[f"sharpness_{model}"] = {step: of_positive(row[column] for row in at[step]) for step in at}
         values[f"sharpness_{model}"] = course[f"sharpness_{model}"][max(at)]
         values |= _of_model(model, ends)
@@ -75,19 +81,21 @@ def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], div
 def verdict_of(values: Mapping[str, Interval]) -> Verdict:
     """Judge by the limits of the intervals. SAM has to explain the training too, not the gradient alone."""
     gradient = values["share"]
-    twin = max(values["path_share"].lo or 0.0, sharpness_explained(values))
+    of_changes = changes_explained(values).values()
+    twin = max([values["path_share"].lo or 0.0, *of_changes])
     if gradient.lo is None or gradient.hi is None or gradient.n < 2:
         return "unclear"
     if twin >= SOME:
-        return "yes" if min(gradient.lo, twin) >= MOST else "partly"
+        return "yes" if min(gradient.lo, twin, *of_changes) >= MOST else "partly"
     if gradient.lo >= SOME:
         return "in the gradient only"
     return "no" if gradient.hi < MOST else "unclear"
 
 
-def sharpness_explained(values: Mapping[str, Interval]) -> float:
-    """Return the least share of D-SGD's change of sharpness that the SAM twin has; 0 if no change is certain."""
-    return (values["sharpness_share"].lo or 0.0) if excludes(values[f"sharpness_ratio_{DSGD}"], 1.0) else 0.0
+def changes_explained(values: Mapping[str, Interval]) -> dict[str, float]:
+    """Return for each of the `CHANGES` that is certain the least share of it that the SAM twin repeats."""
+    certain = (name for name in CHANGES if excludes(values[f"{name}_ratio_{DSGD}"], 1.0))
+    return {name: values[f"{name}_share"].lo or 0.0 for name in certain}
 
 
 def excludes(found: Interval, value: float) -> bool:
@@ -139,32 +147,33 @@ def _share_over_training(history: History) -> float | None:
 
 
 def _of_model(model: str, ends: Sequence[Row]) -> dict[str, Interval]:
-    """Return the final losses and accuracy of D-SGD or a twin, its relative sharpness, and a twin's distance."""
-    column = "{}_mean_model" if model == DSGD else f"{model}_{{}}"
+    """Return the final losses and accuracy of D-SGD or a twin, its ratios, and a twin's distance."""
     values = {
-        f"{name}_{model}": interval(row[column.format(name)] for row in ends) for name in ("train_loss", "test_loss")
+        f"{name}_{model}": interval(row[_column(name, model)] for row in ends) for name in ("train_loss", "test_loss")
     }
-    accuracy = interval(row[column.format("test_accuracy")] for row in ends)
+    accuracy = interval(row[_column("test_accuracy", model)] for row in ends)
     values[f"test_accuracy_{model}"] = _mapped(accuracy, lambda value: min(1.0, max(0.0, value)))
     if model != CENTRALIZED:
-        values[f"sharpness_ratio_{model}"] = of_positive(_sharpness_ratio(row, model) for row in ends)
+        values |= {f"{name}_ratio_{model}": of_positive(_ratio(row, name, model) for row in ends) for name in CHANGES}
     if model != DSGD:
         values[f"distance_{model}"] = of_positive(row[f"{model}_distance"] for row in ends)
     return values
 
 
 def _of_sam_twin(ends: Sequence[Row]) -> dict[str, Interval]:
-    """Return the shares of D-SGD's distance and change of sharpness, from centralized training, that the twin has."""
+    """Return the shares of D-SGD's distance from centralized training, and of its changes, that the twin explains."""
     apart = [(row[f"{SAM}_distance"], row[f"{CENTRALIZED}_distance"]) for row in ends]
     left = of_positive(sam / centralized for sam, centralized in apart if centralized)
-    path = _mapped(replace(left, lo=left.hi, hi=left.lo), lambda value: 1 - value)
-    ratios = [(_sharpness_ratio(row, DSGD), _sharpness_ratio(row, SAM)) for row in ends]
-    logs = [(math.log(own), math.log(sam)) for own, sam in ratios if own and sam]
-    # The mean change divides, since that of one seed may be near 0 by chance. Signs are kept, so that the scatter
-    # between seeds widens the interval instead of lowering the share.
-    change = fmean(own for own, _ in logs) if logs else 0.0
-    missed = interval((own - sam) / change for own, sam in logs) if change else MISSING
-    return {"path_share": path, "sharpness_share": _one_less_size(missed)}
+    shares = {"path_share": _mapped(replace(left, lo=left.hi, hi=left.lo), lambda value: 1 - value)}
+    for name in CHANGES:
+        ratios = [(_ratio(row, name, DSGD), _ratio(row, name, SAM)) for row in ends]
+        logs = [(math.log(own), math.log(sam)) for own, sam in ratios if own and sam]
+        # The mean change divides, since that of one seed may be near 0 by chance. Signs are kept, so that the scatter
+        # between seeds widens the interval instead of lowering the share.
+        change = fmean(own for own, _ in logs) if logs else 0.0
+        missed = interval((own - sam) / change for own, sam in logs) if change else MISSING
+        shares[f"{name}_share"] = _one_less_size(missed)
+    return shares
 
 
 def _one_less_size(found: Interval) -> Interval:
@@ -175,12 +184,16 @@ def _one_less_size(found: Interval) -> Interval:
     return Interval(1 - abs(found.estimate), 1 - max(abs(found.lo), abs(found.hi)), 1 - least, found.n)
 
 
-def _sharpness(model: str) -> str:
-    return "edge_lambda_max" if model == DSGD else f"{model}_edge_lambda_max"
+def _column(name: str, model: str) -> str:
+    """Return the column of a quantity of D-SGD's mean model, or of a twin."""
+    if name == "sharpness":
+        return "edge_lambda_max" if model == DSGD else f"{model}_edge_lambda_max"
+    return f"{name}_mean_model" if model == DSGD else f"{model}_{name}"
 
 
-def _sharpness_ratio(row: Row, model: str) -> float | None:
-    own, centralized = row[_sharpness(model)] or 0.0, row[_sharpness(CENTRALIZED)] or 0.0
+def _ratio(row: Row, name: str, model: str) -> float | None:
+    """Return a model's value over the centralized twin's; None unless both are positive."""
+    own, centralized = (row[_column(name, one)] or 0.0 for one in (model, CENTRALIZED))
     return own / centralized if min(own, centralized) > 0 else None
 
 

@@ -35,7 +35,15 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     if any(map(_is_below_edge, measured)):
         yield "Far below its edge of stability, D-SGD hardly changes the sharpness. A larger rate nears the edge."
     if statistics := next((row["explained_statistics"] for row in rows if row.get("explained_statistics")), ""):
-        yield f"The compared gradients use: {statistics}. The sharpness is that of the model in evaluation mode."
+        yield (
+            f"The compared gradients use {statistics}. The sharpness is that of the model in evaluation mode, "
+            "which may lie above the edge of stability of its training."
+        )
+    if unresolved := sum("explained_drift" in row and row["explained_share"] is None for row in rows):
+        yield (
+            f"At {unresolved} of {sum('explained_drift' in row for row in rows)} points the probe cannot resolve the "
+            "difference of the gradients, and the share leaves them out. More examples may resolve it."
+        )
     if run.augment:
         yield "Gradients and sharpness are measured on examples without augmentation."
     if isinstance(run.scheme, CombineThenAdapt):

@@ -32,8 +32,8 @@ from dsgd.reports import curves
 from dsgd.statistics import Kind
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_own_split, check_replaced, check_shared_batch
 from dsgd.study.histories import cell, judged, seeds_of
-from dsgd.study.refusals import check_own_split, check_shared_batch, check_unset
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
 
@@ -109,7 +109,7 @@ class Settings:
         check_shared_batch(self.batch_size, self.n)
         if isinstance(self.data, InputNoise) and isinstance(self.data.source, Digits):
             check_own_split("data.source", self.data.source)
-            check_unset("data", self.data, ["draw"], "each seed has its own noise")
+            check_replaced("data", self.data, ["draw"], "each seed uses its own noise instead")
 
     def radius(self, method: str) -> float:
         """The radius that a method's name stands for; 0 for the weight alone."""

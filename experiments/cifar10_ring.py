@@ -29,8 +29,8 @@ from dsgd.models import Model, ResNet20
 from dsgd.reports import Series, curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_lists
 from dsgd.study.histories import seeds_of
-from dsgd.study.refusals import check_distinct
 from dsgd.training import Multistep, Run, Sgd, Task
 
 question = "Does dsgd reach the published accuracies of the field's usual comparison, CIFAR-10 on a ring of 16?"
@@ -64,7 +64,7 @@ class Settings:
     lrs: tuple[float, ...] = (0.2, 0.4, 0.8, 1.6)
 
     def __post_init__(self) -> None:
-        check_distinct(alphas=self.alphas, lrs=self.lrs)
+        check_lists(alphas=self.alphas, lrs=self.lrs)
 
     @property
     def published(self) -> bool:

@@ -32,9 +32,9 @@ from dsgd.metrics import Accuracy, ClassAccuracy, Consensus, Gauges
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_own_split, check_replaced, check_shared_batch
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import seeds_of
-from dsgd.study.refusals import check_own_split, check_shared_batch, check_unset
 from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
@@ -93,7 +93,7 @@ class Settings:
         check_shared_batch(self.batch_size, self.n)
         if not self.as_published:
             check_own_split("data.source", self.data.source)
-            check_unset("data", self.data, ["split"], "each seed has its own ranking of the classes")
+            check_replaced("data", self.data, ["split"], "each seed uses its own ranking of the classes instead")
 
     @property
     def small_start(self) -> Model | None:

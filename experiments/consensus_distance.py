@@ -21,15 +21,14 @@ from statistics import fmean
 
 import topologies
 from dsgd.data import NoData
-from dsgd.errors import check_least
 from dsgd.metrics import Consensus
 from dsgd.models import Quadratic
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Interval, mean_interval
 from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid, histories
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_lists, check_replicas
 from dsgd.study.histories import seeds_of
-from dsgd.study.refusals import check_distinct
 from dsgd.training import Run, Task
 from topologies import Static, Topology
 from topologies.spectral import Order
@@ -56,8 +55,8 @@ class Settings:
     dimension: int = 1000
 
     def __post_init__(self) -> None:
-        check_distinct(graphs=self.graphs)
-        check_least(self, n=2)
+        check_lists(graphs=self.graphs)
+        check_replicas(n=self.n)
 
 
 presets = {"smoke": Settings(seeds=2, seed=0, graphs=("ring", "star"), n=8, dimension=500), "standard": Settings()}
@@ -94,7 +93,7 @@ def report(settings: Settings, found: Results) -> Report:
     """The claims, and the table and figure behind them."""
     claims = [*_claims(settings, found), *_controls(settings, found)]
     columns = ("graph", "n", "order", "S(P)", "Tr Ξ / (lr² σ²)", "error, %", "seeds")
-    rows = [_row(settings, found, graph, order) for graph in settings.graphs for order in ORDERS]
+    rows = [_row(settings, found, graph, order) for graph in dict.fromkeys(settings.graphs) for order in ORDERS]
     table = Table("Linear theory and simulation", columns, rows, "Means over seeds.")
     answer = f"{_opening(Verdicts.of(claims))}\n\n{_answer(rows)}"
     return Report(claims, [table], [_figure(settings, found)], answer=answer, definitions=SYMBOLS)

@@ -28,13 +28,14 @@ from functools import partial
 from typing import Any
 
 from dsgd.data import Cifar10, DataSource, Digits, EmergingClasses, FashionMnist
+from dsgd.errors import bad_value
 from dsgd.metrics import Accuracy, Drift
 from dsgd.models import Cosine, Mlp, Model, ResNet18
 from dsgd.statistics import Kind, shown
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import changed, check_own_split, check_replaced, check_shared_batch
 from dsgd.study.histories import seeds_of
-from dsgd.study.refusals import check_own_split, check_shared_batch, check_unset
 from dsgd.study.splits import own_split
 from dsgd.training import Constant, Run, Sgd, Task
 from topologies import Static, Topology
@@ -113,8 +114,10 @@ class Settings:
     def __post_init__(self) -> None:
         check_shared_batch(self.batch_size, self.n)
         check_own_split("data", self.data)
-        of_arms = {knob for _, knobs in ARMS.values() for knob in knobs} - STILL.keys()
-        check_unset("stream", self.stream, ["label", *of_arms], "the study compares values of its own")
+        of_arms = {knob for _, knobs in ARMS.values() for knob in knobs} - {"alpha", *STILL}  # in no fixed name
+        for knob, value in changed(self.stream, [*of_arms]).items():
+            raise bad_value(f"stream.{knob}", value, "no value, because the report names the arms by their own")
+        check_replaced("stream", self.stream, ["label"], "each arm uses its own label instead")
 
 
 STANDARDISED = Drift(noise=0.85, contrast=0.32, rotation=24.0, brightness=1.13)  # by Fashion-MNIST's deviation, 0.353

@@ -38,6 +38,7 @@ from dsgd.reports import Series, curves
 from dsgd.statistics import Kind
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories, parts
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_replicas
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import History, one_a_seed, seeds_of
 from dsgd.training import Constant, Multistep, Run, Task
@@ -131,7 +132,8 @@ class Settings:
     departures: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        check_least(self, equal=2, shards=2, landscapes=1, every=1, quadratic_every=1)
+        check_replicas(equal=self.equal, shards=self.shards)
+        check_least(self, landscapes=1, every=1, quadratic_every=1)
         if not self.scale > 0:
             raise bad_value("scale", self.scale, "a positive number")
         if self.every >= self.steps:

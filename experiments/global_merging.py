@@ -33,6 +33,7 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_replicas
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import Sample, seeds_of
 from dsgd.training import Constant, Run, Sgd, Task
@@ -79,9 +80,10 @@ class Settings:
     departures: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        check_least(self, n=2, often=1, measurements=1)
-        if not self.often < self.rare <= self.steps:
-            raise bad_value("rare", self.rare, f"more than often = {self.often}, and at most steps = {self.steps}")
+        check_replicas(n=self.n)
+        check_least(self, often=1, measurements=1)
+        if not self.often <= self.rare <= self.steps:
+            raise bad_value("rare", self.rare, f"at least often = {self.often}, and at most steps = {self.steps}")
         if self.measurements > self.steps:
             raise bad_value("measurements", self.measurements, f"at most steps = {self.steps}")
 

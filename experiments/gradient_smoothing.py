@@ -27,15 +27,15 @@ from itertools import product
 from statistics import median
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, NoData
-from dsgd.errors import bad_value, check_least
+from dsgd.errors import bad_value
 from dsgd.metrics import Accuracy, Consensus, Smoothing
 from dsgd.models import Mlp, Model, Quadratic, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories, parts
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_lists, check_replicas, warn_of
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import one_a_seed, seeds_of
-from dsgd.study.refusals import check_ascending, check_distinct
 from dsgd.training import Constant, LearningRate, Run, Task
 from topologies import Static, Topology
 
@@ -88,18 +88,19 @@ class Settings:
     departures: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        check_least(self, n=2)
-        check_distinct(graphs=self.graphs)
-        check_ascending(scales=self.scales)
-        if 1 not in self.scales[1:-1]:
-            raise bad_value("scales", list(self.scales), "1, with values below and above it")
-        if self.early >= self.late:
-            raise bad_value("early", self.early, f"fewer steps than late = {self.late}")
+        check_replicas(n=self.n)
+        check_lists(graphs=self.graphs)
+        if 1 not in self.scales or not self.scales[0] < 1 < self.scales[-1]:
+            raise bad_value("scales", list(self.scales), "1, with a value below it first and one above it last")
+        if self.early > self.late:
+            raise bad_value("early", self.early, f"no more steps than late = {self.late}")
         for name, models, smooth in (("smooth", self.smooth, True), ("rough", self.rough, False)):
             if not models or any(model.smooth != smooth for model in models):
                 raise bad_value(name, list(models), f"one or more models {'without' if smooth else 'with'} kinks")
-            if any("activation" not in vars(model) for model in models) or len(_named(models)) < len(models):
-                raise bad_value(name, list(models), "models with different values of `activation`, which names them")
+            if any("activation" not in vars(model) for model in models):
+                raise bad_value(name, list(models), "models with the parameter `activation`, which names them")
+            if len(_named(models)) < len(models):
+                warn_of(name, list(models), "of models with the same activation only the last is trained")
 
 
 def _named(models: tuple[Model, ...]) -> dict[str, Model]:

@@ -33,6 +33,7 @@ from dsgd.reports.estimates import estimates
 from dsgd.statistics import Interval, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_replicas
 from dsgd.study.histories import seeds_of
 from dsgd.training import AdamW, Cosine, Run, Task
 
@@ -69,7 +70,8 @@ class Settings:
     examples: int = 48
 
     def __post_init__(self) -> None:
-        check_least(self, n=2, batch_size=1, rare=1)
+        check_replicas(n=self.n)
+        check_least(self, batch_size=1, rare=1)
         if self.steps < 10:
             raise bad_value("data.train_size", self.data.train_size, "enough windows for 10 steps of all replicas")
         if self.rare > self.steps:

@@ -39,9 +39,9 @@ from dsgd.reports import Series, curves
 from dsgd.statistics import rank_correlation
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_lists, check_order, check_replicas, warn_of
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import History, Sample, one_a_seed, seeds_of
-from dsgd.study.refusals import check_ascending, check_distinct
 from dsgd.training import Cosine, Multistep, Run, Task
 from topologies import Static, Topology
 
@@ -94,15 +94,20 @@ class Settings:
 
     def __post_init__(self) -> None:
         # Gamma^2 and the distance are averaged over each third of the steps, without the first and the last step.
-        check_least(self, n=2, every=1, looks=4, steps=max(3 * self.every + 1, self.looks))
-        check_distinct(graphs=self.graphs, rates=self.rates)
-        check_ascending(periods=self.periods, targets=self.targets, powers=self.powers)
-        if "complete" not in self.graphs[:-1]:
-            raise bad_value("graphs", list(self.graphs), "complete, which is C-SGD, and the slowest graph last")
-        if self.periods[0] != 1 or self.periods[-1] > self.steps:
-            raise bad_value("periods", list(self.periods), f"values from 1 itself up to at most steps = {self.steps}")
-        if not self.shares or list(self.shares) != sorted(set(self.shares), reverse=True):
-            raise bad_value("shares", list(self.shares), "at least one value, in descending order")
+        check_least(self, every=1, looks=1, steps=max(3 * self.every + 1, self.looks))
+        if 3 * (self.steps // self.looks) >= self.steps:
+            raise bad_value("looks", self.looks, "at least 4, for one in each third of the steps")
+        for name, values, needed in (("graphs", self.graphs, "complete"), ("periods", self.periods, 1)):
+            if needed not in values:
+                raise bad_value(name, list(values), f"{needed} among them, for C-SGD")
+        check_replicas(n=self.n)
+        check_lists(graphs=self.graphs, rates=self.rates)
+        check_order(periods=self.periods, targets=self.targets, powers=self.powers)
+        check_order(descending=True, shares=self.shares)
+        if self.graphs[-1] == "complete":
+            warn_of("graphs", list(self.graphs), "the claims take the last one, complete, as the slowest graph")
+        if max(self.periods) > self.steps:
+            warn_of("periods", list(self.periods), f"runs with a period above steps = {self.steps} never gossip")
 
     @property
     def named(self) -> tuple[str, str, str, str]:

@@ -40,10 +40,10 @@ from dsgd.reports.estimates import estimates
 from dsgd.statistics import Interval, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_lists, check_own_split, check_replaced, check_shared_batch, warn_of
 from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import Sample, cell, one_a_seed, seeds_of
 from dsgd.study.ranks import linear_correlation, pseudo_values, rank_correlation, ranks
-from dsgd.study.refusals import check_distinct, check_own_split, check_shared_batch, check_unset
 from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
@@ -156,17 +156,23 @@ class Settings:
 
     def __post_init__(self) -> None:
         check_shared_batch(self.batch_size, self.n)
-        check_distinct(methods=self.methods, lrs=self.lrs, plain_lrs=self.plain_lrs)
-        if not {"SGD", *LEADING} <= set(self.methods) <= METHODS.keys():
+        check_lists(lrs=self.lrs, plain_lrs=self.plain_lrs)
+        if not {"SGD", *LEADING} <= set(self.methods) <= ALL.keys():
             others = ", ".join(name for name in METHODS if name not in ("SGD", *LEADING))
             raise bad_value("methods", list(self.methods), f"SGD, {', '.join(LEADING)}, and any of {others}")
-        if not 1 <= self.radii <= len(FACTORS):
+        if len(set(self.methods)) < len(self.methods):
+            raise bad_value("methods", list(self.methods), "each method once, or it takes two ranks")
+        if not (tried := len(FACTORS[: self.radii])):
             raise bad_value("radii", self.radii, f"1 to {len(FACTORS)}, as many as each method has")
+        if tried != self.radii:
+            warn_of("radii", self.radii, f"{tried} radii of each method are tried")
         if self.tuning_seeds < 1:
             raise bad_value("tuning_seeds", self.tuning_seeds, "at least 1")
         if "train_size" not in vars(self.data):
             raise bad_value("data", self.data, "a data set with the parameter train_size, such as digits")
-        check_unset("data", self.data, ["train_size"], "`few` and `some` set the number of training examples")
+        check_replaced(
+            "data", self.data, ["train_size"], "`few` and `some` set the number of training examples instead"
+        )
         check_own_split("data", self.data)
 
     def ranked(self, place: str) -> list[str]:
@@ -302,7 +308,7 @@ def report(settings: Settings, found: Results) -> Report:
     answer = f"{_opening(means, Verdicts.of(claims))}\n\n{_answer(settings, verdict, means)}"
     tables = [_table(settings, verdict, tuned, *where) for where in product(SETTINGS, PLACES)]
     figures, notes = [_ranking(means), _figure(settings, verdict)], [*LIMITS, *settings.departures]
-    if (plain := len(settings.plain_lrs)) != (others := len(settings.lrs) * settings.radii):
+    if (plain := len(settings.plain_lrs)) != (others := len(settings.lrs) * len(FACTORS[: settings.radii])):
         notes.append(f"The methods are not tuned alike: those without a radius had {plain} trials, others {others}.")
     return Report(claims, tables, figures, notes, answer, DEFINITIONS)
 

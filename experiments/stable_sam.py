@@ -37,9 +37,9 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_lists, check_own_split, check_shared_batch, warn_of
 from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import band, seeds_of
-from dsgd.study.refusals import check_distinct, check_own_split, check_shared_batch
 from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
@@ -106,10 +106,12 @@ class Settings:
 
     def __post_init__(self) -> None:
         check_shared_batch(self.batch_size, self.n)
-        check_own_split("data", self.data)
-        check_distinct(sweep=self.sweep)
-        if len(self.sweep) < 4 or not self.sweep[0].lr < self.sweep[1].lr < self.sweep[2].lr:
-            raise bad_value("sweep", list(self.sweep), "at least four rates, the first three in ascending order")
+        check_own_split("data", self.data, "with noisy labels each seed uses its own split instead")
+        check_lists(sweep=self.sweep)
+        if len(self.sweep) < 4:
+            raise bad_value("sweep", list(self.sweep), "at least four rates")
+        if not self.sweep[0].lr <= self.sweep[1].lr <= self.sweep[2].lr:
+            warn_of("sweep", list(self.sweep), "the claims take the first three by their places, as if they ascended")
 
 
 presets = {

@@ -31,16 +31,15 @@ from statistics import fmean
 import topologies
 from dsgd.data import Cifar10, DataSource, Digits, Dirichlet, FashionMnist, Iid
 from dsgd.ensemble import generator
-from dsgd.errors import bad_value
 from dsgd.metrics import Accuracy, Consensus, Curvature
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.statistics import rank_correlation
 from dsgd.study import Claim, Figure, Key, Report, Results, Table, histories
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_lists, warn_of
 from dsgd.study.claims import between, caveats
 from dsgd.study.histories import History, Sample, one_a_seed, seeds_of
-from dsgd.study.refusals import check_distinct
 from dsgd.training import Constant, Run, Task
 from topologies import OnePeerExponential, Schedule, Static, Topology
 
@@ -119,9 +118,9 @@ class Settings:
     departures: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        check_distinct(graphs=self.graphs, rules=self.rules, sizes=self.sizes)
+        check_lists(graphs=self.graphs, rules=self.rules, sizes=self.sizes)
         if 16 not in self.sizes:
-            raise bad_value("sizes", list(self.sizes), "16 among them, at which the graphs are shown and the lr varies")
+            warn_of("sizes", list(self.sizes), "the other rates still use 16 replicas; the table of graphs is empty")
 
     def rate(self, setting: str) -> float:
         return {SMALL: self.small_lr, LARGE: self.large_lr}.get(setting, self.lr)
@@ -145,7 +144,7 @@ presets = {
 
 def runs(settings: Settings) -> dict[Key, Run]:
     """Every run of the study by its setting, number of replicas, seed, graph and weight rule."""
-    _check_possible(settings)
+    _warn_of_impossible(settings)
     return {
         Key(setting=setting, n=n, seed=seed, graph=graph, rule=rule): _training(settings, setting, schedule, seed)
         for setting in CURVATURE
@@ -155,16 +154,16 @@ def runs(settings: Settings) -> dict[Key, Run]:
     }
 
 
-def _check_possible(settings: Settings) -> None:
-    """Refuse a graph or a rule that would be in no run, because it fits nothing else in the settings."""
+def _warn_of_impossible(settings: Settings) -> None:
+    """Warn of a graph or a rule that is left out, because it fits nothing else in the settings."""
     every = product(settings.graphs, settings.sizes, settings.rules)
     possible = [(graph, rule) for graph, n, rule in every if _matrix(Topology(graph, n, rule, seed=settings.seed))]
     for graph in settings.graphs:
         if all(graph != one for one, _ in possible):
-            raise bad_value("graphs", graph, "a graph that exists with one of the sizes and one of the rules")
+            warn_of("graphs", graph, "it is left out at these sizes, where it exists with none of the rules")
     for rule in settings.rules:
         if all(rule != one for _, one in possible):
-            raise bad_value("rules", rule, "a rule that fits one of the graphs")
+            warn_of("rules", rule, "it is left out at these sizes, where it fits none of the graphs")
 
 
 def _matrix(topology: Topology) -> bytes | None:

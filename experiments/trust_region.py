@@ -38,9 +38,9 @@ from dsgd.models import Model, NeuralLm, Transformer
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_shared_batch
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.histories import History, Sample, seeds_of
-from dsgd.study.refusals import check_shared_batch
 from dsgd.training import AdamW, Cosine, Pretrained, Run, Task
 from topologies import Static, Topology
 
@@ -110,8 +110,8 @@ class Settings:
 
     def __post_init__(self) -> None:
         check_shared_batch(self.batch_size, self.n)
-        if not 0 < self.slow < 1:
-            raise bad_value("slow", self.slow, "a share of lr above 0 and below 1")
+        if not 0 <= self.slow < 1:
+            raise bad_value("slow", self.slow, "a share of lr from 0 to below 1")
 
     def text(self, domain: str, train_size: int = 1) -> Text:
         return Text(domain, self.context, train_size, self.test_size)

@@ -29,15 +29,14 @@ from itertools import product
 from math import log2
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist
-from dsgd.errors import check_least
 from dsgd.metrics import Accuracy, Consensus, Uncertainty
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Judged, Key, Measured, Report, Results, Table, histories
 from dsgd.study.answers import Verdicts
+from dsgd.study.checks import check_lists, check_own_split, check_replicas, warn_of
 from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import History, seeds_of
-from dsgd.study.refusals import check_distinct, check_own_split
 from dsgd.study.splits import own_split
 from dsgd.training import Constant, Multistep, Run, Task
 from topologies import Static, Topology
@@ -100,10 +99,12 @@ class Settings:
     departures: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        check_least(self, n=2, samples=2)
+        check_replicas(n=self.n)
+        if self.samples in (0, 1):
+            warn_of("samples", self.samples, "fewer than two draws cannot disagree, so their doubt says nothing")
         check_own_split("data", self.data)
-        check_distinct(gossip=self.gossip, rates=[rate.lr for rate in self.rates])  # the lr names a rate's runs
-        check_distinct(scales=self.scales)
+        check_lists(gossip=self.gossip, rates=[rate.lr for rate in self.rates])  # the lr names a rate's runs
+        check_lists(scales=self.scales)
 
 
 OFFICIAL = Multistep(lr=0.1, warmup=0, milestones=(0.4, 0.8), decay=0.1)

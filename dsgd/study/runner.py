@@ -137,12 +137,15 @@ def _in_two_looks(asked: Asked, kept: KeptRuns, tell: Callable[[str], None]) -> 
 
     Settings with `looks` = 1 have one round.
     """
+    from dsgd.ensemble.process_state import filtered_warnings
+
     summary = _answer(asked, kept)
     if declared(SettingsTraits, asked.settings).looks < 2:
         return summary
     if open_claims := [claim["name"] for claim in summary["claims"] if claim["verdict"] == "inconclusive"]:
         tell(f"inconclusive: {', '.join(open_claims)}; the seeds are doubled, once")
-        doubled = replace(asked.settings, seeds=2 * asked.settings.seeds)
+        with filtered_warnings("ignore"):  # the settings have warned already
+            doubled = replace(asked.settings, seeds=2 * asked.settings.seeds)
         summary = _answer(replace(asked, settings=doubled, trained=summary["trained"], look=2), kept)
     return summary
 

@@ -109,8 +109,11 @@ MOVED = {
     "dsgd.typography": "dsgd.reports.formatting",
 }
 MOVED_NAMES = {  # names that did not move with their module, and where they are defined now
+    "dsgd.registry.TWINS": "dsgd.training.settings.twins",
     "dsgd.tasks.Feed": "dsgd.training.feed",
     "dsgd.tasks.Feeds": "dsgd.training.feed",
+    "dsgd.training.loop.MAIN": "dsgd.training.engine.result",
+    "dsgd.training.registry.TWINS": "dsgd.training.settings.twins",
     "dsgd.training.step.World": "dsgd.ensemble.state",
     "dsgd.training.track": "dsgd.recording.trackers",
 }

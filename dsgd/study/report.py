@@ -124,12 +124,12 @@ def warnings_of(summary: Mapping[str, Any]) -> list[str]:
     return [SMOKE] if summary.get("preset") == "smoke" else []
 
 
-def headline(claims: Sequence[Mapping[str, Any]]) -> list[str]:
+def headline(claims: Sequence[Mapping[str, Any]], preset: str = "") -> list[str]:
     """Summarise the verdicts in a few sentences, by kind.
 
-    Claims with a single value, which were not tested, are counted too.
+    Claims with a single value, which were not tested, are counted too. The warning of a `preset` goes first.
     """
-    sentences = []
+    sentences = warnings_of({"preset": preset})
     for kind, (noun, word) in COUNTED.items():
         counted = Counter(claim["verdict"] for claim in claims if claim["kind"] == kind)
         if total := counted.total():

@@ -71,7 +71,8 @@ def cell(value: Any) -> str:
 def of_run(summary: Mapping[str, Any]) -> str:
     """Format a run's folder, speed, number of workers, main metrics, a dozen others, and the step of an early end."""
     row = summary["metrics"]
-    pace = {name: summary[name] for name in ("status", "run_dir", "steps", "seconds", "replica_steps_per_second")}
+    told = ("status", "run_dir", "steps", "seconds", "replica_steps_per_second")  # a sweep's runs lack the last
+    pace = {name: summary[name] for name in told if name in summary}
     early = {"metrics_as_of_step": row["step"]} if row and summary["status"] != "ok" else {}
     names = dict.fromkeys([*MAIN_METRICS, *(name for name in row if name.endswith(OF_TWINS))])
     shared = {name: summary[name] for name in ("places", "bytes_crossed", "dropped") if name in summary}

@@ -91,6 +91,7 @@ def _pair(item: Any, i: int, name: str) -> tuple[Any, Any]:
         item = {key: value for key, value in item.items() if key != label}, item[label]
     if not (isinstance(item, tuple | list) and len(item) >= 2):
         wanted = f"a pair (x, y), or a mapping with one of {', '.join(LABELS)}"
+        wanted += "; put two tensors into TensorDataset(x, y)" if type(item).__name__ == "Tensor" else ""
         raise InputError(f"{name}: got {type(item).__name__} as example {i}; expected {wanted}")
     *inputs, y = map(readable, item)
     if len(inputs) > 1:

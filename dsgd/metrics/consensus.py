@@ -73,4 +73,5 @@ def equal_up_to_rounding(matrix: Tensor) -> bool:
     """True if the rows are equal within the rounding error of their dtype."""
     import torch
 
-    return trace_xi(matrix) ** 0.5 <= 4 * torch.finfo(matrix.dtype).eps * float(matrix[0].norm())
+    length = float(matrix[0].double().norm())  # its square may be beyond float32
+    return trace_xi(matrix) ** 0.5 <= 4 * torch.finfo(matrix.dtype).eps * length

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.plugins import known_parts
+from dsgd.cli.results.run_status import facts, kind_of
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
 from dsgd.storage.run_folder import check_format, is_finished, read_summary, steps_of
 
@@ -18,6 +19,8 @@ CHANGEABLE = [*(key for key in BESIDE_RUN if key not in ("name", "plugins")), "s
 def finished(path: Path) -> dict[str, Any] | None:
     """Return the summary of a finished run, else None. Raise ConfigError if the folder is damaged or holds no run."""
     if not (path / "config.yaml").is_file():
+        if kind_of(path) and (commands := facts(path)["next"]):
+            raise ConfigError(f"{path} holds several runs; expected the folder of one. To continue all: {commands[0]}")
         what = "has no config.yaml" if path.is_dir() else "is no folder"
         raise ConfigError(f"{path} {what}; expected the folder of a run")
     try:

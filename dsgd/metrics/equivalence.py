@@ -12,6 +12,7 @@ from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Layout, Params, stack
 from dsgd.errors import InputError, bad_value, check_least
 from dsgd.metrics.consensus import equal_up_to_rounding
+from dsgd.metrics.explained import Explained
 from dsgd.metrics.gradient_comparison import beside_isotropic, measure
 from dsgd.metrics.hessian import Grads
 from dsgd.metrics.metric import Snapshot, Split, Values, check_every
@@ -137,6 +138,7 @@ class Equivalence:
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     - `isotropic`: with this many pairs of draws add `drift`, |G_D - g| at s = 1, and `isotropic_residual`, |G_D -
       G_iso|, G_iso the mean gradient under isotropic noise of Xi's trace. They show the effect of Xi's directions.
+    - `trace_kinks`: also take the loss for smooth if one pass runs no operation with kinks, as `explained` does
     """
 
     probe_size: int = 512
@@ -145,6 +147,7 @@ class Equivalence:
     scales: tuple[float, ...] = SHOT_NOISE_OCTAVES
     every: int | None = 0
     isotropic: int = 0
+    trace_kinks: bool = False
 
     apart: ClassVar[tuple[str, ...]] = ("own_shards",)
 
@@ -160,7 +163,8 @@ class Equivalence:
         if equal_up_to_rounding(snapshot.params.matrix):
             return {}
         instrument = self.instrument(snapshot)
-        found = measure(instrument, snapshot.smooth)
+        smooth = Explained(self.probe_size).loss_of(snapshot)[1] if self.trace_kinks else snapshot.smooth
+        found = measure(instrument, smooth)
         if self.isotropic:
             found |= beside_isotropic(instrument, self.isotropic)
         return _flat("own_shards" if self.own_shards else "equivalence", found)

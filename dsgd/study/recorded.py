@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from dsgd.storage.run_record import Record
 
 SWEEP = "sweep.json"  # the file that marks the folder of `dsgd run` with several values
+EQUIVALENCE = "equivalence.json"  # marks that of `dsgd equivalence`, and holds its findings at the end
 
 
 def load_runs(*folders: str | Path) -> Results:

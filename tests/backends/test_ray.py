@@ -78,6 +78,15 @@ def cluster():
         ray.shutdown()
 
 
+@pytest.mark.cluster
+@pytest.mark.thorough
+def test_the_equivalence_has_the_same_numbers_with_one_replica_an_actor(cluster, small):
+    run = small(task={"name": "digits", "partition": "dirichlet"}, steps=6)
+    asked = {"seeds": 1, "points": 2, "examples": 32, "progress": False}
+    here, there = (dsgd.equivalence(run, **asked, backend=where) for where in (None, Patient(actors=4)))
+    assert there.table == here.table
+
+
 def pairwise(*factors):
     """Few combinations in which any two values of two factors meet, by taking the one with most new pairs."""
 

@@ -8,6 +8,8 @@ import pytest
 from dsgd.statistics import Interval
 from dsgd.study.equivalence.answer import answer_of, digits, hundredths, percent, table_of
 from dsgd.study.equivalence.findings import arm_of, power_of
+from dsgd.study.equivalence.notes import notes_of
+from dsgd.study.equivalence.plan import Plan
 
 TWINS = ("centralized", "rotated")
 WOBBLE = (-0.02, 0.0, 0.01, 0.02, -0.01)
@@ -46,23 +48,15 @@ def arm(seeds=5, batch=64, **planted):
         ({"sharp": 2.0, "twin": 2.0}, "yes", "ends 2.00 .* repeats most"),
         ({"sharp": 1.0, "twin": 1.0, "apart": 0.1}, "yes", "explains 90 % .* of the distance between the two"),
         ({"twin": 0.8}, "partly", "^Partly: .* SAM 0.80 .* repeats a part of this change"),
-        ({"losses": (1.2, 1)}, "partly", "repeats most of this change but less clearly that of the loss"),
-        (
-            {"losses": (1.2, 1.2), "twin": 1.0},
-            "partly",
-            "most of D-SGD's change of the training loss, but not clearly this",
-        ),
-        (
-            {"losses": (1.2, 1.2), "sharp": 1.0},
-            "yes",
-            "no clear change, and .* most of D-SGD's change of the training loss",
-        ),
-        ({"losses": (1.2, 1), "sharp": 1.0}, "in the gradient only", "no clear share"),
+        ({"twin": 1.0, "apart": 0.1}, "partly", "does not clearly repeat this change, but explains 90 %"),
         ({"share": 0.0}, "partly", "^Partly: .* explains nothing of .* repeats most"),
-        ({"twin": 1.0}, "in the gradient only", "^In the gradient only: .* do not show that a twin .* it has 1.00"),
-        ({"twin": 2.0}, "in the gradient only", "do not show that a twin"),
-        ({"twin": 0.1}, "in the gradient only", "do not show that a twin"),
-        ({"sharp": 1.0, "twin": 1.0}, "in the gradient only", "no clear change, and .* no clear share"),
+        ({"twin": 1.0}, "in the gradient only", "^In the gradient only: .* SAM 1.00 .* does not clearly repeat"),
+        ({"twin": 2.0}, "in the gradient only", "it does the opposite"),
+        ({"twin": 0.1}, "in the gradient only", "does not clearly repeat"),
+        ({"sharp": 1.0, "twin": 1.0}, "in the gradient only", "no clear change, and .* not clearly follow its path"),
+        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, "in the gradient only", "no clear change"),
+        ({"sharp": 1.0, "twin": 1.0, "losses": (1.2, 1.2)}, "in the gradient only", "no clear change"),
+        ({"sharp": 0.0}, "in the gradient only", "The sharpness cannot be compared"),
         ({"share": -0.5, "twin": 1.0}, "no", r"^No: .* explains nothing of .* \(its share is -50 %"),
         ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "^Unclear: "),
         ({"seeds": 1}, "unclear", "^One seed cannot decide: .* 88 % of"),
@@ -100,7 +94,9 @@ def test_the_power_in_the_batch_is_the_planted_one(power, trend):
     found = power_of(histories)
     assert found.lo < power < found.hi < found.lo + 0.05
     arms = [arm_of(batch, [*by_seed.values()], TWINS) for batch, by_seed in histories.items()]
-    assert f"At a fixed learning rate, SAM's regulariser {trend} as" in answer_of(arms, found, "fixed")
+    assert f"At a fixed learning rate, the regulariser that SAM adds to the loss {trend} as" in answer_of(
+        arms, found, "fixed"
+    )
 
 
 def test_the_power_takes_only_seeds_with_a_positive_regulariser_at_every_batch():
@@ -118,8 +114,17 @@ def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
     rows = {row[0]: row[1:] for row in table_of(arms, missing, TWINS, [10, 20]).rows}
     assert rows["answer"] == ["yes", "in the gradient only", "diverged"]
     assert rows["seeds that diverged"] == ["0", "0", "1"]
-    assert rows["its edge of stability"] == ["0.667", "0.667", "not known"]
+    assert rows["the largest that is stable (the edge)"] == ["0.667", "0.667", "not known"]
     assert answer_of([ended], None, "fixed").startswith("No answer: the runs diverged (seed 0: the twin centralized")
+
+
+@pytest.mark.parametrize(("early", "advised"), [(0.2, True), (2.0, False)])
+def test_a_larger_rate_is_advised_only_if_no_point_was_near_the_edge(small, early, advised):
+    histories = [history(seed, sharp=0.1, twin=0.1) for seed in range(5)]
+    for rows in histories:
+        rows[1]["edge_lambda_max"], rows[2]["centralized_edge_lambda_max"] = early, 0.2
+    notes = notes_of(Plan(small()), [arm_of(16, histories, TWINS)], histories)
+    assert any("A larger rate" in note for note in notes) == advised
 
 
 def test_numbers_are_short():

@@ -54,6 +54,8 @@ def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     assert page.index(found["answer"].partition(":")[0]) < page.index("<svg") < page.index("Data: digits")
     assert "(answer.svg)" in Path("runs/mine/report.md").read_text("utf-8")
     assert found["answer"] in " ".join(dsgd_command("show", "runs/mine")[1].split())
+    assert dsgd_command("resume", str(first.parent))[0] == 0
+    assert "To continue all: dsgd equivalence " in dsgd_command("resume", "runs/mine")[2]
     assert "equivalence of 2 runs" in dsgd_command("runs")[1]
     assert "runs/mine/report.html" in dsgd_command("report", "runs/mine")[1]
 
@@ -128,6 +130,14 @@ def test_centralized_training_in_disguise_has_nothing_to_explain(small):
     found = dsgd.equivalence(run, seeds=1, points=1, examples=16, progress=False)
     assert (found.arms[16].verdict, found.folder) == ("no spread", None)
     assert max(found.arms[16].values[f"distance_{twin}"].estimate for twin in ("centralized", "rotated")) < 1e-9
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_a_module_with_other_weights_is_told_why_it_starts_anew(small, tmp_path, capsys):
+    for again in (False, True):
+        dsgd.equivalence(small(model=net((), 10), n=2, steps=1), seeds=1, examples=4, out=tmp_path)
+        assert ("A module has new weights in each process" in capsys.readouterr().err) == again
 
 
 @pytest.mark.thorough

@@ -42,6 +42,11 @@ def test_the_twins_are_fair_and_those_of_the_run_join_them(small):
     assert (run.fair_twins, twin_names(run.twins)) == (True, ("centralized", "rotated", "own_spread"))
 
 
+def test_two_replicas_get_gaussian_points_since_a_rotation_would_give_their_own(small):
+    ((run,),) = Plan(small(n=2), seeds=1).runs.values()
+    assert twin_names(run.twins) == ("centralized", "average_direction_sam")
+
+
 def test_points_are_spread_over_the_training_and_avoid_the_moment_after_a_rare_gossip(small):
     assert Plan(small()).steps == [5, 10, 15, 20]
     assert Plan(small(steps=2)).steps == [1, 2]
@@ -91,7 +96,8 @@ def test_a_folder_that_holds_something_else_is_refused(small, tmp_path):
         ({"clip_norm": 1.0, "optimizer": "adamw"}, ["clipping", "an adaptive optimizer"]),
         ({"optimizer": partial(torch.optim.RMSprop, alpha=0.9)}, ["an adaptive optimizer"]),
         ({"optimizer": {"name": "grouped", "optimizer": "lamb"}}, ["an adaptive optimizer"]),
-        ({"optimizer": lambda parameters, lr: torch.optim.Adam(parameters, lr)}, ["another optimizer"]),
+        ({"optimizer": lambda parameters, lr: torch.optim.Adam(parameters, lr)}, ["an adaptive optimizer"]),
+        ({"optimizer": torch.optim.Rprop}, ["another optimizer"]),
         ({"optimizer": {"name": "sgd", "momentum": 0.9}}, ["momentum"]),
         ({"gradient": "sam", "starts": "own"}, ["another gradient method", "own starts"]),
     ],

@@ -23,7 +23,7 @@ def blobs(partition):
 def test_the_examples_looked_at_are_of_all_classes(small, snapshot_of, partition):
     snapshot = snapshot_of(small(task=blobs(partition)))
     looked_at = [loss.split.y for loss in (*probe_losses(snapshot, 60).values(), *replica_losses(snapshot, 60))]
-    looked_at.append(Equivalence(probe_size=60, own_shards=True)._probe_set(snapshot)[0].y)
+    looked_at.append(Equivalence(probe_size=60, own_shards=True)._probe_set(snapshot)[0][0].y)
     for y in looked_at:
         assert y.shape == (60,)
         assert y.bincount(minlength=3).min() >= 10

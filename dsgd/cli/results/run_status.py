@@ -17,8 +17,7 @@ from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import METRICS, read_history, read_summary
 from dsgd.storage.run_record import is_running
 from dsgd.storage.safe_yaml import read_file
-from dsgd.study.equivalence import MARK as EQUIVALENCE
-from dsgd.study.recorded import SWEEP
+from dsgd.study.recorded import EQUIVALENCE, SWEEP
 from dsgd.study.runner import MARK as STUDY
 from dsgd.study.runner import command_of, how_begun
 from dsgd.training.settings.problems import ConfigError

@@ -105,6 +105,11 @@ def _config(asked: Asked) -> Config:
     """Read the configuration; the folder of a run stands for its own."""
     if swept := read_sweep(asked.words).swept:
         raise ConfigError(f"{next(iter(swept))}: got several values; expected one: --seeds and --batches vary the run")
+    if asked.path and asked.path.suffix == ".py":
+        raise ConfigError(
+            f"{asked.path}: got a program; expected a YAML file. Call dsgd.equivalence(run) in it, or register its "
+            f"model and load it by --plugin {asked.path}"
+        )
     path = asked.path / "config.yaml" if asked.path and (asked.path / "config.yaml").is_file() else asked.path
     with known_parts("dsgd.equivalence(run)"):
         config = load(path, asked.words)

@@ -9,8 +9,6 @@ if TYPE_CHECKING:
     from dsgd.study.equivalence.found import Found as Found
     from dsgd.study.equivalence.measure import equivalence as equivalence
 
-__all__ = ["MARK", "Arm", "Found", "equivalence"]
-
-MARK = "equivalence.json"  # marks the folder, and holds the findings when all runs are finished
+__all__ = ["Arm", "Found", "equivalence"]
 
 __getattr__ = lazy(__name__, {"findings": "Arm", "found": "Found", "measure": "equivalence"})

@@ -8,11 +8,10 @@ from functools import partial
 
 from dsgd.reports.pages import Table
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.findings import DSGD, MISSING, MOST, SOME, Arm, changes_explained, excludes
-from dsgd.study.equivalence.plan import CENTRALIZED, SAM, Rate
+from dsgd.study.equivalence.findings import DSGD, MISSING, MOST, SOME, Arm, change_of, excludes
+from dsgd.study.equivalence.plan import CENTRALIZED, Rate
 
 QUESTION = "Does average-direction SAM explain how this run of D-SGD differs from centralized training?"
-MODELS = {DSGD: "D-SGD", CENTRALIZED: "centralized twin", SAM: "SAM twin"}
 DIFFERENCE = "the difference between D-SGD's mean gradient and SGD's"
 CAPTION = (
     "The twins are single models that see the replicas' mini-batches. The SAM twin takes its gradients at random "
@@ -74,7 +73,7 @@ def _of_gradient(arm: Arm) -> str:
     share = arm.values["share"]
     opening = "One seed cannot decide" if arm.seeds == 1 else arm.verdict.capitalize()
     if share.estimate is None:
-        return f"{opening}: {DIFFERENCE} is below what the probe can resolve."
+        return f"{opening}: {DIFFERENCE} is too small to measure."
     if share.estimate <= 0:
         return f"{opening}: average-direction SAM explains nothing of {DIFFERENCE} (its share is {percent(share)})."
     return f"{opening}: average-direction SAM explains {percent(share)} of {DIFFERENCE}."
@@ -83,30 +82,21 @@ def _of_gradient(arm: Arm) -> str:
 def _of_training(arm: Arm) -> str:
     """Say how sharp D-SGD ends, and what of its training the SAM twin repeats."""
     values, twin = arm.values, "a twin that trains by SAM"
-    path, explained = values["path_share"], changes_explained(values)
-    sam = hundredths(values[f"sharpness_ratio_{SAM}"])
-    sharp = f"D-SGD ends {hundredths(values[f'sharpness_ratio_{DSGD}'])} times as sharp as centralized training"
+    own, sam = (values[f"sharpness_ratio_{model}"] for model in (DSGD, arm.twins[1]))
+    if own.estimate is None or sam.estimate is None:
+        return "The sharpness cannot be compared, since a model ends without a positive one."
+    path, least = values["path_share"], values["sharpness_share"].lo or 0.0
+    sharp = f"D-SGD ends {hundredths(own)} times as sharp as centralized training"
+    both = f"{sharp}, and {twin} {hundredths(sam)} times"
+    distance = f"explains {percent(path)} of the distance between the two" if (path.lo or 0.0) >= SOME else ""
     if arm.seeds == 1:
-        return f"{sharp}, and {twin} {sam} times."
-    if explained.get("sharpness", 0.0) >= SOME:
-        loss = " but less clearly that of the loss" if explained.get("train_loss", 1.0) < MOST else ""
-        return f"{sharp}, and {twin} {sam} times: it repeats {_much(explained['sharpness'])} of this change{loss}."
-    other = ""
-    if explained.get("train_loss", 0.0) >= SOME:
-        other = f"repeats {_much(explained['train_loss'])} of D-SGD's change of the training loss"
-    elif (path.lo or 0.0) >= SOME:
-        other = f"explains {percent(path)} of the distance between the two"
-    if "sharpness" not in explained:
-        return (
-            f"{sharp}, which is no clear change, and {twin} {other or 'shows no clear share of any other difference'}."
-        )
-    if other:
-        return f"{sharp}; {twin} {other}, but not clearly this, with {sam}."
-    return f"{sharp}, but these seeds do not show that {twin} does the same: it has {sam}."
-
-
-def _much(least: float) -> str:
-    return "most" if least >= MOST else "a part"
+        return f"{both}."
+    if not change_of(own):
+        return f"{sharp}, which is no clear change, and {twin} {distance or 'does not clearly follow its path'}."
+    if least >= SOME:
+        return f"{both}: it repeats {'most' if least >= MOST else 'a part'} of this change."
+    failing = "does the opposite" if change_of(sam) == -change_of(own) else "does not clearly repeat this change"
+    return f"{both}: it {failing}{f', but {distance}' if distance else ''}."
 
 
 def _of_batches(arms: Sequence[Arm]) -> str:
@@ -115,8 +105,8 @@ def _of_batches(arms: Sequence[Arm]) -> str:
     if max(arm.seeds for arm in arms) == 1:
         opening = "One seed cannot decide"
     first, last = (percent(arm.values["share"]) for arm in (arms[0], arms[-1]))
-    further = f", and {last} at {arms[-1].batch}" if len(arms) > 1 else ""
-    return f"{opening}: average-direction SAM explains {first} of {DIFFERENCE} at a batch of {arms[0].batch}{further}."
+    where = f"at a total batch of {arms[0].batch}" + (f", and {last} at {arms[-1].batch}" if len(arms) > 1 else "")
+    return f"{opening}: average-direction SAM explains {first} of {DIFFERENCE} {where}."
 
 
 def _of_power(power: Interval, rate: Rate) -> str:
@@ -126,7 +116,8 @@ def _of_power(power: Interval, rate: Rate) -> str:
     trend = "shows no clear change"
     if excludes(power, 0.0):
         trend = "falls" if power.estimate < 0 else "grows"
-    return f"{opening}, SAM's regulariser {trend} as the batch grows: its power in the batch is {hundredths(power)}."
+    scaling = f"it goes as the batch to the power {hundredths(power)}"
+    return f"{opening}, the regulariser that SAM adds to the loss {trend} as the batch grows: {scaling}."
 
 
 def table_of(arms: Sequence[Arm], power: Interval | None, twins: Sequence[str], steps: Sequence[int]) -> Table:
@@ -134,14 +125,14 @@ def table_of(arms: Sequence[Arm], power: Interval | None, twins: Sequence[str], 
     rows = [["answer", *(arm.verdict for arm in arms)]]
     for step in steps:
         shares = (arm.course.get("share", {}).get(step, MISSING) for arm in arms)
-        rows.append([f"share of the gradient explained, step {step}", *map(percent, shares)])
+        rows.append([f"difference in gradient explained, step {step}", *map(percent, shares)])
     for label, name, text in _quantities(arms, twins, steps):
         rows.append([label, *(text(arm.values.get(name, MISSING)) for arm in arms)])
     if power is not None:
         rows.append(["power of the regulariser in the batch", hundredths(power), *[""] * (len(arms) - 1)])
     if any(arm.diverged for arm in arms):
         rows.append(["seeds that diverged", *(str(len(arm.diverged)) for arm in arms)])
-    return Table("The numbers", ["", *(f"batch {arm.batch}" for arm in arms)], rows, CAPTION)
+    return Table("The numbers", ["", *(f"total batch {arm.batch}" for arm in arms)], rows, CAPTION)
 
 
 def _quantities(
@@ -152,31 +143,29 @@ def _quantities(
     def known(name: str) -> bool:
         return any(arm.values.get(name, MISSING).n for arm in arms)
 
-    models = {model: label_of(model) for model in (DSGD, *twins)}
-    yield "share of the gradient explained, in all", "share", percent
+    models = labels_of(twins)
+    yield "difference in gradient explained, in all", "share", percent
     yield from ((f"sharpness: {label}", f"sharpness_{model}", digits) for model, label in models.items())
-    certain = {name for arm in arms if arm.values for name in changes_explained(arm.values)}
-    if "sharpness" in certain:
-        yield "share of the change of sharpness explained", "sharpness_share", percent
+    if any(change_of(arm.values.get(f"sharpness_ratio_{DSGD}", MISSING)) for arm in arms):
+        yield "change of sharpness explained", "sharpness_share", percent
     yield from ((f"training loss: {label}", f"train_loss_{model}", digits) for model, label in models.items())
-    if "train_loss" in certain:
-        yield "share of the change of loss explained", "train_loss_share", percent
     if known(f"test_accuracy_{DSGD}"):
         tenths = partial(percent, decimals=1)
         yield from ((f"test accuracy: {label}", f"test_accuracy_{model}", tenths) for model, label in models.items())
     else:
         yield from ((f"test loss: {label}", f"test_loss_{model}", digits) for model, label in models.items())
     yield from ((f"distance of D-SGD from the {models[twin]}", f"distance_{twin}", digits) for twin in twins)
-    yield "share of the distance explained", "path_share", percent
+    yield "distance explained", "path_share", percent
     yield "regulariser, mean over the training", "regulariser", digits
     middle = min(steps, key=lambda step: abs(2 * step - steps[-1]))
     yield f"lr times D-SGD's sharpness, step {middle}", "lr_sharpness", digits
-    yield "its edge of stability", "lr_edge", digits
+    yield "the largest that is stable (the edge)", "lr_edge", digits
     if any("order_residual" in arm.values for arm in arms):
         yield "order of SAM's correction (theory: 2)", "order_correction", hundredths
         yield "order of what SAM leaves (theory: 3)", "order_residual", hundredths
 
 
-def label_of(model: str) -> str:
-    """Return the name of D-SGD or a twin in tables and figures."""
-    return MODELS.get(model, f"twin {model}")
+def labels_of(twins: Sequence[str]) -> dict[str, str]:
+    """Return the labels of D-SGD and of the twins in tables and figures, by their names."""
+    ours = {DSGD: "D-SGD", CENTRALIZED: "centralized twin", twins[1]: "SAM twin"}
+    return ours | {name: f"twin {name}" for name in twins[2:]}

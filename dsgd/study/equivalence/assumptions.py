@@ -33,7 +33,17 @@ def broken(run: Run, kinks: str) -> dict[str, str]:
 def _name(part: object) -> str:
     if isinstance(part, TorchOptimizer):
         return part.kind
-    return part.of if isinstance(part, OwnOptimizer) else PARTS.get(type(part), type(part).__name__)
+    return _created(part) if isinstance(part, OwnOptimizer) else PARTS.get(type(part), type(part).__name__)
+
+
+def _created(optimizer: OwnOptimizer) -> str:
+    """Return the name of the class that a user's function creates; its own name if it needs the real parameters."""
+    import torch
+
+    try:
+        return type(optimizer.create([torch.zeros(2, 2, requires_grad=True)], lr=0.1)).__name__
+    except Exception:  # the user's code may raise anything for these
+        return optimizer.of
 
 
 def _optimizers(optimizer: object) -> list[object]:

@@ -9,7 +9,7 @@ from statistics import fmean
 from typing import Any, Literal
 
 from dsgd.statistics import Interval, log_slope, mean_interval
-from dsgd.study.equivalence.plan import CENTRALIZED, SAM, Total
+from dsgd.study.equivalence.plan import CENTRALIZED, Total
 
 Row = Mapping[str, Any]
 History = Sequence[Row]
@@ -17,7 +17,7 @@ Verdict = Literal["yes", "partly", "in the gradient only", "no", "unclear", "no 
 
 MISSING = Interval(None, None, None, 0)
 MOST, SOME = 0.5, 0.1  # the shares above which SAM explains most of a difference, and some of it
-CHANGES = ("sharpness", "train_loss")  # of D-SGD against centralized training, which the SAM twin should repeat
+LEAST_CHANGE = 1.01  # a smaller factor between two models' sharpness counts as none, however narrow its interval
 DSGD = "dsgd"  # stands for the mean of the replicas, beside the names of the twins
 
 
@@ -30,6 +30,7 @@ class Arm:
         verdict: The answer in a word or two; docs/equivalence.md gives the rule.
         values: Intervals by name, such as `share`, `regulariser` and `sharpness_dsgd`; docs/equivalence.md lists them.
         course: Intervals by name and step, for what is measured at several points of the training.
+        twins: The names of the twins: the centralized one, the SAM twin, and those of the run.
         diverged: A sentence for each seed that diverged.
     """
 
@@ -37,6 +38,7 @@ class Arm:
     verdict: Verdict
     values: dict[str, Interval]
     course: dict[str, dict[int, Interval]]
+    twins: tuple[str, ...]
     diverged: tuple[str, ...] = ()
 
     @property
@@ -48,7 +50,7 @@ class Arm:
 def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], diverged: Sequence[str] = ()) -> Arm:
     """Return the findings of one batch's finished runs, one history for each seed."""
     if not histories:
-        return Arm(batch, "diverged", {}, {}, tuple(diverged))
+        return Arm(batch, "diverged", {}, {}, tuple(twins), tuple(diverged))
     # The rows of one step, one for each seed.
     at: dict[int, Sequence[Row]] = {rows[0]["step"]: rows for rows in zip(*histories, strict=True)}
     ends, later = at[max(at)], [step for step in at if step]
@@ -73,29 +75,36 @@ def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], div
     for order in ("correction", "residual"):
         slopes = [_mean(row.get(f"equivalence_slope_{order}") for row in rows) for rows in histories]
         values |= {f"order_{order}": interval(slopes)} if "equivalence_slope_residual" in _columns(histories) else {}
-    values |= _of_sam_twin(ends)
+    values |= _of_sam_twin(ends, twins[1])
     has_spread = "explained_drift" in _columns(histories)
-    return Arm(batch, verdict_of(values) if has_spread else "no spread", values, course, tuple(diverged))
+    verdict = verdict_of(values) if has_spread else "no spread"
+    return Arm(batch, verdict, values, course, tuple(twins), tuple(diverged))
 
 
 def verdict_of(values: Mapping[str, Interval]) -> Verdict:
-    """Judge by the limits of the intervals. SAM has to explain the training too, not the gradient alone."""
+    """Judge by the limits of the intervals. SAM has to explain the training too, not the gradient alone.
+
+    The loss does not count: random points raise a twin's loss by their noise alone, as much as by SAM.
+    """
     gradient = values["share"]
-    of_changes = changes_explained(values).values()
-    twin = max([values["path_share"].lo or 0.0, *of_changes])
     if gradient.lo is None or gradient.hi is None or gradient.n < 2:
         return "unclear"
-    if twin >= SOME:
-        return "yes" if min(gradient.lo, twin, *of_changes) >= MOST else "partly"
+    path = values["path_share"].lo or 0.0
+    sharpness = (values["sharpness_share"].lo or 0.0) if change_of(values[f"sharpness_ratio_{DSGD}"]) else path
+    if min(gradient.lo, sharpness) >= MOST:
+        return "yes"
+    if max(path, sharpness) >= SOME:
+        return "partly"
     if gradient.lo >= SOME:
         return "in the gradient only"
     return "no" if gradient.hi < MOST else "unclear"
 
 
-def changes_explained(values: Mapping[str, Interval]) -> dict[str, float]:
-    """Return for each of the `CHANGES` that is certain the least share of it that the SAM twin repeats."""
-    certain = (name for name in CHANGES if excludes(values[f"{name}_ratio_{DSGD}"], 1.0))
-    return {name: values[f"{name}_share"].lo or 0.0 for name in certain}
+def change_of(ratio: Interval) -> int:
+    """Return 1 for a ratio that is clearly above 1, -1 for one clearly below, else 0."""
+    if ratio.lo is None or ratio.hi is None:
+        return 0
+    return (ratio.lo > LEAST_CHANGE) - (ratio.hi < 1 / LEAST_CHANGE)
 
 
 def excludes(found: Interval, value: float) -> bool:
@@ -147,33 +156,31 @@ def _share_over_training(history: History) -> float | None:
 
 
 def _of_model(model: str, ends: Sequence[Row]) -> dict[str, Interval]:
-    """Return the final losses and accuracy of D-SGD or a twin, its ratios, and a twin's distance."""
+    """Return the final losses and accuracy of D-SGD or a twin, its relative sharpness, and a twin's distance."""
     values = {
         f"{name}_{model}": interval(row[_column(name, model)] for row in ends) for name in ("train_loss", "test_loss")
     }
     accuracy = interval(row[_column("test_accuracy", model)] for row in ends)
     values[f"test_accuracy_{model}"] = _mapped(accuracy, lambda value: min(1.0, max(0.0, value)))
     if model != CENTRALIZED:
-        values |= {f"{name}_ratio_{model}": of_positive(_ratio(row, name, model) for row in ends) for name in CHANGES}
+        values[f"sharpness_ratio_{model}"] = of_positive(_sharpness_ratio(row, model) for row in ends)
     if model != DSGD:
         values[f"distance_{model}"] = of_positive(row[f"{model}_distance"] for row in ends)
     return values
 
 
-def _of_sam_twin(ends: Sequence[Row]) -> dict[str, Interval]:
-    """Return the shares of D-SGD's distance from centralized training, and of its changes, that the twin explains."""
-    apart = [(row[f"{SAM}_distance"], row[f"{CENTRALIZED}_distance"]) for row in ends]
+def _of_sam_twin(ends: Sequence[Row], twin: str) -> dict[str, Interval]:
+    """Return the shares that the twin explains of D-SGD's distance from centralized training, and of its sharpness."""
+    apart = [(row[f"{twin}_distance"], row[f"{CENTRALIZED}_distance"]) for row in ends]
     left = of_positive(sam / centralized for sam, centralized in apart if centralized)
-    shares = {"path_share": _mapped(replace(left, lo=left.hi, hi=left.lo), lambda value: 1 - value)}
-    for name in CHANGES:
-        ratios = [(_ratio(row, name, DSGD), _ratio(row, name, SAM)) for row in ends]
-        logs = [(math.log(own), math.log(sam)) for own, sam in ratios if own and sam]
-        # The mean change divides, since that of one seed may be near 0 by chance. Signs are kept, so that the scatter
-        # between seeds widens the interval instead of lowering the share.
-        change = fmean(own for own, _ in logs) if logs else 0.0
-        missed = interval((own - sam) / change for own, sam in logs) if change else MISSING
-        shares[f"{name}_share"] = _one_less_size(missed)
-    return shares
+    path = _mapped(replace(left, lo=left.hi, hi=left.lo), lambda value: 1 - value)
+    ratios = [(_sharpness_ratio(row, DSGD), _sharpness_ratio(row, twin)) for row in ends]
+    logs = [(math.log(own), math.log(sam)) for own, sam in ratios if own and sam]
+    # The mean change divides, since that of one seed may be near 0 by chance. Signs are kept, so that the scatter
+    # between seeds widens the interval instead of lowering the share.
+    change = fmean(own for own, _ in logs) if logs else 0.0
+    missed = interval((own - sam) / change for own, sam in logs) if change else MISSING
+    return {"path_share": path, "sharpness_share": _one_less_size(missed)}
 
 
 def _one_less_size(found: Interval) -> Interval:
@@ -191,9 +198,9 @@ def _column(name: str, model: str) -> str:
     return f"{name}_mean_model" if model == DSGD else f"{model}_{name}"
 
 
-def _ratio(row: Row, name: str, model: str) -> float | None:
-    """Return a model's value over the centralized twin's; None unless both are positive."""
-    own, centralized = (row[_column(name, one)] or 0.0 for one in (model, CENTRALIZED))
+def _sharpness_ratio(row: Row, model: str) -> float | None:
+    """Return a model's sharpness over the centralized twin's; None unless both are positive."""
+    own, centralized = (row[_column("sharpness", one)] or 0.0 for one in (model, CENTRALIZED))
     return own / centralized if min(own, centralized) > 0 else None
 
 

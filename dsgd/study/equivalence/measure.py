@@ -9,6 +9,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import ConfigError, KnobError
+from dsgd.models.own import Own
 from dsgd.recording.console import say
 from dsgd.recording.progress import Count, Together, study_progress
 from dsgd.recording.same_run import distinct_folders
@@ -17,7 +18,6 @@ from dsgd.reports.figures import standalone
 from dsgd.storage import run_folder
 from dsgd.storage.files import writable, write_atomically
 from dsgd.storage.locks import locked, refuse_busy
-from dsgd.study.equivalence import MARK
 from dsgd.study.equivalence.answer import answer_of, table_of
 from dsgd.study.equivalence.assumptions import broken
 from dsgd.study.equivalence.cost import Cost, cost_of
@@ -26,6 +26,7 @@ from dsgd.study.equivalence.findings import History, arm_of, power_of
 from dsgd.study.equivalence.found import FIGURE, Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan, Rate, Total
+from dsgd.study.recorded import EQUIVALENCE
 from dsgd.study.runs import RUNS_A_WORKER, KeptRuns, is_finished
 from dsgd.study.setting import setting_line
 from dsgd.training.provenance.fingerprint import key
@@ -102,10 +103,10 @@ def conduct(
     runs, folders = _placed(plan, folder)
     missing = [runs[label] for label, path in folders.items() if not is_finished(path, accepts_divergence=True)]
     if progress:
-        say(str(cost_of(plan, missing, backend)))
+        say(*_of_others(plan, folders), str(cost_of(plan, missing, backend)))
     with locked(folder):
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
-        write_atomically(folder / MARK, run_folder.to_json({"command": command, "finished": False}) + "\n")
+        write_atomically(folder / EQUIVALENCE, run_folder.to_json({"command": command, "finished": False}) + "\n")
         for name in REPORTS:
             (folder / name).unlink(missing_ok=True)
         with study_progress() if progress and missing else nullcontext[Count](_ignore) as count:
@@ -117,7 +118,7 @@ def conduct(
             for name, text in zip(REPORTS, (found.page(), found.markdown(), standalone(found.figure)), strict=True):
                 write_atomically(folder / name, text)
             facts = {"command": command, "finished": True, "runs": len(runs), "versions": run_folder.versions()}
-            write_atomically(folder / MARK, run_folder.to_json(facts | found.summary(), indent=2) + "\n")
+            write_atomically(folder / EQUIVALENCE, run_folder.to_json(facts | found.summary(), indent=2) + "\n")
     return found
 
 
@@ -132,7 +133,7 @@ def _placed(plan: Plan, folder: Path) -> tuple[dict[str, Run], dict[str, Path]]:
     """Return the runs and their folders by label. Raise ValueError if they cannot start, or cannot go there."""
     try:
         refuse_busy(folder)
-        if folder.is_symlink() or not (folder / MARK).is_file():
+        if folder.is_symlink() or not (folder / EQUIVALENCE).is_file():
             run_folder.refuse_occupied(folder)
     except OSError as error:
         raise ConfigError(f"out: {error}, or that of an earlier dsgd equivalence") from None
@@ -150,6 +151,16 @@ def _placed(plan: Plan, folder: Path) -> tuple[dict[str, Run], dict[str, Path]]:
     runs = {_label(total, run): run for total, seeded in plan.runs.items() for run in seeded}
     named = {label: folder / "runs" / f"{label}-{key(run)[:8]}" for label, run in runs.items()}
     return runs, distinct_folders(runs, named)
+
+
+def _of_others(plan: Plan, folders: Mapping[str, Path]) -> list[str]:
+    """Say why runs start anew, if the folder holds others with their batch and seed."""
+    if not any(any(path.parent.glob(f"{label}-*")) for label, path in folders.items() if not path.exists()):
+        return []
+    sentence = "the folder holds runs with these seeds but another model, data or setting; they are kept, and not used"
+    if isinstance(plan.run.model, Own) and plan.run.model.module is not None:
+        sentence += ". A module has new weights in each process: pass its class, or call torch.manual_seed before it"
+    return [sentence]
 
 
 def _label(total: Total, run: Run) -> str:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from dsgd.algorithms import CombineThenAdapt
-from dsgd.study.equivalence.findings import DSGD, SOME, Arm, History, excludes
+from dsgd.models.own import Own
+from dsgd.study.equivalence.findings import DSGD, SOME, Arm, History, change_of
 from dsgd.study.equivalence.plan import LANCZOS_STEPS, Plan
 from dsgd.training.run import FULL
 
@@ -39,11 +40,14 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
             f"The compared gradients use {statistics}. The sharpness is that of the model in evaluation mode, "
             "which may lie above the edge of stability of its training."
         )
-    if unresolved := sum("explained_drift" in row and row["explained_share"] is None for row in rows):
-        yield (
-            f"At {unresolved} of {sum('explained_drift' in row for row in rows)} points the probe cannot resolve the "
-            "difference of the gradients, and the share leaves them out. More examples may resolve it."
-        )
+    compared = [row for row in rows if "explained_drift" in row]
+    if unresolved := [row for row in compared if row["explained_share"] is None]:
+        why = "0 up to rounding, as for a quadratic loss"
+        if unresolved[0]["explained_own_shards"]:
+            why = "too small for so few examples"
+        yield f"The share leaves out {len(unresolved)} of {len(compared)} points, where the difference is {why}."
+    if isinstance(run.model, Own) and run.model.module is not None and plan.seeds > 1:
+        yield "All seeds begin with the weights of your module. To vary those too, pass its class or a function."
     if run.augment:
         yield "Gradients and sharpness are measured on examples without augmentation."
     if isinstance(run.scheme, CombineThenAdapt):
@@ -59,7 +63,7 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
 
 
 def _is_below_edge(arm: Arm) -> bool:
-    reached, edge = arm.values["lr_sharpness"].estimate, arm.values["lr_edge"].estimate
-    if reached is None or edge is None:
-        return False
-    return reached < edge / 2 and not excludes(arm.values[f"sharpness_ratio_{DSGD}"], 1.0)
+    """True if D-SGD's sharpness was below half of the edge at every point, and has not clearly changed."""
+    pairs = zip(arm.course[f"sharpness_{DSGD}"].values(), arm.course["edge"].values(), strict=True)
+    below = all(0 < (reached.estimate or 0.0) < (edge.estimate or 0.0) / 2 for reached, edge in pairs)
+    return below and not change_of(arm.values[f"sharpness_ratio_{DSGD}"])

@@ -19,7 +19,7 @@ from dsgd.training.run import FULL, Run
 Rate = Literal["fixed", "scaled"]
 Total = int | str  # a total batch in examples, or "full"
 
-CENTRALIZED, SAM = "centralized", "rotated"  # the twins that every answer rests on
+CENTRALIZED = "centralized"
 LANCZOS_STEPS = 16
 MOST_SEEDS = 1000
 
@@ -84,15 +84,17 @@ class Plan:
 
     @cached_property
     def runs(self) -> dict[Total, list[Run]]:
-        """Return the runs of each total batch, ascending, one for each seed."""
+        """Return the runs of each total batch, ascending, one for each seed. The second twin is the SAM twin."""
         metrics: list[Metric] = [
             Consensus(every=self.every),
             Accuracy(every=0, replicas=False),
             Explained(examples=self.examples, every=self.every),
             StabilityEdge(self.examples, LANCZOS_STEPS, replicas=False, every=self.every, twins=True),
-            *([Equivalence(probe_size=self.examples, every=self.every)] if self.orders else []),
+            *([Equivalence(probe_size=self.examples, every=self.every, trace_kinks=True)] if self.orders else []),
         ]
-        changes: dict[str, Any] = {"twins": [CENTRALIZED, SAM], "fair_twins": True, "snapshot_every": 0}
+        # Two deviations can only be kept or swapped, so their rotated twin would be D-SGD itself.
+        sam = "rotated" if self.run.n > 2 else "average_direction_sam"
+        changes: dict[str, Any] = {"twins": [CENTRALIZED, sam], "fair_twins": True, "snapshot_every": 0}
         ours = replace(self.run, metrics=tuple(metrics), **changes)
         run = replace(ours, twins=(*ours.twins, *(twin for twin in self.run.twins if twin not in ours.twins)))
         arms = {int(total): self._with_batch(run, int(total)) for total in sorted(self.batches)}

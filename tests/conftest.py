@@ -52,7 +52,10 @@ def pytest_configure(config):
 
 @pytest.hookimpl(tryfirst=True)  # before tests are chosen by their marks
 def pytest_collection_modifyitems(items):
-    """Leave most cases of the tests that are marked `sampled(k)` to the slow tests: all but every k-th."""
+    """Leave most cases of the tests that are marked `sampled(k)` to the slow tests: all but every k-th.
+
+    Leave every second slow case of those marked `halved` to the thorough ones.
+    """
     seen = Counter()
     for item in items:
         if sampled := item.get_closest_marker("sampled"):
@@ -62,6 +65,11 @@ def pytest_collection_modifyitems(items):
             seen[function] += 1
         if LONG.match(item.name):
             item.add_marker("slow")
+        if item.get_closest_marker("halved") and item.get_closest_marker("slow"):
+            function = "slow", item.nodeid.partition("[")[0]
+            if seen[function] % 2:
+                item.add_marker("thorough")
+            seen[function] += 1
 
 
 def pytest_collection_finish():

@@ -36,7 +36,7 @@ def tiny(suite, monkeypatch):
     return tiny
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_command_gives_the_figures_and_writes_them(tiny, tmp_path, capsys):
     assert main(["bench", "--seconds", "0.01", "--json", "--out", str(tmp_path / "figures")]) == 0
     out, err = capsys.readouterr()

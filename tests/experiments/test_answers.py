@@ -3,6 +3,7 @@
 Each case plants a result in made-up histories, and reads the sentences that open the report.
 """
 
+import math
 import json
 import re
 from dataclasses import replace
@@ -220,5 +221,6 @@ def test_estimates_stand_in_the_rows_of_their_names(monkeypatch):
     rows = {"a": Interval(2.0, 1.0, 4.0, 5), "b": Interval(None, None, None, 0), "c": Interval(-1.0, None, None, 1)}
     axes = estimates("gains", rows, "points", marks=())
     assert [label.get_text() for label in axes.get_yticklabels()] == ["a", "b (not available)", "c"]
-    assert [line.get_xydata().tolist() for line in axes.lines] == [[[1, 0], [4, 0]], [[2, 0]], [[-1, 2]]]
+    reach, points = (line.get_xydata().tolist() for line in axes.lines)
+    assert (reach, points[::2], math.isnan(points[1][0])) == ([[1, 0], [4, 0]], [[2, 0], [-1, 2]], True)
     assert axes.yaxis_inverted()

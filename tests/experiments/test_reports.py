@@ -127,6 +127,7 @@ def test_theory_supports_its_claims(name):
 @pytest.mark.sampled(3)
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("name", "change", "refuted"), CHANGES)
+@pytest.mark.halved
 def test_a_change_refutes_its_claims_and_no_others(name, change, refuted):
     found, report = judged(name, changed(name, change))
     assert {claim for claim, one in found.items() if one.verdict == "refuted"} == refuted

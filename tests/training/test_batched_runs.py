@@ -46,6 +46,7 @@ def assert_as_alone(runs):
 @pytest.mark.sampled(29)
 @pytest.mark.parametrize("name", [name for name, kind in GRADIENTS.items() if getattr(kind, "row_wise", False)])
 @pytest.mark.parametrize("algorithm", ANYWHERE)
+@pytest.mark.halved
 def test_numbers_are_those_of_the_run_alone(small, algorithm, name):
     parts = {"algorithm": algorithm, "gradient": GRADIENTS[name](), "optimizer": Sgd(momentum=0.9)}
     assert_as_alone([small(topology=topology, seed=seed, **parts) for seed, topology in enumerate(TOPOLOGIES)])

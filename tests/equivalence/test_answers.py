@@ -110,7 +110,7 @@ def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
     ended = arm_of(256, [], TWINS, ["seed 0: the twin centralized is not finite"])
     arms = [arm(batch=16), arm(twin=1.0), ended]
     missing = Interval(None, None, None, 0)
-    assert answer_of(arms, missing, "scaled").startswith("It depends on the batch: ")
+    assert answer_of(arms, missing, "scaled").startswith("Yes at a batch of 16, in the gradient only at 64: ")
     rows = {row[0]: row[1:] for row in table_of(arms, missing, TWINS, [10, 20]).rows}
     assert rows["answer"] == ["yes", "in the gradient only", "diverged"]
     assert rows["seeds that diverged"] == ["0", "0", "1"]

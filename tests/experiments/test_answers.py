@@ -3,8 +3,8 @@
 Each case plants a result in made-up histories, and reads the sentences that open the report.
 """
 
-import math
 import json
+import math
 import re
 from dataclasses import replace
 from pathlib import Path

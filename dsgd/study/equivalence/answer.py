@@ -100,8 +100,9 @@ def _of_training(arm: Arm) -> str:
 
 
 def _of_batches(arms: Sequence[Arm]) -> str:
-    verdicts = {arm.verdict for arm in arms}
-    opening = arms[0].verdict.capitalize() if len(verdicts) == 1 else "It depends on the batch"
+    batches = {one.verdict: [str(arm.batch) for arm in arms if arm.verdict == one.verdict] for one in arms}
+    each = ", ".join(f"{verdict} at {' and '.join(totals)}" for verdict, totals in batches.items())
+    opening = (arms[0].verdict if len(batches) == 1 else each.replace(" at ", " at a batch of ", 1)).capitalize()
     if max(arm.seeds for arm in arms) == 1:
         opening = "One seed cannot decide"
     first, last = (percent(arm.values["share"]) for arm in (arms[0], arms[-1]))

@@ -82,7 +82,7 @@ def _regulariser(axes: Axes, arms: Sequence[Arm], power: Interval) -> None:
     axes.set(xscale="log", yscale="log")
     _curve(axes, found, look(0, f"power {hundredths(power)}") | {"color": COLOURS[-1]})
     first, start = min(found), found[min(found)].estimate or 0.0
-    axes.plot(list(found), [start * first / total for total in found], label="power −1, for comparison", **DOTTED)
+    axes.plot(list(found), [start * first / total for total in found], label="power −1", **DOTTED)
 
 
 def _curve(axes: Axes, course: Mapping[int, Interval], style: dict[str, Any], unit: float = 1.0) -> None:

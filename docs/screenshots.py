@@ -41,7 +41,7 @@ SHOTS = (
     Shot("run", "runs/ring/report.html", 0, 790),
     Shot("run-network", "runs/ring/report.html", 1562, 2152),
     Shot("compare", "graphs.html", 0, 870),
-    Shot("study", "study/report.html", 740, 1980),
+    Shot("study", "study/report.html", 0, 1700),
 )
 
 

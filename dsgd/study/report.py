@@ -102,7 +102,8 @@ def render_markdown(
     answer = [prose(paragraph) for paragraph in paragraphs(summary.get("answer", ""))]
     drawn = [_markdown_figure(name, figure) for name, figure in zip(file_names(figures), figures, strict=True)]
     parts = [f"# {plain(summary['study'])}", *(f"**{prose(line)}**" for line in warnings_of(summary))]
-    parts += [prose(summary["question"]), *(f"**{first}**" for first in answer[:1]), *drawn[:1]]
+    parts += [prose(summary["question"]), *(f"**{first}**" for first in answer[:1])]
+    parts += [first.removeprefix("#") for first in drawn[:1]]  # a section of its own, not one of "More figures"
     parts += [plain(summary["setting"])] if summary.get("setting") else []
     parts += ["## Verdicts", *(prose(line) for line in headline(summary["claims"])), *answer[1:]]
     parts += _listed("Symbols", definitions or {})

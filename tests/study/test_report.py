@@ -152,7 +152,7 @@ def test_the_page_shows_claims_tables_figures_notes_and_how_it_was_run():
 def test_markdown_shows_figures_by_their_files():
     figures = [Figure("|G_A - g| and s^2", SVG, "A [caption]."), Figure("Bare", SVG), Figure(HOSTILE, SVG)]
     text = render_markdown(a_summary(), figures=figures)
-    shown = "### \\|G_A − g\\| and s²\n\n![\\|G_A − g\\| and s²](figures/g-a-g-and-s-2.svg)\n\nA \\[caption\\]."
+    shown = "\n## \\|G_A − g\\| and s²\n\n![\\|G_A − g\\| and s²](figures/g-a-g-and-s-2.svg)\n\nA \\[caption\\]."
     assert f"{shown}\n\n## Verdicts" in text
     assert "## More figures\n\n### Bare\n\n![Bare](figures/bare.svg)\n\n### " in text
     assert re.findall(r"\]\(figures/([^)]*)\)", text)[2] == "script-alert-x-script-img-src-x-onerror-alert-1-7-7.svg"

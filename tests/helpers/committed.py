@@ -33,7 +33,7 @@ def unframed(folder):
     opening, setting = paragraphs(summary["answer"])[0], summary.get("setting", "")
     if not 1 <= sentences_in(opening) <= 2:
         yield f"the answer begins with {sentences_in(opening)} sentences"
-    if f"{prose(summary['question'])}\n\n**{prose(opening)}**\n\n### " not in top or len(LINK.findall(top)) != 1:
+    if f"{prose(summary['question'])}\n\n**{prose(opening)}**\n\n## " not in top or len(LINK.findall(top)) != 1:
         yield "the question is not followed by the answer and one figure"
     if not re.fullmatch(r"Data: .+ Model: .+ Graph: .+ n: .+ Steps: .+", setting) or not top.endswith(plain(setting)):
         yield "the line of the setting is lacking"

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from dsgd.data.described import Column, Description
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
 from dsgd.data.labels import Kind, converted, kind_of
 from dsgd.data.reading import spelt_plainly
@@ -31,8 +32,12 @@ def assembled(
     tokens: bool = False,
     arguments: tuple[Argument, ...] = (),
     sha256: str = "",
+    columns: Sequence[Column] = (),
+    notes: Sequence[str] = (),
 ) -> DataSet:
-    """Return the data set, with labels converted by their kind. `names` are the classes', for messages.
+    """Return the data set, with labels converted by their kind.
+
+    `names` gives the number of each named class. They, `columns` and `notes` make the `Description`.
 
     Raises:
         ValueError: A label does not fit, or the splits do not fit each other.
@@ -56,7 +61,9 @@ def assembled(
     if kind == "positions" and seen.ndim == 2 and seen.shape[1] >= train.y.shape[1]:
         least = max(least, _vocabulary(seen, train.y[: len(seen)], test.x))
     criterion = "mean_squared_error" if kind == "numbers" else "cross_entropy"
-    data = DataSet(train, test, classes or least, sha256, criterion, tokens, arguments)
+    called = tuple(name for name, _ in sorted((names or {}).items(), key=lambda pair: pair[1]))
+    description = Description(tuple(columns), called, tuple(notes))
+    data = DataSet(train, test, classes or least, sha256, criterion, tokens, arguments, description)
     return data if sha256 else replace(data, sha256=_digest(data))
 
 

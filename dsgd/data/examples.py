@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Protocol
 
 import numpy as np
 import numpy.typing as npt
 
+from dsgd.data.described import Description
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import Argument, Call
 from dsgd.ensemble.kernels.criteria import Targets
@@ -88,6 +89,7 @@ class DataSet:
             model's output itself.
         tokens: True if inputs are windows of tokens, numbers below `classes`, which only a language model can read.
         arguments: The several inputs of an example, which stand side by side in a row of x; empty if it has one.
+        description: The names of inputs and classes, and the reader's notes. No hash contains them.
     """
 
     train: Examples
@@ -97,6 +99,7 @@ class DataSet:
     criterion: str = "cross_entropy"
     tokens: bool = False
     arguments: tuple[Argument, ...] = ()
+    description: Description = field(default_factory=Description)
 
     @property
     def targets(self) -> Targets:

@@ -42,4 +42,4 @@ class Regression:
             return (x - mean) / spread if self.standardise else x
 
         train, test = (replace(part, x=inputs(part.x)) for part in (whole.train, whole.test))
-        return DataSet(train, test, whole.classes, whole.sha256, "squared_error")
+        return replace(whole, train=train, test=test, criterion="squared_error")

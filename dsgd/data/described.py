@@ -1,0 +1,37 @@
+"""The names that a data set gives to its inputs and classes, and its notes, for the line that says what was read.
+
+They are for people only: no hash of the data and no fingerprint of a run contains them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Column:
+    """One named input of a data set, such as a column of a table.
+
+    Args:
+        name: Its name.
+        categories: The number of its values if it is a category, each of which is one input of the model; None if it
+            is a number.
+    """
+
+    name: str
+    categories: int | None = None
+
+
+@dataclass(frozen=True)
+class Description:
+    """The words for a data set that its arrays do not hold. Each part may be empty.
+
+    Args:
+        columns: The inputs by name, in their order.
+        classes: The names of the classes, in the source's order. A wrapper may number the classes anew.
+        notes: Short phrases on what the reader did, such as "177 cells filled" or "2 rows dropped".
+    """
+
+    columns: tuple[Column, ...] = ()
+    classes: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()

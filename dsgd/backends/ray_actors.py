@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from dsgd.backends.devices import DEVICES, cuda_versions
-from dsgd.backends.processes import check_count, check_messages, check_terms
+from dsgd.backends.processes import CarrierChoice, carrier_of, check_count, check_messages, check_terms
 from dsgd.backends.ray_cluster import check_address, connected
 from dsgd.backends.ray_fleet import SHORTEST_WAIT, Actors, Needs, Placement
 from dsgd.backends.ray_tasks import spread
@@ -44,6 +44,8 @@ class RayBackend:
     - `insecure_cluster`: accept a cluster that is open to a network without a token
     - `scale_wait`: the seconds to wait for GPUs that a running cluster does not have yet, so that its autoscaler can
       add them
+    - `carrier`: what carries the messages between GPUs: nccl, gloo, or auto, which tries NCCL for at most `timeout`
+      seconds, and takes gloo with a warning if that fails
     """
 
     actors: int = 0
@@ -58,6 +60,7 @@ class RayBackend:
     wait: float = 10.0
     insecure_cluster: bool = False
     scale_wait: float = 600.0
+    carrier: CarrierChoice = "auto"
 
     def __post_init__(self) -> None:
         if self.device not in DEVICES:
@@ -89,11 +92,13 @@ class RayBackend:
             terms = Terms(
                 self.actors or max(1, min(run.n, fleet.room())),
                 device="cuda" if gpus else "cpu",
-                carrier="nccl" if gpus >= 1 and not self.straggler_timeout else "gloo",
+                carrier=carrier_of(self, gpus >= 1),
                 threads=max(1, int(self.cpus)),
                 timeout=self.timeout,
                 restarts=self.restarts,
                 patience=self.straggler_timeout or None,
+                trial_timeout=self.timeout,
+                insists=self.carrier == "nccl",
             )
             return supervise(fleet, terms, run, observers, world, keeper)
 

@@ -3,11 +3,15 @@
 A worker that is gone, frozen or cut off ends the attempt. The next attempt continues from the last checkpoint with new
 workers, as many as are available. Observers are not told twice of the steps that are repeated, since their numbers are
 the same.
+
+Workers that are to use NCCL try it first. If it fails they are replaced too, by workers that use gloo: only the end of
+its process frees a GPU from a call that hangs.
 """
 
 from __future__ import annotations
 
 import time
+import warnings
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -27,6 +31,11 @@ from topologies import blocks
 
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.005, 0.1  # seconds between two reports
 TO_SPEAK_UP = 0.2  # seconds
+NCCL_REMEDY = "NCCL_P2P_DISABLE=1 in the workers' environment often helps, and `dsgd doctor --gpu` shows what works"
+
+
+class NcclFailed(RuntimeError):
+    """NCCL did not pass its trial: it raised an error, hung, ended a process, or delivered wrong numbers."""
 
 
 class PlaceLost(RuntimeError):
@@ -62,7 +71,8 @@ class Terms:
 
     Each of `count` workers has `threads` threads. A silent worker is lost after `timeout` seconds, or `start_timeout`
     while it starts. After more than `restarts` losses the run fails. With `patience`, a gossip step skips a worker that
-    is late by so many seconds, and counts it.
+    is late by so many seconds, and counts it. The trial of NCCL may take `trial_timeout` seconds. If it fails, the
+    run goes on with gloo, unless it `insists` on its carrier.
     """
 
     count: int
@@ -73,6 +83,8 @@ class Terms:
     start_timeout: float = 120.0
     restarts: int = 3
     patience: float | None = None
+    trial_timeout: float = 30.0
+    insists: bool = False
 
 
 def supervise(
@@ -86,17 +98,26 @@ def supervise(
     """Train a run on remote workers and return its result.
 
     Raises:
-        BackendError: More workers were lost than the terms allow.
+        BackendError: More workers were lost than the terms allow, or NCCL fails and they insist on it.
 
     It also raises what `simulate` raises.
     """
     if declared(ModelTraits, run.model).original:
         check_of(run)  # its numbers go with the run, so that each worker can see that the module has arrived whole
     audience = Audience(complete(observers), keeper, world, world is not None and world.step == run.steps)
-    for left in reversed(range(terms.restarts + 1)):
+    left = terms.restarts
+    while True:
         workers = fleet.places(terms.count, terms.count if left == terms.restarts else 1)
         try:
             return Attempt(workers, terms, run, audience).result()
+        except NcclFailed as failure:
+            if terms.insists:
+                raise BackendError(
+                    f"backend.carrier: got 'nccl', which does not work here ({failure}); expected auto or gloo; "
+                    f"{NCCL_REMEDY}"
+                ) from None
+            audience.without_nccl(str(failure))
+            terms = replace(terms, carrier="gloo")
         except PlaceLost as lost:
             audience.lost(str(lost), left)
             if not left:
@@ -104,10 +125,10 @@ def supervise(
                     f"{lost}; gave up after {terms.restarts} restart{'s' * (terms.restarts != 1)} "
                     "(raise backend.restarts to allow more)"
                 ) from None
+            left -= 1
         finally:
             with ThreadPoolExecutor(len(workers)) as together:  # those that do not answer are waited for once
                 list(together.map(lambda place: place.end(), workers))
-    raise AssertionError("unreachable")
 
 
 class Audience:
@@ -142,6 +163,15 @@ class Audience:
         then = f"the run goes on from step {step}" if restarts_left else "the run ends"
         for observer in self.observers:
             observer.event("place_lost", sentence=f"{reason}; {then}", step=step, restarts_left=restarts_left)
+
+    def without_nccl(self, reason: str) -> None:
+        for observer in self.observers:
+            observer.event("nccl_failed", reason=reason)
+        warnings.warn(
+            f"NCCL does not work here ({reason}), so the workers use gloo, which is slower; {NCCL_REMEDY}; "
+            "backend.carrier=gloo skips the trial",
+            stacklevel=2,
+        )
 
     def _keep(self, world: World) -> None:
         self.world = world
@@ -207,12 +237,34 @@ class Attempt:
             self.audience.keeper.every if self.audience.keeper else 0,
             self.audience.keep_last is not None,
         )
+        if terms.carrier == "nccl":
+            self._try_nccl(job, (host, port))
         world, answers = self.audience.world, []
         for k, (place, block) in enumerate(zip(self.places, job.blocks, strict=True)):
             own = world and share_of(self.run, world, block)
             answers.append(place.ask("begin", job, k, place.host, (host, port), own))
         for answer in answers:
             answer(terms.start_timeout)
+
+    def _try_nccl(self, job: Job, store: tuple[str, int]) -> None:
+        """Let the workers connect by NCCL and try it. Raise NcclFailed unless it works for all of them in time."""
+        seconds = self.terms.trial_timeout
+        try:
+            for answer in [place.ask("try_nccl", job, k, place.host, store) for k, place in enumerate(self.places)]:
+                answer(self.terms.start_timeout)
+            until = time.monotonic() + seconds
+            while True:
+                outcomes = [report.outcome for report in self._asked("report", self.terms.timeout)]
+                for k, outcome in enumerate(outcomes):
+                    if outcome and outcome.kind == "failed":
+                        raise NcclFailed(f"worker {k}: {outcome.sentence}")
+                if all(outcomes):
+                    return
+                if time.monotonic() > until:
+                    raise NcclFailed(f"a small exchange did not end within {seconds:g} s, the backend.timeout")
+                time.sleep(LONGEST_PAUSE)
+        except PlaceLost as lost:  # a fault in NCCL can end its process, or freeze it whole
+            raise NcclFailed(str(lost)) from None
 
     def _introduce(self) -> None:
         """Send the plug-ins to all workers before any object that uses their classes."""

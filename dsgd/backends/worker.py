@@ -98,9 +98,10 @@ class VersionError(RuntimeError):
 class Sitting:
     """The state of one training run in a worker: progress, news, outcome, and the request to stop."""
 
-    def __init__(self, store: Store | None = None) -> None:
+    def __init__(self, store: Store | None = None, transport: Transport | None = None) -> None:
         # The first worker's store outlives its training: after a stop, a slower peer may still have to read there.
         self.store = store
+        self.transport = transport  # NCCL's, once it has passed its trial
         self.lock, self.stopping = Lock(), Event()
         self.step = 0
         self.news: list[tuple[str, tuple[Any, ...]]] = []
@@ -145,9 +146,21 @@ class Rank:
         self._store, port = listening_store(host, timeout)
         return port
 
+    def try_nccl(self, job: Job, me: int, host: str, store: tuple[str, int]) -> None:
+        """Start to connect by NCCL and to try it. The outcome comes with a report, unless NCCL hangs."""
+        import torch
+
+        from dsgd.gossip.distributed.transport import store_at
+
+        device = device_of(job, me)
+        torch.zeros(1, device=device)  # CUDA takes seconds to start, which are not NCCL's
+        self._store = self._store or store_at(*store, job.start_timeout)
+        self._sitting = Sitting(self._store)
+        Thread(target=_try_nccl, args=(self._sitting, job, me, host, device), daemon=True).start()
+
     def begin(self, job: Job, me: int, host: str, store: tuple[str, int], world: World | None) -> None:
         """Start training as worker number `me`, listening on `host`, from the beginning or from the state `world`."""
-        self._sitting = Sitting(self._store)
+        self._sitting = Sitting(self._store, self._sitting.transport)
         Thread(target=train, args=(self._sitting, job, me, host, self._store or store, world), daemon=True).start()
         self._store = None
 
@@ -157,6 +170,23 @@ class Rank:
     def stop(self) -> None:
         """Ask the run to stop. All workers stop after the same step, and the first one saves a checkpoint."""
         self._sitting.stopping.set()
+
+
+def _try_nccl(sitting: Sitting, job: Job, me: int, host: str, device: Any) -> None:
+    """Connect by NCCL and try it; store the transport and the outcome in `sitting`."""
+    import torch
+
+    from dsgd.gossip.distributed import nccl
+
+    assert sitting.store
+    try:
+        if device.type == "cuda":
+            torch.cuda.set_device(device)
+        sitting.transport = nccl.connect(sitting.store, me, len(job.blocks), host, device, job.timeout)
+        nccl.try_out(sitting.transport)
+        sitting.end(Outcome("done"))
+    except Exception as error:
+        sitting.end(Outcome("failed", " ".join(str(error.__cause__ or error).split())[:300]))
 
 
 def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None) -> None:
@@ -189,7 +219,7 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
     if device.type == "cuda":
         torch.cuda.set_device(device)
     job.run.task.data.load()
-    transport = _transport(job, me, host, meeting, device)
+    transport = _transport(sitting, job, me, host, meeting)
     free = available(device) if device.type == "cuda" else None
     simulation = Simulation(job.run, Distributed(job.blocks, transport, job.patience), device)
     check_room(job.run, free, device, len(job.blocks[me]), simulation.network.layout)
@@ -198,11 +228,10 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
         return simulate(simulation, (_Teller(sitting),), world, keeper)
 
 
-def _transport(job: Job, me: int, host: str, meeting: Any, device: Any) -> Transport:
+def _transport(sitting: Sitting, job: Job, me: int, host: str, meeting: Any) -> Transport:
     """Connect to the peers once all workers are ready, so that a slow start does not count as a loss."""
     from datetime import timedelta
 
-    from dsgd.gossip.distributed import nccl
     from dsgd.gossip.distributed.transport import Gloo, store_at
 
     store: Store = store_at(meeting[0], meeting[1], job.timeout) if isinstance(meeting, tuple) else meeting
@@ -213,7 +242,8 @@ def _transport(job: Job, me: int, host: str, meeting: Any, device: Any) -> Trans
         raise PeerLost(f"not all {len(job.blocks)} places were ready within {job.start_timeout:g} s") from error
     if job.carrier == "gloo":
         return Gloo(store, me, len(job.blocks), host, job.timeout)
-    return nccl.connect(store, me, len(job.blocks), host, device, job.timeout)
+    assert sitting.transport
+    return sitting.transport
 
 
 class _Teller:

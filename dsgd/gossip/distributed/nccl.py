@@ -1,4 +1,4 @@
-"""Connect workers that have a GPU each by NCCL, on the network that they share."""
+"""Connect workers that have a GPU each by NCCL, on the network that they share, and try the connection."""
 
 from __future__ import annotations
 
@@ -10,15 +10,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.resources import lines_of
+from dsgd.gossip.distributed.messages import MessageError
 from dsgd.gossip.distributed.transport import Collective
 
 if TYPE_CHECKING:
     import torch
     from torch._C._distributed_c10d import Store
 
+    from dsgd.gossip.distributed.communicator import Transport
+
 # NCCL counts from when work was queued, and the host runs steps ahead. The supervisor finds lost workers sooner.
 TIMEOUT = 600.0  # seconds, as in torch
 SIOCGIFADDR = 0x8915  # Linux's request for an interface's IPv4 address
+TRIED = 2**16  # numbers in a message of the trial; float32 holds them and their sums exactly
 
 
 def connect(store: Store, me: int, size: int, host: str, device: torch.device, timeout: float) -> Collective:
@@ -30,6 +34,37 @@ def connect(store: Store, me: int, size: int, host: str, device: torch.device, t
     limit = timedelta(seconds=max(TIMEOUT, timeout))
     dist.init_process_group("nccl", store=store, rank=me, world_size=size, timeout=limit, device_id=device)
     return Collective(device, store)
+
+
+def try_out(transport: Transport) -> None:
+    """Exchange a message with every peer, and take one sum over all. All workers must call it.
+
+    Where copies between cards are broken, NCCL hangs or delivers other numbers without an error. So the caller limits
+    the time, and the contents are checked here.
+
+    Raises:
+        MessageError: Other numbers arrived than were sent.
+    """
+    import torch
+
+    me, size = transport.me, transport.size
+
+    def numbers(sender: int, receiver: int) -> torch.Tensor:
+        return ((torch.arange(TRIED) + sender * size + receiver) % 1021 + 1).float()
+
+    peers = [k for k in range(size) if k != me]
+    outgoing = {k: numbers(me, k).to(transport.device) for k in peers}
+    incoming = {k: torch.zeros(TRIED, device=transport.device) for k in peers}
+    arrivals, departures = transport.exchange(0, outgoing, incoming)
+    for wait in (*arrivals.values(), *departures.values()):
+        wait(None)
+    for k in peers:
+        if not torch.equal(incoming[k].cpu(), numbers(k, me)):
+            raise MessageError(f"other numbers arrived than worker {k} sent")
+    total = numbers(me, me).to(transport.device)
+    transport.total(total)
+    if not torch.equal(total.cpu(), torch.stack([numbers(k, k) for k in range(size)]).sum(dim=0)):
+        raise MessageError("the sum over all workers is wrong")
 
 
 def interface_of(address: str) -> str | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels import trained
+from dsgd.ensemble.torch_files import torch_file_problem
 from dsgd.errors import InputError
 
 if TYPE_CHECKING:
@@ -49,6 +50,8 @@ def _state_dict(path: Path) -> dict[str, Tensor]:
 
     if not path.is_file():
         raise FileNotFoundError(f"{path}: no such file; expected a safetensors state dict, or leave weights out")
+    if problem := torch_file_problem(path):
+        raise InputError(f"{path}: {problem}")
     try:
         return load_file(path)
     except SafetensorError as error:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.params import Layout, Params
+from dsgd.ensemble.torch_files import torch_file_problem
 from dsgd.ensemble.transfers import to_host
 from dsgd.errors import InputError
 from dsgd.storage.files import replacing
@@ -65,6 +66,8 @@ def read_leaves(path: Path) -> dict[str, Tensor]:
 
     if not path.is_file():
         raise FileNotFoundError(f"{path}: no such file; expected the folder of a finished run")
+    if problem := torch_file_problem(path):
+        raise InputError(f"{path}: {problem}")
     try:
         leaves: dict[str, Tensor] = load_file(str(path))
     except (SafetensorError, OSError) as error:

@@ -16,6 +16,7 @@ from dsgd.ensemble.kernels.criteria import losses_of
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.rng import Key, stream_key
 from dsgd.ensemble.threads import torch_threads
+from dsgd.ensemble.torch_files import torch_file_problem
 from dsgd.errors import KnobError, bad_value, check_least
 from dsgd.models import Model
 from dsgd.models.weights import load_leaves
@@ -171,6 +172,8 @@ class Saved:
             object.__setattr__(self, "step", None)
         elif self.step is not None:
             raise bad_value("path", self.path, "the folder of a run, which has snapshots")
+        elif problem := torch_file_problem(path):
+            raise KnobError("path", problem)
 
     def files(self) -> tuple[Path, ...]:
         """Return the file with the weights."""

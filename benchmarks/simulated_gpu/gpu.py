@@ -17,6 +17,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from .graphs import Tape
 from .labels import HOST, current_device, label, tensors_in
 from .shapes import uncomputed
+from .tensor_cores import with_rounded_factors
 
 WITHOUT_KERNEL = ("_unsafe_view", "set_", "resize_", "is_same_size", "sparse_compressed_tensor")
 INDEXING = ("index", "index_put", "index_put_", "_index_put_impl_")
@@ -92,14 +93,15 @@ class Gpu(TorchDispatchMode):
         with _on_host(here), self._drawing() if torch.Tag.nondeterministic_seeded in func.tags else nullcontext():
             if name == "sparse_compressed_tensor":  # it keeps its arguments, which must stay the host's
                 args = (*(part.clone() for part in args[:3]), *args[3:])
-            results = func(*args, **kwargs) if self.numbers or not launches else uncomputed(func, args, kwargs)
+            kernel = with_rounded_factors(func, args) if self.numbers else func
+            results = kernel(*args, **kwargs) if self.numbers or not launches else uncomputed(func, args, kwargs)
         for tensor in tensors_in(results if index != HOST else ()):
             self._adopt(tensor, index)
         if launches:
             self.launches += 1
             self.moved += _bytes_moved(func, name, given, list(tensors_in(results)))
             if self.tape and self.numbers:
-                self.tape.add(func, args, kwargs, results)
+                self.tape.add(kernel, args, kwargs, results)
         return results
 
     def _check(self, func: Any, name: str, args: Any, kwargs: Any, given: list[Tensor], index: int) -> None:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.rng import Key, Row, generator, normal, normal_rows
 
 if TYPE_CHECKING:
@@ -36,10 +37,11 @@ class Cloud:
         import torch
 
         n = self.deviations.shape[0]
-        values, vectors = torch.linalg.eigh(self.deviations @ self.deviations.T / n)
-        rounding = max(RANK_TOLERANCE, ROUNDINGS * n * torch.finfo(values.dtype).eps)
-        keep = values > rounding * values[-1].clamp(min=0)
-        return vectors[:, keep].T @ self.deviations / math.sqrt(n)
+        with arithmetic.unrounded_products():
+            values, vectors = torch.linalg.eigh(self.deviations @ self.deviations.T / n)
+            rounding = max(RANK_TOLERANCE, ROUNDINGS * n * torch.finfo(values.dtype).eps)
+            keep = values > rounding * values[-1].clamp(min=0)
+            return vectors[:, keep].T @ self.deviations / math.sqrt(n)
 
     @property
     def size(self) -> int:
@@ -57,7 +59,8 @@ class Cloud:
 
     def offsets(self, coefficients: Tensor) -> Tensor:
         """Return samples z^T delta / sqrt(n) of N(0, Xi), shape (K, d), for standard normal coefficients (K, n)."""
-        return coefficients.to(self.deviations) @ self.deviations / math.sqrt(self.deviations.shape[0])
+        with arithmetic.unrounded_products():
+            return coefficients.to(self.deviations) @ self.deviations / math.sqrt(self.deviations.shape[0])
 
 
 def cloud(matrix: Tensor) -> Cloud:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.allocator import new_matrix
+from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.transfers import to_device
 from dsgd.gossip.mixing import Mix, neighbours, operator
@@ -37,7 +38,8 @@ class Local:
                 mean = p.matrix.mean(dim=0, keepdim=True)
                 return p.like(new_matrix(self.n, mean).copy_(mean)) if plus is None else p.like(mean) + plus
             case Dense():
-                mixed = p.like(to_device(w.array, p.matrix.device, p.matrix.dtype) @ p.matrix)
+                with arithmetic.unrounded_products():
+                    mixed = p.like(to_device(w.array, p.matrix.device, p.matrix.dtype) @ p.matrix)
                 return mixed if plus is None else mixed + plus
             case _:
                 return p.like(self._operator(w, p.matrix)(p.matrix, plus))

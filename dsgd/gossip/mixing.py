@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Literal
 import numpy as np
 
 from dsgd.ensemble.allocator import new_matrix
+from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.params import Scaled
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.ensemble.threads import over_parts
@@ -143,9 +144,10 @@ def operator_of_blocks(ws: Sequence[Neighbours], like: Tensor) -> Mix:
 
     def mix(matrix: Tensor, plus: Scaled | None) -> Tensor:
         shaped = matrix.view(len(ws), n, d)
-        if plus is None:
-            return torch.bmm(blocks, shaped).view(-1, d)
-        return torch.baddbmm(plus.params.matrix.view(len(ws), n, d), blocks, shaped, beta=plus.factor).view(-1, d)
+        with arithmetic.unrounded_products():
+            if plus is None:
+                return torch.bmm(blocks, shaped).view(-1, d)
+            return torch.baddbmm(plus.params.matrix.view(len(ws), n, d), blocks, shaped, beta=plus.factor).view(-1, d)
 
     return mix
 
@@ -181,11 +183,12 @@ def _selecting(w: Neighbours, like: Tensor) -> Mix:
 def _by_product(w: Tensor, matrix: Tensor, plus: Scaled | None) -> Tensor:
     import torch
 
-    if plus is None:
-        return w @ matrix
-    if w.is_sparse_csr:
-        return (w @ matrix).add_(plus.params.matrix, alpha=plus.factor)
-    return torch.addmm(plus.params.matrix, w, matrix, beta=plus.factor)
+    with arithmetic.unrounded_products():
+        if plus is None:
+            return w @ matrix
+        if w.is_sparse_csr:
+            return (w @ matrix).add_(plus.params.matrix, alpha=plus.factor)
+        return torch.addmm(plus.params.matrix, w, matrix, beta=plus.factor)
 
 
 Part = Callable[["Tensor", "Tensor", Scaled | None, int, int], None]

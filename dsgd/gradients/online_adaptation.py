@@ -15,6 +15,7 @@ import torch
 from torch import nn
 from torch.nn.functional import normalize
 
+from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.kernels.batch_norm import batch_norm_class
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import When
@@ -226,6 +227,7 @@ class Gossiping:
     def _mix(self, adapting: Sequence[Csfa]) -> None:
         rows = [learner.adapted for learner in adapting]
         if rows:
-            mixed = rows[0].like(self.w.to(rows[0].matrix) @ torch.cat([row.matrix for row in rows]))
+            with arithmetic.unrounded_products():
+                mixed = rows[0].like(self.w.to(rows[0].matrix) @ torch.cat([row.matrix for row in rows]))
             for i, learner in enumerate(adapting):
                 learner.adapted = mixed.row(i)

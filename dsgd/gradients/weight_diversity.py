@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, ClassVar
 
+from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Params, moved
 from dsgd.ensemble.perturbations import Cloud, Noise, degree3
@@ -94,4 +95,6 @@ def cubature_offsets(gaussian: Cloud) -> Iterator[Tensor]:
     """Yield the points of the degree-3 rule on the axes of Xi, each of shape (1, d); none if Xi is zero."""
     axes = gaussian.axes
     if len(axes):
-        yield from (degree3(len(axes), axes).points @ axes).split(1)
+        with arithmetic.unrounded_products():
+            offsets = degree3(len(axes), axes).points @ axes
+        yield from offsets.split(1)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
+
+from dsgd.ensemble.torch_flags import FLAGS, Rounding, rounds_products
 
 
 @dataclass(frozen=True)
@@ -28,11 +30,28 @@ PLAIN = Arithmetic()
 @contextmanager
 def tensor_float(allowed: bool = True) -> Iterator[None]:
     """Let matrix products and convolutions on GPUs round their factors to TF32 during the block, or forbid it."""
-    from torch.backends import cuda, cudnn
-
-    before = cuda.matmul.allow_tf32, cudnn.allow_tf32
-    cuda.matmul.allow_tf32 = cudnn.allow_tf32 = allowed
-    try:
+    now = Rounding.current()
+    with (now.with_tf32() if allowed else now.full()).applied():
         yield
-    finally:
-        cuda.matmul.allow_tf32, cudnn.allow_tf32 = before
+
+
+@contextmanager
+def unrounded_products() -> Iterator[None]:
+    """Compute the block's matrix products in the type of their factors, whatever torch's flags and autocast say.
+
+    Every product with W, or over replicas, needs this. In TF32 three weights of 1/3 sum to 0.99976, so each step would
+    shrink the model. Call it as `arithmetic.unrounded_products()`, so that a test can replace it in one place.
+    """
+    import torch
+
+    # The lock keeps another thread from allowing TF32 in the middle of the block.
+    with FLAGS:
+        if not rounds_products() and not torch._C._is_any_autocast_enabled():
+            yield
+            return
+        with (
+            Rounding.current().with_full_products().applied(),
+            torch.autocast("cpu", enabled=False),
+            torch.autocast("cuda", enabled=False) if torch.is_autocast_enabled("cuda") else nullcontext(),
+        ):
+            yield

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Params, finite
 from dsgd.ensemble.perturbations import Cloud, Noise
@@ -57,7 +58,8 @@ def rotated_deviations(run: Run, communicator: Communicator, replicas: Params, *
         sound = finite(everyone)
         rows = rows[sound]
         q = q[:, sound] * math.sqrt(run.n / max(1, len(rows)))
-    return replicas.like(q @ (rows - rows.mean(dim=0, keepdim=True)))
+    with arithmetic.unrounded_products():
+        return replicas.like(q @ (rows - rows.mean(dim=0, keepdim=True)))
 
 
 def gaussian_offsets(twin: WeightDiversity, objective: Objective, p: Params, noise: Noise, at: When) -> Offsets:

@@ -61,7 +61,7 @@ def test_a_lock_that_its_holder_removed_is_not_one(tmp_path, monkeypatch):
         if not opened:
             (folder / LOCK).unlink()
         opened.append(number)
-        lock(number, how, folder, patience)
+        return lock(number, how, folder, patience)
 
     monkeypatch.setattr(locks, "_lock", late)
     with locked(tmp_path):

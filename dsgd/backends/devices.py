@@ -27,6 +27,8 @@ def load_torch() -> None:
 
 def check_device(device: str) -> None:
     """Raise ValueError unless `device` is one of `DEVICES`, or a GPU with its number."""
+    if str(device).partition(":")[0] == "mps":
+        raise bad_value("device", device, "auto or cpu on a Mac: dsgd measures in float64, which Apple's GPU lacks")
     if device not in DEVICES and not re.fullmatch("cuda:(0|[1-9][0-9]{0,3})", str(device)):
         raise bad_value("device", device, f"one of {', '.join(DEVICES)}, or a GPU such as cuda:1")
 

@@ -3,6 +3,7 @@
 Exit status: 0 done (whatever a study's verdicts), 1 a run failed, 2 bad usage, 130 interrupted, 143 terminated.
 """
 
+import io
 import os
 import sys
 import warnings
@@ -16,6 +17,7 @@ from dsgd._version import __version__
 from dsgd.cli import output
 from dsgd.cli.commands import COMMANDS
 from dsgd.cli.failures import told
+from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
 from dsgd.training.provenance.plugins import place_of
 
@@ -71,11 +73,24 @@ def _show_warnings_once() -> None:
     warnings.showwarning = show
 
 
+def _print_any_character() -> None:
+    """Keep characters such as λ from ending a command whose output has an encoding without them."""
+    for stream in (sys.stdout, sys.stderr):
+        if not isinstance(stream, io.TextIOWrapper):
+            continue
+        # Windows gives pipes and files its old code page, but dsgd reads a configuration that it printed as UTF-8.
+        if on_windows() and not os.environ.get("PYTHONIOENCODING"):
+            stream.reconfigure(encoding="utf-8", errors="backslashreplace")
+        elif stream.errors == "strict":
+            stream.reconfigure(errors="backslashreplace")
+
+
 def script() -> None:
     """Run the command `dsgd` and end the process with its exit status.
 
     After a signal it ends at once: Python would die by the signal itself if a library's exec() had passed it on.
     """
+    _print_any_character()
     _show_warnings_once()
     status = main()
     if status in (INTERRUPTED, TERMINATED):

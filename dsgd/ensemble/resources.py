@@ -8,6 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from dsgd.platforms import on_windows
+
 if TYPE_CHECKING:
     import torch
 
@@ -65,6 +67,8 @@ def _of_cgroups() -> Iterator[int]:
 
 def _of_process() -> Iterator[int]:
     """Yield the bytes left of the address space under RLIMIT_AS."""
+    if on_windows():
+        return
     import resource
 
     limit, _ = resource.getrlimit(resource.RLIMIT_AS)

@@ -24,7 +24,7 @@ from dsgd.errors import InputError, UserError
 from dsgd.recording.identity import Numbers, recorded_identity
 from dsgd.storage.files import naming, not_written
 from dsgd.storage.manifest import Damaged, check_files, manifest_of, remove, sealing
-from dsgd.storage.snapshots import save_tensors
+from dsgd.storage.snapshots import load_tensors, save_tensors
 from dsgd.training.engine.simulation import World
 
 if TYPE_CHECKING:
@@ -159,8 +159,6 @@ def load(
         Refused: Its format, run, data or layout differ; the user's plug-ins differ and `other_parts` is not set; or the
             version differs and there is no `warn`.
     """
-    from safetensors.torch import load_file
-
     manifest = manifest_of(path)
     if (written := manifest.get("format")) != FORMAT:
         raise Refused(
@@ -170,7 +168,7 @@ def load(
     state = json.loads((path / STATE).read_text(encoding="utf-8"))
     _refuse_other(path, state, origin, layout)
     _compare_sources(path, manifest["versions"], state["origin"]["sources"], origin["sources"], warn, other_parts)
-    tensors = {_place(name): tensor for name, tensor in load_file(path / TENSORS).items()}
+    tensors = {_place(name): tensor for name, tensor in load_tensors(path / TENSORS).items()}
     _refuse_misfits(path, state, tensors, layout)
     return Checkpoint(path, _world(state, tensors, layout), state["seconds"], state.get("numbers", ()))
 

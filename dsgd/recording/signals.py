@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import Any
 
+from dsgd.platforms import on_windows
+
 INTERRUPTED, TERMINATED = 130, 143  # exit statuses by the convention of shells
 SECONDS_UNTIL_IT_RINGS_AGAIN = 0.02  # in case it rang where no code could catch it
 SHOW_CURSOR = b"\x1b[?25h"  # the live view hides it
@@ -80,11 +82,11 @@ class TimeUp(BaseException):
 
 
 def within(seconds: float) -> AbstractContextManager[None]:
-    """Stop the block when the seconds are over. This works in the main thread only.
+    """Stop the block when the seconds are over. This works in the main thread only, and not on Windows.
 
     The context catches the exception itself, so the code after the block runs in any case.
     """
-    here = threading.current_thread() is threading.main_thread()
+    here = threading.current_thread() is threading.main_thread() and not on_windows()
     return _Alarm(seconds) if here and signal.getsignal(signal.SIGALRM) is not signal.SIG_IGN else nullcontext()
 
 

@@ -10,15 +10,17 @@ import contextlib
 import errno
 import json
 import os
-import resource
 import shutil
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 from dsgd.errors import InputError, one_line
+from dsgd.platforms import on_windows
 
 ASIDE = ".tmp-"  # in the names of unfinished files, before the PID of their writer
+PAUSES = (0.01, 0.05, 0.2, 0.5, 1.0, 2.0)  # seconds between the attempts to rename on Windows
 FULL = (errno.ENOSPC, errno.EDQUOT)
 REMEDIES = {
     **dict.fromkeys(FULL, "free some space"),
@@ -62,8 +64,12 @@ def writable(folder: Path) -> bool:
 
 def room(folder: Path) -> int:
     """Return the largest size of a new file in the folder, by the free space and the limit on file sizes."""
-    limit, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
     free = shutil.disk_usage(folder).free
+    if on_windows():
+        return free
+    import resource
+
+    limit, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
     return free if limit == resource.RLIM_INFINITY else min(free, limit)
 
 
@@ -91,11 +97,24 @@ def replacing(path: Path, size: int | None = None) -> Iterator[Path]:
         with naming(path, size):
             yield temporary
             flush_file(temporary)
-            temporary.replace(path)
+            patiently(temporary.replace, path)
             flush_folder(path.parent)
     finally:
         with contextlib.suppress(OSError):
             temporary.unlink()
+
+
+def patiently(rename: Callable[[Path], object], target: Path) -> None:
+    """Call the `rename` or `replace` of a path.
+
+    Windows refuses while a reader or a virus scanner has one of the files open, so there it is tried several times.
+    """
+    for pause in PAUSES if on_windows() else ():
+        with contextlib.suppress(PermissionError):
+            rename(target)
+            return
+        time.sleep(pause)
+    rename(target)
 
 
 def flush_file(path: Path) -> None:
@@ -105,13 +124,16 @@ def flush_file(path: Path) -> None:
 
 
 def flush_folder(folder: Path) -> None:
-    """Wait until a rename in the folder is on disk. If the folder cannot be opened, leave that to the system."""
+    """Wait until a rename in the folder is on disk. Where folders cannot be flushed, leave that to the system."""
     try:
         opened = os.open(folder, os.O_RDONLY)
     except OSError:
         return
     try:
         os.fsync(opened)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # as some network file systems answer
+            raise
     finally:
         os.close(opened)
 
@@ -149,10 +171,13 @@ def remove_stale(folder: Path) -> None:
             if path.is_dir() and not path.is_symlink():
                 shutil.rmtree(path, ignore_errors=True)
             else:
-                path.unlink(missing_ok=True)
+                with contextlib.suppress(FileNotFoundError, PermissionError):
+                    path.unlink()
 
 
 def _alive(pid: int) -> bool:
+    if on_windows():  # where signal 0 is Ctrl-C; a file that its writer has open cannot be removed there anyway
+        return False
     try:
         os.kill(pid, 0)
     except (ProcessLookupError, OverflowError):

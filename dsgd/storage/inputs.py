@@ -14,7 +14,9 @@ import shutil
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
+from dsgd.platforms import on_windows
 from dsgd.storage.files import flush_file, naming
 
 FOLDER = "inputs"
@@ -91,15 +93,16 @@ def is_large(file: str) -> bool:
 
 def _copy(run_folder: Path, name: str) -> Path:
     """Return the path of a copy inside the folder, for any name."""
-    return run_folder.joinpath(FOLDER, *(SPELLED.get(part, part.replace("%", "%25")) for part in name.split("/")))
+    escapes = {ord(c): f"%{ord(c):X}" for c in ("%\\:" if on_windows() else "%")}  # C:\ or ..\ would leave the folder
+    return run_folder.joinpath(FOLDER, *(SPELLED.get(part, part.translate(escapes)) for part in name.split("/")))
 
 
 def _given(text: str) -> str:
     """Return the name that the user gave to the file whose copy is `text`; `text` itself if it is no copy."""
-    parts = text.split("/")
+    parts = text.replace(os.sep, "/").split("/")
     for place, part in enumerate(parts):
         if part == FOLDER and _is_run(Path("/".join(parts[:place]))):
-            return "/".join(READ.get(inside, inside.replace("%25", "%")) for inside in parts[place + 1 :])
+            return "/".join(READ.get(inside, unquote(inside)) for inside in parts[place + 1 :])
     return text
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.errors import InputError
-from dsgd.storage.files import check_plain, flush_file, flush_folder, json_of, text_of
+from dsgd.storage.files import check_plain, flush_file, flush_folder, json_of, patiently, text_of
 
 MANIFEST = "MANIFEST.json"
 
@@ -42,7 +42,7 @@ def sealing(path: Path, note: Mapping[str, Any]) -> Iterator[Path]:
         flush_folder(temporary)
         if path.exists():
             remove(path)
-        temporary.rename(path)
+        patiently(temporary.rename, path)
         flush_folder(path.parent)
     finally:
         shutil.rmtree(temporary, ignore_errors=True)

@@ -12,6 +12,7 @@ from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.torch_files import torch_file_problem
 from dsgd.ensemble.transfers import to_host
 from dsgd.errors import InputError
+from dsgd.platforms import on_windows
 from dsgd.storage.files import replacing
 
 if TYPE_CHECKING:
@@ -55,26 +56,34 @@ def save_tensors(tensors: dict[str, Tensor], path: Path) -> None:
         path.chmod(mode)
     except SafetensorError as error:
         if system := re.search(r"\(os error (\d+)\)", str(error)):
-            raise OSError(int(system[1]), os.strerror(int(system[1]))) from None
+            # Windows has numbers of its own, which OSError translates from its fourth argument.
+            number = OSError(int(system[1]), "", None, int(system[1])).errno or 0
+            raise OSError(number, os.strerror(number)) from None
         raise
+
+
+def load_tensors(path: Path) -> dict[str, Tensor]:
+    """Map a safetensors file into memory; on Windows copy it, since a mapped file cannot be replaced or removed."""
+    from safetensors.torch import load_file
+
+    tensors: dict[str, Tensor] = load_file(str(path))
+    return {name: tensor.clone() for name, tensor in tensors.items()} if on_windows() else tensors
 
 
 def read_leaves(path: Path) -> dict[str, Tensor]:
     """Read the tensors (n, ...) of a safetensors file by name. Raise ValueError if it is not one."""
     from safetensors import SafetensorError
-    from safetensors.torch import load_file
 
     if not path.is_file():
         raise FileNotFoundError(f"{path}: no such file; expected the folder of a finished run")
     if problem := torch_file_problem(path):
         raise InputError(f"{path}: {problem}")
     try:
-        leaves: dict[str, Tensor] = load_file(str(path))
+        return load_tensors(path)
     except (SafetensorError, OSError) as error:
         raise InputError(
             f"{path}: got a file that is not safetensors ({error}); expected an ensemble as dsgd writes it"
         ) from None
-    return leaves
 
 
 def read_snapshot(path: Path, layout: Layout) -> Params:

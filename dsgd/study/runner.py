@@ -59,7 +59,8 @@ __all__ = ["Claim", "Figure", "Judged", "Report", "Study", "StudyError", "Table"
 __all__ += ["list_studies", "settings_of", "study_costs", "study_folder"]
 
 MARK = "study.json"
-FOLDERS = re.compile(r"(?<![\w.:/~-])~?/(?:[^/,\]}\"']*/)*")  # of an absolute path, up to its last component
+# Of an absolute path, up to its last component; the second form is that of Windows.
+FOLDERS = re.compile(r"(?<![\w.:/~-])(?:~?/(?:[^/,\]}\"']*/)*|[A-Za-z]:(?=[\\/])(?:[^\\/,\]}\"']*[\\/])*)")
 
 
 def conduct(

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from dsgd.declarations import declared
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import UserError
+from dsgd.platforms import on_windows
 from dsgd.storage import run_folder
 from dsgd.storage.files import FULL, REMEDIES
 from dsgd.training.provenance import plugins
@@ -104,6 +105,7 @@ class KeptRuns:
 
     def _side_by_side(self, missing: Missing, workers: int) -> Iterator[Outcomes]:
         """Train in several processes, each with its share of the cores. Observers get no steps."""
+        workers = min(workers, 61) if on_windows() else workers  # the most that a pool can wait for there
         threads = max(1, usable_cores() // workers)
         beginning = threads, plugins.carried(), _turns(_gpus(self.backend), workers)
         pool = ProcessPoolExecutor(workers, get_context("spawn"), _begin_worker, beginning)

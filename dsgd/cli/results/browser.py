@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from dsgd.platforms import on_windows
 from dsgd.training.settings.problems import refuse
 
 NAMES = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
@@ -59,7 +60,7 @@ def print_pdf(page: Path, path: Path) -> None:
 
 def _printed(page: Path, path: Path, profile: str) -> str:
     """Run Chromium with a temporary profile and return the last line that it prints."""
-    rootless = [] if os.geteuid() else ["--no-sandbox"]  # Chromium requires this as root
+    rootless = [] if on_windows() or os.geteuid() else ["--no-sandbox"]  # Chromium requires this as root
     options = [
         *QUIET,
         *OFFLINE,

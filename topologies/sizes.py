@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import isqrt
 from typing import TYPE_CHECKING
 
-from topologies.arguments import bad_value, whole_number
+from topologies.arguments import InputError, bad_value, whole_number
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,6 +26,11 @@ def check_size(graph: str, n: int, needs: str = "at least 1", possible: Callable
     found = " or ".join(map(str, nearest_sizes(n, possible)))
     nearest = f"the nearest possible n is {found}" if found else f"no n up to {MAX_NODES} is possible"
     raise bad_value("n", n, f"{needs} for {graph}; {nearest}")
+
+
+def wrong_node_count(n: int) -> InputError:
+    """Return the error for a file with no nodes or too many."""
+    return InputError(f"got a graph of {n} nodes; expected 1 to {MAX_NODES}")
 
 
 def check_edges(graph: str, n: int, edges: float, smaller: str = "n") -> None:

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
     from topologies.matrices import AnyMatrix
 
+NEARLY = 0.05  # the error of a sum that rounding to two digits may explain
+
 
 def check_mixing_matrix(W: AnyMatrix, graph: nx.Graph[int] | None = None, *, allow_disconnected: bool = False) -> None:
     """Raise ValueError unless W averages the replicas: all rows and columns sum to 1, and the SLEM is below 1.
@@ -65,8 +67,10 @@ def _check_sums(csr: csr_array, line: str, axis: int, tolerance: float) -> None:
     sums = np.asarray(csr.sum(axis=axis))
     worst = int(np.argmax(np.abs(sums - 1)))
     if abs(sums[worst] - 1) > tolerance:
+        remedy = ": if the weights are rounded, give more digits" if abs(sums[worst] - 1) < NEARLY else ""
         raise InputError(
             f"got a mixing matrix whose {line} {worst} sums to {sums[worst]:.10g}; expected 1 for each row and column"
+            f"{remedy}"
         )
 
 

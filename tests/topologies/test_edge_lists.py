@@ -142,6 +142,7 @@ def test_plain_numbers_are_read_fast_and_alike(monkeypatch):
         assert (list(graph.edges), names) == (list(same.edges), called)
 
 
+@pytest.mark.filterwarnings("ignore:.*which are two nodes")
 def test_zeros_in_front_make_another_name(tmp_path):
     assert read(tmp_path, "g.edgelist", "1 01\n01 2\n")[0] == ["1", "01", "2"]
 

@@ -137,7 +137,7 @@ HOSTILE = {
     "weights.json": (b"[[0.5, 0.5], [0.5, 0.5]]", "got JSON without a graph"),
     "number.json": (b"3", "got JSON without a graph"),
     "triple.json": (b'{"edges": [[0, 1, 2]]}', "got JSON without a graph"),
-    "huge.json": (b'{"edges": [], "n": 1000000000000}', "got JSON without a graph"),
+    "huge.json": (b'{"edges": [], "n": 1000000000000}', "expected 1 to 1048576"),
     "float.json": (b'{"edges": [[0.5, 1]]}', "got JSON without a graph"),
     "outside.json": (b'{"edges": [[0, 7]], "n": 3}', "expected one of the 3 nodes"),
     "negative.json": (b'{"edges": [[0, -1]], "n": 3}', "expected one of the 3 nodes"),

@@ -7,7 +7,10 @@ file's name: FileNotFoundError for a missing file, else ValueError.
 
 from __future__ import annotations
 
+import inspect
+import json
 import re
+import warnings
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -26,8 +29,10 @@ from topologies.formats.graph_formats import (
     read_json_graph,
 )
 from topologies.formats.matrix_files import read_array, read_columns, read_matrix_market, read_rows, square
+from topologies.formats.named_edges import NamedEdges, spelled_alike
 from topologies.formats.pajek import read_pajek
 from topologies.formats.texts import read_text
+from topologies.formats.written_digits import without_rounding
 from topologies.rounding import with_exact_sums
 
 if TYPE_CHECKING:
@@ -35,8 +40,6 @@ if TYPE_CHECKING:
     from os import PathLike
 
     import networkx as nx
-
-    from topologies.formats.named_edges import NamedEdges
 
 MOST_BYTES = 64 * 2**20
 SLOW = {".gml": 16 * 2**20, ".net": 16 * 2**20}  # the limit in bytes for formats that are read at a MiB a second
@@ -89,7 +92,23 @@ def named_graph_from_file(path: str | PathLike[str]) -> tuple[nx.Graph[int], tup
     """Return the graph in a file, and the names of its nodes 0..n-1 there."""
     file = _readable(path, GRAPH_FORMATS)
     with _named(file):
-        return GRAPH_FORMATS[file.suffix.lower()](file).numbered()
+        edges = GRAPH_FORMATS[file.suffix.lower()](file)
+        numbered = edges.numbered()
+    if pairs := spelled_alike(edges.names):
+        more = f" ({len(pairs)} such pairs in all)" if len(pairs) > 1 else ""
+        _warn(
+            f"{file}: got the names {pairs[0][0]!r} and {pairs[0][1]!r}{more}, which are two nodes; if they are one, "
+            "spell it in one way"
+        )
+    return numbered
+
+
+def _warn(sentence: str) -> None:
+    """Warn in the name of the first caller outside this package, however deep the file is read."""
+    level, frame = 1, inspect.currentframe()
+    while frame and frame.f_globals.get("__name__", "").startswith("topologies."):
+        level, frame = level + 1, frame.f_back
+    warnings.warn(sentence, stacklevel=level)
 
 
 def matrix_from_file(path: str | PathLike[str]) -> csr_array:
@@ -99,6 +118,7 @@ def matrix_from_file(path: str | PathLike[str]) -> csr_array:
 
     Returns:
         W (n, n) in float64. If its sums are 1 only in single precision, the missing part is added to the diagonal.
+        If they are 1 only up to the digits written, W is the nearest matrix with the same zeros whose sums are 1.
 
     Raises:
         FileNotFoundError: The file does not exist.
@@ -107,7 +127,7 @@ def matrix_from_file(path: str | PathLike[str]) -> csr_array:
     file = _readable(path, MATRIX_FORMATS)
     with _named(file):
         matrix = MATRIX_FORMATS[file.suffix.lower()](file)
-        return with_exact_sums(csr_array(square(matrix)), matrix.dtype)
+        return without_rounding(with_exact_sums(csr_array(square(matrix)), matrix.dtype))
 
 
 def is_file_name(text: object) -> bool:
@@ -164,7 +184,6 @@ def _unread(file: Path, formats: Collection[str]) -> str:
     if formats is MATRIX_FORMATS:
         return f"{endings}; numpy.save writes a .npy file"
     if suffix in NETWORKX:
-        return (
-            f'{endings}; to convert it: nx.write_graphml(nx.{NETWORKX[suffix]}("{file.name}"), "{file.stem}.graphml")'
-        )
+        old, new = (json.dumps(name, ensure_ascii=False) for name in (file.name, f"{file.stem}.graphml"))
+        return f"{endings}; to convert it: nx.write_graphml(nx.{NETWORKX[suffix]}({old}), {new})"
     return f"{endings}; rename a plain edge list to .edgelist, or save the graph with networkx.write_graphml"

@@ -17,7 +17,7 @@ from topologies.connectivity import entry_rows
 from topologies.formats.matrix_files import read_array, read_matrix_market, square
 from topologies.formats.named_edges import NamedEdges, shown
 from topologies.formats.texts import first_line, read_json, read_text
-from topologies.sizes import MAX_EDGES, MAX_NODES
+from topologies.sizes import MAX_EDGES, MAX_NODES, wrong_node_count
 
 if TYPE_CHECKING:
     from collections.abc import Hashable
@@ -77,6 +77,8 @@ def read_adjacency_market(file: Path) -> NamedEdges:
 def read_json_graph(file: Path) -> NamedEdges:
     """Read {"n": 3, "edges": [[0, 1], [1, 2]]}, or the result of networkx's node_link_data or adjacency_data."""
     data = read_json(file)
+    if isinstance(data, dict) and "nodes" not in data and isinstance(n := data.get("n"), int) and n > MAX_NODES:
+        raise wrong_node_count(n)
     try:
         if "nodes" not in data:
             names: list[Hashable] = list(range(_node_count(data.get("n", 0))))
@@ -113,7 +115,7 @@ def _adjacent(entries: csr_array) -> NamedEdges:
 
 
 def _node_count(n: object) -> int:
-    if isinstance(n, bool) or not isinstance(n, int) or not 0 <= n <= MAX_NODES:
+    if isinstance(n, bool) or not isinstance(n, int) or n < 0:
         raise ValueError
     return n
 

@@ -12,6 +12,7 @@ from topologies.arguments import InputError
 from topologies.connectivity import entry_rows
 from topologies.formats.tables import rows_of, separator_of
 from topologies.formats.texts import first_line, read_json, read_text
+from topologies.sizes import MAX_NODES, wrong_node_count
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -62,11 +63,14 @@ def read_matrix_market(file: Path) -> csr_array:
     content = read_text(file).encode()
     try:
         rows, columns, entries, *_ = mminfo(io.BytesIO(content))
-        if entries > len(content):  # refused before memory is allocated for them
-            raise InputError(f"its header promises {rows} x {columns} numbers and {entries} entries")
-        return csr_array(mmread(io.BytesIO(content)))
+        # A header that promises too much is refused before memory is allocated for it.
+        if max(rows, columns) <= MAX_NODES and entries <= len(content):
+            return csr_array(mmread(io.BytesIO(content)))
     except Exception as error:  # of the parser in C++
         raise InputError(f"got another format ({first_line(error)}); expected Matrix Market") from None
+    if max(rows, columns) > MAX_NODES:
+        raise wrong_node_count(max(rows, columns))
+    raise InputError(f"got a header that promises {entries} entries in {len(content)} bytes; expected the whole file")
 
 
 def square(matrix: Any) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import unicodedata
 from contextlib import suppress
 from dataclasses import dataclass
@@ -11,12 +12,13 @@ import networkx as nx
 import numpy as np
 
 from topologies.arguments import InputError
-from topologies.sizes import MAX_EDGES, MAX_NODES
+from topologies.sizes import MAX_EDGES, MAX_NODES, wrong_node_count
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Sequence
 
 LONGEST_NAME = 40
+PADDED = re.compile(r"0*(0|[1-9][0-9]*)(?:\.0+)?")  # 007 and 7.0
 
 
 @dataclass(frozen=True, eq=False)
@@ -47,7 +49,7 @@ class NamedEdges:
         """
         n = len(self.names)
         if not 1 <= n <= MAX_NODES:
-            raise InputError(f"got a graph of {n} nodes; expected 1 to {MAX_NODES}")
+            raise wrong_node_count(n)
         pairs = self._distinct()
         _check_alike(self.names)
         order = in_order(self.names)
@@ -81,6 +83,22 @@ def _check_alike(names: Sequence[Hashable]) -> None:
         if seen.setdefault(" ".join(unicodedata.normalize("NFC", text).split()), text) != text:
             called = shown(text)
             raise InputError(f"got the name {called!r} in two ways that look alike (accents or spaces); expected one")
+
+
+def spelled_alike(names: Sequence[Hashable]) -> list[tuple[str, str]]:
+    """Return the pairs of names that differ only in letter case, in spaces, or in zeros around a whole number.
+
+    They may be meant as two nodes, as a and A often are, so they are not refused.
+    """
+    seen: dict[str, str] = {}
+    pairs = []
+    for name in names:
+        if isinstance(name, str):
+            number = PADDED.fullmatch(name)
+            first = seen.setdefault(number[1] if number else " ".join(name.casefold().split()), name)
+            if first != name:
+                pairs.append((shown(first), shown(name)))
+    return pairs
 
 
 def in_order(names: Sequence[Hashable]) -> list[int]:

@@ -5,6 +5,12 @@ ARG BASE_IMAGE=python:3.11.14-slim-bookworm
 FROM scratch AS wheels
 
 FROM ${BASE_IMAGE} AS python
+# `compile: true` needs g++, which brings gcc. Python's headers are in the base image.
+# A pinned package disappears from the archive with its next security update.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends g++ \
+    && rm -rf /var/lib/apt/lists/*
 
 # What pip is to install, apart from the project: the image's big layer stays while these lines do.
 FROM python AS requirements

@@ -87,6 +87,13 @@ def test_an_image_has_a_pinned_base_a_numbered_user_and_no_address_of_an_index(p
     assert text.count("--constraint") == text.count("pip install") - 1 == 2  # all that comes from an index
 
 
+def test_both_images_can_compile_torchs_kernels():
+    """The images of python.org have Python's headers, and Debian's g++ brings gcc."""
+    processors, graphics = (path.read_text().partition("apt-get install")[2].partition("&&")[0] for path in DOCKERFILES)
+    assert "g++" in processors.split()
+    assert {"g++", "python3-dev"} <= set(graphics.split())
+
+
 def test_both_images_are_one_but_for_their_base():
     processors, graphics = (path.read_text().partition("\n# What pip is to install")[2] for path in DOCKERFILES)
     assert processors == graphics != ""

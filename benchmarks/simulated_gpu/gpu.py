@@ -16,6 +16,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from .graphs import Tape
 from .labels import HOST, current_device, label, tensors_in
+from .refusals import check_operation
 from .shapes import uncomputed
 from .tensor_cores import with_rounded_factors
 
@@ -105,7 +106,7 @@ class Gpu(TorchDispatchMode):
         return results
 
     def _check(self, func: Any, name: str, args: Any, kwargs: Any, given: list[Tensor], index: int) -> None:
-        """Count what makes the host wait, and raise RuntimeError for tensors on several devices."""
+        """Count what makes the host wait, and raise RuntimeError for what a card refuses, such as mixed devices."""
         if name in ("_to_copy", "copy_"):
             hosts = [tensor for tensor in given if not tensor.is_cuda]
             pinned = all(tensor.untyped_storage() in _PINNED for tensor in hosts)
@@ -113,6 +114,7 @@ class Gpu(TorchDispatchMode):
             if (hosts or index == HOST) and not queued:
                 self.wait("copy")
             return
+        check_operation(name, args)
         if name in INDEXING:
             if any(one.dtype == torch.bool or not one.is_cuda for one in tensors_in(args[1])):
                 self.wait(name)

@@ -13,6 +13,7 @@ from torch.utils._python_dispatch import _disable_current_modes, _get_current_di
 from .gpu import Gpu
 from .graphs import Tape
 from .labels import current_device, library
+from .refusals import compiled, recurrent
 
 
 def install(count: int = 1, memory: int = 80 * 10**9) -> None:
@@ -46,6 +47,9 @@ def install(count: int = 1, memory: int = 80 * 10**9) -> None:
         "graph": Graph.capturing,
     }
     vars(torch.cuda).update(functions)
+    vars(torch).update(compile=compiled)
+    vars(torch.backends.cudnn).update(is_acceptable=lambda tensor: False)  # this build would warn that it has none
+    vars(torch._VF).update({name: recurrent(vars(torch)[name]) for name in ("lstm", "gru", "rnn_tanh", "rnn_relu")})
     torch._C._set_only_lift_cpu_tensors(True)  # else torch.tensor(..., device="cuda") copies unseen
     torch.autograd.set_multithreading_enabled(False)
 

@@ -196,6 +196,16 @@ class TorchFlags:
             tuple((name, _torch()[f"_get_{name}"]()) for name in SWITCHES if f"_get_{name}" in _torch()),
         )
 
+    def made_deterministic(self) -> TorchFlags:
+        """Return the flags under which torch repeats its bits, and raises where it cannot."""
+        # cuDNN's benchmark chooses kernels by a timing. Filling new memory would cost a pass, and dsgd reads none.
+        fixed = {
+            "cudnn_deterministic": True,
+            "cudnn_benchmark": False,
+            "deterministic_fill_uninitialized_memory": False,
+        }
+        return replace(self, deterministic=(True, False), switches=tuple((dict(self.switches) | fixed).items()))
+
     @contextmanager
     def applied(self) -> Iterator[None]:
         """Let these flags hold in the block, and restore the process's own after it."""

@@ -113,8 +113,13 @@ Mix = Callable[["Tensor", Scaled | None], "Tensor"]
 
 def operator(w: Neighbours, like: Tensor) -> Mix:
     """Return a function (matrix, plus) -> W matrix + plus for matrices like `like` (n, d), with everything prepared."""
+    import torch
+
     if w.selects:
         return _selecting(w, like)
+    # cuSPARSE adds in no fixed order, and torch does not refuse it.
+    if like.is_cuda and torch.are_deterministic_algorithms_enabled():
+        return operator_by(w, like, "dense")
     return operator_by(w, like, way_of(w.rows, w.n, like.shape[1], like.is_cuda))
 
 

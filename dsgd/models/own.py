@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, make_dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, get_type_hints
 
-from dsgd.ensemble.kernels.module_copies import copied
+from dsgd.ensemble.kernels.module_copies import copied, copied_to_host
 from dsgd.ensemble.modules.state import ModuleState
 from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.errors import InputError, KnobError
@@ -76,7 +76,7 @@ class Own:
         smooth: True if the loss is C^4 in the parameters.
         factory: The function. It gets the inputs' shape and the number of classes, or nothing, and draws its weights
             from torch's generator.
-        module: A copy of the module, with the weights that it had when the run was made.
+        module: A copy of the module on the CPU, with the weights that it had when the run was made.
         original: The module itself with its state at that time, which a plain loop runs. It stays in this process.
     """
 
@@ -130,7 +130,7 @@ def own_model(given: Any) -> Any:
     # The first pass builds lazy layers for good, so their copy has to stand in.
     with PROCESS_STATE:  # another thread may have the module for a pass
         original = None if any(map(is_lazy, given.parameters())) else ModuleState(given)
-        return Own(name, digest(given), module=copied(given), original=original)
+        return Own(name, digest(given), module=copied_to_host(given), original=original)
 
 
 def _needs(factory: Callable[..., Any]) -> int:

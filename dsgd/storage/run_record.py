@@ -29,6 +29,7 @@ LATER_SETTINGS: dict[str, Any] = {
     "all_reduce": False,
     "plain": False,
     "fair_twins": False,
+    "deterministic": False,
 }
 BESIDE_METRICS = ("step", "diverged")
 

@@ -100,9 +100,7 @@ def test_a_metric(small, name):
 
 
 @pytest.mark.parametrize("name", MODULES)
-def test_a_users_module_repeats_its_numbers_whatever_was_drawn_before(small, name, request):
-    if name.startswith(("lstm", "gru")) and request.config.getoption("--simulated-gpu"):
-        pytest.skip("torch has these kernels for CUDA alone")
+def test_a_users_module_repeats_its_numbers_whatever_was_drawn_before(small, name):
     run = small(model=MODULES[name], n=2)
     once = last_state(run, "cuda")
     torch.rand(5, device="cuda")

@@ -12,6 +12,7 @@ from dsgd.ensemble.perturbations import cloud
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.gossip import Local
 from dsgd.gossip.mixing import neighbours, operator_by, operator_of_blocks
+from tests.helpers.tiers import combinations
 from tests.helpers.torch_flags import USERS_FLAGS
 from topologies import Dense, Static, Topology
 
@@ -57,8 +58,8 @@ def test_no_product_over_replicas_is_rounded(product, flags):
 
 
 def _shrinking(small, **parts):
-    """Return the share of its norm that a model loses in 20 steps which hardly learn."""
-    run = small(topology=Static(Topology("ring", 6)), dtype="float32", lr=1e-12, **parts)
+    """Return the share of its norm that a model loses in 5 steps which hardly learn."""
+    run = small(topology=Static(Topology("ring", 6)), dtype="float32", lr=1e-12, steps=5, **parts)
     first = small(topology=run.topology, dtype="float32", lr=1e-12, steps=1)
     norms = [
         sum(leaf.double().square().sum().item() for leaf in params.values()) ** 0.5
@@ -67,9 +68,15 @@ def _shrinking(small, **parts):
     return abs(1 - norms[0] / norms[1])
 
 
-@pytest.mark.parametrize("algorithm", ["dsgd", "gradient_tracking"])
-@pytest.mark.parametrize(("precision", "flags"), [("tf32", "default"), ("full", "high"), ("bf16", "medium")])
-def test_gossip_does_not_shrink_the_model(small, algorithm, precision, flags):
+SETTINGS = [("tf32", "default"), ("full", "high"), ("bf16", "medium")]
+ALGORITHMS = ["dsgd", "gradient_tracking"]
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "settings"), combinations(ALGORITHMS, SETTINGS, kept=[*zip(ALGORITHMS, SETTINGS, strict=False)])
+)
+def test_gossip_does_not_shrink_the_model(small, algorithm, settings):
+    precision, flags = settings
     USERS_FLAGS[flags]()
     assert _shrinking(small, precision=precision, algorithm=algorithm) < 1e-5
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 
 from dsgd.ensemble.torch_flags import FLAGS, Rounding, rounds_products
@@ -42,16 +42,15 @@ def unrounded_products() -> Iterator[None]:
     Every product with W, or over replicas, needs this. In TF32 three weights of 1/3 sum to 0.99976, so each step would
     shrink the model. Call it as `arithmetic.unrounded_products()`, so that a test can replace it in one place.
     """
-    import torch
-
     # The lock keeps another thread from allowing TF32 in the middle of the block.
     with FLAGS:
-        if not rounds_products() and not torch._C._is_any_autocast_enabled():
+        full = Rounding.current().with_full_products().applied() if rounds_products() else nullcontext()
+        with full, without_autocast():
             yield
-            return
-        with (
-            Rounding.current().with_full_products().applied(),
-            torch.autocast("cpu", enabled=False),
-            torch.autocast("cuda", enabled=False) if torch.is_autocast_enabled("cuda") else nullcontext(),
-        ):
-            yield
+
+
+def without_autocast() -> AbstractContextManager[object]:
+    """Return a context in which a caller's autocast does not hold."""
+    import torch
+
+    return torch._C._DisableAutocast() if torch._C._is_any_autocast_enabled() else nullcontext()

@@ -61,6 +61,12 @@ def copied(module: Layer, shared: Iterable[Tensor] = ()) -> Layer:
     return made
 
 
+def copied_to_host(module: Layer) -> Layer:
+    """Return a copy that can travel: a process would load a GPU's tensors onto that very card, or fail without it."""
+    made = copied(module)
+    return made.cpu() if any(tensor.is_cuda for tensor in tensors_of(made).values()) else made
+
+
 def _has_copy(held: object) -> bool:
     import torch
 

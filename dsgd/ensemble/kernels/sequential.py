@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.kernels.arguments import naming_failures
 from dsgd.ensemble.kernels.batch_norm import keeping, recalibrating
+from dsgd.ensemble.kernels.compilers import naming_missing_compiler
 from dsgd.ensemble.kernels.criteria import Criterion, is_fixed, losses_of
 from dsgd.ensemble.kernels.cuda_graphs import Recorded, cuda_graph, recorded
 from dsgd.ensemble.kernels.draws import own_draws
@@ -47,7 +48,8 @@ class Worker:
         if row.dtype == torch.float64:  # metrics compute in it; in float32 a module keeps the types that it has
             widen(self.module)
         self.for_gradients: Callable[..., Any] = self.module
-        if network.arithmetic.compiled:  # with torch's own random numbers, so that all passes see the same masks
+        self.compiled = network.arithmetic.compiled
+        if self.compiled:  # with torch's own random numbers, so that all passes see the same masks
             self.for_gradients = torch.compile(self.module, dynamic=False, options={"fallback_random": True})
         leaves = dict(self.module.named_parameters())
         names = *self.layout.names, *self.statistics_layout.names
@@ -73,9 +75,12 @@ class Worker:
         parts = [*self.layout.leaves(row).values()]
         if buffers is not None:
             parts += self.statistics_layout.leaves(buffers).values()
+        # A GPU's compiled kernels rely on parameters being aligned as in their first call, and rows are not. One copy
+        # of the row would not do: after a graph break, equal layers at other offsets share their kernels.
+        aligned = self.compiled and row.is_cuda
         for leaf, part in zip(self.parameters, parts, strict=False):
-            last = self.channels_last and part.dim() == 4
-            leaf.data = part.to(leaf.dtype, memory_format=torch.channels_last if last else torch.preserve_format)
+            order = torch.channels_last if self.channels_last and part.dim() == 4 else torch.preserve_format
+            leaf.data = part.to(leaf.dtype, copy=aligned, memory_format=order)
         for (owner, name), part in zip(self.buffers, parts[len(self.parameters) :], strict=False):
             buffer = getattr(owner, name)
             owner._buffers[name] = (part if buffer.is_floating_point() else part.round()).to(buffer.dtype, copy=True)
@@ -88,7 +93,7 @@ class Worker:
         """Write the gradient of the replica that was taken into a row (d,), and return its loss."""
         import torch
 
-        with torch.enable_grad():
+        with torch.enable_grad(), naming_missing_compiler(x.is_cuda) if self.compiled else nullcontext():
             each = criterion(self.outputs(x, for_gradients=True), y)
             loss = each.mean() if weights is None else (each * weights).sum()
             found = torch.autograd.grad(loss, self.parameters, allow_unused=True)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.data import DataSet
 from dsgd.ensemble.allocator import new_matrix
+from dsgd.ensemble.kernels.compilers import avoid_triton_without_compiler
 from dsgd.ensemble.modules.modes import start_training, warn_of_evaluation
 from dsgd.ensemble.modules.tensors import row_of, tensors_of
 from dsgd.ensemble.objective import Network
@@ -31,6 +32,8 @@ def start_network(
     """
     import torch
 
+    if device.type == "cuda":
+        avoid_triton_without_compiler()
     module = in_type((instead or run.pretraining).start(run.model, data, run.seed).to(device), dtype)
     left = start_training(module)
     real = real_module(run, module)

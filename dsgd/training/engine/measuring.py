@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.data.partition import Indices
 from dsgd.declarations import declared
@@ -140,7 +140,16 @@ def columns_of(metric: Metric, found: object, taken: Collection[str]) -> Values:
             raise InputError(f"metric {name}: got {kind} for {column!r}; expected names, each with {VALUES}")
         if column in taken:
             raise InputError(f"metric {name}: got the column {column}, which is there already; expected another name")
-    return dict(found)
+    return {column: _without_tensors(value) for column, value in found.items()}
+
+
+def _without_tensors(value: Any) -> Any:
+    """Replace tensors by their numbers: the process that gets a history may not have their GPU."""
+    import torch
+
+    if type(value) in (list, tuple):
+        return type(value)(map(_without_tensors, value))
+    return value.tolist() if isinstance(value, torch.Tensor) else value
 
 
 def _is_value(value: object) -> bool:

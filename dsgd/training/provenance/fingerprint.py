@@ -57,6 +57,8 @@ def _corrections(run: Run) -> Iterator[str]:
         yield "own algorithms are trained alone"
     if traits.by_edges or (traits.all_reduces and isinstance(gossips(run.schedule, run.steps)[1](0), Mean)):
         yield "bytes are those sent"
+    if run.precision == "tf32":
+        yield "gossip is not rounded"
     if is_users(run.model):
         yield "modules are checked"
     normalises = declared(ModelTraits, run.model).least_batch_size > 1 or isinstance(run.model, SimBn)

@@ -98,7 +98,7 @@ def _stepped(create: Create, grads: Params, memory: Memory, p: Params, lr: float
         for group in optimizer.param_groups if lr == 0 else ():
             group["lr"] = 0.0
         stores = [*(optimizer.state[leaf] for leaf in leaves), *optimizer.param_groups]
-        _restore(stores, {key: tensor[i] for key, tensor in memory.items()})
+        _restore(stores, {key: tensor[i] for key, tensor in memory.items()}, _counted_on_device(optimizer, leaves))
         optimizer.step()
         states.append(_saved(stores))
     kept = {key: torch.stack([state[key] for state in states]).to(new.device) for key in states[0]}
@@ -129,13 +129,21 @@ def _saved(stores: list[dict[str, Any]]) -> dict[str, Tensor]:
     return saved
 
 
-def _restore(stores: list[dict[str, Any]], saved: Mapping[str, Tensor]) -> None:
+def _counted_on_device(optimizer: Any, leaves: list[Tensor]) -> set[int]:
+    """Return the places of the parameters whose `step` torch keeps on their device. It counts the others on the CPU."""
+    groups = (group for group in optimizer.param_groups if group.get("fused") or group.get("capturable"))
+    theirs = {id(leaf) for group in groups for leaf in group["params"]}
+    return {place for place, leaf in enumerate(leaves) if id(leaf) in theirs}
+
+
+def _restore(stores: list[dict[str, Any]], saved: Mapping[str, Tensor], on_device: set[int]) -> None:
     for name, tensor in saved.items():
         place, kind, key = name.split(" ", 2)
         if kind in NUMBERS:
             stores[int(place)][key] = NUMBERS[kind](tensor.item())
-        else:  # torch counts steps on the CPU
-            stores[int(place)][key] = tensor.to("cpu" if key == "step" else tensor.device, copy=True)
+        else:
+            on_cpu = key == "step" and int(place) not in on_device
+            stores[int(place)][key] = tensor.to("cpu" if on_cpu else tensor.device, copy=True)
 
 
 def _check_parameters(optimizer: Any, given: list[Tensor], name: str) -> None:

@@ -75,6 +75,8 @@ class Settings(Protocol):
     @property
     def plain(self) -> bool: ...
     @property
+    def deterministic(self) -> bool: ...
+    @property
     def all_reduce(self) -> bool: ...
     @property
     def not_finite(self) -> str: ...
@@ -146,6 +148,7 @@ RULES = (
     Rule("all_reduce", lambda run: not isinstance(run.all_reduce, bool), "true or false"),
     Rule("compile", lambda run: not isinstance(run.compile, bool), "true or false"),
     Rule("plain", lambda run: not isinstance(run.plain, bool), "true or false"),
+    Rule("deterministic", lambda run: not isinstance(run.deterministic, bool), "true or false"),
     Rule("compile", lambda run: run.compile and run.plain, "false with plain=true, which runs the module as it is"),
     Rule("micro_batch_size", lambda run: not isinstance(run.micro_batch_size, Integral), "a whole number"),
     Rule("micro_batch_size", _leaves_one_example, "at least 2 examples in each micro-batch, for batch normalisation"),

@@ -12,6 +12,7 @@ import networkx as nx
 from dsgd.algorithms import ALGORITHMS
 from dsgd.data import PARTITIONS
 from dsgd.data.augmentation import Transform
+from dsgd.ensemble.kernels.module_copies import copied_to_host
 from dsgd.errors import KnobError, bad_value, dotted
 from dsgd.models.identity import digest
 from dsgd.models.own import own_model
@@ -131,7 +132,13 @@ def _loss(given: Any) -> Any:
     """Return the loss that one of torch's stands for."""
     home = getattr(getattr(given, "func", given), "__module__", "")
     of_torch = home in ("torch.nn.modules.loss", "torch.nn.functional") and not isinstance(given, type)
-    return TorchLoss(*_identified(given)) if of_torch else given
+    if not of_torch:
+        return given
+    from torch import nn
+
+    name, sha256, loss = _identified(given)
+    on_gpu = isinstance(loss, nn.Module) and any(weight.is_cuda for weight in loss.buffers())
+    return TorchLoss(name, sha256, copied_to_host(given) if on_gpu else loss)
 
 
 def _augmentations(given: Any) -> Any:

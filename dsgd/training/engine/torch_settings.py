@@ -1,0 +1,55 @@
+"""Set torch up as a run asks, while it is prepared and trained. Every backend and worker passes through here."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+
+from dsgd.ensemble.kernels.arithmetic import without_autocast
+from dsgd.ensemble.torch_flags import TorchFlags
+from dsgd.errors import KnobError
+from dsgd.training.run import Run
+
+WORKSPACE, FIXED_WORKSPACE = "CUBLAS_WORKSPACE_CONFIG", ":4096:8"
+NO_KERNEL = " does not have a deterministic implementation"  # torch's words, behind the operation's name
+
+
+@contextmanager
+def torch_settings(run: Run, cuda: bool) -> Iterator[None]:
+    """Apply `run.deterministic` in the block, and turn the caller's autocast off: `run.precision` decides.
+
+    Raises:
+        KnobError: The run is deterministic, and torch refuses one of its operations.
+    """
+    with without_autocast(), _deterministic(cuda) if run.deterministic else nullcontext():
+        yield
+
+
+@contextmanager
+def _deterministic(cuda: bool) -> Iterator[None]:
+    if cuda:  # it stays set, since torch reads it at the first product of the process
+        os.environ.setdefault(WORKSPACE, FIXED_WORKSPACE)
+    try:
+        with TorchFlags.current().made_deterministic().applied():
+            yield
+    except Exception as error:
+        if not (problem := _refused(error)):
+            raise
+        refusal = KnobError("deterministic", problem)
+        # An error of the last measurement carries the trained replicas.
+        vars(refusal).update({name: vars(error)[name] for name in ("result", "__notes__") if name in vars(error)})
+        raise refusal from error
+
+
+def _refused(error: BaseException | None) -> str:
+    """Say what torch has refused as not deterministic, in this error or its causes; empty if nothing."""
+    while error is not None:
+        said = str(error) if type(error) is RuntimeError else ""
+        if NO_KERNEL in said:
+            given = f"{said.partition(NO_KERNEL)[0]}, for which torch has no deterministic kernel"
+            return f"got true beside the operation {given}; expected false, or a model and loss without it"
+        if WORKSPACE in said:
+            return f"got true, but cuBLAS has other settings; expected {WORKSPACE}={FIXED_WORKSPACE} when Python starts"
+        error = error.__cause__
+    return ""

@@ -1,0 +1,125 @@
+"""Runs that a card would refuse although the CPU takes them. The simulated GPU imitates each refusal."""
+
+import pickle
+from functools import partial
+
+import pytest
+import torch
+from torch import nn
+
+import dsgd
+from dsgd.data import Digits, Text
+from dsgd.errors import KnobError
+from tests.helpers.recurrent import SMALL_METRICS, Reader
+from tests.helpers.rows import near
+
+pytestmark = pytest.mark.gpu
+
+
+def assert_same_on_both(run, other=None):
+    on_gpu, on_cpu = dsgd.train(run, device="cuda").params, dsgd.train(other or run, device="cpu").params
+    torch.testing.assert_close(dict(on_gpu), dict(on_cpu), check_device=False)
+
+
+@pytest.fixture
+def no_compiler(monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.delenv("CC", raising=False)
+    triton = torch.backends.python_native.triton
+    triton.enable()
+    yield
+    triton.enable()
+
+
+@pytest.mark.usefixtures("no_compiler")
+def test_a_transformer_trains_without_a_compiler(gpu, small):
+    with pytest.raises(RuntimeError, match="Failed to find C compiler"):
+        torch.bmm(torch.ones(2, 3, 1, device="cuda"), torch.ones(2, 1, 3, device="cuda"))
+    assert_same_on_both(small(model="transformer", task=Text(train_size=8, test_size=2, context=4), steps=1, n=2))
+
+
+def test_with_a_compiler_torch_keeps_its_kernels_of_triton(gpu, small):
+    dsgd.train(small(steps=1), device="cuda")
+    assert torch.backends.python_native.triton.enabled
+
+
+@pytest.mark.usefixtures("no_compiler")
+def test_compile_without_a_compiler_says_what_to_install(gpu, small):
+    with pytest.raises(KnobError, match=r"compile: got true on a machine without a C compiler.*apt-get"):
+        dsgd.train(small(compile=True), device="cuda")
+
+
+def test_compiled_kernels_get_aligned_parameters_in_every_replica(small):
+    parts = {"model": {"name": "mlp", "widths": [3]}, "n": 3, "steps": 2, "dtype": "float32"}  # d = 235
+    assert_same_on_both(small(**parts, compile=True), small(**parts))
+
+
+@pytest.mark.parametrize("kind", [torch.optim.AdamW, torch.optim.SGD])
+def test_a_fused_optimizer_takes_several_steps(small, kind):
+    assert_same_on_both(small(optimizer=partial(kind, fused=True), lr=0.01, steps=3))
+
+
+def test_only_fused_groups_count_their_steps_on_the_gpu(small):
+    seen = set()
+
+    def create(leaves, lr):
+        optimizer = torch.optim.Adam([{"params": leaves[1:], "fused": True}, {"params": leaves[:1]}], lr=lr)
+        states = [optimizer.state[leaf] for leaf in leaves[:2] if leaf.is_cuda]
+        optimizer.register_step_post_hook(lambda *_: seen.add(tuple(one["step"].is_cuda for one in states)))
+        return optimizer
+
+    dsgd.train(small(optimizer=create, lr=0.01, steps=2), device="cuda")
+    assert seen - {()} == {(False, True)}
+
+
+def test_the_simulated_gpu_refuses_what_cudnn_does(gpu):
+    module, x = Reader().cuda(), torch.ones(1, 64, device="cuda")
+    with pytest.raises(NotImplementedError, match="_cudnn_rnn_backward"):
+        torch.autograd.grad(module(x).sum(), module.cells.weight_ih_l0, create_graph=True)
+    with pytest.raises(RuntimeError, match="only be called in training mode"):
+        module.eval()(x).sum().backward()
+
+
+USUAL = ("gradient_noise",)
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"),
+    [
+        pytest.param(kind, name, marks=[] if kind is nn.LSTM and name in USUAL else [pytest.mark.thorough])
+        for kind in (nn.LSTM, nn.GRU)
+        for name in SMALL_METRICS
+    ],
+)
+def test_a_recurrent_module_takes_every_metric(small, kind, name):
+    parts = {"task": Digits(train_size=12, test_size=10), "optimizer": "adamw", "lr": 0.01, "n": 3, "steps": 2}
+    run = small(model=Reader(kind), metrics=[SMALL_METRICS[name]], **parts)
+    on_gpu, on_cpu = (dsgd.train(run, device=device).history[-1] for device in ("cuda", "cpu"))
+    # Uncertainty draws its noise on the device.
+    on_cpu |= {
+        key: on_gpu[key] for key in on_cpu if name == "uncertainty" and ("isotropic" in key or "leafwise" in key)
+    }
+    assert on_gpu == near(on_cpu, rel=1e-3, abs=1e-7)
+
+
+class Tensors:
+    every = None
+
+    def __call__(self, snapshot):
+        mean = snapshot.params.matrix.mean()
+        return {"mean": mean, "twice": [mean, (mean,)]}
+
+
+def test_a_history_holds_no_tensor_of_the_gpu(small):
+    result = dsgd.train(small(metrics=[Tensors()], steps=1), device="cuda")
+    row = result.history[-1]
+    assert {type(row["mean"]), type(row["twice"][0]), type(row["twice"][1][0])} == {float}
+
+
+def test_a_module_and_a_loss_that_are_given_on_a_gpu_travel_without_it(small):
+    module = nn.Sequential(nn.Flatten(), nn.Linear(64, 10), nn.BatchNorm1d(10)).cuda()
+    loss = nn.CrossEntropyLoss(torch.arange(1.0, 11, device="cuda"), reduction="none")
+    run = small(model=module, loss=loss, steps=1, n=2)
+    assert not any(one.is_cuda for one in (*run.model.module.state_dict().values(), run.loss.function.weight))
+    assert_same_on_both(run, pickle.loads(pickle.dumps(run)))
+    assert all(one.is_cuda for one in (*module.state_dict().values(), loss.weight))

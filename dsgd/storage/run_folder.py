@@ -334,7 +334,8 @@ def git_commit() -> str | None:
 def _answered(command: list[str]) -> str | None:
     """Return the output of a command, or None if it fails."""
     try:
-        return subprocess.run(command, capture_output=True, text=True, timeout=10, check=True).stdout.strip()
+        done = subprocess.run(command, capture_output=True, timeout=10, check=True)
+        return done.stdout.decode(errors="replace").strip()
     except (OSError, subprocess.SubprocessError):
         return None
 

@@ -70,5 +70,7 @@ def _printed(page: Path, path: Path, profile: str) -> str:
         f"--print-to-pdf={path}",
     ]
     command = [chromium(), *options, page.resolve().as_uri()]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS, check=False)
+    done = subprocess.run(
+        command, capture_output=True, encoding="utf-8", errors="replace", timeout=SECONDS, check=False
+    )
     return (done.stderr.strip().splitlines() or ["no word"])[-1]

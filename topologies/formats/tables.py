@@ -3,33 +3,61 @@
 from __future__ import annotations
 
 import csv
+import warnings
 from itertools import islice
 from typing import TYPE_CHECKING
 
 from topologies.arguments import InputError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
 SAMPLE = 100  # rows that are examined for the separator
+QUOTE = "expected a second one at the end of its cell, or none"
 
 
 def separator_of(lines: Sequence[str]) -> str:
     """Return the character that separates at least two columns in all of the first rows; empty if there is none."""
     for separator in "\t;,":
-        rows = [cells for _, cells in islice(rows_of(lines, separator), SAMPLE)]
+        rows = [cells for _, cells in islice(rows_of(lines, separator, checked=False), SAMPLE)]
         if rows and min(map(len, rows)) > 1:
             return separator
     return ""
 
 
-def rows_of(lines: Sequence[str], separator: str) -> Iterator[tuple[int, list[str]]]:
-    """Yield the cells of each row that is not empty, with the number of the line where it ends."""
-    reader = csv.reader(lines, delimiter=separator, skipinitialspace=True)
+def rows_of(lines: Iterable[str], separator: str, *, checked: bool = True) -> Iterator[tuple[int, list[str]]]:
+    """Yield the cells of each row that is not empty, with the number of the line where it ends.
+
+    A stray quote takes the following rows into its cell. If `checked`, one that is never closed raises InputError, and
+    one that is closed some rows later causes a warning. The strict mode of csv would also refuse a space after a quote.
+    """
+    taken: list[str] = []  # the lines of the row at hand
+    ended = warned = False
+
+    def noted() -> Iterator[str]:
+        nonlocal ended
+        for line in lines:
+            taken.append(line)
+            yield line
+        ended = True
+
+    reader = csv.reader(noted(), delimiter=separator, skipinitialspace=True)
     try:
         for row in reader:
-            cells = [cell.strip() for cell in row]
+            if checked and len(taken) > 1 and (below := [line for line in taken[1:] if line.strip()]):
+                first = reader.line_num - len(taken) + 1
+                if ended:
+                    raise InputError(f"line {first}: got a quote that is never closed; {QUOTE}")
+                if not warned and len(row) > 1 and all(line.count(separator) >= len(row) - 1 for line in below):
+                    given = f"a cell in quotes up to line {reader.line_num}, whose lines look like rows"
+                    warnings.warn(f"line {first}: got {given}; if they are, remove the quotes", stacklevel=2)
+                    warned = True
+            taken.clear()
+            cells = [*map(str.strip, row)]
             if any(cells) and not (reader.line_num == 1 and cells[0].startswith("sep=")):  # a hint for Excel
                 yield reader.line_num, cells
     except csv.Error as error:
+        if len(taken) > 1:
+            first = reader.line_num - len(taken) + 1
+            raise InputError(f"line {first}: got a quote that is open in line {reader.line_num}; {QUOTE}") from None
         raise InputError(f"line {reader.line_num}: {error}") from None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
@@ -13,9 +14,12 @@ from dsgd.metrics.metric import Judged, Snapshot, Split, Values, check_every
 from dsgd.metrics.peers import ALONE, Peers
 
 if TYPE_CHECKING:
-    from torch import Tensor
+    from torch import Tensor, nn
+
+    from dsgd.data import DataSet
 
 EXAMPLES_AT_ONCE, ROWS_AT_ONCE = 2048, 32  # limits for activations; each block of rows is read only a few times
+MANY_PREDICTIONS = 10**8  # of one measurement; even a small model then takes many seconds
 
 
 @dataclass(frozen=True)
@@ -43,6 +47,18 @@ class Accuracy:
     def __post_init__(self) -> None:
         check_every(self.every)
         check_least(self, train_examples=1, replica_examples=0)
+
+    def check(self, data: DataSet, module: nn.Module) -> None:
+        """Warn if the data have so many owners that a measurement, which grows with their square, seems to hang."""
+        if data.train.owners is None or not self.replicas or self.replica_examples:
+            return
+        owners, examples = int(data.train.owners.max()) + 1, min(len(data.train), self.train_examples) + len(data.test)
+        if owners * examples >= MANY_PREDICTIONS:
+            warnings.warn(
+                f"accuracy: got {owners:,} owners, each of whose replicas every measurement judges on {examples:,} "
+                "examples; to shorten it, say 'metrics=[consensus,{name: accuracy, replica_examples: 100}]'",
+                stacklevel=2,
+            )
 
     def __call__(self, snapshot: Snapshot) -> Values:
         values: Values = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import warnings
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -161,6 +162,8 @@ class ByLabel:
 class IndexLists:
     """Shares of your own: each replica's training examples by their numbers, from 0 on. Shares may overlap.
 
+    In a table the numbers are those of the file's rows, from 0 below the names.
+
     - `file`: a JSON file with a list of lists, or with lists by name in the replicas' order
     """
 
@@ -186,6 +189,35 @@ class IndexLists:
             if wrong := [index for index in one if type(index) is not int or not 0 <= index < len(y)]:
                 raise KnobError("file", f"got {wrong[0]!r} in list {replica}; expected indices from 0 to {len(y) - 1}")
         return tuple(np.sort(np.array(one, np.int64)) for one in lists)
+
+
+@dataclass(frozen=True, eq=False)
+class ListedRows:
+    """Index lists whose numbers mean the rows of a file, of which the training examples are some, in another order.
+
+    Args:
+        lists: The lists.
+        rows: The row of each training example, (N,).
+        in_file: The number of rows in the file.
+    """
+
+    lists: IndexLists
+    rows: Indices
+    in_file: int
+
+    def shards(self, y: Labels, n: int, seed: int) -> tuple[Indices, ...]:
+        """Return the examples of each list's rows. A row that is tested on, or dropped, is in no share."""
+        example = np.full(self.in_file, -1)
+        example[self.rows] = np.arange(len(self.rows))
+        listed = self.lists.shards(example, n, seed)
+        rows = np.concatenate(listed)
+        if (lost := np.count_nonzero(example[rows] < 0)) and rows.max() < len(self.rows):
+            warnings.warn(
+                f"{self.lists.file}: got numbers that may count the training examples; they mean the table's rows, and "
+                f"{lost} of those listed are left out, since they are tested on or dropped",
+                stacklevel=2,
+            )
+        return tuple(np.sort(example[some][example[some] >= 0]) for some in listed)
 
 
 @dataclass(frozen=True, eq=False)

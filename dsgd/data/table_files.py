@@ -2,36 +2,90 @@
 
 from __future__ import annotations
 
+import gzip
+import io
 import math
 import re
+import warnings
+import zlib
+from array import array
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from importlib import import_module
+from itertools import chain, islice
 from pathlib import Path
+from typing import Any
 
+from dsgd.data.reading import MISSING
+from dsgd.data.table_advice import Need, Unreadable, in_file, listed
 from dsgd.errors import InputError
 from topologies.formats.files import version
-from topologies.formats.tables import rows_of
-from topologies.formats.texts import read_text
+from topologies.formats.tables import SAMPLE, rows_of
+from topologies.formats.texts import MARKS
 
-DECIMAL_COMMA = re.compile(r"[-+]?\d+,\d+([eE][-+]?\d+)?")
-THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2},\d{3}")
 ROW_NUMBERS = re.compile(r"|Unnamed: \d+|__index_level_\d+__")  # the names under which pandas saves its index
+LIBSVM = re.compile(r"[-+]?[\d.,]+(\s+(qid|\d+):[-+\d.eE]+)+\s*(#.*)?")
+SEPARATORS = "\t;,|"
+CELLS_AT_ONCE = 200_000
 
 
 @dataclass(frozen=True)
 class Cells:
-    """A table's cells as text by the name of their column, and where each row stands in the file."""
+    """A table's cells as text.
+
+    Args:
+        file: The file's name, for messages.
+        columns: Each column by name, as one text with a line for each cell. A string for each cell would take ten times
+            the size of the file.
+        lines: The line of each row in the file; in parquet, the row's number.
+        separator: The sign between the cells; empty for parquet.
+        named: False if the columns have numbers instead of names.
+        vectors: The columns of a parquet file whose cells are lists or records.
+    """
 
     file: str
-    columns: dict[str, list[str]]
-    places: list[str]
+    columns: dict[str, str]
+    lines: Sequence[int]
+    separator: str = ""
+    named: bool = True
+    vectors: frozenset[str] = frozenset()
+
+    def __len__(self) -> int:
+        return len(self.lines)
+
+    def place(self, row: int) -> str:
+        """Return the place of a row in the file, for messages."""
+        return f"{'line' if self.separator else 'row'} {self.lines[row]}"
+
+    def find(self, wanted: str) -> str | None:
+        """Return the name of a column, given in any letter case, or by a number from the end; None if there is none."""
+        if wanted in self.columns:
+            return wanted
+        if not self.named and re.fullmatch(r"-[1-9]\d{0,8}", wanted):
+            wanted = str(len(self.columns) + int(wanted))
+        alike = self._by_lower_case.get(wanted.strip().casefold(), [])
+        return alike[0] if len(alike) == 1 else None
 
     def name(self, wanted: str) -> str:
-        """Return the name of a column, which may be given in another letter case."""
-        alike = [name for name in self.columns if name.casefold() == wanted.strip().casefold()]
-        if wanted not in alike and len(alike) != 1:
-            raise InputError(f"{self.file}: got no column {wanted!r}; its first row names {', '.join(self.columns)}")
-        return wanted if wanted in alike else alike[0]
+        """Return what `find` does. Raise InputError if there is no such column."""
+        if (name := self.find(wanted)) is None:
+            raise InputError(in_file(self.file, self.lacks(wanted)))
+        return name
+
+    def lacks(self, wanted: str) -> str:
+        """Say that a column does not exist, and which ones do."""
+        if self.named:
+            return f"got no column {wanted!r}; its first row names {listed([*self.columns])}"
+        return f"got no column {wanted!r}; its columns have the numbers 0 to {len(self.columns) - 1}"
+
+    @cached_property
+    def _by_lower_case(self) -> dict[str, list[str]]:
+        found: dict[str, list[str]] = {}
+        for name in self.columns:
+            found.setdefault(name.casefold(), []).append(name)
+        return found
 
 
 def number(cell: str) -> float:
@@ -42,58 +96,162 @@ def number(cell: str) -> float:
         return math.nan
 
 
-def read_cells(file: str) -> Cells:
-    """Read a table whose first row names the columns. Raise InputError naming the file."""
+def read_cells(file: str, label: str, *, header: bool = True, skip: int = 0, of_test: bool = False) -> Cells:
+    """Read a table.
+
+    Args:
+        file: A parquet file, or text that may be compressed by gzip.
+        label: The column to predict, which helps to tell a row of names from an example.
+        header: False if the first row of a text is an example.
+        skip: The lines of a text that stand above the table.
+        of_test: True for the table of test examples, which has its own setting for `skip`.
+
+    Raises:
+        Unreadable: The file needs another `header` or `skip`.
+        InputError: It is no table; the message names it.
+    """
     path = Path(file)
+    if version(path) is not None and path.is_dir():
+        raise InputError(f"{file}: got a folder; expected one CSV or parquet file: join its parts into one")
     if version(path) is None or not path.is_file():
         raise InputError(f"{file}: no such file; expected a table")
+    if path.suffix.lower() in (".xlsx", ".xls", ".ods", ".zip", ".bz2", ".xz"):
+        raise InputError(f"{file}: got a {path.suffix} file; expected CSV or parquet: save or unpack it as CSV")
     try:
-        header, rows, places = _of_parquet(path) if path.suffix.lower() in (".parquet", ".pq") else _of_text(path)
+        if path.suffix.lower() in (".parquet", ".pq"):
+            return _of_parquet(file, header)
+        return _of_text(file, label, header, skip, of_test)
+    except Unreadable:
+        raise
+    except UnicodeDecodeError:
+        raise InputError(f"{file}: got another encoding; expected UTF-8 text: save it as UTF-8") from None
+    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+        raise InputError(f"{file}: got a damaged file ({error}); expected a whole one, as gzip writes it") from None
     except (ValueError, OSError) as error:
-        raise InputError(f"{file}: {error}") from None
-    if not rows:
-        raise InputError(f"{file}: got no examples; expected a row of names, and one for each example")
-    named = [(name, k) for k, name in enumerate(header) if not ROW_NUMBERS.fullmatch(name)]
-    if twice := [name for name, k in named if name in header[:k]]:
-        raise InputError(f"{file}: got two columns {twice[0]!r}; expected a first row with a name for each")
-    return Cells(file, {name: _with_points([row[k] for row in rows]) for name, k in named}, places)
+        raise InputError(in_file(file, str(error))) from None
 
 
-def _of_text(path: Path) -> tuple[list[str], list[list[str]], list[str]]:
-    if path.suffix.lower() in (".xlsx", ".xls", ".ods", ".gz", ".zip"):
-        raise InputError(f"got a {path.suffix} file; expected CSV or parquet: save or unpack it as CSV")
-    lines = read_text(path).split("\n")
-    separator = max("\t;,|", key=lambda each: len(next(rows_of(lines, each), (0, ()))[1]))
-    (first, header), *numbered = [*rows_of(lines, separator)] or [(0, [])]
-    width = max((k + 1 for k, name in enumerate(header) if name), default=0)
-    for line, row in numbered:
-        if len(row) < width or any(row[width:]) or width < 2:
-            wanted = f"{width}, as line {first} has names" if width > 1 else f"the columns' names in line {first}"
-            raise InputError(
-                f"line {line}: got {len(row)} cells; expected {wanted}, between commas, semicolons or tabs"
-            )
-        if row == header:
-            raise InputError(f"line {line}: got the columns' names again; expected an example")
-    for k, name in enumerate(header[:width] if separator == ";" else ()):  # where the comma is the decimal sign
-        dotted = [row[k].replace(".", ",") for _, row in numbered if "." in row[k]]
-        if dotted and all(map(THOUSANDS.fullmatch, dotted)):
-            wanted = "numbers without them; if they are decimal points, commas or tabs between the columns"
-            raise InputError(f"got points in column {name!r} that may separate thousands; expected {wanted}")
-    return header, [row for _, row in numbered], [f"line {line}" for line, _ in numbered]
+def _lines(file: str, skip: int) -> Iterator[str]:
+    """Yield the lines without their ends. Those to skip are empty, so that the others keep their numbers."""
+    with gzip.open(file) if file.lower().endswith(".gz") else Path(file).open("rb") as raw:
+        start = raw.read(4)
+        raw.seek(0)
+        encoding = next((name for mark, name in MARKS.items() if start.startswith(mark)), "utf-8-sig")
+        with io.TextIOWrapper(raw, encoding) as text:
+            for k, line in enumerate(text):
+                yield line.removesuffix("\n") if k >= skip else ""
 
 
-def _of_parquet(path: Path) -> tuple[list[str], list[list[str]], list[str]]:
+def _of_text(file: str, label: str, header: bool, skip: int, of_test: bool) -> Cells:
+    top = [*islice(_lines(file, skip), skip + SAMPLE)]
+    separator = max(SEPARATORS, key=lambda each: len(next(rows_of(top, each, checked=False), (0, ()))[1]))
+    rows = rows_of(_lines(file, skip), separator)
+    first, names = next(rows, (0, []))
+    sample = [*islice(rows, min(SAMPLE, 2 + CELLS_AT_ONCE // (1 + len(names))))]
+    width = max((k + 1 for k, name in enumerate(names) if name or not header), default=0)
+    if width < 2 or any(len(row) < width or any(row[width:]) for _, row in sample):
+        _check_above(top, file, of_test)
+    if not header:
+        sample.insert(0, (first, names))
+    elif width > 1 and not of_test:
+        _check_names(file, first, names, [row for _, row in sample], label)
+    if not sample or not names:
+        raise InputError("got no examples; expected a row of names, and one for each example")
+
+    lines = array("q")
+    pieces: list[list[str]] = [[] for _ in range(width)]
+    numbered = chain(sample, rows)
+    while some := [*islice(numbered, max(1, CELLS_AT_ONCE // width))]:
+        for line, row in some:
+            if len(row) < width or any(row[width:]) or width < 2:
+                wanted = f"{width}, as line {first} has" if width > 1 else f"several columns in line {first}"
+                raise InputError(
+                    f"line {line}: got {len(row)} cells; expected {wanted}, between commas, semicolons or tabs"
+                )
+            if header and row == names:
+                raise InputError(f"line {line}: got the columns' names again; expected an example")
+            lines.append(line)
+        for piece, cells in zip(pieces, zip(*(row for _, row in some), strict=False), strict=False):
+            piece.append("\n".join(cells))
+    texts = ["\n".join(pieces.pop()) for _ in range(width)][::-1]
+    if header:
+        return Cells(file, _by_name(names, texts), lines, separator)
+    while not texts[-1].strip():  # a separator at the end of each line
+        texts.pop()
+    return Cells(file, {str(k): text for k, text in enumerate(texts)}, lines, separator, named=False)
+
+
+def _by_name(names: Sequence[str], texts: Iterable[str]) -> dict[str, str]:
+    columns: dict[str, str] = {}
+    for name, text in zip(names, texts, strict=False):
+        if name in columns:
+            raise InputError(f"got two columns {name!r}; expected a first row with a name for each")
+        if not ROW_NUMBERS.fullmatch(name):
+            columns[name] = text
+    return columns
+
+
+def _check_above(top: Sequence[str], file: str, of_test: bool) -> None:
+    """Raise an error if the first lines are in LIBSVM's format, or if a table begins below them."""
+    written = [line.strip() for line in top if line.strip()]
+    if sum(bool(LIBSVM.fullmatch(line)) for line in written) > len(written) / 2:
+        raise InputError("got lines of a label and pairs INDEX:VALUE; expected a table, or task=libsvm for this format")
+    counted = (
+        [(line, sum(map(bool, row))) for line, row in rows_of(top, separator, checked=False)]
+        for separator in SEPARATORS
+    )
+    widths = max(counted, key=lambda rows: sum(width - 1 for _, width in rows))
+    usual = Counter(width for _, width in widths).most_common(1)[0][0] if widths else 0
+    start = next((line for line, width in widths if width > max(1, usual / 2)), 0)
+    if usual > 1 and start > widths[0][0]:
+        line = widths[0][0]
+        found = f"line {line}: got {top[line - 1][:30]!r} above the table"
+        raise Unreadable(
+            Need(in_file(file, found) if of_test else found, {"test_skip" if of_test else "skip": start - 1})
+        )
+
+
+def _check_names(file: str, line: int, names: list[str], rows: list[list[str]], label: str) -> None:
+    """Refuse a first row that looks like an example and cannot be the names. Warn if it can."""
+    if not rows or names == [*map(str, range(len(names)))]:  # pandas calls nameless columns so
+        return
+
+    def is_number(cell: str) -> bool:
+        return not math.isnan(number(cell.replace(",", ".")))
+
+    recurs: dict[str, bool] = {}  # for each column of text: its first cell is also among the others
+    for k, name in enumerate(names):
+        cells = [row[k] for row in rows if k < len(row) and row[k].lower() not in MISSING]
+        if name.lower() in MISSING or not cells:
+            continue
+        if not all(map(is_number, cells)):
+            recurs[name] = name in cells or (is_number(name) and any(map(is_number, cells)))
+        elif not is_number(name):
+            return
+    if sum(recurs.values()) < len(recurs) / 2 or not recurs.get(label, True):
+        return
+    found = f"line {line}: got {', '.join(names[:4])[:40]}, which looks like an example, not names"
+    if label in names and len({*names}) == len(names):
+        remedy = f"task.header=false task.y={names.index(label)}"
+        warnings.warn(f"{in_file(file, found)}; it is not trained on, unless you say {remedy}", stacklevel=2)
+    else:
+        raise Unreadable(Need(found, {"header": False}))
+
+
+def _of_parquet(file: str, header: bool) -> Cells:
     try:
-        table = import_module("pyarrow.parquet").read_table(path)
+        table = import_module("pyarrow.parquet").read_table(file)
     except ModuleNotFoundError:
         raise InputError("got a parquet file, which needs pyarrow; pip install pyarrow, or save it as CSV") from None
-    columns = [["" if cell is None else str(cell).strip() for cell in column.to_pylist()] for column in table.columns]
-    return table.column_names, [*map(list, zip(*columns, strict=True))], [f"row {k}" for k in range(len(table))]
+    if not header:
+        raise InputError("got header=false for a parquet file; expected true: its columns have names")
+    if not len(table):
+        raise InputError("got no examples; expected a row for each")
+    vectors = frozenset(field.name for field in table.schema if field.type.num_fields)
 
+    def text_of(name: str, column: Any) -> str:
+        cells = [] if name in vectors else column.to_pylist()
+        return "\n".join("" if cell is None else str(cell).strip().replace("\n", "\v") for cell in cells)
 
-def _with_points(cells: list[str]) -> list[str]:
-    """Replace a column's decimal commas, unless all of them might separate thousands."""
-    commas = {cell for cell in cells if DECIMAL_COMMA.fullmatch(cell)}
-    if all(map(THOUSANDS.fullmatch, commas)) or any("." in cell for cell in cells):
-        return cells
-    return [cell.replace(",", ".") if cell in commas else cell for cell in cells]
+    texts = map(text_of, table.column_names, table.columns)
+    return Cells(file, _by_name(table.column_names, texts), range(len(table)), vectors=vectors)

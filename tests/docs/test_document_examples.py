@@ -27,6 +27,7 @@ NOT_RUN = {
     r"torchrun |python docs/examples/": "needs several ranks: tests/parallel",
     r"dsgd resume ": "needs a run that was interrupted: tests/resume",
     r"dsgd .* --track ": "needs trackers: tests/cli/test_tracking.py",
+    r"dsgd run task=table ": "needs the files: tests/data/test_public_tables.py",
     r"dsgd .* --plugin ": "tests/docs/test_extending.py",
 }
 ELSEWHERE = {

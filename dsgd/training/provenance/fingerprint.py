@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.algorithms.outer_step import Slowmo
 from dsgd.algorithms.traits import is_built_in
+from dsgd.data.partition import IndexLists
+from dsgd.data.table_examples import Rows
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.criteria import IGNORED
 from dsgd.metrics.perplexity import Perplexity
@@ -68,6 +70,8 @@ def _corrections(run: Run) -> Iterator[str]:
         yield "a round has its mean rate"
     if any(isinstance(metric, Perplexity) for metric in run.metrics) and (run.task.data.load().test.y == IGNORED).any():
         yield "perplexity weighs tokens"
+    if isinstance(run.task.partition, IndexLists) and isinstance(run.task.data.load().train, Rows):
+        yield "index lists mean a table's rows"
 
 
 def _spelled(value: Any) -> str:

@@ -31,6 +31,7 @@ _PHRASES: dict[Any, tuple[str, str]] = {
     float: ("a finite number", "finite numbers"),
     bool: ("true or false", "true or false"),
     str: ("a string", "strings"),
+    str | int: ("a name or a whole number", "names or whole numbers"),
     NoneType: ("null", "null"),
 }
 

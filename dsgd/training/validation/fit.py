@@ -8,7 +8,8 @@ import topologies
 from dsgd.algorithms.traits import check_algorithm
 from dsgd.data import DataSet, Iid, Sampler, Text, sampler
 from dsgd.data.augmentation import AugmentationTraits
-from dsgd.data.partition import Owned
+from dsgd.data.partition import IndexLists, ListedRows, Owned
+from dsgd.data.table_examples import Rows
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import Call
 from dsgd.ensemble.kernels.draws import drawing
@@ -99,6 +100,8 @@ def sampler_of(run: Run, data: DataSet) -> Sampler:
     partition, owners = run.task.partition, data.train.owners
     if owners is not None and isinstance(partition, Iid):
         partition = Owned(owners)
+    if isinstance(partition, IndexLists) and isinstance(data.train, Rows):
+        partition = ListedRows(partition, data.train.rows, data.train.in_file)
     return sampler(partition, data.train.y, run.n, None if run.batch_size == FULL else int(run.batch_size), run.seed)
 
 

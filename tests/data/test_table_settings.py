@@ -1,0 +1,321 @@
+"""Tables as people have them are read rightly by a setting, which a refusal or a warning names."""
+
+import gzip
+import json
+import shlex
+import tracemalloc
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from dsgd.config import load_config
+from dsgd.data import HeldOut, IndexLists, Table, table_files
+from dsgd.data.described import Column
+from dsgd.errors import ConfigError, UserError
+from dsgd.metrics import Accuracy
+from dsgd.training import Run, Task
+from dsgd.training.provenance.fingerprint import _corrections
+from dsgd.training.validation.fit import sampler_of
+from topologies import graph_from_file
+
+pytestmark = pytest.mark.filterwarnings("error::UserWarning")
+
+V = [str(k * 7 % 11) for k in range(24)]
+AB = ["a", "b"] * 12
+
+
+@pytest.fixture(autouse=True)
+def _in_an_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def write(text=None, separator=",", **columns):
+    """Write a new file of a text, or of columns that repeat their cells, beside `v` and `label`."""
+    columns = {"v": V, "label": AB} | columns
+    rows = zip(*((cells * 24)[:24] for cells in columns.values()), strict=True)
+    file = Path(f"{len([*Path().iterdir()])}.csv")
+    file.write_text("".join(separator.join(row) + "\n" for row in (columns, *rows)) if text is None else text, "utf-8")
+    return str(file)
+
+
+def in_order(file, **settings):
+    """Return the data, and the training inputs and labels in the file's order. The file is its own test."""
+    data = Table(file, **{"test": file, "standardise": False} | settings).load()
+    order = np.argsort(data.train.rows)
+    return data, data.train.x[order].tolist(), data.train.y[order].tolist()
+
+
+def advised(file, *given):
+    """Return the table with the settings that its refusal names, as a shell and the command line read them."""
+    words = ["task=table", f"task.file={file}", "batch_size=1", "topology.n=2", *given]
+    with pytest.raises(UserError, match="or the settings") as refused:
+        load_config(None, words).task.data.load()
+    pasted = shlex.split(str(ConfigError(f"task: {refused.value}")).partition("or the settings ")[2])
+    return load_config(None, [*words, *pasted]).task.data
+
+
+@pytest.mark.parametrize(
+    ("name", "cells"),
+    [
+        ("Serial", range(1, 25)),
+        ("X", range(0, 72, 3)),
+        ("code", [f"p{k}" for k in range(24)]),
+        *((name, [k * 37 % 101 for k in range(24)]) for name in ("id", "userId", "rownames", "...1", "Unnamed: 0.1")),
+    ],
+)
+def test_an_id_among_the_inputs_causes_a_warning(name, cells):
+    file = write(**{name: [*map(str, cells)]})
+    with pytest.warns(UserWarning, match="looks like an id") as warned:
+        Table(file).load()
+    pasted = shlex.split(str(warned[0].message).partition("; say ")[2])
+    without = load_config(None, ["task=table", f"task.file={file}", "batch_size=1", "topology.n=2", *pasted]).task.data
+    assert without.load().sha256 == Table(write()).load().sha256
+    assert len(Table(file, x=["v", name]).load().description.columns) == 2
+
+
+def test_other_whole_numbers_are_no_ids():
+    cells = [str(k * 37 % 101) for k in range(24)]
+    assert Table(write(paid=cells, humid=cells, X=cells, store_id=["1", "2"])).load().train.shape == (5,)
+
+
+def test_warnings_point_at_the_line_of_the_caller():
+    with pytest.warns(UserWarning, match="id|capitals") as warned:
+        Table(write(id=[*map(str, range(24))], label=["yes", "Yes"])).load()
+    assert [one.filename for one in warned] == [__file__] * 2
+
+
+@pytest.mark.parametrize("held_out", [False, True])
+@pytest.mark.parametrize("test", [False, True])
+def test_index_lists_mean_the_rows_of_the_file(test, held_out):
+    file, lists = write(v=[*map(str, range(24))], label=["?", *AB[1:]]), [[*range(10)], [*range(8, 24)]]
+    Path("lists.json").write_text(json.dumps(lists))
+    source = Table(file, test=file if test else None, standardise=False, missing="drop")
+    run = Run(task=Task(HeldOut(source, 3) if held_out else source, IndexLists("lists.json")), n=2, batch_size=2)
+    data = run.task.data.load()
+    trained = {*data.train.x[:, 0].tolist()}
+    shares = [sorted(data.train.x[share, 0].tolist()) for share in sampler_of(run, data).shards]
+    assert shares == [[row for row in rows if row in trained] for rows in lists]
+    assert [*_corrections(run)] == ["index lists mean a table's rows"]
+
+
+def test_index_lists_that_may_count_the_training_examples_cause_a_warning():
+    Path("lists.json").write_text(json.dumps([[*range(10)], [*range(10, 19)]]))
+    run = Run(task=Task(Table(write()), IndexLists("lists.json")), n=2, batch_size=2)
+    with pytest.warns(UserWarning, match="they mean the table's rows"):
+        sampler_of(run, run.task.data.load())
+
+
+def test_a_stray_quote_does_not_swallow_rows_silently():
+    with pytest.raises(UserError, match="line 4: got a quote that is never closed"):
+        Table(write(note=["ok", "ok", '"so', *["ok"] * 21])).load()
+    with pytest.raises(UserError, match="line 2: got a quote that is open in line"):
+        Table(write(note=['"so', *["long " * 2000] * 23])).load()
+    with pytest.warns(UserWarning, match="line 3: got a cell in quotes up to line 5"):
+        Table(write(note=["ok", '"', "ok", '"', *["ok"] * 20])).load()
+    with pytest.raises(UserError, match="line 2: got a quote that is never closed"):
+        graph_from_file(write('source,target,note\na,b,"so\nb,c,ok\nc,a,ok\n'))
+    assert len(in_order(write(note=['"two\nlines"', '"spaced" ']))[1]) == 24
+
+
+@pytest.mark.parametrize("cells", [["<0.5", "<0.5", "5.5"], ["-", "-", "3"], [f"EUR {k}" for k in range(12)]])
+def test_amounts_that_become_categories_cause_a_warning(cells):
+    file = write(crp=cells)
+    with pytest.warns(UserWarning, match=r"becomes a category.*task\.categories=\[crp\]"):
+        warned = Table(file).load()
+    assert Table(file, categories="crp").load().sha256 == warned.sha256
+
+
+def test_the_error_of_a_spreadsheet_is_missing():
+    assert advised(write(label=["#N/A", "a", "b"])).load().description.classes == ("a", "b")
+    assert advised(write(w=["#DIV/0!", "#N/A", "2"])).load().description.columns[1] == Column("w")
+    with pytest.warns(UserWarning, match="'#N/A', which becomes a category"):
+        assert Table(write(w=["#N/A", "red", "blue"])).load().description.columns[1] == Column("w", 3)
+
+
+def test_codes_and_long_ids_are_told_apart_by_their_text():
+    file = write(label=["250.1", "250.10", "41.9"])
+    with pytest.warns(UserWarning, match="counted apart"):
+        assert in_order(file, labels="classes")[2][:3] == [1, 2, 0]
+    with pytest.warns(UserWarning, match="task.labels=classes if they are codes"):
+        Table(file, standardise_labels=True).load()
+    with pytest.warns(UserWarning, match="one value"):
+        assert in_order(write(label=["1", "1.0", "10", "2"]))[2][:4] == [0, 0, 2, 1]
+    users = write(user=[f"123456789012345678{k}" for k in range(4)])
+    assert np.bincount(Table(users, owner="user").load().train.owners).tolist() == [5] * 4
+
+
+def test_signs_are_two_classes():
+    data, _, y = in_order(write(label=["+1", "-1"]))
+    assert (data.description.classes, y[:2]) == (("-1", "+1"), [1, 0])
+
+
+def test_cells_are_filled_from_the_training_rows_only():
+    train = write("v,w,label\n1,b,a\n ?,b,b\n5,,a\n3,a,b\n90,a,\n")
+    test = write("v,w,label\nNA,?,a\n70,a,b\n80,a,a\n60,a,?\n")
+    data, x, y = in_order(train, test=test, missing="fill")
+    assert (x, y) == ([[1, 0, 1], [3, 0, 1], [5, 0, 1], [3, 1, 0]], [0, 1, 0, 1])
+    assert data.test.x.tolist() == [[3, 0, 1], [70, 1, 0], [80, 1, 0]]
+    assert data.description.notes == ("2 rows dropped", "4 cells filled")
+    assert data.description.columns == (Column("v"), Column("w", 2))
+    data, x, _ = in_order(train, test=test, missing="drop")
+    assert (x, data.description.notes) == ([[1, 0, 1], [3, 1, 0]], ("5 rows dropped",))
+    assert in_order(train, test=test, missing="drop", without="w")[1] == [[1], [5], [3]]
+
+
+def test_large_labels_are_named_and_standardised_by_a_setting():
+    prices = [100_000.5 + 9000 * k for k in range(24)]
+    file = write(label=[*map(str, prices)])
+    with pytest.warns(UserWarning, match=r"mean 2.04e\+05 and deviation 6.23e\+04.*task.standardise_labels=true"):
+        assert in_order(file)[2] == [[price] for price in prices]
+    data = Table(file, standardise_labels=True).load()
+    trained = np.array(prices)[data.train.rows]
+    assert data.test.y[:, 0] * trained.std() + trained.mean() == pytest.approx(np.delete(prices, data.train.rows))
+    assert f"mean {trained.mean():.6g} and deviation {trained.std():.6g}" in data.description.notes[0]
+
+
+def test_a_table_without_names_has_columns_by_number():
+    named = write(label=["0", "1"], w=["2.5", "3"])
+    file = write(Path(named).read_text().partition("\n")[2].replace("\n", ",\n"))
+    assert Table(file, header=False, y=-2).load().sha256 == Table(named).load().sha256
+    assert advised(file, "task.y=1") == Table(file, header=False, y=1)
+    with pytest.warns(UserWarning, match="task.header=false task.y=1"):
+        Table(write("5.1,0\n" + "4.5,0\n3.5,1\n" * 4), y="0").load()
+
+
+@pytest.mark.parametrize(("names", "y"), [("0,1,2", "2"), ("400,402,kind", "kind")])
+def test_names_may_be_numbers(names, y):
+    assert len(in_order(write(f"{names}\n" + "1,2,0\n3,4,1\n" * 4), y=y)[1]) == 8
+
+
+@pytest.mark.parametrize("cells", [["0", "1", "2", "3+"], ["-", "0", "1"], ["AS", "EU", "NA"]])
+def test_categories_are_taken_as_they_are_written(cells):
+    file = write(w=cells)
+    assert advised(file) == Table(file, categories="w")
+    assert [row[1:] for row in in_order(file, categories="w")[1][: len(cells)]] == np.eye(len(cells)).tolist()
+
+
+@pytest.mark.parametrize(
+    ("cells", "decimal", "numbers"),
+    [
+        (["1,125", "2,250"], "comma", [1.125, 2.25]),
+        (["1,125", "2,250"], "point", [1125, 2250]),
+        (["1.125", "950"], "comma", [1125, 950]),
+        (["1.125", "950"], "point", [1.125, 950]),
+        (["-1.200,5", "3"], "comma", [-1200.5, 3]),
+        (["1,200.5", "3"], "point", [1200.5, 3]),
+    ],
+)
+def test_a_setting_decides_the_decimal_sign(cells, decimal, numbers):
+    file = write(separator=";", v=cells)
+    with pytest.raises(UserError, match=f"task.decimal={decimal}"):
+        Table(file).load()
+    assert in_order(file, decimal=decimal)[1][:2] == [[number] for number in numbers]
+
+
+def test_a_refusal_names_all_settings_in_a_form_to_paste():
+    odd = {name: ["1", "2", "x"] for name in ("it's [kg]", "true", "007", "a: b", "$HOME")}
+    file = write(separator=";", w=["1,125", ""], empty=[""], gone=["1"], **odd)
+    file = write("Report of May\n\n" + Path(file).read_text())
+    table = advised(file, "task.without=[gone]")
+    assert table == Table(file, skip=2, decimal="comma", missing="fill", without=("gone", "empty"), categories=[*odd])
+    assert table.load().train.shape == (17,)
+
+
+def test_an_unknown_label_is_left_to_the_user_beside_the_other_settings():
+    with pytest.raises(UserError, match=r"names v, label, w; .* task\.y=COLUMN task\.missing=fill$"):
+        Table(write(w=["1", ""]), y="kind").load()
+
+
+def test_gzip_is_read_and_its_damage_is_named():
+    file = write()
+    packed = gzip.compress(Path(file).read_text().encode("utf-16"))
+    Path("a.csv.gz").write_bytes(packed)
+    assert Table("a.csv.gz").load().sha256 == Table(file).load().sha256
+    Path("b.csv.gz").write_bytes(packed[:-20])
+    with pytest.raises(UserError, match=r"b\.csv\.gz: got a damaged file"):
+        Table("b.csv.gz").load()
+
+
+@pytest.mark.parametrize(
+    ("text", "settings", "message"),
+    [
+        ("+1 3:1 11:1\n-1 5:0.5 7:1\n", {}, "task=libsvm"),
+        ("v,label\n" + "".join(f"1,id{k}\n" for k in range(150)), {}, "^y: got 150 different texts"),
+        ("v,label\n1,\n2,?\n", {"missing": "drop"}, "no row without missing cells"),
+        ("v,w,label\n1,2,a\n", {"without": "u"}, "no column 'u'"),
+        ("1,2,a\n", {"header": False, "y": 2, "x": 3}, "the numbers 0 to 2"),
+        ("v,label\n1,a\n2,b\n", {"standardise_labels": True}, "^standardise_labels: "),
+        ("", {"header": False}, "no examples"),
+        ("", {"missing": "mean"}, "^missing: "),
+        ("", {"test_skip": -1}, "^test_skip: "),
+    ],
+    ids=lambda value: str(value)[:20],
+)
+def test_what_no_setting_mends_is_named(text, settings, message):
+    with pytest.raises(UserError, match=message):
+        Table(write(text), **settings).load()
+
+
+def test_a_folder_is_named():
+    with pytest.raises(UserError, match="got a folder"):
+        Table(Path()).load()
+
+
+def test_vectors_in_parquet_are_named():
+    arrow, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
+    parquet.write_table(arrow.table({"v": V, "pixels": [[1, 2]] * 24, "label": AB}), "a.parquet")
+    with pytest.raises(UserError, match="vectors in column 'pixels'"):
+        Table("a.parquet").load()
+    assert advised("a.parquet").load().sha256 == Table(write()).load().sha256
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("note", ["x" * 2000, "ok"], ids=["one long cell", "many cells"])
+def test_reading_takes_a_few_times_the_bytes_of_the_file(note, monkeypatch):
+    monkeypatch.setattr(table_files, "CELLS_AT_ONCE", 500)
+    names = ",".join(f"g{k}" for k in range(20))
+    file = write(f"{names},note,label\n" + "".join(f"{'0.1234,' * 20}{'ok' if k else note},a\n" for k in range(1000)))
+    Table(write()).load()  # imports take memory too
+    tracemalloc.start()
+    try:
+        Table(file).load()
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 6 * Path(file).stat().st_size
+
+
+def test_a_table_beyond_memory_names_the_task_arrays(monkeypatch):
+    def exhausted(*_):
+        raise MemoryError
+
+    monkeypatch.setattr(table_files, "_of_text", exhausted)
+    with pytest.raises(UserError, match=r"0\.csv: got a table that does not fit.*task=arrays"):
+        Table(write()).load()
+
+
+def test_a_column_is_found_without_a_look_at_all_names():
+    looks = []
+
+    class Name(str):
+        __slots__ = ()
+
+        def casefold(self):
+            looks.append(self)
+            return super().casefold()
+
+    cells = table_files.Cells("a.csv", {Name(f"g{k}"): "1" for k in range(200)}, [2])
+    assert [cells.name(f"G{k}") for k in range(200)] == [*cells.columns]
+    assert len(looks) == 200
+
+
+@pytest.mark.slow
+def test_many_owners_cause_a_warning_that_names_replica_examples():
+    data = Table(
+        write("v,site,label\n" + "".join(f"1,s{k % 5000},a\n" for k in range(20_000))), owner="site", test_share=0.5
+    ).load()
+    with pytest.warns(UserWarning, match="5,000 owners") as warned:
+        Accuracy().check(data, None)
+    _, accuracy = load_config({"task": "xor"}, shlex.split(str(warned[0].message).partition(", say ")[2])).metrics
+    accuracy.check(data, None)

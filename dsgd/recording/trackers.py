@@ -86,10 +86,21 @@ class TensorBoard:
 
 
 class Wandb:
-    """Log to the project in $WANDB_PROJECT, or dsgd. With $WANDB_MODE=offline write files in the run's folder only."""
+    """Log to the project in $WANDB_PROJECT, or dsgd. With $WANDB_MODE=offline write files in the run's folder only.
+
+    A run that the program has started at W&B itself stays open, and stays the one to which `wandb.log` writes.
+    """
 
     def __init__(self, start: Start) -> None:
         library = import_module("wandb")
+        beside: dict[str, str] = {}
+        if library.run is not None:  # `init` would return that run, or finish it
+            if tuple(map(int, re.findall(r"\d+", library.__version__)[:3])) < (0, 19, 10):
+                raise InputError(
+                    f"got wandb {library.__version__} with an open run; expected 0.19.10 or newer, which can log two "
+                    "runs at once, or wandb.finish() before"
+                )
+            beside = {"reinit": "create_new"}
         self._run = library.init(
             project=os.environ.get("WANDB_PROJECT", PROJECT),
             dir=str(start.folder),
@@ -98,6 +109,7 @@ class Wandb:
             id=start.id,
             resume="allow" if start.id else None,
             settings=library.Settings(console="off"),  # stdout may be JSON for a script
+            **beside,
         )
 
     @property

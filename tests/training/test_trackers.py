@@ -100,7 +100,7 @@ def heard(monkeypatch):
     modules = {
         "tensorboard": {},
         "torch.utils.tensorboard": {"SummaryWriter": Writer},
-        "wandb": {"init": WandbRun, "Settings": dict},
+        "wandb": {"init": WandbRun, "Settings": dict, "run": None},
         "mlflow": {"MlflowClient": Client},
         "mlflow.entities": entities,
     }
@@ -261,3 +261,33 @@ def test_the_real_wandb_needs_no_network(small, tmp_path, monkeypatch, mode, fil
     dsgd.train(run, observers=[track("wandb", run, tmp_path, tell=said.append)])
     assert said == []
     assert len(list(tmp_path.glob("wandb/offline-run-*/*.wandb"))) == files
+
+
+def test_the_real_wandb_leaves_the_users_own_run_open(small, tmp_path, monkeypatch):
+    wandb = pytest.importorskip("wandb")
+    wandb.teardown()
+    monkeypatch.setenv("WANDB_MODE", "offline")
+    run, said = small(steps=4, measure_every=2), list[str]()
+    with wandb.init(dir=str(tmp_path), settings=wandb.Settings(console="off")) as own:
+        dsgd.train(run, observers=[track("wandb", run, tmp_path / "run", tell=said.append)])
+        assert wandb.run is own
+        own.log({"afterwards": 1})
+    assert said == []
+    assert known_ids(tmp_path / "run")["wandb"] != own.id
+    assert len(list(tmp_path.glob("run/wandb/offline-run-*/*.wandb"))) == 1
+
+
+@pytest.mark.parametrize(("version", "logs"), [("0.31.0", True), ("0.19.10rc1", True), ("0.19.9", False)])
+def test_a_run_of_the_users_own_at_wandb_is_not_taken_over(small, heard, tmp_path, version, logs):
+    """An imitated wandb, whose `init` returns the open run as the real one does in a script."""
+    wandb, touched, said = sys.modules["wandb"], [], list[str]()
+    own = SimpleNamespace(
+        id="own", log=lambda *_, **__: touched.append("log"), finish=lambda **_: touched.append("end")
+    )
+    new = wandb.init
+    vars(wandb).update(run=own, __version__=version, init=lambda reinit=None, **how: new(**how) if reinit else own)
+    run = small(steps=2, measure_every=2)
+    dsgd.train(run, observers=[track("wandb", run, tmp_path, tell=said.append)])
+    assert touched == []
+    assert [step for step, _ in heard.rows()] == ([0, 2] if logs else [])
+    assert ["expected 0.19.10 or newer" in line for line in said] == ([] if logs else [True])

@@ -5,9 +5,14 @@ x-node: &node
   build:
     dockerfile: docker/Dockerfile.cuda
 
+# The image shows all GPUs of the host to a container, where NVIDIA's runtime is the default.
+x-blind: &blind
+  <<: *node
+  environment: {NVIDIA_VISIBLE_DEVICES: void}
+
 services:
-  head: *node
-  study: *node
+  head: *blind
+  study: *blind
   worker:
     <<: *node
     shm_size: 8gb  # NCCL's buffers

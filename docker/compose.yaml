@@ -26,7 +26,7 @@ x-token: ${RAY_AUTH_TOKEN:?make a token first, export RAY_AUTH_TOKEN=$(openssl r
 services:
   head:
     <<: *node
-    entrypoint: [ray, start, --head, --port=6379, --num-cpus=0, --object-store-memory=500000000, --include-dashboard=false, --block]
+    entrypoint: [ray, start, --head, --port=6379, --num-cpus=0, --num-gpus=0, --object-store-memory=500000000, --include-dashboard=false, --block]
     healthcheck:
       test: [CMD, ray, health-check, --address=head:6379]
       interval: 5s
@@ -54,7 +54,7 @@ services:
     entrypoint: [sh, -ec]
     command:
       - |
-        ray start --address=head:6379 --num-cpus=0 --object-store-memory=500000000
+        ray start --address=head:6379 --num-cpus=0 --num-gpus=0 --object-store-memory=500000000
         exec dsgd study equivalence --preset ${PRESET:-smoke} backend=ray backend.address=auto
     volumes:
       - type: bind

@@ -167,6 +167,7 @@ def closed(schema):
 def test_a_container_takes_the_token_from_the_secret_and_reports_to_nobody(container):
     given = {entry["name"]: entry.get("value") or entry["valueFrom"]["secretKeyRef"] for entry in container["env"]}
     (name,) = {spec["authOptions"]["secretName"] for spec in clusters()}
+    given.pop("NVIDIA_VISIBLE_DEVICES", None)
     secret = {"name": name, "key": "auth_token"}
     assert given == {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": secret, "RAY_USAGE_STATS_ENABLED": "0"}
 
@@ -227,3 +228,16 @@ def test_with_gpus_all_services_have_one_image_and_the_worker_the_cards():
     changed = yaml.safe_load((DOCKER / "compose.gpu.yaml").read_text())["services"]
     assert {changed[name]["image"] for name in services()} == {f"${{IMAGE:-dsgd:{dsgd.__version__}-cuda}}"}
     assert changed["worker"]["deploy"]["resources"]["reservations"]["devices"][0]["capabilities"] == ["gpu"]
+
+
+def test_only_containers_that_ask_for_gpus_see_and_count_them():
+    hidden = {"name": "NVIDIA_VISIBLE_DEVICES", "value": "void"}
+    for container in (found for found in containers() if found["image"].endswith("-cuda")):
+        assert (hidden in container["env"]) != ("nvidia.com/gpu" in container["resources"]["limits"])
+    (scaling,) = (spec for spec in clusters() if "autoscalerOptions" in spec)
+    assert hidden in scaling["autoscalerOptions"]["env"]
+    assert scaling["headGroupSpec"]["rayStartParams"]["num-gpus"] == "0"
+    changed = yaml.safe_load((DOCKER / "compose.gpu.yaml").read_text())["services"]
+    blind = {name for name, service in changed.items() if service.get("environment") == {hidden["name"]: "void"}}
+    assert blind == {"head", "study"}
+    assert all("--num-gpus=0" in words for words in commands("ray") if "--num-cpus=0" in words)

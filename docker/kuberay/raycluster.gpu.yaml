@@ -17,7 +17,7 @@ spec:
   authOptions: {mode: token, secretName: dsgd-ray-token}
   enableInTreeAutoscaling: true
   headGroupSpec:
-    rayStartParams: {num-cpus: "0"}  # replicas train on the workers
+    rayStartParams: {num-cpus: "0", num-gpus: "0"}  # replicas train on the workers
     template:
       spec:
         automountServiceAccountToken: true  # the autoscaler beside the head asks Kubernetes for workers
@@ -35,10 +35,13 @@ spec:
               capabilities: {drop: [ALL]}
             # An operator that does not know authOptions drops them without a word, so that the pods ask for the token themselves.
             env: &env
-              - {name: RAY_AUTH_MODE, value: token}
-              - name: RAY_AUTH_TOKEN
+              - &mode {name: RAY_AUTH_MODE, value: token}
+              - &token
+                name: RAY_AUTH_TOKEN
                 valueFrom: {secretKeyRef: {name: dsgd-ray-token, key: auth_token}}
-              - {name: RAY_USAGE_STATS_ENABLED, value: "0"}
+              - &quiet {name: RAY_USAGE_STATS_ENABLED, value: "0"}
+              # The image shows all GPUs of the node, also to a pod that has asked for none.
+              - {name: NVIDIA_VISIBLE_DEVICES, value: void}
             resources:
               requests: {cpu: "1", memory: 16Gi}
               limits: {cpu: "2", memory: 16Gi}
@@ -64,7 +67,7 @@ spec:
             - name: ray-worker
               image: *image
               securityContext: *container
-              env: *env
+              env: [*mode, *token, *quiet]
               # A pod takes all GPUs of a node, so that NCCL can use NVLink between them.
               resources:
                 requests: {cpu: "16", memory: 64Gi, nvidia.com/gpu: "8"}

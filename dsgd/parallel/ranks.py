@@ -77,8 +77,12 @@ class Ranks:
         self.closed = False
         some = self.n < dist.get_world_size()
         new = partial(dist.new_group, self.members, timedelta(seconds=timeout), use_local_synchronization=some)
+        # After init_process_group(device_id=...) torch splits a new NCCL group off the world's, and waits for every
+        # rank of the world to join the split. The others never come here, so some ranks use the group that they have.
+        borrows = by_nccl and some and dist.group.WORLD is not None and dist.group.WORLD.bound_device_id is not None
         with self._awaiting("starts", range(self.n)):  # groups of our own keep clear of the script's messages
-            self._texts, self._numbers = new(backend="gloo"), new(backend="nccl" if by_nccl else "gloo")
+            self._texts = new(backend="gloo")
+            self._numbers = group if borrows else new(backend="nccl" if by_nccl else "gloo")
         self.total(torch.zeros(1, 1), "starts")  # NCCL needs all ranks in a group's first operation
 
     def close(self) -> None:

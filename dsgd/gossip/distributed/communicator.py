@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     import torch
     from torch import Tensor
 
+FEW = 4096  # numbers of all replicas together, such as the flags by which workers agree to stop
 
 Wait = Callable[[float | None], bool]  # True if done within so many seconds; None waits, and raises PeerLost in the end
 
@@ -65,9 +66,11 @@ class TransportTraits:
 
     Args:
         await_all: A method that waits for all workers without limit.
+        sums_faster: One `total` of a few numbers costs less than a message from each worker to each.
     """
 
     await_all: Callable[[], None] | None = None
+    sums_faster: bool = False
 
 
 class Distributed:
@@ -108,7 +111,15 @@ class Distributed:
                 return p.like(self._mixed(p, w, plus))
 
     def gather(self, p: Params) -> Params:
-        return p.like(self._together(p.matrix, range(self.transport.size)))
+        import torch
+
+        few = 0 < self.n * p.matrix.shape[1] <= FEW
+        if not (few and declared(TransportTraits, self.transport).sums_faster):
+            return p.like(self._together(p.matrix, range(self.transport.size)))
+        # Each byte is one worker's plus the zeros of the others, so the sum is exact for every dtype.
+        whole = p.matrix.new_zeros(self.n, p.matrix.shape[1])
+        whole[to_device(self.rows, whole.device)] = p.matrix
+        return p.like(self.total(whole.view(torch.uint8)).view(whole.dtype))
 
     def collect(self, p: Params) -> Params | None:
         import torch

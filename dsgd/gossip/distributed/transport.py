@@ -147,6 +147,8 @@ class Collective:
     Buffers are on that GPU. It waits for slow workers.
     """
 
+    sums_faster = True
+
     def __init__(self, device: torch.device | str, store: Store) -> None:
         import torch.distributed as dist
 

@@ -58,6 +58,7 @@ class BackendTraits:
             each run's result, or its `Diverged` error.
         spreads: A study's groups of runs go to `spread`, all at once.
         spread: A method `(groups)` that trains them elsewhere, and yields each group's index and recordings as it ends.
+        check_system: A method that raises ValueError if the backend cannot work on this operating system.
     """
 
     device: str = "auto"
@@ -67,6 +68,7 @@ class BackendTraits:
     train_pack: Callable[[Sequence[Run], Sequence[Sequence[Observer]]], Sequence[Result | Diverged]] | None = None
     spreads: bool = False
     spread: Callable[[Sequence[Sequence[Run]]], Iterator[tuple[int, list[Recorded]]]] | None = None
+    check_system: Callable[[], None] | None = None
 
 
 BACKENDS: dict[str, type[Backend]] = {"local": LocalBackend, "processes": ProcessesBackend, "ray": RayBackend}

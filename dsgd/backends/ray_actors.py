@@ -11,12 +11,13 @@ from functools import partial
 
 from dsgd.backends.devices import DEVICES, cuda_versions
 from dsgd.backends.processes import CarrierChoice, carrier_of, check_count, check_messages, check_terms
-from dsgd.backends.ray_cluster import check_address, connected
+from dsgd.backends.ray_cluster import check_address, connected, is_own_cluster
 from dsgd.backends.ray_fleet import SHORTEST_WAIT, Actors, Needs, Placement
-from dsgd.backends.ray_tasks import spread
+from dsgd.backends.ray_tasks import gpus_have_cuda, spread
 from dsgd.backends.recording import Recorded
 from dsgd.backends.supervisor import BackendError, Terms, supervise
 from dsgd.errors import bad_value, check_least
+from dsgd.platforms import needs_posix
 from dsgd.training.engine.batched_runs import packs
 from dsgd.training.engine.loop import Keeper, Observer, Result, complete
 from dsgd.training.engine.simulation import World
@@ -31,7 +32,7 @@ class RayBackend:
     - `actors`: the number of actors; 0 starts as many as fit
     - `address`: host:port of a running cluster, "auto" for the one on this machine, or "local", which starts a cluster
       here for this run
-    - `device`: cpu, cuda, or auto, which uses GPUs if there are any
+    - `device`: cpu, cuda, or auto, which uses GPUs if there are any that torch can use
     - `cpus`: the cores of each actor
     - `gpus`: the GPUs of each actor; 0 takes one if the cluster has that many, else an equal share
     - `placement`: Ray's strategy for placing actors on nodes: PACK, SPREAD, STRICT_PACK or STRICT_SPREAD
@@ -71,8 +72,13 @@ class RayBackend:
             raise bad_value("cpus", self.cpus, "a number above 0")
         check_least(self, gpus=0, wait=0, scale_wait=0)
 
+    def check_system(self) -> None:
+        """Raise ValueError on Windows. The backend can still be created there, so that the folders of its runs open."""
+        needs_posix("backend=ray")
+
     def check(self, run: Run) -> None:
         """Raise ValueError if the run cannot be split over the actors."""
+        self.check_system()
         check_count(self.actors, run.n)
         check_messages(self, run)
 
@@ -144,10 +150,16 @@ class RayBackend:
     def _gpus(self) -> float:
         """Return the number of GPUs for each actor."""
         import ray
+        import torch
 
         if self.device == "cpu":
             return 0
         available = ray.cluster_resources().get("GPU", 0)
+        # Ray also counts GPUs that torch cannot use, such as Apple's. The torch here speaks only for this machine.
+        if available and self.device == "auto" and not self.gpus and not torch.cuda.is_available():
+            alone = self.address == "local" and is_own_cluster()
+            if alone or not gpus_have_cuda(max(self.timeout, self.wait)):
+                return 0
         if self.device == "cuda" and not available:
             if self.address != "local":
                 return self.gpus or 1

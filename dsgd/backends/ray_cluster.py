@@ -15,15 +15,18 @@ import secrets
 import signal
 import socket
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from dsgd.backends.ray_handshake import probe
+from dsgd.backends.ray_handshake import probe, tls_context
+from dsgd.backends.signals import children_shielded
 from dsgd.backends.supervisor import BackendError
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import bad_value
+from dsgd.platforms import needs_posix
 
 SETTINGS = {  # a cluster that does not answer is given up after seconds, not a quarter of an hour
     "RAY_NUM_REDIS_GET_RETRIES": "1",
@@ -49,6 +52,8 @@ def connected(address: str = "local", insecure: bool = False, cpus: float = 1) -
     Raises:
         BackendError: The cluster does not answer, needs a token that is missing, or is open and not `insecure`.
     """
+    needs_posix("backend=ray")
+    tls_context()  # Ray's own programs abort over a certificate that is missing
     with settings(SETTINGS | (ONE_NODE | EARLY if address == "local" else {})):
         keep_token_private(make=address == "local")
         if address != "local" and has_token():
@@ -59,7 +64,7 @@ def connected(address: str = "local", insecure: bool = False, cpus: float = 1) -
             check_head()
             yield
             return
-        with _own_signals():
+        with children_shielded() if address == "local" else nullcontext(), _own_signals():
             _connect(address, insecure, cpus)
         try:
             yield
@@ -145,10 +150,17 @@ def _disconnect() -> None:
     """Disconnect without Ray's own shutdown, which waits for a head node that does not answer, even at exit."""
     import ray
 
+    if is_own_cluster():  # its programs do not get the SIGTERM that Ray sends first, and Ray waits a second for each
+        node = ray._private.worker.global_worker.node
+        node.kill_all_processes = partial(_killed_at_once, node.kill_all_processes)
     if head_answers():
         ray.shutdown()
     else:
         atexit.unregister(ray.shutdown)
+
+
+def _killed_at_once(kill_all: Callable[..., None], **how: Any) -> None:
+    kill_all(**how | {"allow_graceful": False})
 
 
 def check_head() -> None:
@@ -182,7 +194,12 @@ def check_lock(address: str, insecure: bool) -> bool:
         case "no ray":
             raise BackendError(
                 f"backend.address: got {address}, where something else listens; expected the address that `ray start "
-                "--head` prints"
+                "--head` prints; for a cluster with TLS set RAY_USE_TLS=1 and its certificates here too"
+            )
+        case "no tls":
+            raise BackendError(
+                f"backend.address: got {address}, where no TLS connection comes about; expected a Ray cluster with "
+                "TLS whose certificate and the one here are signed by RAY_TLS_CA_CERT; else unset RAY_USE_TLS"
             )
         case "locked" if not has_token():
             raise BackendError(
@@ -190,8 +207,10 @@ def check_lock(address: str, insecure: bool) -> bool:
                 f"~/.ray/auth_token from its head, or set {TOKEN_PATH}"
             )
         case "open" if not insecure and not _loopback(host):
+            # TLS guards Ray's gRPC alone: the HTTP server that starts jobs asks for no certificate.
+            lack = "asks for no token" if tls_context() else "lets in anybody who reaches it"
             raise BackendError(
-                f"backend.address: got {address}, whose cluster lets in anybody who reaches it; expected one that was "
+                f"backend.address: got {address}, whose cluster {lack}; expected one that was "
                 f"started with {MODE}=token (ray get-auth-token --generate): restart it so, or accept it with "
                 "--insecure-cluster"
             )

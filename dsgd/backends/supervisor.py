@@ -19,6 +19,7 @@ from typing import Any, Protocol
 
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
 from dsgd.declarations import declared
+from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import Diverged, UserError
 from dsgd.models.model import ModelTraits
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped, complete
@@ -111,6 +112,7 @@ def supervise(
         try:
             return Attempt(workers, terms, run, audience).result()
         except NcclFailed as failure:
+            audience.stop_if_wished(str(failure))
             if terms.insists:
                 raise BackendError(
                     f"backend.carrier: got 'nccl', which does not work here ({failure}); expected auto or gloo; "
@@ -119,6 +121,7 @@ def supervise(
             audience.without_nccl(str(failure))
             terms = replace(terms, carrier="gloo")
         except PlaceLost as lost:
+            audience.stop_if_wished(str(lost))
             audience.lost(str(lost), left)
             if not left:
                 raise BackendError(
@@ -159,10 +162,22 @@ class Audience:
         self._tell("stepped", report.step, report.step)
 
     def lost(self, reason: str, restarts_left: int) -> None:
-        step = self.world.step if self.world else 0
-        then = f"the run goes on from step {step}" if restarts_left else "the run ends"
+        then = f"the run goes on from step {self._kept_step}" if restarts_left else "the run ends"
+        self._tell_loss(f"{reason}; {then}", restarts_left)
+
+    def stop_if_wished(self, reason: str) -> None:
+        """Raise Stopped after a failed attempt if the run is to stop: new workers would only use up the time left."""
+        if self.keeper and self.keeper.stopping():
+            self._tell_loss(f"{reason}; the run stops, and a resume goes on from step {self._kept_step}", 0)
+            raise Stopped(self._kept_step) from None
+
+    @property
+    def _kept_step(self) -> int:
+        return self.world.step if self.world else 0
+
+    def _tell_loss(self, sentence: str, restarts_left: int) -> None:
         for observer in self.observers:
-            observer.event("place_lost", sentence=f"{reason}; {then}", step=step, restarts_left=restarts_left)
+            observer.event("place_lost", sentence=sentence, step=self._kept_step, restarts_left=restarts_left)
 
     def without_nccl(self, reason: str) -> None:
         for observer in self.observers:
@@ -275,7 +290,7 @@ class Attempt:
     def _check_data(self) -> None:
         """Raise BackendError if a worker reads other data or files than this process under the same names."""
         own = data_digest(self.run)
-        answers = [worker.ask("data_digest", self.run) for worker in self.places]
+        answers = [worker.ask("data_digest", self.run, TorchFlags.current()) for worker in self.places]
         for worker, answer in zip(self.places, answers, strict=True):
             if answer(self.terms.start_timeout) != own:
                 raise BackendError(

@@ -10,13 +10,14 @@ import os
 import socket
 import sys
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from threading import Event, Lock, Thread
 from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.backends.devices import gpus_of, load_torch
 from dsgd.ensemble.resources import available
 from dsgd.ensemble.state import mapped
+from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.ensemble.transfers import to_host
 from dsgd.errors import Diverged
 from dsgd.gossip import Distributed, PeerLost
@@ -46,6 +47,7 @@ class Job:
     A peer that is silent for `timeout` seconds is lost. All workers must be ready within `start_timeout`. With
     `patience`, a gossip step skips a peer that is late by so many seconds. A checkpoint is saved every `keep_every`
     steps; 0 saves one only when the run is stopped. With `keeps_last` one is saved before the last measurement.
+    The workers train under `flags`, by default those of the process that creates the job.
     """
 
     run: Run
@@ -58,6 +60,7 @@ class Job:
     patience: float | None
     keep_every: int
     keeps_last: bool = False
+    flags: TorchFlags = field(default_factory=TorchFlags.current)
 
 
 @dataclass(frozen=True)
@@ -135,9 +138,10 @@ class Rank:
     def know(self, plugins: Sequence[Plugin]) -> None:
         """Accept the plug-ins. Unpickling them has already run the files and defined their classes."""
 
-    def data_digest(self, run: Run) -> str:
+    def data_digest(self, run: Run, flags: TorchFlags) -> str:
         """Return a digest of the data and files that the run reads on this machine."""
-        return data_digest(run)
+        with flags.applied():  # a user's data may be made in torch's default dtype
+            return data_digest(run)
 
     def open_store(self, host: str, timeout: float) -> int:
         """Start the store through which the workers find each other, and return its port."""
@@ -192,7 +196,8 @@ def _try_nccl(sitting: Sitting, job: Job, me: int, host: str, device: Any) -> No
 def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None) -> None:
     """Train, and store the outcome in `sitting`."""
     try:
-        result = _trained(sitting, job, me, host, meeting, world)
+        with job.flags.applied():
+            result = _trained(sitting, job, me, host, meeting, world)
         sitting.end(Outcome("done", result=replace(result, params=own_leaves(result.params))))
     except Stopped as stopped:
         sitting.end(Outcome("stopped", step=stopped.step))

@@ -53,10 +53,11 @@ def sweep(
     folder, where = Path(out), named_backend(backend)
     labels = {str(key): run for key, run in named.items()}
     _warn_of_late_binding(labels)
-    with study_progress() if progress else nullcontext(_ignore) as count, locked(folder):
+    with study_progress() if progress else nullcontext(_ignore) as count:
         kept = KeptRuns(folder, where, (), count, key_of, workers)
-        folders = kept.folders(labels)
-        kept.train_missing(labels, folders)
+        with locked(folder):
+            folders = kept.folders(labels)
+            kept.train_missing(labels, folders)
     recorded = {key: (folders[str(key)], run) for key, run in named.items()}
     return Results({key: result_in(*found).history for key, found in recorded.items()}, recorded)
 

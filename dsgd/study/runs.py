@@ -6,9 +6,10 @@ import errno
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from concurrent.futures.process import BrokenProcessPool
+from contextlib import closing
 from dataclasses import dataclass
 from multiprocessing import get_context, parent_process
 from pathlib import Path
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.declarations import declared
 from dsgd.ensemble.threads import usable_cores
+from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import UserError
 from dsgd.platforms import on_windows
 from dsgd.storage import run_folder
@@ -55,6 +57,10 @@ class KeptRuns:
     accepts_divergence: bool = False
     runs_a_worker: int = RUNS_A_WORKER
 
+    def __post_init__(self) -> None:
+        if check_system := _traits(self.backend).check_system:
+            check_system()
+
     def folders(self, runs: Mapping[str, Run]) -> dict[str, Path]:
         """Return the folder of each run, by label; equal runs share one.
 
@@ -83,13 +89,14 @@ class KeptRuns:
         else:
             outcomes = self._side_by_side(missing, workers) if workers > 1 else self._in_turn(missing)
         self.progress(finished, len(distinct), next(iter(missing), ""), None)
-        for part in outcomes:
-            left.took(label for label, _ in part)
-            for label, error in part:
-                finished += 1
-                self.progress(finished, len(distinct), label, left.seconds())
-                if error is not None and not self._finished(folders[label]):
-                    failures.append((label, error))
+        with closing(outcomes):  # an interrupt in this loop must end the workers too
+            for part in outcomes:
+                left.took(label for label, _ in part)
+                for label, error in part:
+                    finished += 1
+                    self.progress(finished, len(distinct), label, left.seconds())
+                    if error is not None and not self._finished(folders[label]):
+                        failures.append((label, error))
         if failures:
             label, error = failures[0]
             many = f"{len(failures)} of {len(distinct)} runs failed, first " if len(failures) > 1 else "run "
@@ -99,29 +106,31 @@ class KeptRuns:
     def _finished(self, folder: Path) -> bool:
         return is_finished(folder, self.accepts_divergence)
 
-    def _in_turn(self, missing: Missing) -> Iterator[Outcomes]:
+    def _in_turn(self, missing: Missing) -> Generator[Outcomes, None, None]:
         for part in self._parts(missing):
             yield trained_into(part, self.backend, self.observers)
 
-    def _side_by_side(self, missing: Missing, workers: int) -> Iterator[Outcomes]:
+    def _side_by_side(self, missing: Missing, workers: int) -> Generator[Outcomes, None, None]:
         """Train in several processes, each with its share of the cores. Observers get no steps."""
         workers = min(workers, 61) if on_windows() else workers  # the most that a pool can wait for there
         threads = max(1, usable_cores() // workers)
         beginning = threads, plugins.carried(), _turns(_gpus(self.backend), workers)
         pool = ProcessPoolExecutor(workers, get_context("spawn"), _begin_worker, beginning)
         try:
-            waiting = [pool.submit(trained_into, part, self.backend) for part in self._parts(missing)]
+            flags = TorchFlags.current()
+            waiting = [pool.submit(_trained_under, flags, part, self.backend) for part in self._parts(missing)]
             for done in as_completed(waiting):
                 yield done.result()
         except BrokenProcessPool:
+            _end_workers(pool)
             raise StudyError("a worker ended abruptly, likely out of memory; try --workers 1") from None
-        except KeyboardInterrupt:
+        except BaseException:
             _end_workers(pool)
             raise
         finally:
             pool.shutdown(cancel_futures=True)
 
-    def _spread(self, missing: Missing) -> Iterator[Outcomes]:
+    def _spread(self, missing: Missing) -> Generator[Outcomes, None, None]:
         """Train on a backend that runs many at a time elsewhere, and record here what they measured."""
         parts = self._parts(missing)
         if not parts:
@@ -168,6 +177,12 @@ def trained_into(part: Part, backend: Backend, observers: tuple[Observer, ...] =
         (label, _closed(folder, label, run, outcome, seconds))
         for (label, run, _), folder, outcome in zip(part, kept, outcomes, strict=True)
     ]
+
+
+def _trained_under(flags: TorchFlags, part: Part, backend: Backend) -> Outcomes:
+    """Train runs into their folders in a worker, which starts with torch's default flags."""
+    with flags.applied():
+        return trained_into(part, backend)
 
 
 def _closed(
@@ -249,12 +264,16 @@ def _begin_worker(threads: int, known: tuple[plugins.Plugin, ...] = (), gpus: Si
 
     The plug-ins that it needs were run as they arrived.
     """
+    from dsgd.backends.signals import leave_signals_to_parent
+
+    leave_signals_to_parent()
+    Thread(target=_end_with_parent, daemon=True).start()
+
     import torch
 
     torch.set_num_threads(threads)
     if gpus:
         torch.cuda.set_device(gpus.get())
-    Thread(target=_end_with_parent, daemon=True).start()
 
 
 def _turns(gpus: Sequence[int], workers: int) -> SimpleQueue[int] | None:
@@ -268,10 +287,10 @@ def _turns(gpus: Sequence[int], workers: int) -> SimpleQueue[int] | None:
 
 
 def _end_workers(pool: ProcessPoolExecutor) -> None:
-    """End the workers at once: an interrupt may not have reached them, and unfinished runs are trained again."""
-    processes = getattr(pool, "_processes", None) or {}  # public as terminate_workers from Python 3.14 on
+    """End the workers at once: unfinished runs are trained again. They ignore the SIGTERM that the pool sends."""
+    processes = getattr(pool, "_processes", None) or {}  # public as kill_workers from Python 3.14 on
     for process in list(processes.values()):
-        process.terminate()
+        process.kill()
 
 
 def _end_with_parent() -> None:

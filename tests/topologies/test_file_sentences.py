@@ -9,7 +9,15 @@ MARKET = "%%MatrixMarket matrix coordinate real general\n"
 
 
 @pytest.mark.parametrize(
-    ("one", "other"), [("Berlin", "berlin"), ("New York", "New  York"), ("Große", "GROSSE"), ("7", "07")]
+    ("one", "other"),
+    [
+        ("Berlin", "berlin"),
+        ("New York", "New  York"),
+        ("Große", "GROSSE"),
+        ("7", "07"),
+        ("Bo", "Bo."),
+        ("Bo", "\uff22o"),
+    ],
 )
 def test_two_spellings_stay_two_nodes_with_a_warning(one, other, tmp_path):
     (tmp_path / "g.csv").write_text(f"source,target\n{one},1\n1,2\n2,{other}\n", encoding="utf-8")

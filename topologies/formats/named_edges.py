@@ -86,7 +86,7 @@ def _check_alike(names: Sequence[Hashable]) -> None:
 
 
 def spelled_alike(names: Sequence[Hashable]) -> list[tuple[str, str]]:
-    """Return the pairs of names that differ only in letter case, in spaces, or in zeros around a whole number.
+    """Return the pairs of names that differ only in case, width, spaces, a last full stop, or a number's zeros.
 
     They may be meant as two nodes, as a and A often are, so they are not refused.
     """
@@ -95,7 +95,8 @@ def spelled_alike(names: Sequence[Hashable]) -> list[tuple[str, str]]:
     for name in names:
         if isinstance(name, str):
             number = PADDED.fullmatch(name)
-            first = seen.setdefault(number[1] if number else " ".join(name.casefold().split()), name)
+            folded = " ".join(unicodedata.normalize("NFKC", name).casefold().split()).removesuffix(".")
+            first = seen.setdefault(number[1] if number else folded, name)
             if first != name:
                 pairs.append((shown(first), shown(name)))
     return pairs

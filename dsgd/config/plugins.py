@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -37,7 +38,9 @@ def named_plugins(given: Mapping[str, Any]) -> tuple[Named, ...]:
     found = tuple(_named(item, f"plugins[{i}]") for i, item in enumerate(listed))
     here = {Path(plugin.file).name for plugin in plugins.loaded()}
     if missing := [one.file for one in found if Path(one.file).name not in here]:
-        raise ConfigError(*(f"plugins: {file} is not loaded; add --plugin {file}" for file in missing))
+        # The configuration may be a stranger's.
+        remedy = "it runs as a program, so read it first, then add --plugin"
+        raise ConfigError(*(f"plugins: {file} is not loaded; {remedy} {shlex.quote(file)}" for file in missing))
     return found
 
 

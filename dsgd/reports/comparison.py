@@ -12,7 +12,7 @@ from dsgd.reports import measurements
 from dsgd.reports.formatting import without_controls
 from dsgd.reports.pages import Table, template
 from dsgd.reports.run import cell, sections
-from dsgd.reports.settings import differences, of_the_run, short
+from dsgd.reports.settings import as_typed, differences, of_the_run, short, with_whole_lists
 from dsgd.storage.run_record import number_in
 
 if TYPE_CHECKING:
@@ -98,8 +98,9 @@ class Comparison:
 def comparison(records: Sequence[Record]) -> Comparison:
     """Compare runs. Each is labelled by its differing settings, or else by its folder."""
     differing, same = differences([record.config for record in records])
-    labels = [_drawn(label) for label in _labels(records, differing)]
-    return Comparison(records, labels, differing, same, _curves(records, labels, differing))
+    telling = with_whole_lists(of_the_run(differing), [record.config for record in records])
+    labels = [one_line(label) for label in _labels(records, telling)]
+    return Comparison(records, labels, differing, same, _curves(records, labels, telling))
 
 
 def _curves(
@@ -109,7 +110,7 @@ def _curves(
 
     Every other run has its own curve.
     """
-    telling = {name: values for name, values in of_the_run(differing).items() if name != "seed"}
+    telling = {name: values for name, values in differing.items() if name != "seed"}
     groups: dict[str, list[int]] = {}
     for i in range(len(records)):
         groups.setdefault(repr([values[i] for values in telling.values()]), []).append(i)
@@ -117,7 +118,7 @@ def _curves(
     for indices in groups.values():
         if len({records[i].config.get("seed") for i in indices}) == len(indices) >= SEEDS:
             common = _said(telling, indices[0]) or "all"
-            curves[_drawn(f"{common} ({len(indices)} seeds)")] = [records[i] for i in indices]
+            curves[one_line(f"{common} ({len(indices)} seeds)")] = [records[i] for i in indices]
         else:
             curves |= {labels[i]: [records[i]] for i in indices}
     return curves
@@ -142,9 +143,9 @@ def _headline(found: Comparison) -> str:
     return "1 setting differs." if len(found.settings) == 1 else f"{len(found.settings)} settings differ."
 
 
-def _labels(records: Sequence[Record], differing: Mapping[str, Sequence[Any]]) -> list[str]:
+def _labels(records: Sequence[Record], telling: Mapping[str, Sequence[Any]]) -> list[str]:
     """Name each run by the settings that differ, if these are few and unique, else by its folder."""
-    telling, folders = of_the_run(differing), _folder_names(records)
+    folders = _folder_names(records)
     if not 0 < len(telling) <= MOST_NAMED:
         return folders
     labels = [_said(telling, i) for i in range(len(records))]
@@ -156,13 +157,8 @@ def _labels(records: Sequence[Record], differing: Mapping[str, Sequence[Any]]) -
 
 def _said(telling: Mapping[str, Sequence[Any]], i: int) -> str:
     """Return the settings that distinguish run i, as text."""
-    values = ((short(name, telling), cell(found[i])) for name, found in telling.items() if found[i] is not None)
-    return ", ".join(f"{name}={value}" for name, value in values)
-
-
-def _drawn(label: str) -> str:
-    """Adapt a label for matplotlib: remove what SVG cannot contain, and protect a leading underscore."""
-    return f" {one_line(label)}" if label.startswith("_") else one_line(label)
+    values = ((short(name, telling), found[i]) for name, found in telling.items() if found[i] is not None)
+    return ", ".join(f"{name}={as_typed(value) if isinstance(value, tuple) else cell(value)}" for name, value in values)
 
 
 def _folder_names(records: Sequence[Record]) -> list[str]:

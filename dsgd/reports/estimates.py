@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.reports.figures import INK, Figure, canvas, rendered
 from dsgd.reports.formatting import symbols
-from dsgd.reports.plots import floats, look
+from dsgd.reports.plots import add_legend, floats, legend_entries, look
 from dsgd.statistics import Interval
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ def estimates(
         if len(labels) > 1:
             for place in range(1, len(rows), 2):
                 axes.axhspan(place - 0.5, place + 0.5, color=INK, alpha=0.06, linewidth=0)
-            drawing.legend(loc="outside upper center", ncols=2)
+            add_legend(drawing, legend_entries(axes), loc="outside upper center", ncols=2)
         names = [
             fill(symbols(name) + " (not available)" * all(one.estimate is None for one in row.values()), LONGEST_LINE)
             for name, row in labelled.items()

@@ -20,7 +20,7 @@ SIGNS |= {" +- ": f"{BOUND}±{BOUND}", " - ": f"{BOUND}− ", " * ": f"{BOUND}·
 SIGNS |= {" to ": f"{BOUND}to{BOUND}", " %": f"{BOUND}%", "%": f"{BOUND}%", " ": BOUND}
 CONTROLS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\ud800-\udfff\ufffe\uffff]")
 TYPED = re.compile(
-    rf"(?<![A-Za-z])(?:{'|'.join(GREEK)})(?![A-Za-z])"
+    rf"(?<![A-Za-z])(?:{'|'.join(GREEK)})(?![A-Za-z])(?![\w/-]{{0,80}}\.[a-z]{{2}})"  # not in delta.csv
     r"| \+- |\+-|<=|>=| [-*] |(?<=\d) (?:x|to) (?=\d)|(?<=\d) ?%(?!\w)|(?<=\d) (?=(?:s|min|h|[kMGT]?B)\b)"
     r"|(?<![\w-])-(?=[\d.])"  # a hyphen before a number is a minus
     r"|\^(?P<power>-?\d+)"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import InputError
 from dsgd.reports.figures import STYLE
 from dsgd.reports.formatting import symbols, without_controls
-from dsgd.reports.plots import MOST_MARKERS, bars, floats, look, plain_log_ticks
+from dsgd.reports.plots import MOST_MARKERS, add_legend, bars, floats, guarded, legend_entries, look, plain_log_ticks
 from dsgd.storage.files import replacing
 
 if TYPE_CHECKING:
@@ -46,6 +46,16 @@ CHARACTER, LINE = 0.055, 0.15  # inches of the legend's text
 BESIDE = 0.1  # of the distance between names on the x-axis
 SPECIAL = {"\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "±": r"$\pm$", "−": "$-$"}
 SPECIAL |= {sign: f"\\{sign}" for sign in "&%$#_{}"}
+# LaTeX's default fonts have other signs in these places: < is an inverted !, and | a dash.
+SPECIAL |= {"<": r"\textless{}", ">": r"\textgreater{}", "|": r"\textbar{}", "`": r"\textasciigrave{}"}
+SPECIAL |= {'"': r"\texttt{\char34}"}
+# pdflatex stops at these.
+MATH = (
+    "≤leq ≥geq ≠neq ≈approx ∞infty αalpha βbeta γgamma δdelta εvarepsilon ζzeta ηeta θtheta ιiota κkappa λlambda μmu "
+    "νnu ξxi πpi ρrho σsigma τtau υupsilon φvarphi χchi ψpsi ωomega ΓGamma ΔDelta ΘTheta ΛLambda ΞXi ΠPi ΣSigma ΦPhi "
+    "ΨPsi ΩOmega"
+)
+SPECIAL |= {word[0]: f"$\\{word[1:]}$" for word in MATH.split()}
 
 
 @dataclass(frozen=True)
@@ -94,7 +104,7 @@ def drawn(
 
     names = {text: symbols(without_controls((labels or {}).get(text, text))) for one in panels for text in one.texts}
     curves = dict.fromkeys(one.label for panel in panels for one in panel.series if one.label)
-    styles = {label: look(place, "") | {"label": names[label]} for place, label in enumerate(curves)}
+    styles = {label: look(place, "") | {"label": guarded(names[label])} for place, label in enumerate(curves)}
     across = max(1, int(width / (CHARACTER * max((len(names[label]) for label in curves), default=1) + 0.35)))
     below = LINE * math.ceil(len(curves) / across) if len(curves) > 1 else 0.0
     with mpl.rc_context():
@@ -107,9 +117,9 @@ def drawn(
         for axes, panel in zip(drawing.subplots(1, len(panels), squeeze=False)[0], panels, strict=True):
             _fill(axes, panel, names, styles)
         if len(curves) > 1:
-            found = [axes.get_legend_handles_labels() for axes in drawing.axes]
-            handles = {text: handle for line in found for handle, text in zip(*line, strict=True)}
-            drawing.legend(handles.values(), handles, loc="outside lower center", ncols=min(across, len(handles)))
+            handles = {text: handle for axes in drawing.axes for handle, text in legend_entries(axes)}
+            entries = [(handle, text) for text, handle in handles.items()]
+            add_legend(drawing, entries, loc="outside lower center", ncols=min(across, len(entries)))
     return drawing
 
 
@@ -168,9 +178,12 @@ def latex(table: Table) -> str:
     aligned = "".join("r" if i in table.numeric or "±" in column else "l" for i, column in enumerate(cells))
     lines = [" & ".join(map(escaped, row)) + r" \\" for row in (table.columns, *table.rows)]
     parts = [rf"\begin{{tabular}}{{{aligned}}}", r"\toprule", lines[0], r"\midrule", *lines[1:], r"\bottomrule"]
-    return "\n".join([*([f"% {table.caption}"] if table.caption else []), *parts, r"\end{tabular}", ""])
+    return "\n".join([*(f"% {line}" for line in table.caption.splitlines()), *parts, r"\end{tabular}", ""])
 
 
 def escaped(value: object) -> str:
-    """Escape the characters that LaTeX reads as commands."""
-    return re.sub(r"[\\~^±−&%$#_{}]", lambda found: SPECIAL[found[0]], "" if value is None else str(value))
+    """Return LaTeX that prints the value as it is, on one line of a table."""
+    text = " ".join(without_controls("" if value is None else str(value)).split())
+    text = text.translate(str.maketrans(SPECIAL))
+    text = re.sub(r"([-',])(?=\1)", r"\1{}", text)  # two of them would be joined into a dash or a quotation mark
+    return re.sub(r"^[\[*]", r"{\g<0>}", text)  # the end of the row above would take them as its arguments

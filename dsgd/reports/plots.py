@@ -16,10 +16,12 @@ from dsgd.reports.formatting import RAISED, symbols
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from matplotlib.artist import Artist
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure as Drawing
 
 MARKERS = ("o", "s", "^", "D", "v", "P", "X", "*")
+GUARD = "\u200b"  # a space without width, so that a legend which the user adds looks right too
 TALL = 5.2  # inches, for a contour plot
 MOST_LEVELS = 10  # contour lines, about
 DENSEST = 0.3  # opacity of the shading above the highest one
@@ -224,17 +226,33 @@ def _told_apart(levels: Sequence[float]) -> list[str]:
 def look(place: int, label: str) -> dict[str, Any]:
     """Return the style of the curve with this index: when colours repeat, the lines are dashed."""
     round_, colour = divmod(place, len(COLOURS))
-    look: dict[str, Any] = {"color": COLOURS[colour], "marker": MARKERS[place % len(MARKERS)], "label": symbols(label)}
-    return look | {"linestyle": ("-", "--", ":")[min(round_, 2)]}
+    look: dict[str, Any] = {"color": COLOURS[colour], "marker": MARKERS[place % len(MARKERS)]}
+    return look | {"linestyle": ("-", "--", ":")[min(round_, 2)], "label": guarded(symbols(label))}
+
+
+def guarded(label: str) -> str:
+    """Return a curve's label for matplotlib, whose legends leave out those that begin with an underscore."""
+    return GUARD + label if label.startswith("_") else label
+
+
+def legend_entries(axes: Axes) -> list[tuple[Artist, str]]:
+    """Return each labelled curve with its label."""
+    return list(zip(*axes.get_legend_handles_labels(), strict=True))
+
+
+def add_legend(owner: Drawing | Axes, entries: Sequence[tuple[Artist, str]], **options: Any) -> None:
+    """Add a legend with matplotlib's options, which shows `guarded` labels as they were given."""
+    legend = owner.legend([handle for handle, _ in entries], [label for _, label in entries], **options)
+    for text in legend.get_texts():
+        text.set_text(text.get_text().removeprefix(GUARD))
 
 
 def _legend(drawing: Drawing, axes: Axes) -> None:
     """Add a legend below the plot, which makes the drawing taller; none without curves."""
-    handles, labels = axes.get_legend_handles_labels()
-    if labels:
-        columns = max(1, min(len(labels), 72 // (max(map(len, labels)) + 8)))
-        drawing.set_figheight(drawing.get_figheight() + 0.2 * math.ceil(len(labels) / columns))
-        drawing.legend(handles, labels, loc="outside lower left", ncols=columns)
+    if entries := legend_entries(axes):
+        columns = max(1, min(len(entries), 72 // (max(len(label) for _, label in entries) + 8)))
+        drawing.set_figheight(drawing.get_figheight() + 0.2 * math.ceil(len(entries) / columns))
+        add_legend(drawing, entries, loc="outside lower left", ncols=columns)
 
 
 def _with_slope(curve: Series) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 
@@ -17,9 +17,19 @@ class Key:
     """
 
     settings: tuple[tuple[str, Any], ...]
+    shown: tuple[tuple[str, Any], ...] = field(
+        compare=False, repr=False
+    )  # the settings as tables and legends name them
 
     def __init__(self, **settings: Any) -> None:
         object.__setattr__(self, "settings", tuple(settings.items()))
+        object.__setattr__(self, "shown", self.settings)
+
+    def shown_as(self, other: Key) -> Key:
+        """Return an equal key that tables and legends name by the settings of another."""
+        key = Key(**dict(self.settings))
+        object.__setattr__(key, "shown", other.settings)
+        return key
 
     def __getitem__(self, name: str) -> Any:
         return dict(self.settings)[name]

@@ -10,6 +10,7 @@ from dsgd.reports.measurements import Column, in_words, is_wide, over_seeds
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import Panel
 from dsgd.reports.plots import Series
+from dsgd.reports.settings import as_typed
 from dsgd.statistics import t_interval
 from dsgd.storage.run_record import BESIDE_METRICS, number_in
 
@@ -36,7 +37,7 @@ def panel(results: Mapping[Key, History], column: str, x: str = "step") -> Panel
     Raises:
         InputError: No run has such a column or setting.
     """
-    if any(x in dict(key.settings) for key in results):
+    if any(x in dict(key.shown + key.settings) for key in results):
         check_columns(results, [column])
         return _over_setting(results, column, x)
     check_columns(results, [column] if x == "step" else [column, x])
@@ -57,7 +58,7 @@ def _over_column(runs: Sequence[History], column: str, x: str, label: str) -> Se
 
 
 def _over_setting(results: Mapping[Key, History], column: str, x: str) -> Panel:
-    values = list(dict.fromkeys(value for key in results if (value := dict(key.settings).get(x)) is not None))
+    values = list(dict.fromkeys(value for key in results if (value := _settings(key, x).get(x)) is not None))
     numbers = [found for value in values if (found := number_in(value)) is not None]
     if named := len(numbers) < len(values):
         numbers = [float(i) for i in range(len(values))]
@@ -73,7 +74,7 @@ def _over_setting(results: Mapping[Key, History], column: str, x: str) -> Panel:
         )
         series.append(Series(name, [at for at, _ in order], y, lo, hi))
     wide = "x" * (not named and min(numbers) > 0 and max(numbers) >= 10 * min(numbers))
-    ticks = [str(value) for value in values] if named else sorted(numbers) if len(values) <= MOST_TICKS else []
+    ticks = [as_typed(value) for value in values] if named else sorted(numbers) if len(values) <= MOST_TICKS else []
     return Panel(in_print(x), in_print(column), series, wide + "y" * is_wide(column, series), ticks)
 
 
@@ -81,7 +82,7 @@ def _curves(results: Mapping[Key, History], x: str = "") -> Group:
     """Return the runs of each curve, by the settings in which curves differ. Diverged runs are counted in its name."""
     found: Group = {}
     for key, rows in results.items():
-        settings = dict(key.settings)
+        settings = _settings(key, x)
         found.setdefault(_name(settings, x), []).append((settings.get(x), rows))
     if len(found) > 1 and "" in found:
         found = {name or "default": runs for name, runs in found.items()}
@@ -93,10 +94,17 @@ def _curves(results: Mapping[Key, History], x: str = "") -> Group:
     }
 
 
+def _settings(key: Key, x: str) -> dict[str, Any]:
+    """Return a run's settings as they are shown, unless the x-axis is one that they leave out."""
+    return dict(key.settings if x in dict(key.settings) and x not in dict(key.shown) else key.shown)
+
+
 def _name(settings: Mapping[str, Any], x: str) -> str:
     """Return the name of a curve: its settings that are texts, and the others as `name = value`."""
     telling = {name: value for name, value in settings.items() if name not in (*REPEATED, x) and value is not None}
-    return ", ".join(value if isinstance(value, str) else f"{name} = {value}" for name, value in telling.items())
+    return ", ".join(
+        value if isinstance(value, str) else f"{name} = {as_typed(value)}" for name, value in telling.items()
+    )
 
 
 def diverged(rows: History) -> bool:
@@ -136,13 +144,13 @@ def check_columns(results: Mapping[Key, History], columns: Sequence[str]) -> Non
 def table(results: Mapping[Key, History], columns: Sequence[str]) -> Table:
     """Return the last values as means with their 95 % intervals, one row for the runs that differ in the seed alone."""
     check_columns(results, columns)
-    names = dict.fromkeys(name for key in results for name, _ in key.settings if name not in REPEATED)
+    names = dict.fromkeys(name for key in results for name, _ in key.shown if name not in REPEATED)
     groups: dict[tuple[Any, ...], list[History]] = {}
     for key, rows in results.items():
-        groups.setdefault(tuple(dict(key.settings).get(name) for name in names), []).append(rows)
+        groups.setdefault(tuple(dict(key.shown).get(name) for name in names), []).append(rows)
     lines: list[list[str | int]] = [
         [
-            *("" if value is None else str(value) for value in values),
+            *("" if value is None else as_typed(value) for value in values),
             _counted(runs),
             *(_cell([rows for rows in runs if not diverged(rows)], name) for name in columns),
         ]

@@ -5,14 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.reports.settings import differences, of_the_run, short
+from dsgd.reports.settings import differences, of_the_run, short, with_whole_lists
 from dsgd.storage.files import json_in
 from dsgd.storage.run_record import CONFIG, read_record
 from dsgd.study.results import Key, Results
 from dsgd.training.settings.problems import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from dsgd.storage.run_record import Record
 
@@ -86,15 +86,22 @@ def _ended(folder: Path) -> Record:
 
 def results_of(records: Sequence[Record]) -> Results:
     """Return the histories of the runs. Runs with equal settings are told apart by `folder`."""
-    differing = of_the_run(differences([record.config for record in records])[0])
+    configs = [record.config for record in records]
+    differing = of_the_run(differences(configs)[0])
+    # Programs select runs by single parts, as in flip="flip". A reader wants one column for the list.
+    pairs = zip(_keys(records, differing), _keys(records, with_whole_lists(differing, configs)), strict=True)
+    found = dict(zip((key.shown_as(shown) for key, shown in pairs), records, strict=True))
+    return Results(
+        {key: record.rows for key, record in found.items()}, {key: (record.path, None) for key, record in found.items()}
+    )
+
+
+def _keys(records: Sequence[Record], differing: Mapping[str, Sequence[Any]]) -> list[Key]:
     names = {name: short(name, differing) for name in differing}
     keys = [Key(**{names[name]: _value(values[i]) for name, values in differing.items()}) for i in range(len(records))]
     if len(set(map(str, keys))) < len(keys):
         keys = [Key(**dict(key.settings), folder=str(record.path)) for key, record in zip(keys, records, strict=True)]
-    found = dict(zip(keys, records, strict=True))
-    return Results(
-        {key: record.rows for key, record in found.items()}, {key: (record.path, None) for key, record in found.items()}
-    )
+    return keys
 
 
 def _value(value: Any) -> Any:

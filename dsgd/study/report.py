@@ -201,7 +201,8 @@ def strip(claim: Mapping[str, Any]) -> dict[str, float]:
 def plain(text: object) -> str:
     """Put `text` on one line, with Markdown and HTML markup escaped."""
     escaped = html.escape(" ".join(without_controls(str(text)).split()), quote=False)
-    return re.sub(r"([\\`*\[\]|#])", r"\\\1", escaped)
+    # An underscore after a letter or a digit begins no emphasis, so most names stay as they are.
+    return re.sub(r"[\\`*\[\]|#~$]|(?<![^\W_])_", r"\\\g<0>", escaped)
 
 
 def prose(text: str) -> str:

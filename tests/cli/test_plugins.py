@@ -49,7 +49,7 @@ def test_a_folder_remembers_the_file_and_its_hash(trained):
     "words", [["run", "a/config.yaml"], ["resume", "a"], ["probe", "a"], ["landscape", "a", "--out", "a.svg"]]
 )
 def test_a_configuration_alone_loads_nothing(dsgd_command, trained, words):
-    said = "plugins: sign.py is not loaded; add --plugin sign.py\n"
+    said = "plugins: sign.py is not loaded; it runs as a program, so read it first, then add --plugin sign.py\n"
     assert dsgd_command(*words) == (2, "", said)
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.output import say
 from dsgd.cli.results.browser import chromium, print_pdf
+from dsgd.cli.results.next_commands import argument
 from dsgd.cli.results.run_status import kind_of
 from dsgd.config import ConfigError, content_of, read
 from dsgd.config.spelling import words
@@ -121,8 +122,8 @@ def record_of(folder: Path) -> Record:
     """Read the run in a folder. Raise ConfigError if there is none."""
     if kind_of(folder) == "sweep":
         raise ConfigError(
-            f"{folder}: got the folder of a sweep; expected that of a run. To compare its runs: dsgd compare {folder} "
-            "--out FILE.html"
+            f"{folder}: got the folder of a sweep; expected that of a run. To compare its runs: dsgd compare "
+            f"{argument(folder)} --out FILE.html"
         )
     try:
         return read_record(folder)
@@ -138,7 +139,7 @@ def made(record: Record) -> RunReport:
     from dsgd.reports.run import run_report
 
     file = record.path / "config.yaml"
-    by_file = shlex.join(["dsgd", "run", str(file), *named()])
+    by_file = " ".join(["dsgd run", argument(file), *map(shlex.quote, named())])
     try:
         content = content_of(file)
         topology = read_topology(content.get("topology", {}), "topology")

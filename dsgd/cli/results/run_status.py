@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from dsgd.cli.results.next_commands import argument, stored_command
 from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import METRICS, read_history, read_summary
 from dsgd.storage.run_record import is_running
@@ -24,6 +25,7 @@ from dsgd.training.settings.problems import ConfigError
 
 MARKS = {"study": STUDY, "sweep": SWEEP, "equivalence": EQUIVALENCE, "run": "config.yaml"}
 OF_MANY = ("study", "sweep", "equivalence")  # the kinds that hold runs
+BREAKS = re.compile(r"[\n\r]")
 DEEPEST = 4  # levels below the listed folder
 WRITTEN = ("summary.json", SWEEP, EQUIVALENCE, METRICS)  # files whose age is that of the folder
 
@@ -74,7 +76,8 @@ def facts(folder: Path, busy: bool = False) -> Facts:
         found |= {"status": "damaged", "error": str(error), "metrics": {}}
     if found["status"] == "unfinished" and (busy or is_running(folder)):
         found["status"] = "running"
-    found["next"] = _next(folder, found)
+    # A line break inside quotes would show the rest of the word as a command of its own.
+    found["next"] = [command for command in _next(folder, found) if not BREAKS.search(command)]
     if kind == "study" and found["status"] == "unfinished" and not found["next"]:
         found["note"] = how_begun(folder, str(found["study"]))
     return found
@@ -113,7 +116,7 @@ def _summary_of(folder: Path) -> Facts:
     if not runs:
         return {"finished": False}
     keyed = zip(load_runs(folder), runs_in(folder), strict=True)
-    rows = sorted((run_row(str(key), dict(key.settings), run) for key, run in keyed), key=_in_order)
+    rows = sorted((run_row(str(key), dict(key.shown), run) for key, run in keyed), key=_in_order)
     return {"folder": str(folder), "finished": len(runs) == _count(folder), "table": table_of(rows), "runs": rows}
 
 
@@ -143,10 +146,10 @@ def _count(folder: Path) -> int:
 
 def _next(folder: Path, found: Facts) -> list[str]:
     """Return the commands that continue or show it."""
-    name, own = shlex.quote(str(folder)), _plugins(found)
+    name, own = argument(folder), _plugins(found)
     if found["kind"] != "run":
         begun = command_of(folder) if found["kind"] == "study" else None
-        command = begun or found.get("summary", {}).get("command")
+        command = begun or stored_command(found.get("summary", {}).get("command"), found["kind"])
         return [command] if command and found["status"] != "running" else []
     if found["status"] == "ok":
         return [f"dsgd probe {name}{own}", f"dsgd landscape {name} --out landscape.svg{own}"]

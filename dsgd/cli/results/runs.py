@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli import output
+from dsgd.cli.results.next_commands import programs_in
 from dsgd.cli.results.run_status import Facts, facts, listed
 from dsgd.training.settings.problems import ConfigError
 
@@ -127,4 +128,8 @@ def _onward(found: Mapping[str, Any]) -> list[str]:
         return []
     head = "to look closer:" if found["kind"] == "run" and found["status"] == "ok" else "to go on:"
     head = "to repeat:" if found["kind"] != "run" and found["status"] == "ok" else head
-    return ["\n".join([head, *(f"  {command}" for command in found["next"])])]
+    cautions = [
+        f"{file} runs as a program with your rights: read it first, unless it is your own"
+        for file in programs_in(found["next"])
+    ]
+    return ["\n".join(cautions), "\n".join([head, *(f"  {command}" for command in found["next"])])]

@@ -108,7 +108,7 @@ def _config(asked: Asked) -> Config:
     if asked.path and asked.path.suffix == ".py":
         raise ConfigError(
             f"{asked.path}: got a program; expected a YAML file. Call dsgd.equivalence(run) in it, or register its "
-            f"model and load it by --plugin {asked.path}"
+            f"model and load it by --plugin {shlex.quote(str(asked.path))}"
         )
     path = asked.path / "config.yaml" if asked.path and (asked.path / "config.yaml").is_file() else asked.path
     with known_parts("dsgd.equivalence(run)"):

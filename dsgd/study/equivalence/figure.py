@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from dsgd.reports.figures import COLOURS, INK, Figure, canvas, rendered
-from dsgd.reports.plots import floats, look, plain_log_ticks
+from dsgd.reports.plots import add_legend, floats, legend_entries, look, plain_log_ticks
 from dsgd.statistics import Interval
 from dsgd.study.equivalence.answer import hundredths, labels_of
 from dsgd.study.equivalence.findings import DSGD, Arm
@@ -43,8 +43,16 @@ def figure_of(arms: Sequence[Arm], power: Interval | None, twins: Sequence[str])
             _sharpness(right, drawn[0], twins)
         for axes in (left, right):
             plain_log_ticks(axes)
-            if axes.get_legend_handles_labels()[0]:
-                axes.legend(loc="upper left", bbox_to_anchor=(-0.05, -0.2), ncols=2, columnspacing=1.0, fontsize=9)
+            if entries := legend_entries(axes):
+                add_legend(
+                    axes,
+                    entries,
+                    loc="upper left",
+                    bbox_to_anchor=(-0.05, -0.2),
+                    ncols=2,
+                    columnspacing=1.0,
+                    fontsize=9,
+                )
         caption = f"{LEFT} {OF_SHARPNESS if power is None else OF_BATCHES} Bands are 95 % intervals over seeds."
         return rendered(drawing, "How much of D-SGD average-direction SAM explains", caption)
 

@@ -85,7 +85,7 @@ class Found:
     def markdown(self) -> str:
         """Return the report as Markdown, which shows the figure from a file beside it."""
         lines = [self.table.columns, ["---"] * len(self.table.columns), *self.table.rows]
-        broken = [f"- **{name}**: {plain(why)}" for name, why in self.assumptions.items()]
+        broken = [f"- **{plain(name)}**: {plain(why)}" for name, why in self.assumptions.items()]
         parts = [
             f"# {QUESTION}",
             f"**{prose(self.answer)}**",

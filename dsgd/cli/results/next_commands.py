@@ -1,0 +1,37 @@
+"""Make commands that are safe to paste out of what a folder says. Anybody may have written the folder."""
+
+from __future__ import annotations
+
+import shlex
+from itertools import pairwise
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+BEGUN_BY = {"sweep": "run", "study": "study", "equivalence": "equivalence"}  # the subcommand of each kind of folder
+
+
+def argument(path: Path) -> str:
+    """Quote a path as one word for the shell, which dsgd does not take for an option."""
+    return shlex.quote(f"./{path}" if str(path).startswith("-") else str(path))
+
+
+def stored_command(text: object, kind: str) -> str | None:
+    """Return a folder's command with each word quoted; None unless it is the dsgd command that makes such a folder."""
+    try:
+        words = shlex.split(text) if isinstance(text, str) else []
+    except ValueError:
+        return None
+    return shlex.join(words) if words[:2] == ["dsgd", BEGUN_BY[kind]] else None
+
+
+def programs_in(commands: Sequence[str]) -> list[str]:
+    """Return the files that the commands would run as Python: plug-ins, and a study given by its path."""
+    files = []
+    for words in map(shlex.split, commands):
+        for before, word in pairwise(words):
+            if before == "--plugin" or word.startswith("--plugin=") or (words[1] == "study" and word.endswith(".py")):
+                files.append(word.removeprefix("--plugin="))
+    return list(dict.fromkeys(files))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 import warnings
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal
@@ -14,9 +14,12 @@ import numpy as np
 
 from dsgd.data import tables
 from dsgd.data.assembly import assembled
+from dsgd.data.class_numbers import common_numbers
+from dsgd.data.described import Description
 from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.items import Several, pairs
 from dsgd.data.labels import Array, Kind, check_kind, kind_of, stacked
+from dsgd.data.partition import by_owner
 from dsgd.data.reading import EXACT, RENUMBER, check_ids, class_names, read_class, read_input
 from dsgd.ensemble.kernels.arguments import Argument
 from dsgd.ensemble.resources import host_memory
@@ -67,10 +70,11 @@ def from_torch(
         limit: The most examples to read of each split, for streams without end.
 
     Raises:
-        ValueError: An example does not fit the others; the message names it.
+        ValueError: An example does not fit the others, or the splits number their classes in two ways (`class_to_idx`).
     """
     parts = [_read(pairs(split, name, limit), f"{name}, example") for split, name in ((train, "train"), (test, "test"))]
-    return _of_torch(type(train).__name__, parts, classes, labels, tokens)
+    names = common_numbers([("train", train, parts[0].examples.y), ("test", test, parts[1].examples.y)])
+    return _of_torch(type(train).__name__, parts, classes, labels, tokens, names)
 
 
 def per_replica(
@@ -100,7 +104,10 @@ def per_replica(
     if isinstance(test, list) and test and hasattr(test[0], "__len__") and not isinstance(test[0], tuple | list | dict):
         raise KnobError("test", "got a list of data sets; expected one for all, or the list as tests=")
     tested = _read(pairs(test, "test", limit), "test, example") if tests is None else _owned(tests, "tests", limit)
-    return _of_torch(f"{len(trains)} replicas", [_owned(trains, "trains", limit), tested], classes, labels, tokens)
+    trained = _owned(trains, "trains", limit)
+    splits = [*_by_owner("trains", trains, trained.examples)]
+    splits += [("test", test, tested.examples.y)] if tests is None else _by_owner("tests", tests, tested.examples)
+    return _of_torch(f"{len(trains)} replicas", [trained, tested], classes, labels, tokens, common_numbers(splits))
 
 
 def from_hugging_face(
@@ -148,7 +155,9 @@ class _Read:
     arguments: tuple[Argument, ...]
 
 
-def _of_torch(of: str, parts: Sequence[_Read], classes: int | None, labels: Kind, tokens: bool | None) -> Own:
+def _of_torch(
+    of: str, parts: Sequence[_Read], classes: int | None, labels: Kind, tokens: bool | None, names: Mapping[str, int]
+) -> Own:
     check_kind(labels)
     train, test = parts
     first, *others = train.arguments
@@ -165,7 +174,16 @@ def _of_torch(of: str, parts: Sequence[_Read], classes: int | None, labels: Kind
     elif not several:
         _warn_of_ids(parts)
     data = assembled(train.examples, test.examples, labels, classes, tokens=tokens and not several, arguments=several)
+    if data.targets == "classes" and sorted(names.values()) == [*range(data.classes)]:
+        data = replace(data, description=Description(classes=tuple(sorted(names, key=names.__getitem__))))
     return Own(of, data.sha256, data)
+
+
+def _by_owner(name: str, sources: Sequence[Any], examples: Examples) -> list[tuple[str, Any, Array]]:
+    """Return each replica's source with its name and its labels."""
+    assert examples.owners is not None
+    shards = by_owner(examples.owners, len(sources))
+    return [(f"{name}[{j}]", source, examples.y[shards[j]]) for j, source in enumerate(sources)]
 
 
 def _warn_of_ids(parts: Sequence[_Read]) -> None:

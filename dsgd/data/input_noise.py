@@ -8,6 +8,7 @@ from functools import lru_cache
 
 import numpy as np
 
+from dsgd.data.changes import Versions, versions_of
 from dsgd.data.examples import DataSet, DataSource, Examples
 from dsgd.ensemble.rng import generator
 from dsgd.errors import KnobError, bad_value
@@ -37,11 +38,12 @@ class InputNoise:
 
     def load(self) -> DataSet:
         """Load the source with noisy inputs. Raise ValueError if it has no inputs."""
-        return _load(self)
+        return _load(self, versions_of(self))
 
 
 @lru_cache(maxsize=8)
-def _load(spec: InputNoise) -> DataSet:
+def _load(spec: InputNoise, versions: Versions) -> DataSet:
+    """Add the noise; `versions` keeps the data of a changed file from being taken out of the cache."""
     whole = spec.source.load()
     if whole.criterion not in ("cross_entropy", "mean_squared_error"):
         raise bad_value("source", type(spec.source).__name__, "data with inputs")

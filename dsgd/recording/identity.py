@@ -15,12 +15,15 @@ from dataclasses import dataclass, field, fields, is_dataclass
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
 
+from dsgd.data.changes import files_of
 from dsgd.errors import InputError
+from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.identity import HASHED, read
 from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import IDENTITY
 from dsgd.training.provenance.fingerprint import own_files
 from dsgd.training.provenance.own_parts import own_parts
+from dsgd.training.recipe.pretraining import Pretrained
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -30,7 +33,7 @@ if TYPE_CHECKING:
 Parts = dict[str, dict[str, str]]  # by the place in the configuration, then by name
 Numbers = Sequence[float | None]  # JSON has None for what is not finite
 
-DATA, FILES, SOURCES = "task", "files", "sources"  # places
+DATA, OTHER_DATA, FILES, SOURCES = "task", "data", "files", "sources"  # places
 ROUNDING = 1e-3  # relative; threads and machines add in other orders
 
 
@@ -70,6 +73,12 @@ def parts_of(run: Run) -> Parts:
             arrays = {"inputs": examples.x, "labels": examples.y, "owners": examples.owners}
             parts[DATA][f"{split}.size"] = str(len(examples))
             parts[DATA] |= {f"{split}.{name}": HASHED + read(array).sha256[:32] for name, array in arrays.items()}
+    # The summary has the hash of the task's data alone.
+    sources = {"pretraining": run.pretraining.data} if isinstance(run.pretraining, Pretrained) else {}
+    judged = (source for metric in run.metrics if isinstance(metric, Perplexity) for source in metric.others)
+    sources |= {f"perplexity[{place}]": source for place, source in enumerate(judged)}
+    if others := {name: HASHED + source.load().sha256[:32] for name, source in sources.items() if files_of(source)}:
+        parts[OTHER_DATA] = others
     # By their order, since the copies in a folder have other paths.
     files = {str(place): _of_file(path) for place, path in enumerate(run.files())}
     return parts | ({FILES: files} if files else {})

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from dsgd.data.changes import files_of
 from dsgd.errors import ConfigError, UserError
 from dsgd.models.former_identity import former_digests
 from dsgd.models.identity import HASHED, UNREADABLE
@@ -63,7 +63,7 @@ def refuse_another_run(path: Path, run: Run) -> None:
                 parts |= found
                 settings.pop(f"{place}.sha256", None)
     differences = [*(_sentence(name, *pair) for name, pair in settings.items()), *parts.values()]
-    differences = differences or _of_data(path, run)
+    differences = differences or changed_data(path, run)
     if not differences and recorded and not agree(recorded.numbers, numbers_of(run)):
         differences = [OTHER_NUMBERS]
     if differences:
@@ -106,7 +106,7 @@ def refuse_another_model(path: Path, run: Run, saved: Collection[str]) -> None:
     if settings and (there := run_in(path)) and there.model == run.model:
         settings = {}
     differences, doubts = [_sentence(name, *pair) for name, pair in settings.items()], []
-    data = _of_data(path, run)
+    data = changed_data(path, run)
     if recorded is None:
         # The digest of 0.2.0 does not tell other initial weights, which do no harm here, from another model.
         if model and other_digest and other_digest[0] not in former_digests(model.sha256 or ""):
@@ -172,14 +172,13 @@ def _is_former(part: OwnPart, kept: Any, path: Path) -> bool:
     return salted
 
 
-def _of_data(path: Path, run: Run) -> list[str]:
-    """Compare the data of a finished run, which its configuration may name by a file alone."""
+def changed_data(path: Path, run: Run) -> list[str]:
+    """Return a sentence if a finished run had other data, which its configuration may name by a file alone."""
     with suppress(FileNotFoundError):
         kept = read_summary(path).get("data_sha256")
         if kept and kept != run.task.data.load().sha256:
-            task = described(run)["task"]
-            files = [value for value in task.values() if isinstance(value, str) and os.path.isfile(value)]
-            return [f"task: the examples of {', '.join(files) or task['name']} differ"]
+            named = ", ".join(files_of(run.task.data)) or described(run)["task"]["name"]
+            return [f"task: the examples of {named} differ"]
     return []
 
 

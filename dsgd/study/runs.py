@@ -16,6 +16,7 @@ from pathlib import Path
 from threading import Thread
 from typing import TYPE_CHECKING
 
+from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.ensemble.threads import usable_cores
 from dsgd.ensemble.torch_flags import TorchFlags
@@ -78,7 +79,14 @@ class KeptRuns:
             OSError: A folder cannot be written. This stops at once, because the other runs would fail too.
         """
         distinct = {folder: label for label, folder in folders.items()}
-        missing = {label: (runs[label], folder) for folder, label in distinct.items() if not self._finished(folder)}
+        # A folder is named by the data as they were at the start, and a file may change before a later run reads it.
+        sources = {label: runs[label].task.data for label in distinct.values()}
+        hashes = {label: source.load().sha256 for label, source in sources.items() if files_of(source)}
+        missing = {
+            label: (runs[label], folder)
+            for folder, label in distinct.items()
+            if not self._finished(folder) or _had_other_data(folder, hashes.get(label))
+        }
         finished, failures = len(distinct) - len(missing), []
         left = Remaining({label: run.steps for label, (run, _) in missing.items()})
         workers = min(self.workers, len(missing) // self.runs_a_worker)
@@ -97,6 +105,9 @@ class KeptRuns:
                     self.progress(finished, len(distinct), label, left.seconds())
                     if error is not None and not self._finished(folders[label]):
                         failures.append((label, error))
+                    elif _had_other_data(folders[label], hashes.get(label)):
+                        changed = f"other examples in {', '.join(files_of(sources[label]))} than at the start"
+                        failures.append((label, f"task: got {changed}; expected the same"))
         if failures:
             label, error = failures[0]
             many = f"{len(failures)} of {len(distinct)} runs failed, first " if len(failures) > 1 else "run "
@@ -163,6 +174,11 @@ def is_finished(folder: Path, accepts_divergence: bool) -> bool:
         return summary["status"] == "ok" or (accepts_divergence and "diverged_after" in summary)
     except (OSError, ValueError, KeyError):
         return False
+
+
+def _had_other_data(folder: Path, sha256: str | None) -> bool:
+    """True if the run in a folder has ended with another hash of its data than `sha256`, where that is known."""
+    return sha256 is not None and run_folder.read_summary(folder).get("data_sha256", sha256) != sha256
 
 
 def trained_into(part: Part, backend: Backend, observers: tuple[Observer, ...] = ()) -> Outcomes:

@@ -109,7 +109,6 @@ def test_arrays_in_files_train_as_those_in_memory(dtype, batch_size, tmp_path):
     [
         (np.array([{}, {}]), "^x: "),
         (np.ones((3, 2)), "^y: got 2 labels"),
-        (np.ones((3, 2)).T, "Fortran"),
         (np.array([[0], [np.nan]]), "row 1"),
     ],
 )

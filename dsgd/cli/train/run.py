@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -18,9 +18,11 @@ from dsgd.cli.plugins import refuse_changes
 from dsgd.cli.train.resume import config_of, finished
 from dsgd.config import ConfigError
 from dsgd.config.checks import check_backend, check_memory, check_model
+from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
 from dsgd.recording.resumed import resume
+from dsgd.recording.same_run import changed_data
 from dsgd.recording.signals import status_of
 from dsgd.recording.tracking import check_trackers
 
@@ -66,6 +68,9 @@ def go_on(
     summary, config = finished(folder), config_of(folder, overrides)
     if summary and config.run.steps == summary["steps"]:
         output.say(f"{folder} is finished; nothing is left to do")
+        with suppress(ValueError):  # the summary is right, whatever has become of the files
+            for changed in changed_data(folder, config.run) if files_of(config.run.task.data) else ():
+                output.say(f"warning: {folder} was trained on other data than the present ones ({changed})")
         output.show(summary, output.of_run(summary), as_json)
         return
     refuse_changes(folder / "config.yaml", other_version)

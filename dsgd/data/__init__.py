@@ -8,6 +8,7 @@ from __future__ import annotations
 from dsgd.data.arrays import Arrays
 from dsgd.data.augmentation import AUGMENTATIONS, Augmentation, Crop, Cutout, Draws, Flip, Mixup
 from dsgd.data.cifar10 import Cifar10
+from dsgd.data.cifar100 import Cifar100
 from dsgd.data.classes import EmergingClasses
 from dsgd.data.digits import Digits
 from dsgd.data.examples import DataSet, DataSource, Examples
@@ -15,7 +16,9 @@ from dsgd.data.fashion_mnist import FashionMnist
 from dsgd.data.held_out import HeldOut
 from dsgd.data.input_noise import InputNoise
 from dsgd.data.label_noise import LabelNoise
+from dsgd.data.libsvm import Libsvm
 from dsgd.data.long_tail import LongTail
+from dsgd.data.mnist import Mnist
 from dsgd.data.no_data import NoData
 from dsgd.data.own import Own, from_hugging_face, from_torch, per_replica
 from dsgd.data.partition import PARTITIONS, ByLabel, Dirichlet, GroupedDirichlet, Iid, IndexLists, Partition, Shards
@@ -42,6 +45,9 @@ DATASETS: dict[str, type[DataSource]] = {
     "river": River,
     "table": Table,
     "arrays": Arrays,
+    "mnist": Mnist,
+    "cifar100": Cifar100,
+    "libsvm": Libsvm,
 }
 
 __all__ = [
@@ -52,6 +58,7 @@ __all__ = [
     "Augmentation",
     "ByLabel",
     "Cifar10",
+    "Cifar100",
     "Crop",
     "Cutout",
     "DataSet",
@@ -69,8 +76,10 @@ __all__ = [
     "IndexLists",
     "InputNoise",
     "LabelNoise",
+    "Libsvm",
     "LongTail",
     "Mixup",
+    "Mnist",
     "NoData",
     "Own",
     "Partition",

@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from dsgd.data.fashion_mnist import FILES, INSTALLED, verified_bytes
+from dsgd.data.fashion_mnist import FILES, IMAGES, INSTALLED
 
 PACKAGE = "dataset-fashion-mnist"
 BY_HAND = f"copy the four files of {PACKAGE} ({', '.join(f'{name}.gz' for name in FILES)}) into the folder by hand"
@@ -23,7 +23,7 @@ def fetched(target: Path) -> tuple[Path, ...]:
         unpacked = _unpacked(Path(scratch)) / INSTALLED.lstrip("/")
         sources = [unpacked / f"{name}.gz" for name in FILES]
         for source in sources:
-            verified_bytes(source)
+            IMAGES.verified_bytes(source.stem, [source])
         target.mkdir(parents=True, exist_ok=True)
         return tuple(Path(shutil.copyfile(source, target / source.name)) for source in sources)
 

@@ -6,19 +6,16 @@ import os
 from pathlib import Path
 
 
-def data_folders(subfolder: str, *more: str) -> tuple[Path, ...]:
-    """Return the absolute folders to search, in order: each root and its `subfolder`, then `more`."""
+def data_folders(*subfolders: str) -> tuple[Path, ...]:
+    """Return the absolute folders to search, in order: each root and its `subfolders`."""
     own = os.environ.get("DSGD_DATA")
     roots = [Path(own).expanduser()] if own else []
-    candidates = [folder for root in (*roots, Path("data")) for folder in (root, root / subfolder)]
-    return tuple(folder.absolute() for folder in (*candidates, *map(Path, more)))
+    return tuple((root / inside).absolute() for root in (*roots, Path("data")) for inside in ("", *subfolders))
 
 
-def data_file(names: tuple[str, ...], folders: tuple[Path, ...], remedy: str) -> Path:
-    """Return the first file with one of `names`. Raise FileNotFoundError with the folders searched and the `remedy`."""
-    for folder in folders:
-        for name in names:
-            if (folder / name).is_file():
-                return folder / name
+def data_files(names: tuple[str, ...], folders: tuple[Path, ...], remedy: str) -> tuple[Path, ...]:
+    """Return the files with one of `names`. Raise FileNotFoundError with the folders and the `remedy` for none."""
+    if found := tuple(folder / name for folder in folders for name in names if (folder / name).is_file()):
+        return found
     searched = ", ".join(map(str, folders))
-    raise FileNotFoundError(f"{' or '.join(names)}: no such file in {searched}: {remedy}")
+    raise FileNotFoundError(f"{' or '.join(names[:2])}: no such file in {searched}: {remedy}")

@@ -58,6 +58,7 @@ def test_of_dsgds_own_data_the_first_are_taken():
         "emerging_classes",
         "table",
         "arrays",
+        "libsvm",
     }:
         try:
             sources.append(DATASETS[name]())

@@ -102,6 +102,7 @@ def render(report: RunReport, refresh: int = 0) -> str:
         name=record.name,
         kicker=kicker(record),
         headline=headline(record),
+        data=record.summary.get("data"),
         calm=record.status in ("ok", "running"),
         cards=cards(record, report.gap),
         boards=sections(report.boards, report.constant),

@@ -25,6 +25,7 @@ NOT_RUN = {
     r"dsgd run ring\.yaml backend=ray|.*backend\.address=auto": "needs a Ray cluster: tests/backends",
     r"dsgd study (equivalence|topology_comparison|global_merging)": "takes minutes; tests/study/test_studies.py",
     r"torchrun |python docs/examples/": "needs several ranks: tests/parallel",
+    r"dsgd run task=libsvm ": "needs the files of a9a: tests/data/test_libsvm.py",
     r"dsgd resume ": "needs a run that was interrupted: tests/resume",
     r"dsgd .* --track ": "needs trackers: tests/cli/test_tracking.py",
     r"dsgd run task=table ": "needs the files: tests/data/test_public_tables.py",

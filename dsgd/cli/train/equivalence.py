@@ -16,6 +16,7 @@ from dsgd.cli.plugins import known_parts, warn_of_changes
 from dsgd.cli.train.run import check_machine
 from dsgd.config import Config, ConfigError, load
 from dsgd.config.sweeps import read_sweep
+from dsgd.recording.same_run import changed_data
 from dsgd.recording.signals import status_of, terminable
 from dsgd.storage.files import disk_error
 from dsgd.storage.locks import Busy
@@ -26,6 +27,7 @@ from dsgd.study.equivalence.plan import Plan
 from dsgd.study.runs import RUNS_A_WORKER, StudyError, default_workers, is_unwritten
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named
+from dsgd.training.validation.data_line import data_lines
 
 OPTIONS = re.compile("^(seeds|batches|rate|points|examples|out): ")  # arguments of `dsgd.equivalence`
 
@@ -77,6 +79,7 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
         # The twins need memory too. The smallest batch stands for all: one that is too large gets a message of its own.
         check_machine(Config(config.name, next(iter(plan.runs.values()))[0], backend, config.keeping))
         warn_of_gpu(backend)
+        output.say(*data_lines([config.run]))
         if dry_run:
             cost = estimate(plan, folder, backend)
             output.show(asdict(cost) | {"folder": str(folder)}, str(cost), as_json)
@@ -115,4 +118,11 @@ def _config(asked: Asked) -> Config:
         config = load(path, asked.words)
     if path:
         warn_of_changes(path)
+    # The answer would pass for one about the folder's run. Who overrides the task asks for other data.
+    other_task = any(re.match(r"\s*task\b", word) for word in asked.words)
+    if path and path != asked.path and not other_task and (changed := changed_data(path.parent, config.run)):
+        raise ConfigError(
+            f"{asked.path}: got other data than the run was trained with ({changed[0]}); expected the same: put them "
+            f"back, or give {path} to train on the present ones"
+        )
     return config

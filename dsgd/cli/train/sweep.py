@@ -36,6 +36,7 @@ from dsgd.study.recorded import SWEEP as MARK
 from dsgd.study.runs import RUNS_A_WORKER, KeptRuns, StudyError, default_workers, is_unwritten
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named
+from dsgd.training.validation.data_line import data_lines
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -125,6 +126,7 @@ def conduct(asked: Asked, as_json: bool) -> None:
         check_machine(one)
     warn_of_gpu(points[0].config.backend)
     warn_of_large_files([*differing.values()], folder)
+    output.say(*data_lines(point.config.run for point in points))
     try:
         with terminable(), locked(folder):
             failed = _trained(asked, points, folder, as_json)

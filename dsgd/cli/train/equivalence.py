@@ -79,9 +79,9 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
         # The twins need memory too. The smallest batch stands for all: one that is too large gets a message of its own.
         check_machine(Config(config.name, next(iter(plan.runs.values()))[0], backend, config.keeping))
         warn_of_gpu(backend)
-        output.say(*data_lines([config.run]))
         if dry_run:
             cost = estimate(plan, folder, backend)
+            output.say(*data_lines([config.run]))
             output.show(asdict(cost) | {"folder": str(folder)}, str(cost), as_json)
             return
         with terminable():

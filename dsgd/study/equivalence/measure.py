@@ -31,6 +31,7 @@ from dsgd.study.runs import RUNS_A_WORKER, KeptRuns, is_finished
 from dsgd.study.setting import setting_line
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.run import Run, twin_names
+from dsgd.training.validation.data_line import data_lines
 from dsgd.training.validation.fit import check, rehearse
 
 if TYPE_CHECKING:
@@ -103,7 +104,7 @@ def conduct(
     runs, folders = _placed(plan, folder)
     missing = [runs[label] for label, path in folders.items() if not is_finished(path, accepts_divergence=True)]
     if progress:
-        say(*_of_others(plan, folders), str(cost_of(plan, missing, backend)))
+        say(*_of_others(plan, folders), str(cost_of(plan, missing, backend)), *data_lines(runs.values()))
     with locked(folder):
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
         write_atomically(folder / EQUIVALENCE, run_folder.to_json({"command": command, "finished": False}) + "\n")

@@ -15,16 +15,16 @@ import numpy as np
 
 from dsgd.data.assembly import assembled
 from dsgd.data.changes import Versions, versions_of
-from dsgd.data.examples import DataSet, Examples, Inputs
+from dsgd.data.examples import DataSet, Inputs
 from dsgd.data.labels import Array, kind_of
 from dsgd.data.libsvm_files import read_sparse
+from dsgd.data.table_examples import LARGE_LABELS, Rows
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
 
 MOST_CLASSES = 100  # that auto takes for classes
 COPIES = 3  # of the dense inputs: all rows, the splits, and room for the training
-LARGE_LABELS = 5  # the root mean square from which the default learning rate may diverge
 
 
 @dataclass(frozen=True)
@@ -92,7 +92,7 @@ def _load(spec: Libsvm, versions: Versions) -> DataSet:
             "usual learning rates diverge; say task.standardise_labels=true",
             stacklevel=3,
         )
-    whole = Examples(x, y)
+    whole = Rows(x, y, rows=np.arange(len(y)), in_file=count)  # so that index lists mean the rows of the file
     kind: Literal["classes", "numbers"] = "classes" if names else "numbers"
     return assembled(whole.subset(trained), whole.subset(tested), kind, names=names, notes=notes)
 

@@ -9,9 +9,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd.data import Libsvm, libsvm
+import dsgd
+from dsgd.data import IndexLists, Libsvm, libsvm
 from dsgd.data.overview import overview
 from dsgd.errors import UserError
+from dsgd.training.validation.fit import sampler_of
 
 pytestmark = pytest.mark.slow  # importing scikit-learn's reader takes a second
 
@@ -62,6 +64,13 @@ def test_without_a_test_file_each_row_is_in_one_split(read):
     assert (len(data.test), data.classes) == (6, 3)
     assert sorted([*data.train.x[:, 0], *data.test.x[:, 0]]) == [*range(1, 31)]
     assert ((data.train.x[:, 0] - 1) % 3).tolist() == data.train.y.tolist()
+
+
+def test_index_lists_mean_the_rows_of_the_file(read):
+    data = read("".join(f"{i % 2} 1:{i}\n" for i in range(20)), None)
+    Path("lists.json").write_text(json.dumps([[*range(10)], [*range(10, 20)]]))
+    run = dsgd.Run(task=dsgd.Task(Libsvm("a"), IndexLists("lists.json")), n=2, batch_size=2)
+    assert [{*(data.train.x[shard, 0] // 10)} for shard in sampler_of(run, data).shards] == [{0}, {1}]
 
 
 def test_a_regression(read):

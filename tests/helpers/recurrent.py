@@ -22,11 +22,11 @@ OWN = {
     "uncertainty": {"scales": (1.0,)},
     "equivalence": {"scales": (1.0, 0.5, 0.25)},
 }
-# Drift needs classes that emerge, and a model with prototypes.
+# Drift needs a model with prototypes, and features one of two layers.
 SMALL_METRICS = {
     name: kind(**{f.name: SMALL[f.name] for f in fields(kind) if f.name in SMALL} | OWN.get(name, {}))
     for name, kind in METRICS.items()
-    if name != "drift"
+    if name not in ("drift", "features")
 }
 
 

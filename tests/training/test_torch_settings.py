@@ -1,5 +1,8 @@
 """A run decides how torch computes it: in every worker, and only while it lasts."""
 
+import os
+import subprocess
+import sys
 from dataclasses import dataclass
 
 import pytest
@@ -80,3 +83,18 @@ def test_what_a_machine_lacks_to_compile(monkeypatch, tmp_path):
     assert lacking_to_compile(cuda=True) == "Python's headers (Python.h)"
     (tmp_path / "Python.h").touch()
     assert (lacking_to_compile(cuda=True), lacking_to_compile(cuda=False)) == ("", "a C++ compiler (c++-99)")
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_compile_without_a_compiler_is_a_sentence(tmp_path):
+    """In a new process, since torch remembers the compiler that it has found."""
+    command = [sys.executable, "-m", "dsgd.cli", "run", "task=digits", "steps=1", "compile=true", "--device", "cpu"]
+    ended = subprocess.run(
+        [*command, "--out", tmp_path / "run"],
+        env=os.environ | {"CXX": "c++-99"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert "compile: got true on a machine without a C++ compiler (c++-99); expected false" in ended.stderr

@@ -17,6 +17,7 @@ from torch.nn.functional import normalize
 
 from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.kernels.batch_norm import batch_norm_class
+from dsgd.ensemble.kernels.derivatives import differentiable_in_evaluation
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import When
 from dsgd.errors import InputError
@@ -154,7 +155,7 @@ class Csfa:
         """Predict the classes (B,) of inputs x (B, ...), then adapt to these inputs."""
         p, nobody = self._within.read(), torch.zeros(len(x), dtype=torch.int64, device=x.device)
         objective = OfExamples(self._within, x, nobody)
-        with self._within.visit(p, objective.look):
+        with differentiable_in_evaluation(self.classifier), self._within.visit(p, objective.look):
             predicted = objective.logits(p)[0].argmax(dim=1)
             noise, at = Noise(self._steps, ((0, 0),)), When(self._steps, self.lr)
             found = self.gradient.estimate(objective, p, noise, self._memory, at)

@@ -1,6 +1,7 @@
 """Runs that a card would refuse although the CPU takes them. The simulated GPU imitates each refusal."""
 
 import pickle
+from copy import deepcopy
 from functools import partial
 
 import pytest
@@ -10,6 +11,7 @@ from torch import nn
 import dsgd
 from dsgd.data import Digits, Text
 from dsgd.errors import KnobError
+from dsgd.gradients.online_adaptation import Csfa, Prototypes
 from tests.helpers.recurrent import SMALL_METRICS, Reader
 from tests.helpers.rows import near
 
@@ -100,6 +102,16 @@ def test_a_recurrent_module_takes_every_metric(small, kind, name):
         key: on_gpu[key] for key in on_cpu if name == "uncertainty" and ("isotropic" in key or "leafwise" in key)
     }
     assert on_gpu == near(on_cpu, rel=1e-3, abs=1e-7)
+
+
+def test_online_adaptation_differentiates_through_a_recurrent_layer_in_evaluation():
+    features = nn.Sequential(nn.LayerNorm(64), Reader()).eval()
+    classifier, x = Prototypes(features, torch.eye(10), scale=100), torch.randn(8, 64)
+    learners = {device: Csfa(deepcopy(classifier).to(device), reset=0) for device in ("cuda", "cpu")}
+    for device, learner in learners.items():
+        learner.adapt(x.to(device))
+    assert learners["cuda"].kept == learners["cpu"].kept
+    assert torch.backends.cudnn.enabled
 
 
 class Tensors:

@@ -16,7 +16,7 @@ from dsgd.ensemble.modules.tensors import as_real
 from dsgd.ensemble.process_state import PROCESS_STATE
 
 if TYPE_CHECKING:
-    from torch import Tensor
+    from torch import Tensor, nn
 
 # From a row (d,), inputs and cotangents: the leaves that hold the row's numbers, and tensors that depend on them
 Computed = tuple[Sequence["Tensor"], tuple["Tensor", ...]]
@@ -93,6 +93,20 @@ def _function() -> Any:
             return outputs, (0,) * len(outputs)
 
     return Opaque
+
+
+@contextmanager
+def differentiable_in_evaluation(module: nn.Module) -> Iterator[None]:
+    """Turn cuDNN off if the module has a recurrent layer in evaluation mode, whose backward pass cuDNN refuses."""
+    from torch import nn
+    from torch.backends import cudnn
+
+    with ExitStack() as undo:
+        if any(isinstance(layer, nn.RNNBase) and not layer.training for layer in module.modules()):
+            undo.enter_context(PROCESS_STATE)
+            undo.callback(setattr, cudnn, "enabled", cudnn.enabled)
+            cudnn.enabled = False
+        yield
 
 
 @contextmanager

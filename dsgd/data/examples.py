@@ -99,7 +99,7 @@ class DataSet:
     criterion: str = "cross_entropy"
     tokens: bool = False
     arguments: tuple[Argument, ...] = ()
-    description: Description = field(default_factory=Description)
+    description: Description = field(default=Description())
 
     @property
     def targets(self) -> Targets:

@@ -63,8 +63,10 @@ def _labels(data: DataSet) -> str:
         return f"probabilities of {classes}"
     if data.targets == "positions":
         return f"{classes} at {_counted(data.train.y.shape[1], 'position')}"
-    counts = np.bincount(data.train.y, minlength=data.classes)
-    shares = dict.fromkeys(_percent(count / len(data.train)) for count in (counts.min(), counts.max()))
+    # Not bincount: a data set that a user built for a loss of their own may have any numbers as labels.
+    counts = np.unique(data.train.y, return_counts=True)[1]
+    rarest = counts.min() if len(counts) >= data.classes else 0
+    shares = dict.fromkeys(_percent(count / len(data.train)) for count in (rarest, counts.max()))
     return f"{classes} of {' to '.join(shares)} each"
 
 

@@ -34,6 +34,11 @@ def test_a_description_is_in_no_hash_and_survives_wrappers():
     assert source.load().description == data.description
 
 
+def test_a_class_without_rows_has_no_share_and_labels_may_be_any_numbers():
+    rows = Examples(np.ones((4, 1), np.float32), np.array([-1.0, 1, 1, 1]))
+    assert overview(DataSet(rows, rows, 3, "")).endswith("3 classes of 0% to 75% each")
+
+
 def test_many_columns_and_classes_keep_it_short_and_on_one_line():
     rows = Examples(np.zeros((1000, 0), np.float32), np.arange(1000))
     columns = (*(Column(f"gene {k}") for k in range(20_000)), Column("a\nb" + "c" * 999, 7))

@@ -184,6 +184,6 @@ def latex(table: Table) -> str:
 def escaped(value: object) -> str:
     """Return LaTeX that prints the value as it is, on one line of a table."""
     text = " ".join(without_controls("" if value is None else str(value)).split())
-    text = text.translate(str.maketrans(SPECIAL))
+    text = "".join(SPECIAL.get(sign, sign) for sign in text)
     text = re.sub(r"([-',])(?=\1)", r"\1{}", text)  # two of them would be joined into a dash or a quotation mark
     return re.sub(r"^[\[*]", r"{\g<0>}", text)  # the end of the row above would take them as its arguments

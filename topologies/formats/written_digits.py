@@ -50,7 +50,7 @@ def without_rounding(W: csr_array) -> csr_array:
     balanced = (abs(1 - ends @ exact.data) <= 4 * EPS * (ends @ np.ones(exact.nnz))).all()
     if not balanced or (abs(exact.data - written) > 2 * units).any() or (exact.data * written <= 0).any():
         return W
-    return exact if (W != W.T).nnz else csr_array((exact + exact.T) / 2)
+    return exact if abs(W - W.T).max() else csr_array((exact + exact.T) / 2)
 
 
 def _last_units(sizes: np.ndarray) -> np.ndarray | None:

@@ -151,7 +151,7 @@ def _disconnect() -> None:
     import ray
 
     if is_own_cluster():  # its programs do not get the SIGTERM that Ray sends first, and Ray waits a second for each
-        node = ray._private.worker.global_worker.node
+        node: Any = ray._private.worker.global_worker.node
         node.kill_all_processes = partial(_killed_at_once, node.kill_all_processes)
     if head_answers():
         ray.shutdown()

@@ -103,6 +103,8 @@ def warn_at_caller(held: Sequence[warnings.WarningMessage]) -> None:
     level, frame = 1, sys._getframe()
     # The command line prints the warnings that are raised inside dsgd as plain lines.
     while frame.f_back and re.match(r"dsgd\.(?!cli\b)|contextlib$", frame.f_globals.get("__name__", "")):
+        if frame.f_globals["__name__"] == "dsgd.backends.worker":  # the process that started it has warned already
+            return
         level, frame = level + 1, frame.f_back
     different = [*{str(one.message): one.category for one in held}.items()]
     for message, category in different[:MOST_WARNINGS]:

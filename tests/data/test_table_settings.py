@@ -3,6 +3,8 @@
 import gzip
 import json
 import shlex
+import subprocess
+import sys
 import tracemalloc
 from pathlib import Path
 
@@ -319,3 +321,12 @@ def test_many_owners_cause_a_warning_that_names_replica_examples():
         Accuracy().check(data, None)
     _, accuracy = load_config({"task": "xor"}, shlex.split(str(warned[0].message).partition(", say ")[2])).metrics
     accuracy.check(data, None)
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_the_command_shows_a_warning_once_and_without_a_source():
+    words = "run", "task=table", f"task.file={write(id=[*map(str, range(24))])}", "topology.n=2", "batch_size=2"
+    command = [sys.executable, "-m", "dsgd.cli", *words, "steps=1", "backend=processes", "backend.actors=2"]
+    err = subprocess.run(command, capture_output=True, text=True, check=True).stderr
+    assert [line[:15] for line in err.splitlines() if "looks like an id" in line] == ["warning: 0.csv:"]

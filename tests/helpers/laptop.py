@@ -81,7 +81,8 @@ def use_the_rest():
     command("report", "runs/λ")
     command("compare", "runs/λ", "runs/whole")
     command("probe", "runs/λ")
-    command("run", *SMALL, f"seed={','.join(map(str, range(300)))}", "--workers", "1")  # more than a Mac's open files
+    if sys.platform == "darwin":  # more runs than open files
+        command("run", *SMALL, f"seed={','.join(map(str, range(300)))}", "--workers", "1")
     command("study", "consensus_distance", "--preset", "smoke")
     command("equivalence", *SMALL, "--seeds", "2")
 

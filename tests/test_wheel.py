@@ -180,6 +180,14 @@ def test_the_benchmark_comes_along(installed, tmp_path):
     assert found.split() == [str(len(suite.BRIEF)), str(len(peers.PEERS))]
 
 
+def test_the_self_test_comes_along_and_starts_its_processes(installed, tmp_path):
+    command = [installed / "dsgd", "doctor", "--only", "locks"]
+    done = subprocess.run(command, cwd=tmp_path, env={"CUDA_VISIBLE_DEVICES": ""}, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (1, "")
+    assert "torch sees no GPU" in done.stdout
+    assert "folders here can be locked" in done.stdout
+
+
 def test_a_type_checker_sees_our_types(installed, tmp_path):
     """In a project of somebody else's, by the installed wheel alone."""
     (tmp_path / "theirs.py").write_text(

@@ -14,6 +14,7 @@ from dsgd.backends import BackendTraits
 from dsgd.backends.devices import driver, gpus_of, has_nccl, unused_gpu
 from dsgd.cli.output import say
 from dsgd.declarations import declared
+from dsgd.ensemble.kernels.compilers import lacking_to_compile
 from dsgd.storage.files import writable
 from dsgd.storage.run_folder import machine
 from dsgd.training.task import TASKS
@@ -31,6 +32,7 @@ def checkup() -> dict[str, Any]:
         "ray_importable": find_spec("ray") is not None,
         **devices,
         "data": {name: _found(kind) for name, kind in TASKS.items() if _is_complete(kind)},
+        "compiler": f"lacks {lack}" if (lack := lacking_to_compile(cuda=bool(devices["cuda"]))) else "found",
         "runs_writable": writable(Path("runs")),
         "warnings": [*version_warnings(), *warnings],
     }

@@ -1,0 +1,107 @@
+"""The table of checks, and the loop that runs each in a child process."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from dsgd.selftest import gossip, links, machine, training, workers
+from dsgd.selftest.children import Child, ChildFailed
+from dsgd.selftest.findings import Finding, Status
+
+
+@dataclass(frozen=True)
+class Check:
+    """A check, and the remedy if it fails.
+
+    It needs so many `cards` on this machine, and may take `seconds`, with the start of its process. One that is
+    `on_ray` is given the cluster's address.
+    """
+
+    function: Callable[..., Finding]
+    remedy: str
+    cards: int = 1
+    seconds: float = 120.0
+    on_ray: bool = False
+
+
+@dataclass(frozen=True)
+class Line:
+    """The outcome of a check as it is shown; `log` is the end of what its process printed, if that failed."""
+
+    name: str
+    status: Status
+    found: str
+    remedy: str = ""
+    seconds: float = 0.0
+    log: str = ""
+
+
+RETRY = "on a slow machine add --patience 5"
+ON_CPU = "train with --device cpu, and try another driver or build of torch"
+
+CHECKS = {
+    "cards": Check(machine.cards, "install NVIDIA's driver, and a torch for its CUDA and your card", cards=0),
+    "shared-memory": Check(machine.shared_memory, RETRY, cards=0),
+    "compiler": Check(machine.compiler, RETRY, cards=0),
+    "locks": Check(machine.locks, RETRY, cards=0),
+    "flags": Check(machine.flags, RETRY),
+    "outer-product": Check(training.outer_products, "install gcc and python3-dev, or set TORCH_DISABLE_NATIVE_JIT=1"),
+    "gossip": Check(gossip.keeps_mean, "set NVIDIA_TF32_OVERRIDE=0, and trust no run on this card until this passes"),
+    "sparse-gossip": Check(gossip.sparse_product, "keep topology.n at 128 or less on this card"),
+    "steps": Check(training.steps, f"try plain=true; else {ON_CPU}"),
+    "graphs": Check(training.graphs, "set DSGD_CUDA_GRAPHS=0"),
+    "bf16": Check(training.bfloat16, "take precision=full or precision=tf32"),
+    "compile": Check(training.compiled, "leave compile=false", seconds=600),
+    "fused-optimizer": Check(training.fused_optimizer, "leave fused=True out, or take optimizer=adamw"),
+    "recurrent": Check(training.recurrent, "measure recurrent models after the run, by result.measure on the CPU"),
+    "same-bits": Check(partial(training.repeats, False), ON_CPU),
+    "deterministic": Check(partial(training.repeats, True), "expect runs on this card to agree up to rounding only"),
+    "exchange": Check(links.exchange, "take backend=local, which uses one card", cards=2, seconds=600),
+    "processes": Check(workers.processes, "try backend.carrier=gloo; else take backend=local", cards=2, seconds=600),
+    "ray-actors": Check(
+        workers.ray_actors,
+        "give each node of Ray only the GPUs that it owns, and a head without GPUs num-gpus=0",
+        cards=0,
+        seconds=600,
+        on_ray=True,
+    ),
+    "ray-runs": Check(
+        workers.ray_runs, "try backend.carrier=gloo; else backend.device=cpu", cards=0, seconds=600, on_ray=True
+    ),
+}
+
+
+def examine(names: Sequence[str] = (), ray: str | None = None, patience: float = 1.0) -> Iterator[Line]:
+    """Run checks one after another, and yield a line for each.
+
+    Args:
+        names: Names of `CHECKS`; by default all. The cards are always counted first.
+        ray: The address of a Ray cluster to check too, or "local". This machine then needs no GPU.
+        patience: A factor on the time limits of the checks.
+    """
+    cards = 0
+    for name, check in CHECKS.items():
+        if (names and name not in ("cards", *names)) or (check.on_ray and ray is None):
+            continue
+        if cards < check.cards:
+            yield Line(name, "skipped", "needs a GPU" if check.cards == 1 else "needs several GPUs")
+            continue
+        began = time.monotonic()
+        finding, log = _in_child(check, (ray,) if check.on_ray else (), check.seconds * patience)
+        cards = finding.cards or cards
+        if finding.cards == 0 and ray not in (None, "local"):
+            finding = Finding("skipped", finding.found)
+        remedy = finding.remedy or (check.remedy if finding.status == "failed" else "")
+        yield Line(name, finding.status, finding.found, remedy, round(time.monotonic() - began, 1), log)
+
+
+def _in_child(check: Check, arguments: tuple[object, ...], seconds: float) -> tuple[Finding, str]:
+    with Child() as child:
+        child.ask(check.function, *arguments)
+        try:
+            return child.answer(seconds), ""
+        except ChildFailed as failure:
+            return Finding("failed", str(failure)), failure.log

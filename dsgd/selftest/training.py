@@ -1,0 +1,147 @@
+"""Check that training on one GPU gives the numbers of plain PyTorch on the CPU, and the same bits again."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from dsgd.data import from_torch
+from dsgd.recording.train_run import train
+from dsgd.selftest.findings import Finding, judged, noted, within
+from dsgd.selftest.small_runs import (
+    BFLOAT16,
+    FLOAT32,
+    MODELS,
+    STEPS,
+    by_plain_torch,
+    error_of,
+    on_gpu,
+    same_bits,
+    small_run,
+)
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+
+def outer_products() -> Finding:
+    """Train a model with one output, whose gradient is a `bmm` of inner size 1: torch hands that to Triton."""
+    amounts = [(x, x.sum()) for x in np.random.default_rng(0).normal(size=(96, 4)).astype(np.float32)]
+    return _against_cpu(FLOAT32, {"one output": small_run(task=from_torch(amounts, amounts))})
+
+
+def steps() -> Finding:
+    return _against_cpu(FLOAT32, {name: small_run(**model) for name, model in MODELS.items()})
+
+
+def graphs() -> Finding:
+    if os.environ.get("DSGD_CUDA_GRAPHS") == "0":
+        return Finding("skipped", "DSGD_CUDA_GRAPHS=0")
+    runs = {name: small_run(**model) for name, model in MODELS.items()}
+    with _unrounded_convolutions():
+        captured = {name: on_gpu(run) for name, run in runs.items()}
+        os.environ["DSGD_CUDA_GRAPHS"] = "0"
+        try:
+            errors = {name: error_of(run, captured[name], on_gpu(run)) for name, run in runs.items()}
+        finally:
+            del os.environ["DSGD_CUDA_GRAPHS"]
+    return within(FLOAT32, "off the run without graphs by", errors)
+
+
+def bfloat16() -> Finding:
+    import torch
+
+    if not torch.cuda.is_bf16_supported():
+        return Finding("note", "this card has no bfloat16", "take precision=full")
+    runs = {name: small_run(**MODELS[name], precision="bf16") for name in ("perceptron", "transformer")}
+    return _against_cpu(BFLOAT16, runs)
+
+
+def compiled() -> Finding:
+    """Compile a model whose rows in the ensemble begin at odd addresses."""
+    run = small_run(model={"name": "mlp", "widths": [7]}, compile=True)
+    return _against_cpu(FLOAT32, {"3 replicas, d = 535": run})
+
+
+def fused_optimizer() -> Finding:
+    import torch
+
+    return _against_cpu(FLOAT32, {"AdamW": small_run(optimizer=partial(torch.optim.AdamW, fused=True))})
+
+
+def recurrent() -> Finding:
+    """Measure an LSTM: cuDNN has neither second derivatives for it, nor first ones in evaluation mode."""
+    metrics = [{"name": "curvature", "examples": 16, "probes": 0}]
+    run = small_run(model=_lstm, steps=2, metrics=metrics)
+    with _unrounded_convolutions():
+        found, expected = (train(run, device=device).history[-1]["lambda_max"] for device in ("cuda", "cpu"))
+    assert isinstance(found, float)
+    assert isinstance(expected, float)
+    return within(FLOAT32, "curvature is off the CPU's by", {"LSTM": abs(found / expected - 1)})
+
+
+def _lstm(shape: tuple[int, ...], classes: int) -> nn.Module:
+    from torch import nn
+
+    class RowByRow(nn.Module):
+        def __init__(self) -> None:
+            super().__init__()
+            self.lstm, self.head = nn.LSTM(8, 4, batch_first=True), nn.Linear(4, classes)
+
+        def forward(self, x: Tensor) -> Tensor:
+            return self.head(self.lstm(x.reshape(len(x), -1, 8))[0][:, -1])
+
+    return RowByRow()
+
+
+def repeats(deterministic: bool) -> Finding:
+    """Train a ResNet with noise twice, and once with a stop. Only `deterministic` promises the same bits."""
+    run = small_run(**MODELS["ResNet"], gradient_noise=0.1, deterministic=deterministic)
+    first = on_gpu(run)
+    same = {"a second run": same_bits(first, on_gpu(run)), "a resumed run": same_bits(first, _resumed(run))}
+    found = ", ".join(f"{name} has {'the same' if equal else 'other'} bits" for name, equal in same.items())
+    if deterministic:
+        return judged(all(same.values()), found)
+    return noted(all(same.values()), found, "that is usual on a GPU; deterministic=true gives the same bits")
+
+
+class _Halt(Exception):
+    """Ends a run after the step that it is given, and is the observer that does so."""
+
+    def stepped(self, step: int) -> None:
+        if step > self.args[0]:
+            raise self
+
+
+def _resumed(run: Run) -> dict[str, Tensor]:
+    half = run.steps // 2
+    with tempfile.TemporaryDirectory(prefix="dsgd-doctor-") as folder:
+        recorded = partial(train, run, device="cuda", out=f"{folder}/run", resume=True, checkpoint_every=half)
+        with suppress(_Halt):
+            recorded(observers=[_Halt(half)])  # type: ignore[list-item]  # an observer needs only the methods that it uses
+        return recorded().params
+
+
+def _against_cpu(limit: float, runs: dict[str, Run]) -> Finding:
+    with _unrounded_convolutions():
+        errors = {name: error_of(run, on_gpu(run), by_plain_torch(run)) for name, run in runs.items()}
+    return within(limit, f"{STEPS} steps are off the CPU's by", errors)
+
+
+@contextmanager
+def _unrounded_convolutions() -> Iterator[None]:
+    """Keep cuDNN from rounding to TF32, as it does by default: that would hide a wrong result among its errors."""
+    import torch
+
+    before, torch.backends.cudnn.allow_tf32 = torch.backends.cudnn.allow_tf32, False
+    try:
+        yield
+    finally:
+        torch.backends.cudnn.allow_tf32 = before

@@ -1,0 +1,81 @@
+"""The checks of `dsgd doctor --gpu` pass on a sound GPU, and each finds its fault in the simulated one."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from benchmarks.simulated_gpu.faults import FAULTS
+from dsgd.selftest import gossip, small_runs
+from dsgd.selftest.checks import CHECKS
+from tests.helpers.waiting import DEADLINE
+
+pytestmark = pytest.mark.gpu
+ON_ONE_CARD = [
+    pytest.param(name, marks=[pytest.mark.thorough] if fault.check == "recurrent" else [])
+    for name, fault in FAULTS.items()
+    if CHECKS[fault.check].cards == 1
+]
+ERRORS = {
+    "triton-without-compiler": "Failed to find C compiler",
+    "misaligned-rows": "misaligned address",
+    "steps-on-cpu": "same device",
+    "cudnn-stays-on": "cudnn",
+}
+
+
+@pytest.fixture(autouse=True)
+def _smaller(monkeypatch):
+    """The tests of the whole command, in other processes, have the true sizes."""
+    monkeypatch.setattr(gossip, "COLUMNS", 1000)
+    monkeypatch.setattr(gossip, "STEPS", 5)
+    monkeypatch.setattr(small_runs, "STEPS", 3)
+    monkeypatch.setitem(small_runs.MODELS, "ResNet", {"model": {"name": "cnn", "channels": [2]}})
+    monkeypatch.setitem(small_runs.MODELS, "transformer", {"model": "linear"})
+
+
+@pytest.mark.usefixtures("gpu")
+@pytest.mark.parametrize("name", ON_ONE_CARD)
+def test_a_check_passes_and_finds_its_fault(name):
+    fault = FAULTS[name]
+    check = CHECKS[fault.check].function
+    assert (healthy := check()).status == "ok", healthy.found
+    with fault.put_in():
+        if name in ERRORS:
+            with pytest.raises(Exception, match=ERRORS[name]):
+                check()
+        else:
+            assert check().status == ("note" if name == "atomic-sums" else "failed")
+
+
+def doctor(*options):
+    command = [sys.executable, "-m", "benchmarks.simulated_doctor", "--json", "--patience", "5", *options]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=3 * DEADLINE)
+    return done.returncode, {line["name"]: line for line in json.loads(done.stdout)["checks"]}
+
+
+@pytest.mark.thorough
+@pytest.mark.usefixtures("gpu")
+def test_the_whole_command_passes_on_two_cards_and_on_ray():
+    status, lines = doctor("--ray")
+    assert list(lines) == list(CHECKS)
+    assert {name: line["found"] for name, line in lines.items() if line["status"] not in ("ok", "note")} == {}
+    assert (status, "one killed" in lines["processes"]["found"]) == (0, True)
+
+
+@pytest.mark.thorough
+@pytest.mark.usefixtures("gpu")
+@pytest.mark.parametrize(
+    ("fault", "status", "found", "remedy"),
+    [
+        ("tf32-gossip", "failed", "limit 1e-05", "NVIDIA_TF32_OVERRIDE=0"),
+        ("direct-copies-hang", "note", "NCCL: no answer within 30 s; NCCL with NCCL_P2P_DISABLE=1 works", "P2P"),
+        ("nccl-sends-zeros", "note", "other bytes", "backend.carrier=gloo"),
+    ],
+)
+def test_the_command_names_a_fault_and_its_remedy(fault, status, found, remedy):
+    exit_status, lines = doctor("--fault", fault, "--only", check := FAULTS[fault].check)
+    assert (exit_status, lines[check]["status"]) == (status == "failed", status)
+    assert found in lines[check]["found"]
+    assert remedy in lines[check]["remedy"]

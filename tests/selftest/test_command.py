@@ -1,0 +1,70 @@
+"""`dsgd doctor --gpu` chooses its checks, and prints a line with a remedy for each. No check runs here."""
+
+import json
+
+import pytest
+
+from dsgd.selftest import checks
+from dsgd.selftest.findings import Finding, within
+
+
+@pytest.fixture
+def findings(monkeypatch):
+    """What checks find, by name; the others pass."""
+    found, names = {"cards": Finding("ok", "one card", cards=1)}, {id(it): name for name, it in checks.CHECKS.items()}
+
+    def in_child(check, arguments, seconds):
+        return found.get(names[id(check)], Finding("ok", " ".join(["fine", *arguments, f"in {seconds:g}"]))), ""
+
+    monkeypatch.setattr(checks, "_in_child", in_child)
+    return found
+
+
+def statuses(dsgd_command, *options):
+    status, out, _ = dsgd_command("doctor", "--json", *options)
+    return status, {line["name"]: line["status"] for line in json.loads(out)["checks"]}
+
+
+def test_one_card_skips_the_checks_of_several_and_a_note_is_no_failure(dsgd_command, findings):
+    findings["same-bits"] = Finding("note", "other bits", "take deterministic")
+    status, lines = statuses(dsgd_command, "--gpu")
+    assert status == 0
+    assert {name: said for name, said in lines.items() if said != "ok"} == {
+        "same-bits": "note",
+        "exchange": "skipped",
+        "processes": "skipped",
+    }
+    assert "ray-actors" not in lines
+
+
+def test_a_failure_has_its_remedy_on_its_line_and_the_others_still_run(dsgd_command, findings):
+    findings["graphs"] = Finding("failed", "off by 1")
+    status, out, _ = dsgd_command("doctor", "--only", "graphs", "--only", "bf16", "--patience", "2")
+    assert status == 1
+    assert [" ".join(line.split()) for line in out.splitlines()[1:4]] == [
+        "ok cards one card",
+        "FAILED graphs off by 1. Remedy: set DSGD_CUDA_GRAPHS=0",
+        "ok bf16 fine in 240",
+    ]
+    assert out.splitlines()[4].startswith("2 ok, 1 failed")
+
+
+def test_no_gpu_fails_unless_a_cluster_has_them(dsgd_command, findings):
+    findings["cards"] = Finding("failed", "torch sees no GPU", cards=0)
+    status, lines = statuses(dsgd_command, "--gpu")
+    assert (status, lines["cards"], lines["gossip"]) == (1, "failed", "skipped")
+    status, lines = statuses(dsgd_command, "--address", "127.0.0.1:6379")
+    assert (status, lines["cards"], lines["ray-runs"]) == (0, "skipped", "ok")
+
+
+@pytest.mark.parametrize(
+    "options", [("--only", "gosip"), ("--only", "ray-runs"), ("--gpu", "--patience", "0"), ("--address", "a b")]
+)
+def test_a_bad_option_is_named(dsgd_command, findings, options):
+    status, out, err = dsgd_command("doctor", *options)
+    assert (status, out) == (2, "")
+    assert err.startswith(f"{options[-2]}: got ")
+
+
+def test_nan_is_within_no_limit():
+    assert within(1, "off by", {"a": 0.0, "b": float("nan")}).status == "failed"

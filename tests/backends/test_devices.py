@@ -75,6 +75,7 @@ def test_each_process_of_a_sweep_takes_another_gpu_and_none_an_old_one(machine, 
     assert LocalBackend().torch_device().index == 1
     taken, turns = [], runs._turns(devices.gpus_of("auto"), 3)
     monkeypatch.setattr(torch.cuda, "set_device", taken.append)
+    monkeypatch.setattr("dsgd.backends.signals.leave_signals_to_parent", lambda: None)  # later tests need them
     for _ in range(3):
         runs._begin_worker(torch.get_num_threads(), (), turns)
     assert taken == [1, 2, 1]

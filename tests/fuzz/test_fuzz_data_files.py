@@ -12,7 +12,7 @@ import torch
 from safetensors.torch import save, save_file
 
 import dsgd
-from dsgd.data import cifar10, fashion_mnist
+from dsgd.data import cifar10, idx_images
 from dsgd.models import ResNet18
 from tests.fuzz.damage import DAMAGES, garbled
 from tests.fuzz.guarded import answered
@@ -63,17 +63,17 @@ def test_a_gzip_bomb_is_not_unpacked(room):
     (room / "data" / "train-images-idx3-ubyte").unlink()
     (room / "data" / "train-images-idx3-ubyte.gz").write_bytes(256 * gzip.compress(bytes(2**20)))
     taken = []
-    read = fashion_mnist._decompressed
+    read = gzip.GzipFile.read
 
-    def watched(path, expected):
-        content = read(path, expected)
+    def watched(file, size=-1):
+        content = read(file, size)
         taken.append(len(content))
         return content
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(fashion_mnist, "_decompressed", watched)
+        patch.setattr(gzip.GzipFile, "read", watched)
         assert "expected the published one" in refused("task=fashion_mnist")
-    assert max(taken) <= fashion_mnist.MOST_BYTES
+    assert max(taken) <= idx_images.MOST_BYTES
 
 
 @pytest.mark.parametrize("damage", DAMAGES)

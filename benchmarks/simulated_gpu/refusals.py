@@ -30,7 +30,8 @@ def check_operation(name: str, args: Any) -> None:
     """Raise RuntimeError where the CUDA kernel of this operation does."""
     if name.startswith("_fused_") and not all(one.is_cuda for one in tensors_in(args)):
         raise RuntimeError(f"Expected all tensors to be on the same device, but {name} got state_steps on cpu")
-    if name == "bmm" and args[0].shape[2] == 1 and torch.backends.python_native.triton.enabled:
+    native = vars(torch.backends).get("python_native")
+    if name == "bmm" and args[0].shape[2] == 1 and native and native.triton.enabled:
         _need_compiler()
     strict = torch.are_deterministic_algorithms_enabled() and not torch.is_deterministic_algorithms_warn_only_enabled()
     if strict and name in NOT_DETERMINISTIC:

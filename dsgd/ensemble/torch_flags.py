@@ -120,23 +120,30 @@ class Rounding:
             return cls(matmul(), allowed, tuple((own | yielding).items()))
 
     def set(self) -> None:
-        """Give the process these flags. Write only those that differ, since cuDNN's cannot be made unset again."""
+        """Give the process these flags."""
         with FLAGS:
-            wanted = dict(self.precisions) if _has_precisions() else {}
-            for key in PARENTS if wanted else ():
+            for key, precision in self.precisions if _has_precisions() else ():
+                if key in PARENTS:
+                    _set(key, precision)
+            self.set_after(Rounding.current())
+
+    def set_after(self, now: Rounding) -> None:
+        """Give these flags to a process that has `now`, with the same parents.
+
+        Write only those that differ, since cuDNN's cannot be made unset again.
+        """
+        wanted = dict(self.precisions)
+        # An old setter also writes new flags, so these come last.
+        written: tuple[Key, ...] = ()
+        if self.matmul != now.matmul:
+            _torch()["_set_float32_matmul_precision"](self.matmul)
+            written += PRODUCTS
+        if self.cudnn != now.cudnn:
+            _torch()["_set_cudnn_allow_tf32"](self.cudnn)
+            written += CUDNN
+        for key, precision in now.precisions if wanted else ():
+            if key in written or precision != wanted[key]:
                 _set(key, wanted[key])
-            now = Rounding.current()
-            # An old setter also writes new flags, so these come last.
-            written: tuple[Key, ...] = ()
-            if self.matmul != now.matmul:
-                _torch()["_set_float32_matmul_precision"](self.matmul)
-                written += PRODUCTS
-            if self.cudnn != now.cudnn:
-                _torch()["_set_cudnn_allow_tf32"](self.cudnn)
-                written += CUDNN
-            for key, precision in now.precisions if wanted else ():
-                if key in written or precision != wanted[key]:
-                    _set(key, wanted[key])
 
     @contextmanager
     def applied(self) -> Iterator[None]:

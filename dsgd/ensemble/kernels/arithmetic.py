@@ -43,10 +43,17 @@ def unrounded_products() -> Iterator[None]:
     shrink the model. Call it as `arithmetic.unrounded_products()`, so that a test can replace it in one place.
     """
     # The lock keeps another thread from allowing TF32 in the middle of the block.
-    with FLAGS:
-        full = Rounding.current().with_full_products().applied() if rounds_products() else nullcontext()
-        with full, without_autocast():
+    with FLAGS, without_autocast():
+        if not rounds_products():
             yield
+            return
+        own = Rounding.current()
+        full = own.with_full_products()
+        full.set_after(own)
+        try:
+            yield
+        finally:
+            own.set_after(full)
 
 
 def without_autocast() -> AbstractContextManager[object]:

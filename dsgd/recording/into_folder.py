@@ -83,9 +83,8 @@ def result_in(path: Path, run: Run | None) -> Result:
     if not _finished(path):
         raise ConfigError(f"{path}: got a run that is not finished; expected a finished run: continue it first")
     summary = read_summary(path)
-    counts = {
-        name: summary[name] for name in ("bytes_crossed", "dropped", "places", "kernels", "check") if name in summary
-    }
+    kept = "bytes_crossed", "dropped", "places", "kernels", "check", "data"
+    counts = {name: summary[name] for name in kept if name in summary}
     found = summary.get("data_sha256") or ""
     run = run or run_in(path)
     return Result(read_ensemble(path), read_history(path), summary["seconds"], found, **counts, run=run)

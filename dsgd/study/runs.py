@@ -209,7 +209,7 @@ def _closed(
     if isinstance(outcome, Exception):
         folder.fail(outcome, **facts)
         return run_folder.describe_error(outcome)
-    folder.finish(outcome.params, **facts, steps=run.steps, data_sha256=outcome.data_sha256)
+    folder.finish(outcome.params, **facts, steps=run.steps, data_sha256=outcome.data_sha256, data=outcome.data)
     return None
 
 

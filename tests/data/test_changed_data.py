@@ -41,6 +41,9 @@ def test_a_finished_run_is_not_returned_for_other_data(wrapped):
     write(2)
     with pytest.raises(UserError, match=r"the examples of d\.csv differ"):
         dsgd.train(run, out="r", resume=True)
+    for ask in (first.probe, lambda: dsgd.load("r").measure("accuracy")):
+        with pytest.raises(UserError, match=r"other examples in d\.csv than the run was trained on"):
+            ask()
     write(1)
     assert dsgd.train(run, out="r", resume=True).history == first.history
 

@@ -71,6 +71,8 @@ def test_run_dry_run_summary_and_report_say_the_same(dsgd_command, tmp_path):
     assert line.endswith("; 32 rows a replica")
     assert err.count(line) == 1
     assert dsgd_command("run", *words, "steps=1", "--dry-run")[2].count(line) == 1
+    assert line in dsgd_command("show", "here")[1]
+    assert dsgd.load(tmp_path / "here").data == line
     record = read_record(tmp_path / "here")
     assert f"Data: {line}" in render(RunReport(record, ""))
     assert "Data: &lt;b&gt;" in render(RunReport(replace(record, summary={"data": "<b>"}), ""))
@@ -78,8 +80,11 @@ def test_run_dry_run_summary_and_report_say_the_same(dsgd_command, tmp_path):
 
 
 def test_a_program_that_shows_progress_says_it(small, capsys):
-    dsgd.train(small(steps=1), progress=True)
-    assert capsys.readouterr().err.startswith("data: 64 training and 360 test rows; ")
+    result = dsgd.train(small(steps=1), progress=True)
+    assert result.data.startswith("64 training and 360 test rows; ")
+    assert capsys.readouterr().err.startswith(f"data: {result.data}\n")
+    assert result.data in str(result)
+    assert result.data in result._repr_html_()
 
 
 @pytest.mark.slow

@@ -91,7 +91,7 @@ def _of_run(folder: Path) -> Facts:
         return {"status": "unfinished", "steps": rows[-1]["step"] if rows else 0} | found
     summary = read_summary(folder)
     told = ("seconds", "replica_steps_per_second", "error", "diverged_after", "resumed_at", "bytes_crossed", "dropped")
-    found |= {name: summary[name] for name in told if name in summary}
+    found |= {name: summary[name] for name in (*told, "data") if name in summary}
     done = summary.get("steps", summary.get("diverged_after", rows[-1]["step"] if rows else 0))
     return {"status": "diverged" if "diverged_after" in summary else str(summary["status"]), "steps": done} | found
 

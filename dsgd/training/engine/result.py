@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from html import escape
 from typing import TYPE_CHECKING, Any
 
+from dsgd.data.changes import files_of
 from dsgd.errors import InputError
 from dsgd.metrics import Equivalence, Explained, Metric, Values
 from dsgd.training.engine.afterwards import measure_saved, probe_saved
@@ -37,6 +38,7 @@ class Result:
         kernels: How gradients were computed: `plain` by the module itself as in a PyTorch loop, `in_turn` by copies of
             it for one replica after another, other names for all at once.
         check: The findings of the check of your own module against a plain loop, with a `sentence`; else None.
+        data: One line on the data that were read: rows, inputs, classes and shares. Empty for a folder of dsgd 0.2.
     """
 
     params: dict[str, Tensor]
@@ -49,6 +51,7 @@ class Result:
     run: Run | None = None
     kernels: str = ""
     check: dict[str, Any] | None = None
+    data: str = ""
 
     def model(self, replica: int | None = None) -> nn.Module:
         """Return the trained model as a torch module in evaluation mode.
@@ -73,7 +76,7 @@ class Result:
         >>> result.measure("curvature", examples=32, probes=0)["lambda_max"] > 0
         True
         """
-        return measure_saved(self._known_run(), self.params, metric, parameters)
+        return measure_saved(self._on_its_data(), self.params, metric, parameters)
 
     def probe(
         self,
@@ -106,7 +109,7 @@ class Result:
         Raises:
             ValueError: There is one replica, or all are equal up to rounding.
         """
-        run, metric = self._known_run(), Explained(examples, draws, own_shards, smooth=smooth)
+        run, metric = self._on_its_data(), Explained(examples, draws, own_shards, smooth=smooth)
         scaled = Equivalence(examples, pairs, own_shards) if orders else None
         return probe_saved(run, finished_snapshot(run, self.params), metric, scaled, progress)
 
@@ -118,17 +121,27 @@ class Result:
 
     def __repr__(self) -> str:
         values = ", ".join(f"{name} {value:.4g}" for name, value in self._last().items())
-        return f"Result({self._steps()} in {self.seconds:.1f} s{values and ': '}{values})"
+        data = self.data and f"; data: {self.data}"
+        return f"Result({self._steps()} in {self.seconds:.1f} s{values and ': '}{values}{data})"
 
     def _repr_html_(self) -> str:
         """Return a small table for notebooks."""
         rows = "".join(f"<tr><th>{escape(name)}</th><td>{value:.4g}</td></tr>" for name, value in self._last().items())
-        return f"<table><caption>{self._steps()} in {self.seconds:.1f} s</caption>{rows}</table>"
+        data = f"<p>Data: {escape(self.data)}</p>" if self.data else ""
+        return f"<table><caption>{self._steps()} in {self.seconds:.1f} s</caption>{rows}</table>{data}"
 
     def _known_run(self) -> Run:
         if self.run is None:
             raise InputError("run: missing; expected dsgd.load(folder, run), as the folder names a model of your own")
         return self.run
+
+    def _on_its_data(self) -> Run:
+        """Return the run. Raise InputError if its files hold other examples than it was trained on."""
+        run = self._known_run()
+        if (files := files_of(run.task.data)) and self.data_sha256 not in ("", run.task.data.load().sha256):
+            got = f"other examples in {', '.join(files)} than the run was trained on"
+            raise InputError(f"task: got {got}; expected the same: put them back")
+        return run
 
     def _steps(self) -> str:
         return f"{self.history[-1]['step'] if self.history else 0} steps"

@@ -69,6 +69,12 @@ def test_the_command_takes_all_gpus_unless_it_is_told_otherwise(machine, word, b
     assert on_all_gpus(load(None, ["task=digits", word])).backend == backend
 
 
+def test_on_an_imitated_windows_the_command_takes_one_of_several_gpus(machine, monkeypatch):
+    machine(9, 9)
+    monkeypatch.delattr("os.setsid")
+    assert on_all_gpus(load(None, ["task=digits"])).backend == LocalBackend()
+
+
 def test_each_process_of_a_sweep_takes_another_gpu_and_none_an_old_one(machine, monkeypatch):
     machine(6, 9, 13)
     assert [runs.default_workers(LocalBackend(device)) for device in ("auto", "cuda:1")] == [2, 1]

@@ -30,7 +30,7 @@ def test_a_command_names_wsl2(dsgd_command, tmp_path, name, words):
 def test_a_program_is_refused_and_still_reads_the_configuration(small, tmp_path, name):
     backend = load(None, ["task=digits", f"backend={name}"]).backend
     with pytest.raises(ValueError, match="WSL2"):
-        dsgd.train(small(), backend=backend)
+        dsgd.train(small(), backend=backend, out=tmp_path / "out")
     with pytest.raises(ValueError, match="WSL2"):
         dsgd.sweep([small()], tmp_path / "out", backend=backend)
     assert not (tmp_path / "out").exists()

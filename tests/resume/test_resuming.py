@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -271,6 +272,7 @@ def test_fewer_steps_and_runs_without_a_checkpoint_are_refused(dsgd_command):
     assert "steps: got 6; expected at least 8" in dsgd_command("resume", "here", "steps=6")[2]
     status, _, err = dsgd_command("resume", "here", "steps=16")
     assert (status, "has no checkpoint to continue from" in err) == (2, True)
+    assert dsgd_command("run", *SMALL, "steps=1", *shlex.split(err.rpartition("its weights: ")[2]))[0] == 0
     assert read_summary("here")["status"] == "ok"
 
 

@@ -20,6 +20,7 @@ from dsgd.config import ConfigError
 from dsgd.config.checks import check_backend, check_memory, check_model
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
+from dsgd.platforms import on_windows
 from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
 from dsgd.recording.resumed import resume
 from dsgd.recording.same_run import changed_data
@@ -81,10 +82,13 @@ def go_on(
 
 
 def on_all_gpus(config: Config) -> Config:
-    """Return the configuration with a process for each GPU, if there are several and it names no backend."""
+    """Return the configuration with a process for each GPU, if there are several and it names no backend.
+
+    Windows has no such processes.
+    """
     check_backend(config.backend)
     device = declared(BackendTraits, config.backend).device
-    if config.names_backend or (count := min(config.run.n, len(gpus_of(device)))) < 2:
+    if config.names_backend or on_windows() or (count := min(config.run.n, len(gpus_of(device)))) < 2:
         return config
     output.say(f"the run takes {count} GPUs, with a process for each; backend=local keeps it on one")
     return replace(config, backend=ProcessesBackend(device=device))

@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[1]
 
 
 @pytest.fixture
-def windows(monkeypatch):
+def windows(monkeypatch, tmp_path):  # pytest needs what is hidden to make its first folder
     imitate_windows(monkeypatch)
 
 

@@ -18,7 +18,8 @@ from dsgd.data.changes import Versions, versions_of
 from dsgd.data.examples import DataSet, Inputs
 from dsgd.data.labels import Array, kind_of
 from dsgd.data.libsvm_files import read_sparse
-from dsgd.data.table_examples import LARGE_LABELS, Rows
+from dsgd.data.scales import large_labels, scale_of, standardised_labels
+from dsgd.data.table_examples import Rows
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
@@ -72,7 +73,7 @@ def _load(spec: Libsvm, versions: Versions) -> DataSet:
             wanted = f"a share that leaves some of the {count} rows for the test"
             raise bad_value("test_share", spec.test_share, wanted)
     if spec.standardise:
-        mean, deviation = _scale(x[trained])
+        mean, deviation = scale_of(x[trained])
         x -= mean
         x /= deviation
 
@@ -83,15 +84,10 @@ def _load(spec: Libsvm, versions: Versions) -> DataSet:
         values, y = np.unique(y, return_inverse=True)
         names = {f"{value:.15g}": k for k, value in enumerate(values)}
     elif spec.standardise_labels:
-        mean, deviation = _scale(y[trained])
-        y = (y - mean) / deviation
-        notes.append(f"labels standardised from mean {mean:.6g} and deviation {deviation:.6g}")
-    elif np.sqrt(np.square(y[trained]).mean()) > LARGE_LABELS:
-        warnings.warn(
-            f"{spec.file}: got labels of mean {y[trained].mean():.3g} and deviation {y[trained].std():.3g}, on which "
-            "usual learning rates diverge; say task.standardise_labels=true",
-            stacklevel=3,
-        )
+        y, note = standardised_labels(y, trained)
+        notes.append(note)
+    elif large := large_labels(y[trained]):
+        warnings.warn(f"{spec.file}: {large}; say task.standardise_labels=true", stacklevel=3)
     whole = Rows(x, y, rows=np.arange(len(y)), in_file=count)  # so that index lists mean the rows of the file
     kind: Literal["classes", "numbers"] = "classes" if names else "numbers"
     return assembled(whole.subset(trained), whole.subset(tested), kind, names=names, notes=notes)
@@ -128,9 +124,3 @@ def _are_classes(spec: Libsvm, y: Array) -> bool:
         return False
     given = f"{len(values):,} different labels from {values[0]:g} to {values[-1]:g} in {spec.file}"
     raise KnobError("labels", f"got auto for {given}; expected numbers for a regression, or classes")
-
-
-def _scale(numbers: Array) -> tuple[Array, Array]:
-    """Return mean and deviation along the rows; equal numbers have the deviation 1, and not that of their rounding."""
-    deviation = np.where(np.ptp(numbers, axis=0) > 0, numbers.std(axis=0, dtype=np.float64), 1.0)
-    return numbers.mean(axis=0, dtype=np.float64), deviation

@@ -31,6 +31,7 @@ class FakeRun:
     steps: int = 10
 
     task, model, schedule, n = Task(), Mlp(), Run(n=4).schedule, 4
+    pretraining, metrics = Run(n=4).pretraining, ()
 
     def describe(self):
         return {"graph": self.graph, "seed": self.seed}
@@ -51,7 +52,7 @@ class Trainer:
             observer.measured({"step": 0, "value": run.seed % 2, "missing": math.nan})
         if run.seed in self.fails:
             raise self.fails[run.seed]
-        return SimpleNamespace(params={"w": torch.ones(4, 3)}, data_sha256="0" * 64)
+        return SimpleNamespace(params={"w": torch.ones(4, 3)}, data_sha256="0" * 64, data="")
 
 
 def a_study(low=-10.0, high=10.0):

@@ -18,6 +18,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -152,15 +153,25 @@ def _disconnect() -> None:
 
     if is_own_cluster():  # its programs do not get the SIGTERM that Ray sends first, and Ray waits a second for each
         node: Any = ray._private.worker.global_worker.node
-        node.kill_all_processes = partial(_killed_at_once, node.kill_all_processes)
+        node.kill_all_processes = partial(_killed_at_once, node, node.kill_all_processes)
     if head_answers():
         ray.shutdown()
     else:
         atexit.unregister(ray.shutdown)
 
 
-def _killed_at_once(kill_all: Callable[..., None], **how: Any) -> None:
+def _killed_at_once(node: Any, kill_all: Callable[..., None], **how: Any) -> None:
+    """Kill a node's programs, and their children: the agents of a killed raylet would stay for a minute."""
+    import psutil  # type: ignore[import-untyped,unused-ignore]  # Ray brings it along
+
+    children = []
+    for program in chain.from_iterable(node.all_processes.values()):
+        with suppress(psutil.Error):
+            children += psutil.Process(program.process.pid).children(recursive=True)
     kill_all(**how | {"allow_graceful": False})
+    for child in children:
+        with suppress(psutil.Error):
+            child.kill()
 
 
 def check_head() -> None:

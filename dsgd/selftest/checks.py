@@ -6,9 +6,11 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import Literal
 
+from dsgd.ensemble.resources import ran_out
 from dsgd.selftest import gossip, links, machine, training, workers
-from dsgd.selftest.children import Child, ChildFailed
+from dsgd.selftest.children import Child, ChildFailed, ChildSilent
 from dsgd.selftest.findings import Finding, Status
 
 
@@ -16,20 +18,20 @@ from dsgd.selftest.findings import Finding, Status
 class Check:
     """A check, and the remedy if it fails.
 
-    It needs so many `cards` on this machine, and may take `seconds`, with the start of its process. One that is
-    `on_ray` is given the cluster's address.
+    It needs so many `cards` on this machine, and may take `seconds`, with the start of its process. It `takes` the
+    cluster's `address`, the user's `patience`, or neither.
     """
 
     function: Callable[..., Finding]
     remedy: str
     cards: int = 1
     seconds: float = 120.0
-    on_ray: bool = False
+    takes: Literal["address", "patience"] | None = None
 
 
 @dataclass(frozen=True)
 class Line:
-    """The outcome of a check as it is shown; `log` is the end of what its process printed, if that failed."""
+    """The outcome of a check as it is shown; `log` is the end of what its process printed, unless it is ok."""
 
     name: str
     status: Status
@@ -39,15 +41,17 @@ class Line:
     log: str = ""
 
 
-RETRY = "on a slow machine add --patience 5"
+RETRY = "on a slow or busy machine add --patience 5"
+FULL = "the memory ran out, so nothing is known; nvidia-smi shows who uses the card"
+WITHOUT = "runs may still work; try one"
 ON_CPU = "train with --device cpu, and try another driver or build of torch"
 
 CHECKS = {
     "cards": Check(machine.cards, "install NVIDIA's driver, and a torch for its CUDA and your card", cards=0),
-    "shared-memory": Check(machine.shared_memory, RETRY, cards=0),
-    "compiler": Check(machine.compiler, RETRY, cards=0),
-    "locks": Check(machine.locks, RETRY, cards=0),
-    "flags": Check(machine.flags, RETRY),
+    "shared-memory": Check(machine.shared_memory, WITHOUT, cards=0),
+    "compiler": Check(machine.compiler, WITHOUT, cards=0),
+    "locks": Check(machine.locks, WITHOUT, cards=0),
+    "flags": Check(machine.flags, WITHOUT),
     "outer-product": Check(training.outer_products, "install gcc and python3-dev, or set TORCH_DISABLE_NATIVE_JIT=1"),
     "gossip": Check(gossip.keeps_mean, "set NVIDIA_TF32_OVERRIDE=0, and trust no run on this card until this passes"),
     "sparse-gossip": Check(gossip.sparse_product, "keep topology.n at 128 or less on this card"),
@@ -59,17 +63,19 @@ CHECKS = {
     "recurrent": Check(training.recurrent, "measure recurrent models after the run, by result.measure on the CPU"),
     "same-bits": Check(partial(training.repeats, False), ON_CPU),
     "deterministic": Check(partial(training.repeats, True), "expect runs on this card to agree up to rounding only"),
-    "exchange": Check(links.exchange, "take backend=local, which uses one card", cards=2, seconds=600),
+    "exchange": Check(
+        links.exchange, "take backend=local, which uses one card", cards=2, seconds=900, takes="patience"
+    ),
     "processes": Check(workers.processes, "try backend.carrier=gloo; else take backend=local", cards=2, seconds=600),
     "ray-actors": Check(
         workers.ray_actors,
         "give each node of Ray only the GPUs that it owns, and a head without GPUs num-gpus=0",
         cards=0,
         seconds=600,
-        on_ray=True,
+        takes="address",
     ),
     "ray-runs": Check(
-        workers.ray_runs, "try backend.carrier=gloo; else backend.device=cpu", cards=0, seconds=600, on_ray=True
+        workers.ray_runs, "try backend.carrier=gloo; else backend.device=cpu", cards=0, seconds=600, takes="address"
     ),
 }
 
@@ -82,15 +88,15 @@ def examine(names: Sequence[str] = (), ray: str | None = None, patience: float =
         ray: The address of a Ray cluster to check too, or "local". This machine then needs no GPU.
         patience: A factor on the time limits of the checks.
     """
-    cards = 0
+    cards, given = 0, {"address": ray, "patience": patience}
     for name, check in CHECKS.items():
-        if (names and name not in ("cards", *names)) or (check.on_ray and ray is None):
+        if (names and name not in ("cards", *names)) or (check.takes == "address" and ray is None):
             continue
         if cards < check.cards:
             yield Line(name, "skipped", "needs a GPU" if check.cards == 1 else "needs several GPUs")
             continue
         began = time.monotonic()
-        finding, log = _in_child(check, (ray,) if check.on_ray else (), check.seconds * patience)
+        finding, log = _in_child(check, (given[check.takes],) if check.takes else (), check.seconds * patience)
         cards = finding.cards or cards
         if finding.cards == 0 and ray not in (None, "local"):
             finding = Finding("skipped", finding.found)
@@ -102,6 +108,9 @@ def _in_child(check: Check, arguments: tuple[object, ...], seconds: float) -> tu
     with Child() as child:
         child.ask(check.function, *arguments)
         try:
-            return child.answer(seconds), ""
+            finding = child.answer(seconds)
+        except ChildSilent as failure:
+            finding = Finding("failed", str(failure), f"{RETRY}; if it hangs: {check.remedy}")
         except ChildFailed as failure:
-            return Finding("failed", str(failure)), failure.log
+            finding = Finding("failed", str(failure), FULL if ran_out(RuntimeError(failure)) else "")
+        return finding, "" if finding.status == "ok" else child.printed()

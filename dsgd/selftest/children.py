@@ -18,11 +18,14 @@ LOG = 4000  # characters of a child's output that are kept, from its end
 
 
 class ChildFailed(Exception):
-    """A child raised an error, ended, or did not answer in time; `log` is the end of what it printed."""
+    """A child raised an error, ended, or did not answer in time."""
 
-    def __init__(self, sentence: str, log: str) -> None:
-        super().__init__(sentence)
-        self.log = log
+
+class ChildSilent(ChildFailed):
+    """A child did not answer in time."""
+
+    def __init__(self, seconds: float) -> None:
+        super().__init__(f"no answer within {seconds:g} s")
 
 
 class Child:
@@ -61,29 +64,27 @@ class Child:
     def answer(self, seconds: float) -> Any:
         """Return the result of the call. Raise ChildFailed."""
         if not connection.wait([self._pipe, self._process.sentinel], seconds):
-            raise self.silent(seconds)
+            raise ChildSilent(seconds)
         try:
             if not self._pipe.poll():
                 raise EOFError
             result, error = self._pipe.recv()
         except (EOFError, OSError):
             self._process.join(SECONDS_TO_END)
-            last = self._printed().strip().rpartition("\n")[2]
-            raise self._failed(f"its process ended with status {self._process.exitcode}{last and ': '}{last}") from None
+            last = self.printed().strip().rpartition("\n")[2]
+            raise _failed(f"its process ended with status {self._process.exitcode}{last and ': '}{last}") from None
         self._busy = False
         if error:
-            raise self._failed(error)
+            raise _failed(error)
         return result
 
-    def silent(self, seconds: float) -> ChildFailed:
-        """Return the error of a call that has had no answer for so long."""
-        return self._failed(f"no answer within {seconds:g} s")
-
-    def _printed(self) -> str:
+    def printed(self) -> str:
+        """Return the end of what the child has printed."""
         return self._log.read_text(encoding="utf-8", errors="replace")[-LOG:]
 
-    def _failed(self, sentence: str) -> ChildFailed:
-        return ChildFailed(cut(one_line(" ".join(sentence.split()))), self._printed())
+
+def _failed(sentence: str) -> ChildFailed:
+    return ChildFailed(cut(one_line(" ".join(sentence.split()))))
 
 
 def _serve(pipe: connection.Connection, log: Path, environment: dict[str, str]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -13,7 +14,7 @@ from dsgd.backends.devices import gpus_of, has_nccl
 from dsgd.backends.processes import LOOPBACK
 from dsgd.gossip.distributed import nccl
 from dsgd.gossip.distributed.transport import Gloo, listening_store, store_at
-from dsgd.selftest.children import Child, ChildFailed
+from dsgd.selftest.children import Child, ChildFailed, ChildSilent
 from dsgd.selftest.findings import Finding
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from dsgd.gossip import Transport
 
 BYTES = 64 * 2**20
-SECONDS, SECONDS_TO_START = 30.0, 120.0
+SECONDS, SECONDS_A_PAIR, SECONDS_TO_START = 30.0, 2.0, 120.0  # for two cards, for each further pair, for torch and CUDA
 PRIME = 251  # the period of a message's bytes: a shift by a power of two changes them
 
 
@@ -49,7 +50,7 @@ WAYS = (
 )
 
 
-def exchange() -> Finding:
+def exchange(patience: float = 1.0) -> Finding:
     """Send 64 MB between each pair of cards and take an all-reduce, in the first way that works."""
     gpus, failures = gpus_of("cuda"), []
     for way in WAYS:
@@ -57,9 +58,8 @@ def exchange() -> Finding:
             failures = ["this torch has no NCCL"]
             continue
         try:
-            speeds = _tried(way, gpus)
+            speeds = _tried(way, gpus, patience)
         except ChildFailed as failure:
-            print(f"{way.name}: {failure.log}")
             failures.append(f"{way.name}: {failure}")
             continue
         found = f"{way.name} works between {len(gpus)} cards, at {min(speeds):.1f} to {max(speeds):.1f} GB/s each way"
@@ -67,17 +67,19 @@ def exchange() -> Finding:
     return Finding("failed", "; ".join(failures))
 
 
-def _tried(way: Way, gpus: list[int]) -> list[float]:
+def _tried(way: Way, gpus: list[int], patience: float) -> list[float]:
     """Return the GB/s that the workers saw, each in a process of its own."""
-    _store, port = listening_store(LOOPBACK, SECONDS_TO_START)
+    seconds = patience * (SECONDS + SECONDS_A_PAIR * (math.comb(len(gpus), 2) - 1))
+    _store, port = listening_store(LOOPBACK, patience * SECONDS_TO_START)
     with ExitStack() as stack:
         workers = [stack.enter_context(Child(way.environment)) for _ in gpus]
+        stack.callback(lambda: print(f"{way.name}: {workers[0].printed()}", flush=True))  # into this process's log
         for worker, gpu in zip(workers, gpus, strict=True):
             worker.ask(_take, gpu)
-        _answers(workers, SECONDS_TO_START)
+        _answers(workers, patience * SECONDS_TO_START)
         for me, worker in enumerate(workers):
-            worker.ask(_talk, way.carrier, port, me, gpus)
-        return [speed for speeds in _answers(workers, SECONDS) for speed in speeds]
+            worker.ask(_talk, way.carrier, port, me, gpus, seconds)
+        return [speed for speeds in _answers(workers, seconds) for speed in speeds]
 
 
 def _answers(workers: list[Child], seconds: float) -> list[Any]:
@@ -86,7 +88,7 @@ def _answers(workers: list[Child], seconds: float) -> list[Any]:
     waiting = list(workers)
     while waiting:
         if time.monotonic() > until:
-            raise waiting[0].silent(seconds)
+            raise ChildSilent(seconds)
         for worker in [worker for worker in waiting if worker.has_answered()]:
             answers.append(worker.answer(0))
             waiting.remove(worker)
@@ -101,13 +103,13 @@ def _take(gpu: int) -> None:
     torch.zeros(1, device="cuda")
 
 
-def _talk(carrier: str, port: int, me: int, gpus: list[int]) -> list[float]:
+def _talk(carrier: str, port: int, me: int, gpus: list[int], seconds: float) -> list[float]:
     import torch
 
-    store, card = store_at(LOOPBACK, port, SECONDS), torch.device("cuda", gpus[me])
+    store, card = store_at(LOOPBACK, port, seconds), torch.device("cuda", gpus[me])
     if carrier == "nccl":
-        return talk(nccl.connect(store, me, len(gpus), LOOPBACK, card, SECONDS), card)
-    return talk(Gloo(store, me, len(gpus), LOOPBACK, SECONDS), card)
+        return talk(nccl.connect(store, me, len(gpus), LOOPBACK, card, seconds), card)
+    return talk(Gloo(store, me, len(gpus), LOOPBACK, seconds), card)
 
 
 def talk(transport: Transport, card: torch.device) -> list[float]:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 import numpy as np
 
@@ -42,24 +43,29 @@ def steps() -> Finding:
 
 
 def graphs() -> Finding:
+    import torch
+
     if os.environ.get("DSGD_CUDA_GRAPHS") == "0":
         return Finding("skipped", "DSGD_CUDA_GRAPHS=0")
     runs = {name: small_run(**model) for name, model in MODELS.items()}
     with _unrounded_convolutions():
-        captured = {name: on_gpu(run) for name, run in runs.items()}
+        with patch.object(torch.cuda, "graph", wraps=torch.cuda.graph) as capturing:
+            captured = {name: on_gpu(run) for name, run in runs.items()}
+        if not capturing.call_count:
+            return Finding("note", "no step was captured as a graph", "runs work, but small steps are slower")
         os.environ["DSGD_CUDA_GRAPHS"] = "0"
         try:
             errors = {name: error_of(run, captured[name], on_gpu(run)) for name, run in runs.items()}
         finally:
             del os.environ["DSGD_CUDA_GRAPHS"]
-    return within(FLOAT32, "off the run without graphs by", errors)
+    return within(FLOAT32, f"{capturing.call_count} graphs are off the runs without by", errors)
 
 
 def bfloat16() -> Finding:
     import torch
 
-    if not torch.cuda.is_bf16_supported():
-        return Finding("note", "this card has no bfloat16", "take precision=full")
+    if not torch.cuda.is_bf16_supported(including_emulation=False):
+        return Finding("note", "this card only emulates bfloat16, if at all", "take precision=full")
     runs = {name: small_run(**MODELS[name], precision="bf16") for name in ("perceptron", "transformer")}
     return _against_cpu(BFLOAT16, runs)
 

@@ -16,22 +16,36 @@ from dsgd.selftest.findings import Finding, within
 from dsgd.selftest.small_runs import FLOAT32, by_plain_torch, error_of, on_gpu, small_run
 
 STEPS = 1000  # enough for a kill to come before the end
+WITHOUT_NCCL = "runs take gloo, which is slower; try NCCL_P2P_DISABLE=1, and between nodes NCCL_SOCKET_IFNAME"
 IN_ACTORS = {"outer product": training.outer_products, "gossip": gossip.keeps_mean, "steps": training.steps}
 
 
-class Killer:
-    """An observer that kills a worker when the first step is reported, and keeps what the run says to it."""
+class Listener:
+    """An observer that keeps a run's events, with their details."""
 
     def __init__(self) -> None:
-        self.killed, self.events = False, set[str]()
+        self.events: dict[str, dict[str, object]] = {}
+
+    def event(self, event: str, **details: object) -> None:
+        self.events[event] = details
+
+    def with_fallback(self, finding: Finding) -> Finding:
+        """Return a note instead of `ok` if the run had to do without NCCL."""
+        if finding.status != "ok" or "nccl_failed" not in self.events:
+            return finding
+        found = f"NCCL failed ({self.events['nccl_failed']['reason']}); by gloo {finding.found}"
+        return Finding("note", found, WITHOUT_NCCL)
+
+
+class Killer(Listener):
+    """A listener that kills a worker when the first step is reported."""
+
+    killed = False
 
     def stepped(self, step: int) -> None:
         if step and not self.killed:
             active_children()[-1].kill()
             self.killed = True
-
-    def event(self, event: str, **_: object) -> None:
-        self.events.add(event)
 
 
 def processes() -> Finding:
@@ -44,7 +58,8 @@ def processes() -> Finding:
         )
     loss = "one killed" if "place_lost" in killer.events else "done before the kill"
     error = error_of(run, spread.params, on_gpu(run))
-    return within(FLOAT32, "off the run on one card by", {f"{spread.places} workers, {loss}": error})
+    errors = {f"{spread.places} workers, {loss}": error}
+    return killer.with_fallback(within(FLOAT32, "off the run on one card by", errors))
 
 
 def ray_actors(address: str) -> Finding:
@@ -102,9 +117,10 @@ def ray_runs(address: str) -> Finding:
     import torch
 
     run, backend = small_run(model="linear", n=16, batch_size=4), RayBackend(address=address, device="cuda")
-    measured = replace(run, metrics=(Largest(),))
+    measured, listener = replace(run, metrics=(Largest(),)), Listener()
+    observers: list[Any] = [listener]
     with connected(address, False, 1):
-        in_actors = backend.train(measured)
+        in_actors = backend.train(measured, observers)
         ((_, (recording,)),) = backend.spread([[measured]])
     if isinstance(in_task := recording.outcome, Exception):
         raise in_task
@@ -114,6 +130,5 @@ def ray_runs(address: str) -> Finding:
     if any(isinstance(value, torch.Tensor) and value.is_cuda for value in values):
         return Finding("failed", "a result has a tensor on a GPU, which a head without one cannot load")
     expected = by_plain_torch(run)
-    return within(
-        FLOAT32, "off the CPU's by", {name: error_of(run, it.params, expected) for name, it in results.items()}
-    )
+    errors = {name: error_of(run, result.params, expected) for name, result in results.items()}
+    return listener.with_fallback(within(FLOAT32, "off the CPU's by", errors))

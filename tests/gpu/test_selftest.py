@@ -49,8 +49,14 @@ def test_a_check_passes_and_finds_its_fault(name):
             assert check().status == ("note" if name == "atomic-sums" else "failed")
 
 
+@pytest.mark.usefixtures("gpu")
+def test_steps_that_were_not_captured_do_not_pass_for_graphs(monkeypatch):
+    monkeypatch.setattr("dsgd.ensemble.kernels.cuda_graphs._waits", lambda compute: True)
+    assert CHECKS["graphs"].function().status == "note"
+
+
 def doctor(*options):
-    command = [sys.executable, "-m", "benchmarks.simulated_doctor", "--json", "--patience", "5", *options]
+    command = [sys.executable, "-m", "benchmarks.simulated_doctor", "--json", "--patience", "2", *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=3 * DEADLINE)
     return done.returncode, {line["name"]: line for line in json.loads(done.stdout)["checks"]}
 
@@ -70,7 +76,7 @@ def test_the_whole_command_passes_on_two_cards_and_on_ray():
     ("fault", "status", "found", "remedy"),
     [
         ("tf32-gossip", "failed", "limit 1e-05", "NVIDIA_TF32_OVERRIDE=0"),
-        ("direct-copies-hang", "note", "NCCL: no answer within 30 s; NCCL with NCCL_P2P_DISABLE=1 works", "P2P"),
+        ("direct-copies-hang", "note", "NCCL: no answer within 60 s; NCCL with NCCL_P2P_DISABLE=1 works", "P2P"),
         ("nccl-sends-zeros", "note", "other bytes", "backend.carrier=gloo"),
     ],
 )

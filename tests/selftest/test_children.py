@@ -17,9 +17,9 @@ def asked(child, *call):
 def test_a_child_answers_survives_an_error_and_names_its_crash(capfd):
     with Child({"GIVEN": "yes"}) as child:
         assert asked(child, os.getenv, "GIVEN") == "yes"
-        with pytest.raises(ChildFailed, match=r"^ValueError: invalid literal") as failure:
+        with pytest.raises(ChildFailed, match=r"^ValueError: invalid literal"):
             asked(child, int, "x")
-        assert "Traceback" in failure.value.log
+        assert "Traceback" in child.printed()
         asked(child, os.write, 2, b"CUDA error: misaligned address\n")
         with pytest.raises(ChildFailed, match=r"^its process ended with status 3: CUDA error: misaligned address$"):
             asked(child, os._exit, 3)

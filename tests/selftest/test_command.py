@@ -1,10 +1,13 @@
 """`dsgd doctor --gpu` chooses its checks, and prints a line with a remedy for each. No check runs here."""
 
 import json
+from contextlib import nullcontext
+from unittest.mock import MagicMock
 
 import pytest
 
 from dsgd.selftest import checks
+from dsgd.selftest.children import ChildFailed, ChildSilent
 from dsgd.selftest.findings import Finding, within
 
 
@@ -14,7 +17,7 @@ def findings(monkeypatch):
     found, names = {"cards": Finding("ok", "one card", cards=1)}, {id(it): name for name, it in checks.CHECKS.items()}
 
     def in_child(check, arguments, seconds):
-        return found.get(names[id(check)], Finding("ok", " ".join(["fine", *arguments, f"in {seconds:g}"]))), ""
+        return found.get(names[id(check)], Finding("ok", f"fine in {seconds:g}")), ""
 
     monkeypatch.setattr(checks, "_in_child", in_child)
     return found
@@ -64,6 +67,22 @@ def test_a_bad_option_is_named(dsgd_command, findings, options):
     status, out, err = dsgd_command("doctor", *options)
     assert (status, out) == (2, "")
     assert err.startswith(f"{options[-2]}: got ")
+
+
+@pytest.mark.parametrize(
+    ("failure", "remedy"),
+    [
+        (ChildSilent(120), "on a slow or busy machine add --patience"),
+        (ChildFailed("OutOfMemoryError: CUDA out of memory."), "the memory ran out"),
+        (ChildFailed("RuntimeError: no driver"), "install NVIDIA's driver"),
+    ],
+)
+def test_the_remedy_fits_the_way_in_which_a_check_failed(monkeypatch, failure, remedy):
+    child = MagicMock(**{"answer.side_effect": failure, "printed.return_value": "its log"})
+    monkeypatch.setattr(checks, "Child", lambda: nullcontext(child))
+    (line,) = checks.examine(["cards"])
+    assert (line.status, line.found, line.log) == ("failed", str(failure), "its log")
+    assert line.remedy.startswith(remedy)
 
 
 def test_nan_is_within_no_limit():

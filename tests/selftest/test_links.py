@@ -5,7 +5,8 @@ import torch
 
 from dsgd.selftest import links
 from dsgd.selftest.children import ChildFailed
-from dsgd.selftest.workers import unshared
+from dsgd.selftest.findings import Finding
+from dsgd.selftest.workers import Listener, unshared
 from tests.helpers.post import everywhere
 
 
@@ -14,9 +15,9 @@ from tests.helpers.post import everywhere
     [(0, "ok", ""), (1, "note", "set NCCL_P2P_DISABLE=1"), (2, "note", "add backend.carrier=gloo"), (3, "failed", "")],
 )
 def test_the_first_way_that_works_is_named(monkeypatch, broken, status, remedy):
-    def tried(way, gpus):
+    def tried(way, gpus, patience):
         if way in links.WAYS[:broken]:
-            raise ChildFailed("no answer", "")
+            raise ChildFailed("no answer")
         return [1.0, 2.0]
 
     monkeypatch.setattr(links, "gpus_of", lambda device: [0, 1])
@@ -52,6 +53,14 @@ def test_wrong_contents_are_seen(said):
             links.talk(transport, torch.device("cpu"))
 
     everywhere(((0,), (1,)), work)
+
+
+def test_a_run_that_fell_back_to_gloo_is_not_called_ok():
+    listener, right = Listener(), Finding("ok", "the same")
+    assert listener.with_fallback(right) == right
+    listener.event("nccl_failed", reason="it hung")
+    told = listener.with_fallback(right)
+    assert (told.status, told.found) == ("note", "NCCL failed (it hung); by gloo the same")
 
 
 def test_actors_must_each_see_one_card_of_their_own():

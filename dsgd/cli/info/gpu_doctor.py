@@ -44,7 +44,7 @@ def _check(names: Sequence[str], ray: str | None, patience: float) -> None:
     for name in names:
         if name not in CHECKS:
             raise bad_value("only", name, f"one of {', '.join(CHECKS)}")
-        if CHECKS[name].on_ray and ray is None:
+        if CHECKS[name].takes == "address" and ray is None:
             raise bad_value("only", name, "--ray or --address beside it")
     if not 0 < patience <= LONGEST_PATIENCE:
         raise bad_value("patience", patience, f"a number above 0, at most {LONGEST_PATIENCE}")

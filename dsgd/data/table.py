@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from dataclasses import asdict, dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Literal, get_args, get_type_hints
 
@@ -19,6 +19,7 @@ from dsgd.data.table_advice import (
     settings_for,
     warn_at_caller,
 )
+from dsgd.data.table_columns import FEW_VALUES, text_above_numbers
 from dsgd.data.table_examples import examples_of
 from dsgd.data.table_files import Cells, read_cells
 from dsgd.errors import InputError, bad_value, check_least, check_most
@@ -26,6 +27,7 @@ from topologies.formats.files import version
 
 MOST_SKIPPED = 10**6
 UNKNOWN = "COLUMN"  # in the settings of a refusal, for the name that only the user knows
+CANDIDATES = 4  # for the label, beside the first and the last column
 
 
 @dataclass(frozen=True)
@@ -50,6 +52,7 @@ class Table:
     - `skip`: the lines above the table, such as a title
     - `test_skip`: those of the `test` table, if they are not as many
     - `label_suffix`: a text to remove from the end of labels, such as a period
+    - `separator`: the sign between the cells; spaces means any run of spaces and tabs outside quotes
     """
 
     file: str
@@ -69,11 +72,12 @@ class Table:
     skip: int = 0
     test_skip: int | None = None
     label_suffix: str = ""
+    separator: Literal["auto", "spaces", "tab", "comma", "semicolon"] = "auto"
 
     def __post_init__(self) -> None:
         if not 0 < self.test_share < 1:
             raise bad_value("test_share", self.test_share, "a number between 0 and 1")
-        for key in ("labels", "missing", "decimal"):
+        for key in ("labels", "missing", "decimal", "separator"):
             if vars(self)[key] not in (allowed := get_args(get_type_hints(Table)[key])):
                 raise bad_value(key, vars(self)[key], f"one of {', '.join(allowed)}")
         for key in ("skip", "test_skip") if self.test_skip is not None else ("skip",):
@@ -109,6 +113,7 @@ def _read(spec: Table) -> DataSet:
     given, tried = asdict(spec), spec
     needs: list[Need] = []
     tables: list[Cells] = []
+    failed: set[Table] = set()
     while True:
         try:
             tables = tables or _tables(tried)
@@ -118,9 +123,16 @@ def _read(spec: Table) -> DataSet:
             break
         except Unreadable as error:
             needs += error.needs
+            if "y" not in error.needs[0].settings:  # the user may have pasted UNKNOWN as it is
+                failed.add(tried)
             before, tried = tried, replace(spec, **settings_for(needs, given))
-            if tried == before:
-                raise InputError(f"{in_file(spec.file, error.needs[0].found)}; expected a corrected file") from None
+            if tried in failed:
+                # Two findings that ask for opposite settings are both named.
+                opposed = [
+                    need for need in needs[: -len(error.needs)] if tried != before and "decimal" in need.settings
+                ]
+                found = "; ".join(need.found for need in (*opposed[-1:], error.needs[0]))
+                raise InputError(f"{in_file(spec.file, found)}; expected a corrected file") from None
         except InputError as error:
             if not needs:
                 raise
@@ -135,17 +147,28 @@ def _read(spec: Table) -> DataSet:
 
 
 def _tables(spec: Table) -> list[Cells]:
-    tables = [read_cells(spec.file, str(spec.y), header=spec.header, skip=spec.skip)]
+    read = partial(read_cells, label=str(spec.y), header=spec.header, separator=spec.separator)
+    tables = [read(spec.file, skip=spec.skip)]
     if spec.test:
         skip = spec.skip if spec.test_skip is None else spec.test_skip
-        tables.append(read_cells(spec.test, str(spec.y), header=spec.header, skip=skip, of_test=True))
+        tables.append(read(spec.test, skip=skip, of_test=True))
         if not spec.header and len(tables[1].columns) != (width := len(tables[0].columns)):
             raise InputError(f"{spec.test}: got {len(tables[1].columns)} columns; expected {width}, as in {spec.file}")
+    for table, key in zip(tables, ("skip", "test_skip"), strict=False) if not spec.header else ():
+        used = {table.find(str(name)) for name in (*spec.x, spec.y)} if spec.x else {*table.columns}
+        used -= {table.find(str(name)) for name in (*spec.without, *spec.categories)}
+        if found := text_above_numbers(table, used):
+            found += ", above nothing but numbers (if the line has names, task.header=true)"
+            raise Unreadable(Need(found if key == "skip" else in_file(table.file, found), {key: table.lines[0]}))
     return tables
 
 
 def _label_needed(table: Cells, wanted: str) -> Need:
+    """Ask for the label's column. A wrong guess would train without an error, so the candidates are only listed."""
     if table.named:
         return Need(table.lacks(wanted), {"y": UNKNOWN})
-    last = len(table.columns) - 1
-    return Need(f"got no column {wanted!r} among 0 to {last}, of which the last may be the label", {"y": str(last)})
+    counts = [len({*text.split("\n")}) for text in table.columns.values()]
+    last = len(counts) - 1
+    few = sorted((k for k in range(1, last) if 1 < counts[k] <= FEW_VALUES), key=counts.__getitem__)
+    candidates = ", ".join(f"{k} ({counts[k]:,} values)" for k in sorted({0, last, *few[:CANDIDATES]}))
+    return Need(f"got no column {wanted!r} among 0 to {last}; the label may be {candidates} or another", {"y": UNKNOWN})

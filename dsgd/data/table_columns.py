@@ -7,7 +7,7 @@ import re
 import unicodedata
 import warnings
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from decimal import Decimal
@@ -33,7 +33,18 @@ WRITTEN = {  # a number by its decimal sign; the other sign may separate thousan
     "comma": re.compile(r"^[-+−]?(?=,?\d)(?:\d*|[1-9]\d{0,2}(?:\.\d{3})+)(?:,\d+)?(?:[eE][-+]?\d+)?$", re.MULTILINE),
     "point": re.compile(r"^[-+−]?[1-9]\d{0,2}(?:,\d{3})+(?:\.\d+)?$", re.MULTILINE),
 }
-FAILED_FORMULAS = {"#n/a", "#div/0!", "#value!", "#ref!", "#name?", "#num!", "#null!"}  # as Excel saves them
+OTHER_SIGN = {  # by the decimal sign: a number that has the other one, last
+    "comma": re.compile(r"^[-+−]?(?=\.?\d)[\d,]*\.\d*(?:[eE][-+]?\d+)?$", re.MULTILINE),
+    "point": re.compile(r"^[-+−]?[\d.]*,\d+(?:[eE][-+]?\d+)?$", re.MULTILINE),
+}
+UNIT = re.compile(r"[%$€£]")
+FAILED_FORMULAS = {  # as Excel saves them in English, German, French, Spanish and Italian
+    *("#n/a", "#div/0!", "#value!", "#ref!", "#name?", "#num!", "#null!"),
+    *("#nv", "#wert!", "#bezug!", "#zahl!"),
+    *("#valeur!", "#nom?", "#nombre!", "#nul!"),
+    *("#n/d", "#¡div/0!", "#¡valor!", "#¡ref!", "#¿nombre?", "#¡num!", "#¡nulo!"),
+    *("#valore!", "#rif!", "#nome?", "#nullo!"),
+}
 ABSENT = MISSING | FAILED_FORMULAS
 ID_NAME = re.compile(
     r"(?i:(.*[\W_])?(id|uid|uuid)([\W_].*)?|index|idx|row.?(names?|id|num(ber)?)?|(serial|sample code).?(no\.?|number))"
@@ -91,6 +102,7 @@ def read_column(
         with suppress(ValueError):  # most columns hold nothing but numbers, and need no look at each cell
             numbers = np.fromiter(map(float, cells), np.float64, len(cells))
             if np.abs(numbers).max() <= LARGEST:
+                _check_decimal_sign(tables, name, decimal, suffix)
                 return _checked_for_thousands(tables, Values(name, numbers), decimal)
 
     counts = Counter(cells)
@@ -100,9 +112,11 @@ def read_column(
     present = {cell: number(cell) for cell in counts if cell.lower() not in absent}
     wrong = [cell for cell, value in present.items() if not abs(value) <= LARGEST]
     if reading == "classes" and not wrong:
-        return _classes_of_numbers(name, cells, present)
+        _check_decimal_sign(tables, name, decimal, suffix)
+        return _classes_of_numbers(name, cells, present, {*cells[: len(tables[0])]})
     mostly_numbers = sum(counts[cell] for cell in numeric) > sum(counts[cell] for cell in present) / 2
     if reading == "numbers" or (reading == "auto" and mostly_numbers):
+        _check_decimal_sign(tables, name, decimal, suffix)
         if wrong:
             raise _no_number(tables, name, cells.index(wrong[0]), wrong, len(present), reading, decimal)
         numbers = np.array([present.get(cell, math.nan) for cell in cells])
@@ -125,6 +139,31 @@ def cell_at(tables: Sequence[Cells], name: str, row: int) -> tuple[str, str]:
     return cell, found if table is tables[0] else in_file(table.file, found)
 
 
+def missing_marks(tables: Sequence[Cells], values: Values) -> dict[str, int]:
+    """Return the spellings of a column's missing cells in lower case, each with its first row."""
+    cells = "\n".join(table.columns[table.name(values.name)] for table in tables).split("\n")
+    return {cells[row].lower(): int(row) for row in np.flatnonzero(np.isnan(values.cells))[::-1]}
+
+
+def text_above_numbers(table: Cells, names: Collection[str | None]) -> str:
+    """Return the finding of a text in the first row, if the rest of its column are numbers; else an empty text."""
+    for name, text in table.columns.items():
+        first, _, rest = text.partition("\n")
+        if name in names and math.isnan(number(first)) and not NEARLY_A_NUMBER.fullmatch(first):
+            below = [cell for cell in rest.split("\n") if cell.lower() not in ABSENT]
+            if first.lower() not in ABSENT and len(below) >= LEAST_ROWS and all(map(NEARLY_A_NUMBER.fullmatch, below)):
+                return cell_at([table], name, 0)[1]
+    return ""
+
+
+def is_sum(cells: Array) -> bool:
+    """True if the last number is the sum of the others, up to the rounding of what a spreadsheet shows."""
+    others = cells[:-1][np.abs(cells[:-1]) > 0]
+    if len(others) < LEAST_ROWS - 1 or abs(cells[-1]) <= np.abs(others).max():
+        return False
+    return math.isclose(cells[-1], others.sum(), rel_tol=1e-3)
+
+
 def is_id(values: Values, rows: int) -> bool:
     """True if a column seems to tell the first `rows` rows apart, not to describe them."""
     cells = values.cells[:rows]
@@ -132,7 +171,9 @@ def is_id(values: Values, rows: int) -> bool:
         return False
     if values.texts is None:
         steps = np.diff(cells)
-        if (steps == 1).all() or (values.name == "X" and (steps > 0).all()):  # R calls saved row numbers X
+        # Deleted rows leave gaps. R calls saved row numbers X.
+        largest = math.inf if rows > FEW_VALUES or values.name == "X" else 1
+        if any(((some > 0) & (some <= largest)).all() for some in (steps, -steps)):
             return True
     elif rows > FEW_VALUES and len(np.unique(cells)) == rows:
         return True
@@ -152,6 +193,18 @@ def _with_points(text: str, decimal: str) -> str:
     if len(commas) == text.count(","):
         return text.replace(",", ".")
     return DECIMAL_COMMA.sub(lambda found: found[0].replace(",", "."), text)
+
+
+def _check_decimal_sign(tables: Sequence[Cells], name: str, decimal: str, suffix: str) -> None:
+    """Refuse 1.5 where the decimal sign is the comma, since 1.125 beside it would become 1125; likewise 1,5."""
+    if decimal == "auto":
+        return
+    text = "\n".join(table.columns[table.name(name)] for table in tables)
+    for cell in OTHER_SIGN[decimal].finditer(text):
+        if not WRITTEN[decimal].fullmatch(cell[0].removesuffix(suffix)):
+            other = "point" if decimal == "comma" else "comma"
+            found = cell_at(tables, name, text.count("\n", 0, cell.start()))[1]
+            raise Unreadable(Need(f"{found}, whose {other} cannot separate thousands", {"decimal": other}))
 
 
 def _checked_for_thousands(tables: Sequence[Cells], values: Values, decimal: str) -> Values:
@@ -179,10 +232,14 @@ def _no_number(
         return Unreadable(Need(f"{found}, {doubt}", {"decimal": sign}))
     if signs:
         return Unreadable(Need(found, {"decimal": signs[0]}))
+    if unit := NEARLY_A_NUMBER.fullmatch(wrong[0]) and UNIT.search(wrong[0]):
+        found += f", which is no number until you remove the unit {unit[0]} from the file"
+    elif reading != "numbers":
+        found += ", among numbers" if len(wrong) < different else ", which has no plain number"
     if reading == "numbers":
         return InputError(f"{in_file(tables[0].file, found)}; expected a finite number, written as 1234.5")
     setting = "categories" if different <= 2 * FEW_VALUES else "without"
-    return Unreadable(Need(f"{found}, among numbers", {setting: (name,)}))
+    return Unreadable(Need(found, {setting: (name,)}))
 
 
 def _composed(cell: str) -> str:
@@ -197,21 +254,22 @@ def _categories(name: str, cells: Sequence[str], called: Mapping[str, str], orde
     return Values(name, np.array([codes.get(cell, math.nan) for cell in cells], np.float64), texts)
 
 
-def _classes_of_numbers(name: str, cells: Sequence[str], numbers: Mapping[str, float]) -> Values:
-    """Make categories of numbers, in their order. 1 and 1.0 are one; the codes 250.1 and 250.10 are two."""
+def _classes_of_numbers(name: str, cells: Sequence[str], numbers: Mapping[str, float], trained: set[str]) -> Values:
+    """Make categories of numbers, in their order.
+
+    1 and 1.0 are one. The codes 250.1 and 250.10 are two if both are among the cells of the training file, `trained`:
+    another program may have written the test file.
+    """
     # A float holds 15 digits, and ids have more.
     exact = {cell: Decimal(cell.replace("−", "-") if value else 0) for cell, value in numbers.items()}
     spellings: dict[Decimal, list[str]] = {}
     for cell in sorted(exact, key=lambda cell: (exact[cell], len(cell), cell)):
         spellings.setdefault(exact[cell], []).append(cell)
-    called = {cell: cell if numbers[cell] % 1 else some[0] for some in spellings.values() for cell in some}
-    if twice := next((some for some in spellings.values() if len(some) > 1), None):
+    apart = {value for value, some in spellings.items() if numbers[some[0]] % 1 and len(trained.intersection(some)) > 1}
+    called = {cell: cell if value in apart else some[0] for value, some in spellings.items() for cell in some}
+    if twice := spellings[min(apart)] if apart else next((some for some in spellings.values() if len(some) > 1), None):
         by_text = as_overrides({"categories": (name,)})
-        taken = (
-            "counted apart: write them alike if they"
-            if numbers[twice[0]] % 1
-            else f"one value: say {by_text} unless they"
-        )
+        taken = "counted apart: write them alike if they" if apart else f"one value: say {by_text} unless they"
         warnings.warn(f"{name}: got {twice[0]!r} and {twice[1]!r}, which are {taken} mean the same", stacklevel=2)
     return _categories(name, cells, called, [*dict.fromkeys(called.values())])
 

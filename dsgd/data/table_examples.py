@@ -13,15 +13,16 @@ from dsgd.data.assembly import assembled, warn_of_spellings
 from dsgd.data.described import Column
 from dsgd.data.examples import DataSet, Examples, Labels
 from dsgd.data.labels import Array, kind_of
+from dsgd.data.partition import IndexLists, ListedRows
+from dsgd.data.scales import large_labels, scale_of, standardised_labels
 from dsgd.data.table_advice import Need, Unreadable, in_file, listed
-from dsgd.data.table_columns import FEW_VALUES, Reading, Values, cell_at, is_id, read_column
+from dsgd.data.table_columns import FEW_VALUES, Reading, Values, cell_at, is_id, is_sum, missing_marks, read_column
 from dsgd.data.table_files import ROW_NUMBERS, Cells
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
 
 MOST_VALUES = 100  # of a column of text; one with more is a name or a remark
 MOST_CATEGORIES = 1000  # of a column that `categories` names
-LARGE_LABELS = 5  # the root mean square from which the default learning rate may diverge
 
 
 class Settings(Protocol):
@@ -58,17 +59,40 @@ class Rows(Examples):
     """The training examples of a table, which are shuffled, with their places in the file.
 
     Args:
-        rows: The row of each example, counted from 0 below the names, (N,).
+        rows: The row of each example, counted from 0 below the names, (N,); None if they are not known.
         in_file: The number of rows in the file.
+        before: The `x`, `y` and `rows` of the examples that `replace` made these from.
     """
 
-    rows: Labels = field(kw_only=True)
-    in_file: int = field(kw_only=True)
+    rows: Labels | None = field(default=None, kw_only=True)
+    in_file: int = field(default=0, kw_only=True)
+    before: tuple[object, object, object] = field(default=(None, None, None), kw_only=True, repr=False)
+
+    def __post_init__(self) -> None:
+        # New inputs for the same labels, or the reverse, are in the same order. If both are new, it may be any.
+        x, y, rows = self.before
+        if self.rows is not None:
+            moved = self.rows is rows and self.x is not x and self.y is not y
+            if moved or not len(self.rows) == len(self.x) == len(self.y):
+                object.__setattr__(self, "rows", None)
+        object.__setattr__(self, "before", (self.x, self.y, self.rows))
 
     def subset(self, chosen: slice | Array) -> Rows:
         """Return some of the examples, by slice, indices or mask."""
         owners = None if self.owners is None else self.owners[chosen]
-        return replace(self, x=self.x[chosen], y=self.y[chosen], owners=owners, rows=self.rows[chosen])
+        rows = None if self.rows is None else self.rows[chosen]
+        return replace(self, x=self.x[chosen], y=self.y[chosen], owners=owners, rows=rows)
+
+    def listed_by(self, lists: IndexLists) -> IndexLists | ListedRows:
+        """Return the partition in which the numbers of the lists mean the file's rows. Warn if these are not known."""
+        if self.rows is not None:
+            return ListedRows(lists, self.rows, self.in_file)
+        warnings.warn(
+            f"{lists.file}: its numbers count the training examples, not the table's rows, since inputs and labels "
+            "were both replaced; choose examples with subset() to keep their rows, or make plain Examples",
+            stacklevel=2,
+        )
+        return lists
 
 
 def examples_of(spec: Settings, tables: Sequence[Cells]) -> tuple[DataSet | None, list[Need]]:
@@ -111,16 +135,15 @@ def examples_of(spec: Settings, tables: Sequence[Cells]) -> tuple[DataSet | None
     if label is None:
         return None, doubts
 
-    notes = [_counted(len(complete) - len(kept), "row", "dropped")]
+    _warn_of_totals(tables, [*inputs, label], complete)
+    notes = [f"labels from column {label.name[:40]!r}", _counted(len(complete) - len(kept), "row", "dropped")]
     notes.append(_counted(sum(int(np.isnan(column.cells[kept]).sum()) for column in inputs), "cell", "filled"))
     y, names = (label.cells[kept], []) if label.texts is None else _numbered(label, kept)
     if spec.standardise_labels:
-        mean, deviation = _scale(y[trained])
-        y = (y - mean) / deviation
-        notes.append(f"labels standardised from mean {mean:.6g} and deviation {deviation:.6g}")
-    elif not names and np.sqrt(np.square(y[trained]).mean()) > LARGE_LABELS:
-        given = f"labels of mean {y[trained].mean():.3g} and deviation {y[trained].std():.3g}"
-        doubts.append(Need(f"got {given}, on which usual learning rates diverge", {"standardise_labels": True}))
+        y, note = standardised_labels(y, trained)
+        notes.append(note)
+    elif not names and (found := large_labels(y[trained])):
+        doubts.append(Need(found, {"standardise_labels": True}))
 
     columns, blocks = zip(*(_inputs(column, kept, trained, spec.standardise) for column in inputs), strict=True)
     whole = Rows(np.concatenate(blocks, axis=1, dtype=np.float32), y, owners, rows=kept, in_file=len(first))
@@ -245,30 +268,50 @@ def _check_inputs(inputs: Sequence[Values], trained: Array, categories: set[str]
         elif column.texts is not None:
             different = len(np.unique(cells))
             if different > (MOST_CATEGORIES if column.name in categories else MOST_VALUES):
-                found = f"got {different} different texts in column {column.name!r}"
+                found = f"got {different} different texts in the training rows of column {column.name!r}"
                 needs.append(Need(found, {"without": (column.name,)}))
     if needs:
         raise Unreadable(*needs)
 
 
 def _check_complete(tables: Sequence[Cells], inputs: Sequence[Values], required: Sequence[Values]) -> None:
-    """Raise Unreadable if a cell is missing. NA among texts may be a value, and loses nothing as a category."""
+    """Raise Unreadable if a cell is missing.
+
+    NA among texts may be a value, and loses nothing as a category, unless it also marks the gaps among numbers.
+    """
     needs: list[Need] = []
     gaps: list[tuple[Values, Array]] = []
-    for column in (*inputs, *required):
-        if len(rows := np.flatnonzero(np.isnan(column.cells))):
-            cell, found = cell_at(tables, column.name, rows[0]) if column.texts else ("", "")
-            if cell.lower() in ("na", "none") and column not in required:
-                needs.append(Need(f"{found}, a category or missing", {"categories": (column.name,)}))
-            else:
-                gaps.append((column, rows))
+    marks = {one: missing_marks(tables, one) for one in (*inputs, *required) if np.isnan(one.cells).any()}
+    among_numbers = {mark for column in marks if column.texts is None for mark in marks[column]}
+    doubtful: list[str] = []
+    for column, rows_of_marks in marks.items():
+        words = [mark for mark in ("na", "none") if mark in rows_of_marks and column.texts and column not in required]
+        if own := [mark for mark in words if mark not in among_numbers]:
+            found = cell_at(tables, column.name, rows_of_marks[own[0]])[1]
+            needs.append(Need(f"{found}, a category or missing", {"categories": (column.name,)}))
+        else:
+            gaps.append((column, np.flatnonzero(np.isnan(column.cells))))
+            doubtful += [cell_at(tables, column.name, rows_of_marks[mark])[1] for mark in words if not doubtful]
     if gaps:
         column, rows = gaps[0]
         cells, found = sum(len(rows) for _, rows in gaps), cell_at(tables, column.name, rows[0])[1]
         remedy, other = ("drop", "") if column in required else ("fill", " (or task.missing=drop)")
         needs.append(Need(f"{found}, {_counted(cells, 'cell', 'missing')} in all{other}", {"missing": remedy}))
+    if doubtful:
+        needs.append(Need(f"{doubtful[0]}, missing as among the numbers (if it is a value, see task.categories)", {}))
     if needs:
         raise Unreadable(*needs)
+
+
+def _warn_of_totals(tables: Sequence[Cells], columns: Sequence[Values], complete: Array) -> None:
+    """Warn of a table's last row if it is kept, and at least half of its numbers are the sums of their columns."""
+    end = 0
+    for table in tables:
+        start, end = end, end + len(table)
+        numbers = [one.cells[start:end] for one in columns if one.texts is None and abs(one.cells[end - 1]) > 0]
+        if complete[end - 1] and numbers and sum(map(is_sum, numbers)) >= len(numbers) / 2:
+            found = f"{table.place(len(table) - 1)}: got the sums of the columns, which become an example"
+            warnings.warn(f"{in_file(table.file, found)}; delete the row if it is a total", stacklevel=2)
 
 
 def _inputs(column: Values, kept: Array, trained: Array, standardise: bool) -> tuple[Column, Array]:
@@ -278,16 +321,11 @@ def _inputs(column: Values, kept: Array, trained: Array, standardise: bool) -> t
         known = cells[trained][~gaps[trained]]
         cells[gaps] = known.mean() if column.texts is None else np.bincount(known.astype(np.int64)).argmax()
     if column.texts is None:
-        mean, deviation = _scale(cells[trained]) if standardise else (0, 1)
+        mean, deviation = scale_of(cells[trained]) if standardise else (0, 1)
         return Column(column.name), ((cells - mean) / deviation).astype(np.float32)[:, None]
     warn_of_spellings(f"{column.name}: got values", column.texts)
     known = np.unique(cells[trained])
     return Column(column.name, len(known)), cells[:, None] == known
-
-
-def _scale(numbers: Array) -> tuple[float, float]:
-    """Return mean and deviation; equal numbers have the deviation 1, and not that of their rounding."""
-    return numbers.mean(), numbers.std() if np.ptp(numbers) else 1.0
 
 
 def _counted(count: int, noun: str, done: str) -> str:

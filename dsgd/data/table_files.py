@@ -27,7 +27,8 @@ from topologies.formats.texts import MARKS
 
 ROW_NUMBERS = re.compile(r"|Unnamed: \d+|__index_level_\d+__")  # the names under which pandas saves its index
 LIBSVM = re.compile(r"[-+]?[\d.,]+(\s+(qid|\d+):[-+\d.eE]+)+\s*(#.*)?")
-SEPARATORS = "\t;,|"
+SEPARATORS = {"auto": "\t;,|", "spaces": " ", "tab": "\t", "comma": ",", "semicolon": ";"}
+NUMBERS_IN_A_CELL = re.compile(r"[-+.\d?][-+.\deE]*( +[-+.\d?][-+.\deE]*){2,}")
 CELLS_AT_ONCE = 200_000
 
 
@@ -96,7 +97,9 @@ def number(cell: str) -> float:
         return math.nan
 
 
-def read_cells(file: str, label: str, *, header: bool = True, skip: int = 0, of_test: bool = False) -> Cells:
+def read_cells(
+    file: str, label: str, *, header: bool = True, skip: int = 0, separator: str = "auto", of_test: bool = False
+) -> Cells:
     """Read a table.
 
     Args:
@@ -104,10 +107,11 @@ def read_cells(file: str, label: str, *, header: bool = True, skip: int = 0, of_
         label: The column to predict, which helps to tell a row of names from an example.
         header: False if the first row of a text is an example.
         skip: The lines of a text that stand above the table.
+        separator: A key of `SEPARATORS`.
         of_test: True for the table of test examples, which has its own setting for `skip`.
 
     Raises:
-        Unreadable: The file needs another `header` or `skip`.
+        Unreadable: The file needs another `header`, `skip` or `separator`.
         InputError: It is no table; the message names it.
     """
     path = Path(file)
@@ -120,7 +124,7 @@ def read_cells(file: str, label: str, *, header: bool = True, skip: int = 0, of_
     try:
         if path.suffix.lower() in (".parquet", ".pq"):
             return _of_parquet(file, header)
-        return _of_text(file, label, header, skip, of_test)
+        return _of_text(file, label, header, skip, SEPARATORS[separator], of_test)
     except Unreadable:
         raise
     except UnicodeDecodeError:
@@ -142,15 +146,24 @@ def _lines(file: str, skip: int) -> Iterator[str]:
                 yield line.removesuffix("\n") if k >= skip else ""
 
 
-def _of_text(file: str, label: str, header: bool, skip: int, of_test: bool) -> Cells:
+def _rows(lines: Iterable[str], separator: str, *, checked: bool = True) -> Iterator[tuple[int, list[str]]]:
+    """Yield what `rows_of` does. As the separator, a space stands for any run of spaces and tabs."""
+    if separator == " ":
+        lines = (line.replace("\t", " ").strip() for line in lines)
+    return rows_of(lines, separator, checked=checked)
+
+
+def _of_text(file: str, label: str, header: bool, skip: int, separators: str, of_test: bool) -> Cells:
     top = [*islice(_lines(file, skip), skip + SAMPLE)]
-    separator = max(SEPARATORS, key=lambda each: len(next(rows_of(top, each, checked=False), (0, ()))[1]))
-    rows = rows_of(_lines(file, skip), separator)
+    separator = max(separators, key=lambda each: len(next(_rows(top, each, checked=False), (0, ()))[1]))
+    rows = _rows(_lines(file, skip), separator)
     first, names = next(rows, (0, []))
     sample = [*islice(rows, min(SAMPLE, 2 + CELLS_AT_ONCE // (1 + len(names))))]
     width = max((k + 1 for k, name in enumerate(names) if name or not header), default=0)
     if width < 2 or any(len(row) < width or any(row[width:]) for _, row in sample):
-        _check_above(top, file, of_test)
+        _check_above(top, file, separators, of_test)
+    if separators == SEPARATORS["auto"] and (width < 2 or separator == "\t"):
+        _check_spaces(top, width, [row for _, row in sample])
     if not header:
         sample.insert(0, (first, names))
     elif width > 1 and not of_test:
@@ -165,9 +178,8 @@ def _of_text(file: str, label: str, header: bool, skip: int, of_test: bool) -> C
         for line, row in some:
             if len(row) < width or any(row[width:]) or width < 2:
                 wanted = f"{width}, as line {first} has" if width > 1 else f"several columns in line {first}"
-                raise InputError(
-                    f"line {line}: got {len(row)} cells; expected {wanted}, between commas, semicolons or tabs"
-                )
+                between = "commas, semicolons or tabs" if len(separators) > 1 else "the signs that task.separator names"
+                raise InputError(f"line {line}: got {len(row)} cells; expected {wanted}, between {between}")
             if header and row == names:
                 raise InputError(f"line {line}: got the columns' names again; expected an example")
             lines.append(line)
@@ -191,14 +203,13 @@ def _by_name(names: Sequence[str], texts: Iterable[str]) -> dict[str, str]:
     return columns
 
 
-def _check_above(top: Sequence[str], file: str, of_test: bool) -> None:
+def _check_above(top: Sequence[str], file: str, separators: str, of_test: bool) -> None:
     """Raise an error if the first lines are in LIBSVM's format, or if a table begins below them."""
     written = [line.strip() for line in top if line.strip()]
     if sum(bool(LIBSVM.fullmatch(line)) for line in written) > len(written) / 2:
         raise InputError("got lines of a label and pairs INDEX:VALUE; expected a table, or task=libsvm for this format")
     counted = (
-        [(line, sum(map(bool, row))) for line, row in rows_of(top, separator, checked=False)]
-        for separator in SEPARATORS
+        [(line, sum(map(bool, row))) for line, row in _rows(top, separator, checked=False)] for separator in separators
     )
     widths = max(counted, key=lambda rows: sum(width - 1 for _, width in rows))
     usual = Counter(width for _, width in widths).most_common(1)[0][0] if widths else 0
@@ -209,6 +220,18 @@ def _check_above(top: Sequence[str], file: str, of_test: bool) -> None:
         raise Unreadable(
             Need(in_file(file, found) if of_test else found, {"test_skip" if of_test else "skip": start - 1})
         )
+
+
+def _check_spaces(top: Sequence[str], width: int, rows: Sequence[Sequence[str]]) -> None:
+    """Raise Unreadable if spaces separate more columns than the `width` that other signs give the first `rows`."""
+    widths = [len(row) for _, row in _rows(top, " ", checked=False)]
+    usual, count = Counter(widths).most_common(1)[0] if widths else (0, 0)
+    if usual <= width or count <= len(widths) / 2:
+        return
+    # Between tabs, spaces are mostly part of a text. But some files have a tab before their last column only.
+    if width < 2 or (rows and widths[0] == usual and all(any(map(NUMBERS_IN_A_CELL.fullmatch, row)) for row in rows)):
+        other = " (if not, task.separator=tab)" * (width > 1)
+        raise Unreadable(Need(f"got {usual} columns between spaces{other}", {"separator": "spaces"}))
 
 
 def _check_names(file: str, line: int, names: list[str], rows: list[list[str]], label: str) -> None:

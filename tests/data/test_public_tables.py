@@ -93,7 +93,8 @@ def test_one_command_trains_as_well_as_logistic_regression(write, dsgd_command):
 
 
 @pytest.mark.parametrize(
-    ("write", "given"), [(titanic, ["task.y=Survived"]), (adult, ["task.test=adult.test"]), (iris, [])]
+    ("write", "given"),
+    [(titanic, ["task.y=Survived"]), (adult, ["task.test=adult.test", "task.y=-1"]), (iris, ["task.y=-1"])],
 )
 def test_one_refusal_names_all_settings_of_the_documented_command(write, given, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

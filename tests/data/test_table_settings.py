@@ -6,25 +6,24 @@ import shlex
 import subprocess
 import sys
 import tracemalloc
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 from dsgd.config import load_config
-from dsgd.data import HeldOut, IndexLists, Table, table_files
+from dsgd.data import HeldOut, IndexLists, InputNoise, LabelNoise, Table, table_files
 from dsgd.data.described import Column
-from dsgd.errors import ConfigError, UserError
+from dsgd.errors import UserError
 from dsgd.metrics import Accuracy
 from dsgd.training import Run, Task
 from dsgd.training.provenance.fingerprint import _corrections
 from dsgd.training.validation.fit import sampler_of
+from tests.helpers.tables import AB, V, advised, in_order, write
 from topologies import graph_from_file
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
-
-V = [str(k * 7 % 11) for k in range(24)]
-AB = ["a", "b"] * 12
 
 
 @pytest.fixture(autouse=True)
@@ -32,36 +31,13 @@ def _in_an_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def write(text=None, separator=",", **columns):
-    """Write a new file of a text, or of columns that repeat their cells, beside `v` and `label`."""
-    columns = {"v": V, "label": AB} | columns
-    rows = zip(*((cells * 24)[:24] for cells in columns.values()), strict=True)
-    file = Path(f"{len([*Path().iterdir()])}.csv")
-    file.write_text("".join(separator.join(row) + "\n" for row in (columns, *rows)) if text is None else text, "utf-8")
-    return str(file)
-
-
-def in_order(file, **settings):
-    """Return the data, and the training inputs and labels in the file's order. The file is its own test."""
-    data = Table(file, **{"test": file, "standardise": False} | settings).load()
-    order = np.argsort(data.train.rows)
-    return data, data.train.x[order].tolist(), data.train.y[order].tolist()
-
-
-def advised(file, *given):
-    """Return the table with the settings that its refusal names, as a shell and the command line read them."""
-    words = ["task=table", f"task.file={file}", "batch_size=1", "topology.n=2", *given]
-    with pytest.raises(UserError, match="or the settings") as refused:
-        load_config(None, words).task.data.load()
-    pasted = shlex.split(str(ConfigError(f"task: {refused.value}")).partition("or the settings ")[2])
-    return load_config(None, [*words, *pasted]).task.data
-
-
 @pytest.mark.parametrize(
     ("name", "cells"),
     [
         ("Serial", range(1, 25)),
         ("X", range(0, 72, 3)),
+        ("No", [*range(1, 9), *range(10, 26)]),
+        ("Patient", range(1100, 1028, -3)),
         ("code", [f"p{k}" for k in range(24)]),
         *((name, [k * 37 % 101 for k in range(24)]) for name in ("id", "userId", "rownames", "...1", "Unnamed: 0.1")),
     ],
@@ -108,6 +84,18 @@ def test_index_lists_that_may_count_the_training_examples_cause_a_warning():
         sampler_of(run, run.task.data.load())
 
 
+def test_index_lists_do_not_follow_rows_that_a_wrapper_may_have_moved():
+    lists = [[*range(10)], [*range(10, 24)]]
+    Path("lists.json").write_text(json.dumps(lists))
+    source = Table(file := write(), test=file)
+    run, data = Run(task=Task(source, IndexLists("lists.json")), n=2, batch_size=2), source.load()
+    x, y = data.train.x[::-1], data.train.y[::-1]
+    for train in (replace(data.train, x=x, y=y), type(data.train)(x, y).subset(slice(None))):
+        with pytest.warns(UserWarning, match="count the training examples, not the table's rows"):
+            assert [share.tolist() for share in sampler_of(run, replace(data, train=train)).shards] == lists
+    assert LabelNoise(InputNoise(source), 0.5).load().train.rows.tolist() == data.train.rows.tolist()
+
+
 def test_a_stray_quote_does_not_swallow_rows_silently():
     with pytest.raises(UserError, match="line 4: got a quote that is never closed"):
         Table(write(note=["ok", "ok", '"so', *["ok"] * 21])).load()
@@ -135,6 +123,34 @@ def test_the_error_of_a_spreadsheet_is_missing():
         assert Table(write(w=["#N/A", "red", "blue"])).load().description.columns[1] == Column("w", 3)
 
 
+@pytest.mark.parametrize("error", ["#NV", "#WERT!", "#VALEUR!", "#¡DIV/0!", "#¿NOMBRE?", "#N/D", "#VALORE!"])
+def test_the_errors_of_spreadsheets_in_other_languages_are_missing(error):
+    file = write(separator=";", w=["1,5", "2,5", error])
+    assert advised(file) == Table(file, missing="fill")
+
+
+def test_na_among_texts_is_missing_if_it_is_so_among_numbers():
+    file = write(mass=["NA", "3", "4"], sex=["f", "m", "NA"])
+    assert advised(file) == Table(file, missing="fill")
+    file = write(mass=["", "3", "4"], region=["", "NA", "EU", "AS"])
+    assert advised(file) == Table(file, missing="fill", categories="region")
+
+
+def test_a_last_row_of_sums_causes_a_warning():
+    rows = "region,units,label\n" + "north,10,0.33\nsouth,25,0.17\n" * 12
+    with pytest.warns(UserWarning, match="line 26: got the sums of the columns"):
+        Table(write(rows + "Total,420,6.0\n"), labels="numbers").load()
+    Table(write(rows + "north,400,5.0\n"), labels="numbers").load()
+    Table(write(rows + "Total,420,\n"), labels="numbers", missing="drop").load()
+
+
+def test_the_test_file_may_spell_a_class_in_another_way():
+    train, test = write(label=["0.5", "1.5"]), write(label=["0.50", "1.50"])
+    with pytest.warns(UserWarning, match="one value"):
+        data = Table(train, test=test, labels="classes").load()
+    assert (data.classes, data.test.y[:2].tolist()) == (2, [0, 1])
+
+
 def test_codes_and_long_ids_are_told_apart_by_their_text():
     file = write(label=["250.1", "250.10", "41.9"])
     with pytest.warns(UserWarning, match="counted apart"):
@@ -158,10 +174,10 @@ def test_cells_are_filled_from_the_training_rows_only():
     data, x, y = in_order(train, test=test, missing="fill")
     assert (x, y) == ([[1, 0, 1], [3, 0, 1], [5, 0, 1], [3, 1, 0]], [0, 1, 0, 1])
     assert data.test.x.tolist() == [[3, 0, 1], [70, 1, 0], [80, 1, 0]]
-    assert data.description.notes == ("2 rows dropped", "4 cells filled")
+    assert data.description.notes[1:] == ("2 rows dropped", "4 cells filled")
     assert data.description.columns == (Column("v"), Column("w", 2))
     data, x, _ = in_order(train, test=test, missing="drop")
-    assert (x, data.description.notes) == ([[1, 0, 1], [3, 1, 0]], ("5 rows dropped",))
+    assert (x, data.description.notes[1:]) == ([[1, 0, 1], [3, 1, 0]], ("5 rows dropped",))
     assert in_order(train, test=test, missing="drop", without="w")[1] == [[1], [5], [3]]
 
 
@@ -173,46 +189,7 @@ def test_large_labels_are_named_and_standardised_by_a_setting():
     data = Table(file, standardise_labels=True).load()
     trained = np.array(prices)[data.train.rows]
     assert data.test.y[:, 0] * trained.std() + trained.mean() == pytest.approx(np.delete(prices, data.train.rows))
-    assert f"mean {trained.mean():.6g} and deviation {trained.std():.6g}" in data.description.notes[0]
-
-
-def test_a_table_without_names_has_columns_by_number():
-    named = write(label=["0", "1"], w=["2.5", "3"])
-    file = write(Path(named).read_text().partition("\n")[2].replace("\n", ",\n"))
-    assert Table(file, header=False, y=-2).load().sha256 == Table(named).load().sha256
-    assert advised(file, "task.y=1") == Table(file, header=False, y=1)
-    with pytest.warns(UserWarning, match="task.header=false task.y=1"):
-        Table(write("5.1,0\n" + "4.5,0\n3.5,1\n" * 4), y="0").load()
-
-
-@pytest.mark.parametrize(("names", "y"), [("0,1,2", "2"), ("400,402,kind", "kind")])
-def test_names_may_be_numbers(names, y):
-    assert len(in_order(write(f"{names}\n" + "1,2,0\n3,4,1\n" * 4), y=y)[1]) == 8
-
-
-@pytest.mark.parametrize("cells", [["0", "1", "2", "3+"], ["-", "0", "1"], ["AS", "EU", "NA"]])
-def test_categories_are_taken_as_they_are_written(cells):
-    file = write(w=cells)
-    assert advised(file) == Table(file, categories="w")
-    assert [row[1:] for row in in_order(file, categories="w")[1][: len(cells)]] == np.eye(len(cells)).tolist()
-
-
-@pytest.mark.parametrize(
-    ("cells", "decimal", "numbers"),
-    [
-        (["1,125", "2,250"], "comma", [1.125, 2.25]),
-        (["1,125", "2,250"], "point", [1125, 2250]),
-        (["1.125", "950"], "comma", [1125, 950]),
-        (["1.125", "950"], "point", [1.125, 950]),
-        (["-1.200,5", "3"], "comma", [-1200.5, 3]),
-        (["1,200.5", "3"], "point", [1200.5, 3]),
-    ],
-)
-def test_a_setting_decides_the_decimal_sign(cells, decimal, numbers):
-    file = write(separator=";", v=cells)
-    with pytest.raises(UserError, match=f"task.decimal={decimal}"):
-        Table(file).load()
-    assert in_order(file, decimal=decimal)[1][:2] == [[number] for number in numbers]
+    assert f"mean {trained.mean():.6g} and deviation {trained.std():.6g}" in data.description.notes[1]
 
 
 def test_a_refusal_names_all_settings_in_a_form_to_paste():
@@ -250,6 +227,13 @@ def test_gzip_is_read_and_its_damage_is_named():
         ("v,label\n1,a\n2,b\n", {"standardise_labels": True}, "^standardise_labels: "),
         ("", {"header": False}, "no examples"),
         ("", {"missing": "mean"}, "^missing: "),
+        ("", {"separator": " "}, "^separator: "),
+        ("v,w,label\n" + "".join(f"1,n{k},a\n" for k in range(150)), {}, "120 different texts in the training rows"),
+        ("v,label\n" + "".join(f'1,"$1,{500 + k}.18"\n' for k in range(30)), {}, r"remove the unit \$ from the file"),
+        ("v,label\n7%,a\n9%,b\n", {}, "remove the unit % from the file;"),
+        ("v;label\n1;2,5 €\n", {"labels": "numbers"}, "remove the unit € from the file;"),
+        ("v,label\n1.2.2020,a\n3.4.2020,b\n", {}, "which has no plain number;"),
+        ("v;label\n1.5;a\n1,5;b\n", {"decimal": "comma"}, "'1.5'.*'1,5'.*expected a corrected file$"),
         ("", {"test_skip": -1}, "^test_skip: "),
     ],
     ids=lambda value: str(value)[:20],

@@ -70,7 +70,11 @@ def _corrections(run: Run) -> Iterator[str]:
         yield "a round has its mean rate"
     if any(isinstance(metric, Perplexity) for metric in run.metrics) and (run.task.data.load().test.y == IGNORED).any():
         yield "perplexity weighs tokens"
-    if isinstance(run.task.partition, IndexLists) and isinstance(run.task.data.load().train, Rows):
+    if (
+        isinstance(run.task.partition, IndexLists)
+        and isinstance(train := run.task.data.load().train, Rows)
+        and train.rows is not None
+    ):
         yield "index lists mean a table's rows"
 
 

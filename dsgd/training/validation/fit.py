@@ -8,7 +8,7 @@ import topologies
 from dsgd.algorithms.traits import check_algorithm
 from dsgd.data import DataSet, Iid, Sampler, Text, sampler
 from dsgd.data.augmentation import AugmentationTraits
-from dsgd.data.partition import IndexLists, ListedRows, Owned
+from dsgd.data.partition import IndexLists, Owned
 from dsgd.data.table_examples import Rows
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import Call
@@ -101,7 +101,7 @@ def sampler_of(run: Run, data: DataSet) -> Sampler:
     if owners is not None and isinstance(partition, Iid):
         partition = Owned(owners)
     if isinstance(partition, IndexLists) and isinstance(data.train, Rows):
-        partition = ListedRows(partition, data.train.rows, data.train.in_file)
+        partition = data.train.listed_by(partition)
     return sampler(partition, data.train.y, run.n, None if run.batch_size == FULL else int(run.batch_size), run.seed)
 
 

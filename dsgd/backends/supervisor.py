@@ -106,11 +106,12 @@ def supervise(
     if declared(ModelTraits, run.model).original:
         check_of(run)  # its numbers go with the run, so that each worker can see that the module has arrived whole
     audience = Audience(complete(observers), keeper, world, world is not None and world.step == run.steps)
-    left = terms.restarts
+    left, nccl_passed = terms.restarts, False
     while True:
         workers = fleet.places(terms.count, terms.count if left == terms.restarts else 1)
+        attempt = Attempt(workers, terms, run, audience, nccl_passed)
         try:
-            return Attempt(workers, terms, run, audience).result()
+            return attempt.result()
         except NcclFailed as failure:
             audience.stop_if_wished(str(failure))
             if terms.insists:
@@ -128,7 +129,7 @@ def supervise(
                     f"{lost}; gave up after {terms.restarts} restart{'s' * (terms.restarts != 1)} "
                     "(raise backend.restarts to allow more)"
                 ) from None
-            left -= 1
+            left, nccl_passed = left - 1, attempt.nccl_passed
         finally:
             with ThreadPoolExecutor(len(workers)) as together:  # those that do not answer are waited for once
                 list(together.map(lambda place: place.end(), workers))
@@ -204,11 +205,13 @@ class Audience:
 
 
 class Attempt:
-    """One attempt to finish a run on the given workers."""
+    """One attempt to finish a run on the given workers. `nccl_passed` says that a trial of this run has passed."""
 
-    def __init__(self, places: Sequence[Place], terms: Terms, run: Run, audience: Audience) -> None:
+    def __init__(
+        self, places: Sequence[Place], terms: Terms, run: Run, audience: Audience, nccl_passed: bool = False
+    ) -> None:
         self.places, self.terms, self.audience = places, terms, audience
-        self.run = run
+        self.run, self.nccl_passed = run, nccl_passed
         self._stop_asked = False
 
     def result(self) -> Result:
@@ -254,6 +257,7 @@ class Attempt:
         )
         if terms.carrier == "nccl":
             self._try_nccl(job, (host, port))
+            self.nccl_passed = True
         world, answers = self.audience.world, []
         for k, (place, block) in enumerate(zip(self.places, job.blocks, strict=True)):
             own = world and share_of(self.run, world, block)
@@ -278,7 +282,10 @@ class Attempt:
                 if time.monotonic() > until:
                     raise NcclFailed(f"a small exchange did not end within {seconds:g} s, the backend.timeout")
                 time.sleep(LONGEST_PAUSE)
-        except PlaceLost as lost:  # a fault in NCCL can end its process, or freeze it whole
+        except PlaceLost as lost:
+            # A fault in NCCL can end its process, or freeze it whole. Where NCCL has worked, a preemption is likelier.
+            if self.nccl_passed:
+                raise
             raise NcclFailed(str(lost)) from None
 
     def _introduce(self) -> None:

@@ -9,7 +9,7 @@ import torch.distributed as dist
 
 from dsgd.backends import ProcessesBackend, RayBackend
 from dsgd.backends.processes import carrier_of
-from dsgd.backends.supervisor import BackendError, supervise
+from dsgd.backends.supervisor import BackendError, PlaceLost, supervise
 from tests.helpers.fleets import CPU, Forked, Seen, close, patient_terms
 from tests.helpers.waiting import DEADLINE, MOMENT
 
@@ -99,6 +99,34 @@ def test_after_a_failed_trial_all_workers_go_on_with_gloo_and_no_restart_is_used
     assert len(warned) == 1
     assert [event for event, _ in seen.events] == ["nccl_failed"]
     assert [place.process.is_alive() for place in fleet.started] == [False] * 4
+
+
+class Preempted(WithNccl):
+    """A fleet that loses a worker after its first trial, and another during its second."""
+
+    def places(self, count, least):
+        attempt = len(self.started) // count
+        self.fault = "crashes" if attempt == 1 else None
+        places = super().places(count, least)
+        if attempt == 0:
+            ask = places[1].ask
+
+            def asked(method, *arguments):
+                if method == "begin":
+                    raise PlaceLost("worker 1 is preempted")
+                return ask(method, *arguments)
+
+            places[1].ask = asked
+        return places
+
+
+@pytest.mark.slow
+@pytest.mark.events
+@pytest.mark.parametrize("insists", [True, pytest.param(False, marks=pytest.mark.thorough)])
+def test_once_a_trial_has_passed_a_loss_during_the_next_is_an_ordinary_one(small, insists):
+    run, seen = small(n=4, steps=2), Seen()
+    close(supervise(Preempted(None), terms(restarts=2, insists=insists), run, (seen,)), CPU.train(run))
+    assert [event for event, _ in seen.events] == ["place_lost", "place_lost"]
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from typing import Any, cast
 import numpy as np
 
 from dsgd.data.array_files import check_room, opened
-from dsgd.data.assembly import assembled
+from dsgd.data.assembly import Remedies, assembled
 from dsgd.data.changes import HashedFile, Versions, file_and_member, hashed, versions_of
 from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.labels import Array, Kind, check_kind
@@ -21,6 +21,11 @@ from dsgd.data.reading import as_images, check_ids
 from dsgd.errors import InputError, KnobError
 
 FILES = ("x", "y", "test_x", "test_y")
+REMEDIES = Remedies(
+    inputs="save x and test_x standardised: subtract x.mean(axis=0), and divide by x.std(axis=0) where it is not 0",
+    labels="save y and test_y standardised: subtract y.mean(axis=0), and divide by y.std(axis=0)",
+    gaps="say task.labels=numbers for a regression",
+)
 
 
 @dataclass(frozen=True)
@@ -133,7 +138,7 @@ def _load(spec: Arrays, versions: Versions) -> DataSet:
         y, test_y, names = (y > 0).astype(np.int64), (test_y > 0).astype(np.int64), {"-1": 0, "+1": 1}
     train = Examples(_inputs("x", x, files[named["x"][0]], tokens), y)
     test = Examples(_inputs("test_x", test_x, files[named["test_x"][0]], tokens), test_y).loaded()
-    return assembled(train, test, spec.labels, names=names, tokens=tokens, sha256=digest.hexdigest())
+    return assembled(train, test, spec.labels, names=names, tokens=tokens, sha256=digest.hexdigest(), remedies=REMEDIES)
 
 
 def _inputs(knob: str, array: Array, file: HashedFile, tokens: bool) -> Inputs:

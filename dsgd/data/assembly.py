@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -13,13 +13,32 @@ from dsgd.data.described import Column, Description
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
 from dsgd.data.labels import Kind, converted, kind_of
 from dsgd.data.reading import spelt_plainly
+from dsgd.data.scales import large_labels, unscaled_inputs
 from dsgd.ensemble.kernels.arguments import Argument
 from dsgd.ensemble.kernels.criteria import IGNORED
 from dsgd.errors import InputError, bad_value
 
 LISTED = 5  # labels in a warning
 ANOTHER_SCALE = 50  # the ratio of the two splits' numbers that causes a warning
-LOOKED_AT = 256  # training inputs, where they stay in a file
+LOOKED_AT = 256  # training inputs, where they stay in a file or a sample is enough
+
+
+@dataclass(frozen=True)
+class Remedies:
+    """The advice in warnings. Each reader has other settings, and a warning names only those that exist.
+
+    Args:
+        inputs: For inputs that are far from scaled; empty if the reader wants no such warning.
+        labels: The same for a regression's large labels.
+        gaps: For classes without examples, besides numbering them anew; `{classes}` stands for their number.
+    """
+
+    inputs: str = ""
+    labels: str = ""
+    gaps: str = ""
+
+
+NO_REMEDIES = Remedies()
 
 
 def assembled(
@@ -34,6 +53,7 @@ def assembled(
     sha256: str = "",
     columns: Sequence[Column] = (),
     notes: Sequence[str] = (),
+    remedies: Remedies = NO_REMEDIES,
 ) -> DataSet:
     """Return the data set, with labels converted by their kind.
 
@@ -54,9 +74,15 @@ def assembled(
     if classes is not None and classes < least:
         raise bad_value("classes", classes, f"at least {least}: there are labels up to {least - 1}")
     _warn_of_scales(seen, test.x)
+    sample = seen[:: max(1, len(seen) // LOOKED_AT)]
+    has_ids = tokens or bool(arguments) or (kind == "positions" and not (sample % 1).any())
+    if remedies.inputs and not has_ids and (unscaled := unscaled_inputs(sample)):
+        warnings.warn(f"train: {unscaled}; {remedies.inputs}", stacklevel=3)
+    if remedies.labels and kind == "numbers" and (large := large_labels(train.y)):
+        warnings.warn(f"train: {large}; {remedies.labels}", stacklevel=3)
     if kind == "classes":
         if classes is None:
-            _warn_of_gaps(np.union1d(train.y, test.y), least)
+            _warn_of_gaps(np.union1d(train.y, test.y), least, remedies.gaps)
         _warn_of_labels(train.y, test.y, names or {})
     if kind == "positions" and seen.ndim == 2 and seen.shape[1] >= train.y.shape[1]:
         least = max(least, _vocabulary(seen, train.y[: len(seen)], test.x))
@@ -103,12 +129,12 @@ def _warn_of_scales(train: Inputs, test: Inputs) -> None:
         )
 
 
-def _warn_of_gaps(found: Labels, classes: int) -> None:
+def _warn_of_gaps(found: Labels, classes: int, remedy: str) -> None:
     """Warn of empty classes that exist only because the labels do not count from 0."""
     if empty := classes - len(found):
         warnings.warn(
-            f"the labels make {classes} classes, {empty} of them without examples; number them from 0 on without gaps, "
-            f"or say classes={classes}",
+            f"the labels make {classes} classes, {empty} of them without examples; number them from 0 on without gaps"
+            + (remedy and f", or {remedy.format(classes=classes)}"),
             stacklevel=4,
         )
 

@@ -6,19 +6,18 @@ Source of the format: Chang & Lin 2011, LIBSVM: a library for support vector mac
 from __future__ import annotations
 
 import math
-import warnings
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Literal
 
 import numpy as np
 
-from dsgd.data.assembly import assembled
+from dsgd.data.assembly import Remedies, assembled
 from dsgd.data.changes import Versions, versions_of
 from dsgd.data.examples import DataSet, Inputs
 from dsgd.data.labels import Array, kind_of
 from dsgd.data.libsvm_files import read_sparse
-from dsgd.data.scales import large_labels, scale_of, standardised_labels
+from dsgd.data.scales import scale_of, standardised_labels
 from dsgd.data.table_examples import Rows
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.rng import generator
@@ -86,11 +85,10 @@ def _load(spec: Libsvm, versions: Versions) -> DataSet:
     elif spec.standardise_labels:
         y, note = standardised_labels(y, trained)
         notes.append(note)
-    elif large := large_labels(y[trained]):
-        warnings.warn(f"{spec.file}: {large}; say task.standardise_labels=true", stacklevel=3)
     whole = Rows(x, y, rows=np.arange(len(y)), in_file=count)  # so that index lists mean the rows of the file
     kind: Literal["classes", "numbers"] = "classes" if names else "numbers"
-    return assembled(whole.subset(trained), whole.subset(tested), kind, names=names, notes=notes)
+    remedies = Remedies("" if spec.standardise else "say task.standardise=true", "say task.standardise_labels=true")
+    return assembled(whole.subset(trained), whole.subset(tested), kind, names=names, notes=notes, remedies=remedies)
 
 
 def _dense(spec: Libsvm) -> tuple[Inputs, Array, int]:

@@ -13,7 +13,7 @@ from typing import Any, Literal
 import numpy as np
 
 from dsgd.data import tables
-from dsgd.data.assembly import assembled
+from dsgd.data.assembly import Remedies, assembled
 from dsgd.data.class_numbers import common_numbers
 from dsgd.data.described import Description
 from dsgd.data.examples import DataSet, Examples, Inputs
@@ -27,6 +27,7 @@ from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
 
 BYTES_BESIDE = 1024  # of Python's objects for an example that is being read
+STANDARDISE = "standardise those of train and test by the mean and deviation of train"
 
 
 @dataclass(frozen=True)
@@ -143,7 +144,8 @@ def from_hugging_face(
     read = partial(read_input, columns=columns), partial(read_class, names=names, column=y)
     parts = [_read(tables.rows(found[name], x, y, name), f"{name}, row", *read) for name in (train, test)]
     _warn_of_ids(parts)
-    data = assembled(parts[0].examples, parts[1].examples, "classes", classes, names=names)
+    remedies = Remedies(_input_remedy(parts[0]), gaps="say classes={classes}")
+    data = assembled(parts[0].examples, parts[1].examples, "classes", classes, names=names, remedies=remedies)
     return Own(str(dataset) if isinstance(dataset, str | Path) else type(dataset).__name__, data.sha256, data)
 
 
@@ -173,10 +175,26 @@ def _of_torch(
         check_ids(test.examples.x, "test")
     elif not several:
         _warn_of_ids(parts)
-    data = assembled(train.examples, test.examples, labels, classes, tokens=tokens and not several, arguments=several)
+    remedies = Remedies(
+        _input_remedy(train), STANDARDISE, "say classes={classes}, or labels='numbers' for a regression"
+    )
+    data = assembled(
+        train.examples,
+        test.examples,
+        labels,
+        classes,
+        tokens=tokens and not several,
+        arguments=several,
+        remedies=remedies,
+    )
     if data.targets == "classes" and sorted(names.values()) == [*range(data.classes)]:
         data = replace(data, description=Description(classes=tuple(sorted(names, key=names.__getitem__))))
     return Own(of, data.sha256, data)
+
+
+def _input_remedy(train: _Read) -> str:
+    """Return the advice for unscaled inputs; none for whole numbers, which may be ids for the model to look up."""
+    return f"{STANDARDISE}, unless the model does" if train.arguments[0].kind == "float" else ""
 
 
 def _by_owner(name: str, sources: Sequence[Any], examples: Examples) -> list[tuple[str, Any, Array]]:

@@ -229,7 +229,9 @@ class Owned:
     def shards(self, y: Labels, n: int, seed: int) -> tuple[Indices, ...]:
         """Return each owner's examples. Raise ValueError unless there are n owners."""
         if (count := int(self.owners.max()) + 1) != n:
-            raise InputError(f"got data of {count} replicas for a graph of {n}; expected n={count}")
+            raise InputError(
+                f"got data of {count} replicas for a graph of {n}; expected topology.n={count}, in Python n={count}"
+            )
         return by_owner(self.owners, n)
 
 

@@ -7,6 +7,8 @@ import numpy as np
 from dsgd.data.labels import Array
 
 LARGE_LABELS = 5  # the root mean square from which the default learning rate may diverge
+LARGE_INPUTS = 20  # the root mean square of one input; raw digits of 0 to 16 still train well
+SMALL_INPUTS = 0.01  # the largest of all inputs
 
 
 def scale_of(numbers: Array) -> tuple[Array, Array]:
@@ -27,3 +29,15 @@ def large_labels(y: Array) -> str:
         return ""
     mean, deviation = y.mean(dtype=np.float64), y.std(dtype=np.float64)
     return f"got labels of mean {mean:.3g} and deviation {deviation:.3g}, on which usual learning rates diverge"
+
+
+def unscaled_inputs(x: Array) -> str:
+    """Return the complaint about some training inputs (N, ...), without a remedy; empty if their scale is usual."""
+    rows = x.reshape(len(x), -1)
+    largest = max(float(rows.max()), -float(rows.min()))
+    # Each input counts alone: one of thousands among a hundred of 0 and 1 is enough to stall a run.
+    if np.einsum("ij,ij->j", rows, rows, dtype=np.float64).max() > len(rows) * LARGE_INPUTS**2:
+        return f"got inputs as large as {largest:,.0f}, on which usual learning rates diverge or learn nothing"
+    if 0 < largest < SMALL_INPUTS:
+        return f"got inputs no larger than {largest:.2g}, on which usual learning rates learn nothing"
+    return ""

@@ -138,7 +138,7 @@ def test_each_replica_trains_and_is_judged_on_its_own_examples():
         loss = cross_entropy(result.model(replica=j)(test.tensors[0]), test.tensors[1]).item()
         assert result.history[-1]["replica_own_test_losses"][j] == pytest.approx(loss, rel=1e-5)
     assert sorted(sampler.indices(7)[0, :3]) == sorted(sampler.shards[0])
-    with pytest.raises(UserError, match="expected n=3"):
+    with pytest.raises(UserError, match=r"expected topology\.n=3, in Python n=3"):
         dsgd.train(task=run.task, n=4)
 
 

@@ -1,0 +1,71 @@
+"""Numbers on which usual learning rates fail cause a warning, whose remedy the reader has."""
+
+import warnings
+
+import numpy as np
+import pytest
+
+from dsgd.data import Arrays, Libsvm, from_torch
+from dsgd.data.arrays import FileRows
+from dsgd.data.assembly import LOOKED_AT
+
+X, Y = np.random.default_rng(0).normal(size=(600, 40)), np.arange(600) % 2
+ONE_LARGE = X * [50, *[1] * 39]
+
+
+def warned(load):
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        load()
+    return " | ".join(str(one.message) for one in caught)
+
+
+def arrays(folder, x, y, **settings):
+    for name, array in (("x", x), ("y", y), ("test_x", x[:50]), ("test_y", y[:50])):
+        np.save(folder / f"{name}.npy", array)
+    return Arrays(*(folder / f"{name}.npy" for name in ("x", "y", "test_x", "test_y")), **settings).load
+
+
+def test_a_libsvm_file_with_large_inputs_names_the_setting_that_helps(tmp_path):
+    (file := tmp_path / "raw.svm").write_text("".join(f"{k % 2} 1:{900 + k} 2:0.5\n" for k in range(20)))
+    assert warned(Libsvm(file).load).endswith("learn nothing; say task.standardise=true")
+    assert not warned(Libsvm(file, standardise=True).load)
+
+
+@pytest.mark.parametrize(("x", "got"), [(ONE_LARGE, "as large as"), (X / 1e4, "no larger than")])
+def test_unscaled_arrays_are_noticed_in_a_few_of_their_rows(tmp_path, monkeypatch, x, got):
+    read, rows = FileRows.__getitem__, []
+    monkeypatch.setattr(FileRows, "__getitem__", lambda self, at: (rows.append(len(self.rows[at])), read(self, at))[1])
+    said = warned(arrays(tmp_path, x, Y))
+    assert got in said
+    assert "save x and test_x standardised" in said
+    assert sum(rows) <= LOOKED_AT + 50
+
+
+def test_scaled_numbers_bytes_and_tokens_cause_no_warning(tmp_path_factory):
+    whole = np.random.default_rng(0).integers(0, 256, (60, 17))
+    for x, y, settings in [
+        (X, Y, {}),
+        (whole[:, 1:].reshape(60, 4, 4).astype(np.uint8), Y[:60], {}),
+        (whole, Y[:60], {"tokens": True}),
+        (whole[:, :-1].astype(np.float32), whole[:, 1:], {}),
+    ]:
+        assert not warned(arrays(tmp_path_factory.mktemp("arrays"), x, y, **settings))
+
+
+def test_arrays_of_whole_numbers_to_regress_are_led_to_a_regression(tmp_path):
+    y = 100 + 50 * Y
+    assert warned(arrays(tmp_path, X, y)).endswith("without gaps, or say task.labels=numbers for a regression")
+    said = warned(arrays(tmp_path, X, y, labels="numbers"))
+    assert "labels of mean 125 and deviation 25" in said
+    assert "save y and test_y standardised" in said
+
+
+def test_torch_data_are_warned_of_alike_but_not_of_ids():
+    def of(x, y):
+        pairs = list(zip(x[:30], y[:30], strict=True))
+        return warned(lambda: from_torch(pairs, pairs))
+
+    assert "got inputs as large as" in of(ONE_LARGE, Y)
+    assert "got labels of mean" in of(X, Y + 99.5)
+    assert not of(ONE_LARGE.astype(np.int64), Y)

@@ -6,21 +6,20 @@ Since 2.9 torch has two sets of flags for the rounding of float32, and its old g
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import cache
-from threading import RLock
 from typing import Any
 
-# The flags belong to the process. A thread holds this while it reads or writes them, and takes no other lock then.
-FLAGS = RLock()
+from dsgd.ensemble.held_flags import FLAGS, Flag
 
 Key = tuple[str, str]  # a backend and an operation of `fp32_precision`
 PARENTS = ("generic", "all"), ("cuda", "all"), ("mkldnn", "all")
 PRODUCTS = ("cuda", "matmul"), ("mkldnn", "matmul")
 CUDNN = ("cuda", "conv"), ("cuda", "rnn")
-OPERATIONS = *PRODUCTS, *CUDNN, ("mkldnn", "conv"), ("mkldnn", "rnn")
+ONEDNN = ("mkldnn", "conv"), ("mkldnn", "rnn")
+OPERATIONS = *PRODUCTS, *CUDNN, *ONEDNN
 
 # Each has a getter `_get_NAME` in torch._C, and this setter; a version of torch may lack some.
 SWITCHES = {
@@ -145,31 +144,83 @@ class Rounding:
             if key in written or precision != wanted[key]:
                 _set(key, wanted[key])
 
-    @contextmanager
-    def applied(self) -> Iterator[None]:
-        """Let these flags hold in the block."""
-        before = Rounding.current()
-        self.set()
-        try:
-            yield
-        finally:
-            before.set()
-
     def with_full_products(self) -> Rounding:
         """Return the flags under which no matrix product is rounded."""
         return replace(self._with(PRODUCTS, "ieee"), matmul="highest")
 
-    def full(self) -> Rounding:
-        """Return the flags under which nothing is rounded."""
-        return replace(self._with(OPERATIONS, "ieee"), matmul="highest", cudnn=False)
+    def full(self, cuda: bool) -> Rounding:
+        """Return the flags under which nothing is rounded; cuDNN's change only for `cuda`."""
+        full = replace(self._with((*PRODUCTS, *ONEDNN), "ieee"), matmul="highest")
+        return full._with_cudnn(tf32=False) if cuda else full
 
-    def with_tf32(self) -> Rounding:
-        """Return the flags under which a GPU may round to TF32."""
+    def with_tf32(self, cuda: bool) -> Rounding:
+        """Return the flags under which a GPU may round to TF32; cuDNN's change only for `cuda`."""
         matmul = "high" if self.matmul == "highest" else self.matmul
-        return replace(self._with((PRODUCTS[0], *CUDNN), "tf32"), matmul=matmul, cudnn=True)
+        rounded = replace(self._with(PRODUCTS[:1], "tf32"), matmul=matmul)
+        return rounded._with_cudnn(tf32=True) if cuda else rounded
+
+    def _with_cudnn(self, tf32: bool) -> Rounding:
+        """Leave cuDNN's flags alone if they inherit the wanted value: once written, they no longer follow a parent."""
+        if own := dict(self.precisions):
+            chains = ((own[key], own["cuda", "all"], own["generic", "all"]) for key in CUDNN)
+            if all((next((one for one in chain if one != "none"), "ieee") == "tf32") == tf32 for chain in chains):
+                return self
+        return replace(self._with(CUDNN, "tf32" if tf32 else "ieee"), cudnn=tf32)
 
     def _with(self, keys: tuple[Key, ...], precision: str) -> Rounding:
         return replace(self, precisions=tuple((key, precision if key in keys else own) for key, own in self.precisions))
+
+
+ROUNDING = Flag(Rounding.current, Rounding.set)
+
+
+@cache
+def _flags() -> dict[str, Flag[Any]]:
+    """Return the flags besides `ROUNDING` by name. Each is held apart, so a block restores only those that it set."""
+    import torch
+
+    def determinism() -> tuple[bool, bool]:
+        return torch.are_deterministic_algorithms_enabled(), torch.is_deterministic_algorithms_warn_only_enabled()
+
+    def set_determinism(wanted: tuple[bool, bool]) -> None:
+        if wanted != determinism():  # the call imports torch's compiler, which takes a second
+            torch.use_deterministic_algorithms(wanted[0], warn_only=wanted[1])
+
+    def switch(name: str) -> Flag[Any]:
+        def write(value: Any) -> None:
+            if value != read():
+                _torch()[SWITCHES[name]](*(value if isinstance(value, tuple) else (value,)))
+
+        return Flag(read := _torch()[f"_get_{name}"], write)
+
+    return {
+        "deterministic": Flag(determinism, set_determinism),
+        "default_dtype": Flag(
+            lambda: str(torch.get_default_dtype()).removeprefix("torch."),
+            lambda name: torch.set_default_dtype(getattr(torch, name)),
+        ),
+        "fused_attention": Flag(torch.backends.mha.get_fastpath_enabled, torch.backends.mha.set_fastpath_enabled),
+        **{name: switch(name) for name in SWITCHES if f"_get_{name}" in _torch()},
+    }
+
+
+@contextmanager
+def _held(values: Mapping[str, Any]) -> Iterator[None]:
+    """Give those of the named flags that this torch has their values in the block."""
+    with FLAGS:  # two threads must not make a table of flags each
+        flags = _flags()
+    with ExitStack() as held:
+        for name, value in values.items():
+            if name in flags:
+                held.enter_context(flags[name].held_at(value))
+        yield
+
+
+def deterministic() -> AbstractContextManager[None]:
+    """Return a context in which torch repeats its bits, and raises where it cannot."""
+    # cuDNN's benchmark chooses kernels by a timing. Filling new memory would cost a pass, and dsgd reads none.
+    fixed = {"cudnn_deterministic": True, "cudnn_benchmark": False, "deterministic_fill_uninitialized_memory": False}
+    return _held({"deterministic": (True, False), **fixed})
 
 
 @dataclass(frozen=True)
@@ -193,45 +244,18 @@ class TorchFlags:
     @classmethod
     def current(cls) -> TorchFlags:
         """Return the flags of this process."""
-        import torch
-
-        return cls(
-            Rounding.current(),
-            (torch.are_deterministic_algorithms_enabled(), torch.is_deterministic_algorithms_warn_only_enabled()),
-            str(torch.get_default_dtype()).removeprefix("torch."),
-            torch.backends.mha.get_fastpath_enabled(),
-            tuple((name, _torch()[f"_get_{name}"]()) for name in SWITCHES if f"_get_{name}" in _torch()),
-        )
-
-    def made_deterministic(self) -> TorchFlags:
-        """Return the flags under which torch repeats its bits, and raises where it cannot."""
-        # cuDNN's benchmark chooses kernels by a timing. Filling new memory would cost a pass, and dsgd reads none.
-        fixed = {
-            "cudnn_deterministic": True,
-            "cudnn_benchmark": False,
-            "deterministic_fill_uninitialized_memory": False,
-        }
-        return replace(self, deterministic=(True, False), switches=tuple((dict(self.switches) | fixed).items()))
+        with FLAGS:
+            now = {name: flag.read() for name, flag in _flags().items()}
+            switches = tuple((name, now[name]) for name in SWITCHES if name in now)
+            return cls(Rounding.current(), now["deterministic"], now["default_dtype"], now["fused_attention"], switches)
 
     @contextmanager
     def applied(self) -> Iterator[None]:
         """Let these flags hold in the block, and restore the process's own after it."""
-        before = TorchFlags.current()
-        try:
-            self._set()
+        others = {
+            "deterministic": self.deterministic,
+            "default_dtype": self.default_dtype,
+            "fused_attention": self.fused_attention,
+        }
+        with ROUNDING.held_at(self.rounding), _held(others | dict(self.switches)):
             yield
-        finally:
-            before._set()
-
-    def _set(self) -> None:
-        import torch
-
-        now, wanted = TorchFlags.current(), dict(self.switches)
-        self.rounding.set()
-        if self.deterministic != now.deterministic:  # the call imports torch's compiler, which takes a second
-            torch.use_deterministic_algorithms(self.deterministic[0], warn_only=self.deterministic[1])
-        torch.set_default_dtype(getattr(torch, self.default_dtype))
-        torch.backends.mha.set_fastpath_enabled(self.fused_attention)
-        for name, own in now.switches:
-            if (value := wanted.get(name, own)) != own:
-                _torch()[SWITCHES[name]](*(value if isinstance(value, tuple) else (value,)))

@@ -79,7 +79,7 @@ class TrainingLoss:
 
         p = Params(points.to(self.dtype), self.network.layout)
         losses, gradients = (points.new_zeros(shape, dtype=torch.float64) for shape in (len(points), points.shape))
-        with tensor_float(allowed=False):
+        with tensor_float(allowed=False, cuda=points.device.type == "cuda"):
             for network, part, weight in self._passes():
                 loss, gradient = network.kernels.loss_and_grad(p, part.x.to(self.dtype), part.y, True, None)
                 losses.add_(loss, alpha=weight)

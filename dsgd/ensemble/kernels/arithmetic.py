@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 
-from dsgd.ensemble.torch_flags import FLAGS, Rounding, rounds_products
+from dsgd.ensemble.held_flags import FLAGS
+from dsgd.ensemble.torch_flags import ROUNDING, Rounding, rounds_products
 
 
 @dataclass(frozen=True)
@@ -28,10 +29,12 @@ PLAIN = Arithmetic()
 
 
 @contextmanager
-def tensor_float(allowed: bool = True) -> Iterator[None]:
-    """Let matrix products and convolutions on GPUs round their factors to TF32 during the block, or forbid it."""
-    now = Rounding.current()
-    with (now.with_tf32() if allowed else now.full()).applied():
+def tensor_float(allowed: bool = True, cuda: bool = True) -> Iterator[None]:
+    """Let matrix products and convolutions on GPUs round their factors to TF32 during the block, or forbid it.
+
+    Without `cuda` the block leaves cuDNN's flags alone, since torch cannot restore their first state.
+    """
+    with ROUNDING.held(lambda now: now.with_tf32(cuda) if allowed else now.full(cuda)):
         yield
 
 

@@ -66,7 +66,7 @@ def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor
         KnobError: The module fails in a plain loop, or rows cannot hold it.
     """
     row, count = row_of(trained(network.module), network.layout, like), min(EXAMPLES, batch_size)
-    with tensor_float(False):
+    with tensor_float(False, row.device.type == "cuda"):
         try:
             trial = Trial(network, row, batches(count), whole=count == batch_size)
         except (KnobError, ShapesChange):

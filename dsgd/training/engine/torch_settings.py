@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
 from dsgd.ensemble.kernels.arithmetic import without_autocast
-from dsgd.ensemble.torch_flags import TorchFlags
+from dsgd.ensemble.torch_flags import deterministic
 from dsgd.errors import KnobError
 from dsgd.training.run import Run
 
@@ -31,7 +31,7 @@ def _deterministic(cuda: bool) -> Iterator[None]:
     if cuda:  # it stays set, since torch reads it at the first product of the process
         os.environ.setdefault(WORKSPACE, FIXED_WORKSPACE)
     try:
-        with TorchFlags.current().made_deterministic().applied():
+        with deterministic():
             yield
     except Exception as error:
         if not (problem := _refused(error)):

@@ -12,7 +12,7 @@ from torch.utils.data import DataLoader, IterableDataset, TensorDataset, default
 from dsgd.data import Arrays, from_torch
 from dsgd.errors import InputError
 
-X, Y = torch.arange(46.0).view(23, 2), torch.arange(23) % 3
+X, Y = torch.arange(46.0).view(23, 2) / 8, torch.arange(23) % 3
 PLAIN = TensorDataset(X, Y)
 
 

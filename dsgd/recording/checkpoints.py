@@ -49,6 +49,10 @@ class Refused(InputError):
     """The checkpoint is complete, but does not belong to this run."""
 
 
+class OtherData(Refused):
+    """The run's examples or files are not those of the checkpoint."""
+
+
 class OtherSources(Refused):
     """A file of the user's that defines a part of the run has changed since the checkpoint."""
 
@@ -181,7 +185,8 @@ def _refuse_other(path: Path, state: Mapping[str, Any], origin: Mapping[str, str
     for part, given in (("run", "config.yaml describes"), ("data", "the data and files here are")):
         kept, now = state["origin"][part], origin[part]
         if kept != now and not (part == "run" and written):
-            raise Refused(f"{path} is of {part} {kept[:12]}, and {given} {now[:12]}; put back what it was, or run anew")
+            refusal = OtherData if part == "data" else Refused
+            raise refusal(f"{path} is of {part} {kept[:12]}, and {given} {now[:12]}; put back what it was, or run anew")
     if (kept := _layout(state)) != layout:
         raise Refused(
             f"{path} holds a model of {kept.d} parameters in another layout than the {layout.d} of this run's"

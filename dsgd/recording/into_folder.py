@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd.errors import ConfigError
 from dsgd.recording.checkpointing import Keeping
+from dsgd.recording.earlier_release import EarlierResult, read_differently, warn_of_faults
 from dsgd.recording.job import Config
 from dsgd.recording.recorded import Listeners, record, refuse_taken
 from dsgd.recording.resumed import resume as resume_run
@@ -38,6 +40,7 @@ def train_into(
     if resume and (path / "config.yaml").is_file():
         refuse_another_run(path, run)
         if _finished(path) and steps_of(path) == run.steps:
+            warn_of_faults(path, run)
             return result_in(path, run)
         _, error = resume_run(config, path, listeners, strict=False, other_version=False)
     else:
@@ -87,4 +90,5 @@ def result_in(path: Path, run: Run | None) -> Result:
     counts = {name: summary[name] for name in kept if name in summary}
     found = summary.get("data_sha256") or ""
     run = run or run_in(path)
-    return Result(read_ensemble(path), read_history(path), summary["seconds"], found, **counts, run=run)
+    result = partial(EarlierResult, doubt=doubt) if run and (doubt := read_differently(path, run)) else Result
+    return result(read_ensemble(path), read_history(path), summary["seconds"], found, **counts, run=run)

@@ -12,12 +12,14 @@ from dsgd.errors import ConfigError, UserError
 from dsgd.models.former_identity import former_digests
 from dsgd.models.identity import HASHED, UNREADABLE
 from dsgd.recording.console import say
+from dsgd.recording.earlier_release import read_differently
 from dsgd.recording.identity import DATA, FILES, SOURCES, Numbers, Parts, agree, numbers_of, parts_of, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.storage.run_folder import check_format, jsonable, read_summary
 from dsgd.storage.run_record import LATER_SETTINGS
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.fingerprint import own_files
+from dsgd.training.provenance.later_parameters import completed
 from dsgd.training.provenance.own_parts import OwnPart, described, own_parts
 from dsgd.training.run import Run
 
@@ -44,9 +46,9 @@ def run_in(path: Path) -> Run | None:
 def refuse_another_run(path: Path, run: Run) -> None:
     """Raise ConfigError, naming what differs, if the folder holds another run, or this one with more steps."""
     check_format(path)
-    kept, recorded = LATER_SETTINGS | _settings_in(path), recorded_identity(path)
-    settings = _differing(_leaves(kept | {"steps": max(run.steps, kept["steps"])}), _leaves(jsonable(described(run))))
-    # The folder names its own copies of files, and may lack parameters that a later release added.
+    kept, recorded = _completed_in(path), recorded_identity(path)
+    settings = _differing(_leaves(kept | {"steps": max(run.steps, kept["steps"])}), _leaves(_settings_of(run)))
+    # The folder names its own copies of files.
     if settings and run.steps >= kept["steps"] and (there := run_in(path)) and replace(there, steps=run.steps) == run:
         settings = {}
     own, parts = own_parts(run), dict[str, str]()
@@ -63,13 +65,14 @@ def refuse_another_run(path: Path, run: Run) -> None:
                 parts |= found
                 settings.pop(f"{place}.sha256", None)
     differences = [*(_sentence(name, *pair) for name, pair in settings.items()), *parts.values()]
-    differences = differences or changed_data(path, run)
+    data = [] if differences else changed_data(path, run)
+    differences = differences or data
     if not differences and recorded and not agree(recorded.numbers, numbers_of(run)):
         differences = [OTHER_NUMBERS]
     if differences:
         raise ConfigError(
             f"out: got {path}, which holds another run ({_listed(differences)}); expected the folder of this one, or a "
-            "new one"
+            f"new one{why_data_differ(path, run) if data else ''}"
         )
 
 
@@ -96,9 +99,9 @@ def refuse_another_model(path: Path, run: Run, saved: Collection[str]) -> None:
         run: The run in whose model the replicas will be loaded.
         saved: The names of the tensors that the folder holds. Their initial values may differ.
     """
-    kept, recorded = _settings_in(path), recorded_identity(path)
+    kept, recorded = _completed_in(path), recorded_identity(path)
     model = next((part for part in own_parts(run) if part.place == "model"), None)
-    ours = jsonable(described(run))
+    ours = _settings_of(run)
     settings = _differing(_leaves({"model": kept.get("model")}), _leaves({"model": ours["model"]}))
     other_digest = settings.pop("model.sha256", None)
     copies = {str(file) for file in run.files() if path.resolve() in file.resolve().parents}  # the folder's own
@@ -122,13 +125,13 @@ def refuse_another_model(path: Path, run: Run, saved: Collection[str]) -> None:
                     doubts.append(sentence)
                 elif inside not in saved and inside.rpartition(".")[2] != "training":
                     differences.append(sentence)
-        same = not differences and not data and LATER_SETTINGS | kept == ours
+        same = not differences and not data and kept == ours
         if same and not agree(recorded.numbers, numbers_of(run)):
             doubts.append(OTHER_NUMBERS)
     if differences or data:
         raise ConfigError(
             f"{path}: got another model or other data than the run was trained with ({_listed(differences + data)}); "
-            "expected the same: put them back"
+            f"expected the same: put them back{why_data_differ(path, run) if data else ''}"
         )
     if doubts:
         say(f"warning: {path} may have been trained with another model ({_listed(doubts)})")
@@ -159,6 +162,16 @@ def _settings_in(path: Path) -> dict[str, Any]:
     return {name: value for name, value in read_file(path / "config.yaml").items() if name not in BESIDE_RUN}
 
 
+def _completed_in(path: Path) -> dict[str, Any]:
+    """Return the folder's settings as this release would have written them."""
+    return completed(LATER_SETTINGS | _settings_in(path))
+
+
+def _settings_of(run: Run) -> dict[str, Any]:
+    # Completed like a folder's, since a user's class may have the name of a registered part.
+    return completed(jsonable(described(run)))
+
+
 def _is_former(part: OwnPart, kept: Any, path: Path) -> bool:
     """True if a folder of dsgd 0.2.0 has this part's digest, or one that no other process can compute again."""
     former = former_digests(part.sha256 or "")
@@ -180,6 +193,12 @@ def changed_data(path: Path, run: Run) -> list[str]:
             named = ", ".join(files_of(run.task.data)) or described(run)["task"]["name"]
             return [f"task: the examples of {named} differ"]
     return []
+
+
+def why_data_differ(path: Path, run: Run) -> str:
+    """Return sentences to end a message on other examples with, if the release may be their cause; else empty."""
+    doubt = read_differently(path, run)
+    return doubt and f". {doubt}"
 
 
 def _of_place(run: Run, place: str, kept: Parts, now: Parts) -> dict[str, str]:

@@ -25,6 +25,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd._version import __version__
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import Diverged, InputError
 from dsgd.storage.files import append_line, flush_file, json_in, json_of, rows_of, write_atomically
@@ -385,6 +386,8 @@ def _step(file: Path, number: int, row: Row) -> int:
 
 
 def _version(package: str) -> str | None:
+    if package == "dsgd":  # the metadata of an editable install keep the version of its day
+        return __version__
     try:
         return metadata.version(package)
     except metadata.PackageNotFoundError:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -84,9 +85,21 @@ def _ended(folder: Path) -> Record:
     return record
 
 
+def comparable(record: Record) -> Record:
+    """Return the record with the parameters that its parts have gained since, so that they tell no runs apart."""
+    # The registry loads networkx and scipy, which `import dsgd.study` must not.
+    from dsgd.backends import BACKENDS
+    from dsgd.training.provenance.later_parameters import completed, completed_part
+
+    config = completed(record.config)
+    if "backend" in config:
+        config["backend"] = completed_part(config["backend"], BACKENDS)
+    return replace(record, config=config)
+
+
 def results_of(records: Sequence[Record]) -> Results:
     """Return the histories of the runs. Runs with equal settings are told apart by `folder`."""
-    configs = [record.config for record in records]
+    configs = [comparable(record).config for record in records]
     differing = of_the_run(differences(configs)[0])
     # Programs select runs by single parts, as in flip="flip". A reader wants one column for the list.
     pairs = zip(_keys(records, differing), _keys(records, with_whole_lists(differing, configs)), strict=True)

@@ -1,14 +1,17 @@
 """`dsgd runs` lists what lies in a folder, and `dsgd show` shows one again."""
 
 import json
+import os
 import re
 import shlex
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import dsgd
-from dsgd.cli.results import runs
+from dsgd.cli.results import run_status, runs
 from dsgd.storage.locks import locked
 from dsgd.storage.safe_yaml import to_text
 from tests.helpers.commands import SMALL
@@ -166,3 +169,12 @@ def test_names_in_a_folder_that_anybody_wrote_stay_words_of_the_commands_to_copy
 @pytest.mark.parametrize(("seconds", "words"), [(0.4, "0 s"), (59, "59 s"), (3700, "1 h"), (1e6, "11 d")])
 def test_an_age_is_a_number_and_a_unit(seconds, words):
     assert runs.age(seconds) == words
+
+
+def test_a_pause_between_two_folders_does_not_change_their_order(tmp_path, monkeypatch):
+    for name, written in (("first", 100), ("second", 101)):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "config.yaml").write_text("steps: 1")
+        os.utime(tmp_path / name, (written, written))
+    monkeypatch.setattr(run_status, "time", SimpleNamespace(time=count(200, 10).__next__))
+    assert [Path(one["folder"]).name for one in run_status.listed(tmp_path)] == ["first", "second"]

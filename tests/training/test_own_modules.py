@@ -1,5 +1,7 @@
 """What a file of the user's imports decides results with it: however it is imported, here and in other processes."""
 
+import ntpath
+import os
 import pickle
 import subprocess
 import sys
@@ -254,3 +256,11 @@ def test_a_sweep_trains_again_and_a_run_says_what_was_edited(dsgd_command, tmp_p
     assert dsgd_command("run", *words, "seed=0,1", "--out", "swept")[2].splitlines()[1].startswith("run 0/2")
     err = dsgd_command("run", str(run / "config.yaml"), "--plugin", "own.py", "--dry-run")[2]
     assert err.startswith("warning: the module sizes of own.py has changed: sha256 ")
+
+
+def test_a_file_on_another_drive_counts_on_imitated_windows(tmp_path, monkeypatch):
+    (tmp_path / "sizes.py").write_text("WIDTH = 3\n")
+    with monkeypatch.context() as patched:
+        patched.setattr(os.path, "relpath", lambda *_: ntpath.relpath("D:\\sizes.py", "C:\\"))
+        found = [*own_modules._opened(b"run_path('sizes.py')", tmp_path, tmp_path)]
+    assert [module.file for module in found] == [str(tmp_path / "sizes.py")]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli import output
 from dsgd.cli.results.report import Outputs, export, record_of, write_page
 from dsgd.config import ConfigError
-from dsgd.study.recorded import runs_in
+from dsgd.study.recorded import comparable, runs_in
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -33,7 +33,7 @@ def compared(
     _check_folders(folders)
     outputs = Outputs(out, csv, svg)
     outputs.check()
-    found = comparison([record_of(folder) for folder in folders])
+    found = comparison([comparable(record_of(folder)) for folder in folders])
     if out is not None:
         write_page(render(found), out)
     figures = [figure for _, figures in found.figures for figure in figures] if svg else []

@@ -47,7 +47,8 @@ def listed(root: Path) -> list[Facts]:
         raise ConfigError(f"{root}: no such folder; expected one that holds runs (dsgd run writes into runs/)")
     start = root / "runs" if kind_of(root) in OF_MANY else root
     busy = start != root and is_running(root)
-    found = [facts(folder, busy) for folder in _folders(start, DEEPEST)] if start.is_dir() else []
+    now = time.time()  # one for all, or a pause between two folders would change their order
+    found = [facts(folder, busy, now) for folder in _folders(start, DEEPEST)] if start.is_dir() else []
     return sorted(found, key=lambda one: -one["age_seconds"])
 
 
@@ -61,15 +62,18 @@ def _folders(folder: Path, depth: int) -> Iterator[Path]:
                 yield from _folders(Path(folder, inside.name), depth - 1)
 
 
-def facts(folder: Path, busy: bool = False) -> Facts:
-    """Return the status of a folder. Set `busy` if a process that trains its runs has locked a parent folder."""
+def facts(folder: Path, busy: bool = False, now: float | None = None) -> Facts:
+    """Return the status of a folder, and its age at the time `now`.
+
+    Set `busy` if a process that trains its runs has locked a parent folder.
+    """
     kind = kind_of(folder) or ("sweep" if _is_of_program(folder) else None)
     known = {"run": _of_run, "sweep": _of_sweep, "study": _of_study, "equivalence": _of_equivalence}
     if kind is None:
         raise ConfigError(
             f"{folder}: got no run, sweep or study; expected the folder of one (dsgd runs lists those that are there)"
         )
-    found: Facts = {"folder": str(folder), "kind": kind, "age_seconds": _age(folder)}
+    found: Facts = {"folder": str(folder), "kind": kind, "age_seconds": _age(folder, now or time.time())}
     try:
         found |= known[kind](folder)
     except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
@@ -166,7 +170,7 @@ def _plugins(found: Facts) -> str:
     return "".join(f" --plugin {shlex.quote(str(file))}" for file in files)
 
 
-def _age(folder: Path) -> float:
+def _age(folder: Path, now: float) -> float:
     """Return the seconds since the folder was last written."""
     times = [path.stat().st_mtime for name in WRITTEN if (path := folder / name).is_file()]
-    return max(0.0, time.time() - max(times, default=folder.stat().st_mtime))
+    return max(0.0, now - max(times, default=folder.stat().st_mtime))

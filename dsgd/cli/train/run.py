@@ -21,9 +21,10 @@ from dsgd.config.checks import check_backend, check_memory, check_model
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.platforms import on_windows
+from dsgd.recording.earlier_release import warn_of_faults
 from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
 from dsgd.recording.resumed import resume
-from dsgd.recording.same_run import changed_data
+from dsgd.recording.same_run import changed_data, why_data_differ
 from dsgd.recording.signals import status_of
 from dsgd.recording.tracking import check_trackers
 
@@ -71,7 +72,10 @@ def go_on(
         output.say(f"{folder} is finished; nothing is left to do")
         with suppress(ValueError):  # the summary is right, whatever has become of the files
             for changed in changed_data(folder, config.run) if files_of(config.run.task.data) else ():
-                output.say(f"warning: {folder} was trained on other data than the present ones ({changed})")
+                why = why_data_differ(folder, config.run)
+                output.say(f"warning: {folder} was trained on other data than the present ones ({changed}){why}")
+        with suppress(ValueError, OSError):
+            warn_of_faults(folder, config.run)
         output.show(summary, output.of_run(summary), as_json)
         return
     refuse_changes(folder / "config.yaml", other_version)

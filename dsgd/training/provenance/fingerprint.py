@@ -39,6 +39,18 @@ SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own s
 # taking finished ones. tests/training/test_numerics.py says when.
 NUMERICS = 1
 
+GOSSIP_ROUNDED, INDEX_LISTS = "gossip is not rounded", "index lists mean a table's rows"
+FAULTS = {  # what 0.2.0 did, for the user, by the row of `_corrections`
+    "own algorithms are trained alone": "an algorithm of your own could take shortcuts that do not hold for it",
+    "bytes are those sent": "bytes_sent did not count what is sent",
+    GOSSIP_ROUNDED: "precision=tf32 rounded the gossip on a GPU",
+    "modules are checked": "some modules of your own did not train as in PyTorch",
+    "twins take gradients by replica": "twins lacked the replicas' dropout masks, batch statistics and clipping",
+    "a round has its mean rate": "slowmo did not divide by a round's mean learning rate",
+    "perplexity weighs tokens": "perplexity did not weigh padded texts by their tokens",
+    INDEX_LISTS: "index_lists did not mean the rows of the table's file",
+}
+
 
 def key(run: Run) -> str:
     """Return the digest that identifies a run's result.
@@ -52,6 +64,11 @@ def key(run: Run) -> str:
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()
 
 
+def faults(run: Run) -> dict[str, str]:
+    """Return what 0.2.0 did wrongly in runs of this kind, by the name of each correction."""
+    return {name: FAULTS.get(name, f"since then, {name}") for name in _corrections(run)}
+
+
 def _corrections(run: Run) -> Iterator[str]:
     """Yield the corrections since 0.2.0 that change this run's result. Raising `NUMERICS` would discard every run."""
     traits = run.algorithm_traits
@@ -60,7 +77,7 @@ def _corrections(run: Run) -> Iterator[str]:
     if traits.by_edges or (traits.all_reduces and isinstance(gossips(run.schedule, run.steps)[1](0), Mean)):
         yield "bytes are those sent"
     if run.precision == "tf32":
-        yield "gossip is not rounded"
+        yield GOSSIP_ROUNDED
     if is_users(run.model):
         yield "modules are checked"
     normalises = declared(ModelTraits, run.model).least_batch_size > 1 or isinstance(run.model, SimBn)
@@ -75,7 +92,7 @@ def _corrections(run: Run) -> Iterator[str]:
         and isinstance(train := run.task.data.load().train, Rows)
         and train.rows is not None
     ):
-        yield "index lists mean a table's rows"
+        yield INDEX_LISTS
 
 
 def _spelled(value: Any) -> str:

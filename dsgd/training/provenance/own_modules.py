@@ -271,7 +271,14 @@ def _opened(source: bytes, folder: Path, home: Path) -> Iterator[Module]:
         path = next((path for path in (folder / text, Path(text).absolute()) if path.is_file()), None)
         if path is not None and not _is_installed(path):
             digest = hashlib.sha256(_bytes(str(path))).hexdigest()
-            yield Module(os.path.relpath(path, home), str(path), digest, named=False)
+            yield Module(_relative(path, home), str(path), digest, named=False)
+
+
+def _relative(path: Path, home: Path) -> str:
+    try:
+        return os.path.relpath(path, home)
+    except ValueError:  # on Windows no relative path leads to another drive
+        return str(path)
 
 
 @cache

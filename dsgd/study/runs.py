@@ -16,7 +16,6 @@ from pathlib import Path
 from threading import Thread
 from typing import TYPE_CHECKING
 
-from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.ensemble.threads import usable_cores
 from dsgd.ensemble.torch_flags import TorchFlags
@@ -78,6 +77,8 @@ class KeptRuns:
             StudyError: Some runs failed; the others are finished first.
             OSError: A folder cannot be written. This stops at once, because the other runs would fail too.
         """
+        from dsgd.data.changes import files_of  # it loads networkx and scipy, which `import dsgd.study` must not
+
         distinct = {folder: label for label, folder in folders.items()}
         # A folder is named by the data as they were at the start, and a file may change before a later run reads it.
         sources = {label: runs[label].task.data for label in distinct.values()}

@@ -35,7 +35,7 @@ slow: $(VENV)/installed-dev
 # All that continuous integration leaves out, each kind as its own target runs it. A kind may have no such test.
 OR_NONE := || [ $$? = 5 ]
 
-thorough: $(VENV)/installed-dev real-packages
+thorough: $(VENV)/installed-dev real-packages lowest
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "thorough and $(ORDINARY)"
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "thorough and gpu" --simulated-gpu tests/gpu $(OR_NONE)
 	$(BIN)/python -m pytest -m "thorough and wheel" tests/test_wheel.py $(OR_NONE)

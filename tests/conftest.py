@@ -54,7 +54,7 @@ def pytest_configure(config):
 def pytest_collection_modifyitems(items):
     """Leave most cases of the tests that are marked `sampled(k)` to the slow tests: all but every k-th.
 
-    Leave every second slow case of those marked `halved` to the thorough ones.
+    Of those marked `halved`, leave every second case that `make test` does not run to the thorough ones.
     """
     seen = Counter()
     for item in items:
@@ -65,7 +65,7 @@ def pytest_collection_modifyitems(items):
             seen[function] += 1
         if LONG.match(item.name):
             item.add_marker("slow")
-        if item.get_closest_marker("halved") and item.get_closest_marker("slow"):
+        if item.get_closest_marker("halved") and any(map(item.get_closest_marker, ("slow", "cluster", "gpu"))):
             function = "slow", item.nodeid.partition("[")[0]
             if seen[function] % 2:
                 item.add_marker("thorough")

@@ -11,13 +11,19 @@ from dsgd.gossip import Local
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.learning_rates import Cosine
 from dsgd.training.recipe.optimizers import Sgd
-from tests.helpers.quadratics import LR, N, best, end, gradients, path, quadratic
+from tests.helpers import quadratics
+from tests.helpers.quadratics import LR, ClosedForm, N, best, end, gradients, path
 from topologies import OnePeerExponential, RandomMatching, Topology
 
 STEPS = 1000
 ON = {"relay_sgd": "path", "d2": "path"}
 HEAVY = {"momentum_tracking", "qg_dsgdm", "decentlam"}  # ten times the step at the same learning rate
 OUTER = {"diloco", "noloco", "slowmo", "dsgd"}  # dsgd is one of the others
+
+
+def quadratic(*graph, **settings):
+    """A run for thousands of steps. The tests of a few steps below take autograd's gradients."""
+    return quadratics.quadratic(*graph, gradient=ClosedForm(), **settings)
 
 
 def away(run, steps=STEPS):
@@ -103,7 +109,7 @@ def test_quasi_global_momentum_has_the_limit_of_d_sgd():
 )
 def test_the_mean_model_takes_the_mean_gradients_step(name):
     """With noise too: sums of corrections are 0 at every step."""
-    run = quadratic(algorithm=name, gradient_noise=0.3)
+    run = quadratics.quadratic(algorithm=name, gradient_noise=0.3)
     simulation, (*steps,) = Simulation(run, Local(N), torch.device("cpu")), path(run, 30)
     for t, (before, after) in enumerate(pairwise(steps)):
         noise = simulation.objective(t).noise.numpy()
@@ -138,7 +144,7 @@ def test_weight_decay_moves_the_minimum_as_much_with_momentum_tracking():
 
 
 def test_momentum_trackings_tracker_has_the_mean_of_all_momenta():
-    run = quadratic(algorithm=MomentumTracking())
+    run = quadratics.quadratic(algorithm=MomentumTracking())
     simulation = Simulation(run, Local(N), torch.device("cpu"))
     world = simulation.start()
     for _ in range(50):

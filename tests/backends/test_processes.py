@@ -185,6 +185,7 @@ ProcessesBackend(2, "cpu").train(run)
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_a_script_without_a_guard_is_told_so_and_not_tried_again(tmp_path):
     script = tmp_path / "script.py"
     script.write_text(UNGUARDED)

@@ -141,10 +141,12 @@ class TestNumbers:
         close(in_processes(four_actors, run, 3, world=keeper.worlds[0]), replace(whole, history=whole.history[-1:]))
 
     @pytest.mark.parametrize(("algorithm", "schedule", "gradient", "count"), EACH_ONCE + PAIRWISE)
+    @pytest.mark.halved
     def test_in_actors_the_numbers_are_the_local_ones(self, four_actors, small, algorithm, schedule, gradient, count):
         compared(four_actors, combined(small, algorithm, schedule, gradient), count)
 
     @pytest.mark.parametrize("name", [*MODULES, *NAMES, Median(), Weighed()], ids=str)
+    @pytest.mark.halved
     def test_modules_and_algorithms_have_the_bits_of_processes(self, four_actors, two_processes, small, name):
         run = small(model=MODULES[name], steps=6) if name in MODULES else run_of(small, name, local_steps=2)
         on_ray, here = (in_processes(fleet, run, 2) for fleet in (four_actors, two_processes))
@@ -154,6 +156,7 @@ class TestNumbers:
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("cluster")
+@pytest.mark.thorough
 def test_in_actors_the_bits_are_those_of_processes(small):
     """With twins, which live in every place."""
     run = combined(small, "consensus", "ring", "plain", optimizer=AdamW())
@@ -177,6 +180,7 @@ def test_one_replica_an_actor(small):
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize("strike", [signal.SIGKILL, signal.SIGSTOP], ids=lambda number: number.name)
 @pytest.mark.events
+@pytest.mark.halved
 def test_a_lost_actor_is_replaced_and_the_numbers_are_the_undisturbed_ones(small, tmp_path, strike):
     """And none of its processes is left over, frozen or not."""
     plain, seen, pids = small(n=4, steps=150, measure_every=25), Seen(), []
@@ -207,6 +211,7 @@ def test_where_there_is_no_room_it_says_what_there_is(small):
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("cluster")
+@pytest.mark.thorough
 def test_fewer_actors_than_asked_for_are_refused_and_as_many_as_there_is_room_for_are_counted(small):
     """A scaling table made of silently fewer would be wrong."""
     run = small(n=5)
@@ -365,6 +370,7 @@ def test_actors_and_tasks_know_the_users_own_files(small, tmp_path):
 @pytest.mark.cluster
 @pytest.mark.skipif(torch.cuda.is_available(), reason="the node's GPUs must be unusable")
 @pytest.mark.usefixtures("cluster")
+@pytest.mark.thorough
 def test_a_cluster_without_gpus_is_asked_for_some_and_those_that_torch_cannot_use_are_an_error(small):
     """The test is the autoscaler: it adds a node once Ray shows the demand."""
     import ray

@@ -37,6 +37,7 @@ def test_it_is_kept_with_what_it_prints_and_is_small():
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_it_runs_and_prints_what_it_shows(tmp_path, monkeypatch):
     for name in ("IPYTHONDIR", "JUPYTER_CONFIG_DIR", "JUPYTER_RUNTIME_DIR", "JUPYTER_DATA_DIR"):
         monkeypatch.setenv(name, str(tmp_path / name))

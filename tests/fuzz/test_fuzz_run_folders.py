@@ -100,7 +100,7 @@ def damages(name, share):
 @pytest.mark.slow
 @pytest.mark.parametrize("share", SHARES)
 @pytest.mark.parametrize("name", FILES)
-@pytest.mark.halved
+@pytest.mark.thorough
 def test_who_looks_or_computes_on_a_folder_damaged_in_any_way_is_told(room, finished, name, share):
     found = []
     for damage in damages(name, share):

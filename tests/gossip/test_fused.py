@@ -46,6 +46,7 @@ def assert_same(run):
 @pytest.mark.usefixtures("compiled")
 @pytest.mark.parametrize("name", LINEAR)
 @pytest.mark.parametrize("every", [1, 2])
+@pytest.mark.sampled(5)
 def test_every_linear_algorithm_has_the_same_numbers(small, name, every):
     assert_same(small("path", 5, algorithm=name, local_steps=every))
 

@@ -100,6 +100,7 @@ def test_a_metric(small, name):
 
 
 @pytest.mark.parametrize("name", MODULES)
+@pytest.mark.halved
 def test_a_users_module_repeats_its_numbers_whatever_was_drawn_before(small, name):
     run = small(model=MODULES[name], n=2)
     once = last_state(run, "cuda")

@@ -9,6 +9,7 @@ import torch
 import dsgd
 from dsgd.data import DataSet, Examples
 from dsgd.gossip import Local
+from dsgd.gradients import Estimate, Plain
 from dsgd.models import Linear
 from dsgd.training.engine.simulation import Simulation
 from topologies import Static, Topology
@@ -61,6 +62,15 @@ def gradients(w):
     """The gradient of each replica's loss at its own parameters, (n, d)."""
     x, y = _examples()
     return 2 * np.einsum("nek,ne->nk", x, np.einsum("nek,nk->ne", x, w) - y) / EACH
+
+
+@dataclass(frozen=True)
+class ClosedForm(Plain):
+    """These gradients in place of autograd's, which take more than half of so small a step. The loss is not needed."""
+
+    def estimate(self, objective, p, noise, memory, at):
+        grads = p.like(torch.from_numpy(gradients(p.matrix.numpy())).to(p.matrix.dtype))
+        return Estimate(torch.zeros(N, dtype=p.matrix.dtype), grads, memory)
 
 
 def best():

@@ -85,6 +85,7 @@ def test_every_schedule_is_here():
 @pytest.mark.sampled(14)
 @pytest.mark.parametrize("schedule", ALL_SCHEDULES)
 @pytest.mark.parametrize("algorithm", ANYWHERE)
+@pytest.mark.halved
 def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algorithm, schedule):
     chance = random.Random(f"{algorithm} {schedule}")
     run = small(

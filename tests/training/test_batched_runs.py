@@ -70,6 +70,7 @@ def test_whatever_else_the_runs_share(small, parts):
 @pytest.mark.sampled(19)
 @pytest.mark.parametrize("name", GOSSIPS)
 @pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
+@pytest.mark.halved
 def test_each_run_of_a_pack_has_the_rounds_that_it_needs(small, algorithm, name):
     """Which its bytes show."""
     parts = {"algorithm": algorithm, "gossip": EXAMPLES[name], "learning_rate": Cosine(0.2)}

@@ -208,6 +208,7 @@ def test_a_copy_keeps_the_step():
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_it_says_the_step_from_other_processes(far_too_large):
     with pytest.raises(Diverged, match="not finite after 2 steps") as ended:
         ProcessesBackend(actors=2, device="cpu").train(far_too_large())

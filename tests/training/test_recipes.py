@@ -161,6 +161,7 @@ def test_runs_with_a_recipe_are_trained_together_unless_their_mini_batches_diffe
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_a_recipe_is_the_same_in_processes(small, tmp_path):
     run = whole_recipe(small, steps=6, task=UNEVEN, batch_size=16, micro_batch_size=8)
     found = dsgd.train(run, backend="processes", out=tmp_path / "run", checkpoint_every=2)

@@ -58,7 +58,7 @@ def graphs() -> Finding:
             errors = {name: error_of(run, captured[name], on_gpu(run)) for name, run in runs.items()}
         finally:
             del os.environ["DSGD_CUDA_GRAPHS"]
-    return within(FLOAT32, f"{capturing.call_count} graphs are off the runs without by", errors)
+    return within(FLOAT32, f"{capturing.call_count} captured; off the runs without graphs by", errors)
 
 
 def bfloat16() -> Finding:

@@ -9,7 +9,8 @@ from typing import Any
 
 from dsgd.reports import Series, log_log
 from dsgd.storage.files import write_atomically
-from dsgd.storage.run_folder import environment, to_json
+from dsgd.storage.host import environment
+from dsgd.storage.run_folder import to_json
 
 from . import gpu_speed
 from .memory import peak

@@ -55,7 +55,7 @@ def recorded(runs: Sequence[Run], device: str, threads: int, owner: Hello) -> li
     check_versions([owner, hello()])
 
     from dsgd.backends.local import LocalBackend
-    from dsgd.storage.run_folder import environment
+    from dsgd.storage.host import environment
 
     torch.set_num_threads(threads)
     backend, recordings = LocalBackend(device), [Recorded(environment=environment(device)) for _ in runs]

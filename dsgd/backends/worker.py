@@ -305,10 +305,10 @@ def device_of(job: Job, me: int) -> Any:
 
 def versions() -> dict[str, str]:
     """Return the versions that must be equal on all workers for a run to give the same numbers."""
-    from dsgd.storage import run_folder
+    from dsgd.storage import host
     from dsgd.training.provenance.fingerprint import source_digest, torch_series
 
-    installed = run_folder.versions()
+    installed = host.versions()
     packages = {name: installed[name] or "none" for name in ("numpy", "scipy", "networkx", "numba")}
     python = f"{sys.version_info.major}.{sys.version_info.minor}"
     return {"dsgd's sources": source_digest()[:12], "torch": torch_series(), "python": python, **packages}

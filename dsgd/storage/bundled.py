@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from types import ModuleType
 
-from dsgd.storage.run_folder import checkout
+from dsgd.storage.host import checkout
 
 
 def shipped_folder(name: str) -> Path:

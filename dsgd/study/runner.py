@@ -27,7 +27,7 @@ from dsgd.declarations import declared
 from dsgd.errors import InputError, bad_value
 from dsgd.reports.figures import FOLDER, Figure, file_names, standalone
 from dsgd.statistics import Claim, Judged, judge
-from dsgd.storage import run_folder
+from dsgd.storage import host, run_folder
 from dsgd.storage.files import json_in, remove_stale, write_atomically
 from dsgd.storage.locks import locked
 from dsgd.study import portable
@@ -215,8 +215,8 @@ def _summary(asked: Asked, report: Report, setting: str, folders: set[Path], tra
             "claims": [one.row() for one in judge(report.claims)],
             "command": _command(asked),
             "seed": asked.settings.seed,
-            "versions": run_folder.versions(),
-            "git": run_folder.git_commit(),
+            "versions": host.versions(),
+            "git": host.git_commit(),
             "question": asked.study.question,
             "answer": report.answer,
             "setting": setting,
@@ -268,7 +268,7 @@ def _cost(folders: set[Path]) -> dict[str, Any]:
     ended = [run_folder.read_summary(folder) for folder in folders]
     seconds = sum(float(summary["seconds"]) for summary in ended)
     diverged = sum("diverged_after" in summary for summary in ended)
-    trained_on = run_folder.read_environment(min(folders)) if folders else {**run_folder.machine(), "device": "none"}
+    trained_on = run_folder.read_environment(min(folders)) if folders else {**host.machine(), "device": "none"}
     machine = {name: trained_on[name] for name in ("python", "platform", "cpus", "device")}
     return {"runs": len(folders), "diverged": diverged, "run_seconds": seconds, "machine": machine}
 

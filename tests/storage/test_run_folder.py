@@ -12,7 +12,7 @@ import pytest
 import torch
 import yaml
 
-from dsgd.storage import run_folder
+from dsgd.storage import host, run_folder
 from dsgd.storage.run_folder import RunFolder, check_format, read_environment
 from dsgd.storage.run_record import read_record
 from dsgd.storage.snapshots import snapshot_steps
@@ -157,7 +157,7 @@ def test_a_truncated_ensemble_is_named(folder):
 
 def test_the_recorded_machine_holds_no_variable_no_path_and_no_host(folder, monkeypatch):
     monkeypatch.setenv("MY_API_TOKEN", "hunter2-hunter2")
-    environment = run_folder.environment("cpu")
+    environment = host.environment("cpu")
     assert set(environment) == {"python", "platform", "cpus", "threads", "device", "versions", "git"}
     assert set(environment["versions"]) == {"python", "dsgd", "torch", "numpy", "networkx", "scipy", "numba", "ray"}
     assert environment["device"] == "cpu"
@@ -176,8 +176,8 @@ def test_the_commit_is_recorded_and_the_user_s_index_left_alone(tmp_path, monkey
     git("add", "a")
     git("-c", "user.name=a", "-c", "user.email=a@b", "commit", "-qm", "x")
     head = git("rev-parse", "HEAD").strip()
-    monkeypatch.setattr(run_folder, "checkout", lambda: tmp_path)
-    commit = run_folder.git_commit.__wrapped__
+    monkeypatch.setattr(host, "checkout", lambda: tmp_path)
+    commit = host.git_commit.__wrapped__
     os.utime(tmp_path / "a", (1, 1))  # of which the index would be told
     index = (tmp_path / ".git" / "index").read_bytes()
     (tmp_path / "untracked").touch()
@@ -185,7 +185,7 @@ def test_the_commit_is_recorded_and_the_user_s_index_left_alone(tmp_path, monkey
     (tmp_path / "a").write_text("2")
     assert commit() == f"{head}-dirty"
     assert (tmp_path / ".git" / "index").read_bytes() == index
-    monkeypatch.setattr(run_folder, "checkout", lambda: tmp_path / "gone")
+    monkeypatch.setattr(host, "checkout", lambda: tmp_path / "gone")
     assert commit() is None
 
 

@@ -16,7 +16,7 @@ from dsgd.cli.output import say
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.compilers import lacking_to_compile
 from dsgd.storage.files import writable
-from dsgd.storage.run_folder import machine
+from dsgd.storage.host import machine
 from dsgd.training.task import TASKS
 
 PACKAGES = ("torch", "numpy", "scipy", "networkx", "scikit-learn", "matplotlib", "pydantic", "ray", "cvxpy", "numba")

@@ -11,7 +11,7 @@ from dsgd.backends.ray_cluster import check_address
 from dsgd.cli import output
 from dsgd.errors import ConfigError, bad_value
 from dsgd.selftest.checks import CHECKS, Line, examine
-from dsgd.storage.run_folder import machine
+from dsgd.storage.host import machine
 
 WIDTH = max(map(len, CHECKS))
 LONGEST_PATIENCE = 1000

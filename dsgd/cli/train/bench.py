@@ -10,7 +10,7 @@ from dsgd.cli.output import say
 from dsgd.config import ConfigError
 from dsgd.config.checks import check_backend
 from dsgd.storage.bundled import shipped_package
-from dsgd.storage.run_folder import environment
+from dsgd.storage.host import environment
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -29,7 +29,7 @@ from dsgd.recording.progress import Together, study_progress
 from dsgd.recording.recorded import warn_of_large_files
 from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.signals import status_of, terminable
-from dsgd.storage import run_folder
+from dsgd.storage import host, run_folder
 from dsgd.storage.files import disk_error, writable, write_atomically
 from dsgd.storage.locks import Busy, locked, refuse_busy
 from dsgd.study.recorded import SWEEP as MARK
@@ -200,8 +200,8 @@ def _summary(asked: Asked, folder: Path, rows: list[dict[str, Any]]) -> dict[str
             "command": asked.command(),
             "finished": all(row["status"] in FINISHED for row in rows),
             "swept": distinct,
-            "versions": run_folder.versions(),
-            "git": run_folder.git_commit(),
+            "versions": host.versions(),
+            "git": host.git_commit(),
             "table": table_of(rows),
             "runs": rows,
         }

@@ -15,7 +15,7 @@ from dsgd.recording.progress import Count, Together, study_progress
 from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.train_run import named_backend
 from dsgd.reports.figures import standalone
-from dsgd.storage import run_folder
+from dsgd.storage import host, run_folder
 from dsgd.storage.files import writable, write_atomically
 from dsgd.storage.locks import locked, refuse_busy
 from dsgd.study.equivalence.answer import answer_of, table_of
@@ -118,7 +118,7 @@ def conduct(
         if kept:
             for name, text in zip(REPORTS, (found.page(), found.markdown(), standalone(found.figure)), strict=True):
                 write_atomically(folder / name, text)
-            facts = {"command": command, "finished": True, "runs": len(runs), "versions": run_folder.versions()}
+            facts = {"command": command, "finished": True, "runs": len(runs), "versions": host.versions()}
             write_atomically(folder / EQUIVALENCE, run_folder.to_json(facts | found.summary(), indent=2) + "\n")
     return found
 

@@ -1,0 +1,81 @@
+"""Describe the machine and the software that compute a run: what `env.json` records."""
+
+from __future__ import annotations
+
+import platform
+import subprocess
+import sys
+from functools import cache
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+
+from dsgd._version import __version__
+from dsgd.ensemble.threads import usable_cores
+
+RECORDED_VERSIONS = ("dsgd", "torch", "numpy", "networkx", "scipy", "numba", "ray")
+
+
+def environment(device: str = "auto") -> dict[str, Any]:
+    """Describe what on this machine can affect results. No environment variables, paths or host names are included."""
+    import torch
+
+    return {**machine(), "threads": torch.get_num_threads(), "device": _device_name(device), "versions": versions()} | {
+        "git": git_commit()
+    }
+
+
+def machine() -> dict[str, Any]:
+    """Return Python's version, the platform, and the usable CPUs, without importing torch."""
+    return {"python": platform.python_version(), "platform": platform.platform(), "cpus": usable_cores()}
+
+
+def versions() -> dict[str, str | None]:
+    """Return the installed versions of packages that affect results; None for one that runs from its sources."""
+    return {"python": platform.python_version(), **{name: _version(name) for name in RECORDED_VERSIONS}}
+
+
+@cache
+def git_commit() -> str | None:
+    """Return the commit of dsgd's source checkout, with `-dirty` if it was changed; None without a checkout."""
+    root = checkout()
+    if root is None:
+        return None
+    git = ["git", "--no-optional-locks", "-C", str(root)]  # `describe --dirty` would rewrite the user's index
+    head = _answered([*git, "rev-parse", "HEAD"])
+    changed = _answered([*git, "status", "--porcelain", "--untracked-files=no"])
+    if head is None or changed is None:
+        return None
+    return f"{head}-dirty" if changed else head
+
+
+def _answered(command: list[str]) -> str | None:
+    """Return the output of a command, or None if it fails."""
+    try:
+        done = subprocess.run(command, capture_output=True, timeout=10, check=True)
+        return done.stdout.decode(errors="replace").strip()
+    except (OSError, subprocess.SubprocessError):
+        return None
+
+
+def checkout() -> Path | None:
+    """Return the project's folder if dsgd runs from its sources, None for a wheel."""
+    root = Path(__file__).resolve().parents[2]
+    return root if (root / "pyproject.toml").is_file() and (root / "experiments").is_dir() else None
+
+
+def _version(package: str) -> str | None:
+    if package == "dsgd":  # the metadata of an editable install keep the version of its day
+        return __version__
+    try:
+        return metadata.version(package)
+    except metadata.PackageNotFoundError:
+        return getattr(sys.modules.get(package), "__version__", None)
+
+
+def _device_name(device: str) -> str:
+    import torch
+
+    if device == "cpu" or not torch.cuda.is_available():
+        return "cpu"
+    return f"cuda ({torch.cuda.get_device_name(None if device in ('auto', 'cuda') else device)})"

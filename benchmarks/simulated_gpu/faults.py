@@ -15,7 +15,7 @@ from unittest.mock import patch
 import torch
 from torch import Tensor
 
-from dsgd.ensemble.kernels.sequential import Worker
+from dsgd.ensemble.kernels.worker import Worker
 from dsgd.gossip.distributed import nccl
 from dsgd.gossip.distributed.transport import Gloo
 

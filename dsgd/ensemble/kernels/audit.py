@@ -13,7 +13,7 @@ from dsgd.ensemble.modules.verdict import listed
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
-    from dsgd.ensemble.kernels.sequential import Worker
+    from dsgd.ensemble.kernels.worker import Worker
 
 
 class Audit:

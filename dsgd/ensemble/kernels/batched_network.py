@@ -19,10 +19,11 @@ from dsgd.ensemble.kernels.interface import Copies, Kernels, queues
 from dsgd.ensemble.kernels.linear_layers import Stacked
 from dsgd.ensemble.kernels.module_copies import constants_of, copied, embeds_tokens
 from dsgd.ensemble.kernels.plain import OWNER, Plain
-from dsgd.ensemble.kernels.sequential import InTurn, Worker, recalibrated
+from dsgd.ensemble.kernels.sequential import InTurn, recalibrated
 from dsgd.ensemble.kernels.simplified_batch_norm import SimBnByHand
 from dsgd.ensemble.kernels.two_layer import TwoLayerByHand
 from dsgd.ensemble.kernels.vmap import Vmapped
+from dsgd.ensemble.kernels.worker import Worker
 from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.modules.state import widen
 from dsgd.ensemble.modules.tensors import from_real, widened

@@ -12,120 +12,25 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
-from itertools import zip_longest
 from queue import Empty
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dsgd.ensemble.allocator import new_matrix
-from dsgd.ensemble.kernels.arguments import naming_failures
-from dsgd.ensemble.kernels.batch_norm import keeping, recalibrating
-from dsgd.ensemble.kernels.compilers import naming_missing_compiler
-from dsgd.ensemble.kernels.criteria import Criterion, is_fixed, losses_of
+from dsgd.ensemble.kernels.batch_norm import recalibrating
+from dsgd.ensemble.kernels.criteria import is_fixed, losses_of
 from dsgd.ensemble.kernels.cuda_graphs import Recorded, cuda_graph, recorded
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.kernels.interface import RowFunction
-from dsgd.ensemble.kernels.module_copies import is_capturable, prefers_channels_last
-from dsgd.ensemble.modules.state import ModuleState, widen
+from dsgd.ensemble.kernels.module_copies import is_capturable
+from dsgd.ensemble.kernels.worker import Worker
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import over_parts, side_by_side
-from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
-    from torch import Tensor, nn
+    from torch import Tensor
 
 # Each graph keeps the memory of its activations. On larger mini-batches the arithmetic hides the launches.
 MOST_GRAPHS, MOST_EXAMPLES, MOST_INPUTS = 4, 256, 2**20
-
-
-class Worker:
-    """A thread's own copy of a network's module, with the places where a replica's numbers go."""
-
-    def __init__(self, network: RowFunction, row: Tensor) -> None:
-        import torch
-
-        self.layout, self.statistics_layout = network.layout, network.statistics_layout
-        self.read, self.module = network.detached().outputs, keeping(network.copy())
-        if row.dtype == torch.float64:  # metrics compute in it; in float32 a module keeps the types that it has
-            widen(self.module)
-        self.for_gradients: Callable[..., Any] = self.module
-        self.compiled = network.arithmetic.compiled
-        if self.compiled:  # with torch's own random numbers, so that all passes see the same masks
-            self.for_gradients = torch.compile(self.module, dynamic=False, options={"fallback_random": True})
-        leaves = dict(self.module.named_parameters())
-        names = *self.layout.names, *self.statistics_layout.names
-        self.parameters = [leaves[name] for name in names if name in leaves]
-        self.buffers = [_place(self.module, name) for name in names if name not in leaves]
-        self.channels_last = row.is_cuda and prefers_channels_last(self.module)
-        # For the audit of a user's module
-        self.start = ModuleState(self.module) if network.real and self.module.training else None
-        self.checksums = self.start.checksums(names) if self.start else {}
-        if self.start:
-            self.start.restore(copies=True)
-        self._addresses: list[int] = []
-
-    def outputs(self, x: Tensor, for_gradients: bool = False) -> Tensor:
-        """Return the module's outputs. Raise KnobError naming the module and its error."""
-        with naming_failures(self.module, x):
-            return self.read(self.for_gradients if for_gradients else self.module, x)
-
-    def take(self, row: Tensor, buffers: Tensor | None = None) -> None:
-        """Put a replica's numbers into the module; without `buffers` it keeps those that it has."""
-        import torch
-
-        parts = [*self.layout.leaves(row).values()]
-        if buffers is not None:
-            parts += self.statistics_layout.leaves(buffers).values()
-        # A GPU's compiled kernels rely on parameters being aligned as in their first call, and rows are not. One copy
-        # of the row would not do: after a graph break, equal layers at other offsets share their kernels.
-        aligned = self.compiled and row.is_cuda
-        for leaf, part in zip(self.parameters, parts, strict=False):
-            order = torch.channels_last if self.channels_last and part.dim() == 4 else torch.preserve_format
-            leaf.data = part.to(leaf.dtype, copy=aligned, memory_format=order)
-        for (owner, name), part in zip(self.buffers, parts[len(self.parameters) :], strict=False):
-            buffer = getattr(owner, name)
-            owner._buffers[name] = (part if buffer.is_floating_point() else part.round()).to(buffer.dtype, copy=True)
-        if self.start:
-            self._addresses = [leaf.data_ptr() for leaf in self.parameters]
-
-    def differentiate(
-        self, criterion: Criterion, into: Tensor, x: Tensor, y: Tensor, weights: Tensor | None = None
-    ) -> Tensor:
-        """Write the gradient of the replica that was taken into a row (d,), and return its loss."""
-        import torch
-
-        with torch.enable_grad(), naming_missing_compiler(x.is_cuda) if self.compiled else nullcontext():
-            each = criterion(self.outputs(x, for_gradients=True), y)
-            loss = each.mean() if weights is None else (each * weights).sum()
-            found = torch.autograd.grad(loss, self.parameters, allow_unused=True)
-        for place, grad in zip_longest(self.layout.leaves(into).values(), found):  # buffers have no gradient
-            place.zero_() if grad is None else place.copy_(grad.to_dense())
-        return loss.detach()
-
-    def check_parameters(self) -> None:
-        """Raise KnobError if a pass of a user's module has put other numbers in the place of a parameter."""
-        for name, leaf, address in zip(self.layout.names, self.parameters, self._addresses, strict=False):
-            if leaf.data_ptr() != address and not leaf.is_cuda:  # cuDNN moves the weights of recurrent layers
-                raise KnobError(
-                    "model", f"got {name}, which a pass began to change after the check; expected plain=True"
-                )
-
-    def release(self) -> None:
-        """Forget the replica's numbers, whose matrix would else stay in memory."""
-        import torch
-
-        for leaf in self.parameters:
-            leaf.data = torch.empty(0, dtype=leaf.dtype, device=leaf.device)
-
-    def kept(self, like: Tensor) -> Tensor:
-        """Return the present values of the buffers, (numbers,)."""
-        import torch
-
-        return torch.cat([getattr(owner, name).reshape(-1).to(like.dtype) for owner, name in self.buffers])
-
-
-def _place(module: nn.Module, name: str) -> tuple[nn.Module, str]:
-    at, _, last = name.rpartition(".")
-    return dict(module.named_modules())[at], last
 
 
 class InTurn:

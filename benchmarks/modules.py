@@ -1,6 +1,6 @@
 """Modules as they are: our step beside a plain PyTorch loop, in time and in what it learns.
 
-python -m benchmarks.modules              # time: n replicas beside n steps of torch's own loop, in turns
+python -m benchmarks.modules [ROW ...]    # time beside n steps of torch's own loop; --help has the options
 python -m benchmarks.modules check        # the cost of the check before a run, and of the plain way
 python -m benchmarks.modules learning     # accuracy on Fashion-MNIST beside the same loop with gossip by hand
 """
@@ -14,7 +14,7 @@ from copy import deepcopy
 from dataclasses import replace
 from functools import partial
 from statistics import fmean, median, stdev
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import torch
 from torch import nn
@@ -22,35 +22,19 @@ from torch.nn.functional import cross_entropy
 
 from dsgd.backends.local import keep_freed_memory
 from dsgd.data import FashionMnist
-from dsgd.ensemble.threads import side_by_side, torch_threads
+from dsgd.ensemble.threads import side_by_side
 from dsgd.gossip import Local
 from dsgd.metrics import Accuracy
 from dsgd.models import ResNet18
 from dsgd.training import Run, Task, simulate
 from dsgd.training.engine.simulation import Simulation
 
+from . import networks
+from .networks import CPU, Patches
 from .workloads import Noise
 
 if TYPE_CHECKING:
     from torch import Tensor
-
-CPU = torch.device("cpu")
-ROUNDS, WARM_UP = 12, 2
-
-
-class Patches(nn.Module):
-    """A transformer of 6 layers on patches of 4 x 4 pixels."""
-
-    def __init__(self, classes: int, dropout: float, width: int = 192) -> None:
-        super().__init__()
-        layer = nn.TransformerEncoderLayer(width, 4, 4 * width, dropout, batch_first=True, norm_first=True)
-        self.embedding, self.place = nn.Linear(48, width), nn.Parameter(0.02 * torch.randn(64, width))
-        self.body, self.head = nn.TransformerEncoder(layer, 6, enable_nested_tensor=False), nn.Linear(width, classes)
-
-    def forward(self, x: Tensor) -> Tensor:
-        x = x.unfold(2, 4, 4).unfold(3, 4, 4).permute(0, 2, 3, 1, 4, 5).flatten(3).flatten(1, 2)
-        found: Tensor = self.head(self.body(self.embedding(x) + self.place).mean(1))
-        return found
 
 
 class Small(nn.Module):
@@ -79,18 +63,6 @@ MODULES: dict[str, Callable[..., nn.Module]] = {
 }
 
 
-def time_beside_torch(n: int = 4, batch_size: int = 16) -> None:
-    """Print the ratio of our step of n replicas to n steps of torch's own loop: forward, backward, SGD."""
-    keep_freed_memory()
-    for name, model in MODULES.items():
-        run = Run(Task(Noise((3, 32, 32))), model, batch_size=batch_size, n=n, lr=1e-3, metrics=())
-        for threads in (1, 2):
-            ratios = _ratios(Simulation(run, Local(n), CPU), threads)
-            print(
-                f"{name}, {threads} threads: {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})", flush=True
-            )
-
-
 def cost_of_check(n: int = 4, batch_size: int = 16, rounds: int = 3) -> None:
     """Print the time of the check, and of a step on the plain way, in steps of the fast way on one thread."""
     keep_freed_memory()
@@ -111,36 +83,6 @@ def cost_of_check(n: int = 4, batch_size: int = 16, rounds: int = 3) -> None:
                 checks.append((first - second) / fast)
                 plains.append(plain / fast)
         print(f"{name}: check {median(checks):.1f} steps, plain way {median(plains):.2f}", flush=True)
-
-
-def _ratios(simulation: Simulation, threads: int) -> list[float]:
-    world = simulation.start()
-    modules = [deepcopy(simulation.network.module).train() for _ in range(simulation.run.n)]
-    optimizers = [torch.optim.SGD(module.parameters(), lr=1e-3) for module in modules]
-    batch = simulation.feed.batch(0)
-
-    def ours() -> None:
-        nonlocal world
-        with side_by_side(threads):
-            world = simulation.advance(world)
-
-    def torchs() -> None:
-        with torch_threads(1):  # the reference is n steps on one thread
-            for module, optimizer, x, y in zip(modules, optimizers, batch.x, batch.y, strict=True):
-                optimizer.zero_grad()
-                cross_entropy(module(x), y).backward()
-                optimizer.step()
-
-    taken: list[list[float]] = []
-    for _ in range(ROUNDS):
-        taken.append([_seconds(step) for step in (ours, torchs)])
-    return [one / other for one, other in taken[WARM_UP:]]
-
-
-def _seconds(step: Callable[[], Any]) -> float:
-    began = time.perf_counter()
-    step()
-    return time.perf_counter() - began
 
 
 def learn_beside_torch(seeds: int = 5, steps: int = 600) -> None:
@@ -190,4 +132,4 @@ def accuracy_of_mean(modules: list[nn.Module], simulation: Simulation) -> float:
 
 if __name__ == "__main__":
     KINDS: dict[str, Callable[[], None]] = {"learning": learn_beside_torch, "check": cost_of_check}
-    KINDS.get(sys.argv[-1], time_beside_torch)()
+    KINDS.get(sys.argv[-1], networks.main)()

@@ -36,7 +36,8 @@ from dsgd.models import ResNet20
 from dsgd.training import Cosine, Run, Sgd, Task
 from dsgd.training.engine.simulation import Simulation, World
 
-from .modules import CPU, Small, accuracy_of_mean
+from .modules import Small, accuracy_of_mean
+from .networks import CPU
 from .workloads import Noise
 
 ROUNDS, PADDING, LR, DECAY = 9, 2, 0.02, 1e-4

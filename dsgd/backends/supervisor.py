@@ -144,6 +144,7 @@ class Audience:
         self.observers, self.keeper, self.world = observers, keeper, world
         self.keep_last = declared(KeeperTraits, keeper).keep_last
         self.history: list[Any] = []
+        self._events: set[str] = set()
         self._told = {"stepped": 0, "measured": -1, "snapshotted": -1}
         if world is not None:
             self._told = dict.fromkeys(self._told, world.step)
@@ -158,6 +159,8 @@ class Audience:
                 assert self.keep_last
                 self.world = arguments[0]
                 self.keep_last(*arguments)
+            elif method == "event":
+                self._tell_once(*arguments)
             else:
                 self._tell(method, arguments[0]["step"] if method == "measured" else arguments[0], *arguments)
         self._tell("stepped", report.step, report.step)
@@ -175,6 +178,12 @@ class Audience:
     @property
     def _kept_step(self) -> int:
         return self.world.step if self.world else 0
+
+    def _tell_once(self, event: str, details: dict[str, Any]) -> None:
+        """Pass on a worker's event, which the workers after a restart would repeat."""
+        for observer in () if event in self._events else self.observers:
+            observer.event(event, **details)
+        self._events.add(event)
 
     def _tell_loss(self, sentence: str, restarts_left: int) -> None:
         for observer in self.observers:

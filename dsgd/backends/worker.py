@@ -267,7 +267,7 @@ class _Teller:
         self.sitting.tell("snapshotted", step, own_leaves(params))
 
     def event(self, event: str, **details: object) -> None:
-        """Ignore events: the supervisor reports them."""
+        self.sitting.tell("event", event, details)
 
 
 class _Keeper:

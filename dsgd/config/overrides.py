@@ -9,16 +9,21 @@ from dsgd.errors import InputError
 from dsgd.storage.safe_yaml import MAX_DEPTH, read_text
 
 BARE = {"topology": "graph"}  # the key that a bare string sets, where it is not name
+RIVALS = {"steps": "epochs", "epochs": "steps"}  # an override of one replaces the other in the file
 
 
 def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple[dict[str, Any], list[str]]:
     """Apply all valid overrides in order; return the configuration and a sentence for each invalid one."""
     result, problems = dict(config), []
+    overridden = {override.partition("=")[0].strip() for override in overrides}
     for override in overrides:
         try:
             result = with_override(result, override)
         except ValueError as error:
             problems.append(str(error))
+    for key, rival in RIVALS.items():
+        if key in overridden and rival not in overridden and result.get(key) is not None:
+            result.pop(rival, None)
     return result, problems
 
 

@@ -16,6 +16,7 @@ from dsgd.metrics.merging import Merging
 from dsgd.metrics.metric import Metric, Snapshot, Split, Values
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.metrics.preconditioned import Preconditioned
+from dsgd.metrics.running_loss import RunningLoss
 from dsgd.metrics.sharpness import Sharpness
 from dsgd.metrics.smoothing import Smoothing
 from dsgd.metrics.stability import StabilityEdge
@@ -41,6 +42,7 @@ METRICS: dict[str, type[Metric]] = {
     "features": Features,
     "preconditioned": Preconditioned,
     "explained": Explained,
+    "running_loss": RunningLoss,
 }
 
 __all__ = [
@@ -61,6 +63,7 @@ __all__ = [
     "Metric",
     "Perplexity",
     "Preconditioned",
+    "RunningLoss",
     "Sharpness",
     "Smoothing",
     "Snapshot",

@@ -31,10 +31,15 @@ class Accuracy:
     the test loss minus the training loss. Where replicas have test examples of their own, the split `own_test` judges
     each on these, and `replica_own_test_losses` and `replica_own_test_accuracies` list all.
 
+    A light measurement has the mean model and the twins on the test set, and the split `test_sample`: the mean model
+    and the replicas on the same few test examples. After the last step it has all but the replicas on training examples.
+
     - `train_examples`: the number of training examples for the training loss, the first ones
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     - `replicas`: False to leave out the replicas, which takes a fraction of the time
     - `replica_examples`: evaluate the replicas on so many examples of each split at most; 0 sets no limit
+    - `light`: measure lightly (None: in runs by epochs)
+    - `sample`: the number of test examples in `test_sample`
     """
 
     by_workers: ClassVar[bool] = True
@@ -43,10 +48,12 @@ class Accuracy:
     every: int | None = None
     replicas: bool = True
     replica_examples: int = 0
+    light: bool | None = None
+    sample: int = 256
 
     def __post_init__(self) -> None:
         check_every(self.every)
-        check_least(self, train_examples=1, replica_examples=0)
+        check_least(self, train_examples=1, replica_examples=0, sample=1)
 
     def check(self, data: DataSet, module: nn.Module) -> None:
         """Warn if the data have so many owners that a measurement, which grows with their square, seems to hang."""
@@ -63,16 +70,24 @@ class Accuracy:
     def __call__(self, snapshot: Snapshot) -> Values:
         values: Values = {}
         judged, peers = snapshot.judged(), snapshot.peers
-        splits = {"train": snapshot.train.head(self.train_examples), "test": snapshot.test}
-        for name, split in splits.items():
+        light = snapshot.by_epochs if self.light is None else self.light
+        between = light and not snapshot.last
+        splits = {} if between else {"train": snapshot.train.head(self.train_examples)}
+        for name, split in (splits | {"test": snapshot.test}).items():
             values |= _of_one(f"{name}_{{}}_mean_model", *evaluate(judged.network, judged.mean, split, peers))
-            if self.replicas:
+            if self.replicas and not between and not (light and name == "train"):
                 theirs = split.head(self.replica_examples) if self.replica_examples else split
                 of_replicas = of_all(peers, *evaluate(judged.network, judged.replicas, theirs))
                 values |= _of_replicas(name, *of_replicas)
                 values |= {"replica_test_losses": of_replicas[0].tolist()} if name == "test" else {}
             for twin, params in judged.twins.items():  # not shared: on GPUs the workers' copies may drift apart
                 values |= _of_one(f"{twin}_{name}_{{}}", *evaluate(judged.network, params, split))
+        if self.replicas and light:
+            sample = snapshot.test.head(min(self.sample, self.replica_examples or self.sample))
+            values |= _of_one("test_sample_{}_mean_model", *evaluate(judged.network, judged.mean, sample, peers))
+            values |= _of_replicas("test_sample", *of_all(peers, *evaluate(judged.network, judged.replicas, sample)))
+        if between:
+            return values
         if self.replicas and snapshot.test_shards is not None:
             values |= _on_own_tests(judged, snapshot.test, snapshot.test_shards, peers)
         return values | _gaps(values, judged.twins)

@@ -80,6 +80,9 @@ class Snapshot:
         test_shards: The indices of each replica's own test examples; None if they have none.
         peers: The other workers, for a metric with `by_workers`, whose snapshot has one worker's replicas.
         replicas: The number of each row's replica, if they are not 0 to n - 1.
+        losses: Each replica's sum of mini-batch losses and their number (n, 2), since a metric last read them.
+        by_epochs: True while a run by epochs is trained, which measures lightly.
+        last: False if more steps follow.
     """
 
     step: int
@@ -100,6 +103,9 @@ class Snapshot:
     test_shards: tuple[Tensor, ...] | None = None
     peers: Peers = ALONE
     replicas: tuple[int, ...] = ()
+    losses: Tensor | None = None
+    by_epochs: bool = False
+    last: bool = True
 
     def judged(self) -> Judged:
         """Return the models for an evaluation: the replicas, their mean and the twins.
@@ -183,6 +189,7 @@ class MetricTraits:
         reads_rule: The metric needs `Snapshot.rule`.
         try_out: A method `(snapshot)` that does the metric's kind of work once, on two replicas and two examples,
             before the first step. It returns columns, or `{}`. If it raises, the run does not start.
+        reads_losses: The metric needs `Snapshot.losses`. Each of its measurements starts the sums anew.
     """
 
     check: Callable[[DataSet, nn.Module], None] | None = None
@@ -191,6 +198,7 @@ class MetricTraits:
     reads_scales: bool = False
     reads_rule: bool = False
     try_out: Callable[[Snapshot], Values] | None = None
+    reads_losses: bool = False
 
 
 def check_every(every: int | None) -> None:

@@ -12,7 +12,7 @@ from dsgd.recording.earlier_release import EarlierResult, read_differently, warn
 from dsgd.recording.job import Config
 from dsgd.recording.recorded import Listeners, record, refuse_taken
 from dsgd.recording.resumed import resume as resume_run
-from dsgd.recording.same_run import refuse_another_model, refuse_another_run, run_in
+from dsgd.recording.same_run import in_unit_of, refuse_another_model, refuse_another_run, run_in
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.run_folder import (
     check_format,
@@ -35,9 +35,12 @@ def train_into(
     path: Path, run: Run, backend: Backend, listeners: Listeners, *, resume: bool, checkpoint_every: int
 ) -> Result:
     """Train a run in a new folder; with `resume`, train what is left of it where the folder holds it already."""
-    config = Config(name_like(path.name), run, backend, Keeping(checkpoint_every))
     check_trackers(listeners.track)
-    if resume and (path / "config.yaml").is_file():
+    if begun := resume and (path / "config.yaml").is_file():
+        check_format(path)
+        run = in_unit_of(path, run)
+    config = Config(name_like(path.name), run, backend, Keeping(checkpoint_every))
+    if begun:
         refuse_another_run(path, run)
         if _finished(path) and steps_of(path) == run.steps:
             warn_of_faults(path, run)

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 SERIES = {
     "train_loss_mean_model": "train loss",
+    "running_loss": "running loss",
     "test_loss_mean_model": "test loss",
     "test_accuracy_mean_model": "test accuracy",
     "test_accuracy_replicas_worst": "worst replica's",

@@ -15,7 +15,7 @@ from dsgd.recording.console import say
 from dsgd.recording.earlier_release import read_differently
 from dsgd.recording.identity import DATA, FILES, SOURCES, Numbers, Parts, agree, numbers_of, parts_of, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
-from dsgd.storage.run_folder import check_format, jsonable, read_summary
+from dsgd.storage.run_folder import check_format, jsonable, read_summary, steps_of
 from dsgd.storage.run_record import LATER_SETTINGS
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.fingerprint import own_files
@@ -43,13 +43,30 @@ def run_in(path: Path) -> Run | None:
         return None
 
 
+def in_unit_of(path: Path, run: Run) -> Run:
+    """Return the run with its length in steps or in epochs, as the folder has it: a run keeps its way of measuring."""
+    by_epochs = bool(_settings_in(path).get("epochs"))
+    if by_epochs == (run.epochs is not None):
+        return run
+    return replace(run, epochs=run.epoch.shortest_for(run.steps) if by_epochs else None)
+
+
+def length_given(run: Run) -> str:
+    """Begin an error on a run's length, which goes on with the steps that are expected."""
+    return f"steps: got {run.steps}" if run.epochs is None else f"epochs: got {run.epochs}, which are {run.steps} steps"
+
+
 def refuse_another_run(path: Path, run: Run) -> None:
     """Raise ConfigError, naming what differs, if the folder holds another run, or this one with more steps."""
     check_format(path)
     kept, recorded = _completed_in(path), recorded_identity(path)
-    settings = _differing(_leaves(kept | {"steps": max(run.steps, kept["steps"])}), _leaves(_settings_of(run)))
+    unit, length = ("steps", run.steps) if run.epochs is None else ("epochs", run.epochs)
+    # Epochs that differ may come to the same steps.
+    long_enough = kept[unit] is not None and run.steps >= (steps_of(path) or run.steps)
+    grown: dict[str, Any] = {unit: length} if long_enough else {}
+    settings = _differing(_leaves(kept | grown), _leaves(_settings_of(run)))
     # The folder names its own copies of files.
-    if settings and run.steps >= kept["steps"] and (there := run_in(path)) and replace(there, steps=run.steps) == run:
+    if settings and grown and (there := run_in(path)) and replace(there, **grown) == run:
         settings = {}
     own, parts = own_parts(run), dict[str, str]()
     if recorded is None:

@@ -61,9 +61,14 @@ class Comparison:
         ]
 
     @cached_property
+    def axis(self) -> str:
+        """Return the column on the x-axis."""
+        return measurements.axis_of(record.config for record in self.records)
+
+    @cached_property
     def columns(self) -> list[measurements.Column]:
         """Return the columns with a curve, as often as runs have them."""
-        return [column for record in self.records for column in measurements.columns(record.rows, record.twins)]
+        return [column for one in self.records for column in measurements.columns(one.rows, one.twins, self.axis)]
 
     @cached_property
     def groups(self) -> dict[str, list[measurements.Column]]:
@@ -87,12 +92,12 @@ class Comparison:
         return [("Curves", list(map(self._overlaid, main))), ("Further curves", list(map(self._overlaid, further)))]
 
     def _overlaid(self, column: measurements.Column) -> Figure:
-        curves = [measurements.over_seeds([r.rows for r in some], column, label) for label, some in self.curves.items()]
+        curves = [measurements.over_seeds([r.rows for r in some], column, label, self.axis) for label, some in self.curves.items()]
         averaged = any(len(some) > 1 for some in self.curves.values())
         whose = column.whose if averaged else column.label
         title = ", ".join(part for part in (measurements.title(column.quantity), whose) if part)
         said = "Means over seeds, with their 95 % intervals." if averaged else ""
-        return measurements.trace(title, column.quantity, curves, said)
+        return measurements.trace(title, column.quantity, curves, said, self.axis)
 
 
 def comparison(records: Sequence[Record]) -> Comparison:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
@@ -20,7 +21,10 @@ WHOSE = {"_mean_model": "mean model", "_replicas_mean": "replicas", "_replicas":
 WORST = "_replicas_worst"  # the end of a band that starts at the replicas' mean
 BOUNDS = ("_lo", "_hi")
 OF_TWINS = {"distance": "distance_to_the_mean_model"}  # quantities of twins whose columns say less
-MAIN = ("test_accuracy", "test_loss", "train_accuracy", "train_loss", "consensus_distance", *OF_TWINS.values(), "lr")
+MAIN = (
+    *("test_accuracy", "test_loss", "test_sample_accuracy", "running_loss", "train_accuracy", "train_loss"),
+    *("consensus_distance", *OF_TWINS.values(), "lr"),
+)
 # Parts of columns' names that have other words in the field; all else is shown as it is, without underscores.
 IN_THE_FIELD = {
     "lr": "learning rate",
@@ -64,13 +68,18 @@ class Column:
         return f"{self.whose} (mean to worst)" if WORST in f"{self.low} {self.high}" else self.whose
 
 
-def columns(rows: Iterable[Mapping[str, Any]], twins: Sequence[str] = ()) -> list[Column]:
+def axis_of(configs: Iterable[Mapping[str, Any]]) -> str:
+    """Return the column on the x-axis of these runs' curves: the epoch if all are runs by epochs, else the step."""
+    return "epoch" if all(config.get("epochs") for config in configs) else "step"
+
+
+def columns(rows: Iterable[Mapping[str, Any]], twins: Sequence[str] = (), x: str = "step") -> list[Column]:
     """Return the columns with at least two numbers, without duplicates; the ends of bands belong to their column."""
     counts: dict[str, int] = {}
     for row in rows:
         for name, value in row.items():
             counts[name] = counts.get(name, 0) + (number_in(value) is not None)
-    drawn = {name for name, count in counts.items() if count > 1} - {*BESIDE_METRICS}
+    drawn = {name for name, count in counts.items() if count > 1} - {*BESIDE_METRICS, x}
     found = [_column(name, drawn, twins) for name in counts if name in drawn]
     ends = {end for column in found for end in (column.low, column.high)}
     return [column for column in found if column.name not in ends or column.name in (column.low, column.high)]
@@ -100,25 +109,30 @@ def _replicas(name: str, worst: str, drawn: set[str]) -> tuple[str, str]:
     return (worst, name) if "accuracy" in name else (name, worst)
 
 
-def series(rows: Sequence[Mapping[str, Any]], column: Column, label: str) -> Series:
-    """Return a column as a curve over steps, with a gap if a measurement gave no number."""
-    measured = [row for row in rows if column.name in row]
+def series(rows: Sequence[Mapping[str, Any]], column: Column, label: str, x: str = "step") -> Series:
+    """Return a column as a curve over `x`, with a gap if a measurement gave no number."""
+    measured = [row for row in rows if column.name in row and x in row]
 
     def values(name: str) -> list[float | None]:
         return [number_in(row.get(name)) for row in measured]
 
     ends = (values(column.low), values(column.high)) if column.low else (None, None)
-    return Series(label, [float(row["step"]) for row in measured], values(column.name), *ends)
+    return Series(label, [float(row[x]) for row in measured], values(column.name), *ends)
 
 
-def over_seeds(runs: Sequence[Sequence[Mapping[str, Any]]], column: Column, label: str) -> Series:
+def over_seeds(runs: Sequence[Sequence[Mapping[str, Any]]], column: Column, label: str, x: str = "step") -> Series:
     """Return the mean of a column over several runs and its 95 % interval, at the steps where all have a number.
 
     The interval is always Student's: thousands of bootstraps would take minutes.
     """
     if len(runs) == 1:
-        return series(runs[0], column, label)
-    found = [{row["step"]: number_in(row.get(column.name)) for row in rows if column.name in row} for rows in runs]
+        return series(runs[0], column, label, x)
+    curves = [series(rows, column, label, x) for rows in runs]
+    places = [curve.x for curve in curves]
+    if all(rows and "epoch" in rows[0] for rows in runs) and len(set(map(len, places))) == 1:
+        # An epoch's steps differ with the seed if it deals some replica less than a mini-batch.
+        places = [[fmean(at) if len(set(at)) > 1 else at[0] for at in zip(*places, strict=True)]] * len(runs)
+    found = [dict(zip(at, curve.y, strict=True)) for at, curve in zip(places, curves, strict=True)]
     steps = [step for step in found[0] if all(step in each for each in found)]
     values = [[value for each in found if (value := each[step]) is not None] for step in steps]
     means = [t_interval(some) if len(some) == len(runs) else None for some in values]
@@ -165,8 +179,8 @@ def title(quantity: str) -> str:
     return words if words.startswith("tr(") else words[0].upper() + words[1:]
 
 
-def trace(title: str, quantity: str, curves: Sequence[Series], caption: str = "") -> Figure:
-    """Plot the curves of a quantity over steps.
+def trace(title: str, quantity: str, curves: Sequence[Series], caption: str = "", x: str = "step") -> Figure:
+    """Plot the curves of a quantity over steps, or over epochs.
 
     The axis is logarithmic if the values are positive and have a wide range.
     """
@@ -175,7 +189,7 @@ def trace(title: str, quantity: str, curves: Sequence[Series], caption: str = ""
         "Zeros are not shown on the logarithmic axis." if logarithmic and any(0.0 in one.y for one in curves) else ""
     )
     said = " ".join(part for part in (caption, zeros) if part)
-    return traces(title, curves, "step", in_words(quantity), said, logarithmic="y" if logarithmic else "")
+    return traces(title, curves, x, in_words(quantity), said, logarithmic="y" if logarithmic else "")
 
 
 def is_wide(quantity: str, curves: Sequence[Series]) -> bool:

@@ -81,7 +81,7 @@ def run_report(record: Record, command: str, schedule: Schedule | None, notes: S
     `command` repeats the run; `schedule` has its mixing matrices if they could be read.
     """
     found = _network(record, schedule)
-    groups = measurements.grouped(measurements.columns(record.rows, record.twins))
+    groups = measurements.grouped(measurements.columns(record.rows, record.twins, measurements.axis_of([record.config])))
     constant = measurements.constants(groups, record.rows)
     curves = [(name, _figure(record, name, columns)) for name, columns in groups.items() if name not in constant]
     main = [figure for quantity, figure in curves if quantity in MAIN_FIGURES]
@@ -134,7 +134,7 @@ def kicker(record: Record) -> str:
 
 def headline(record: Record) -> list[str]:
     """Describe the outcome or the progress of the run in a sentence or two."""
-    total, seconds = record.config.get("steps"), record.summary.get("seconds")
+    total, seconds = record.planned_steps, record.summary.get("seconds")
     took = f" in {duration(seconds)}" if isinstance(seconds, int | float) and not record.running else ""
     said = [symbols(f"{ENDED.get(record.status, record.status)}: {record.steps} of {total} steps{took}.")]
     if error := record.summary.get("error"):
@@ -241,9 +241,9 @@ def _details(event: Mapping[str, Any]) -> str:
 
 
 def _figure(record: Record, quantity: str, columns: Sequence[Column]) -> Figure:
-    named = zip(columns, measurements.labels(columns), strict=True)
-    curves = [measurements.series(record.rows, column, label) for column, label in named]
-    return measurements.trace(measurements.title(quantity), quantity, curves)
+    named, x = zip(columns, measurements.labels(columns), strict=True), measurements.axis_of([record.config])
+    curves = [measurements.series(record.rows, column, label, x) for column, label in named]
+    return measurements.trace(measurements.title(quantity), quantity, curves, x=x)
 
 
 def _network(record: Record, schedule: Schedule | None) -> Network:

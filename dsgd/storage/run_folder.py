@@ -38,7 +38,7 @@ from dsgd.storage.snapshots import ENSEMBLE as ENSEMBLE
 from dsgd.storage.snapshots import read_leaves, snapshot_path, write_leaves
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Mapping, Sequence
 
     from torch import Tensor
 
@@ -66,6 +66,7 @@ class RunFolder:
         computed_on: Mapping[str, object] | None = None,
         files: Collection[Path] = (),
         identity: Mapping[str, object] | None = None,
+        steps: int | None = None,
     ) -> RunFolder:
         """Create a run's folder.
 
@@ -78,6 +79,7 @@ class RunFolder:
             computed_on: The description of the machine, if it is not this one.
             files: The user's files that the run reads; they are copied into the folder.
             identity: The record of the user's own objects and data, if the run has some.
+            steps: The run's steps, which the configuration of a run by epochs lacks.
 
         Raises:
             FileExistsError: `path` exists and is not an empty folder.
@@ -99,7 +101,7 @@ class RunFolder:
             copy_into(folder.path, names)
             for name, text in texts.items():
                 write_atomically(folder.path / name, text)
-            folder.event("started")
+            folder.event("started", **({"epochs": plain["epochs"], "steps": steps} if plain.get("epochs") else {}))
         except OSError:
             shutil.rmtree(folder.path / INPUTS, ignore_errors=True)
             for name in texts:
@@ -133,12 +135,13 @@ class RunFolder:
         for name in (METRICS, EVENTS):
             flush_file(self.path / name)
 
-    def extend(self, steps: int) -> None:
-        """Raise the number of steps in the run's configuration."""
+    def extend(self, steps: int, epochs: float | None = None) -> None:
+        """Raise the number of steps in the run's configuration, or that of `epochs`, which come to so many steps."""
         config = read_file(self.path / "config.yaml")
+        unit, length = ("steps", steps) if epochs is None else ("epochs", epochs)
         # The event comes first, because a resume identifies the checkpoints of the shorter run by it.
-        self.event("extended", steps=steps, before=config["steps"])
-        write_atomically(self.path / "config.yaml", to_text({**config, "steps": steps}))
+        self.event("extended", **{"steps": steps, unit: length}, before=config[unit])
+        write_atomically(self.path / "config.yaml", to_text({**config, unit: length}))
 
     def rewind(self, step: int) -> None:
         """Remove the rows after `step`, before a run continues from there, and lines that a crash cut off.
@@ -232,12 +235,21 @@ def check_format(path: str | Path) -> None:
 
 
 def steps_of(path: Path) -> int | None:
-    """Return the steps in the run's configuration; None if the file is damaged, which reading the run will report."""
+    """Return the steps of the whole run; None if a file is damaged, which reading the run will report."""
     try:
         config = read_file(path / "config.yaml")
+        if not isinstance(config, dict):
+            return None
+        return planned_steps(config, read_events(path) if config.get("epochs") else ())
     except (OSError, ValueError):
         return None
-    steps = config.get("steps") if isinstance(config, dict) else None
+
+
+def planned_steps(config: Mapping[str, Any], events: Sequence[Row]) -> int | None:
+    """Return the steps in a configuration. Those of its epochs stand in the event that began or extended the run."""
+    epochs = config.get("epochs")
+    source = next((one for one in reversed(events) if one.get("epochs") == epochs), {}) if epochs else config
+    steps = source.get("steps")
     return steps if isinstance(steps, int) else None
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.state import numbered
 from dsgd.errors import InputError
 from dsgd.storage.locks import Busy, refuse_busy
-from dsgd.storage.run_folder import Row, check_format, read_environment, read_events, read_history, read_summary
+from dsgd.storage.run_folder import Row, check_format, planned_steps, read_environment, read_events, read_history, read_summary
 from dsgd.storage.safe_yaml import read_file
 
 if TYPE_CHECKING:
@@ -30,6 +30,7 @@ LATER_SETTINGS: dict[str, Any] = {
     "plain": False,
     "fair_twins": False,
     "deterministic": False,
+    "epochs": None,
 }
 BESIDE_METRICS = ("step", "diverged")
 
@@ -75,6 +76,11 @@ class Record:
         """Return the number of steps taken, from the summary or from the last measurement."""
         done = 0 if self.running else self.summary.get("steps")
         return done if isinstance(done, int) and done else int(self.rows[-1]["step"]) if self.rows else 0
+
+    @property
+    def planned_steps(self) -> int | None:
+        """Return the number of steps of the whole run; None if the folder does not say it."""
+        return planned_steps(self.config, self.events)
 
     def latest(self) -> dict[str, tuple[Any, int]]:
         """Return each column's latest value that is not missing, and its step."""

@@ -226,7 +226,7 @@ def _folder_of(
     device = _traits(backend).device
     config, identity = described(run) | plugins.recorded(), identity_of(run).record()
     return run_folder.RunFolder.create(
-        folder, config, device=device, computed_on=computed_on, files=run.files(), identity=identity
+        folder, config, device=device, computed_on=computed_on, files=run.files(), identity=identity, steps=run.steps
     )
 
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition
+from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition, Sampler, sampler
+from dsgd.data.partition import IndexLists, Owned
+from dsgd.data.table_examples import Rows
 from dsgd.ensemble.kernels.simplified_batch_norm import normalise_by, normalises
 from dsgd.models import Model
 
@@ -26,6 +28,16 @@ class Task:
 
     data: DataSource = field(default_factory=Digits)
     partition: Partition = field(default_factory=Iid)
+
+
+def mini_batches(task: Task, data: DataSet, n: int, batch_size: int | None, seed: int) -> Sampler:
+    """Create the sampler of n replicas. Examples that have owners stay with them, unless the task names a partition."""
+    partition, owners = task.partition, data.train.owners
+    if owners is not None and isinstance(partition, Iid):
+        partition = Owned(owners)
+    if isinstance(partition, IndexLists) and isinstance(data.train, Rows):
+        partition = data.train.listed_by(partition)
+    return sampler(partition, data.train.y, n, batch_size, seed)
 
 
 def module_for(model: Model, data: DataSet) -> nn.Module:

@@ -453,3 +453,15 @@ def multistep(steps, lr, warmup, floor, milestones, decay):
 def cosine(steps, lr, warmup, floor, final):
     falling = scheduled(steps - warmup, lr, "CosineAnnealingLR", {"T_max": steps - warmup, "eta_min": final * lr})
     return [lr * factor for factor in warming(warmup, floor)] + falling
+
+
+def steps_in(epochs):
+    return math.ceil(epochs * 48 / (4 * 6))  # the cases' examples, replicas and batch size
+
+
+def multistep_in_epochs(steps, lr, warmup_epochs, milestone_epochs):
+    return multistep(steps, lr, steps_in(warmup_epochs), 0.1, [steps_in(m) / steps for m in milestone_epochs], 0.1)
+
+
+def cosine_in_epochs(steps, lr, warmup_epochs):
+    return cosine(steps, lr, steps_in(warmup_epochs), 0.1, 0.0)

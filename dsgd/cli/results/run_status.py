@@ -15,7 +15,7 @@ from typing import Any
 
 from dsgd.cli.results.next_commands import argument, stored_command
 from dsgd.storage.files import json_in
-from dsgd.storage.run_folder import METRICS, read_history, read_summary
+from dsgd.storage.run_folder import METRICS, read_history, read_summary, steps_of
 from dsgd.storage.run_record import is_running
 from dsgd.storage.safe_yaml import read_file
 from dsgd.study.recorded import EQUIVALENCE, SWEEP
@@ -90,7 +90,8 @@ def facts(folder: Path, busy: bool = False, now: float | None = None) -> Facts:
 def _of_run(folder: Path) -> Facts:
     asked, rows = read_file(folder / "config.yaml"), read_history(folder)
     measured = [row for row in rows if "diverged" not in row]
-    found: Facts = {"config": asked, "of_steps": asked["steps"], "metrics": measured[-1] if measured else {}}
+    total = asked["steps"] or steps_of(folder)
+    found: Facts = {"config": asked, "of_steps": total, "metrics": measured[-1] if measured else {}}
     if is_running(folder) or not (folder / "summary.json").is_file():
         return {"status": "unfinished", "steps": rows[-1]["step"] if rows else 0} | found
     summary = read_summary(folder)

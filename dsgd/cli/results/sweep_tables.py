@@ -22,7 +22,7 @@ SHOWN = (
     "consensus_distance",
     "lambda_max",
 )
-NOT_MEASURED = ("step", "lr", "bytes_sent", "diverged")
+NOT_MEASURED = ("step", "epoch", "lr", "bytes_sent", "diverged")
 MOST_SHOWN = 4
 
 Row = dict[str, Any]

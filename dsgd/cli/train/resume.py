@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.plugins import known_parts
 from dsgd.cli.results.run_status import facts, kind_of
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
+from dsgd.recording.same_run import in_unit_of, length_given
 from dsgd.storage.run_folder import check_format, is_finished, read_summary, steps_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-CHANGEABLE = [*(key for key in BESIDE_RUN if key not in ("name", "plugins")), "steps"]
+CHANGEABLE = [*(key for key in BESIDE_RUN if key not in ("name", "plugins")), "steps", "epochs"]
 
 
 def finished(path: Path) -> dict[str, Any] | None:
@@ -46,5 +48,5 @@ def config_of(path: Path, overrides: Sequence[str]) -> Config:
         config = load(path / "config.yaml", overrides)
     kept = steps_of(path)
     if kept and config.run.steps < kept:
-        raise ConfigError(f"steps: got {config.run.steps}; expected at least {kept}, as the run has them")
-    return config
+        raise ConfigError(f"{length_given(config.run)}; expected at least {kept}, as the run has them")
+    return replace(config, run=in_unit_of(path, config.run))

@@ -95,6 +95,7 @@ class Plan:
         # Two deviations can only be kept or swapped, so their rotated twin would be D-SGD itself.
         sam = "rotated" if self.run.n > 2 else "average_direction_sam"
         changes: dict[str, Any] = {"twins": [CENTRALIZED, sam], "fair_twins": True, "snapshot_every": 0}
+        changes |= {"steps": self.run.steps, "learning_rate": self.run.rates}  # epochs would differ with the batch
         ours = replace(self.run, metrics=tuple(metrics), **changes)
         run = replace(ours, twins=(*ours.twins, *(twin for twin in self.run.twins if twin not in ours.twins)))
         arms = {int(total): self._with_batch(run, int(total)) for total in sorted(self.batches)}

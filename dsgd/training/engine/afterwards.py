@@ -39,8 +39,12 @@ def measure_saved(run: Run, leaves: Mapping[str, Tensor], given: str | Metric, p
     else:
         metric = given
     traits = declared(MetricTraits, metric)
-    if traits.reads_gauges or traits.reads_scales:
-        lacking = "the gauges of the last step" if traits.reads_gauges else "the optimizer's state"
+    needs = {
+        "the gauges of the last step": traits.reads_gauges,
+        "the optimizer's state": traits.reads_scales,
+        "the losses of the mini-batches": traits.reads_losses,
+    }
+    if lacking := next(filter(needs.__getitem__, needs), None):
         raise InputError(
             f"metric: got {name_of(metric)}, which needs {lacking}; expected one that needs only the replicas, which "
             "are all that a result keeps: add it to the run's metrics, and train again"

@@ -12,9 +12,10 @@ from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Params, Scaled, norm
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.rng import Row
-from dsgd.ensemble.state import STATISTICS, State, When, joined, mapped
+from dsgd.ensemble.state import STATISTICS, Memory, State, When, joined, mapped
 from dsgd.ensemble.transfers import to_device
 from dsgd.gradients import Estimate, Gradient
+from dsgd.metrics.running_loss import LOSSES, with_loss
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ class Simulated:
         self.replicas, self.at, self.rows = replicas, at, replicas.rows
         self.objectives = replicas.objectives(at.step)
         self.points: list[Params] = []
+        self._losses: Memory = {}
 
     def estimate(self, state: State) -> tuple[State, Params]:
         """Return the gradients. Raise Diverged, before they are used, if a loss is not finite and the run stops so."""
@@ -50,7 +52,17 @@ class Simulated:
         self.points.append(state.params)
         state, found = estimated_by_size(run.method, self.objectives, noise, self.at, state)
         self.replicas.check(found.loss, self.at.step)
+        if run.loss_readers:
+            state = self._with_loss(state, found.loss)
         return state, clipped(found.grads, run.clip_norm)
+
+    def _with_loss(self, state: State, loss: Tensor) -> State:
+        """Add the loss at the step's first point to the running sums, which start anew after a measurement."""
+        if not self._losses:
+            run = self.replicas.run
+            read = any(run.is_due(metric, self.at.step) for metric in run.loss_readers)
+            self._losses = with_loss({} if read else state.memory.get(LOSSES, {}), loss)
+        return state.remember(LOSSES, self._losses)
 
     def update(self, state: State, grads: Params) -> tuple[State, Scaled]:
         """Return what the optimizer adds to the parameters."""

@@ -15,6 +15,7 @@ from dsgd.gossip import Distributed, Quarantine
 from dsgd.metrics import Metric, Snapshot, Values
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.peers import Peers
+from dsgd.metrics.running_loss import LOSSES
 from dsgd.training.engine.gathering import collected
 from dsgd.training.engine.linear_stability import step_rule
 from dsgd.training.engine.twins.together import Twins
@@ -83,6 +84,7 @@ def whole_snapshot(simulation: Prepared, world: World) -> Snapshot | None:
     noted = state.memory.get("gauges", {}) if any(metric.reads_gauges for metric in metrics) else {}
     gauges = {name: counted(gauge) for name, gauge in noted.items()}
     statistics = counted(state.buffers[STATISTICS]) if state.buffers else None
+    losses = counted(state.memory[LOSSES]["sums"]) if LOSSES in state.memory else None
     scales = {}
     scaled = world.step and any(metric.reads_scales for metric in metrics)
     if scaled and (scale := declared(OptimizerTraits, run.optimizer).divisor):
@@ -94,7 +96,7 @@ def whole_snapshot(simulation: Prepared, world: World) -> Snapshot | None:
         return None
     snapshot = snapshot_here(simulation, world, range(run.n) if counts is None else counts.nonzero().flatten().tolist())
     rule = step_rule(run, world.step) if any(metric.reads_rule for metric in metrics) else None
-    return replace(snapshot, params=params, gauges=gauges, statistics=statistics, rule=rule, scales=scales)
+    return replace(snapshot, params=params, gauges=gauges, statistics=statistics, rule=rule, scales=scales, losses=losses)
 
 
 def snapshot_here(simulation: Prepared, world: World, replicas: Sequence[int]) -> Snapshot:
@@ -121,6 +123,9 @@ def snapshot_here(simulation: Prepared, world: World, replicas: Sequence[int]) -
         recalibrate=run.running_statistics == "recalibrate",
         test_shards=on_device(simulation.test_shards),
         replicas=tuple(replicas),
+        losses=state.memory.get(LOSSES, {}).get("sums"),
+        by_epochs=run.epochs is not None,
+        last=world.step == run.steps,
     )
 
 

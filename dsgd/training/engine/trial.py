@@ -73,7 +73,7 @@ def try_metrics(simulation: Prepared, world: World, places: Sequence[int], taken
     Raises:
         KnobError: A metric fails.
     """
-    run, taken = simulation.run, {"step", "lr", "bytes_sent", *taken}
+    run, taken = simulation.run, {"step", "lr", "bytes_sent", *taken, *(["epoch"] if simulation.run.epochs else [])}
 
     def attempt(metric: Metric, call: Callable[[Snapshot], Values], few: bool) -> Exception | None:
         # One thread, since these blocks hold a lock that the kernels' threads might wait for
@@ -130,6 +130,8 @@ def _invented(simulation: Prepared, world: World, metric: Metric, few: bool) -> 
         twins={name: twin.like(twin.matrix.clone()) for name, twin in start.twins.items()},
         scales=dict.fromkeys(("", *start.twins), torch.ones_like(row[0])) if scaled else {},
         rule=step_rule(run, 0) if traits.reads_rule else None,
+        losses=row.new_ones(n, 2, dtype=torch.float64) if traits.reads_losses else None,
+        last=True,
     )
     if not few:
         return replace(snapshot, step=run.steps)

@@ -11,7 +11,7 @@ from functools import cache
 from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dsgd.algorithms.outer_step import Slowmo
 from dsgd.algorithms.traits import is_built_in
@@ -27,11 +27,9 @@ from dsgd.training.provenance.own_modules import modules_of
 from dsgd.training.provenance.own_parts import OURS, described, undescribed
 from dsgd.training.provenance.plugins import carried
 from dsgd.training.recipe.learning_rates import Constant
+from dsgd.training.run import Run
 from topologies import Mean
 from topologies.schedules import gossips
-
-if TYPE_CHECKING:
-    from dsgd.training.run import Run
 
 SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own sources
 
@@ -101,7 +99,8 @@ def _spelled(value: Any) -> str:
         return f"({', '.join(map(_spelled, value))})"
     if not is_dataclass(value):
         return repr(value) if isinstance(value, str) else ADDRESS.sub("", repr(value))
-    spelled = {f: _spelled(getattr(value, f.name)) for f in fields(value) if f.repr}
+    settings = value.settings() if isinstance(value, Run) else {f.name: getattr(value, f.name) for f in fields(value) if f.repr}
+    spelled = {f: _spelled(settings[f.name]) for f in fields(value) if f.repr}
     given = (f"{f.name}={text}" for f, text in spelled.items() if text != _default(f))
     return f"{type(value).__qualname__}({', '.join(given)})"
 

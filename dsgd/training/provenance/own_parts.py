@@ -42,7 +42,7 @@ class OwnPart:
 
 def own_parts(run: Run) -> list[OwnPart]:
     """List the user's modules, functions and parts in a run. Data sets in memory have a hash of their own."""
-    return [part for f in fields(run) for part in _within(f.name, getattr(run, f.name))]
+    return [part for name, value in run.settings().items() for part in _within(name, value)]
 
 
 def _within(place: str, value: Any) -> Iterator[OwnPart]:

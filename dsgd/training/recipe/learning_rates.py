@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Protocol
 
-from dsgd.errors import bad_value
+from dsgd.errors import InputError, bad_value
 from dsgd.training.recipe.torch_scheduler import TorchScheduler
 
 
@@ -29,10 +29,17 @@ class LearningRateTraits:
     Args:
         check: A method `(steps)` that raises ValueError if the schedule does not fit so many steps. `Run` calls it.
         peak: A method `(steps)` that returns the step with the largest learning rate; without it all are searched.
+        in_epochs: Some parameters count epochs. `Run` then takes the schedule that `in_steps` returns.
+        in_steps: A method `(steps_for, steps)` that returns the schedule in steps; `steps_for(epochs)` converts.
     """
 
     check: Callable[[int], None] | None = None
     peak: Callable[[int], int] | None = None
+    in_epochs: bool = False
+    in_steps: Callable[[Callable[[float], int], int], LearningRate] | None = None
+
+
+MILESTONES = (0.4, 0.8)
 
 
 def _positive(lr: float) -> None:
@@ -45,7 +52,11 @@ def _warm_up(step: int, warmup: int, floor: float) -> float:
     return 1.0 if step >= warmup else floor + (1 - floor) * step / warmup
 
 
-def _check_warm_up(warmup: int, floor: float) -> None:
+def _check_warm_up(warmup: int, epochs: float, floor: float) -> None:
+    if not 0 <= epochs < math.inf:
+        raise bad_value("warmup_epochs", epochs, "at least 0")
+    if warmup and epochs:
+        raise bad_value("warmup_epochs", epochs, f"0 beside warmup={warmup}, which counts steps: give one of the two")
     if warmup < 0:
         raise bad_value("warmup", warmup, "at least 0 steps")
     if not 0 <= floor <= 1:
@@ -55,6 +66,18 @@ def _check_warm_up(warmup: int, floor: float) -> None:
 def _check_room(warmup: int, steps: int) -> None:
     if warmup >= steps:
         raise bad_value("warmup", warmup, f"less than the run's {steps} steps")
+
+
+def _warm_up_steps(schedule: Multistep | Cosine, steps_for: Callable[[float], int], steps: int) -> int:
+    if (warmup := steps_for(schedule.warmup_epochs)) >= steps:
+        wanted = f"fewer than the run has: they are {warmup} of its {steps} steps"
+        raise bad_value("warmup_epochs", schedule.warmup_epochs, wanted)
+    return warmup or schedule.warmup
+
+
+def _check_in_steps(schedule: Multistep | Cosine) -> None:
+    if schedule.in_epochs:
+        raise InputError("learning_rate: got epochs, whose steps only a run knows; expected steps, or run.rates")
 
 
 @dataclass(frozen=True)
@@ -87,17 +110,25 @@ class Multistep:
     - `floor`: the learning rate at step 0, as a share of `lr`
     - `milestones`: fractions of the run, in (0, 1)
     - `decay`: the factor at each milestone
+    - `warmup_epochs`: the epochs of the warm-up, in place of `warmup`
+    - `milestone_epochs`: the epochs after which the rate falls, in place of `milestones`
     """
 
     lr: float = 0.1
     warmup: int = 0
     floor: float = 0.1
-    milestones: tuple[float, ...] = (0.4, 0.8)
+    milestones: tuple[float, ...] = MILESTONES
     decay: float = 0.1
+    warmup_epochs: float = 0.0
+    milestone_epochs: tuple[float, ...] = ()
 
     def __post_init__(self) -> None:
         _positive(self.lr)
-        _check_warm_up(self.warmup, self.floor)
+        _check_warm_up(self.warmup, self.warmup_epochs, self.floor)
+        if not all(earlier < later < math.inf for earlier, later in pairwise((0, *self.milestone_epochs))):
+            raise bad_value("milestone_epochs", list(self.milestone_epochs), "numbers greater than 0 that rise")
+        if self.milestone_epochs and tuple(self.milestones) not in (MILESTONES, ()):
+            raise bad_value("milestone_epochs", list(self.milestone_epochs), "none beside milestones: give one of them")
         if not all(0 < m < 1 for m in self.milestones):
             raise bad_value("milestones", list(self.milestones), "fractions of the run, in (0, 1)")
         if any(later <= earlier for earlier, later in pairwise(self.milestones)):
@@ -105,11 +136,25 @@ class Multistep:
         if not self.decay > 0:
             raise bad_value("decay", self.decay, "a number greater than 0")
 
+    @property
+    def in_epochs(self) -> bool:
+        return bool(self.warmup_epochs or self.milestone_epochs)
+
+    def in_steps(self, steps_for: Callable[[float], int], steps: int) -> Multistep:
+        """Return the schedule without epochs. Milestones from the end of the run on are never reached."""
+        turns = [step for step in map(steps_for, self.milestone_epochs) if step < steps]
+        if len(set(turns)) < len(turns):
+            raise bad_value("milestone_epochs", list(self.milestone_epochs), "epochs that end in different steps")
+        milestones = tuple(step / steps for step in turns) if self.milestone_epochs else self.milestones
+        warmup = _warm_up_steps(self, steps_for, steps)
+        return replace(self, warmup=warmup, milestones=milestones, warmup_epochs=0.0, milestone_epochs=())
+
     def check(self, steps: int) -> None:
         """Raise KnobError unless the warm-up ends before the run."""
         _check_room(self.warmup, steps)
 
     def at(self, step: int, steps: int) -> float:
+        _check_in_steps(self)
         passed = sum(step >= round(m * steps) for m in self.milestones)
         return self.lr * _warm_up(step, self.warmup, self.floor) * self.decay**passed
 
@@ -127,24 +172,35 @@ class Cosine:
     - `warmup`: the number of steps of the warm-up
     - `floor`: the learning rate at step 0, as a share of `lr`
     - `final`: the learning rate at the end, as a share of `lr`
+    - `warmup_epochs`: the epochs of the warm-up, in place of `warmup`
     """
 
     lr: float = 0.1
     warmup: int = 0
     floor: float = 0.1
     final: float = 0.0
+    warmup_epochs: float = 0.0
 
     def __post_init__(self) -> None:
         _positive(self.lr)
-        _check_warm_up(self.warmup, self.floor)
+        _check_warm_up(self.warmup, self.warmup_epochs, self.floor)
         if not 0 <= self.final <= 1:
             raise bad_value("final", self.final, "a number in [0, 1], a share of lr")
+
+    @property
+    def in_epochs(self) -> bool:
+        return bool(self.warmup_epochs)
+
+    def in_steps(self, steps_for: Callable[[float], int], steps: int) -> Cosine:
+        """Return the schedule without epochs."""
+        return replace(self, warmup=_warm_up_steps(self, steps_for, steps), warmup_epochs=0.0)
 
     def check(self, steps: int) -> None:
         """Raise KnobError unless the warm-up ends before the run."""
         _check_room(self.warmup, steps)
 
     def at(self, step: int, steps: int) -> float:
+        _check_in_steps(self)
         if step < self.warmup:
             return self.lr * _warm_up(step, self.warmup, self.floor)
         progress = (step - self.warmup) / max(1, steps - self.warmup)

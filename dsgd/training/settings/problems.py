@@ -21,7 +21,6 @@ REFUSALS = (ValueError, OSError, ImportError, ArithmeticError, MemoryError)  # r
 ELSEWHERE = {  # words of a PyTorch script, and how a run says them
     **dict.fromkeys(("data", "dataset", "loader"), "task=dsgd.data.from_torch(train, test)"),
     **{name: f"optimizer={{'name': 'sgd', '{name}': ...}}" for name in ("momentum", "nesterov", "weight_decay")},
-    "epochs": "steps=epochs * examples // (n * batch_size)",
     "criterion": "loss=...",
     "transform": "augment=...",
     "scheduler": "learning_rate=...",

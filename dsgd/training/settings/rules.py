@@ -15,10 +15,9 @@ from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics.metric import MetricTraits
 from dsgd.models.model import ModelTraits, StartTraits
 from dsgd.models.own import Own
-from dsgd.training.recipe.learning_rates import LearningRateTraits
 from dsgd.training.recipe.pretraining import Pretrained
+from dsgd.training.settings.length import COUNTED, check_has_examples
 from dsgd.training.settings.registry import PARTS
-from topologies.arguments import about
 
 if TYPE_CHECKING:
     from dsgd.algorithms import Algorithm, AlgorithmTraits
@@ -26,8 +25,8 @@ if TYPE_CHECKING:
     from dsgd.gradients import Gradient
     from dsgd.metrics import Metric
     from dsgd.models import Model
-    from dsgd.training.recipe.learning_rates import LearningRate
     from dsgd.training.recipe.pretraining import Pretraining
+    from dsgd.training.task import Task
 
 FULL = "full"
 CHOICES = {
@@ -57,7 +56,7 @@ class Settings(Protocol):
     @property
     def gradient(self) -> Gradient: ...
     @property
-    def learning_rate(self) -> LearningRate: ...
+    def task(self) -> Task: ...
     @property
     def batch_size(self) -> int | str: ...
     @property
@@ -65,7 +64,7 @@ class Settings(Protocol):
     @property
     def micro_batch_size(self) -> int: ...
     @property
-    def steps(self) -> int: ...
+    def epochs(self) -> float | None: ...
     @property
     def dtype(self) -> str: ...
     @property
@@ -207,16 +206,16 @@ def check_rules(run: Settings) -> None:
     for knob, allowed in CHOICES.items():
         if (given := getattr(run, knob)) not in allowed:
             raise bad_value(knob, given, f"one of {', '.join(allowed)}")
-    check_least(run, **LEAST)
+    uncounted = [name for name in COUNTED if name not in vars(run)]  # reading them would load the data
+    check_least(run, **{name: least for name, least in LEAST.items() if name not in uncounted})
+    if run.epochs is not None:
+        check_has_examples(run.task)
     for rule in RULES:
         if rule.broken(run):
             raise bad_value(rule.knob, _named(getattr(run, rule.knob)), rule.expected)
     _check_columns(run)
     if _is_too_small(run):
         raise bad_value("batch_size", run.batch_size, f"at least {run.least_batch_size}, or {FULL}")
-    if check := declared(LearningRateTraits, run.learning_rate).check:
-        with about("learning_rate"):
-            check(run.steps)
 
 
 def _check_columns(run: Settings) -> None:

@@ -54,6 +54,11 @@ def read_algorithm(given: Any, path: str = "algorithm") -> Any:
     return PARTS[type(found)] if type(found) in PARTS and has_defaults(found) else found
 
 
+def _count(given: Any, path: str) -> Any:
+    """Read a whole number, or the null that a run by epochs has for what follows from them."""
+    return None if given is None else plain(int, given, path)
+
+
 READERS: dict[str, Read] = {  # of fields that are not a part alone
     "task": read_task,
     "topology": read_topology,
@@ -61,6 +66,8 @@ READERS: dict[str, Read] = {  # of fields that are not a part alone
     "algorithm": read_algorithm,
     "dtype": partial(choice, CHOICES["dtype"]),
     "batch_size": partial(plain, int | Literal["full"]),
+    "steps": _count,
+    "measure_every": _count,
 }
 
 

@@ -1,0 +1,48 @@
+"""Notice when a run by steps spends most of its time measuring, and say what helps."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from dsgd.metrics import Accuracy
+from dsgd.training.run import Run
+
+SLOW_MEASURING = "slow_measuring"  # the event
+LEAST_SECONDS = 20.0  # of measuring; to save fewer is not worth a message
+
+
+class MeasuringTime:
+    """Adds up the time of the measurements between steps, and calls `tell` with a sentence at most once.
+
+    Those before the first step and after the last do not count: no longer interval would save them.
+    """
+
+    def __init__(self, run: Run, tell: Callable[[str], None]) -> None:
+        self.run, self.tell, self.silent = run, tell, run.epochs is not None
+        self.began, self.seconds = time.perf_counter(), 0.0
+
+    @contextmanager
+    def counting(self) -> Iterator[None]:
+        """Count the block as a measurement."""
+        began = time.perf_counter()
+        yield
+        now = time.perf_counter()
+        self.seconds += now - began
+        if not self.silent and self.seconds >= LEAST_SECONDS and (share := self.seconds / (now - self.began)) > 0.5:
+            self.silent = True
+            self.tell(f"measuring has taken {share:.0%} of this run's time so far; to shorten it, {_remedy(self.run)}")
+
+
+def _remedy(run: Run) -> str:
+    """Name the settings that would help this run."""
+    regular = [metric for metric in run.metrics if metric.every is None]
+    remedies = []
+    if any(isinstance(metric, Accuracy) and metric.light is None for metric in regular):
+        remedies += ["give epochs in place of steps", "say 'metrics=[consensus,{name: accuracy, light: true}]'"]
+    if regular:
+        remedies.append(f"raise measure_every from {run.measure_every}")
+    if any(metric.every for metric in run.metrics):
+        remedies.append("raise a metric's own every")
+    return ", or ".join(remedies)

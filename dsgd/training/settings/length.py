@@ -1,0 +1,112 @@
+"""The length of a run, in steps or in epochs, and the settings that follow from it.
+
+A run by epochs learns its steps from the data, when they are first read. So making, comparing and describing it needs
+no data set.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from fractions import Fraction
+from numbers import Real
+from typing import Any
+
+from dsgd.data import NoData
+from dsgd.errors import KnobError, bad_value
+from dsgd.metrics import Accuracy, Consensus, Metric, RunningLoss
+from dsgd.training.task import Task, mini_batches
+from topologies.arguments import about
+
+COPIED = "_defaulted"  # the pseudo-field of a run behind which `dataclasses.replace` passes what it has copied
+METRICS_BY_EPOCHS: tuple[Metric, ...] = (Consensus(), Accuracy(), RunningLoss())
+COUNTED = ("steps", "measure_every")  # the fields that a run by epochs computes
+DIGITS = 15  # of a float, at most
+
+
+@dataclass(frozen=True)
+class Epoch:
+    """One pass of all replicas together over as many examples as the training set has, in `steps`, a fraction."""
+
+    steps: Fraction
+
+    def steps_for(self, epochs: float) -> int:
+        """Return the first step after which so many epochs are complete."""
+        return math.ceil(Fraction(str(epochs)) * self.steps)  # as it was typed: the float 0.1 is above 1/10
+
+    def after(self, step: int) -> float:
+        """Return the epochs that so many steps make."""
+        return float(step / self.steps)
+
+    def ends_with(self, step: int) -> bool:
+        """True for step 0, and for each step that completes an epoch."""
+        return step // self.steps > (step - 1) // self.steps
+
+    def shortest_for(self, steps: int) -> float:
+        """Return the number of epochs with the fewest decimals that takes so many steps."""
+        rounded = (math.floor(steps / self.steps * 10**digits) / 10**digits for digits in range(DIGITS))
+        return next(epochs for epochs in rounded if self.steps_for(epochs) == steps)
+
+
+def epoch_of(task: Task, n: int, batch_size: int | None, seed: int) -> Epoch:
+    """Return the epoch of a run. With full batches, `batch_size` None, it is one step, and the data stay unread."""
+    check_has_examples(task)
+    if batch_size is None:
+        return Epoch(Fraction(1))
+    with about("task"):
+        data = task.data.load()
+    batches = mini_batches(task, data, n, batch_size, seed)
+    return Epoch(Fraction(batches.examples, sum(map(batches.size_of, range(n)))))
+
+
+def check_has_examples(task: Task) -> None:
+    """Raise KnobError for a task without training examples, which has no epochs."""
+    if isinstance(task.data, NoData):
+        raise KnobError("epochs", "got epochs for the task no_data, which has no examples; expected steps")
+
+
+class Counted:
+    """A field with a default, which a run by epochs leaves unset, and computes by `count(run)` when it is read."""
+
+    def __init__(self, default: int, count: Callable[[Any], int]) -> None:
+        self.default, self.count = default, count
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self.name = name
+
+    def __get__(self, run: Any, owner: type | None = None) -> int:
+        return self.default if run is None else vars(run).setdefault(self.name, self.count(run))
+
+
+def with_one_length(settings: Mapping[str, Any], unchosen: Collection[str]) -> dict[str, Any]:
+    """Return the settings of a run with `steps` or `epochs`, and without those that are left to their defaults.
+
+    `dataclasses.replace` passes the caller's changes, then `COPIED`, then the other fields of the original. A new
+    length replaces the copied one, and what the original has left to a default follows it.
+
+    Args:
+        settings: The keywords of `Run`, in their order.
+        unchosen: The fields that the original has left to their defaults.
+
+    Raises:
+        KnobError: Both lengths are given, or the epochs are no positive number.
+    """
+    names = [*settings]
+    copied = set(names[names.index(COPIED) :] if COPIED in settings else ())
+    found = {name: value for name, value in settings.items() if name not in copied & {COPIED, *unchosen}}
+    if "steps" in copied and "epochs" not in copied:
+        # Without its epochs a run keeps the steps that they came to.
+        found["steps"] = settings["steps"] if found["epochs"] is None else None
+    elif "epochs" in copied and "steps" not in copied and found["steps"] is not None:
+        found["epochs"] = None
+    if found.get("measure_every", 0) is None:
+        del found["measure_every"]
+    if (epochs := found.get("epochs")) is None:
+        return found
+    if isinstance(epochs, bool) or not isinstance(epochs, Real) or not 0 < float(epochs) < math.inf:
+        raise bad_value("epochs", epochs, "a number greater than 0")
+    if (steps := found.pop("steps", None)) is not None:
+        raise KnobError("epochs", f"got {epochs} beside steps={steps}; expected one of the two: leave the other out")
+    # 5 and 5.0 are one run, with one key.
+    return found | {"epochs": int(float(epochs)) if float(epochs).is_integer() else float(epochs)}

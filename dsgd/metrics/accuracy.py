@@ -32,7 +32,7 @@ class Accuracy:
     each on these, and `replica_own_test_losses` and `replica_own_test_accuracies` list all.
 
     A light measurement has the mean model and the twins on the test set, and the split `test_sample`: the mean model
-    and the replicas on the same few test examples. After the last step it has all but the replicas on training examples.
+    and the replicas on the same few test examples. The last one lacks only the replicas on training examples.
 
     - `train_examples`: the number of training examples for the training loss, the first ones
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)

@@ -21,7 +21,11 @@ if TYPE_CHECKING:
     from dsgd.metrics import Values
     from dsgd.training.run import Run
 
-SHOWN = {"test_accuracy_mean_model": "test accuracy", "train_loss_mean_model": "train loss", "running_loss": "running loss"}
+SHOWN = {
+    "test_accuracy_mean_model": "test accuracy",
+    "train_loss_mean_model": "train loss",
+    "running_loss": "running loss",
+}
 SECONDS_BETWEEN_LINES, SECONDS_BETWEEN_LOOKS = 5.0, 0.25
 
 Count = Callable[[int, int, str, float | None], None]  # finished runs, their total, the next one's label, seconds left

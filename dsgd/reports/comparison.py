@@ -92,7 +92,10 @@ class Comparison:
         return [("Curves", list(map(self._overlaid, main))), ("Further curves", list(map(self._overlaid, further)))]
 
     def _overlaid(self, column: measurements.Column) -> Figure:
-        curves = [measurements.over_seeds([r.rows for r in some], column, label, self.axis) for label, some in self.curves.items()]
+        curves = [
+            measurements.over_seeds([r.rows for r in some], column, label, self.axis)
+            for label, some in self.curves.items()
+        ]
         averaged = any(len(some) > 1 for some in self.curves.values())
         whose = column.whose if averaged else column.label
         title = ", ".join(part for part in (measurements.title(column.quantity), whose) if part)

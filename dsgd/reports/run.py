@@ -81,7 +81,9 @@ def run_report(record: Record, command: str, schedule: Schedule | None, notes: S
     `command` repeats the run; `schedule` has its mixing matrices if they could be read.
     """
     found = _network(record, schedule)
-    groups = measurements.grouped(measurements.columns(record.rows, record.twins, measurements.axis_of([record.config])))
+    groups = measurements.grouped(
+        measurements.columns(record.rows, record.twins, measurements.axis_of([record.config]))
+    )
     constant = measurements.constants(groups, record.rows)
     curves = [(name, _figure(record, name, columns)) for name, columns in groups.items() if name not in constant]
     main = [figure for quantity, figure in curves if quantity in MAIN_FIGURES]

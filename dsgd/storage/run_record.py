@@ -11,7 +11,15 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.state import numbered
 from dsgd.errors import InputError
 from dsgd.storage.locks import Busy, refuse_busy
-from dsgd.storage.run_folder import Row, check_format, planned_steps, read_environment, read_events, read_history, read_summary
+from dsgd.storage.run_folder import (
+    Row,
+    check_format,
+    planned_steps,
+    read_environment,
+    read_events,
+    read_history,
+    read_summary,
+)
 from dsgd.storage.safe_yaml import read_file
 
 if TYPE_CHECKING:

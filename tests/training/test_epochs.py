@@ -113,7 +113,7 @@ def test_an_override_replaces_the_length_in_the_file():
     assert load_config(file | {"steps": 7}, ["epochs=2"]) == Run(epochs=2)
     assert load_config(file | {"epochs": 2}, ["steps=7"]) == Run(steps=7)
     for given, overrides in ((file, ["steps=7", "epochs=2"]), (file | {"steps": 7, "epochs": 2}, [])):
-        with pytest.raises(ConfigError, match="epochs: got 2.* beside steps=7"):
+        with pytest.raises(ConfigError, match=r"epochs: got 2.* beside steps=7"):
             load_config(given, overrides)
     stored = Run(epochs=2).describe()
     assert parse(stored) == Run(epochs=2)
@@ -210,14 +210,14 @@ def test_stacked_runs_measure_as_they_do_alone():
     backend = LocalBackend("cpu")
     assert backend.packs([*runs, small(epochs=2, batch_size=4)]) == [[0, 1], [2]]
     for run, result in zip(runs, backend.train_pack(runs, [(), ()]), strict=True):
-        alone = dsgd.train(run).table()["running_loss"][1:]
-        assert list(result.table()["running_loss"][1:]) == pytest.approx(list(alone))
+        stacked, alone = ([row["running_loss"] for row in one.history] for one in (result, dsgd.train(run)))
+        assert stacked == pytest.approx(alone)
 
 
 @pytest.mark.slow
 def test_workers_measure_as_one_process_does():
     run = small(epochs=2)
-    here, there = dsgd.train(run), dsgd.train(run, backend={"name": "processes", "processes": 2})
+    here, there = dsgd.train(run), dsgd.train(run, backend={"name": "processes", "actors": 2})
     for ours, theirs in zip(here.history, there.history, strict=True):
         assert theirs == {name: pytest.approx(value, rel=1e-4, abs=1e-6) for name, value in ours.items()}
 
@@ -233,7 +233,7 @@ def test_a_folder_is_extended_in_either_unit(tmp_path):
     assert steps_of(tmp_path / "run") == 17
     assert "17 of 17 steps" in headline(read_record(tmp_path / "run"))[0]
     assert dsgd.load(tmp_path / "run").run == small(epochs=5.4)
-    with pytest.raises(ConfigError, match="epochs is 3 instead of 5.4"):
+    with pytest.raises(ConfigError, match=r"epochs is 3 instead of 5\.4"):
         into(small(epochs=3))
     with pytest.raises(ConfigError, match="epochs: got 3, which are 10 steps; expected at least 17"):
         config_of(tmp_path / "run", ["epochs=3"])

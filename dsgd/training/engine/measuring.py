@@ -96,7 +96,9 @@ def whole_snapshot(simulation: Prepared, world: World) -> Snapshot | None:
         return None
     snapshot = snapshot_here(simulation, world, range(run.n) if counts is None else counts.nonzero().flatten().tolist())
     rule = step_rule(run, world.step) if any(metric.reads_rule for metric in metrics) else None
-    return replace(snapshot, params=params, gauges=gauges, statistics=statistics, rule=rule, scales=scales, losses=losses)
+    return replace(
+        snapshot, params=params, gauges=gauges, statistics=statistics, rule=rule, scales=scales, losses=losses
+    )
 
 
 def snapshot_here(simulation: Prepared, world: World, replicas: Sequence[int]) -> Snapshot:

@@ -99,7 +99,11 @@ def _spelled(value: Any) -> str:
         return f"({', '.join(map(_spelled, value))})"
     if not is_dataclass(value):
         return repr(value) if isinstance(value, str) else ADDRESS.sub("", repr(value))
-    settings = value.settings() if isinstance(value, Run) else {f.name: getattr(value, f.name) for f in fields(value) if f.repr}
+    settings = (
+        value.settings()
+        if isinstance(value, Run)
+        else {f.name: getattr(value, f.name) for f in fields(value) if f.repr}
+    )
     spelled = {f: _spelled(settings[f.name]) for f in fields(value) if f.repr}
     given = (f"{f.name}={text}" for f, text in spelled.items() if text != _default(f))
     return f"{type(value).__qualname__}({', '.join(given)})"

@@ -8,8 +8,12 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Protocol
 
+from dsgd.declarations import declared
 from dsgd.errors import InputError, bad_value
 from dsgd.training.recipe.torch_scheduler import TorchScheduler
+from topologies.arguments import about
+
+MILESTONES = (0.4, 0.8)
 
 
 class LearningRate(Protocol):
@@ -39,7 +43,14 @@ class LearningRateTraits:
     in_steps: Callable[[Callable[[float], int], int], LearningRate] | None = None
 
 
-MILESTONES = (0.4, 0.8)
+def fitted(schedule: LearningRate, steps: int, steps_for: Callable[[float], int] | None) -> LearningRate:
+    """Return the schedule in steps, converted by `steps_for(epochs)` if it is given. Raise ValueError for a misfit."""
+    with about("learning_rate"):
+        if steps_for and (in_steps := declared(LearningRateTraits, schedule).in_steps):
+            schedule = in_steps(steps_for, steps)
+        if check := declared(LearningRateTraits, schedule).check:
+            check(steps)
+    return schedule
 
 
 def _positive(lr: float) -> None:

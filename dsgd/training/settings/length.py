@@ -41,7 +41,8 @@ class Epoch:
 
     def ends_with(self, step: int) -> bool:
         """True for step 0, and for each step that completes an epoch."""
-        return step // self.steps > (step - 1) // self.steps
+        examples, a_step = self.steps.as_integer_ratio()  # whole numbers are quicker, and every step asks
+        return step * a_step % examples < a_step
 
     def shortest_for(self, steps: int) -> float:
         """Return the number of epochs with the fewest decimals that takes so many steps."""

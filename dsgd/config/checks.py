@@ -33,7 +33,7 @@ def check_run(run: Run) -> None:
             "files": lambda: _check_files(run),
         }
     )
-    _blamed("", lambda: (check(run), run.rates))
+    _blamed("", lambda: check(run))
 
 
 def check_model(run: Run) -> None:

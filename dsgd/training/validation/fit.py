@@ -6,10 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import topologies
 from dsgd.algorithms.traits import check_algorithm
-from dsgd.data import DataSet, Iid, Sampler, Text, sampler
+from dsgd.data import DataSet, Sampler, Text
 from dsgd.data.augmentation import AugmentationTraits
-from dsgd.data.partition import IndexLists, Owned
-from dsgd.data.table_examples import Rows
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import Call
 from dsgd.ensemble.kernels.draws import drawing
@@ -26,7 +24,7 @@ from dsgd.training.recipe.pretraining import PretrainingTraits
 from dsgd.training.run import FULL, PARTS, Run, twin_name
 from dsgd.training.settings.traits import NameTraits
 from dsgd.training.settings.twins import is_fair
-from dsgd.training.task import module_for
+from dsgd.training.task import mini_batches, module_for
 from dsgd.training.validation.module_check import real_module
 from topologies.arguments import about
 from topologies.schedules import mixing as mixing
@@ -72,7 +70,7 @@ def check(run: Run) -> tuple[DataSet, Sampler]:
             fits(data)
     found = sampler_of(run, data)
     _check_batches(run, found)
-    _ = run.method, run.twin_methods  # those that depend on the training refuse or warn here, once
+    _ = run.rates, run.method, run.twin_methods  # those that depend on the training refuse or warn here, once
     return data, found
 
 
@@ -96,13 +94,8 @@ def check_mixing(run: Run) -> None:
 
 
 def sampler_of(run: Run, data: DataSet) -> Sampler:
-    """Create the run's sampler. Examples that have owners stay with them, unless the task names a partition."""
-    partition, owners = run.task.partition, data.train.owners
-    if owners is not None and isinstance(partition, Iid):
-        partition = Owned(owners)
-    if isinstance(partition, IndexLists) and isinstance(data.train, Rows):
-        partition = data.train.listed_by(partition)
-    return sampler(partition, data.train.y, run.n, None if run.batch_size == FULL else int(run.batch_size), run.seed)
+    """Create the run's sampler."""
+    return mini_batches(run.task, data, run.n, None if run.batch_size == FULL else int(run.batch_size), run.seed)
 
 
 def _softens(run: Run) -> bool:

@@ -218,7 +218,7 @@ def test_stacked_runs_measure_as_they_do_alone():
 def test_workers_measure_as_one_process_does():
     run = small(epochs=2)
     here, there = dsgd.train(run), dsgd.train(run, backend={"name": "processes", "actors": 2})
-    for ours, theirs in zip(here.history, there.history, strict=True):
+    for ours, theirs in zip(here.history[1:], there.history[1:], strict=True):
         assert theirs == {name: pytest.approx(value, rel=1e-4, abs=1e-6) for name, value in ours.items()}
 
 

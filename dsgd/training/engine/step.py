@@ -6,7 +6,6 @@ The simulator, stacked runs and torchrun each bring a learner and a mixer, and t
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import lru_cache
 from typing import Any, Protocol, TypeVar
 
 from dsgd.algorithms import Algorithm, AlgorithmTraits, Step
@@ -14,13 +13,11 @@ from dsgd.ensemble.params import Params, Scaled, as_rows
 from dsgd.ensemble.rng import Row
 from dsgd.ensemble.state import State, When
 from dsgd.gossip.channel import Channel
+from dsgd.gossip.edges import groups_of
 from dsgd.gossip.mixers import Mixer
 from dsgd.training.run import Run
-from topologies import edge_groups
 
 W = TypeVar("W")
-
-_edge_groups = lru_cache(8)(edge_groups)
 
 
 class Learner(Protocol):
@@ -63,5 +60,5 @@ def channel_of(run: Run, traits: AlgorithmTraits, mixer: Mixer[W], w: W, at: Whe
         every=run.gossip_every(at.step),
         mixes_buffers=run.running_statistics == "mix",
         all_reduces=run.all_reduce or traits.all_reduces,
-        groups=_edge_groups(w) if traits.by_edges else None,
+        groups=groups_of(w) if traits.by_edges else None,
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache
@@ -48,9 +48,7 @@ def over_parts(work: Callable[[int, int], None], size: int, together: bool = Fal
     `side_by_side` sets their number; the default is torch's number of threads. A single range uses all torch threads,
     and `together` asks for one.
     """
-    import torch
-
-    threads = _COUNT.get() or torch.get_num_threads()
+    threads = thread_count()
     count = 1 if together else min(threads, size)
     if count <= 1:
         with torch_threads(threads):
@@ -58,8 +56,19 @@ def over_parts(work: Callable[[int, int], None], size: int, together: bool = Fal
         return
     edges = [size * k // count for k in range(count + 1)]
     with torch_threads(1):
-        for done in [_pool(count).submit(work, *ends) for ends in pairwise(edges)]:
-            done.result()
+        parts = [_pool(count).submit(work, *ends) for ends in pairwise(edges)]
+        try:
+            for done in parts:
+                done.result()
+        finally:  # after a failure or Ctrl-C too: the caller may restore what the others still use
+            wait(parts)
+
+
+def thread_count() -> int:
+    """Return the number of threads that `over_parts` has."""
+    import torch
+
+    return _COUNT.get() or torch.get_num_threads()
 
 
 def in_thread(work: Callable[[], Done]) -> Future[Done]:

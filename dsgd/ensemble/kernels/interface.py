@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from dsgd.ensemble.kernels.criteria import Criterion, Targets
     from dsgd.ensemble.kernels.draws import Pass
     from dsgd.ensemble.modules.real import RealModule
+    from dsgd.ensemble.modules.verdict import Verdict
     from dsgd.ensemble.params import Layout, Params
 
 
@@ -33,7 +34,12 @@ class Kernels(Protocol):
 
 
 class Copies(defaultdict["torch.dtype", SimpleQueue[Any]]):
-    """The copies of a module that no thread uses, by the type of their numbers, and the CUDA `graphs` of others."""
+    """The copies of a module that no thread uses, by the type of their numbers, and the CUDA `graphs` of others.
+
+    They are `spoiled` for threads once a pass has needed the process's generators of random numbers.
+    """
+
+    spoiled = False
 
     @cached_property
     def graphs(self) -> list[Any]:
@@ -75,6 +81,8 @@ class RowFunction(Protocol):
     def compiled_for(self) -> set[tuple[int, ...]]: ...
     @property
     def real(self) -> RealModule | None: ...
+    @property
+    def verdict(self) -> Verdict | None: ...
     @property
     def evaluates(self) -> bool: ...
     @property

@@ -2,15 +2,14 @@
 
 A replica's numbers take the place of the module's parameters, without a copy. The activations of one replica's
 mini-batch stay in the cache, those of the joint batch do not. So n replicas in turn take less time than one step on the
-joint batch. Each thread takes a block of rows. All threads share the generators of random numbers, so a module that
-draws some runs in one thread, and torch uses the others inside. On a GPU the pass of one replica is a CUDA graph, which
-all of them replay.
+joint batch. Each thread takes a block of rows, and has a generator of random numbers of its own. A module that needs
+those of the process runs in one thread. On a GPU the pass of one replica is a CUDA graph, which all of them replay.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from queue import Empty
 from typing import TYPE_CHECKING
@@ -22,15 +21,18 @@ from dsgd.ensemble.kernels.cuda_graphs import Recorded, cuda_graph, recorded
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.module_copies import is_capturable
+from dsgd.ensemble.kernels.thread_generators import Spoiled, can_separate, separate_draws
 from dsgd.ensemble.kernels.worker import Worker
 from dsgd.ensemble.params import Params
-from dsgd.ensemble.threads import over_parts, side_by_side
+from dsgd.ensemble.threads import over_parts, side_by_side, thread_count
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 # Each graph keeps the memory of its activations. On larger mini-batches the arithmetic hides the launches.
 MOST_GRAPHS, MOST_EXAMPLES, MOST_INPUTS = 4, 256, 2**20
+
+Draws = Callable[[], AbstractContextManager[Callable[[int], None] | None]]  # yields the function that seeds a thread
 
 
 class InTurn:
@@ -104,9 +106,9 @@ class InTurn:
         network, during = self.network, self.network.during
         buffers, moved = self._buffers(p)
 
-        def block(start: int, stop: int) -> None:
+        def block(draws: Draws, start: int, stop: int) -> None:
             worker = self._free_worker(p.matrix)
-            with own_draws(p.matrix.device) if network.random else nullcontext() as seeded:
+            with draws() as seeded:
                 for i in range(start, stop):
                     worker.take(p.matrix[i], None if buffers is None else buffers[i % len(buffers)])
                     if seeded:
@@ -115,10 +117,13 @@ class InTurn:
                     worker.check_parameters()
                     if moved is not None:
                         moved[i] = worker.kept(moved)
-            worker.release()
-            network.free[p.matrix.dtype].put(worker)
+                worker.release()  # a pass that ends early may leave the copy in any state, so that one is dropped
+                network.free[p.matrix.dtype].put(worker)
 
-        over_parts(block, p.rows, together=network.random or p.matrix.is_cuda)
+        if network.random:
+            _over_random_rows(network, block, p)
+        else:
+            over_parts(partial(block, nullcontext), p.rows, together=p.matrix.is_cuda)
         if moved is not None and during:
             during.moved.append(moved)
 
@@ -127,6 +132,22 @@ class InTurn:
             return self.network.free[like.dtype].get_nowait()
         except Empty:
             return Worker(self.network, like)
+
+
+def _over_random_rows(network: RowFunction, block: Callable[[Draws, int, int], None], p: Params) -> None:
+    """Call `block` on ranges of rows of a module that draws random numbers, which are the same in every way."""
+    in_one = partial(over_parts, partial(block, partial(own_draws, p.matrix.device)), p.rows, together=True)
+    # The check has no verdict yet. It passes all replicas through one copy, so that a leak from one to another shows.
+    shares = not network.verdict or network.verdict.habits.other_generators or network.arithmetic.compiled
+    if shares or p.matrix.is_cuda or min(p.rows, thread_count()) == 1 or not can_separate():
+        return in_one()
+    if not network.free.spoiled:
+        with suppress(Spoiled), separate_draws() as draws:
+            return over_parts(partial(block, draws.thread), p.rows)
+        network.free.spoiled = True
+    # Torch's own threads would round differently, and a resumed run does not know that this one has changed its way.
+    with side_by_side(1):
+        return in_one()
 
 
 def _graph_for(network: RowFunction, given: tuple[Tensor, ...]) -> Recorded | None:

@@ -79,6 +79,7 @@ class Trial:
         self.plain, self.batches = Plain(network), batches
         self.real = real = self.plain.real
         self._random, self._rewrites, self._unused = False, dict[str, None](), {*real.leaves}
+        self._other_generators = False
         with real.lent():
             real.start.restore()
             self._outside = numbers_outside(real.start)
@@ -116,7 +117,8 @@ class Trial:
             generators = generator_states(device)
             with real.watched() as written:
                 loss = self.plain.backward(gradient, *examples)
-            self._random |= generators != generator_states(device)
+            self._random |= generators != (afterwards := generator_states(device))
+            self._other_generators |= generators[1:] != afterwards[1:]
         for name, leaf in real.leaves.items():  # on a GPU, cuDNN moves the weights of recurrent layers
             moved = differ(leaf.data, given[name]) if leaf.is_cuda else not leaf.is_set_to(given[name])
             if moved or name in written:
@@ -167,6 +169,7 @@ class Trial:
         return replace(
             real.habits,
             random=self._random,
+            other_generators=self._other_generators,
             rewrites=tuple(self._rewrites),
             written=frozenset({*real.written, *(path for path in start.state.tensors if is_below(path, later))}),
             attributes=(*attributes, *(name for name in foreseen if name not in attributes)),

@@ -32,6 +32,7 @@ class Habits:
         unused: The trained parameters that got no gradient.
         outside: The numbers in global names, classes and closures that the trial has changed.
         repeats: There are none, and the same pass from the same state gave the same loss twice.
+        other_generators: It draws from NumPy's or Python's generator, which threads cannot have apart.
     """
 
     buffers: Layout = field(default_factory=lambda: Layout((), ()))
@@ -46,6 +47,7 @@ class Habits:
     unused: tuple[str, ...] = ()
     outside: tuple[str, ...] = ()
     repeats: bool = True
+    other_generators: bool = False
 
 
 @dataclass(frozen=True)

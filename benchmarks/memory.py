@@ -1,7 +1,9 @@
 """How much memory a run of one workload needs beside its data, in ensembles of (n, d) numbers.
 
-Measured in several processes of its own, on Linux: the kernel's record of the most that was resident, set back when
-examples and libraries are loaded, less what was resident then. They differ by where the C library finds room.
+python -m benchmarks.memory [STEPS [ROW ...]]    # whole runs of 8 users' modules, by optimizer
+
+`peak` is measured in several processes of its own, on Linux: the kernel's record of the most that was resident, set
+back when examples and libraries are loaded, less what was resident then. They differ by where the C library finds room.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ import ctypes
 import json
 import subprocess
 import sys
+from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 from statistics import median
@@ -20,14 +23,35 @@ PROGRAM = """
 import sys
 from dsgd.storage.bundled import shipped_package
 shipped_package("benchmarks")
-from dsgd_benchmarks.memory import report
-report(sys.argv[1])
+from dsgd_benchmarks.memory import {0}
+{0}(*sys.argv[1:])
 """
+WORKLOAD, WHOLE_RUN = "report", "report_whole_run"
+REPLICAS, LAYERS, WIDTH = 8, 10, 1000
+MOMENTUM = {"name": "sgd", "momentum": 0.9}
+ROWS: dict[str, dict[str, Any]] = {
+    "sgd": {},
+    "momentum": {"optimizer": MOMENTUM},
+    "adamw": {"optimizer": "adamw"},
+    "sam": {"gradient": "sam"},
+    "sam+momentum": {"gradient": "sam", "optimizer": MOMENTUM},
+    "sam+adamw": {"gradient": "sam", "optimizer": "adamw"},
+    "nesterov+decay+clip": {
+        "optimizer": MOMENTUM | {"nesterov": True, "weight_decay": 1e-4, "decay": "weights"},
+        "clip_norm": 1.0,
+    },
+    "lamb": {"optimizer": "lamb"},
+    "grouped": {"optimizer": {"name": "grouped", "parameters": ["*.bias"], "rest": "adamw"}},
+    "torch": {"optimizer": {"name": "torch", "kind": "AdamW"}},
+    "adapt_then_combine+adamw": {"algorithm": "adapt_then_combine", "optimizer": "adamw"},
+    "gradient_tracking+adamw": {"algorithm": "gradient_tracking", "optimizer": "adamw"},
+    "diloco+adamw": {"algorithm": "diloco", "optimizer": "adamw", "local_steps": 2},
+}
 
 
 def peak(workload: Any) -> dict[str, float]:
     """Bytes of one ensemble, and the peak over them: the median of fresh processes, and the worst."""
-    found = [_fresh(workload) for _ in range(PROCESSES)]
+    found = [_of_process(WORKLOAD, json.dumps(asdict(workload))) for _ in range(PROCESSES)]
     peaks = [each["peak_bytes"] / each["ensemble_bytes"] for each in found]
     return {
         "ensemble_bytes": found[0]["ensemble_bytes"],
@@ -36,8 +60,8 @@ def peak(workload: Any) -> dict[str, float]:
     }
 
 
-def _fresh(workload: Any) -> dict[str, int]:
-    command = [sys.executable, "-c", PROGRAM, json.dumps(asdict(workload))]
+def _of_process(function: str, *arguments: str) -> dict[str, int]:
+    command = [sys.executable, "-c", PROGRAM.format(function), *arguments]
     answer = subprocess.run(command, capture_output=True, text=True, check=True)
     found: dict[str, int] = json.loads(answer.stdout)
     return found
@@ -67,6 +91,42 @@ def report(workload: str) -> None:
     print(json.dumps({"ensemble_bytes": ensemble, "peak_bytes": _resident("VmHWM") - before}))
 
 
+def table(steps: int, rows: Sequence[str]) -> None:
+    """Print the peak of whole runs above that of a tiny one, in ensembles, each from a process of its own."""
+    print("| run | with numba | without |\n| --- | --- | --- |")
+    for row in rows:
+        found = [_of_process(WHOLE_RUN, row, str(steps), numba) for numba in ("numba", "")]
+        peaks = " | ".join(f"{each['peak_bytes'] / each['ensemble_bytes']:.2f}" for each in found)
+        print(f"| {row} | {peaks} |", flush=True)
+
+
+def report_whole_run(row: str, steps: str, numba: str) -> None:
+    """Train a tiny module and then one of 10 million parameters, and print what the second adds to the peak.
+
+    Both runs have the check of the module, the default metrics and a result.
+    """
+    if not numba:
+        sys.modules["numba"] = None  # type: ignore[assignment]  # as if it were not installed
+    from torch import nn
+
+    import dsgd
+
+    def train(width: int, steps: int) -> Any:
+        def module() -> nn.Module:
+            hidden = (
+                layer for _ in range(LAYERS) for layer in (nn.Linear(width, width), nn.LayerNorm(width), nn.GELU())
+            )
+            return nn.Sequential(nn.Flatten(), nn.Linear(64, width), *hidden, nn.Linear(width, 10))
+
+        return dsgd.train(dsgd.Run("digits", module, n=REPLICAS, steps=steps, lr=1e-3, **ROWS[row]))
+
+    train(32, 2)
+    before = _resident("VmHWM")
+    result = train(WIDTH, int(steps))
+    ensemble = sum(leaf.nbytes for leaf in result.params.values())
+    print(json.dumps({"ensemble_bytes": ensemble, "peak_bytes": _resident("VmHWM") - before}))
+
+
 def _forget_peak() -> int:
     """Sets the record back to what is resident now, in bytes."""
     Path("/proc/self/clear_refs").write_text("5")
@@ -77,3 +137,7 @@ def _resident(name: str) -> int:
     """A line of the process's status, in bytes."""
     lines = dict(line.split(":", 1) for line in Path("/proc/self/status").read_text().splitlines())
     return 1024 * int(lines[name].split()[0])
+
+
+if __name__ == "__main__":
+    table(int(sys.argv[1]) if sys.argv[1:] else 100, sys.argv[2:] or [*ROWS])

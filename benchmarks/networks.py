@@ -82,7 +82,7 @@ def ours(simulation: Simulation, threads: Sequence[int]) -> dict[str, Step]:
         def step() -> None:
             nonlocal world
             with side_by_side(count):
-                world = simulation.advance(world)
+                world = simulation.advance(world, spend=True)
 
         return step
 

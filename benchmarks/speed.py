@@ -58,7 +58,7 @@ def advancing(simulation: Simulation) -> Step:
     def step() -> None:
         nonlocal world
         with side_by_side(torch.get_num_threads()):
-            world = simulation.advance(world)
+            world = simulation.advance(world, spend=True)
 
     return step
 

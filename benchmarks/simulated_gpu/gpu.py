@@ -161,6 +161,6 @@ def _bytes_moved(func: Any, name: str, given: list[Tensor], results: list[Tensor
         given = results
     elif name.startswith("new_") or name.endswith("_like"):
         given = []
-    elif func._overloadname == "out":
+    elif func._overloadname.endswith("out"):
         results = []
     return sum(tensor.nbytes for tensor in (*given, *results) if tensor.layout == torch.strided)

@@ -10,14 +10,14 @@ from dsgd.algorithms.algorithm import Facts
 from dsgd.algorithms.needs import Needs, Settings
 from dsgd.declarations import declared
 
-SHORTCUTS = ("row_wise", "mixes_first", "spends_update", "linear", "plain_between")
+SHORTCUTS = ("row_wise", "mixes_first", "spends_update", "linear", "plain_between", "updates_once")
 
 
 @dataclass(frozen=True)
 class AlgorithmTraits:
     """The optional class attributes of an algorithm, with their defaults.
 
-    The last five allow a faster step. They are promises about the code of `advance`, so a subclass of one of dsgd's
+    The last six allow a faster step. They are promises about the code of `advance`, so a subclass of one of dsgd's
     algorithms does not inherit them; it may declare them again.
 
     Args:
@@ -38,6 +38,9 @@ class AlgorithmTraits:
         linear: It takes one gradient, at the parameters of the step's start, and does no more with vectors than add
             them, multiply them by numbers and mix them once. Large steps are then computed in one pass over memory.
         plain_between: A step without gossip is the optimizer's alone, so `dsgd.parallel` copies nothing in it.
+        updates_once: It calls `update` once, and then reads neither the vector that it passed nor the optimizer's old
+            memory. It adds the update once, last of all that reads it, and does not remember it. Large steps then
+            update in place.
     """
 
     needs: Needs = field(default_factory=Needs)
@@ -52,6 +55,7 @@ class AlgorithmTraits:
     spends_update: bool = False
     linear: bool = False
     plain_between: bool = False
+    updates_once: bool = False
 
 
 def traits_of(algorithm: object) -> AlgorithmTraits:
@@ -70,6 +74,7 @@ class BuiltIn:
     """The base of dsgd's algorithms. A subclass that replaces `check` decides itself if the inherited needs hold."""
 
     name = ""
+    updates_once = True
 
     def check(self, run: Settings) -> None:
         """Refuse a run that breaks one of the algorithm's needs."""

@@ -43,6 +43,11 @@ def new_matrix(rows: int, like: Tensor) -> Tensor:
     return torch.from_numpy(aligned).view(like.dtype).view(rows, d)
 
 
+def is_large(matrix: Tensor) -> bool:
+    """True if a matrix is worth the calls that save its memory."""
+    return matrix.nbytes >= LARGE
+
+
 def forget_freed() -> None:
     """Release the memory kept for the next matrices."""
     _FREED.clear()

@@ -69,32 +69,36 @@ def _sum(one: Mapping[int, float], other: Mapping[int, float], factor: float) ->
     return {i: value for i, value in found.items() if value}
 
 
-def computed(results: Sequence[Linear], inputs: Sequence[Tensor], w: Neighbours) -> list[Tensor]:
-    """Evaluate the results, each a new matrix (n, d), or the input itself if it is one.
+def computed(
+    results: Sequence[Linear], inputs: Sequence[Tensor], w: Neighbours, spare: Sequence[Tensor] = ()
+) -> list[Tensor]:
+    """Evaluate the results, each a new or spare matrix (n, d), or the input itself if it is one.
 
     Args:
         results: The sums.
         inputs: The matrices (n, d) that they number.
         w: The mixing matrix.
+        spare: Inputs that nobody reads again, so that results can take their memory.
     """
     same = [next(iter(one.plain)) if [*one.plain.values()] == [1.0] and not one.mixed else None for one in results]
     wanted = [one for one, i in zip(results, same, strict=True) if i is None]
-    made = iter(_evaluated(wanted, inputs, w) if wanted else [])
+    free = [one for one in spare if not any(one is inputs[i] for i in same if i is not None)]
+    made = iter(_evaluated(wanted, inputs, w, free[: len(wanted)]) if wanted else [])
     return [next(made) if i is None else inputs[i] for i in same]
 
 
-def _evaluated(results: Sequence[Linear], inputs: Sequence[Tensor], w: Neighbours) -> list[Tensor]:
+def _evaluated(results: Sequence[Linear], inputs: Sequence[Tensor], w: Neighbours, spare: list[Tensor]) -> list[Tensor]:
     n, d = inputs[0].shape
     kind = inputs[0].numpy().dtype.type
     mixtures, shares = _mixtures(results, len(inputs))
     plain = np.array([[one.plain.get(i, 0.0) for i in range(len(inputs))] for one in results])
-    outs = [new_matrix(n, inputs[0]) for _ in results]
+    outs = [*spare, *(new_matrix(n, inputs[0]) for _ in results[len(spare) :])]
     arrays = tuple(matrix.numpy() for matrix in inputs), tuple(out.numpy() for out in outs)
     sums = tuple(table.astype(kind) for table in (mixtures, shares, plain))
     weights, columns = w.weights.astype(kind), max(64, IN_CACHE // n)
     loop = compiled_combinations()
     over_parts(
-        lambda start, stop: loop(w.starts, w.sources, weights, *arrays, *sums, start, stop, columns),
+        lambda start, stop: loop(w.starts, w.sources, weights, *arrays, *sums, len(spare), start, stop, columns),
         d,
     )
     return outs

@@ -201,9 +201,8 @@ Part = Callable[["Tensor", "Tensor", Scaled | None, int, int], None]
 
 def _in_parts(fill: Part, rows: int, matrix: Tensor, plus: Scaled | None) -> Tensor:
     """Return a tensor whose columns `fill` writes, each thread a range of them: a new one, or that of a spare sum."""
-    added = plus.params.matrix if plus and plus.spare else None
-    spare = added is not None and added is not matrix and added.is_contiguous()
-    out = added if spare and added is not None else new_matrix(rows, matrix)
+    spare = plus.out if plus else None
+    out = new_matrix(rows, matrix) if spare is None or spare is matrix else spare
     over_parts(lambda start, stop: fill(out, matrix, plus, start, stop), matrix.shape[1])
     return out
 

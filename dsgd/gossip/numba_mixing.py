@@ -83,6 +83,7 @@ def combine_columns(
     mixtures: np.ndarray,
     shares: np.ndarray,
     plain: np.ndarray,
+    late: int,
     first: int,
     stop: int,
     columns: int,
@@ -90,9 +91,11 @@ def combine_columns(
     """Write outs[k] = sum_j plain[k, j] inputs[j] + sum_m shares[k, m] W (sum_j mixtures[m, j] inputs[j]).
 
     `columns` are taken at a time, so that the sums to be mixed stay in the cache. Four terms are added in one loop.
+    The first `late` outs may be inputs: their rows are written when all results of the row are known.
     """
     n, count, mixed = len(starts) - 1, len(inputs), len(mixtures)
     sums = np.empty((max(1, mixed), n, columns), inputs[0].dtype)
+    waiting = np.empty((late, columns), inputs[0].dtype)
     most = count + mixed * int((starts[1:] - starts[:-1]).max())
     factors, places, rows = (
         np.zeros(most + 4, weights.dtype),
@@ -101,9 +104,9 @@ def combine_columns(
     )
     for low in range(first, stop, columns):
         width = min(stop, low + columns) - low
-        for step in range(mixed * n + len(outs) * n):  # first all sums that are mixed, then all results
-            k, i = step // n, step % n
-            sums_first = k < mixed
+        for step in range(mixed * n + len(outs) * n):  # first all sums that are mixed, then all results by row
+            sums_first, after = step < mixed * n, step - mixed * n
+            k, i = (step // n, step % n) if sums_first else (mixed + after % len(outs), after // len(outs))
             terms = 0
             for j in range(count):
                 a = mixtures[k, j] if sums_first else plain[k - mixed, j]
@@ -116,6 +119,7 @@ def combine_columns(
                             factors[terms] = shares[k - mixed, m] * weights[e]
                             places[terms], rows[terms], terms = count + m, sources[e], terms + 1
             to = sums[k, i, :width] if sums_first else outs[k - mixed][i, low : low + width]
+            to = waiting[k - mixed, :width] if mixed <= k < mixed + late else to
             if terms == 0:
                 to[:] = 0
             factors[terms : terms + 3], places[terms : terms + 3], rows[terms : terms + 3] = 0, places[0], rows[0]
@@ -135,3 +139,7 @@ def combine_columns(
                 else:
                     for c in range(width):
                         to[c] += a * x[c] + b * y[c] + d * z[c] + f * v[c]
+            for m in range(late if k == mixed + len(outs) - 1 else 0):
+                to, x = outs[m][i, low : low + width], waiting[m]
+                for c in range(width):
+                    to[c] = x[c]

@@ -53,4 +53,5 @@ class Asam:
         loss, g = objective.loss_and_grad(p)
         scaled = None if self.convention == "all" else leaves_of(p, {name for name in p if "weight" in name})
         worst = adaptively_moved(p, g, self.rho, scaled, self.xi)
+        del g  # the second gradient takes its memory
         return Estimate(loss, objective.loss_and_grad(worst)[1], memory)

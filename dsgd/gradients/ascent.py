@@ -11,9 +11,12 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 
-def ascended(p: Params, g: Params, rho: float) -> Params:
-    """Return p + rho g / |g|: the point where the loss is largest within rho, to first order."""
-    return trees.moved(p, g, rho / (trees.norm(g) + TINY))
+def ascended(p: Params, g: Params, rho: float, spare: bool = False) -> Params:
+    """Return p + rho g / |g|: the point where the loss is largest within rho, to first order.
+
+    It may take the memory of a `spare` g.
+    """
+    return (trees.moved_over if spare else trees.moved)(p, g, rho / (trees.norm(g) + TINY))
 
 
 def adaptively_moved(

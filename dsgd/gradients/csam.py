@@ -55,7 +55,7 @@ class Csam:
 
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
         loss, g = objective.loss_and_grad(p)
-        worst = ascended(p, g, self.rho)
+        worst = ascended(p, g, self.rho, spare=True)
         outer = objective.under(self.outer) if self.gamma else objective
         return Estimate(loss, outer.loss_and_grad(worst)[1], memory)
 

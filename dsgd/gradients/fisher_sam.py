@@ -42,4 +42,5 @@ class FisherSam:
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
         loss, g = objective.loss_and_grad(p)
         worst = fisher_moved(p, g, g, self.gamma, self.eta)
+        del g  # the second gradient takes its memory
         return Estimate(loss, objective.loss_and_grad(worst)[1], memory)

@@ -50,7 +50,7 @@ class MSam:
             part = objective.part(start, min(start + self.m, examples))
             share = batch_size_of(part) / examples
             clean, g = part.loss_and_grad(p)
-            worst = ascended(p, g, self.rho)
+            worst = ascended(p, g, self.rho, spare=True)
             loss.add_(clean, alpha=share)
             total.add_(part.loss_and_grad(worst)[1].matrix, alpha=share)
         return Estimate(loss, p.like(total), memory)

@@ -50,7 +50,7 @@ class Sam:
         if quicker := at_worst(objective, p, rho):
             return Estimate(*quicker, memory)
         loss, g = objective.loss_and_grad(p)
-        return Estimate(loss, objective.loss_and_grad(ascended(p, g, rho))[1], memory)
+        return Estimate(loss, objective.loss_and_grad(ascended(p, g, rho, spare=True))[1], memory)
 
     def rho_at(self, step: int) -> float:
         """Return the radius at a step."""

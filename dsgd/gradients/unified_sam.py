@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import ClassVar, Literal
 
 from dsgd.ensemble.objective import Objective
-from dsgd.ensemble.params import TINY, Params, moved, norm
+from dsgd.ensemble.params import TINY, Params, moved_over, norm
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
 from dsgd.errors import bad_value, check_least
@@ -42,5 +42,5 @@ class UnifiedSam:
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
         lam = 1 - 1 / (at.step + 1) if isinstance(self.lam, str) else self.lam
         loss, g = objective.loss_and_grad(p)
-        point = moved(p, g, self.rho * (1 - lam + lam / (norm(g) + TINY)))
+        point = moved_over(p, g, self.rho * (1 - lam + lam / (norm(g) + TINY)))
         return Estimate(loss, objective.loss_and_grad(point)[1], memory)

@@ -35,4 +35,4 @@ class Usam:
 
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
         loss, g = objective.loss_and_grad(p)
-        return Estimate(loss, objective.loss_and_grad(p + Scaled(g, self.rho))[1], memory)
+        return Estimate(loss, objective.loss_and_grad(p + Scaled(g, self.rho, spare=True))[1], memory)

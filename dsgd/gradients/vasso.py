@@ -42,4 +42,5 @@ class Vasso:
         loss, g = objective.loss_and_grad(p)
         average = g if at.step == 0 else g.like(memory["average"].lerp(g.matrix, self.theta))
         worst = ascended(p, average, self.rho)
+        del g  # the second gradient takes its memory
         return Estimate(loss, objective.loss_and_grad(worst)[1], {"average": average.matrix})

@@ -62,6 +62,8 @@ class FolderKeeper:
     failure: Exception | None = None  # the first since the last checkpoint; the error that stops a run remains
     began: float = field(default_factory=time.perf_counter)
 
+    forgets = True
+
     @property
     def every(self) -> int:
         return self.keeping.checkpoint_every

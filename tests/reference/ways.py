@@ -3,6 +3,7 @@
 Each way of dsgd is given the runs of a small sweep, and returns the `Result` of the one that is judged.
 """
 
+from contextlib import contextmanager
 from dataclasses import replace
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
@@ -15,6 +16,7 @@ from dsgd.backends.local import LocalBackend
 from dsgd.gossip import mixing
 from dsgd.training.engine import simulation
 from dsgd.training.validation.fit import sampler_of
+from tests.helpers.large import as_if_large
 from tests.reference.simulator import Simulator
 
 BACKEND = LocalBackend("cpu")
@@ -67,9 +69,11 @@ def swept(runs):
     return result
 
 
+@contextmanager
 def as_if_wide():
-    """Return a context in which dsgd mixes as for a large model: by compiled loops, and in one pass where it can."""
-    return patch.multiple(mixing, SMALL_PRODUCT=0, LARGE_MATRIX=0)
+    """Let dsgd step as for a large model: in place, by compiled loops, and in one pass where it can."""
+    with patch.multiple(mixing, SMALL_PRODUCT=0, LARGE_MATRIX=0), as_if_large(block=32):
+        yield
 
 
 def alone_and_wide(runs):

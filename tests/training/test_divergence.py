@@ -167,10 +167,10 @@ def test_the_other_runs_of_a_pack_go_on(small, step):
     batch = BatchedRuns(runs, torch.device("cpu"))
     advance = batch.advance
 
-    def spoiling(worlds):
+    def spoiling(worlds, spend):
         if worlds.step == step:
             worlds.ensemble.params.matrix[batch.n + 2, 5] = torch.nan
-        return advance(worlds)
+        return advance(worlds, spend)
 
     batch.advance = spoiling  # type: ignore[method-assign]
     first, second, third = simulate_batch(batch, [[one] for one in seen])

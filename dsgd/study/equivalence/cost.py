@@ -81,7 +81,7 @@ def _seconds(plan: Plan, run: Run, backend: LocalBackend) -> float:
 
             def step() -> None:
                 nonlocal world
-                world = simulation.advance(world if world.step < run.steps else simulation.start())
+                world = simulation.advance(world if world.step < run.steps else simulation.start(), spend=True)
                 world.ensemble.params.matrix[0, 0].item()  # waits for a GPU
 
             try:

@@ -7,6 +7,8 @@ from dataclasses import replace
 from operator import itemgetter
 from typing import TYPE_CHECKING, Protocol
 
+from dsgd.algorithms.traits import is_built_in
+from dsgd.ensemble.allocator import is_large
 from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Params, Scaled, norm
@@ -54,7 +56,8 @@ class Simulated:
         self.replicas.check(found.loss, self.at.step)
         if run.loss_readers:
             state = self._with_loss(state, found.loss)
-        return state, clipped(found.grads, run.clip_norm)
+        spare = bool(run.clip_norm) and is_large(found.grads.matrix) and is_own_gradient(run, found.grads, state)
+        return state, clipped(found.grads, run.clip_norm, spare)
 
     def _with_loss(self, state: State, loss: Tensor) -> State:
         """Add the loss at the step's first point to the running sums, which start anew after a measurement."""
@@ -125,9 +128,20 @@ def estimated_by_size(
     return state, Estimate(loss, state.params.like(grads), state.memory["gradient"])
 
 
-def clipped(grads: Params, longest: float) -> Params:
-    """Scale each replica's gradient down to a length of `longest`, as torch's `clip_grad_norm_`; 0 sets no limit."""
-    return grads * (longest / (norm(grads) + 1e-6)).clamp(max=1) if longest else grads
+def is_own_gradient(run: Run, grads: Params, state: State) -> bool:
+    """True if gradients may be overwritten. A user's method may keep its result where the state does not show it."""
+    return is_built_in(type(run.method)) and grads.matrix.is_contiguous() and not state.holds(grads.matrix)
+
+
+def clipped(grads: Params, longest: float, spare: bool = False) -> Params:
+    """Scale each replica's gradient down to a length of `longest`, as torch's `clip_grad_norm_`; 0 sets no limit.
+
+    `spare` gradients are overwritten.
+    """
+    if not longest:
+        return grads
+    factor = (longest / (norm(grads) + 1e-6)).clamp(max=1)
+    return grads.like(grads.matrix.mul_(factor.unsqueeze(1))) if spare else grads * factor
 
 
 def updated(run: Run, at: When, state: State, grads: Params) -> tuple[State, Scaled]:

@@ -1,22 +1,26 @@
-"""Three ways to take an algorithm's step faster or in less memory. None changes a result beyond rounding.
+"""Four ways to take an algorithm's step faster or in less memory. None changes a result beyond rounding.
 
 - Send the parameters ahead, while the gradients are computed (`mixes_first`).
 - Write the result of a mix over the gradients, which saves one ensemble of memory (`spends_update`).
 - Compute all that follows the gradient in one pass over memory (`linear`).
+- Let the optimizer write over the gradients and its own memory (`updates_once`, and the optimizer's `in_place`).
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from dsgd.algorithms import AlgorithmTraits, Step
+from dsgd.ensemble.allocator import is_large
 from dsgd.ensemble.params import Params, Scaled
-from dsgd.ensemble.state import Memory, State
+from dsgd.ensemble.state import Memory, State, storage_of
 from dsgd.gossip.channel import Channel, Sent, size_of
 from dsgd.gossip.fused import Linear, NotLinearError, computed
 from dsgd.gossip.mixing import neighbours, way_of
+from dsgd.training.engine.learner import is_own_gradient
+from dsgd.training.recipe.spare import Spare, takes_spare
 from dsgd.training.run import Run
 from topologies import Permutation, Sparse
 
@@ -41,13 +45,15 @@ def one_pass_pays(run: Run, traits: AlgorithmTraits, d: int) -> bool:
 class Quick:
     """The run's algorithm, for one step, with the shortcuts that its traits allow.
 
-    `one_pass` says that all replicas are rows of one matrix on the CPU, and that `one_pass_pays`.
+    `one_pass` says that all replicas are rows of one matrix on the CPU, and that `one_pass_pays`. `spend` says that
+    nobody reads the optimizer's memory of the step's start again.
     """
 
     run: Run
     traits: AlgorithmTraits
     channel: Channel[Any]
     one_pass: bool = False
+    spend: bool = False
 
     def init(self, p: Params) -> Memory:
         return self.run.scheme.init(p)
@@ -56,11 +62,33 @@ class Quick:
         channel, plan = self.channel, self.channel.plan
         if self.traits.mixes_first:
             channel.mixer.begin(state.params, channel.w)
+        if self._in_place(state):
+            step = replace(step, update=partial(self._update_in_place, step.at.lr))
         if self.traits.spends_update:
             step = _overwriting(step, state)
         if self.one_pass and isinstance(channel.w, Sparse | Permutation) and plan.rounds == 1 and not plan.trace_xi:
             return self._in_one_pass(state, step)
         return self.run.scheme.advance(state, step)
+
+    def _in_place(self, state: State) -> bool:
+        return is_large(state.params.matrix) and self.traits.updates_once and takes_spare(self.run.optimizer)
+
+    def _update_in_place(self, lr: float, state: State, grads: Params) -> tuple[State, Scaled]:
+        """Update over what is spare. The sum with the update then takes the memory of the gradients."""
+        spare = Spare(is_own_gradient(self.run, grads, state), self.spend)
+        update: Any = self.run.optimizer.update
+        change, memory = update(grads, state.memory["optimizer"], state.params, lr, spare)
+        state = state.remember("optimizer", memory)
+        if spare.grads and change.params.matrix is grads.matrix:
+            return state, replace(change, spare=True)
+        return state, replace(change, room=grads.matrix) if spare.grads else change
+
+    def _spare(self, state: State, grads: Params) -> list[Tensor]:
+        """Return the matrices that a step in one pass may overwrite."""
+        if not self._in_place(state):
+            return []
+        own = [*state.memory["optimizer"].values()] if self.spend else []
+        return [*own, grads.matrix] if is_own_gradient(self.run, grads, state) else own
 
     def _in_one_pass(self, start: State, step: Step) -> State:
         """Run the algorithm on `Linear` sums in place of tensors, then compute all its results together."""
@@ -79,7 +107,7 @@ class Quick:
             return self.run.scheme.advance(start, replace(step, estimate=estimated))
         self.channel.sent += [Sent(size_of(grads), "gossip", [1] * grads.rows)] * trace.mixes
         sums = [params, *(one for memory in memories.values() for one in memory.values())]
-        made = iter(computed(sums, trace.inputs, _entries(self.channel.w)))
+        made = iter(computed(sums, trace.inputs, _entries(self.channel.w), self._spare(state, grads)))
         state = state.at(state.params.like(next(made)))
         for owner, memory in memories.items():
             state = state.remember(owner, {name: next(made) for name in memory})
@@ -145,14 +173,14 @@ def _not_linear(_: object) -> NoReturn:
 
 def _overwriting(step: Step, start: State) -> Step:
     """Let `mix` write its result over what it adds, unless a state still holds that memory."""
-    held = {_storage(start.params.matrix)}  # a gradient method may return the parameters themselves
+    held = {storage_of(start.params.matrix)}  # a gradient method may return the parameters themselves
 
     def noted(state: State, result: T) -> tuple[State, T]:
-        held.update(_storage(tensor) for memory in state.memory.values() for tensor in memory.values())
+        held.update(storage_of(tensor) for memory in state.memory.values() for tensor in memory.values())
         return state, result
 
     def mix(p: Params, plus: Scaled | None = None) -> Params:
-        if plus and _storage(plus.params.matrix) not in held:
+        if plus and storage_of(plus.params.matrix) not in held:
             plus = Scaled(plus.params, plus.factor, spare=True)
         return step.mix(p, plus)
 
@@ -162,8 +190,3 @@ def _overwriting(step: Step, start: State) -> Step:
         update=lambda state, grads: noted(*step.update(state, grads)),
         mix=mix,
     )
-
-
-def _storage(tensor: Tensor) -> int:
-    """Return where a tensor's numbers lie, the same for all its views."""
-    return tensor.untyped_storage().data_ptr()

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from dsgd.ensemble.allocator import new_matrix
-from dsgd.ensemble.params import Layout, Params, Scaled, leaf_norms, leaves_of, stack
+from dsgd.ensemble.blocks import is_one_block, over_blocks, over_rows
+from dsgd.ensemble.params import Layout, Params, Scaled, norms_by_leaf, scale_leaves, shared_mask, stack
 from dsgd.ensemble.state import Memory
 from dsgd.errors import bad_value, check_below_one, check_least
+from dsgd.training.recipe.groups import layout_of, update_by_copies, update_by_spans
+from dsgd.training.recipe.spare import NOTHING, Spare, room
 from dsgd.training.recipe.torch_optim import TorchOptimizer
 
 if TYPE_CHECKING:
@@ -22,7 +25,7 @@ Decay = Literal["all", "weights"]
 class Optimizer(Protocol):
     """An optimizer. `update` returns the change of the parameters, a direction times -lr, and the new memory.
 
-    `OptimizerTraits` lists what an optimizer may declare besides.
+    It changes none of its arguments. `OptimizerTraits` lists what an optimizer may declare besides.
     """
 
     def init(self, p: Params) -> Memory: ...
@@ -40,12 +43,15 @@ class OptimizerTraits:
         momentum: The factor of its momentum; None if it has no such parameter.
         divisor: A method `(memory)` of one that scales each parameter's step. It returns what the last direction was
             divided by, (rows, d), for `Snapshot.scales`.
+        in_place: Its `update` has a fifth argument, a `Spare`, and may overwrite what that names. It counts only in the
+            class that defines `update`.
     """
 
     linear: bool = False
     decay: Decay = "all"
     momentum: float | None = None
     divisor: Callable[[Memory], Tensor] | None = None
+    in_place: bool = False
 
 
 @dataclass(frozen=True)
@@ -62,6 +68,7 @@ class Sgd:
     decay: Decay = "all"
 
     linear = True  # in gradients, memory and parameters
+    in_place = True
 
     def __post_init__(self) -> None:
         check_below_one(momentum=self.momentum)
@@ -72,13 +79,35 @@ class Sgd:
     def init(self, p: Params) -> Memory:
         return {"momentum": new_matrix(p.rows, p.matrix).zero_()} if self.momentum else {}
 
-    def update(self, grads: Params, memory: Memory, p: Params, lr: float) -> tuple[Scaled, Memory]:
-        g = grads + Scaled(_decaying(p, self.decay), self.weight_decay) if self.weight_decay else grads
+    def update(
+        self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
+    ) -> tuple[Scaled, Memory]:
+        if not self.momentum and not self.weight_decay:
+            return Scaled(grads, -lr), memory
+        import torch
+
+        if not isinstance(p.matrix, torch.Tensor):  # `dsgd.gossip.fused.Linear`, which stands for one
+            direction, v = self._direction(grads.matrix, p.matrix, memory.get("momentum"))
+            return Scaled(p.like(direction), -lr), {"momentum": v} if self.momentum else memory
+        # The direction of heavy-ball momentum is the momentum itself.
+        out = room(grads.matrix, spare.grads) if self.nesterov or self.weight_decay else grads.matrix
+        old = memory["momentum"] if self.momentum else out
+        new = room(old, spare.memory) if self.momentum else out
+
+        def block(g: Tensor, w: Tensor, v: Tensor, new: Tensor, out: Tensor, *decays: Tensor) -> None:
+            self._direction(g, _decaying(w, *decays), v, new, out)
+
+        over_blocks(block, grads.matrix, p.matrix, old, new, out, *_decays(p, self))
+        direction = new if self.momentum and not self.nesterov else out
+        return Scaled(p.like(direction), -lr), {"momentum": new} if self.momentum else memory
+
+    def _direction(self, g: Any, w: Any, v: Any, new: Any = None, out: Any = None) -> tuple[Any, Any]:
+        """Return the direction and the next momentum. Tensors are written into `out` and `new`."""
+        g = _plus(g, w, self.weight_decay, out) if self.weight_decay else g
         if not self.momentum:
-            return Scaled(g, -lr), memory
-        v = g + Scaled(p.like(memory["momentum"]), self.momentum)
-        direction = g + Scaled(v, self.momentum) if self.nesterov else v
-        return Scaled(direction, -lr), {"momentum": v.matrix}
+            return g, v
+        v = _plus(g, v, self.momentum, new)
+        return _plus(g, v, self.momentum, out) if self.nesterov else v, v
 
 
 @dataclass(frozen=True)
@@ -91,6 +120,8 @@ class ProjectedSgd:
     radius: float = 10.0
     leaves: tuple[str, ...] = ()
 
+    in_place = True
+
     def __post_init__(self) -> None:
         if not 0 < self.radius < float("inf"):
             raise bad_value("radius", self.radius, "a number greater than 0 and finite")
@@ -100,12 +131,22 @@ class ProjectedSgd:
             raise bad_value("leaves", unknown[0], f"some of {', '.join(p)}")
         return {}
 
-    def update(self, grads: Params, memory: Memory, p: Params, lr: float) -> tuple[Scaled, Memory]:
-        stepped = p + Scaled(grads, -lr)
-        for name in self.leaves or p:
-            leaf = stepped[name].flatten(1)
-            leaf.mul_((self.radius / leaf.norm(dim=1, keepdim=True)).clamp_(max=1))
-        return Scaled(stepped - p, 1.0), memory
+    def update(
+        self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
+    ) -> tuple[Scaled, Memory]:
+        import torch
+
+        def rows(g: Tensor, w: Tensor, out: Tensor) -> None:
+            stepped = p.like(torch.add(w, g, alpha=-lr, out=out))
+            for name in p:
+                if name in (self.leaves or p.layout.spans):
+                    leaf = stepped[name].view(len(out), -1)
+                    leaf.mul_((self.radius / leaf.norm(dim=1, keepdim=True)).clamp_(max=1))
+            out.sub_(w)
+
+        change = room(grads.matrix, spare.grads)
+        over_rows(rows, grads.matrix, p.matrix, change)
+        return Scaled(p.like(change), 1.0), memory
 
 
 @dataclass(frozen=True)
@@ -118,6 +159,8 @@ class AdamW:
     weight_decay: float = 0.01
     decay: Decay = "all"
 
+    in_place = True
+
     def __post_init__(self) -> None:
         check_below_one(beta1=self.beta1, beta2=self.beta2)
         check_least(self, eps=0)
@@ -126,9 +169,11 @@ class AdamW:
     def init(self, p: Params) -> Memory:
         return _moments_at_zero(p)
 
-    def update(self, grads: Params, memory: Memory, p: Params, lr: float) -> tuple[Scaled, Memory]:
-        ratio, memory = _adam_ratio(grads, memory, self.beta1, self.beta2, self.eps)
-        return Scaled(p.like(ratio.add(_decaying(p, self.decay).matrix, alpha=self.weight_decay)), -lr), memory
+    def update(
+        self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
+    ) -> tuple[Scaled, Memory]:
+        direction, memory = _adam_direction(self, grads, memory, p, spare)
+        return Scaled(direction, -lr), memory
 
     def divisor(self, memory: Memory) -> Tensor:
         """Return what the last step's direction was divided by (rows, d)."""
@@ -145,6 +190,8 @@ class Lamb:
     weight_decay: float = 0.0
     decay: Decay = "all"
 
+    in_place = True
+
     def __post_init__(self) -> None:
         check_below_one(beta1=self.beta1, beta2=self.beta2)
         check_least(self, eps=0)
@@ -153,12 +200,16 @@ class Lamb:
     def init(self, p: Params) -> Memory:
         return _moments_at_zero(p)
 
-    def update(self, grads: Params, memory: Memory, p: Params, lr: float) -> tuple[Scaled, Memory]:
-        ratio, memory = _adam_ratio(grads, memory, self.beta1, self.beta2, self.eps)
-        direction = p.like(ratio.add(_decaying(p, self.decay).matrix, alpha=self.weight_decay))
-        weights, steps = leaf_norms(p), leaf_norms(direction)
-        trust = (weights / steps).where((weights > 0) & (steps > 0), weights.new_ones(()))
-        return Scaled(p.like(direction.matrix * trust), -lr), memory
+    def update(
+        self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
+    ) -> tuple[Scaled, Memory]:
+        def trusted(direction: Tensor, w: Tensor) -> None:
+            weights, steps = norms_by_leaf(p.like(w)), norms_by_leaf(p.like(direction))
+            scale_leaves(p.like(direction), (weights / steps).where((weights > 0) & (steps > 0), 1.0))
+
+        direction, memory = _adam_direction(self, grads, memory, p, spare)
+        over_rows(trusted, direction.matrix, p.matrix)
+        return Scaled(direction, -lr), memory
 
 
 @dataclass(frozen=True)
@@ -176,6 +227,8 @@ class Grouped:
     lr_factor: float = 1.0
     rest: Optimizer = field(default_factory=Sgd)
 
+    in_place = True
+
     def __post_init__(self) -> None:
         check_least(self, lr_factor=0)
         if isinstance(self.parameters, str) or not self.parameters:
@@ -191,16 +244,26 @@ class Grouped:
             for key, tensor in optimizer.init(stack({name: p[name] for name in names})).items()
         }
 
-    def update(self, grads: Params, memory: Memory, p: Params, lr: float) -> tuple[Scaled, Memory]:
-        change, kept = p.like(new_matrix(p.rows, p.matrix)), dict[str, "Tensor"]()
-        for prefix, optimizer, factor, names in self._groups(p.layout):
-            g, w = (stack({name: of[name] for name in names}) for of in (grads, p))
+    def update(
+        self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
+    ) -> tuple[Scaled, Memory]:
+        change, kept = p.like(room(grads.matrix, spare.grads)), dict[str, "Tensor"]()
+        for prefix, optimizer, factor, names in self._innermost(p.layout):
             before = {key.removeprefix(prefix): tensor for key, tensor in memory.items() if key.startswith(prefix)}
-            own, after = optimizer.update(g, before, w, lr * factor)
+            by_spans = type(optimizer) in BY_TENSOR and not is_one_block(p.matrix)
+            step = update_by_spans if by_spans else update_by_copies
+            after = step(optimizer, names, grads, before, p, lr * factor, spare, change)
             kept |= {prefix + key: tensor for key, tensor in after.items()}
-            for name in names:
-                change[name].copy_(own.params[name]).mul_(own.factor)
         return Scaled(change, 1.0), kept
+
+    def _innermost(self, layout: Layout) -> Iterator[tuple[str, Optimizer, float, list[str]]]:
+        """Yield the groups, with those that are grouped again replaced by theirs."""
+        for prefix, optimizer, factor, names in self._groups(layout):
+            if type(optimizer) is Grouped:
+                for inner, own, more, some in optimizer._innermost(layout_of(names, layout)):
+                    yield prefix + inner, own, factor * more, some
+            else:
+                yield prefix, optimizer, factor, names
 
     def _groups(self, layout: Layout) -> list[tuple[str, Optimizer, float, list[str]]]:
         """Return the prefix of each group's memory, its optimizer, the factor of its rate, and its parameters."""
@@ -210,18 +273,33 @@ class Grouped:
         return groups if others else groups[:1]
 
 
+BY_TENSOR = (Sgd, ProjectedSgd, AdamW, Lamb)  # each tensor's update needs no other tensor
+
+
 def _check_decay(optimizer: Sgd | AdamW | Lamb) -> None:
     check_least(optimizer, weight_decay=0)
     if optimizer.decay not in ("all", "weights"):
         raise bad_value("decay", optimizer.decay, "one of all, weights")
 
 
-def _decaying(p: Params, decay: Decay) -> Params:
+def _plus(a: Any, b: Any, factor: float, out: Tensor | None) -> Any:
+    """Return a + factor b: of tensors in `out`, and without it of the sums that stand for them."""
+    import torch
+
+    return a.plus(b, factor) if out is None else torch.add(a, b, alpha=factor, out=out)
+
+
+def _decays(p: Params, optimizer: Sgd | AdamW | Lamb) -> tuple[Tensor, ...]:
+    """Return the mask (1, d) of the parameters that decay, or nothing if there is no difference between them."""
+    if optimizer.decay == "all" or not optimizer.weight_decay:
+        return ()
+    weights = frozenset(name for name, shape in zip(p.layout.names, p.layout.shapes, strict=True) if len(shape) > 1)
+    return (shared_mask(p.layout, weights, p.matrix.device)[None],)
+
+
+def _decaying(w: Tensor, decays: Tensor | None = None) -> Tensor:
     """Return the parameters with 0 in place of those that do not decay."""
-    if decay == "all":
-        return p
-    weights = [name for name, shape in zip(p.layout.names, p.layout.shapes, strict=True) if len(shape) > 1]
-    return p.like(p.matrix.where(leaves_of(p, weights), 0.0))
+    return w if decays is None else w.where(decays, 0.0)
 
 
 def _moments_at_zero(p: Params) -> Memory:
@@ -229,14 +307,26 @@ def _moments_at_zero(p: Params) -> Memory:
     return {"first": zeros, "second": zeros.clone(), "count": p.matrix.new_zeros(p.rows, 1)}
 
 
-def _adam_ratio(grads: Params, memory: Memory, beta1: float, beta2: float, eps: float) -> tuple[Tensor, Memory]:
-    """Return the bias-corrected m / (sqrt(v) + eps), shape (rows, d), and the new moments."""
-    g = grads.matrix
-    first = memory["first"].lerp(g, 1 - beta1)
-    second = (memory["second"] * beta2).addcmul(g, g, value=1 - beta2)
-    count = memory["count"] + 1
-    ratio = (first / (1 - beta1**count)) / ((second / (1 - beta2**count)).sqrt() + eps)
-    return ratio, {"first": first, "second": second, "count": count}
+def _adam_direction(
+    adam: AdamW | Lamb, grads: Params, memory: Memory, p: Params, spare: Spare
+) -> tuple[Params, Memory]:
+    """Return the bias-corrected m / (sqrt(v) + eps) + weight_decay w, and the new moments."""
+    import torch
+
+    def block(g: Tensor, w: Tensor, m: Tensor, v: Tensor, *others: Tensor) -> None:
+        new_m, new_v, out, bias_m, bias_v, *decays = others
+        torch.lerp(m, g, 1 - adam.beta1, out=new_m)
+        torch.mul(v, adam.beta2, out=new_v).addcmul_(g, g, value=1 - adam.beta2)
+        torch.div(new_v, bias_v, out=out).sqrt_().add_(adam.eps).mul_(bias_m)  # `out` may be g, which is read no more
+        torch.div(new_m, out, out=out)
+        if adam.weight_decay:
+            out.add_(_decaying(w, *decays), alpha=adam.weight_decay)
+
+    old, count = (memory["first"], memory["second"]), memory["count"] + 1
+    first, second, out = room(old[0], spare.memory), room(old[1], spare.memory), room(grads.matrix, spare.grads)
+    biases = 1 - adam.beta1**count, 1 - adam.beta2**count
+    over_blocks(block, grads.matrix, p.matrix, *old, first, second, out, *biases, *_decays(p, adam))
+    return p.like(out), {"first": first, "second": second, "count": count}
 
 
 OPTIMIZERS: dict[str, type[Optimizer]] = {

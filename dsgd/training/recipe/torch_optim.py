@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from threading import Lock
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.blocks import is_one_block, over_pieces
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.params import Layout, Params, Scaled
-from dsgd.ensemble.state import Memory
+from dsgd.ensemble.state import Memory, storage_of
 from dsgd.errors import InputError, KnobError, bad_value
+from dsgd.training.recipe.spare import NOTHING, Spare, room
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -31,7 +34,7 @@ OWN_LR = "got a learning rate of the optimizer's own; expected that of the run, 
 
 @dataclass(frozen=True)
 class TorchOptimizer:
-    """An optimizer of `torch.optim` by name. It takes the replicas one after another, so it is slower than dsgd's own.
+    """An optimizer of `torch.optim` by name. It takes the replicas one by one, so it is slower than dsgd's own.
 
     - `kind`: the name of its class, such as RMSprop
     - `options`: its arguments by name, except the learning rate
@@ -39,6 +42,8 @@ class TorchOptimizer:
 
     kind: str = "Adam"
     options: Options = field(default_factory=dict, hash=False)
+
+    in_place = True
 
     def __post_init__(self) -> None:
         if "lr" in self.options:
@@ -48,8 +53,10 @@ class TorchOptimizer:
         _try_out(self._creator(), self.kind, p.layout)
         return {}
 
-    def update(self, grads: Params, memory: Memory, p: Params, lr: float) -> tuple[Scaled, Memory]:
-        return _stepped(self._creator(), grads, memory, p, lr)
+    def update(
+        self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
+    ) -> tuple[Scaled, Memory]:
+        return _stepped(self._creator(), grads, memory, p, lr, spare)
 
     def _creator(self) -> Create:
         from torch import optim
@@ -65,6 +72,8 @@ class OwnOptimizer:
     sha256: str
     create: Create = field(repr=False, compare=False)
 
+    in_place = True
+
     def __post_init__(self) -> None:
         if isinstance(self.create, partial) and "lr" in self.create.keywords:
             raise KnobError("optimizer", OWN_LR)
@@ -73,8 +82,10 @@ class OwnOptimizer:
         _try_out(self.create, self.of, p.layout)
         return {}
 
-    def update(self, grads: Params, memory: Memory, p: Params, lr: float) -> tuple[Scaled, Memory]:
-        return _stepped(self.create, grads, memory, p, lr)
+    def update(
+        self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
+    ) -> tuple[Scaled, Memory]:
+        return _stepped(self.create, grads, memory, p, lr, spare)
 
 
 def subclass(module: ModuleType, base: type[Any], name: str) -> Create:
@@ -87,28 +98,95 @@ def subclass(module: ModuleType, base: type[Any], name: str) -> Create:
     raise bad_value("kind", name, f"one of {', '.join(known)}")
 
 
-def _stepped(create: Create, grads: Params, memory: Memory, p: Params, lr: float) -> tuple[Scaled, Memory]:
+def _stepped(
+    create: Create, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
+) -> tuple[Scaled, Memory]:
     """Return what one step adds to each replica, and the states after it."""
     import torch
 
-    new, states = p.matrix.clone(), []
-    for i in range(p.rows):
-        leaves = _leaves(p.layout, new[i], grads.matrix[i])
+    # Torch's optimizers may write to states and gradients, and they step the parameters, which others still read.
+    change = grads.matrix if spare.grads else room(grads.matrix, spare=False).copy_(grads.matrix)
+    states = _States(memory if spare.memory else {key: tensor.clone() for key, tensor in memory.items()}, change)
+
+    def step(i: int, row: Tensor) -> None:
+        leaves = _leaves(p.layout, row, change[i])
         optimizer = create(leaves, lr=lr or SOME_LR)  # some refuse 0, where a warm-up may begin
         for group in optimizer.param_groups if lr == 0 else ():
             group["lr"] = 0.0
         stores = [*(optimizer.state[leaf] for leaf in leaves), *optimizer.param_groups]
-        _restore(stores, {key: tensor[i] for key, tensor in memory.items()}, _counted_on_device(optimizer, leaves))
+        before = {key: tensor[i] for key, tensor in states.before.items()}
+        _restore(stores, before, _counted_on_device(optimizer, leaves))
         optimizer.step()
-        states.append(_saved(stores))
-    kept = {key: torch.stack([state[key] for state in states]).to(new.device) for key in states[0]}
-    return Scaled(p.like(new.sub_(p.matrix)), 1.0), kept
+        states.keep(i, _saved(stores), before)
+
+    def alone(i: int) -> None:
+        step(i, row := p.matrix[i].clone())
+        torch.sub(row, p.matrix[i], out=change[i])
+
+    if is_one_block(p.matrix):
+        for i, row in enumerate(new := p.matrix.clone()):
+            step(i, row)
+        torch.sub(new, p.matrix, out=change)
+    else:
+        over_pieces(alone, range(p.rows))
+    return Scaled(p.like(change), 1.0), states.after()
+
+
+class _States:
+    """The states of all replicas' optimizers, tensors (rows, ...) by name. A step overwrites those from `before` it."""
+
+    def __init__(self, before: Memory, gradients: Tensor) -> None:
+        self.before, self._rows, self._device = before, len(gradients), gradients.device
+        self._gradients = storage_of(gradients)  # the update takes their place
+        self._tensors: dict[str, Tensor] = {}
+        # Single numbers are stacked at the end: one transfer to a GPU serves all replicas.
+        self._numbers: list[dict[str, Tensor]] = [{} for _ in range(self._rows)]
+        self._names: list[str] = []
+        self._lock = Lock()
+
+    def keep(self, i: int, state: Mapping[str, Tensor], before: Mapping[str, Tensor]) -> None:
+        """Store a replica's state after its step; `before` are the views that its optimizer was given."""
+        if i == 0:
+            self._names = [*state]
+        moved = {}
+        for key, value in state.items():
+            if value.dim() == 0:
+                self._numbers[i][key] = value.clone() if storage_of(value) == self._gradients else value
+            elif key in before and _place(value) == _place(before[key]):
+                self._tensors[key] = self.before[key]
+            else:
+                moved[key] = value
+        # An optimizer may pass a tensor on to another key, so all are read before the first is overwritten.
+        old = {storage_of(tensor) for tensor in before.values()} if moved else set()
+        moved = {key: one.clone() if storage_of(one) in old else one for key, one in moved.items()}
+        for key, value in moved.items():
+            self._room(key, value)[i] = value
+
+    def after(self) -> Memory:
+        """Return the states after all replicas' steps."""
+        import torch
+
+        numbers = {key: torch.stack([own[key] for own in self._numbers]).to(self._device) for key in self._numbers[0]}
+        return {key: numbers[key] if key in numbers else self._tensors[key] for key in self._names}
+
+    def _room(self, key: str, value: Tensor) -> Tensor:
+        with self._lock:
+            if key not in self._tensors:
+                old, shape = self.before.get(key), (self._rows, *value.shape)
+                fits = old is not None and (old.shape, old.dtype) == (shape, value.dtype)
+                self._tensors[key] = self.before[key] if fits else value.new_empty(shape, device=self._device)
+            return self._tensors[key]
+
+
+def _place(tensor: Tensor) -> tuple[object, ...]:
+    """Return what is equal for two views of the very same numbers."""
+    return tensor.data_ptr(), tensor.shape, tensor.stride(), tensor.dtype
 
 
 def _leaves(layout: Layout, row: Tensor, gradient: Tensor) -> list[Tensor]:
-    """Return parameters that share the row's memory, with copies of their gradients."""
+    """Return parameters that share the row's memory, and whose gradients share that of `gradient`."""
     leaves = [leaf.detach().requires_grad_() for leaf in layout.leaves(row).values()]
-    for leaf, part in zip(leaves, layout.leaves(gradient.clone()).values(), strict=True):
+    for leaf, part in zip(leaves, layout.leaves(gradient).values(), strict=True):
         leaf.grad = part
     return leaves
 
@@ -143,7 +221,7 @@ def _restore(stores: list[dict[str, Any]], saved: Mapping[str, Tensor], on_devic
             stores[int(place)][key] = NUMBERS[kind](tensor.item())
         else:
             on_cpu = key == "step" and int(place) not in on_device
-            stores[int(place)][key] = tensor.to("cpu" if on_cpu else tensor.device, copy=True)
+            stores[int(place)][key] = tensor.to("cpu" if on_cpu else tensor.device)
 
 
 def _check_parameters(optimizer: Any, given: list[Tensor], name: str) -> None:
@@ -163,7 +241,7 @@ def _try_out(create: Create, name: str, layout: Layout) -> None:
     small = Layout(layout.names, tuple(tuple(min(side, TRIAL_SIDE) for side in shape) for shape in layout.shapes))
     with drawing(0, torch.device("cpu")):
         start, *gradients = torch.randn(1 + TRIAL_STEPS, 1, small.d, dtype=torch.float64)
-        p, leaves = Params(start.clone(), small), _leaves(small, start[0], start[0])
+        p, leaves = Params(start.clone(), small), _leaves(small, start[0], start[0].clone())
         memory: Memory = {}
         try:
             lasting, slower = (create(leaves, lr=lr) for lr in (SOME_LR, SOME_LR / 2))

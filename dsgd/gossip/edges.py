@@ -33,11 +33,12 @@ def tree_of(w: MixingMatrix) -> Tree | None:
     """Return the graph of W as a tree; None if it is none."""
     pattern = w.sparse()
     reached, parent = breadth_first_order(pattern, 0)
-    degrees = np.bincount((entries := pattern.tocoo()).row[entries.row != entries.col], minlength=w.n)
-    if len(reached) < w.n or degrees.sum() != 2 * (w.n - 1) or ((pattern != 0) != (pattern.T != 0)).nnz:
+    entries = pattern.tocoo()
+    i, j = entries.row[entries.row != entries.col], entries.col[entries.row != entries.col]
+    if len(reached) < w.n or len(i) != 2 * (w.n - 1) or not ((parent[i] == j) | (parent[j] == i)).all():
         return None
     parents = csr_array((np.ones(w.n - 1), (np.arange(1, w.n), parent[1:])), shape=(w.n, w.n))
-    return Tree(Sparse(parents), Sparse(csr_array(parents.T)), int(degrees.max()))
+    return Tree(Sparse(parents), Sparse(csr_array(parents.T)), int(np.bincount(i).max(initial=0)))
 
 
 class Groups(Sequence[Sparse]):

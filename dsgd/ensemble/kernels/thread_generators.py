@@ -20,8 +20,10 @@ from threading import local
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
+from numpy.random.mtrand import get_bit_generator, set_bit_generator
 
 from dsgd.ensemble.kernels.draws import generator_states, own_draws
+from dsgd.ensemble.process_state import PROCESS_STATE
 
 if TYPE_CHECKING:
     import torch
@@ -80,7 +82,8 @@ class Block:
 
 def can_separate() -> bool:
     """True if this torch has the private functions that it takes, and NumPy's generator is the usual one."""
-    return _hooks() is not None and type(np.random.get_bit_generator()) is np.random.MT19937
+    with PROCESS_STATE:  # another thread may be in a block
+        return _hooks() is not None and type(get_bit_generator()) is np.random.MT19937
 
 
 @contextmanager
@@ -124,9 +127,9 @@ def separate_draws() -> Iterator[Block]:
 
 def _watch_numpy(block: Block, undo: ExitStack) -> None:
     """Spoil the block when NumPy's functions draw, which takes the generator's lock, or ask it for anything else."""
-    undo.callback(np.random.set_bit_generator, np.random.get_bit_generator())
+    undo.callback(set_bit_generator, get_bit_generator())
     _WatchedNumpy.block = None
-    np.random.set_bit_generator(_WatchedNumpy(0))
+    set_bit_generator(_WatchedNumpy(0))
     _WatchedNumpy.block = block
 
 
@@ -177,10 +180,11 @@ class _Hooks:
     def __init__(self) -> None:
         import torch
 
-        key = torch._C._parse_dispatch_key(KEY)
+        key: Any = torch._C._parse_dispatch_key(KEY)
         self.included = partial(torch._C._IncludeDispatchKeyGuard, key)
         self.keys, self.on_cpu = (torch._C.DispatchKeySet(one) for one in (key, torch._C.DispatchKey.CPU))
-        self.default, self.stand_in = torch.default_generator, _stand_in()
+        self.default: Any = torch.default_generator
+        self.stand_in: Any = _stand_in()
         self.scratch = torch.empty(1, dtype=torch.int32, device="cpu")
         self.random_ = torch.ops.aten.random_.default.redispatch
         self.libraries = torch.library.Library("_", "IMPL"), torch.library.Library("aten", "IMPL")
@@ -221,7 +225,15 @@ def _stand_in() -> torch.Generator:
 
 @cache
 def _hooks() -> _Hooks | None:
+    """Return the hooks if they work with this version of torch."""
+    import torch
+
+    cpu = torch.device("cpu")
     try:
-        return _Hooks()
+        hooks = _Hooks()
+        with own_draws(cpu), Block(hooks, count()).thread() as seed:
+            seed(1)
+            drawn = torch.rand(4, device=cpu, generator=hooks.stand_in)
+        return hooks if drawn.equal(torch.rand(4, device=cpu, generator=torch.Generator().manual_seed(1))) else None
     except (AttributeError, TypeError, ValueError, RuntimeError):
         return None

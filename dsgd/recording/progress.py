@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -16,8 +16,6 @@ from dsgd.recording.notebook import bar, in_notebook
 from dsgd.reports.formatting import duration
 
 if TYPE_CHECKING:
-    from torch import Tensor
-
     from dsgd.metrics import Values
     from dsgd.training.run import Run
 
@@ -85,36 +83,22 @@ def study_progress() -> Iterator[Count]:
 
 
 class Together:
-    """An observer of several runs, parallel or in turn, that reports their common progress to `count`.
+    """Reports the common progress of several runs to `count`. Call it as a `Count` when a run finishes."""
 
-    `steps` is the total of all runs to train. Call it as a `Count` when a run finishes.
-    """
-
-    def __init__(self, steps: int, count: Count, clock: Clock = time.monotonic) -> None:
-        self.steps, self.count, self.clock = steps, count, clock
-        self.taken, self.began, self.told = 0, clock(), clock()
+    def __init__(self, count: Count, clock: Clock = time.monotonic) -> None:
+        self.count, self.clock, self.told = count, clock, clock()
         self.standing = 0, 0, ""
 
     def __call__(self, done: int, total: int, label: str, left: float | None) -> None:
         self.standing = done, total, label
         self.count(done, total, label, left)
 
-    def stepped(self, step: int) -> None:
-        self.taken += 1
+    def advanced(self, share: float, left: float | None) -> None:
+        """Report the share of the examples that are done and the seconds left, a few times a second at most."""
         if (now := self.clock()) - self.told >= SECONDS_BETWEEN_LOOKS:
             self.told = now
             done, total, label = self.standing
-            left = (now - self.began) / self.taken * (self.steps - self.taken)
-            self.count(done, total, f"{self.taken / self.steps:.0%} of the steps  {label}", left)
-
-    def measured(self, row: Values) -> None:
-        """Ignore measurements: there are too many runs to show them."""
-
-    def snapshotted(self, step: int, params: Mapping[str, Tensor]) -> None:
-        """Ignore snapshots."""
-
-    def event(self, event: str, **details: object) -> None:
-        """Ignore events."""
+            self.count(done, total, f"{share:.0%} of the examples  {label}", left)
 
 
 def count_lines(say: Callable[[str], None], clock: Clock = time.monotonic) -> Count:

@@ -6,11 +6,12 @@ import errno
 import os
 import shutil
 import time
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from multiprocessing import get_context, parent_process
 from pathlib import Path
 from threading import Thread
@@ -23,6 +24,7 @@ from dsgd.errors import UserError
 from dsgd.platforms import on_windows
 from dsgd.storage import run_folder
 from dsgd.storage.files import FULL, REMEDIES
+from dsgd.study.remaining import Remaining
 from dsgd.training.provenance import plugins
 
 if TYPE_CHECKING:
@@ -46,7 +48,10 @@ class StudyError(UserError, RuntimeError):
 
 @dataclass(frozen=True)
 class KeptRuns:
-    """The runs of a study on disk, with the backend and processes that train the missing ones."""
+    """The runs of a study on disk, with the backend and processes that train the missing ones.
+
+    `advanced` gets the share of the examples that are done and the seconds left, after each step in this process.
+    """
 
     folder: Path
     backend: Backend
@@ -56,6 +61,7 @@ class KeptRuns:
     workers: int = 1
     accepts_divergence: bool = False
     runs_a_worker: int = RUNS_A_WORKER
+    advanced: Callable[[float, float | None], None] | None = None
 
     def __post_init__(self) -> None:
         if check_system := _traits(self.backend).check_system:
@@ -89,18 +95,18 @@ class KeptRuns:
             if not self._finished(folder) or _had_other_data(folder, hashes.get(label))
         }
         finished, failures = len(distinct) - len(missing), []
-        left = Remaining({label: run.steps for label, (run, _) in missing.items()})
+        left = Remaining({label: run for label, (run, _) in missing.items()})
         workers = min(self.workers, len(missing) // self.runs_a_worker)
         if missing and self.workers > 1 and (gpus := _gpus(self.backend)):
             workers = max(workers, min(self.workers, len(gpus), len(self._parts(missing))))
         if _traits(self.backend).spreads:
             outcomes = self._spread(missing)
         else:
-            outcomes = self._side_by_side(missing, workers) if workers > 1 else self._in_turn(missing)
+            outcomes = self._side_by_side(missing, workers) if workers > 1 else self._in_turn(missing, left)
         self.progress(finished, len(distinct), next(iter(missing), ""), None)
         with closing(outcomes):  # an interrupt in this loop must end the workers too
             for part in outcomes:
-                left.took(label for label, _ in part)
+                left.took({label: _steps_taken(*missing[label], error) for label, error in part})
                 for label, error in part:
                     finished += 1
                     self.progress(finished, len(distinct), label, left.seconds())
@@ -118,9 +124,17 @@ class KeptRuns:
     def _finished(self, folder: Path) -> bool:
         return is_finished(folder, self.accepts_divergence)
 
-    def _in_turn(self, missing: Missing) -> Generator[Outcomes, None, None]:
+    def _in_turn(self, missing: Missing, left: Remaining) -> Generator[Outcomes, None, None]:
+        from dsgd.training.engine.loop import ObserverTraits
+
+        def stepped(label: str, step: int) -> None:
+            left.stepped(label, step)
+            if self.advanced:
+                self.advanced(left.share(), left.seconds())
+
         for part in self._parts(missing):
-            yield trained_into(part, self.backend, self.observers)
+            observers = [(*self.observers, ObserverTraits(partial(stepped, label))) for label, _, _ in part]
+            yield trained_into(part, self.backend, observers)
 
     def _side_by_side(self, missing: Missing, workers: int) -> Generator[Outcomes, None, None]:
         """Train in several processes, each with its share of the cores. Observers get no steps."""
@@ -177,18 +191,31 @@ def is_finished(folder: Path, accepts_divergence: bool) -> bool:
         return False
 
 
+def _steps_taken(run: Run, folder: Path, error: str | None) -> int:
+    """Return the steps of a run that has ended; 0 if it failed and its folder does not say when."""
+    if error is None:
+        return run.steps
+    try:
+        return int(run_folder.read_summary(folder).get("diverged_after", 0))
+    except (OSError, ValueError):
+        return 0
+
+
 def _had_other_data(folder: Path, sha256: str | None) -> bool:
     """True if the run in a folder has ended with another hash of its data than `sha256`, where that is known."""
     return sha256 is not None and run_folder.read_summary(folder).get("data_sha256", sha256) != sha256
 
 
-def trained_into(part: Part, backend: Backend, observers: tuple[Observer, ...] = ()) -> Outcomes:
-    """Train runs into their folders; return each label with an error message or None. Replace unfinished folders."""
+def trained_into(part: Part, backend: Backend, observers: Sequence[Sequence[Observer]] = ()) -> Outcomes:
+    """Train runs into their folders, each with its own `observers`. Replace unfinished folders.
+
+    Returns:
+        Each label with an error message or None.
+    """
     kept = [_folder_of(run, folder, backend) for _, run, folder in part]
     began = time.perf_counter()
-    outcomes = _outcomes(
-        [run for _, run, _ in part], backend, [(folder, *observers) for folder in kept], part[0][2].parent
-    )
+    told = [(folder, *own) for folder, own in zip(kept, observers or [()] * len(part), strict=True)]
+    outcomes = _outcomes([run for _, run, _ in part], backend, told, part[0][2].parent)
     seconds = (time.perf_counter() - began) / len(part)
     return [
         (label, _closed(folder, label, run, outcome, seconds))
@@ -314,19 +341,3 @@ def _end_with_parent() -> None:
     if parent := parent_process():
         parent.join()
         os._exit(1)
-
-
-class Remaining:
-    """The estimated seconds for the remaining runs, at the speed of the steps so far."""
-
-    def __init__(self, steps: Mapping[str, int]) -> None:
-        self.steps, self.taken, self.began = dict(steps), 0, time.perf_counter()
-
-    def took(self, labels: Iterable[str]) -> None:
-        """Count the steps of runs that have ended, all those that were trained together at once."""
-        self.taken += sum(self.steps.pop(label) for label in labels)
-
-    def seconds(self) -> float | None:
-        """Return None until a first run is finished."""
-        pace = (time.perf_counter() - self.began) / self.taken if self.taken else None
-        return None if pace is None else pace * sum(self.steps.values())

@@ -86,20 +86,20 @@ def test_a_terminal_without_colour_or_cursor_gets_plain_lines(tmp_path):
         assert "\x1b" not in seen
 
 
-def test_runs_trained_together_say_how_many_of_their_steps_are_done():
+def test_runs_trained_together_say_how_many_of_their_examples_are_done():
     now, said = [0.0], list[str]()
-    meter = progress.Together(40, progress.count_lines(said.append, lambda: now[0]), lambda: now[0])
+    meter = progress.Together(progress.count_lines(said.append, lambda: now[0]), lambda: now[0])
     meter(0, 2, "seed=0", None)
     for step in range(1, 21):
         now[0] = float(step)
-        meter.stepped(step)
-        meter.stepped(step)
+        for taken in (2 * step - 1, 2 * step):
+            meter.advanced(taken / 40, step / taken * (40 - taken))
     meter(2, 2, "seed=1", 0.0)
     assert said == [
         "run 0/2  seed=0",
-        "run 0/2  17 s left  22% of the steps  seed=0",
-        "run 0/2  11 s left  48% of the steps  seed=0",
-        "run 0/2  5.7 s left  72% of the steps  seed=0",
-        "run 0/2  0.5 s left  98% of the steps  seed=0",
+        "run 0/2  17 s left  22% of the examples  seed=0",
+        "run 0/2  11 s left  48% of the examples  seed=0",
+        "run 0/2  5.7 s left  72% of the examples  seed=0",
+        "run 0/2  0.5 s left  98% of the examples  seed=0",
         "run 2/2  0 s left  seed=1",
     ]

@@ -32,9 +32,13 @@ class FakeRun:
 
     task, model, schedule, n = Task(), Mlp(), Run(n=4).schedule, 4
     pretraining, metrics = Run(n=4).pretraining, ()
+    batch_size, gradient, twins = 32, Run(n=4).gradient, ()
 
     def describe(self):
         return {"graph": self.graph, "seed": self.seed}
+
+    def settings(self):
+        return vars(self)
 
     def files(self):
         return ()
@@ -249,7 +253,7 @@ def test_progress_tells_what_is_done_what_comes_and_how_long_it_takes(run_study)
 
 @pytest.mark.events
 def test_runs_that_are_trained_together_share_their_time(run_study, monkeypatch):
-    monkeypatch.setattr("dsgd.study.runs.time", clock := Clock())
+    monkeypatch.setattr("dsgd.study.remaining.time", clock := Clock())
 
     class Together(Trainer):
         def packs(self, runs):

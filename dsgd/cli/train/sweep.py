@@ -157,16 +157,17 @@ def _trained(asked: Asked, points: Sequence[Point], folder: Path, as_json: bool)
     runs = {point.label: point.config.run for point in points}
     _write(folder, {"command": asked.command(), "finished": False})
     with study_progress() as count:
-        meter = Together(_steps_to_take(points, folders), count)
+        meter = Together(count)
         kept = KeptRuns(
             folder,
             backend,
-            (meter,),
+            (),
             meter,
             key,
             asked.workers or default_workers(backend),
             accepts_divergence=True,
             runs_a_worker=1 if asked.workers else RUNS_A_WORKER,
+            advanced=meter.advanced,
         )
         try:
             trained, error = kept.train_missing(runs, folders), ""
@@ -178,11 +179,6 @@ def _trained(asked: Asked, points: Sequence[Point], folder: Path, as_json: bool)
     _write(folder, summary, csv_of_runs(rows), csv_of_table(summary["table"]))
     output.show(summary, in_print(summary), as_json)
     return error or _failures(rows)
-
-
-def _steps_to_take(points: Sequence[Point], folders: dict[str, Path]) -> int:
-    missing = (p for p in points if run_row(p.label, {}, folders[p.label])["status"] not in FINISHED)
-    return sum(point.config.run.steps for point in missing)
 
 
 def folders_of(points: Sequence[Point], folder: Path) -> dict[str, Path]:

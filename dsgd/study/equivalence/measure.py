@@ -111,9 +111,13 @@ def conduct(
         for name in REPORTS:
             (folder / name).unlink(missing_ok=True)
         with study_progress() if progress and missing else nullcontext[Count](_ignore) as count:
-            meter = Together(sum(run.steps for run in missing), count)
-            how: dict[str, Any] = {"accepts_divergence": True, "runs_a_worker": runs_a_worker}
-            KeptRuns(folder, backend, (meter,), meter, key, workers, **how).train_missing(runs, folders)
+            meter = Together(count)
+            how: dict[str, Any] = {
+                "accepts_divergence": True,
+                "runs_a_worker": runs_a_worker,
+                "advanced": meter.advanced,
+            }
+            KeptRuns(folder, backend, (), meter, key, workers, **how).train_missing(runs, folders)
         found = _found(plan, folders, folder if kept else None)
         if kept:
             for name, text in zip(REPORTS, (found.page(), found.markdown(), standalone(found.figure)), strict=True):

@@ -1,0 +1,84 @@
+"""Estimate the time that several runs still need, from the examples that they pass through their models."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from typing import TYPE_CHECKING
+
+from dsgd.declarations import declared
+
+if TYPE_CHECKING:
+    from dsgd.training.run import Run
+
+FORWARD = 1 / 3  # of the time of a gradient
+
+
+class Remaining:
+    """The progress of several runs, in examples. A step of one run may have many times those of another."""
+
+    def __init__(self, runs: Mapping[str, Run]) -> None:
+        self._runs = {label: (run.steps, examples_a_step(run)) for label, run in runs.items()}
+        self._steps = dict.fromkeys(runs, 0)
+        self._done, self._left = 0, sum(steps * examples for steps, examples in self._runs.values())
+        self._began = time.perf_counter()
+
+    def stepped(self, label: str, step: int) -> None:
+        """Count the examples of a run up to this step."""
+        more = max(0, step - self._steps[label])
+        self._steps[label] += more
+        self._done += more * self._runs[label][1]
+        self._left -= more * self._runs[label][1]
+
+    def took(self, steps: Mapping[str, int]) -> None:
+        """Count runs that have ended after so many steps. Those that a failed run has left out took no time."""
+        for label, step in steps.items():
+            self.stepped(label, step)
+            planned, examples = self._runs[label]
+            self._left -= (planned - self._steps[label]) * examples
+
+    def share(self) -> float:
+        """Return the share of the examples that are done, from 0 to 1."""
+        return self._done / (self._done + self._left) if self._left else 1.0
+
+    def seconds(self) -> float | None:
+        """Return the seconds left at the speed so far; None before any example is done."""
+        return (time.perf_counter() - self._began) / self._done * self._left if self._done else None
+
+
+def examples_a_step(run: Run) -> int:
+    """Return the examples of a step of all replicas and twins; each counts once for each gradient on it."""
+    from dsgd.training.settings.twins import gradient_of, is_fair
+    from dsgd.training.validation.fit import sampler_of
+
+    joint = run.n * run.batch_size if isinstance(run.batch_size, int) else run.n
+    if not isinstance(run.batch_size, int):
+        with suppress(OSError, ValueError):  # the run will fail, and say why
+            joint = sum(map(sampler_of(run, run.task.data.load()).size_of, range(run.n)))
+    twins = [(gradient_of(twin) or run.gradient) if is_fair(twin, run.fair_twins) else twin for twin in run.twins]
+    return round(joint * sum(map(gradients_a_step, (run.gradient, *twins))))
+
+
+def gradients_a_step(method: object) -> float:
+    """Return the gradients that a method takes of a mini-batch, by the first formula of its `cost`.
+
+    That is a sum of products of numbers and parameters, such as "1 + 1/k", "3 samples" or "2 and 2 forward passes".
+    Any other text counts as one gradient.
+    """
+    from dsgd.gradients.gradient import GradientTraits
+
+    known = {knob.name: getattr(method, knob.name) for knob in fields(method)} if is_dataclass(method) else {}
+    known |= {"forward": FORWARD, "passes": 1}
+    formula = str(declared(GradientTraits, method).cost).replace(";", ",").partition(",")[0]
+    total = 0.0
+    try:
+        for term in formula.replace(" and ", "+").split("+"):
+            above, _, below = term.partition("/")
+            factors = (math.prod(float(known.get(word, word)) for word in side.split()) for side in (above, below))
+            total += next(factors) / next(factors)
+    except (ValueError, TypeError, ZeroDivisionError):
+        return 1.0
+    return total if 1 <= total < math.inf else 1.0

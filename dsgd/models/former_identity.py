@@ -33,7 +33,7 @@ def note_former(sha256: str, value: Any) -> None:
     # No folder has a value on which it fails, as it does on the classes of tensors.
     with suppress(Exception):
         for part in _parts(value, {}):
-            found.update(part if isinstance(part, bytes) else part.encode())
+            found.update(part.encode() if isinstance(part, str) else part)
             found.update(b"\0")
             if isinstance(part, str) and SALTED.search(part):
                 noted.add(None)
@@ -45,7 +45,7 @@ def former_digests(sha256: str) -> set[str | None]:
     return _FORMER.get(sha256, set())
 
 
-def _parts(value: Any, seen: dict[int, Any]) -> Iterator[str | bytes]:
+def _parts(value: Any, seen: dict[int, Any]) -> Iterator[str | bytes | memoryview]:
     """Yield what makes a value, with everything that it refers to, once."""
     if isinstance(value, PLAIN):
         yield repr(value)
@@ -59,7 +59,7 @@ def _parts(value: Any, seen: dict[int, Any]) -> Iterator[str | bytes]:
     elif hasattr(value, "untyped_storage"):
         value = value.detach().cpu().contiguous().flatten()
         yield f"{value.dtype} {len(value)}"
-        yield value.view(sys.modules["torch"].uint8).numpy().tobytes() if len(value) else b""
+        yield value.view(sys.modules["torch"].uint8).numpy().data if len(value) else b""
     elif isinstance(value, np.ndarray):
         yield f"{value.dtype} {value.shape}"
         yield value.tobytes()

@@ -8,17 +8,18 @@ from dataclasses import dataclass, field, make_dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, get_type_hints
 
+from dsgd.declarations import declared
+from dsgd.ensemble.kernels.kept_module import KeptModule, keep, kept_as
 from dsgd.ensemble.kernels.module_copies import copied, copied_to_host
 from dsgd.ensemble.modules.state import ModuleState
 from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.errors import InputError, KnobError
 from dsgd.models.identity import digest
+from dsgd.models.model import Model, ModelTraits
 from dsgd.models.weights import load_weights
 
 if TYPE_CHECKING:
     from torch import nn
-
-    from dsgd.models.model import Model
 
 BESIDE = ("smooth", "weights", "build", "files")  # names that every model has already
 
@@ -76,7 +77,8 @@ class Own:
         smooth: True if the loss is C^4 in the parameters.
         factory: The function. It gets the inputs' shape and the number of classes, or nothing, and draws its weights
             from torch's generator.
-        module: A copy of the module on the CPU, with the weights that it had when the run was made.
+        module: A copy of the module on the CPU, with the weights that it had when the run was made. Runs share
+            the memory of equal tensors, so change none of them: `build` returns a module of your own.
         original: The module itself with its state at that time, which a plain loop runs. It stays in this process.
     """
 
@@ -88,10 +90,17 @@ class Own:
     original: ModuleState | None = field(default=None, repr=False, compare=False)
     of_user: ClassVar[bool] = True
 
+    def __post_init__(self) -> None:
+        vars(self)["_kept"] = kept_as(self.module)  # which lives as long as a model holds it
+
     def __getstate__(self) -> dict[str, Any]:
         """Leave the original behind, and take along the hooks of the parameters, which pickle would drop."""
+        if kept := kept_as(self.module):
+            with PROCESS_STATE:
+                kept.repair(self.original)
         leaves = self.module.parameters() if self.module is not None else ()
-        return vars(self) | {"original": None, "hooks": [[*(leaf._backward_hooks or {}).values()] for leaf in leaves]}
+        hooks = [[*(leaf._backward_hooks or {}).values()] for leaf in leaves]
+        return vars(self) | {"original": None, "_kept": bool(kept_as(self.module)), "hooks": hooks}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update({name: value for name, value in state.items() if name != "hooks"})
@@ -99,11 +108,16 @@ class Own:
             for leaf, hooks in zip(self.module.parameters(), state.get("hooks", ()), strict=False):
                 for hook in hooks:
                     leaf.register_hook(hook)
+            if state.get("_kept"):
+                vars(self)["_kept"] = kept_as(self.module) or KeptModule(self.module)
 
     def build(self, shape: tuple[int, ...], classes: int) -> nn.Module:
         """Return a copy of the module, or a new one."""
         if self.module is not None:
-            return copied(self.module)
+            with PROCESS_STATE:  # another thread's check may write to the tensors, and put them back
+                if kept := kept_as(self.module):
+                    kept.repair(self.original)
+                return copied(self.module)
         assert self.factory is not None
         try:
             module = self.factory(*((shape, classes) if _needs(self.factory) else ()))
@@ -112,6 +126,29 @@ class Own:
             raise KnobError("model", f"got {given}: {type(error).__name__}: {error}") from error
         check_module(module, self.name)
         return module
+
+
+@dataclass(frozen=True)
+class _Sharing:
+    """A user's module as a model whose modules all have the large tensors of the kept one."""
+
+    kept: KeptModule
+    original: ModuleState | None
+    smooth: bool
+
+    def build(self, shape: tuple[int, ...], classes: int) -> nn.Module:
+        return self.kept.shared_copy(self.original)
+
+
+def kept_by(model: Model) -> KeptModule | None:
+    """Return the user's module that a model keeps; None for any other model, such as a function."""
+    return kept_as(model.module) if type(model) is Own else None
+
+
+def sharing(model: Model) -> Model:
+    """Return the model for a caller that writes to no tensor of its module, which then needs no memory of its own."""
+    kept = kept_by(model)
+    return _Sharing(kept, declared(ModelTraits, model).original, model.smooth) if kept else model
 
 
 def own_model(given: Any) -> Any:
@@ -129,8 +166,10 @@ def own_model(given: Any) -> Any:
 
     # The first pass builds lazy layers for good, so their copy has to stand in.
     with PROCESS_STATE:  # another thread may have the module for a pass
-        original = None if any(map(is_lazy, given.parameters())) else ModuleState(given)
-        return Own(name, digest(given), module=copied_to_host(given), original=original)
+        if any(map(is_lazy, given.parameters())):
+            return Own(name, digest(given), module=copied_to_host(given))
+        original, sha256, kept = ModuleState(given), digest(given), keep(given)
+        return Own(name, sha256, module=kept.module, original=original)
 
 
 def _needs(factory: Callable[..., Any]) -> int:

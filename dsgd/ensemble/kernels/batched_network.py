@@ -17,7 +17,7 @@ from dsgd.ensemble.kernels.derivatives import differentiable, twice_differentiab
 from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.kernels.interface import Copies, Kernels, queues
 from dsgd.ensemble.kernels.linear_layers import Stacked
-from dsgd.ensemble.kernels.module_copies import constants_of, copied, embeds_tokens
+from dsgd.ensemble.kernels.module_copies import embeds_tokens, working_copy
 from dsgd.ensemble.kernels.plain import OWNER, Plain
 from dsgd.ensemble.kernels.sequential import InTurn, recalibrated
 from dsgd.ensemble.kernels.simplified_batch_norm import SimBnByHand
@@ -140,9 +140,8 @@ class Network:
         return replace(self, during=None, free=queues())
 
     def copy(self) -> nn.Module:
-        """Return a copy of the module. It shares the large tensors that the check has found to stay as they are."""
-        changing = (*self.layout.names, *self.statistics_layout.names)
-        return copied(self.module, constants_of(self.module, changing).values() if self.real else ())
+        """Return a copy of the module. It shares the large tensors that stay as they are, or that rows replace."""
+        return working_copy(self.module, self.real, self.statistics_layout.names)
 
     def with_module(self, module: nn.Module) -> Self:
         """Return the network of another module with the same parameters."""
@@ -204,7 +203,7 @@ class Network:
         if exact.way == "plain":
             constants = {name: part for name, part in self.layout.leaves(row).items() if name not in layout.spans}
             return replace(exact, layout=layout, constants=constants)
-        worker = Worker(self, row)
+        worker = Worker(exact, row)
         worker.take(row)
         return replace(exact, module=worker.module, layout=layout, free=queues())
 

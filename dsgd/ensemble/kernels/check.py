@@ -15,7 +15,7 @@ from dsgd.ensemble.kernels.batched_network import DETERMINISTIC, Network
 from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.kernels.interface import Kernels, queues
 from dsgd.ensemble.kernels.sequential import InTurn
-from dsgd.ensemble.kernels.trial import ROWS, Examples, Replica, ShapesChange, Trial
+from dsgd.ensemble.kernels.trial import ROWS, Examples, Replica, ShapesChange, Trial, rows_of
 from dsgd.ensemble.modules.tensors import row_of, tensors_of, trained
 from dsgd.ensemble.modules.verdict import Habits, Verdict, listed
 from dsgd.ensemble.params import Layout, Params
@@ -139,18 +139,18 @@ def _gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
     buffers = network.statistics_layout
 
     def buffers_of(replicas: Sequence[Replica]) -> Tensor:
-        return torch.stack([row_of(replica.tensors, buffers, replica.row) for replica in replicas])
+        return torch.stack([row_of(replica.tensors, buffers, replica.origin) for replica in replicas])
 
     ends = [taken.after for taken in trial.steps[-1]]
     judging = network.judging
-    rows = Params(torch.cat([torch.stack([end.row for end in ends]), buffers_of(ends)], dim=1), judging.layout)
+    rows = Params(rows_of(ends, buffers), judging.layout)
     with torch.no_grad():  # first, since most ways that fail do so here, before any backward pass
         outputs = _kernels(judging).logits(rows, trial.batches[0][0], True)
     del rows
     for found, wanted in zip(outputs, trial.outputs, strict=True):
         yield from _relative({"the outputs in evaluation mode": found}, {"the outputs in evaluation mode": wanted})
     for step, steps in enumerate(trial.steps):
-        p = Params(torch.stack([taken.before.row for taken in steps]), network.layout)
+        p = Params(rows_of([taken.before for taken in steps]), network.layout)
         before, after = buffers_of([taken.before for taken in steps]), buffers_of([taken.after for taken in steps])
         during = Pass(ROWS, step, p.matrix, before if buffers.d else None)
         x, y = (torch.stack(part) for part in zip(*(taken.examples for taken in steps), strict=True))
@@ -160,6 +160,7 @@ def _gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
             yield from _relative(*(_named("the gradient of ", p.layout, one) for one in (grads[i], taken.gradient)))
             if buffers.d:
                 yield from _relative(*(_named("", buffers, one[i]) for one in (during.moved[0], after)))
+        del p, during, grads  # the next step's take their memory
 
 
 def _named(prefix: str, layout: Layout, row: Tensor) -> dict[str, Tensor]:
@@ -181,12 +182,11 @@ def _relative(found: Mapping[str, Tensor], wanted: Mapping[str, Tensor]) -> Iter
 
 def _is_functional(network: Network, trial: Trial) -> bool:
     """True if torch.func can differentiate the module's evaluation at other parameters. It takes no backward pass."""
-    import torch
     from torch.func import vjp, vmap
 
     end, x, judging = trial.steps[-1][0].after, trial.batches[0][0], network.judging
-    constants = judging.layout.leaves(torch.cat([end.row, row_of(end.tensors, network.statistics_layout, end.row)]))
-    buffers = {name: constants[name] for name in network.statistics_layout.names}
+    point = end.row
+    buffers = network.statistics_layout.leaves(row_of(end.tensors, network.statistics_layout, point))
     function = replace(judging, layout=network.layout, constants=buffers, derives=True)
 
     def at(row: Tensor, x: Tensor) -> Tensor:
@@ -195,7 +195,7 @@ def _is_functional(network: Network, trial: Trial) -> bool:
 
     try:
         with filtered_warnings("error", "There is a performance drop"):
-            found = vmap(at, (0, None))(end.row[None], x)[0], vmap(at, (None, 0))(end.row, x[None])[0]
+            found = vmap(at, (0, None))(point[None], x)[0], vmap(at, (None, 0))(point, x[None])[0]
     except Exception as error:
         if ran_out(error):
             raise

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Sequence
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dsgd.declarations import declared
 from dsgd.ensemble.modules.closures import rebind, rebound
+from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.modules.state import ModuleState
-from dsgd.ensemble.modules.tensors import SMALL, has_memory, tensors_of
+from dsgd.ensemble.modules.tensors import SMALL, has_memory, overlapping, span, tensors_of
 from dsgd.ensemble.modules.traits import ModuleTraits
 from dsgd.errors import KnobError
 
@@ -26,10 +27,14 @@ def embeds_tokens(module: object) -> bool:
     return declared(ModuleTraits, module).embedding_width is not None
 
 
-def copied(module: Layer, shared: Iterable[Tensor] = ()) -> Layer:
-    """Return a deep copy whose closures and hooks call its own layers. It uses the memory of the `shared` tensors.
+def copied(module: Layer, shared: Sequence[tuple[Tensor, Tensor]] = ()) -> Layer:
+    """Return a deep copy whose closures and hooks call its own layers.
 
     Tensors that a pass has left behind lose their history, and objects without a copy, such as a lock, stay the same.
+
+    Args:
+        module: The module.
+        shared: Some of its tensors, each with the tensor whose memory it has in the copy.
 
     Raises:
         KnobError: The module cannot be copied.
@@ -37,9 +42,9 @@ def copied(module: Layer, shared: Iterable[Tensor] = ()) -> Layer:
     import torch
 
     state, copies = ModuleState(module), dict[int, Any]()
-    for tensor in shared:
-        frozen = isinstance(tensor, torch.nn.Parameter)
-        copies[id(tensor)] = torch.nn.Parameter(tensor.data, requires_grad=False) if frozen else tensor.data
+    for tensor, memory in shared:
+        registered = isinstance(tensor, torch.nn.Parameter)
+        copies[id(tensor)] = torch.nn.Parameter(memory.data, tensor.requires_grad) if registered else memory.data
     copies |= {id(tensor): data.clone() for tensor, data, *_ in state.tensors.values() if not tensor.is_leaf}
     try:
         try:
@@ -53,6 +58,9 @@ def copied(module: Layer, shared: Iterable[Tensor] = ()) -> Layer:
         raise KnobError(
             "model", f"got {type(module).__name__}, which has no copy ({said}); expected {wanted}"
         ) from error
+    for tensor, _ in shared:
+        if not isinstance(tensor, torch.nn.Parameter):
+            vars(copies[id(tensor)]).update(deepcopy(vars(tensor), memo))
     rebind(made, memo)
     for own, other in zip(module.parameters(), made.parameters(), strict=True):
         vars(other).update(deepcopy(vars(own), memo))
@@ -61,9 +69,9 @@ def copied(module: Layer, shared: Iterable[Tensor] = ()) -> Layer:
     return made
 
 
-def copied_to_host(module: Layer) -> Layer:
+def copied_to_host(module: Layer, shared: Sequence[tuple[Tensor, Tensor]] = ()) -> Layer:
     """Return a copy that can travel: a process would load a GPU's tensors onto that very card, or fail without it."""
-    made = copied(module)
+    made = copied(module, shared)
     return made.cpu() if any(tensor.is_cuda for tensor in tensors_of(made).values()) else made
 
 
@@ -76,10 +84,33 @@ def _has_copy(held: object) -> bool:
         return False
 
 
-def constants_of(module: nn.Module, changing: Collection[str] = ()) -> dict[str, Tensor]:
-    """Return the large frozen parameters and buffers, which all copies can share, but for the `changing` ones."""
-    found = {name: tensor for name, tensor in tensors_of(module).items() if has_memory(tensor) and name not in changing}
-    return {name: tensor for name, tensor in found.items() if not tensor.requires_grad and tensor.numel() > SMALL}
+def large_tensors(module: nn.Module) -> dict[str, Tensor]:
+    """Return the tensors that are worth sharing among copies, by path: large ones that fill memory of their own.
+
+    `deepcopy` keeps what the others have besides: their overlap, their gaps, and the gradient of one that is no
+    parameter.
+    """
+    import torch
+
+    leaves = {path: one for path, (one, *_) in ModuleState(module).tensors.items() if one.is_leaf and has_memory(one)}
+    joined = {path for pair in overlapping(leaves) for path in pair}
+    large = {path: one for path, one in leaves.items() if one.numel() > SMALL and path not in joined}
+    dense = {path: one for path, one in large.items() if len(span(one)) == one.nbytes}
+    return {path: one for path, one in dense.items() if isinstance(one, torch.nn.Parameter) or not one.requires_grad}
+
+
+def working_copy(module: Layer, real: RealModule | None, changing: Collection[str]) -> Layer:
+    """Return a copy to compute with. It shares the large trained parameters, since rows take their place.
+
+    A user's module, which has a `real` one, also shares the other large tensors that its check saw no pass write to,
+    and that are not `changing`.
+    """
+    large = large_tensors(module)
+    if real:
+        shared = [tensor for path, tensor in large.items() if path not in changing and path not in real.written]
+    else:
+        shared = [tensor for tensor in large.values() if tensor.requires_grad]
+    return copied(module, [(tensor, tensor) for tensor in shared])
 
 
 def is_plain(module: nn.Module) -> bool:

@@ -17,9 +17,19 @@ from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.modules.outside import changed_outside, numbers_outside
 from dsgd.ensemble.modules.state import ModuleState, is_below, outermost
-from dsgd.ensemble.modules.tensors import close, differ, layout_of, overlapping, row_of, saved_names, tensors_of
+from dsgd.ensemble.modules.tensors import (
+    as_real,
+    close,
+    differ,
+    layout_of,
+    overlapping,
+    row_of,
+    saved_names,
+    tensors_of,
+)
 from dsgd.ensemble.modules.traits import ModuleTraits
 from dsgd.ensemble.modules.verdict import Habits
+from dsgd.ensemble.params import Layout
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
@@ -37,11 +47,43 @@ class ShapesChange(Exception):
 
 @dataclass(frozen=True)
 class Replica:
-    """A replica between two steps: its trained parameters (d,), its module's state, and its other tensors by name."""
+    """A replica between two steps.
 
-    row: Tensor
+    Args:
+        origin: Its trained parameters (d,) before the `updates`.
+        state: The state of its module.
+        tensors: Its other tensors by name.
+        updates: The gradients (d,) of its steps since then, each with its rate. The trial keeps these anyway, so the
+            parameters need no memory of their own.
+    """
+
+    origin: Tensor
     state: ModuleState
     tensors: Mapping[str, Tensor]
+    updates: tuple[tuple[Tensor, float], ...] = ()
+
+    @property
+    def row(self) -> Tensor:
+        """Compute the trained parameters (d,), for reading."""
+        return self.write(self.origin.new_empty(len(self.origin))) if self.updates else self.origin
+
+    def write(self, into: Tensor) -> Tensor:
+        """Write the trained parameters into a row (d,), and return it."""
+        into.copy_(self.origin)
+        for gradient, rate in self.updates:
+            into.sub_(gradient, alpha=rate)
+        return into
+
+
+def rows_of(replicas: Sequence[Replica], buffers: Layout | None = None) -> Tensor:
+    """Return a matrix with a row for each replica: its trained parameters, and then these `buffers`."""
+    like = replicas[0].origin
+    matrix = like.new_empty(len(replicas), len(like) + (buffers.d if buffers else 0))
+    for replica, row in zip(replicas, matrix, strict=True):
+        replica.write(row[: len(like)])
+        if buffers:
+            row[len(like) :] = row_of(replica.tensors, buffers, like)
+    return matrix
 
 
 @dataclass(frozen=True)
@@ -109,10 +151,10 @@ class Trial:
         return any(name not in first or first[name].shape != one.shape for name, one in saved.items())
 
     def _step(self, replica: Replica, examples: Examples, seed: int) -> Taken:
-        real, layout, device = self.real, self.plain.network.layout, replica.row.device
-        self.plain.enter(replica.row, state=replica.state)
+        real, layout, device = self.real, self.plain.network.layout, replica.origin.device
+        self.plain.enter(row := replica.row, state=replica.state)
         given = {name: leaf.data for name, leaf in real.leaves.items()}
-        gradient = replica.row.new_empty(layout.d)
+        gradient = row.new_empty(layout.d)
         with drawing(seed, device):
             generators = generator_states(device)
             with real.watched() as written:
@@ -125,11 +167,13 @@ class Trial:
                 self._rewrites[name] = None
         self._unused -= real.gradients().keys()
         self._saved |= saved_names(real.module)
-        row = row_of(real.leaves, layout, replica.row)
-        length = float(gradient.norm())
-        if length < float("inf"):
-            row.sub_(gradient, alpha=LR / max(1.0, length))
-        return Taken(replica, examples, seed, loss, gradient, Replica(row, real.state(), self._other_tensors()))
+        origin, updates = replica.origin, replica.updates
+        if any(differ(as_real(real.leaves[name].detach()), part) for name, part in layout.leaves(row).items()):
+            origin, updates = row_of(real.leaves, layout, row), ()
+        if (length := float(gradient.norm())) < float("inf"):
+            updates = (*updates, (gradient, LR / max(1.0, length)))
+        after = Replica(origin, real.state(), self._other_tensors(), updates)
+        return Taken(replica, examples, seed, loss, gradient, after)
 
     def _evaluate(self, replica: Replica, modes: Sequence[bool] = ()) -> tuple[Tensor, list[str]]:
         """Return a replica's outputs after `eval()`, or with these `modes` in its place, and the paths that changed."""
@@ -138,7 +182,7 @@ class Trial:
         real = self.real
         self.plain.enter(replica.row, state=replica.state)
         before = ModuleState(real.module)
-        with drawing(0, replica.row.device), torch.no_grad(), real.watched():
+        with drawing(0, replica.origin.device), torch.no_grad(), real.watched():
             for layer, mode in zip(real.module.modules(), modes, strict=False):
                 layer.training = mode
             if not modes:
@@ -205,8 +249,8 @@ class Trial:
     def _forgetful(self, replica: Replica) -> Replica:
         """Return the replica as a checkpoint would have it: with its tensors, and all else as at the start."""
         real, layout = self.real, self.real.habits.buffers
-        real.enter(real.start, layout.leaves(row_of(replica.tensors, layout, replica.row)))
-        return Replica(replica.row, real.state(), replica.tensors)
+        real.enter(real.start, layout.leaves(row_of(replica.tensors, layout, replica.origin)))
+        return replace(replica, state=real.state())
 
     def _gives(self, replica: Replica, modes: Sequence[bool], outputs: Tensor) -> bool:
         try:

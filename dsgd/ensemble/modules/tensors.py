@@ -132,11 +132,21 @@ def _interlock(one: Tensor, other: Tensor) -> bool:
 
 def checksum(tensor: Tensor) -> int:
     """Return the sum of a tensor's bits as whole numbers. It needs no copy, and does not depend on the threads."""
+    bits = _bits(tensor)
+    return int(bits.sum(dtype=bits.dtype))
+
+
+def same_bits(one: Tensor, other: Tensor) -> bool:
+    """True if either tensor can stand for the other: they have one type, device and order, and all bits are equal."""
+    forms = {(each.dtype, each.device, each.shape, each.stride()) for each in (one, other)}
+    return len(forms) == 1 and _bits(one).equal(_bits(other))
+
+
+def _bits(tensor: Tensor) -> Tensor:
     import torch
 
     numbers = as_real(tensor.detach())
-    whole = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}[numbers.element_size()]
-    return int(numbers.view(whole).sum(dtype=whole))
+    return numbers.view({1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}[numbers.element_size()])
 
 
 def differ(one: Tensor, other: Tensor) -> bool:

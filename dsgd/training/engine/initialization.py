@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dsgd.data import DataSet
 from dsgd.ensemble.allocator import new_matrix
+from dsgd.ensemble.heap import release_freed_memory
 from dsgd.ensemble.kernels.compilers import avoid_triton_without_compiler
+from dsgd.ensemble.kernels.module_copies import large_tensors
 from dsgd.ensemble.modules.modes import start_training, warn_of_evaluation
 from dsgd.ensemble.modules.tensors import row_of, tensors_of
 from dsgd.ensemble.objective import Network
-from dsgd.training.recipe.pretraining import Pretraining
+from dsgd.ensemble.process_state import PROCESS_STATE
+from dsgd.models.own import kept_by, sharing
+from dsgd.training.recipe.pretraining import Pretrained, Pretraining, Saved, Scratch
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import check_fit
 from dsgd.training.validation.module_check import checked, in_type, proposed_for, real_module
@@ -34,14 +39,27 @@ def start_network(
 
     if device.type == "cuda":
         avoid_triton_without_compiler()
-    module = in_type((instead or run.pretraining).start(run.model, data, run.seed).to(device), dtype)
-    left = start_training(module)
-    real = real_module(run, module)
-    network = proposed_for(run, data, module, real)
-    if instead is None:
-        warn_of_evaluation(module, left)
-        check_fit(run, data, module, real)
-    return checked(run, data, network, torch.empty(0, dtype=dtype, device=device))
+    kept, start = kept_by(run.model), instead or run.pretraining
+    # A check writes to the tensors that it shares, and puts them back. No other thread may read them meanwhile.
+    with PROCESS_STATE if kept else nullcontext():
+        model = sharing(run.model) if type(start) is Scratch else run.model
+        module = in_type(start.start(model, data, run.seed).to(device), dtype)
+        left = start_training(module)
+        if kept and type(start) in (Pretrained, Saved):
+            kept.share_with(module)
+        size = sum(tensor.numel() * tensor.element_size() for tensor in tensors_of(module).values())
+        release_freed_memory(size)  # of an earlier run
+        real = real_module(run, module)
+        network = proposed_for(run, data, module, real)
+        if instead is None:
+            warn_of_evaluation(module, left)
+            check_fit(run, data, module, real)
+        network = checked(run, data, network, torch.empty(0, dtype=dtype, device=device))
+        if kept and real:
+            for path, tensor in large_tensors(module).items():
+                tensor.data = tensor.data.clone() if path in real.written else tensor.data
+    release_freed_memory(size)
+    return network
 
 
 def starts(run: Run, network: Network, replicas: Sequence[int], dtype: torch.dtype) -> tuple[Tensor, Tensor]:

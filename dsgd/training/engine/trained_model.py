@@ -10,7 +10,7 @@ from dsgd.data import Iid
 from dsgd.data.partition import by_owner
 from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.kernels.batch_norm import running_statistics
-from dsgd.ensemble.params import Params
+from dsgd.ensemble.params import Params, finite
 from dsgd.errors import InputError
 from dsgd.metrics.metric import RECALIBRATION, Snapshot
 from dsgd.training.engine.initialization import start_network, start_row
@@ -90,16 +90,17 @@ def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None) 
         raise InputError(f"replica: got {replica}; expected a number from 0 to {run.n - 1}")
     snapshot, _ = recalibrated(saved_snapshot(run, leaves, run.steps))
     if replica is not None:
-        model = snapshot.judged().replicas.row(replica)
+        row = snapshot.judged().replicas.matrix[replica].clone()
     else:
-        model = without_lost(run, snapshot).judged().mean
-    return snapshot.network.judging.module_at(model.matrix[0], snapshot.train.x[:2])
+        row = without_lost(run, snapshot).judged().mean.matrix[0]
+    network, x = snapshot.network.judging, snapshot.train.x[:2]
+    del snapshot  # its copy of all replicas makes room for the module
+    return network.module_at(row, x)
 
 
 def without_lost(run: Run, snapshot: Snapshot) -> Snapshot:
     """Leave out replicas in quarantine, which do not count in the mean."""
-    there = snapshot.params.matrix.isfinite().all(dim=1)
-    if run.not_finite != "quarantine" or there.all():
+    if run.not_finite != "quarantine" or (there := finite(snapshot.params)).all():
         return snapshot
     statistics = None if snapshot.statistics is None else snapshot.statistics[there]
     params, replicas = snapshot.params.like(snapshot.params.matrix[there]), there.nonzero().flatten().tolist()

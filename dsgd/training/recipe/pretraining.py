@@ -19,6 +19,7 @@ from dsgd.ensemble.threads import torch_threads
 from dsgd.ensemble.torch_files import torch_file_problem
 from dsgd.errors import KnobError, bad_value, check_least
 from dsgd.models import Model
+from dsgd.models.own import sharing
 from dsgd.models.weights import load_leaves
 from dsgd.storage.snapshots import ENSEMBLE, read_leaves, snapshot_path
 from dsgd.training.task import module_for
@@ -181,7 +182,7 @@ class Saved:
 
     def start(self, model: Model, data: DataSet, seed: int, *whose: Key) -> nn.Module:
         """Return the model with the saved weights: the mean, or those of a replica."""
-        module, other = (Scratch().start(model, data, seed + more) for more in (0, 1))
+        module, other = Scratch().start(model, data, seed), Scratch().start(sharing(model), data, seed + 1)
         leaves, own, drawn = read_leaves(Path(self.path)), module.state_dict(), other.state_dict()
         if any(name in own and leaf.dim() == own[name].dim() + 1 for name, leaf in leaves.items()):
             leaves = {name: _of_run(leaf, self.path, *whose) for name, leaf in leaves.items()}

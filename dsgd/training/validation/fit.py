@@ -19,6 +19,7 @@ from dsgd.errors import KnobError, UserError, bad_value
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics.metric import MetricTraits
 from dsgd.models.model import ModelTraits, is_users
+from dsgd.models.own import sharing
 from dsgd.training.recipe.losses import check_loss
 from dsgd.training.recipe.pretraining import PretrainingTraits
 from dsgd.training.run import FULL, PARTS, Run, twin_name
@@ -210,7 +211,7 @@ def _with_weights(run: Run, data: DataSet) -> nn.Module:
     import torch
 
     with drawing(0, torch.device("cpu")), filtered_warnings("ignore"):  # the run itself will show them
-        return module_for(run.model, data)
+        return module_for(sharing(run.model), data)
 
 
 def _size(leaf: Tensor) -> int:

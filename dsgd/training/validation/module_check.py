@@ -24,6 +24,7 @@ from dsgd.ensemble.modules.verdict import listed
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
 from dsgd.models.model import ModelTraits, is_users
+from dsgd.models.own import sharing
 from dsgd.training.recipe import losses
 from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
@@ -143,7 +144,7 @@ def _numbers(run: Run) -> tuple[float, ...]:
     data, like = run.task.data.load(), torch.empty(0, dtype=getattr(torch, run.dtype))
     try:
         with filtered_warnings("ignore"):  # the run itself will show them
-            module = in_type(Scratch().start(run.model, data, run.seed), like.dtype)
+            module = in_type(Scratch().start(sharing(run.model), data, run.seed), like.dtype)
             start_training(module)
             plain = Plain(proposed_for(run, data, module, real_module(run, module)))
             row = row_of(trained(module), plain.network.layout, like)

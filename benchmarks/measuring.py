@@ -61,7 +61,7 @@ def prepared(run: Run) -> Simulation:
 
 def main(overrides: Sequence[str] = ()) -> None:
     run = load_config(RUN, overrides)
-    by_steps = replace(run, steps=run.steps, measure_every=None, metrics=Run().metrics)
+    by_steps = replace(run, steps=run.steps)
     keep_freed_memory()
     simulation = prepared(run)
     with side_by_side(threads := threads_for(simulation.multiplications)):

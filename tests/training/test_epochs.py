@@ -11,6 +11,8 @@ import dsgd
 from dsgd import Run
 from dsgd.algorithms import ALGORITHMS
 from dsgd.backends.local import LocalBackend
+from dsgd.backends.supervisor import Audience
+from dsgd.backends.worker import Report
 from dsgd.cli.train.resume import config_of
 from dsgd.config import load, load_config, parse
 from dsgd.config.spelling import words
@@ -26,6 +28,7 @@ from dsgd.storage.run_record import read_record
 from dsgd.study.panels import panel
 from dsgd.training import Task
 from dsgd.training.engine import measuring_time
+from dsgd.training.engine.loop import ObserverTraits
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.fingerprint import key
 from tests.helpers.waiting import Clock
@@ -276,3 +279,11 @@ def test_a_run_by_steps_is_told_once_of_slow_measuring(length, step, measurement
         assert all("75%" in line and "epochs" in line and "measure_every" in line for line in said)
     dsgd.sweep([run], tmp_path / "sweep", progress=True)
     assert "measuring" not in capsys.readouterr().err
+
+
+def test_workers_that_start_again_do_not_repeat_their_advice():
+    heard = []
+    audience = Audience([ObserverTraits(event=lambda name, **details: heard.append((name, details)))], None, None)
+    for step in (5, 3):
+        audience.hear(Report(step, (("event", ("slow_measuring", {"sentence": "advice"})),), None))
+    assert heard == [("slow_measuring", {"sentence": "advice"})]

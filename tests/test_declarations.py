@@ -14,8 +14,9 @@ from torch import nn
 import dsgd
 from dsgd.config.checks import check_backend
 from dsgd.declarations import declared
+from dsgd.ensemble.kernels.channels_last import prefers_channels_last
 from dsgd.ensemble.kernels.criteria import cross_entropy, is_fixed
-from dsgd.ensemble.kernels.module_copies import embeds_tokens, is_capturable, prefers_channels_last
+from dsgd.ensemble.kernels.module_copies import embeds_tokens, is_capturable
 from dsgd.errors import ConfigError, KnobError
 from dsgd.gradients import Estimate
 from dsgd.gradients.gradient import GradientTraits

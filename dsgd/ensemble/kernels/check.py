@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.arithmetic import tensor_float
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC, Network
+from dsgd.ensemble.kernels.channels_last import gains_by_channels_last
 from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.kernels.interface import Kernels, queues
 from dsgd.ensemble.kernels.sequential import InTurn
 from dsgd.ensemble.kernels.trial import ROWS, Examples, Replica, ShapesChange, Trial, rows_of
+from dsgd.ensemble.kernels.worker import Worker
 from dsgd.ensemble.modules.tensors import row_of, tensors_of, trained
 from dsgd.ensemble.modules.verdict import Habits, Verdict, listed
 from dsgd.ensemble.params import Layout, Params
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
 
 EXAMPLES = 8
 TOLERANCE = 1e-3  # of a gap; healthy modules stay below 1e-5, and a lost gradient has 1
+# Of a gradient with channels last, whose rounding carries a few inputs of ReLUs across 0. That makes gaps of 0.01.
+KINK_TOLERANCE = 0.1
 FLOOR = 1e-2  # a tensor counts as at least this share of the usual one, since its true gradient may be 0
 
 Batches = Callable[[int], Sequence[Examples]]  # two mini-batches of this many examples
@@ -121,8 +125,59 @@ def _compared(network: Network, trial: Trial, count: int) -> Verdict:
             continue
         if not gap <= TOLERANCE:
             return Verdict("plain", f"the way {way} differs by {gap:.1g} in {name}", habits, count, gap)
-        return Verdict(way, "", habits, count, gap, functional=way in DETERMINISTIC or _is_functional(tried, trial))
+        verdict = Verdict(way, "", habits, count, gap, functional=way in DETERMINISTIC or _is_functional(tried, trial))
+        return _with_channels_last(verdict, tried, trial) if way == "in_turn" else verdict
     return Verdict("plain", f"the faster ways fail ({failure})", habits, count)
+
+
+def _with_channels_last(verdict: Verdict, network: Network, trial: Trial) -> Verdict:
+    """Return the verdict with channels last, if the module gains by it and keeps its numbers; else as it is."""
+    if not gains_by_channels_last(network.module, trial.start.origin):
+        return verdict
+    hoped = replace(verdict, channels_last=True)
+    try:
+        return hoped if all(_agreements(replace(network, verdict=hoped), trial)) else verdict
+    except Exception as error:  # such as that of a `view`
+        if ran_out(error):
+            raise
+        return verdict
+
+
+def _agreements(network: Network, trial: Trial) -> Iterator[bool]:
+    """Yield for each quantity of the trial's last pass, and of the evaluation after it, if channels last gives it."""
+    import torch
+
+    def agree(found: Mapping[str, Tensor], wanted: Mapping[str, Tensor], tolerance: float = TOLERANCE) -> bool:
+        return all(gap <= tolerance for gap, _ in _relative(found, wanted))
+
+    taken, layout, buffers = trial.steps[-1][-1], network.layout, network.statistics_layout
+    row = taken.before.row
+    before, after = (row_of(replica.tensors, buffers, row) for replica in (taken.before, taken.after))
+    judge = Worker(network.judging, row)
+    with judge.with_channels_last(), torch.no_grad():
+        judge.take(rows_of([taken.after], buffers)[0])
+        outputs = judge.outputs(trial.batches[0][0])
+    del judge
+    yield agree({"": outputs}, {"": trial.outputs[-1]})
+
+    worker, gradient = Worker(network, row), torch.empty_like(row)
+    with worker.with_channels_last(), drawing(taken.seed, row.device):
+        worker.take(row, before)
+        loss = worker.differentiate(network.criterion_of, gradient, *taken.examples)
+    yield agree({"": loss}, {"": taken.loss})
+    yield agree(layout.leaves(gradient), layout.leaves(taken.gradient), KINK_TOLERANCE)
+    yield not buffers.d or agree(buffers.leaves(worker.kept(row)), buffers.leaves(after))
+
+    def outputs_in_training() -> dict[str, Tensor]:
+        with drawing(taken.seed, row.device), torch.no_grad():
+            worker.take(row, before)
+            return {"": worker.outputs(taken.examples[0])}
+
+    if trial.habits.random:  # other masks may hide in the mean of the losses, and in the gradient's tolerance
+        usual = outputs_in_training()
+        with worker.with_channels_last():
+            outputs_last = outputs_in_training()
+        yield agree(outputs_last, usual)
 
 
 def _kernels(network: Network) -> Kernels:

@@ -129,20 +129,10 @@ def is_capturable(module: nn.Module) -> bool:
     That holds for the layers of torch and dsgd. A module with others can promise it by `capturable = True`.
     """
     promised = declared(ModuleTraits, module).capturable
-    return _is_standard(module) if promised is None else promised
+    return is_standard(module) if promised is None else promised
 
 
-def prefers_channels_last(module: nn.Module) -> bool:
-    """True if a GPU should get the filters with channels last, which spares cuDNN a transposition in each layer.
-
-    Group norms would transpose again, and a user's `view` would fail: such a module decides by `channels_last`.
-    """
-    if (chosen := declared(ModuleTraits, module).channels_last) is not None:
-        return chosen
-    groups = any(type(layer).__name__ in ("GroupNorm", "EvoNorm") for layer in module.modules())
-    return _is_standard(module) and not groups
-
-
-def _is_standard(module: nn.Module) -> bool:
+def is_standard(module: nn.Module) -> bool:
+    """True if the module has only layers of torch and dsgd, as they are."""
     homes = (getattr(layer.forward, "__module__", "") for layer in module.modules())
     return all(home.startswith(("torch.nn.modules.", "dsgd.")) for home in homes) and is_plain(module)

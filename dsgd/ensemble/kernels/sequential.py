@@ -106,14 +106,17 @@ class InTurn:
         network, during = self.network, self.network.during
         buffers, moved = self._buffers(p)
 
+        def one_row(worker: Worker, seeded: Callable[[int], None] | None, i: int) -> None:
+            worker.take(p.matrix[i], None if buffers is None else buffers[i % len(buffers)])
+            if seeded:
+                seeded(during.seed(i) if during else 0)
+            take(worker, i)
+
         def block(draws: Draws, start: int, stop: int) -> None:
             worker = self._free_worker(p.matrix)
             with draws() as seeded:
                 for i in range(start, stop):
-                    worker.take(p.matrix[i], None if buffers is None else buffers[i % len(buffers)])
-                    if seeded:
-                        seeded(during.seed(i) if during else 0)
-                    take(worker, i)
+                    worker.in_either_order(partial(one_row, worker, seeded, i))
                     worker.check_parameters()
                     if moved is not None:
                         moved[i] = worker.kept(moved)
@@ -170,7 +173,10 @@ def _graph_for(network: RowFunction, given: tuple[Tensor, ...]) -> Recorded | No
         loss = worker.differentiate(criterion, gradient, *examples)
         return loss, gradient, worker.kept(row) if len(buffers) else buffers
 
-    graphs.append((key, recorded(compute, given, cuda_graph), worker))  # the graph reads the worker's constants
+    def in_either_order(*tensors: Tensor) -> tuple[Tensor, ...]:
+        return worker.in_either_order(partial(compute, *tensors))
+
+    graphs.append((key, recorded(in_either_order, given, cuda_graph), worker))  # the graph reads the worker's constants
     return graphs[-1][1]
 
 
@@ -182,11 +188,12 @@ def recalibrated(network: RowFunction, p: Params, x: Tensor, shared: bool, befor
     import torch
 
     worker = Worker(network, p.matrix)
-    recalibrating(worker.module.eval())
-    rows = []
+
+    def of_row(i: int) -> Tensor:
+        recalibrating(worker.module.eval())
+        worker.take(p.matrix[i], None if before is None else before[0])
+        worker.outputs(x if shared else x[i])
+        return worker.kept(p.matrix)
+
     with torch.no_grad():
-        for i in range(p.rows):
-            worker.take(p.matrix[i], None if before is None else before[0])
-            worker.outputs(x if shared else x[i])
-            rows.append(worker.kept(p.matrix))
-    return torch.stack(rows)
+        return torch.stack([worker.in_either_order(partial(of_row, i)) for i in range(p.rows)])

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
+from functools import partial
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from dsgd.ensemble.kernels.arguments import naming_failures
 from dsgd.ensemble.kernels.batch_norm import keeping
+from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, methods_for_cpu, prefers_channels_last
 from dsgd.ensemble.kernels.compilers import naming_missing_compiler
 from dsgd.ensemble.kernels.criteria import Criterion
 from dsgd.ensemble.kernels.interface import RowFunction
-from dsgd.ensemble.kernels.module_copies import prefers_channels_last
 from dsgd.ensemble.modules.state import ModuleState, widen
+from dsgd.ensemble.resources import ran_out
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
+
+Done = TypeVar("Done")
+
+LARGE_GRADIENT = 2**15  # numbers; smaller ones together take little memory, and a hook would cost more than their copy
 
 
 class Worker:
@@ -38,13 +44,50 @@ class Worker:
         names = *self.layout.names, *self.statistics_layout.names
         self.parameters = [leaves[name] for name in names if name in leaves]
         self.buffers = [_place(self.module, name) for name in names if name not in leaves]
-        self.channels_last = row.is_cuda and prefers_channels_last(self.module)
         # For the audit of a user's module
         self.start = ModuleState(self.module) if network.real and self.module.training else None
         self.checksums = self.start.checksums(names) if self.start else {}
         if self.start:
             self.start.restore(copies=True)
         self._addresses: list[int] = []
+        verdict = network.verdict  # a user's module has none during its check
+        allowed = verdict.channels_last if verdict else not network.real and prefers_channels_last(network.module)
+        by_compiler = self.compiled and not row.is_cuda  # which chooses the order of memory itself
+        self.channels_last = allowed and not by_compiler and gains_by_channels_last(network.module, row)
+        self._methods = methods_for_cpu(self.module) if self.channels_last and not row.is_cuda else []
+        self._untouched = (self.start or ModuleState(self.module)) if verdict and self.channels_last else None
+        self._filters_last = False
+
+    def in_either_order(self, whole_pass: Callable[[], Done]) -> Done:
+        """Call a function that takes a replica and passes it through the module, with channels last if it has them.
+
+        A `view` in a branch that the check did not reach fails with channels last. Then the function is called again in
+        the usual order. The next pass does not remember that, so its numbers do not depend on the passes before it.
+        """
+        if not self.channels_last:
+            return whole_pass()
+        try:
+            with self.with_channels_last():
+                return whole_pass()
+        except Exception as error:
+            if ran_out(error):
+                raise
+        if self._untouched:  # the pass may have left anything half done
+            self._untouched.restore(copies=True)
+        return whole_pass()
+
+    @contextmanager
+    def with_channels_last(self) -> Iterator[None]:
+        """Use channels last during the block alone, so that the audit and derivatives find the module as it was."""
+        self._filters_last = True
+        for layer, name, method in self._methods:
+            vars(layer)[name] = method
+        try:
+            yield
+        finally:
+            self._filters_last = False
+            for layer, name, _ in self._methods:
+                del vars(layer)[name]
 
     def outputs(self, x: Tensor, for_gradients: bool = False) -> Tensor:
         """Return the module's outputs. Raise KnobError naming the module and its error."""
@@ -61,8 +104,9 @@ class Worker:
         # A GPU's compiled kernels rely on parameters being aligned as in their first call, and rows are not. One copy
         # of the row would not do: after a graph break, equal layers at other offsets share their kernels.
         aligned = self.compiled and row.is_cuda
+        filters_last = self._filters_last and row.is_cuda
         for leaf, part in zip(self.parameters, parts, strict=False):
-            order = torch.channels_last if self.channels_last and part.dim() == 4 else torch.preserve_format
+            order = torch.channels_last if filters_last and part.dim() == 4 else torch.preserve_format
             leaf.data = part.to(leaf.dtype, copy=aligned, memory_format=order)
         for (owner, name), part in zip(self.buffers, parts[len(self.parameters) :], strict=False):
             buffer = getattr(owner, name)
@@ -79,9 +123,17 @@ class Worker:
         with torch.enable_grad(), naming_missing_compiler(x.is_cuda) if self.compiled else nullcontext():
             each = criterion(self.outputs(x, for_gradients=True), y)
             loss = each.mean() if weights is None else (each * weights).sum()
-            found = torch.autograd.grad(loss, self.parameters, allow_unused=True)
-        for place, grad in zip_longest(self.layout.leaves(into).values(), found):  # buffers have no gradient
-            place.zero_() if grad is None else place.copy_(grad.to_dense())
+            places = [*self.layout.leaves(into).values()]
+            with ExitStack() as hooks:
+                for leaf, place in zip(self.parameters, places, strict=False):
+                    if leaf.numel() >= LARGE_GRADIENT and leaf.requires_grad and not leaf.is_cuda:
+                        hooks.enter_context(leaf.register_hook(partial(_moved_to, place)))
+                found = torch.autograd.grad(loss, self.parameters, allow_unused=True)
+        for place, grad in zip_longest(places, found):  # buffers have no gradient
+            if grad is None:
+                place.zero_()
+            elif grad.is_sparse or grad.is_cuda or grad.data_ptr() != place.data_ptr():
+                place.copy_(grad.to_dense())
         return loss.detach()
 
     def check_parameters(self) -> None:
@@ -104,6 +156,12 @@ class Worker:
         import torch
 
         return torch.cat([getattr(owner, name).reshape(-1).to(like.dtype) for owner, name in self.buffers])
+
+
+def _moved_to(place: Tensor, grad: Tensor | None) -> Tensor | None:
+    """Put a gradient into its place in the row while it is in the cache, so that the next one reuses its memory."""
+    fits = grad is not None and (grad.layout, grad.dtype) == (place.layout, place.dtype)
+    return place.copy_(grad) if grad is not None and fits else None
 
 
 def _place(module: nn.Module, name: str) -> tuple[nn.Module, str]:

@@ -61,6 +61,7 @@ class Verdict:
         examples: The size of the trial's mini-batches.
         gap: The largest relative gap between the plain loop and the fast way; None if none was compared.
         functional: torch.func can call the module with other parameters, as derivatives do.
+        channels_last: The module gives the same numbers with channels last, and is faster so.
     """
 
     way: str
@@ -69,6 +70,7 @@ class Verdict:
     examples: int
     gap: float | None = None
     functional: bool = False
+    channels_last: bool = False
 
     def sentence(self) -> str:
         """Say what was compared, and which way was taken."""
@@ -80,6 +82,7 @@ class Verdict:
                 f"The module ran the fast way {self.way}. In {trial} its losses, gradients, buffers and evaluations "
                 f"were those of a plain PyTorch loop, to {self.gap:.0e}."
             )
+            said += " Its convolutions had their channels last." * self.channels_last
         return f"{said} No gradient reached {listed(self.habits.unused)}." if self.habits.unused else said
 
     def record(self) -> dict[str, Any]:
@@ -90,6 +93,7 @@ class Verdict:
             "sentence": self.sentence(),
             "examples": self.examples,
             "gap": self.gap,
+            "channels_last": self.channels_last,
             "tensors_of_each_replica": [*habits.buffers.names],
             "attributes_of_each_replica": [*habits.attributes],
             "without_gradient": [*habits.unused],

@@ -1,0 +1,118 @@
+"""Convolve images whose channels are last in memory: the rule that chooses it, and the layers that do it on a CPU.
+
+In the usual order oneDNN and cuDNN transpose the images before and after each convolution, and torch pools and
+normalises them more slowly. A GPU gets the filters with channels last. A CPU converts the input of each convolution,
+which costs nothing after the first one, and leaves the filters where they are: frozen ones stay shared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any
+
+from dsgd.declarations import declared
+from dsgd.ensemble.kernels.module_copies import is_standard
+from dsgd.ensemble.modules.traits import ModuleTraits
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+LARGE_FILTERS = 2**16  # numbers; smaller ones are transposed in less time than the calls of `_by_product` take
+
+Method = tuple["nn.Module", str, Callable[..., Any]]  # a layer, and the name and replacement of one of its methods
+
+
+def gains_by_channels_last(module: nn.Module, like: Tensor) -> bool:
+    """True if channels last is faster for replicas of this type and device, or if the module says so itself.
+
+    oneDNN has no float64, and a GPU's group norms would transpose again.
+    """
+    import torch
+
+    chosen, layers = declared(ModuleTraits, module).channels_last, [*module.modules()]
+    convolves = any(isinstance(layer, torch.nn.Conv2d) for layer in layers)
+    if not like.is_cuda:
+        return convolves and like.dtype != torch.float64 and (chosen is None or chosen)
+    groups = any(type(layer).__name__ in ("GroupNorm", "EvoNorm") for layer in layers)
+    return convolves and not groups if chosen is None else chosen
+
+
+def prefers_channels_last(module: nn.Module) -> bool:
+    """True if an unchecked module may have channels last: it asks for it, or has the layers of torch and dsgd."""
+    chosen = declared(ModuleTraits, module).channels_last
+    return is_standard(module) if chosen is None else chosen
+
+
+def methods_for_cpu(module: nn.Module) -> list[Method]:
+    """Return the methods that give a module channels last on a CPU. Those that a user has replaced are left alone."""
+    from torch import nn
+
+    replaced: list[tuple[type[nn.Module], str, Callable[..., Tensor]]] = [
+        (nn.Conv2d, "_conv_forward", _convolve),
+        (nn.Dropout, "forward", _drop_in_usual_order),
+    ]
+    return [
+        (layer, name, partial(method, layer))
+        for layer in module.modules()
+        for kind, name, method in replaced
+        if isinstance(layer, kind) and getattr(type(layer), name) is getattr(kind, name) and name not in vars(layer)
+    ]
+
+
+def _drop_in_usual_order(layer: nn.Dropout, input: Tensor) -> Tensor:
+    """Drop the numbers that a plain loop drops: torch draws a mask in the order of memory."""
+    if not (layer.training and layer.p and input.dim() == 4):
+        return type(layer).forward(layer, input)
+    dropped = type(layer).forward(layer, input.contiguous())
+    return input.copy_(dropped) if layer.inplace and dropped is not input else dropped
+
+
+def _convolve(layer: nn.Conv2d, x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
+    """Return a layer's convolution of images (B, C, H, W), with channels last."""
+    import torch
+
+    if x.dim() != 4:
+        return type(layer)._conv_forward(layer, x, weight, bias)
+    simple = layer.groups == 1 and layer.padding_mode == "zeros" and not isinstance(layer.padding, str)
+    # The product pays while its matrix of patches is no larger than the filters.
+    positions = len(x) * x.shape[2] * x.shape[3] // (layer.stride[0] * layer.stride[1])
+    if simple and weight.numel() >= LARGE_FILTERS and 0 < positions <= len(weight):
+        return _by_product(layer, x, weight, bias)
+    # Images of one channel count as contiguous in both orders. Unlike `contiguous`, `to` gives them the strides.
+    return type(layer)._conv_forward(layer, x.to(memory_format=torch.channels_last), weight, bias)
+
+
+def _by_product(layer: nn.Conv2d, x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
+    """Convolve small images with large filters as one matrix product, which reads the filters as they are stored.
+
+    oneDNN would transpose the filters and their gradient several times, which takes longer than the arithmetic in the
+    last stages of a ResNet.
+    """
+    import torch
+
+    taps = _taps(x.shape[2:], weight.shape[2:], *map(tuple, (layer.stride, layer.padding, layer.dilation)))
+    # With the examples last, a pixel is a run of numbers, which is quick to gather and to add a gradient to.
+    pixels = torch.nn.functional.pad(x.permute(1, 2, 3, 0).flatten(1, 2), (0, 0, 1, 0))  # (C, 1 + H W, B)
+    patches = pixels.index_select(1, taps.flatten()).view(weight[0].numel(), -1)
+    filters = weight.flatten(1)
+    product = filters @ patches if bias is None else torch.addmm(bias[:, None], filters, patches)
+    # A copy, not a view: the next layer may change it in place.
+    return product.view(-1, *taps.shape[2:], len(x)).permute(3, 0, 1, 2).clone(memory_format=torch.channels_last)
+
+
+@lru_cache(maxsize=64)
+def _taps(image: tuple[int, ...], kernel: tuple[int, ...], *steps: tuple[int, ...]) -> Tensor:
+    """Return the pixel that each tap of a filter reads at each position, (kH, kW, H', W'), from 1; 0 is the padding.
+
+    `steps` are the stride, the padding and the dilation.
+    """
+    import torch
+
+    stride, padding, dilation = steps
+    with torch.inference_mode(False):  # a later backward pass needs the cached tensor
+        numbers = torch.arange(1, image[0] * image[1] + 1, device="cpu").view(image)
+        taps = torch.nn.functional.pad(numbers, (padding[1], padding[1], padding[0], padding[0]))
+        for axis in (0, 1):
+            taps = taps.unfold(axis, dilation[axis] * (kernel[axis] - 1) + 1, stride[axis])[..., :: dilation[axis]]
+        return taps.permute(2, 3, 0, 1).contiguous()

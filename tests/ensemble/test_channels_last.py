@@ -126,6 +126,16 @@ def test_a_module_that_depends_on_the_order_keeps_the_fast_way_without_them(name
     assert (verdict.way, verdict.channels_last) == ("in_turn", False)
 
 
+@pytest.mark.parametrize("checked", [False, True])
+def test_a_trained_group_norm_behind_frozen_filters_keeps_the_usual_order(checked):
+    """Torch would end the process."""
+    layers = nn.Conv2d(1, 4, 3).requires_grad_(False), nn.GroupNorm(2, 4), nn.Conv2d(4, 3, 4), nn.Flatten()
+    x, y = examples(8)
+    net = network(nn.Sequential(*layers), "cross_entropy", x[0] if checked else None)
+    assert not (checked and net.verdict.channels_last)
+    assert_as_plain_loop(net, x, y)
+
+
 @pytest.mark.parametrize("threads", [1, 2])
 def test_a_view_that_the_check_did_not_reach_takes_that_pass_again(threads):
     module = Around(lambda x: x.view(-1).view(x.shape) if len(x) == 5 else x)

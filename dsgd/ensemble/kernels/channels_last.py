@@ -7,7 +7,7 @@ which costs nothing after the first one, and leaves the filters where they are: 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
@@ -58,6 +58,31 @@ def methods_for_cpu(module: nn.Module) -> list[Method]:
         for kind, name, method in replaced
         if isinstance(layer, kind) and getattr(type(layer), name) is getattr(kind, name) and name not in vars(layer)
     ]
+
+
+def check_group_norms(loss: Tensor, parameters: Sequence[Tensor]) -> None:
+    """Raise RuntimeError if the loss has a group norm whose input depends on none of the parameters.
+
+    With channels last on a CPU, torch's backward pass writes to that input's missing gradient, which ends the process.
+    The graph also shows the norms that are called as functions, or on a detached tensor.
+    """
+    norms = [node for node in _nodes_below(loss.grad_fn) if "GroupNormBackward" in type(node).__name__]
+    trained = {id(leaf) for leaf in parameters} if norms else set()
+    for norm in norms:
+        leaves = (node for node in _nodes_below(norm.next_functions[0][0]) if type(node).__name__ == "AccumulateGrad")
+        if not any(id(leaf.variable) in trained for leaf in leaves):
+            raise RuntimeError("a group norm behind frozen layers has no backward pass with channels last")
+
+
+def _nodes_below(top: Any) -> Iterator[Any]:
+    """Yield the nodes of autograd's graph from this one down, the nearest first."""
+    nodes, seen = [] if top is None else [top], {top, None}
+    for node in nodes:
+        yield node
+        for below, _ in node.next_functions:
+            if below not in seen:
+                seen.add(below)
+                nodes.append(below)
 
 
 def _drop_in_usual_order(layer: nn.Dropout, input: Tensor) -> Tensor:

@@ -10,7 +10,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from dsgd.ensemble.kernels.arguments import naming_failures
 from dsgd.ensemble.kernels.batch_norm import keeping
-from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, methods_for_cpu, prefers_channels_last
+from dsgd.ensemble.kernels.channels_last import (
+    check_group_norms,
+    gains_by_channels_last,
+    methods_for_cpu,
+    prefers_channels_last,
+)
 from dsgd.ensemble.kernels.compilers import naming_missing_compiler
 from dsgd.ensemble.kernels.criteria import Criterion
 from dsgd.ensemble.kernels.interface import RowFunction
@@ -56,7 +61,7 @@ class Worker:
         self.channels_last = allowed and not by_compiler and gains_by_channels_last(network.module, row)
         self._methods = methods_for_cpu(self.module) if self.channels_last and not row.is_cuda else []
         self._untouched = (self.start or ModuleState(self.module)) if verdict and self.channels_last else None
-        self._filters_last = False
+        self._last_now = False
 
     def in_either_order(self, whole_pass: Callable[[], Done]) -> Done:
         """Call a function that takes a replica and passes it through the module, with channels last if it has them.
@@ -79,13 +84,13 @@ class Worker:
     @contextmanager
     def with_channels_last(self) -> Iterator[None]:
         """Use channels last during the block alone, so that the audit and derivatives find the module as it was."""
-        self._filters_last = True
+        self._last_now = True
         for layer, name, method in self._methods:
             vars(layer)[name] = method
         try:
             yield
         finally:
-            self._filters_last = False
+            self._last_now = False
             for layer, name, _ in self._methods:
                 del vars(layer)[name]
 
@@ -104,7 +109,7 @@ class Worker:
         # A GPU's compiled kernels rely on parameters being aligned as in their first call, and rows are not. One copy
         # of the row would not do: after a graph break, equal layers at other offsets share their kernels.
         aligned = self.compiled and row.is_cuda
-        filters_last = self._filters_last and row.is_cuda
+        filters_last = self._last_now and row.is_cuda
         for leaf, part in zip(self.parameters, parts, strict=False):
             order = torch.channels_last if filters_last and part.dim() == 4 else torch.preserve_format
             leaf.data = part.to(leaf.dtype, copy=aligned, memory_format=order)
@@ -123,6 +128,8 @@ class Worker:
         with torch.enable_grad(), naming_missing_compiler(x.is_cuda) if self.compiled else nullcontext():
             each = criterion(self.outputs(x, for_gradients=True), y)
             loss = each.mean() if weights is None else (each * weights).sum()
+            if self._last_now and not x.is_cuda:
+                check_group_norms(loss, self.parameters)
             places = [*self.layout.leaves(into).values()]
             with ExitStack() as hooks:
                 for leaf, place in zip(self.parameters, places, strict=False):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from enum import Enum
 from typing import TYPE_CHECKING
 
 from dsgd.declarations import declared
@@ -187,8 +188,12 @@ class Trial:
                 layer.training = mode
             if not modes:
                 real.module.eval()
+            # A member of an enum that eval() sets is a mode like `training`, as in Hugging Face's models.
+            named = {path: one for path, one in ModuleState(real.module).values().items() if isinstance(one, Enum)}
             outputs = self.plain.outputs(self.batches[0][0]).clone()
-        changed = before.differences(ModuleState(real.module))
+        after = ModuleState(real.module)
+        switched = [path for path, one in after.values().items() if path in named and named[path] is one]
+        changed = before.differences(after, switched)
         return outputs, [path for path in changed if path.rpartition(".")[2] != "training"]
 
     def _habits(self) -> Habits:

@@ -287,3 +287,17 @@ def test_workers_that_start_again_do_not_repeat_their_advice():
     for step in (5, 3):
         audience.hear(Report(step, (("event", ("slow_measuring", {"sentence": "advice"})),), None))
     assert heard == [("slow_measuring", {"sentence": "advice"})]
+
+
+def test_a_dataclass_that_inherits_from_run_works_as_in_the_releases():
+    @dataclass(frozen=True)
+    class Tagged(Run):
+        tag: str = "mine"
+
+        def __post_init__(self):
+            super().__post_init__()
+
+    run = replace(Tagged(steps=7, tag="a"), seed=1)
+    assert (run.steps, run.tag, run.seed, run.measure_every) == (7, "a", 1, 50)
+    with pytest.raises(KnobError, match="epochs"):
+        Tagged(epochs=2)

@@ -41,12 +41,13 @@ class _OuterStep(BuiltIn, ABC):
         if not step.gossips:
             return state.at(fast)
         slow = state.recall("slow")
-        new, momentum = self._step(slow, slow - step.mix(fast), state.recall("momentum"), step)
+        delta = slow + Scaled(step.mix(fast), -1.0, spare=True)
+        new, momentum = self._step(slow, delta, state.recall("momentum"), step)
         return state.keep(slow=new, momentum=momentum).at(new)
 
     @abstractmethod
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:
-        """Return the new slow parameters and the new momentum."""
+        """Return the new slow parameters and the new momentum. Nobody reads `delta` again."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +66,8 @@ class Diloco(_OuterStep):
 
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:
         m = delta + Scaled(m, self.momentum)
-        return slow + Scaled(delta + Scaled(m, self.momentum), -self.outer_lr), m
+        direction = delta + Scaled(m, self.momentum, room=delta.matrix)
+        return slow + Scaled(direction, -self.outer_lr, spare=True), m
 
 
 @dataclass(frozen=True)

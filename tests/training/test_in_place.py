@@ -202,6 +202,7 @@ def test_a_keeper_keeps_its_worlds_and_a_run_continues_from_one_twice(small):
         ({"optimizer": TorchOptimizer("AdamW")}, 4),
         ({"optimizer": AdamW(), "gradient": "sam"}, 5),
         ({"optimizer": AdamW(), "algorithm": "adapt_then_combine"}, 5),
+        ({"optimizer": AdamW(), "algorithm": "diloco"}, 8),
     ],
     ids=lambda value: str(value)[:60],
 )

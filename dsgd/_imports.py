@@ -87,7 +87,6 @@ MOVED = {
     "dsgd.training.loop": "dsgd.training.engine.loop",
     "dsgd.training.losses": "dsgd.training.recipe.losses",
     "dsgd.training.measuring": "dsgd.training.engine.measuring",
-    "dsgd.training.memory": "dsgd.training.validation.memory",
     "dsgd.training.named_topology": "dsgd.training.settings.named_topology",
     "dsgd.training.optimizers": "dsgd.training.recipe.optimizers",
     "dsgd.training.own_modules": "dsgd.training.provenance.own_modules",
@@ -105,6 +104,7 @@ MOVED = {
     "dsgd.training.torch_scheduler": "dsgd.training.recipe.torch_scheduler",
     "dsgd.training.trackers": "dsgd.recording.trackers",
     "dsgd.training.trained_model": "dsgd.training.engine.trained_model",
+    "dsgd.training.validation.memory": "dsgd.training.memory",
     "dsgd.trees": "dsgd.ensemble.params",
     "dsgd.typography": "dsgd.reports.formatting",
 }

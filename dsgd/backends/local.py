@@ -6,18 +6,20 @@ import ctypes
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from functools import cache
 from typing import TYPE_CHECKING
 
 from dsgd.backends.devices import check_device, torch_device, using
+from dsgd.ensemble.resources import available
 from dsgd.ensemble.threads import side_by_side, usable_cores
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
 from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
 from dsgd.training.engine.loop import Keeper, Observer, Result, simulate
 from dsgd.training.engine.simulation import Simulation, World
+from dsgd.training.memory import Room, given_memory
 from dsgd.training.run import Run
 from dsgd.training.validation.module_check import check_keeps_state
+from topologies.arguments import about
 
 if TYPE_CHECKING:
     import torch
@@ -47,7 +49,9 @@ class LocalBackend:
     ) -> Result:
         keep_freed_memory()
         with using(device := self.torch_device()):
+            room = _room_for(run, device)
             simulation = Simulation(run, Local(run.n), device)
+            room.check(run, layout=simulation.network.layout)
             if keeper and 0 < keeper.every < run.steps:
                 check_keeps_state(simulation.network, "a checkpoint")
             with side_by_side(threads_for(simulation.multiplications)):
@@ -61,13 +65,22 @@ class LocalBackend:
         """Train one group of `packs`. Return each run's result, as if it ran alone, or its `Diverged` error."""
         keep_freed_memory()
         with using(device := self.torch_device()):
+            room = _room_for(runs[0], device)
             batch = BatchedRuns(runs, device)
+            room.check(runs[0], sum(run.n for run in runs), batch.simulations[0].network.layout)
             with side_by_side(threads_for(sum(simulation.multiplications for simulation in batch.simulations))):
                 return simulate_batch(batch, observers)
 
     def torch_device(self) -> torch.device:
         """Return the torch device. Raise ValueError for cuda on a machine without a GPU."""
         return torch_device(self.device)
+
+
+def _room_for(run: Run, device: torch.device) -> Room:
+    """Return the memory that is left once the run's data are loaded."""
+    with about("task"):
+        run.task.data.load()
+    return Room(device, available(device), given_memory())
 
 
 def threads_for(multiplications: int) -> int:
@@ -80,7 +93,6 @@ def threads_for(multiplications: int) -> int:
     return 1 if multiplications < SMALL_STEP else min(torch.get_num_threads(), usable_cores())
 
 
-@cache
 def keep_freed_memory() -> None:
     """Ask glibc to reuse freed memory instead of returning it to the system, until the process ends.
 

@@ -161,6 +161,10 @@ class Audience:
                 self.keep_last(*arguments)
             elif method == "event":
                 self._tell_once(*arguments)
+            elif method == "tight":
+                if method not in self._events:  # one worker's warning stands for all
+                    warnings.warn(arguments[0], stacklevel=2)
+                self._events.add(method)
             else:
                 self._tell(method, arguments[0]["step"] if method == "measured" else arguments[0], *arguments)
         self._tell("stepped", report.step, report.step)

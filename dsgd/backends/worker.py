@@ -26,9 +26,9 @@ from dsgd.metrics import Values
 from dsgd.storage.snapshots import own_leaves
 from dsgd.training.engine.loop import Result, Stopped, simulate
 from dsgd.training.engine.simulation import Simulation, World
+from dsgd.training.memory import Room, given_memory
 from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.run import Run
-from dsgd.training.validation.memory import check_room
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -47,7 +47,8 @@ class Job:
     A peer that is silent for `timeout` seconds is lost. All workers must be ready within `start_timeout`. With
     `patience`, a gossip step skips a peer that is late by so many seconds. A checkpoint is saved every `keep_every`
     steps; 0 saves one only when the run is stopped. With `keeps_last` one is saved before the last measurement.
-    The workers train under `flags`, by default those of the process that creates the job.
+    The workers train under `flags`, and take `memory` for their available bytes, by default those of the process
+    that creates the job.
     """
 
     run: Run
@@ -61,6 +62,7 @@ class Job:
     keep_every: int
     keeps_last: bool = False
     flags: TorchFlags = field(default_factory=TorchFlags.current)
+    memory: float | None = field(default_factory=given_memory)
 
 
 @dataclass(frozen=True)
@@ -86,7 +88,8 @@ class Outcome:
 class Report:
     """The progress of a worker, its news since the last report, and the outcome once it has ended.
 
-    `news` are pairs (method, arguments): calls for the observers, and `keep` and `keep_last` for the keeper.
+    `news` are pairs (method, arguments): calls for the observers, `keep` and `keep_last` for the keeper, and `tight`
+    with a warning about memory.
     """
 
     step: int
@@ -225,9 +228,10 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
         torch.cuda.set_device(device)
     job.run.task.data.load()
     transport = _transport(sitting, job, me, host, meeting)
-    free = available(device) if device.type == "cuda" else None
+    room = Room(device, available(device), job.memory)
     simulation = Simulation(job.run, Distributed(job.blocks, transport, job.patience), device)
-    check_room(job.run, free, device, len(job.blocks[me]), simulation.network.layout)
+    if tight := room.judge(job.run, len(job.blocks[me]), simulation.network.layout):
+        sitting.tell("tight", tight)
     with side_by_side(threads_for(simulation.multiplications)):
         keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job.keep_every)
         return simulate(simulation, (_Teller(sitting),), world, keeper)

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar
 
 from dsgd.backends import BackendTraits
 from dsgd.backends.devices import load_torch
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.declarations import declared
 from dsgd.ensemble.resources import available
+from dsgd.training.memory import Room, given_memory
 from dsgd.training.settings.named_topology import blame_topology
 from dsgd.training.settings.problems import REFUSALS, ConfigError, collected, refused
 from dsgd.training.validation.fit import check, check_fit, mixing
-from dsgd.training.validation.memory import check_room, needed, weightless
+from dsgd.training.validation.weightless import check_parts, layout_of, weightless
 from topologies import check_schedule
 from topologies.schedules import topology_of
 
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     from dsgd.backends import Backend
     from dsgd.training.run import Run
     from topologies import Schedule
+
+T = TypeVar("T")
 
 
 def check_run(run: Run) -> None:
@@ -43,19 +46,22 @@ def check_model(run: Run) -> None:
     """
     data = run.task.data.load()
     _blamed("", lambda: check_fit(run, data, weightless(run)))
-    _blamed("", lambda: needed(run))
+    _blamed("", lambda: check_parts(run, layout_of(run)))
 
 
 def check_memory(run: Run, backend: Backend) -> None:
-    """Raise ConfigError if the run needs more memory than this machine has. Import torch, allocate nothing."""
+    """Raise ConfigError if the run certainly needs more memory than this machine has. Import torch.
+
+    The backend warns of a run that may not fit, when it starts.
+    """
     torch_device = declared(BackendTraits, backend).torch_device
     if torch_device is None:
         return
-    _blamed("", lambda: needed(run))
     device = torch_device()
     # Workers check their own GPUs. A look from here would take memory on one.
     if device.type != "cuda" or not isinstance(backend, ProcessesBackend):
-        check_room(run, available(device), device)
+        room = Room(device, available(device), given_memory())
+        room.judge(run, layout=_blamed("", lambda: layout_of(run)), warns=False)
 
 
 def check_backend(backend: Backend, run: Run | None = None) -> None:
@@ -84,8 +90,8 @@ def _check_files(run: Run) -> None:
         raise ConfigError(*(f"{path}: no such file; correct its path in the configuration" for path in missing))
 
 
-def _blamed(path: str, look: Callable[[], Any]) -> None:
+def _blamed(path: str, look: Callable[[], T]) -> T:
     try:
-        look()
+        return look()
     except REFUSALS as error:
         raise refused(error, path, ("device",)) from None

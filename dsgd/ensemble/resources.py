@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import ctypes
 import gc
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -27,6 +29,29 @@ def available(device: torch.device) -> int | None:
 def host_memory() -> int | None:
     """Return the bytes of main memory that this process can still take; None if the system does not say."""
     return min((*_of_machine(), *_of_cgroups(), *_of_process()), default=None)
+
+
+def free_swap() -> int:
+    """Return the bytes that this process can take beyond `host_memory`, slowly."""
+    if any(True for _ in _of_process()):  # swapping frees no address space
+        return 0
+    free = (1024 * int(line.split()[1]) for line in lines_of(Path("/proc/meminfo")) if line.startswith("SwapFree:"))
+    limits = ("".join(lines_of(group / "memory.swap.max")).strip() for group in control_groups())
+    return min([next(free, 0), *(int(limit) for limit in limits if limit.isdigit())])
+
+
+class _HeapInfo(ctypes.Structure):
+    """glibc's mallinfo2."""
+
+    _fields_ = (("others", ctypes.c_size_t * 8), ("free", ctypes.c_size_t), ("top", ctypes.c_size_t))
+
+
+def unused_heap() -> int:
+    """Return the bytes that this process has freed, but that glibc keeps for it; 0 with another C library."""
+    if sys.platform != "linux" or not hasattr(library := ctypes.CDLL(None), "mallinfo2"):
+        return 0
+    library.mallinfo2.restype = _HeapInfo
+    return int(library.mallinfo2().free)
 
 
 def ran_out(error: BaseException) -> bool:

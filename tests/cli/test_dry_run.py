@@ -81,7 +81,7 @@ def test_a_slow_step_or_metric_is_cut_short(monkeypatch):
     found = cost_estimate.estimate(load(None, SMALL))
     assert found["seconds"] is not None
     assert found["seconds_note"] == "without accuracy, which was not timed"
-    monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", lambda *_: outlast(FIRST))
+    monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", lambda *_, spend: outlast(FIRST))
     assert cost_estimate.estimate(load(None, SMALL))["seconds_note"] == f"the first step takes more than {FIRST:g} s"
 
 
@@ -101,7 +101,7 @@ def test_a_block_ends_when_its_seconds_are_over():
 def test_nothing_is_computed_after_a_step_was_cut_short(monkeypatch, small):
     first = [True]
 
-    def slow(simulation, world):
+    def slow(simulation, world, spend):
         if not first:
             outlast(FIRST)
         first.clear()
@@ -118,7 +118,7 @@ def test_steps_end_by_themselves_when_their_time_is_over(monkeypatch, small):
     monkeypatch.setattr(cost_estimate, "time", clock := Clock())
     monkeypatch.setattr(cost_estimate, "SECONDS_FOR_STEPS", 5)
     monkeypatch.setattr(
-        "dsgd.training.engine.simulation.Simulation.advance", lambda simulation, world: clock.sleep(3) or world
+        "dsgd.training.engine.simulation.Simulation.advance", lambda _, world, spend: clock.sleep(3) or world
     )
     found = cost_estimate.timed(small(steps=100, metrics=(Consensus(),)), LocalBackend("cpu"))
     assert (found.step, clock.now) == (3, 3 + 2 * 3)  # the warm-up, and two steps

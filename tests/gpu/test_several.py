@@ -12,7 +12,7 @@ from dsgd.backends.processes import ProcessesBackend
 from dsgd.ensemble.rng import normal_rows
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
-from dsgd.training.validation.memory import needed
+from dsgd.training.memory import footprint_of
 from tests.helpers.fleets import Keeping, close
 from tests.helpers.post import everywhere
 
@@ -71,8 +71,9 @@ def outcomes(run, memory):
 
 @pytest.mark.usefixtures("gpu")
 def test_a_worker_needs_room_for_its_own_replicas_on_its_own_gpu(run):
-    close(outcomes(run, needed(run) - 1)[0].result, dsgd.train(run, device="cpu"), 1e-7)
-    said = outcomes(run, needed(run) // 3)[1].sentence
+    certain = footprint_of(run, activations=False).certain
+    close(outcomes(run, certain - 1)[0].result, dsgd.train(run, device="cpu"), 1e-7)
+    said = outcomes(run, certain // 3)[1].sentence
     assert "on cuda:1" in said
     assert "2 of 4 replicas" in said
 

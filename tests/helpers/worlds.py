@@ -9,8 +9,8 @@ from dsgd.recording import checkpoints
 from dsgd.recording.checkpoints import latest, save
 from dsgd.storage.manifest import MANIFEST
 from dsgd.training.engine.simulation import Simulation
+from dsgd.training.memory import layout_of
 from dsgd.training.provenance.fingerprint import origin
-from dsgd.training.validation.memory import layout_of
 
 CPU = torch.device("cpu")
 FILES = (checkpoints.TENSORS, checkpoints.STATE, MANIFEST)

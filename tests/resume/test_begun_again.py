@@ -19,10 +19,10 @@ from dsgd.recording.checkpoints import generations, latest, step_of
 from dsgd.storage.run_folder import RunFolder, read_history
 from dsgd.training.engine.loop import Stopped, simulate
 from dsgd.training.engine.simulation import Simulation
+from dsgd.training.memory import layout_of
 from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.recipe.learning_rates import Cosine, Multistep
 from dsgd.training.recipe.optimizers import AdamW, Lamb, Sgd
-from dsgd.training.validation.memory import layout_of
 from tests.gossip.test_strategies import EXAMPLES
 from tests.helpers.algorithms import ANYWHERE
 from topologies import (

@@ -95,10 +95,9 @@ def test_a_terminated_study_continues_by_the_command_that_it_says(tmp_path, dsgd
 
 def limit_memory(when):
     """Leave this process 300 MB more; at "run time" the check before the run does not see that."""
-    from dsgd.config import checks
 
     if when == "run time":
-        checks.available = lambda device: None
+        os.environ["DSGD_MEMORY"] = "off"
     limit = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize() + 300_000_000
     resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
 

@@ -22,10 +22,10 @@ from dsgd.storage.manifest import MANIFEST, Damaged
 from dsgd.storage.run_folder import RunFolder
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation, World
+from dsgd.training.memory import layout_of
 from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.recipe.optimizers import OPTIMIZERS, Sgd
 from dsgd.training.run import Run
-from dsgd.training.validation.memory import layout_of
 from tests.helpers.worlds import CPU, FILES, kept, newest, world_after
 
 ALL_OPTIMIZERS = {name: kind() for name, kind in OPTIMIZERS.items()} | {

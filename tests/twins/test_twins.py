@@ -17,10 +17,10 @@ from dsgd.reports.measurements import columns
 from dsgd.storage.run_record import read_record
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
+from dsgd.training.memory import footprint_of, layout_of, needed
 from dsgd.training.provenance.fingerprint import _corrections, origin
 from dsgd.training.run import twin_names
 from dsgd.training.validation.fit import check
-from dsgd.training.validation.memory import layout_of, needed
 from tests.helpers.allocations import bytes_of_tensors
 from tests.helpers.fleets import Keeping, close
 from tests.helpers.own_modules import HEALTHY, ODD, run_of
@@ -179,12 +179,12 @@ def test_on_the_plain_way_twins_leave_the_replicas_and_each_other_alone(name):
 
 def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
     def of_second(twin, **settings):
-        one, two = (needed(small(twins=[twin] * k, **settings)) for k in (1, 2))
+        one, two = (footprint_of(small(twins=[twin] * k, **settings)).parts["twins"] for k in (1, 2))
         return (two - one) / (610 * 8)
 
     momentum = {"optimizer": {"name": "sgd", "momentum": 0.9}}
-    assert [of_second("centralized"), of_second("centralized", **momentum)] == [2, 4]
-    assert [of_second("rotated"), of_second("rotated", **momentum), of_second("own_spread")] == [8, 16, 16]
+    assert [of_second("centralized"), of_second("centralized", **momentum)] == [1, 2]
+    assert [of_second("rotated"), of_second("rotated", **momentum), of_second("own_spread")] == [4, 8, 8]
 
 
 @pytest.mark.thorough

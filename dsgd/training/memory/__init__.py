@@ -1,0 +1,11 @@
+"""Estimate the memory that a run needs, and refuse or warn if a device has less.
+
+`miniature` records the tensors of the run's own steps on a small ensemble, and `passes` the activations of its module
+on a few examples. `footprint` scales both to the run's size. `room` compares the result with a device.
+"""
+
+from dsgd.training.memory.footprint import Footprint, footprint_of, needed
+from dsgd.training.memory.room import Room, check_room, given_memory
+from dsgd.training.validation.weightless import layout_of, weightless
+
+__all__ = ["Footprint", "Room", "check_room", "footprint_of", "given_memory", "layout_of", "needed", "weightless"]

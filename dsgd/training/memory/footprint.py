@@ -1,0 +1,162 @@
+"""The memory that a run needs at its peak, by part, from a miniature of its steps and a trial of its passes."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from dsgd.data import DataSet
+from dsgd.ensemble.kernels import Network
+from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.modules.tensors import tensors_of
+from dsgd.ensemble.params import Layout
+from dsgd.ensemble.resources import host_memory
+from dsgd.ensemble.threads import usable_cores
+from dsgd.training.memory.miniature import Course, Stage, course_of
+from dsgd.training.memory.passes import Passes, passes_of
+from dsgd.training.memory.stand_ins import untried
+from dsgd.training.run import FULL, Run
+from dsgd.training.validation.module_check import proposed_for
+from dsgd.training.validation.weightless import weightless
+
+if TYPE_CHECKING:
+    import torch
+
+MOST_FOR_MINIATURE = 2**30  # bytes
+MODELS_FOR_PASSES = 5  # the module, a thread's copy, a row, and its gradient twice
+GUESSED = 3  # ensembles for a part that was not tried
+# The factor on tensors that come and go, for the gaps between them and the temporaries inside operations. glibc puts
+# small objects into a freed block, and the next tensor behind it. `python -m benchmarks.estimate` shows the fit.
+GAPS, GAPS_ON_GPU = 2.0, 1.25
+
+
+@dataclass(frozen=True)
+class Footprint:
+    """The memory of a run at its peak, in bytes.
+
+    Args:
+        parts: What takes it. "measurements" and "start" are what these need beyond the peak of a step.
+        certain: The tensors that exist together in any case: the training state and one gradient a replica.
+        held: The part of the total that exists before the run starts: the data, and a user's module.
+        guessed: What could not be tried, each with the reason.
+    """
+
+    parts: dict[str, int]
+    certain: int
+    held: int = 0
+    guessed: tuple[str, ...] = ()
+
+    @property
+    def total(self) -> int:
+        return sum(self.parts.values())
+
+
+def needed(run: Run, replicas: int = 0, layout: Layout | None = None) -> int:
+    """Estimate the bytes that a run needs at its peak on the CPU. `footprint_of` has the parts, and the arguments."""
+    return footprint_of(run, replicas).total
+
+
+def footprint_of(
+    run: Run, replicas: int = 0, device: torch.device | None = None, threads: int = 0, activations: bool = True
+) -> Footprint:
+    """Estimate the memory of a run. The trials take about a second on the CPU, and change no result.
+
+    Args:
+        run: The run.
+        replicas: The number of replicas on the device; 0 means all.
+        device: The device, by default the CPU.
+        threads: The threads that share the replicas; 0 means those of torch.
+        activations: False leaves them out, which spares building the module.
+
+    Raises:
+        ValueError: The model cannot be built for the data.
+    """
+    import torch
+
+    n, cuda, data = replicas or run.n, device is not None and device.type == "cuda", run.task.data.load()
+    network, item = _network_of(run, data, cuda), getattr(torch, run.dtype).itemsize
+    ensemble, room = n * network.layout.d * item, host_memory() or math.inf
+    gaps = GAPS_ON_GPU if cuda else GAPS
+    course = course_of(run, network, n, min(MOST_FOR_MINIATURE, room / 2), gaps)
+    guessed = [f"{name} (a trial might change its state)" for name in untried(run)]
+    guessed += [f"the step ({course.failure})"] if course.failure else []
+    # A GPU mixes by a dense product into new memory, and takes no blocks of rows.
+    more = (GUESSED * len(guessed) + cuda) * ensemble
+
+    passes = _passes_of(run, network, room) if activations else None
+    if isinstance(passes, str):
+        passes, guessed = None, [*guessed, f"activations ({passes})"]
+
+    state = course.state or {"replicas": ensemble}
+    threads = 1 if cuda else threads or min(torch.get_num_threads(), usable_cores())
+    parts = state | _beside_state(course, sum(state.values()), passes, threads, gaps)
+    parts["gradients and temporaries"] = max(ensemble, parts["gradients and temporaries"]) + more
+    parts["activations"] += mini_batch_numbers(run, data, n) * item
+    loaded, moved = data_bytes(run, data, cuda)
+    parts["data"] = moved if cuda else loaded + moved
+    if cuda:
+        parts["module"] -= course.given
+    certain, held = sum(state.values()) + ensemble, 0 if cuda else loaded + course.given
+    return Footprint({name: round(size) for name, size in parts.items()}, round(certain), round(held), tuple(guessed))
+
+
+def _network_of(run: Run, data: DataSet, cuda: bool) -> Network:
+    """Return the run's network without weights, with the way of its check if that has been made."""
+    module = weightless(run)
+    start_training(module)
+    network = proposed_for(run, data, module, None)
+    if verdict := run.checks.verdicts.get("cuda" if cuda else "cpu"):
+        network = replace(network, way=verdict.way, random=verdict.habits.random)
+    # The trials run on the CPU, and a module without weights looks as if it were elsewhere.
+    way = "plain" if run.plain else "stacked" if network.way == "captured" else network.way
+    return replace(network, way=way)
+
+
+def _passes_of(run: Run, network: Network, room: float) -> Passes | str:
+    """Try the module's passes, or return the reason against it."""
+    numbers = sum(tensor.numel() for tensor in tensors_of(network.module).values())
+    if MODELS_FOR_PASSES * numbers * (8 if run.dtype == "float64" else 4) > room:
+        return "the model is too large for a trial"
+    if any(verdict.habits.outside or not verdict.habits.repeats for verdict in run.checks.verdicts.values()):
+        return "the module has state outside itself"
+    try:
+        return passes_of(run, network.way, room / 2)
+    except Exception as error:  # the run itself will name the cause, if it has the same
+        return type(error).__name__
+
+
+def _beside_state(course: Course, state: float, passes: Passes | None, threads: int, gaps: float) -> dict[str, float]:
+    """Return the parts of the peak beside the training state."""
+
+    def peak(stage: Stage) -> float:
+        if passes is None:
+            return stage.peak
+        return max(
+            [stage.peak, *(taken + gaps * passes.bytes_of(work, threads) for work, taken in stage.beside.items())]
+        )
+
+    idle = course.stages["steps"].peak
+    step, measuring, start = (peak(course.stages[name]) for name in ("steps", "measurements", "start"))
+    return {
+        "module": course.modules,
+        "gradients and temporaries": idle - state - course.modules,
+        "activations": step - idle,
+        "measurements": max(0, measuring - step),
+        "start": max(0, start - max(step, measuring)),
+    }
+
+
+def mini_batch_numbers(run: Run, data: DataSet, replicas: int) -> int:
+    """Return the numbers in the inputs of a step, with a second copy while they are augmented."""
+    if run.batch_size == FULL:
+        return 0 if data.train.in_memory else data.train.x.size
+    return replicas * int(run.batch_size) * math.prod(data.train.shape) * (2 if run.augment else 1)
+
+
+def data_bytes(run: Run, data: DataSet, cuda: bool) -> tuple[int, int]:
+    """Return the bytes of the examples as they are loaded, and of their copy in another type or on a GPU."""
+    numbers = sum(part.x.size for part in (data.train, data.test) if part.in_memory)
+    labels = data.train.y.nbytes + data.test.y.nbytes
+    copy = 8 * numbers if run.dtype == "float64" else 4 * numbers * cuda
+    return 4 * numbers + labels, copy + labels * cuda

@@ -1,0 +1,128 @@
+"""Measure the activations of a run's module on a few examples, and scale them to any work of its kernels."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from dataclasses import dataclass, replace
+from itertools import accumulate
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from dsgd.ensemble.kernels import Network
+from dsgd.ensemble.kernels.draws import Pass
+from dsgd.ensemble.kernels.linear_layers import EXAMPLES_AT_ONCE
+from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.objective import Batch
+from dsgd.ensemble.params import Params
+from dsgd.models.own import sharing
+from dsgd.training.engine.initialization import start_row
+from dsgd.training.memory.allocations import Allocations, harmless, recorded
+from dsgd.training.memory.stand_ins import Work, leaves_no_trace
+from dsgd.training.run import Run
+from dsgd.training.task import module_for
+from dsgd.training.validation.module_check import in_type, proposed_for, real_module
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+FEW = (2, 4)  # examples of the trial passes; batch normalisation needs two
+ONE_BY_ONE = ("in_turn", "plain")  # the ways that hold the activations of one replica a thread
+
+
+@dataclass(frozen=True)
+class Growth:
+    """The bytes of one row's pass after each of its allocations, with the two numbers of examples in `FEW`."""
+
+    smaller: list[int]
+    larger: list[int]
+
+    def peak(self, examples: int) -> float:
+        """Return the peak with so many examples. Its moment depends on them, so each moment is scaled by itself."""
+        pairs = zip(self.smaller, self.larger, strict=True) if len(self.smaller) == len(self.larger) else None
+        far = (examples - FEW[0]) / (FEW[1] - FEW[0])
+        return max(low + far * max(0, high - low) for low, high in pairs or [(max(self.smaller), max(self.larger))])
+
+
+@dataclass(frozen=True)
+class Passes:
+    """The memory of a module's passes in training and in evaluation.
+
+    Args:
+        ways: The kernels' way for gradients (True) and without them.
+        growths: The growth of each of both.
+        outputs: The bytes of one example's outputs.
+    """
+
+    ways: dict[bool, str]
+    growths: dict[bool, Growth]
+    outputs: float
+
+    def bytes_of(self, work: Work, threads: int) -> float:
+        """Return the most that the kernels hold for this work, beside the gradients that they return."""
+        way, one = self.ways[work.gradients], self.growths[work.gradients].peak(work.examples)
+        if way in ONE_BY_ONE:
+            # The outputs of all rows are stacked, and the loss takes as much again.
+            gathered = 0 if work.gradients else 2 * work.rows * work.examples * self.outputs
+            return max(one * (1 if way == "plain" else min(threads, work.rows)) + gathered / 2, gathered)
+        at_once = max(1, EXAMPLES_AT_ONCE // work.examples) * (1 if way == "vmapped" else threads)
+        return one * (min(work.rows, at_once) if work.gradients or way == "vmapped" else work.rows)
+
+
+def passes_of(run: Run, way: str, most: float) -> Passes:
+    """Build the run's module, and pass a few examples through the kernels of this way. It takes `most` bytes at most.
+
+    Raises:
+        Exception: Whatever the module raises.
+    """
+    import torch
+
+    with harmless():
+        data, dtype = run.task.data.load(), getattr(torch, run.dtype)
+        module = in_type(module_for(sharing(run.model), data), dtype)
+        start_training(module)
+        real = real_module(run, module)
+        network = replace(proposed_for(run, data, module, real), way=way)
+        network = network if leaves_no_trace(run.loss) else replace(network, criterion=data.criterion)
+        chosen = np.arange(FEW[-1]) % len(data.train)
+        x, y = torch.from_numpy(data.train.x[chosen]).to(dtype), torch.from_numpy(data.train.y[chosen])
+        # The closures of a copy may still reach the user's own module, which is restored afterwards.
+        with real.lent() if real else nullcontext():
+            if real:
+                real.enter(real.start, {})
+            try:
+                return _tried(run, network, x, y, most)
+            except Exception:
+                if way in ONE_BY_ONE:
+                    raise
+            return _tried(run, replace(network, way="in_turn"), x, y, most)  # as the check of a module decides
+
+
+def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float) -> Passes:
+    import torch
+
+    row, buffers = start_row(network, x.dtype)
+    during = Pass([(run.seed, 0)], 0, row, buffers if buffers.shape[1] else None, whole=False)
+    training = network.by(replace(run.arithmetic, micro_batch_size=0))
+    training = replace(training, arithmetic=replace(training.arithmetic, compiled=False)).within(during)
+    judging = network.judging
+    judged = Params(torch.cat([row, buffers], dim=1) if buffers.shape[1] else row, judging.layout)
+    outputs = 0.0
+
+    def course(count: int, gradients: bool) -> list[int]:
+        nonlocal outputs
+        with recorded(allocations := Allocations(most)):
+            if gradients:
+                Batch(training, x[None, :count], y[None, :count]).loss_and_grad(Params(row, network.layout))
+            else:
+                with torch.no_grad():
+                    found = Batch(judging, x[:count], y[:count], shared=True).logits(judged)
+                    judging.criterion_of(found, y[None, :count])
+                    outputs = found.nbytes / count
+        return [0, *accumulate(size for size, kind in allocations.changes if kind != "allocator")]
+
+    growths = {}
+    for gradients in (True, False):
+        course(FEW[0], gradients)  # the first pass alone copies the module
+        growths[gradients] = Growth(*(course(count, gradients) for count in FEW))
+    return Passes({True: training.way, False: judging.way}, growths, outputs)

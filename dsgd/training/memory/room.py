@@ -1,0 +1,178 @@
+"""Compare a run's memory with a device's: refuse what cannot fit, and warn of what may not."""
+
+from __future__ import annotations
+
+import math
+import os
+import warnings
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from dsgd.algorithms.traits import is_built_in
+from dsgd.ensemble.allocator import forget_freed
+from dsgd.ensemble.params import Layout
+from dsgd.ensemble.resources import free_swap, unused_heap
+from dsgd.ensemble.threads import usable_cores
+from dsgd.errors import ConfigError
+from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE, ROWS_AT_ONCE
+from dsgd.training.memory.footprint import Footprint, data_bytes, footprint_of, mini_batch_numbers
+from dsgd.training.run import FULL, Run
+from dsgd.training.validation.weightless import layout_of
+
+if TYPE_CHECKING:
+    import torch
+
+VARIABLE = "DSGD_MEMORY"
+MOST_ENSEMBLES = 24  # of any step that dsgd offers, for the replicas and for each twin
+TENSORS_A_LAYER = 8  # of the size of its outputs, that a layer and those behind it without weights keep
+PROCESS = 3 * 10**8  # bytes of a worker that has loaded torch
+UNITS = ("bytes", "KB", "MB", "GB", "TB", "PB")
+REMEDIES = {  # by the part of the estimate that the run could do without; any other asks for a smaller n or model
+    "activations": "set micro_batch_size, or take a smaller batch_size",
+    "measurements": "measure fewer examples (train_examples and replica_examples of accuracy), or take a smaller n",
+    "memories": "take an optimizer or algorithm that remembers less, or a smaller n or model",
+    "twins": "take fewer twins, or a smaller n or model",
+}
+
+
+def given_memory() -> float | None:
+    """Return the bytes that DSGD_MEMORY puts in place of the available ones: infinite for `off`, None if it is unset.
+
+    Raises:
+        ConfigError: It has another value.
+    """
+    if not (said := os.environ.get(VARIABLE, "").strip()):
+        return None
+    try:
+        size = math.inf if said.lower() == "off" else float(said.upper().removesuffix("GB")) * 1e9
+    except ValueError:
+        size = 0
+    if not size > 0:
+        raise ConfigError(f"{VARIABLE}: got {said!r}; expected the gigabytes that a run may take, such as 16, or off")
+    return size
+
+
+@dataclass(frozen=True)
+class Room:
+    """The memory of a device, for the replicas that a run keeps there.
+
+    Args:
+        device: The device.
+        available: Its available bytes; None if the system does not say.
+        given: The bytes that the user has put in their place (`given_memory`).
+        workers: The processes that share the device, each with an equal part of the replicas.
+    """
+
+    device: torch.device
+    available: int | None
+    given: float | None = None
+    workers: int = 1
+
+    def judge(self, run: Run, replicas: int = 0, layout: Layout | None = None, warns: bool = True) -> str:
+        """Return a warning if the estimate exceeds the room, else "". A run far below it is not estimated.
+
+        Args:
+            run: The run.
+            replicas: The number of replicas on the device; 0 means all.
+            layout: That of the model's parameters, if it has been built.
+            warns: False looks only for a refusal, which takes less time.
+
+        Raises:
+            ConfigError: The tensors that certainly exist do not fit.
+        """
+        there = self.available if self.given is None else self.given
+        if there is None or there == math.inf:
+            return ""
+        n, layout, cuda = replicas or run.n, layout or layout_of(run), self.device.type == "cuda"
+        if self.workers * _crude_bound(run, math.ceil(n / self.workers), layout, cuda) <= there:
+            return ""
+        swap = 0
+        if self.given is None and not cuda:  # an earlier run leaves memory in this process, which this one can reuse
+            forget_freed()
+            there, swap = there + unused_heap(), free_swap()
+        what = f"{replicas} of {run.n} replicas" if 0 < replicas < run.n else "this run"
+        smaller = "n or model" if run.dtype == "float32" else "n or model, or dtype=float32"
+        got = f"memory: got {there / 1e9:,.1f} GB{f' on {self.device}' if cuda else ''}"
+        # Parameters and gradients need no trial.
+        certain: float = 2 * n * layout.d * (8 if run.dtype == "float64" else 4)
+        if certain <= there + swap:
+            found = self.footprint(run, n, activations=warns)
+            certain = found.certain
+        if certain > there + swap:
+            raise ConfigError(
+                f"{got}; expected about {certain / 1e9:,.1f} GB or more for {what}: take a smaller {smaller}, "
+                f"or set {VARIABLE}=off to start anyway"
+            )
+        if not warns or found.total - found.held <= there:
+            return ""
+        remedy = REMEDIES.get(max(found.parts, key=found.parts.__getitem__), f"take a smaller {smaller}")
+        # Without the available bytes, which vary: the same text for the runs of a sweep is shown once.
+        return (
+            f"memory: got less than the estimate of {in_bytes(found.total)} for {what}{f' on {self.device}' * cuda} "
+            f"({in_parts(found)}); if it runs out, {remedy}; {VARIABLE}=off ends this warning"
+        )
+
+    def footprint(self, run: Run, replicas: int = 0, activations: bool = True) -> Footprint:
+        """Estimate the memory that all workers take together."""
+        n = replicas or run.n
+        if self.workers == 1:
+            return footprint_of(run, n, self.device, activations=activations)
+        threads = max(1, usable_cores() // self.workers)
+        most = math.ceil(n / self.workers)
+        one = footprint_of(run, most, self.device, threads, activations)
+        parts = {name: self.workers * size for name, size in one.parts.items()} | {"processes": self.workers * PROCESS}
+        return Footprint(parts, one.certain * n // most, guessed=one.guessed)
+
+    def check(self, run: Run, replicas: int = 0, layout: Layout | None = None) -> None:
+        """Raise ConfigError or warn, as `judge` finds."""
+        if sentence := self.judge(run, replicas, layout):
+            warnings.warn(sentence, stacklevel=2)
+
+
+def check_room(
+    run: Run, there: int | None, device: torch.device, replicas: int = 0, layout: Layout | None = None
+) -> None:
+    """Raise ConfigError if so many replicas cannot fit into the bytes that are `there`; warn if they may not."""
+    Room(device, there, given_memory()).check(run, replicas, layout)
+
+
+def _crude_bound(run: Run, n: int, layout: Layout, cuda: bool) -> int:
+    """Return more bytes than n replicas of an ordinary run need, from shapes alone."""
+    import torch
+
+    data = run.task.data.load()
+    # A user's algorithm may keep an ensemble for each neighbour of the best connected replica.
+    degree = 0 if is_built_in(type(run.scheme)) else int(np.diff(run.topology(0).sparse().indptr).max())
+    numbers = (MOST_ENSEMBLES + 4 * degree) * (1 + len(run.twins)) * n * layout.d
+    # A layer has at most an output for each of its longest side's numbers, at each pixel or token.
+    weights = [shape for shape in layout.shapes if len(shape) > 1] or [*layout.shapes]
+    inputs, widths = math.prod(data.train.shape), [max(shape[:2], default=1) for shape in weights]
+    dense = all(len(shape) == 2 for shape in weights) and weights[0][1] == inputs and not data.tokens
+    positions = 1 if dense else inputs // (data.train.shape[0] if len(data.train.shape) > 2 else 1)
+    convolves = any(len(shape) > 2 for shape in weights)
+    if convolves:  # its linear layers come after the pixels are joined
+        widths = [shape[0] for shape in weights if len(shape) > 2]
+    at_once = min(n, usable_cores()) if convolves else n
+    batch = len(data.train) if run.batch_size == FULL else int(run.batch_size)
+    training = at_once * min(batch, run.micro_batch_size or batch) * sum(widths) * TENSORS_A_LAYER
+    examples = min(EXAMPLES_AT_ONCE, max(len(data.train), len(data.test)))
+    measuring = min(at_once, ROWS_AT_ONCE) * examples * max(widths, default=1) * TENSORS_A_LAYER // 2
+    numbers += positions * max(training, measuring) + mini_batch_numbers(run, data, n)
+    return numbers * getattr(torch, run.dtype).itemsize + data_bytes(run, data, cuda)[1]
+
+
+def in_parts(found: Footprint) -> str:
+    """List the parts that take a hundredth of an estimate or more, the largest first, and what was not tried."""
+    parts = sorted(found.parts.items(), key=lambda part: -part[1])
+    listed = ", ".join(f"{name} {in_bytes(size)}" for name, size in parts if size >= found.total / 100)
+    return f"{listed}; not tried: {', '.join(found.guessed)}" if found.guessed else listed
+
+
+def in_bytes(count: float) -> str:
+    """Format a number of bytes, such as 1.5 MB, in powers of a thousand."""
+    unit = 0
+    while count >= 999.5 and unit < len(UNITS) - 1:
+        count, unit = count / 1000, unit + 1
+    return f"{count:.3g} {UNITS[unit]}"

@@ -1,0 +1,192 @@
+"""Small stand-ins for a run's data, module and kernels, on which its other parts take their real steps."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field, fields, is_dataclass, replace
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import numpy as np
+
+from dsgd.algorithms.traits import is_built_in
+from dsgd.data import DataSet, Examples, Iid
+from dsgd.data.partition import Indices
+from dsgd.ensemble.allocator import new_matrix
+from dsgd.ensemble.kernels import Kernels, Network
+from dsgd.ensemble.params import Layout, Params
+from dsgd.gradients import Plain
+from dsgd.metrics.peers import by_workers
+from dsgd.metrics.purity import is_pure
+from dsgd.models.model import is_users
+from dsgd.models.own import Own, own_model
+from dsgd.training.recipe.learning_rates import Constant
+from dsgd.training.recipe.losses import OfTask
+from dsgd.training.recipe.pretraining import Scratch
+from dsgd.training.recipe.torch_optim import OwnOptimizer
+from dsgd.training.run import Run
+from dsgd.training.task import Task
+from dsgd.training.validation.fit import sampler_of
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+CLASSES = 2
+TRIED = ("gradient", "optimizer", "algorithm", "gossip")  # the parts of a run whose steps take memory
+FROZEN = "frozen_numbers"
+
+
+class Work(NamedTuple):
+    """A call of the kernels: so many examples pass through each of so many rows, with or without `gradients`."""
+
+    rows: int
+    examples: int
+    gradients: bool
+    evaluates: bool
+
+
+def small_run(run: Run, layout: Layout, frozen: int) -> Run:
+    """Return the run with a module of this layout and of so many frozen numbers, on inputs of one number.
+
+    Users' parts that a trial might leave a trace in give way to the defaults.
+    """
+    data, default = run.task.data.load(), Run()
+    positions = data.train.y.shape[1:] if data.targets == "positions" else ()
+    shards = sampler_of(run, data).shards
+    train, test = (_blank(len(part), positions) for part in (data.train, data.test))
+    build = partial(_module_class(), layout, frozen, positions)
+    model: Any = _Model(build, is_users(run.model))
+    if isinstance(run.model, Own) and run.model.module is not None:  # with the copies that such a model has
+        model = own_model(build())
+    return replace(
+        run,
+        task=Task(_Data(DataSet(train, test, CLASSES, "")), Iid() if shards is None else _Partition(shards)),
+        model=model,
+        twins=tuple(twin if leaves_no_trace(twin) else Plain() for twin in run.twins),
+        metrics=tuple(one for one in run.metrics if is_built_in(type(one)) and by_workers(one)),
+        learning_rate=Constant(1e-3),
+        pretraining=Scratch(),
+        loss=OfTask(),
+        augment=(),
+        starts="same",
+        precision="full",
+        compile=False,
+        deterministic=False,
+        **{name: getattr(default, name) for name in untried(run)},
+    )
+
+
+def untried(run: Run) -> list[str]:
+    """Return the settings whose parts must not take steps beside those of the run."""
+    return [name for name in TRIED if not leaves_no_trace(getattr(run, name))]
+
+
+def leaves_no_trace(part: object) -> bool:
+    """True if more steps of this part change nothing. Each run tries a torch optimizer anyway."""
+    if isinstance(part, OwnOptimizer) or is_pure(part):
+        return True
+    if is_dataclass(part) and is_built_in(type(part)):
+        inner = (getattr(part, one.name) for one in fields(part))
+        return all(isinstance(value, dict | list) or leaves_no_trace(value) for value in inner)
+    return hasattr(part, "__dict__") and not callable(part) and is_pure((type(part), *vars(part).values()))
+
+
+def _blank(count: int, positions: tuple[int, ...]) -> Examples:
+    y = np.zeros((count, *positions), dtype=np.int64)
+    if not positions:
+        y[::CLASSES] = 1
+    return Examples(np.ones((count, 1), dtype=np.float32), y)
+
+
+@dataclass(frozen=True)
+class _Data:
+    data: DataSet
+
+    def load(self) -> DataSet:
+        return self.data
+
+
+@dataclass(frozen=True)
+class _Partition:
+    given: tuple[Indices, ...]
+
+    def shards(self, y: object, n: int, seed: int) -> tuple[Indices, ...]:
+        return self.given
+
+
+@dataclass(frozen=True)
+class _Model:
+    create: Callable[[], nn.Module]
+    of_user: bool
+    smooth: bool = True
+
+    def build(self, shape: tuple[int, ...], classes: int) -> nn.Module:
+        return self.create()
+
+
+@cache
+def _module_class() -> Any:
+    """Return the module that has a layout's parameters, and reads one number of each."""
+    import torch
+    from torch import nn
+
+    class Sketch(nn.Module):
+        def __init__(self, layout: Layout, frozen: int, positions: tuple[int, ...]) -> None:
+            super().__init__()
+            self.positions = positions
+            for name, shape in zip(layout.names, layout.shapes, strict=True):
+                *path, last = name.split(".")
+                owner: Any = self
+                for step in path:
+                    owner = owner._modules.setdefault(step, nn.Module())
+                owner._parameters[last] = nn.Parameter(torch.full(shape, 0.5))
+            if frozen:
+                self.register_parameter(FROZEN, nn.Parameter(torch.ones(frozen), requires_grad=False))
+
+        def forward(self, x: Tensor) -> Tensor:
+            read = torch.cat([leaf.flatten()[:1] for leaf in self.parameters()]).mean()
+            outputs = x * read * torch.arange(CLASSES)
+            return outputs.view(len(x), *(1 for _ in self.positions), CLASSES).expand(-1, *self.positions, -1)
+
+    return Sketch
+
+
+@dataclass(frozen=True)
+class IdleNetwork(Network):
+    """A network whose kernels compute nothing. They `note` their work, and return tensors of the right shapes."""
+
+    note: Callable[[Work], None] = field(default=print, repr=False)
+    positions: tuple[int, ...] = ()
+
+    @property
+    def kernels(self) -> Kernels:
+        return _IdleKernels(self)
+
+    def statistics(self, p: Params, x: Tensor, shared: bool, before: Tensor | None = None) -> Tensor:
+        self.note(Work(1, x.shape[0 if shared else 1], gradients=False, evaluates=False))
+        return p.matrix.new_zeros(p.rows, self.statistics_layout.d)
+
+
+@dataclass(frozen=True)
+class _IdleKernels:
+    network: IdleNetwork
+
+    def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor:
+        shape = p.rows, self._begin(p, x, shared, gradients=False), *self.network.positions, CLASSES
+        return p.matrix.new_zeros(()).expand(shape)
+
+    def loss_and_grad(
+        self, p: Params, x: Tensor, y: Tensor, shared: bool, weights: Tensor | None
+    ) -> tuple[Tensor, Tensor]:
+        grads = new_matrix(p.rows, p.matrix).fill_(1 / math.sqrt(p.layout.d))
+        self._begin(p, x, shared, gradients=True)
+        return p.matrix.new_ones(p.rows), grads
+
+    def _begin(self, p: Params, x: Tensor, shared: bool, gradients: bool) -> int:
+        """Note the work and move the buffers, as a pass does. Return the examples of a row."""
+        during, examples = self.network.during, x.shape[0 if shared else 1]
+        if during and during.buffers is not None and during.moves(p.matrix):
+            during.moved.append(during.buffers.clone())
+        self.network.note(Work(p.rows, examples, gradients, self.network.evaluates))
+        return examples

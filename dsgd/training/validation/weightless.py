@@ -1,0 +1,54 @@
+"""Build a run's model without memory for its weights, and check that the other parts accept its layout."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dsgd.ensemble.modules import tensors
+from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.params import Layout, Params
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.errors import InputError
+from dsgd.models.own import sharing
+from dsgd.training.task import module_for
+from topologies.arguments import about
+
+if TYPE_CHECKING:
+    from torch import nn
+
+    from dsgd.training.run import Run
+
+MOST_NUMBERS = 2**56  # the limit up to which torch can count the bytes
+
+
+def weightless(run: Run) -> nn.Module:
+    """Build the run's model without memory for its parameters. Raise ValueError naming the model if that fails."""
+    import torch
+
+    data = run.task.data.load()
+    with about("model"), torch.device("meta"), filtered_warnings("ignore"):  # weights read from a file are discarded
+        try:
+            return module_for(sharing(run.model), data)
+        except RuntimeError as error:
+            if "overflow" not in str(error):  # the size exceeds what torch can count in bytes
+                raise
+            raise InputError(" ".join(str(error).split("\n")[0].split())) from None
+
+
+def layout_of(run: Run) -> Layout:
+    """Return names and shapes of one replica's parameters without allocating them."""
+    module = weightless(run)
+    start_training(module)  # which may freeze layers
+    return tensors.layout_of(tensors.trained(module))
+
+
+def check_parts(run: Run, layout: Layout) -> None:
+    """Raise ValueError, naming the part, if one cannot begin its memory for replicas of this layout."""
+    import torch
+
+    if run.n * layout.d > MOST_NUMBERS:
+        return
+    p = Params(torch.empty(run.n, layout.d, dtype=getattr(torch, run.dtype), device="meta"), layout)
+    for name, part in (("gradient", run.gradient), ("optimizer", run.optimizer), ("algorithm", run.scheme)):
+        with about(name):
+            part.init(p)

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from dsgd.data import DataSet
 
 EXAMPLES_AT_ONCE, ROWS_AT_ONCE = 2048, 32  # limits for activations; each block of rows is read only a few times
+OUTPUTS_AT_ONCE = 2**24  # of a language model; 2,048 positions of GPT-2 would take 0.4 GB, and their loss twice that
 MANY_PREDICTIONS = 10**8  # of one measurement; even a small model then takes many seconds
 
 
@@ -104,7 +105,9 @@ def evaluate(
 
     replicas, examples = ROWS_AT_ONCE, EXAMPLES_AT_ONCE
     if network.targets == "positions":  # each has an output for the whole vocabulary
-        replicas, examples = 1, max(1, examples // split.y.shape[1])
+        # The labels tell the size of the vocabulary. On a GPU asking them would wait for the card.
+        words = 1 if split.y.is_cuda or not split.y.numel() else max(0, int(split.y.max())) + 1
+        replicas, examples = 1, max(1, min(examples, OUTPUTS_AT_ONCE // words) // split.y.shape[1])
     parts = [slice(start, start + examples) for start in peers.share(range(0, len(split.y), examples))]
     with torch.no_grad():
         blocks = [_sums(network, params.like(rows), split, parts, weights) for rows in params.matrix.split(replicas)]

@@ -9,6 +9,7 @@ from torch.nn.functional import cross_entropy
 
 import dsgd
 from dsgd.data import from_torch
+from dsgd.ensemble.objective import Batch
 
 X = torch.randint(1, 6, (8, 5), generator=torch.Generator().manual_seed(0))
 FULL = X % 5 + 1
@@ -30,6 +31,15 @@ def test_perplexity_weighs_every_token_equally(monkeypatch):
     )
     assert result.history[-1]["perplexity_mean_model"] == pytest.approx(mean, rel=1e-12)
     assert result.history[-1]["perplexity_replicas_mean"] == pytest.approx(sum(replicas) / 3, rel=1e-12)
+
+
+def test_a_large_vocabulary_passes_in_smaller_parts_with_the_same_result(monkeypatch):
+    result, sizes, logits = trained(PADDED), set(), Batch.logits
+    monkeypatch.setattr("dsgd.metrics.accuracy.OUTPUTS_AT_ONCE", 2 * 5 * 6)  # two texts
+    monkeypatch.setattr(Batch, "logits", lambda batch, p: (sizes.add(len(batch.x)), logits(batch, p))[1])
+    found = result.measure("perplexity")["perplexity_mean_model"]
+    assert found == pytest.approx(result.history[-1]["perplexity_mean_model"], rel=1e-12)
+    assert sizes == {2}
 
 
 def test_the_mean_of_torch_causes_a_warning_only_where_it_is_another():

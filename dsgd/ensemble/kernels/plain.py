@@ -95,6 +95,7 @@ class Plain:
         import torch
 
         network, real = self.network, self.real
+        real.release()  # so that the next replica's numbers get the memory of the last one's
         numbers = {**network.constants} | network.layout.leaves(row.clone())
         if buffers is not None:
             numbers |= network.statistics_layout.leaves(buffers)

@@ -148,11 +148,15 @@ class RealModule:
         """Return the gradients that `backward()` has left, as real numbers by name."""
         return {name: as_real(leaf.grad.detach()) for name, leaf in self.leaves.items() if leaf.grad is not None}
 
-    def state(self) -> ModuleState:
-        """Return the module's state after a pass, without the replica's parameters and gradients, which rows hold."""
+    def release(self) -> None:
+        """Take the replica's parameters and gradients out of the module."""
         for leaf in self.leaves.values():
             leaf.grad = None
             leaf.data = self.start.tensors[self._paths[id(leaf)]][1]
+
+    def state(self) -> ModuleState:
+        """Return the module's state after a pass, without the replica's parameters and gradients, which rows hold."""
+        self.release()
         return ModuleState(self.module)
 
     def state_of(self, owner: Hashable, step: object = None) -> ModuleState:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.data import DataSet
 from dsgd.ensemble.allocator import new_matrix
-from dsgd.ensemble.heap import release_freed_memory
+from dsgd.ensemble.heap import map_large_tensors, release_freed_memory
 from dsgd.ensemble.kernels.compilers import avoid_triton_without_compiler
 from dsgd.ensemble.kernels.module_copies import large_tensors
 from dsgd.ensemble.modules.modes import start_training, warn_of_evaluation
@@ -49,6 +49,7 @@ def start_network(
             kept.share_with(module)
         size = sum(tensor.numel() * tensor.element_size() for tensor in tensors_of(module).values())
         release_freed_memory(size)  # of an earlier run
+        map_large_tensors(size)
         real = real_module(run, module)
         network = proposed_for(run, data, module, real)
         if instead is None:

@@ -76,10 +76,9 @@ def orders(monkeypatch):
     return found
 
 
-@pytest.mark.parametrize("count", [1, 5])
 @pytest.mark.parametrize("model", [Cnn(), *(ResNet8("tanh", norm=norm) for norm in ("group", "batch", "evo"))], ids=str)
-def test_dsgds_models_have_them_in_training_and_evaluation(model, count, orders):
-    net, (x, y) = network(model.build((1, 8, 8), 3), "cross_entropy"), examples(count, (1, 8, 8))
+def test_dsgds_models_have_them_in_training_and_evaluation(model, orders):
+    net, (x, y) = network(model.build((1, 8, 8), 3), "cross_entropy"), examples(5, (1, 8, 8))
     Batch(net, x, y).loss_and_grad(two_rows(net))
     Batch(net, x, y).logits(two_rows(net))
     assert set(orders) == {True}
@@ -134,6 +133,22 @@ def test_a_trained_group_norm_behind_frozen_filters_keeps_the_usual_order(checke
     net = network(nn.Sequential(*layers), "cross_entropy", x[0] if checked else None)
     assert not (checked and net.verdict.channels_last)
     assert_as_plain_loop(net, x, y)
+
+
+def test_an_instance_norm_of_one_example_keeps_its_gradient():
+    module = Around()
+    module.norm, module.dropout = nn.InstanceNorm2d(4, affine=True), nn.Identity()
+    net = network(module, "cross_entropy", examples(8)[0][0])
+    assert net.verdict.channels_last
+    assert_as_plain_loop(net, *examples(1))
+
+
+@pytest.mark.parametrize("settings", [(1, 2), (2, 3), (2, 1, 2)], ids=str)
+def test_shapes_at_which_onednn_may_crash_keep_the_usual_order(settings, orders):
+    module = nn.Sequential(nn.Conv2d(1, 4, 3), nn.Conv2d(4, 3, *settings), nn.AdaptiveAvgPool2d(1), nn.Flatten())
+    net = network(module, "cross_entropy")
+    Batch(net, *examples(2)).loss_and_grad(two_rows(net))
+    assert not orders[0]
 
 
 @pytest.mark.parametrize("threads", [1, 2])

@@ -33,9 +33,30 @@ def gains_by_channels_last(module: nn.Module, like: Tensor) -> bool:
     chosen, layers = declared(ModuleTraits, module).channels_last, [*module.modules()]
     convolves = any(isinstance(layer, torch.nn.Conv2d) for layer in layers)
     if not like.is_cuda:
-        return convolves and like.dtype != torch.float64 and (chosen is None or chosen)
+        safe = all(map(_is_ordinary, layers))
+        return convolves and safe and like.dtype != torch.float64 and (chosen is None or chosen)
     groups = any(type(layer).__name__ in ("GroupNorm", "EvoNorm") for layer in layers)
     return convolves and not groups if chosen is None else chosen
+
+
+def _is_ordinary(layer: nn.Module) -> bool:
+    """False for a convolution of a shape at which oneDNN's kernels for channels last may write beyond their memory.
+
+    These are strided 1 x 1 filters on fewer channels than a vector register holds (oneDNN's issue 6035), and strides or
+    padding beyond the filter, or very long filters (torch's issues 136348 and 195394).
+    """
+    from torch import nn
+
+    if not isinstance(layer, nn.Conv2d | nn.ConvTranspose2d):
+        return True
+    if (
+        max(layer.kernel_size) == 1 < max(layer.stride)
+        and min(layer.in_channels, layer.out_channels) < 16 * layer.groups
+    ):
+        return False
+    padding = (0, 0) if isinstance(layer.padding, str) else layer.padding
+    axes = zip(layer.kernel_size, layer.stride, padding, layer.dilation, strict=False)
+    return all(size <= 32 and stride <= max(size, 2) and pad <= gap * (size - 1) for size, stride, pad, gap in axes)
 
 
 def prefers_channels_last(module: nn.Module) -> bool:
@@ -60,13 +81,16 @@ def methods_for_cpu(module: nn.Module) -> list[Method]:
     ]
 
 
-def check_group_norms(loss: Tensor, parameters: Sequence[Tensor]) -> None:
-    """Raise RuntimeError if the loss has a group norm whose input depends on none of the parameters.
+def check_norms(loss: Tensor, parameters: Sequence[Tensor], examples: int) -> None:
+    """Raise RuntimeError if the loss has a norm that torch cannot differentiate with channels last on a CPU.
 
-    With channels last on a CPU, torch's backward pass writes to that input's missing gradient, which ends the process.
-    The graph also shows the norms that are called as functions, or on a detached tensor.
+    Batch and instance norms of a single example get wrong gradients. A group norm whose input depends on none of the
+    parameters ends the process. The graph also shows the norms that are called as functions, or on a detached tensor.
     """
-    norms = [node for node in _nodes_below(loss.grad_fn) if "GroupNormBackward" in type(node).__name__]
+    nodes = [*_nodes_below(loss.grad_fn)]
+    if examples == 1 and any("BatchNormBackward" in type(node).__name__ for node in nodes):
+        raise RuntimeError("a norm of one example has no backward pass with channels last")
+    norms = [node for node in nodes if "GroupNormBackward" in type(node).__name__]
     trained = {id(leaf) for leaf in parameters} if norms else set()
     for norm in norms:
         leaves = (node for node in _nodes_below(norm.next_functions[0][0]) if type(node).__name__ == "AccumulateGrad")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dsgd.ensemble.kernels.arguments import naming_failures
 from dsgd.ensemble.kernels.batch_norm import keeping
 from dsgd.ensemble.kernels.channels_last import (
-    check_group_norms,
+    check_norms,
     gains_by_channels_last,
     methods_for_cpu,
     prefers_channels_last,
@@ -129,7 +129,7 @@ class Worker:
             each = criterion(self.outputs(x, for_gradients=True), y)
             loss = each.mean() if weights is None else (each * weights).sum()
             if self._last_now and not x.is_cuda:
-                check_group_norms(loss, self.parameters)
+                check_norms(loss, self.parameters, len(x))
             places = [*self.layout.leaves(into).values()]
             with ExitStack() as hooks:
                 for leaf, place in zip(self.parameters, places, strict=False):

@@ -78,8 +78,8 @@ def fine_tune(row: Row) -> None:
     torch.manual_seed(0)
     model: Any = pretrained(row.lora)
     vocabulary = model.config.vocab_size
-    splits = (examples(count, vocabulary, row.lora) for count in (TRAIN, TEST))
-    data = dsgd.data.from_torch(*splits, classes=vocabulary if row.lora else 2)
+    train, test = (examples(count, vocabulary, row.lora) for count in (TRAIN, TEST))
+    data = dsgd.data.from_torch(train, test, classes=vocabulary if row.lora else 2)
     settings: dict[str, Any] = {"n": row.n, "optimizer": row.optimizer, "lr": 5e-5, "batch_size": 4, "steps": STEPS}
     runs = [dsgd.Run(task=data, model=model, algorithm=algorithm, **settings) for algorithm in row.algorithms]
     results = []

@@ -129,7 +129,7 @@ def test_a_history_holds_no_tensor_of_the_gpu(small):
 
 
 def test_a_module_and_a_loss_that_are_given_on_a_gpu_travel_without_it(small):
-    module = nn.Sequential(nn.Flatten(), nn.Linear(64, 10), nn.BatchNorm1d(10)).cuda()
+    module = nn.Sequential(nn.Flatten(), nn.Linear(64, 80), nn.Linear(80, 10), nn.BatchNorm1d(10)).cuda()
     loss = nn.CrossEntropyLoss(torch.arange(1.0, 11, device="cuda"), reduction="none")
     run = small(model=module, loss=loss, steps=1, n=2)
     assert not any(one.is_cuda for one in (*run.model.module.state_dict().values(), run.loss.function.weight))

@@ -13,10 +13,14 @@ from dsgd.ensemble.modules.tensors import tensors_of
 from dsgd.ensemble.params import Layout
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.threads import usable_cores
+from dsgd.errors import UserError
+from dsgd.models.own import sharing
+from dsgd.training.memory.allocations import harmless
 from dsgd.training.memory.miniature import Course, Stage, course_of
 from dsgd.training.memory.passes import Passes, passes_of
 from dsgd.training.memory.stand_ins import untried
 from dsgd.training.run import FULL, Run
+from dsgd.training.task import module_for
 from dsgd.training.validation.module_check import proposed_for
 from dsgd.training.validation.weightless import weightless
 
@@ -103,7 +107,13 @@ def footprint_of(
 
 def _network_of(run: Run, data: DataSet, cuda: bool) -> Network:
     """Return the run's network without weights, with the way of its check if that has been made."""
-    module = weightless(run)
+    try:
+        module = weightless(run)
+    except UserError as error:
+        if "meta" not in str(error).lower():  # else its function reads the weights that it has drawn
+            raise
+        with harmless():
+            module = module_for(sharing(run.model), data)
     start_training(module)
     network = proposed_for(run, data, module, None)
     if verdict := run.checks.verdicts.get("cuda" if cuda else "cpu"):

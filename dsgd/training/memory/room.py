@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import warnings
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -83,35 +84,39 @@ class Room:
             ConfigError: The tensors that certainly exist do not fit.
         """
         there = self.available if self.given is None else self.given
+        n, cuda, swap = replicas or run.n, self.device.type == "cuda", 0
         if there is None or there == math.inf:
             return ""
-        n, layout, cuda = replicas or run.n, layout or layout_of(run), self.device.type == "cuda"
-        if self.workers * _crude_bound(run, math.ceil(n / self.workers), layout, cuda) <= there:
-            return ""
-        swap = 0
-        if self.given is None and not cuda:  # an earlier run leaves memory in this process, which this one can reuse
-            forget_freed()
-            there, swap = there + unused_heap(), free_swap()
+        found: Footprint | None = None
+        certain = 0
+        # Whatever stops an estimate, such as a model that cannot be built without weights, must not stop the run.
+        with suppress(Exception):
+            layout = layout or layout_of(run)
+            each = _crude_bound(run, math.ceil(n / self.workers), layout, cuda) + PROCESS * (self.workers > 1)
+            if self.workers * each <= there:
+                return ""
+            if self.given is None and not cuda:  # this run can reuse what an earlier one has left in this process
+                forget_freed()
+                there, swap = there + unused_heap(), free_swap()
+            certain = 2 * n * layout.d * (8 if run.dtype == "float64" else 4)  # parameters and gradients need no trial
+            if certain <= there + swap:
+                found = self.footprint(run, n, activations=warns)
+                certain = found.certain
+        where = f" on {self.device}" if cuda else ""
         what = f"{replicas} of {run.n} replicas" if 0 < replicas < run.n else "this run"
-        smaller = "n or model" if run.dtype == "float32" else "n or model, or dtype=float32"
-        got = f"memory: got {there / 1e9:,.1f} GB{f' on {self.device}' if cuda else ''}"
-        # Parameters and gradients need no trial.
-        certain: float = 2 * n * layout.d * (8 if run.dtype == "float64" else 4)
-        if certain <= there + swap:
-            found = self.footprint(run, n, activations=warns)
-            certain = found.certain
+        smaller = "take a smaller n or model" + (", or dtype=float32" if run.dtype == "float64" else "")
         if certain > there + swap:
             raise ConfigError(
-                f"{got}; expected about {certain / 1e9:,.1f} GB or more for {what}: take a smaller {smaller}, "
-                f"or set {VARIABLE}=off to start anyway"
+                f"memory: got {there / 1e9:,.1f} GB{where}; expected about {certain / 1e9:,.1f} GB or more for {what}: "
+                f"{smaller}; {VARIABLE}=off starts it anyway"
             )
-        if not warns or found.total - found.held <= there:
+        if not warns or found is None or found.total - found.held <= there:
             return ""
-        remedy = REMEDIES.get(max(found.parts, key=found.parts.__getitem__), f"take a smaller {smaller}")
+        remedy = REMEDIES.get(max(found.parts, key=found.parts.__getitem__), smaller)
         # Without the available bytes, which vary: the same text for the runs of a sweep is shown once.
         return (
-            f"memory: got less than the estimate of {in_bytes(found.total)} for {what}{f' on {self.device}' * cuda} "
-            f"({in_parts(found)}); if it runs out, {remedy}; {VARIABLE}=off ends this warning"
+            f"memory: got less{where} than the estimate of {in_bytes(found.total)} for {what} ({in_parts(found)}); "
+            f"if it runs out, {remedy}; {VARIABLE}=off ends this warning"
         )
 
     def footprint(self, run: Run, replicas: int = 0, activations: bool = True) -> Footprint:

@@ -228,9 +228,12 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
         torch.cuda.set_device(device)
     job.run.task.data.load()
     transport = _transport(sitting, job, me, host, meeting)
-    room = Room(device, available(device), job.memory)
+    # Workers that meet on the loopback address share one main memory, and the first judges it for all.
+    shared = device.type == "cpu" and host.startswith("127.")
+    room = Room(device, available(device), job.memory, len(job.blocks) if shared else 1)
     simulation = Simulation(job.run, Distributed(job.blocks, transport, job.patience), device)
-    if tight := room.judge(job.run, len(job.blocks[me]), simulation.network.layout):
+    replicas = job.run.n if shared else len(job.blocks[me])
+    if not (shared and me) and (tight := room.judge(job.run, replicas, simulation.network.layout)):
         sitting.tell("tight", tight)
     with side_by_side(threads_for(simulation.multiplications)):
         keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job.keep_every)

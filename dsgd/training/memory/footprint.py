@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from dsgd.data import DataSet
+from dsgd.ensemble.heap import LEAST_MAPPED, WORTH_MAPPING
 from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.modules.modes import start_training
 from dsgd.ensemble.modules.tensors import tensors_of
@@ -28,11 +29,11 @@ if TYPE_CHECKING:
     import torch
 
 MOST_FOR_MINIATURE = 2**30  # bytes
-MODELS_FOR_PASSES = 5  # the module, a thread's copy, a row, and its gradient twice
+ROWS_FOR_PASSES = 4  # beside the module: a row for training, one for evaluation, and the gradient twice
 GUESSED = 3  # ensembles for a part that was not tried
-# The factor on tensors that come and go, for the gaps between them and the temporaries inside operations. glibc puts
+# The factors on temporaries and on activations, for the gaps between them and the memory inside operations. glibc puts
 # small objects into a freed block, and the next tensor behind it. `python -m benchmarks.estimate` shows the fit.
-GAPS, GAPS_ON_GPU = 2.0, 1.25
+GAPS = {"heap": (2.5, 2.0), "mapped": (1.1, 2.0), "gpu": (1.25, 1.25)}
 
 
 @dataclass(frozen=True)
@@ -81,20 +82,22 @@ def footprint_of(
     n, cuda, data = replicas or run.n, device is not None and device.type == "cuda", run.task.data.load()
     network, item = _network_of(run, data, cuda), getattr(torch, run.dtype).itemsize
     ensemble, room = n * network.layout.d * item, host_memory() or math.inf
-    gaps = GAPS_ON_GPU if cuda else GAPS
+    size = item * sum(tensor.numel() for tensor in tensors_of(network.module).values())
+    mapped = size >= WORTH_MAPPING and ensemble >= LEAST_MAPPED
+    gaps, gaps_of_activations = GAPS["gpu" if cuda else "mapped" if mapped else "heap"]
     course = course_of(run, network, n, min(MOST_FOR_MINIATURE, room / 2), gaps)
     guessed = [f"{name} (a trial might change its state)" for name in untried(run)]
     guessed += [f"the step ({course.failure})"] if course.failure else []
     # A GPU mixes by a dense product into new memory, and takes no blocks of rows.
     more = (GUESSED * len(guessed) + cuda) * ensemble
 
-    passes = _passes_of(run, network, room) if activations else None
+    passes = _passes_of(run, network, size, room) if activations else None
     if isinstance(passes, str):
         passes, guessed = None, [*guessed, f"activations ({passes})"]
 
     state = course.state or {"replicas": ensemble}
     threads = 1 if cuda else threads or min(torch.get_num_threads(), usable_cores())
-    parts = state | _beside_state(course, sum(state.values()), passes, threads, gaps)
+    parts = state | _beside_state(course, sum(state.values()), passes, threads, gaps_of_activations)
     parts["gradients and temporaries"] = max(ensemble, parts["gradients and temporaries"]) + more
     parts["activations"] += mini_batch_numbers(run, data, n) * item
     loaded, moved = data_bytes(run, data, cuda)
@@ -123,10 +126,9 @@ def _network_of(run: Run, data: DataSet, cuda: bool) -> Network:
     return replace(network, way=way)
 
 
-def _passes_of(run: Run, network: Network, room: float) -> Passes | str:
-    """Try the module's passes, or return the reason against it."""
-    numbers = sum(tensor.numel() for tensor in tensors_of(network.module).values())
-    if MODELS_FOR_PASSES * numbers * (8 if run.dtype == "float64" else 4) > room:
+def _passes_of(run: Run, network: Network, size: int, room: float) -> Passes | str:
+    """Try the passes of a module of `size` bytes, or return the reason against it."""
+    if size + ROWS_FOR_PASSES * network.layout.d * (8 if run.dtype == "float64" else 4) > room:
         return "the model is too large for a trial"
     if any(verdict.habits.outside or not verdict.habits.repeats for verdict in run.checks.verdicts.values()):
         return "the module has state outside itself"

@@ -17,7 +17,7 @@ from dsgd.ensemble.params import NUMBERS_IN_CACHE, Layout
 from dsgd.ensemble.state import State, World
 from dsgd.gossip import Local
 from dsgd.gossip.mixing import LARGE_MATRIX, SMALL_PRODUCT
-from dsgd.metrics import Snapshot
+from dsgd.metrics import Snapshot, Split
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE
 from dsgd.training.engine.initialization import start_network
 from dsgd.training.engine.simulation import Simulation
@@ -83,14 +83,14 @@ def course_of(run: Run, network: Network, replicas: int, most: float, gaps: floa
         with harmless(), recorded(ledger.allocations):
             small = small_run(run, layout, min(fixed, FROZEN))
             ledger.course.given = ledger.settle()
-            _train(small, network, buffers, ledger)
+            _train(small, network, buffers, run.task.data.load().classes, ledger)
     except Exception as error:  # the run itself will name the cause, if it has the same
         ledger.course.failure = ": ".join([type(error).__name__, *str(error).strip().splitlines()[:1]])
     ledger.settle()
     return ledger.course
 
 
-def _train(run: Run, real: Network, buffers: int, ledger: _Ledger) -> None:
+def _train(run: Run, real: Network, buffers: int, classes: int, ledger: _Ledger) -> None:
     """Start the small run, take the steps that differ in their memory, and measure."""
     import torch
 
@@ -100,9 +100,11 @@ def _train(run: Run, real: Network, buffers: int, ledger: _Ledger) -> None:
     # The kernels are idle, but the engine still acts on the real way.
     given |= {"way": real.way, "random": real.random}
     given |= {"buffers": Layout(("statistics",), ((buffers,),))} if buffers else {}
+    given |= {"criterion": lambda outputs, y: outputs[..., 0]} if real.targets == "positions" else {}
     network = IdleNetwork(**given, note=ledger.note, positions=data.train.y.shape[1:])
-    simulation = Simulation(run, Local(run.n), cpu, network=network)
     ledger.course.modules = ledger.settle()
+    simulation = Simulation(run, Local(run.n), cpu, network=network)
+    ledger.allocations.changes.clear()  # the data are counted apart
     world = simulation.start()
     ledger.begin("steps")
     every = run.gossip_every(run.steps - 1)
@@ -119,6 +121,8 @@ def _train(run: Run, real: Network, buffers: int, ledger: _Ledger) -> None:
         if snapshot := simulation.snapshot(world):
             snapshot = snapshot if run.n <= MOST_MEASURED else _first_replicas(snapshot)
             train, test = snapshot.train.head(examples), snapshot.test.head(examples)
+            if network.positions:  # the labels tell a metric the size of the vocabulary
+                train, test = (Split(split.x, torch.full_like(split.y, classes - 1)) for split in (train, test))
             metric(replace(snapshot, train=train, test=test, shards=None, test_shards=None, last=True))
 
 

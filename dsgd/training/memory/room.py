@@ -92,7 +92,7 @@ class Room:
         # Whatever stops an estimate, such as a model that cannot be built without weights, must not stop the run.
         with suppress(Exception):
             layout = layout or layout_of(run)
-            each = _crude_bound(run, math.ceil(n / self.workers), layout, cuda) + PROCESS * (self.workers > 1)
+            each = _crude_bound(run, math.ceil(n / self.workers), layout, cuda)
             if self.workers * each <= there:
                 return ""
             if self.given is None and not cuda:  # this run can reuse what an earlier one has left in this process
@@ -128,7 +128,7 @@ class Room:
         most = math.ceil(n / self.workers)
         one = footprint_of(run, most, self.device, threads, activations)
         parts = {name: self.workers * size for name, size in one.parts.items()} | {"processes": self.workers * PROCESS}
-        return Footprint(parts, one.certain * n // most, guessed=one.guessed)
+        return Footprint(parts, one.certain * n // most, self.workers * (one.held + PROCESS), one.guessed)
 
     def check(self, run: Run, replicas: int = 0, layout: Layout | None = None) -> None:
         """Raise ConfigError or warn, as `judge` finds."""

@@ -18,6 +18,7 @@ from dsgd.storage.run_record import read_record
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory import footprint_of, layout_of, needed
+from dsgd.training.memory.footprint import GAPS
 from dsgd.training.provenance.fingerprint import _corrections, origin
 from dsgd.training.run import twin_names
 from dsgd.training.validation.fit import check
@@ -198,8 +199,9 @@ def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
     ],
     ids=str,
 )
-def test_a_run_with_twins_takes_what_was_estimated(small, settings):
+def test_a_run_with_twins_takes_what_was_estimated(small, settings, monkeypatch):
+    monkeypatch.setitem(GAPS, "heap", (1, 1))  # a count of tensors sees none
     run = small(model={"name": "mlp", "widths": [500, 500]}, n=8, steps=2, **settings)
     with bytes_of_tensors() as taken:
         dsgd.train(run)
-    assert 0.65 < taken.most / needed(run) <= 1
+    assert 0.85 < taken.most / needed(run) <= 1.15

@@ -34,6 +34,7 @@ GUESSED = 3  # ensembles for a part that was not tried
 # The factors on temporaries and on activations, for the gaps between them and the memory inside operations. glibc puts
 # small objects into a freed block, and the next tensor behind it. `python -m benchmarks.estimate` shows the fit.
 GAPS = {"heap": (2.5, 2.0), "mapped": (1.1, 2.0), "gpu": (1.25, 1.25)}
+REORDERED = 1.4  # a further factor on those of convolutions, which copy their inputs and outputs into another order
 
 
 @dataclass(frozen=True)
@@ -85,6 +86,7 @@ def footprint_of(
     size = item * sum(tensor.numel() for tensor in tensors_of(network.module).values())
     mapped = size >= WORTH_MAPPING and ensemble >= LEAST_MAPPED
     gaps, gaps_of_activations = GAPS["gpu" if cuda else "mapped" if mapped else "heap"]
+    gaps_of_activations *= REORDERED if any(len(shape) > 2 for shape in network.layout.shapes) else 1
     course = course_of(run, network, n, min(MOST_FOR_MINIATURE, room / 2), gaps)
     guessed = [f"{name} (a trial might change its state)" for name in untried(run)]
     guessed += [f"the step ({course.failure})"] if course.failure else []

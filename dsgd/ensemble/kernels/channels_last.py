@@ -8,6 +8,7 @@ which costs nothing after the first one, and leaves the filters where they are: 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +21,12 @@ if TYPE_CHECKING:
 
 LARGE_FILTERS = 2**16  # numbers; smaller ones are transposed in less time than the calls of `_by_product` take
 
+ARGUMENTS = {  # of torch's functions, in their order
+    "conv2d": ("input", "weight", "bias", "stride", "padding", "dilation", "groups"),
+    "conv_transpose2d": ("input", "weight", "bias", "stride", "padding", "output_padding", "groups", "dilation"),
+}
+
+Sides = int | Sequence[int]  # a number for both axes of an image, or one for each
 Method = tuple["nn.Module", str, Callable[..., Any]]  # a layer, and the name and replacement of one of its methods
 
 
@@ -33,30 +40,51 @@ def gains_by_channels_last(module: nn.Module, like: Tensor) -> bool:
     chosen, layers = declared(ModuleTraits, module).channels_last, [*module.modules()]
     convolves = any(isinstance(layer, torch.nn.Conv2d) for layer in layers)
     if not like.is_cuda:
-        safe = all(map(_is_ordinary, layers))
+        filters = (one for one in layers if isinstance(one, torch.nn.Conv2d | torch.nn.ConvTranspose2d))
+        safe = all(_is_ordinary(_shape_of(one), one.stride, one.padding, one.dilation, one.groups) for one in filters)
         return convolves and safe and like.dtype != torch.float64 and (chosen is None or chosen)
     groups = any(type(layer).__name__ in ("GroupNorm", "EvoNorm") for layer in layers)
     return convolves and not groups if chosen is None else chosen
 
 
-def _is_ordinary(layer: nn.Module) -> bool:
+def _is_ordinary(
+    shape: Sequence[int], stride: Sides = 1, padding: Sides | str = 0, dilation: Sides = 1, groups: int = 1, **_: object
+) -> bool:
     """False for a convolution of a shape at which oneDNN's kernels for channels last may write beyond their memory.
 
     These are strided 1 x 1 filters on fewer channels than a vector register holds (oneDNN's issue 6035), and strides or
     padding beyond the filter, or very long filters (torch's issues 136348 and 195394).
     """
-    from torch import nn
-
-    if not isinstance(layer, nn.Conv2d | nn.ConvTranspose2d):
-        return True
-    if (
-        max(layer.kernel_size) == 1 < max(layer.stride)
-        and min(layer.in_channels, layer.out_channels) < 16 * layer.groups
-    ):
+    given = stride, 0 if isinstance(padding, str) else padding, dilation
+    strides, pads, gaps = ((*one, *one)[:2] if isinstance(one, Sequence) else (one, one) for one in given)
+    kernel = shape[2:]
+    if max(kernel) == 1 < max(strides) and min(shape[0] // groups, shape[1]) < 16:
         return False
-    padding = (0, 0) if isinstance(layer.padding, str) else layer.padding
-    axes = zip(layer.kernel_size, layer.stride, padding, layer.dilation, strict=False)
-    return all(size <= 32 and stride <= max(size, 2) and pad <= gap * (size - 1) for size, stride, pad, gap in axes)
+    axes = zip(kernel, strides, pads, gaps, strict=True)
+    return all(size <= 32 and step <= max(size, 2) and pad <= gap * (size - 1) for size, step, pad, gap in axes)
+
+
+def _shape_of(layer: nn.Conv2d | nn.ConvTranspose2d) -> tuple[int, ...]:
+    """Return the shape of a layer's filters without reading them, which would run a parametrization."""
+    return layer.out_channels, layer.in_channels // layer.groups, *layer.kernel_size
+
+
+def ordinary_calls() -> AbstractContextManager[object]:
+    """Return a context that raises RuntimeError before a convolution that a CPU must not take with channels last.
+
+    The check needs it for filters that belong to no layer of torch, as in `F.conv2d(x, self.filters, stride=2)`.
+    """
+    from torch.overrides import TorchFunctionMode
+
+    class Watch(TorchFunctionMode):
+        def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+            if names := ARGUMENTS.get(getattr(func, "__name__", "")):
+                given = dict(zip(names, args, strict=False)) | (kwargs or {})
+                if not given["weight"].is_cuda and not _is_ordinary(given["weight"].shape, **given):
+                    raise RuntimeError("a convolution of this shape is not safe with channels last")
+            return func(*args, **(kwargs or {}))
+
+    return Watch()
 
 
 def prefers_channels_last(module: nn.Module) -> bool:

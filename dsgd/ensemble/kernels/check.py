@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.arithmetic import tensor_float
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC, Network
-from dsgd.ensemble.kernels.channels_last import gains_by_channels_last
+from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, ordinary_calls
 from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.kernels.interface import Kernels, queues
 from dsgd.ensemble.kernels.sequential import InTurn
@@ -136,7 +136,8 @@ def _with_channels_last(verdict: Verdict, network: Network, trial: Trial) -> Ver
         return verdict
     hoped = replace(verdict, channels_last=True)
     try:
-        return hoped if all(_agreements(replace(network, verdict=hoped), trial)) else verdict
+        with ordinary_calls():
+            return hoped if all(_agreements(replace(network, verdict=hoped), trial)) else verdict
     except Exception as error:  # such as that of a `view`
         if ran_out(error):
             raise

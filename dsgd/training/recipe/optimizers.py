@@ -241,7 +241,7 @@ class Grouped:
         return {
             prefix + key: tensor
             for prefix, optimizer, _, names in self._groups(p.layout)
-            for key, tensor in optimizer.init(stack({name: p[name] for name in names})).items()
+            for key, tensor in optimizer.init(_start_of(optimizer, names, p)).items()
         }
 
     def update(
@@ -274,6 +274,20 @@ class Grouped:
 
 
 BY_TENSOR = (Sgd, ProjectedSgd, AdamW, Lamb)  # each tensor's update needs no other tensor
+
+
+def _start_of(optimizer: Optimizer, names: list[str], p: Params) -> Params:
+    """Return a group's parameters for `init`. If only their shape is read, other columns stand in without a copy."""
+    if not _starts_by_shape(optimizer):
+        return stack({name: p[name] for name in names})
+    layout = layout_of(names, p.layout)
+    return Params(p.matrix[:, : layout.d], layout)
+
+
+def _starts_by_shape(optimizer: Optimizer) -> bool:
+    if type(optimizer) is Grouped:
+        return _starts_by_shape(optimizer.optimizer) and _starts_by_shape(optimizer.rest)
+    return type(optimizer) in (*BY_TENSOR, TorchOptimizer)
 
 
 def _check_decay(optimizer: Sgd | AdamW | Lamb) -> None:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Literal
 
 import numpy as np
 
-from dsgd.ensemble.allocator import new_matrix
+from dsgd.ensemble.allocator import is_large, new_matrix
 from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.params import Scaled
 from dsgd.ensemble.process_state import filtered_warnings
@@ -171,13 +171,16 @@ def block_diagonal(ws: Sequence[Neighbours]) -> Neighbours:
 
 def _selecting(w: Neighbours, like: Tensor) -> Mix:
     """Copy rows instead of multiplying: no number is rounded, and zero times an infinite row spoils no other."""
+    import torch
+
     hears, picked = np.diff(w.starts) > 0, np.zeros(w.rows, dtype=np.int64)
     picked[hears] = w.sources
     sources = to_device(picked, like.device)
     empty = None if hears.all() else to_device((~hears).nonzero()[0], like.device)
 
     def mix(matrix: Tensor, plus: Scaled | None) -> Tensor:
-        out = matrix.index_select(0, sources)
+        # The heap would keep several holes for each large matrix.
+        out = torch.index_select(matrix, 0, sources, out=new_matrix(w.rows, matrix) if is_large(matrix) else None)
         if empty is not None:
             out.index_fill_(0, empty, 0)
         return out if plus is None else out.add_(plus.params.matrix, alpha=plus.factor)

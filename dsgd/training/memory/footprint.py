@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 MOST_FOR_MINIATURE = 2**30  # bytes
 ROWS_FOR_PASSES = 4  # beside the module: a row for training, one for evaluation, and the gradient twice
+PYTHON = 6 * 10**6  # bytes of a run's objects and small arrays in main memory
 GUESSED = 3  # ensembles for a part that was not tried
 # The factors on temporaries and on activations, for the gaps between them and the memory inside operations. glibc puts
 # small objects into a freed block, and the next tensor behind it. `python -m benchmarks.estimate` shows the fit.
@@ -104,6 +105,7 @@ def footprint_of(
     parts["activations"] += mini_batch_numbers(run, data, n) * item
     loaded, moved = data_bytes(run, data, cuda)
     parts["data"] = moved if cuda else loaded + moved
+    parts["other"] = 0 if cuda else PYTHON
     if cuda:
         parts["module"] -= course.given
     certain, held = sum(state.values()) + ensemble, 0 if cuda else loaded + course.given

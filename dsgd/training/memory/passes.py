@@ -115,7 +115,8 @@ def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float) -> Pas
             if gradients:
                 Batch(training, x[None, :count], y[None, :count]).loss_and_grad(Params(row, network.layout))
             else:
-                with torch.no_grad():
+                # Under any mode of functions, torch's transformer layers show the tensors of their fused evaluation.
+                with torch.no_grad(), torch.overrides.BaseTorchFunctionMode():
                     found = Batch(judging, x[:count], y[:count], shared=True).logits(judged)
                     judging.criterion_of(found, y[None, :count])
                     outputs = found.nbytes / count

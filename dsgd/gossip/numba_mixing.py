@@ -7,21 +7,13 @@ from functools import cache
 
 import numpy as np
 
+from dsgd.ensemble.compiled import compiled
+
 
 @cache
 def compiled_loop() -> Callable[..., None]:
     """Compile `mix_columns` at first use."""
-    return _compiled(mix_columns)
-
-
-def _compiled(loop: Callable[..., None]) -> Callable[..., None]:
-    """Compile a loop, and cache the machine code on disk if possible."""
-    from numba import njit
-
-    try:
-        return njit(cache=True, nogil=True, fastmath={"contract"})(loop)
-    except RuntimeError:  # no folder is writable
-        return njit(nogil=True, fastmath={"contract"})(loop)
+    return compiled(mix_columns)
 
 
 def mix_columns(
@@ -71,7 +63,7 @@ def mix_columns(
 @cache
 def compiled_combinations() -> Callable[..., None]:
     """Compile `combine_columns` at first use."""
-    return _compiled(combine_columns)
+    return compiled(combine_columns)
 
 
 def combine_columns(

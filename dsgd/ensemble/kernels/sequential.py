@@ -20,6 +20,7 @@ from dsgd.ensemble.kernels.criteria import is_fixed, losses_of
 from dsgd.ensemble.kernels.cuda_graphs import Recorded, cuda_graph, recorded
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.kernels.interface import RowFunction
+from dsgd.ensemble.kernels.masks import quick_masks
 from dsgd.ensemble.kernels.module_copies import is_capturable
 from dsgd.ensemble.kernels.thread_generators import Spoiled, can_separate, separate_draws
 from dsgd.ensemble.kernels.worker import Worker
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
 # Each graph keeps the memory of its activations. On larger mini-batches the arithmetic hides the launches.
 MOST_GRAPHS, MOST_EXAMPLES, MOST_INPUTS = 4, 256, 2**20
+LEAST_FOR_MASKS = 2**17  # parameters; the masks of a smaller module do not repay loading numba
 
 Draws = Callable[[], AbstractContextManager[Callable[[int], None] | None]]  # yields the function that seeds a thread
 
@@ -142,10 +144,13 @@ def _over_random_rows(network: RowFunction, block: Callable[[Draws, int, int], N
     in_one = partial(over_parts, partial(block, partial(own_draws, p.matrix.device)), p.rows, together=True)
     # The check has no verdict yet. It passes all replicas through one copy, so that a leak from one to another shows.
     shares = not network.verdict or network.verdict.habits.other_generators or network.arithmetic.compiled
-    if shares or p.matrix.is_cuda or min(p.rows, thread_count()) == 1 or not can_separate():
+    if shares or p.matrix.is_cuda or p.rows == 1 < thread_count():
+        return in_one()
+    fill = quick_masks() if p.layout.d >= LEAST_FOR_MASKS else None
+    if not (fill or thread_count() > 1) or not can_separate():
         return in_one()
     if not network.free.spoiled:
-        with suppress(Spoiled), separate_draws() as draws:
+        with suppress(Spoiled), separate_draws(fill) as draws:
             return over_parts(partial(block, draws.thread), p.rows)
         network.free.spoiled = True
     # Torch's own threads would round differently, and a resumed run does not know that this one has changed its way.

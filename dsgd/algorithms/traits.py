@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from inspect import getattr_static
 from typing import Any
 
 from dsgd.algorithms.algorithm import Facts
@@ -67,6 +68,8 @@ def traits_of(algorithm: object) -> AlgorithmTraits:
         needs = replace(needs, every_message=True)
     kind = algorithm if isinstance(algorithm, type) else type(algorithm)
     inherited: dict[str, Any] = {name: False for name in SHORTCUTS if _inherits_from_dsgd(kind, name)}
+    # Nor does a wrapper promise anything for its own `advance` when its `__getattr__` passes the question on.
+    inherited |= {name: False for name in SHORTCUTS if not getattr_static(algorithm, name, False)}
     return replace(traits, needs=needs, **inherited)
 
 

@@ -146,6 +146,13 @@ class Twice:
         return state.at(step.mix(state.params + first + second + first))
 
 
+class Forwarding(Twice):
+    """Leaves all other attributes to one of dsgd's algorithms."""
+
+    def __getattr__(self, name):
+        return getattr(ALGORITHMS["adapt_then_combine"](), name)
+
+
 class Halved(AdamW):
     """Has an `update` of its own, without `spare`."""
 
@@ -167,7 +174,11 @@ class First:
         return Estimate(*self.kept.setdefault("first", objective.loss_and_grad(p)), memory)
 
 
-@pytest.mark.parametrize("part", [{"algorithm": Twice()}, {"optimizer": Halved()}, {"gradient": First()}], ids=str)
+@pytest.mark.parametrize(
+    "part",
+    [{"algorithm": Twice()}, {"algorithm": Forwarding()}, {"optimizer": Halved()}, {"gradient": First()}],
+    ids=str,
+)
 def test_a_users_part_finds_its_tensors_as_it_left_them(small, part):
     run = small(**{"optimizer": AdamW(), "clip_norm": 0.5} | part)
     expected = after(run, spend=False)

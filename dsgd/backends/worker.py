@@ -31,6 +31,7 @@ from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:
+    import torch
     from torch import Tensor
     from torch._C._distributed_c10d import Store
 
@@ -230,7 +231,7 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
     transport = _transport(sitting, job, me, host, meeting)
     # Workers that meet on the loopback address share one main memory, and the first judges it for all.
     shared = device.type == "cpu" and host.startswith("127.")
-    room = Room(device, available(device), job.memory, len(job.blocks) if shared else 1)
+    room = _room_for(job.memory, device, len(job.blocks) if shared else 1, world)
     simulation = Simulation(job.run, Distributed(job.blocks, transport, job.patience), device)
     replicas = job.run.n if shared else len(job.blocks[me])
     if not (shared and me) and (tight := room.judge(job.run, replicas, simulation.network.layout)):
@@ -238,6 +239,16 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
     with side_by_side(threads_for(simulation.multiplications)):
         keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job.keep_every)
         return simulate(simulation, (_Teller(sitting),), world, keeper)
+
+
+def _room_for(given: float | None, device: torch.device, workers: int, world: World | None) -> Room:
+    """Return the memory of the workers on a device. The state that each continues from is a part of it already."""
+    free = available(device)
+    if free is not None and world is not None and device.type == "cpu":
+        for state in (world.ensemble, *world.twins.values()):
+            memories = (tensor for memory in state.memory.values() for tensor in memory.values())
+            free += workers * sum(tensor.nbytes for tensor in (state.params.matrix, *state.buffers.values(), *memories))
+    return Room(device, free, given, workers)
 
 
 def _transport(sitting: Sitting, job: Job, me: int, host: str, meeting: Any) -> Transport:

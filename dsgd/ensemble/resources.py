@@ -23,7 +23,11 @@ def available(device: torch.device) -> int | None:
     """Return the available bytes on a device; None if the system does not say."""
     import torch
 
-    return torch.cuda.mem_get_info(device)[0] if device.type == "cuda" else host_memory()
+    if device.type != "cuda":
+        return host_memory()
+    # The driver counts as taken what torch keeps of an earlier run for the next tensors.
+    cached = torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
+    return torch.cuda.mem_get_info(device)[0] + cached
 
 
 def host_memory() -> int | None:
@@ -87,7 +91,9 @@ def _of_cgroups() -> Iterator[int]:
         if limit.isdigit():
             stat = dict(line.split() for line in lines_of(group / "memory.stat"))
             used = int("".join(lines_of(group / "memory.current")) or 0)
-            yield max(0, int(limit) - used + int(stat.get("inactive_file", 0)))
+            # Pages of files give way to a run. Those that were read twice, as of mapped data, count as active.
+            cached = int(stat.get("inactive_file", 0)) + int(stat.get("active_file", 0))
+            yield max(0, int(limit) - used + cached)
 
 
 def _of_process() -> Iterator[int]:

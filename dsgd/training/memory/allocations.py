@@ -76,10 +76,15 @@ def harmless() -> Iterator[None]:
     """Run a trial in this thread alone. It leaves no warning, no change of a generator, and no memory for reuse."""
     import torch
 
-    # A compiled layer would hide its operations, or be compiled for the trial's shapes.
-    eager: Any = torch.compiler.set_stance("force_eager") if "torch._dynamo" in sys.modules else nullcontext()
     try:
-        with side_by_side(1), drawing(0, torch.device("cpu")), filtered_warnings("ignore"), eager:
+        with (
+            side_by_side(1),
+            drawing(0, torch.device("cpu")),
+            filtered_warnings("ignore"),
+            # A compiled layer would hide its operations, or be compiled for the trial's shapes. The call itself
+            # changes the whole process, so it comes under the lock that the blocks above hold.
+            torch.compiler.set_stance("force_eager") if "torch._dynamo" in sys.modules else nullcontext(),
+        ):
             yield
     finally:
         forget_freed()

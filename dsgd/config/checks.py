@@ -13,7 +13,7 @@ from dsgd.training.memory import Room, given_memory
 from dsgd.training.settings.named_topology import blame_topology
 from dsgd.training.settings.problems import REFUSALS, ConfigError, collected, refused
 from dsgd.training.validation.fit import check, check_fit, mixing
-from dsgd.training.validation.weightless import check_parts, layout_of, weightless
+from dsgd.training.validation.weightless import check_layout, layout_of, weightless
 from topologies import check_schedule
 from topologies.schedules import topology_of
 
@@ -46,7 +46,7 @@ def check_model(run: Run) -> None:
     """
     data = run.task.data.load()
     _blamed("", lambda: check_fit(run, data, weightless(run)))
-    _blamed("", lambda: check_parts(run, layout_of(run)))
+    _blamed("", lambda: check_layout(run, layout_of(run)))
 
 
 def check_memory(run: Run, backend: Backend) -> None:

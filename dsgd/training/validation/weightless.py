@@ -42,7 +42,7 @@ def layout_of(run: Run) -> Layout:
     return tensors.layout_of(tensors.trained(module))
 
 
-def check_parts(run: Run, layout: Layout) -> None:
+def check_layout(run: Run, layout: Layout) -> None:
     """Raise ValueError, naming the part, if one cannot begin its memory for replicas of this layout."""
     import torch
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+import warnings
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache
+from numbers import Real
 from typing import Any
 
 from dsgd.errors import InputError, KnobError, bad_value
@@ -13,6 +15,7 @@ from dsgd.training.recipe.torch_optim import Options, subclass
 
 MOMENTUM = 0.5  # of the optimizer that stands in, to see if a scheduler changes it
 MOST_STEPS = 10**7  # all rates are computed before the run
+LENGTHS = ("T_max", "T_0", "step_size", "total_iters", "total_steps", "milestones", "_milestones")  # in torch's states
 
 
 @dataclass(frozen=True)
@@ -62,15 +65,34 @@ class OwnScheduler:
         return self.rates[steps][min(step, steps - 1)]
 
 
-def _played(schedule: TorchScheduler | OwnScheduler, steps: int) -> list[float]:
-    """Play the scheduler through on an optimizer that stands in, so that a rate depends on the step alone."""
+def warn_of_epochs(schedule: object, epochs: float, steps: int) -> None:
+    """Warn if all lengths of a torch scheduler are within a run's epochs, as in a loop that steps it once an epoch."""
+    if not isinstance(schedule, TorchScheduler | OwnScheduler) or steps < 2 * epochs:
+        return
+    state = vars(schedule.create(_stand_in(schedule.lr)))
+    given = [state[name] for name in LENGTHS if name in state]
+    lengths = [length for one in given for length in (one if isinstance(one, Iterable) else [one])]
+    if lengths and all(isinstance(length, Real) and length <= epochs for length in lengths):
+        warnings.warn(
+            f"learning_rate: got {schedule.kind} with a length of {max(lengths):g}, which counts steps, not epochs; "
+            f"this run has {steps:,} steps for epochs={epochs}: give lengths in steps, or take multistep or cosine",
+            stacklevel=2,
+        )
+
+
+def _stand_in(lr: float) -> Any:
     import torch
 
+    return torch.optim.SGD([torch.zeros(1, device="cpu")], lr=lr, momentum=MOMENTUM)
+
+
+def _played(schedule: TorchScheduler | OwnScheduler, steps: int) -> list[float]:
+    """Play the scheduler through on an optimizer that stands in, so that a rate depends on the step alone."""
     if not schedule.lr > 0:
         raise bad_value("lr", schedule.lr, "a number greater than 0")
     if steps > MOST_STEPS:
         raise InputError(f"got a torch scheduler for {steps} steps; expected at most {MOST_STEPS}")
-    optimizer = torch.optim.SGD([torch.zeros(1, device="cpu")], lr=schedule.lr, momentum=MOMENTUM)
+    optimizer = _stand_in(schedule.lr)
     (group,) = optimizer.param_groups
     try:
         scheduler = schedule.create(optimizer)

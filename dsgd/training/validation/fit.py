@@ -22,6 +22,7 @@ from dsgd.models.model import ModelTraits, is_users
 from dsgd.models.own import sharing
 from dsgd.training.recipe.losses import check_loss
 from dsgd.training.recipe.pretraining import PretrainingTraits
+from dsgd.training.recipe.torch_scheduler import warn_of_epochs
 from dsgd.training.run import FULL, PARTS, Run, twin_name
 from dsgd.training.settings.traits import NameTraits
 from dsgd.training.settings.twins import is_fair
@@ -72,6 +73,8 @@ def check(run: Run) -> tuple[DataSet, Sampler]:
     found = sampler_of(run, data)
     _check_batches(run, found)
     _ = run.rates, run.method, run.twin_methods  # those that depend on the training refuse or warn here, once
+    if run.epochs is not None:
+        warn_of_epochs(run.learning_rate, run.epochs, run.steps)
     return data, found
 
 

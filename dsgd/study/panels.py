@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError
@@ -41,6 +42,8 @@ def panel(results: Mapping[Key, History], column: str, x: str = "step") -> Panel
         check_columns(results, [column])
         return _over_setting(results, column, x)
     check_columns(results, [column] if x == "step" else [column, x])
+    if lacking := sum(not any(x in row for row in rows) for rows in results.values() if rows):
+        warnings.warn(f"x: got {x!r}, which {lacking} of {len(results)} runs lack; step shows all", stacklevel=2)
     series = [_over_column([rows for _, rows in runs], column, x, name) for name, runs in _curves(results).items()]
     return Panel(in_print(x), in_print(column), series, "y" * is_wide(column, series))
 

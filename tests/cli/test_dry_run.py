@@ -71,7 +71,7 @@ def test_what_cannot_be_known_is_said_and_why(dsgd_command):
     )
     large = [*SMALL, "topology.n=100000", "model.widths=[10000]", "--dry-run"]
     status, _, err = dsgd_command("run", *large)
-    assert (status, "not known: it needs more memory than this machine has" in err) == (0, True)
+    assert (status, "not known: it may need more memory than is available" in err) == (0, True)
     elsewhere = dsgd_command("run", *SMALL, "backend=processes", "backend.actors=2", "--dry-run")[2]
     assert "not known: only runs with backend=local are timed" in elsewhere
 

@@ -1,7 +1,9 @@
 """Runs by epochs: their length, their copies, their schedules, what they measure, and their folders."""
 
 import pickle
+import warnings
 from dataclasses import dataclass, replace
+from functools import partial
 
 import numpy as np
 import pytest
@@ -13,6 +15,7 @@ from dsgd.algorithms import ALGORITHMS
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.supervisor import Audience
 from dsgd.backends.worker import Report
+from dsgd.cli.results.runs import show_folder
 from dsgd.cli.train.resume import config_of
 from dsgd.config import load, load_config, parse
 from dsgd.config.spelling import words
@@ -31,6 +34,7 @@ from dsgd.training.engine import measuring_time
 from dsgd.training.engine.loop import ObserverTraits
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.fingerprint import key
+from dsgd.training.validation.fit import check
 from tests.helpers.waiting import Clock
 
 DATA = Digits(100, 40)
@@ -149,6 +153,26 @@ def test_a_schedule_that_does_not_fit_is_refused_with_the_configuration(rate, kn
         load_config({"task": "digits", "epochs": 2}, [f"learning_rate={rate}"])
 
 
+@pytest.mark.parametrize(
+    ("kind", "options", "settings", "warned"),
+    [
+        ("CosineAnnealingLR", {"T_max": 4}, {"epochs": 4}, True),
+        ("MultiStepLR", {"milestones": [2, 3]}, {"epochs": 4}, True),
+        ("MultiStepLR", {"milestones": [2, 9]}, {"epochs": 4}, False),
+        ("ExponentialLR", {"gamma": 0.9}, {"epochs": 4}, False),
+        ("CosineAnnealingLR", {"T_max": 4}, {"epochs": 4, "batch_size": "full"}, False),
+        ("CosineAnnealingLR", {"T_max": 4}, {"steps": 13}, False),
+    ],
+)
+def test_a_torch_scheduler_that_seems_to_count_epochs_is_warned_of(kind, options, settings, warned):
+    own = partial(getattr(torch.optim.lr_scheduler, kind), **options)
+    for rate in ({"name": "torch", "kind": kind, "options": options}, own):
+        with warnings.catch_warnings(record=True) as heard:
+            warnings.simplefilter("always")
+            check(small(learning_rate=rate, lr=0.1, **settings))
+        assert any("this run has 13 steps for epochs=4" in str(one.message) for one in heard) == warned
+
+
 def test_each_epoch_is_measured_lightly(monkeypatch):
     passes, evaluate = [], accuracy.evaluate
 
@@ -253,6 +277,15 @@ def test_a_sweep_is_plotted_over_epochs(tmp_path):
     assert {curve.label: list(curve.x) for curve in curves} == {f"batch_size = {b}": [0, 1, 2] for b in (5, 25)}
 
 
+def test_runs_by_epochs_and_by_steps_are_told_apart(tmp_path, capsys):
+    for name, length in (("epochs", 1), ("steps", 2)):
+        dsgd.train(small(**{name: length}), out=tmp_path / name)
+        show_folder(tmp_path / name, as_json=False)
+        assert (["epochs", "1"] in map(str.split, capsys.readouterr().out.splitlines())) == (name == "epochs")
+    with pytest.warns(UserWarning, match="'epoch', which 1 of 2 runs lack"):
+        panel(dsgd.load_runs(tmp_path / "epochs", tmp_path / "steps"), "test_loss_mean_model", "epoch")
+
+
 def test_seeds_are_averaged_by_epoch_if_their_steps_differ():
     runs = [[{"step": k * steps, "epoch": k, "loss": steps} for k in range(3)] for steps in (4, 6)]
     curve = measurements.over_seeds(runs, measurements.Column("loss", "loss", ""), "", "epoch")
@@ -279,6 +312,11 @@ def test_a_run_by_steps_is_told_once_of_slow_measuring(length, step, measurement
         assert all("75%" in line and "epochs" in line and "measure_every" in line for line in said)
     dsgd.sweep([run], tmp_path / "sweep", progress=True)
     assert "measuring" not in capsys.readouterr().err
+
+
+def test_the_advice_keeps_the_metrics_of_the_user():
+    assert "metrics=[consensus," in measuring_time._remedy(small(steps=5))
+    assert "metrics=[" not in measuring_time._remedy(small(steps=5, metrics=["accuracy", "merging"]))
 
 
 def test_workers_that_start_again_do_not_repeat_their_advice():

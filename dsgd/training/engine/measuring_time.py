@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from dsgd.metrics import Accuracy
+from dsgd.metrics import Accuracy, Consensus
 from dsgd.training.run import Run
 
 SLOW_MEASURING = "slow_measuring"  # the event
@@ -35,12 +35,19 @@ class MeasuringTime:
             self.tell(f"measuring has taken {share:.0%} of this run's time so far; to shorten it, {_remedy(self.run)}")
 
 
+def _lighter(run: Run) -> str:
+    """Say how accuracy becomes light. A whole list would drop the metrics and parameters that the user has chosen."""
+    if run.metrics == (Consensus(), Accuracy()):
+        return "say 'metrics=[consensus,{name: accuracy, light: true}]'"
+    return "add 'light: true' to accuracy in metrics"
+
+
 def _remedy(run: Run) -> str:
     """Name the settings that would help this run."""
     regular = [metric for metric in run.metrics if metric.every is None]
     remedies = []
     if any(isinstance(metric, Accuracy) and metric.light is None for metric in regular):
-        remedies += ["give epochs in place of steps", "say 'metrics=[consensus,{name: accuracy, light: true}]'"]
+        remedies += ["give epochs in place of steps", _lighter(run)]
     if regular:
         remedies.append(f"raise measure_every from {run.measure_every}")
     if any(metric.every for metric in run.metrics):

@@ -141,7 +141,8 @@ class Multistep:
         if self.milestone_epochs and tuple(self.milestones) not in (MILESTONES, ()):
             raise bad_value("milestone_epochs", list(self.milestone_epochs), "none beside milestones: give one of them")
         if not all(0 < m < 1 for m in self.milestones):
-            raise bad_value("milestones", list(self.milestones), "fractions of the run, in (0, 1)")
+            wanted = "fractions of the run, in (0, 1); milestone_epochs takes epochs"
+            raise bad_value("milestones", list(self.milestones), wanted)
         if any(later <= earlier for earlier, later in pairwise(self.milestones)):
             raise bad_value("milestones", list(self.milestones), "fractions that rise")
         if not self.decay > 0:

@@ -43,8 +43,8 @@ class OptimizerTraits:
         momentum: The factor of its momentum; None if it has no such parameter.
         divisor: A method `(memory)` of one that scales each parameter's step. It returns what the last direction was
             divided by, (rows, d), for `Snapshot.scales`.
-        in_place: Its `update` has a fifth argument, a `Spare`, and may overwrite what that names. It counts only in the
-            class that defines `update`.
+        in_place: Its `update` has a fifth argument, a `Spare`, and may overwrite what that names. The tensors of `init`
+            must each have memory of their own. A subclass with another `init` or `update` does not inherit it.
     """
 
     linear: bool = False

@@ -35,9 +35,10 @@ def room(matrix: Tensor, spare: bool) -> Tensor:
 
 
 def takes_spare(optimizer: object) -> bool:
-    """True if the class that defines the optimizer's `update` declares `in_place`.
+    """True if the last class that defines the optimizer's `init` or `update` declares `in_place`.
 
-    It is a promise about that method, so neither a subclass with another one nor a wrapper inherits it.
+    It is a promise about both, so neither a subclass with another one nor a wrapper inherits it: a user's `init` may
+    return one tensor twice, or the parameters.
     """
-    owner = next((vars(base) for base in type(optimizer).__mro__ if "update" in vars(base)), None)
+    owner = next((vars(base) for base in type(optimizer).__mro__ if vars(base).keys() & {"init", "update"}), None)
     return owner is not None and owner.get("in_place") is True

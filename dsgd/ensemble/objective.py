@@ -201,6 +201,11 @@ def _in_all(counts: Callable[[str], Tensor], of: str) -> Tensor:
     return counts("global")
 
 
+def forgets_gradients(objective: Objective) -> bool:
+    """True if the gradients that an objective returns may be overwritten. A user's objective may keep them."""
+    return type(objective) in (Batch, Tilted)
+
+
 def at_worst(objective: Objective, p: Params, rho: float) -> tuple[Tensor, Params] | None:
     """Return the loss at p (rows,) and the gradient at p + rho g / |g|, g the gradient at p.
 

@@ -16,7 +16,7 @@ def ascended(p: Params, g: Params, rho: float, spare: bool = False) -> Params:
 
     It may take the memory of a `spare` g.
     """
-    return (trees.moved_over if spare else trees.moved)(p, g, rho / (trees.norm(g) + TINY))
+    return trees.moved_over(p, g, rho / (trees.norm(g) + TINY), spare)
 
 
 def adaptively_moved(

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, ClassVar
 
-from dsgd.ensemble.objective import Objective
+from dsgd.ensemble.objective import Objective, forgets_gradients
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
@@ -55,7 +55,7 @@ class Csam:
 
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
         loss, g = objective.loss_and_grad(p)
-        worst = ascended(p, g, self.rho, spare=True)
+        worst = ascended(p, g, self.rho, spare=forgets_gradients(objective))
         outer = objective.under(self.outer) if self.gamma else objective
         return Estimate(loss, outer.loss_and_grad(worst)[1], memory)
 

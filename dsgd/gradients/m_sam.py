@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
-from dsgd.ensemble.objective import Objective, batch_size_of
+from dsgd.ensemble.objective import Objective, batch_size_of, forgets_gradients
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
@@ -50,7 +50,7 @@ class MSam:
             part = objective.part(start, min(start + self.m, examples))
             share = batch_size_of(part) / examples
             clean, g = part.loss_and_grad(p)
-            worst = ascended(p, g, self.rho, spare=True)
+            worst = ascended(p, g, self.rho, spare=forgets_gradients(part))
             loss.add_(clean, alpha=share)
             total.add_(part.loss_and_grad(worst)[1].matrix, alpha=share)
         return Estimate(loss, p.like(total), memory)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import ClassVar
 
-from dsgd.ensemble.objective import Objective, at_worst
+from dsgd.ensemble.objective import Objective, at_worst, forgets_gradients
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
@@ -50,7 +50,8 @@ class Sam:
         if quicker := at_worst(objective, p, rho):
             return Estimate(*quicker, memory)
         loss, g = objective.loss_and_grad(p)
-        return Estimate(loss, objective.loss_and_grad(ascended(p, g, rho, spare=True))[1], memory)
+        worst = ascended(p, g, rho, spare=forgets_gradients(objective))
+        return Estimate(loss, objective.loss_and_grad(worst)[1], memory)
 
     def rho_at(self, step: int) -> float:
         """Return the radius at a step."""

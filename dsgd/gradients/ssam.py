@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar, Literal
 
-from dsgd.ensemble.objective import Objective
+from dsgd.ensemble.objective import Objective, forgets_gradients
 from dsgd.ensemble.params import TINY, Params, moved_over, norm
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
@@ -45,6 +45,6 @@ class Ssam:
         loss, g = objective.loss_and_grad(p)
         length = norm(g)
         scale = self.rho / (length + TINY) if self.ascent == "sam" else self.rho + 0 * length
-        perturbed = objective.loss_and_grad(moved_over(p, g, scale))[1]
+        perturbed = objective.loss_and_grad(moved_over(p, g, scale, forgets_gradients(objective)))[1]
         factor = length / (norm(perturbed) + TINY)
         return Estimate(loss, perturbed.like(perturbed.matrix.mul_(factor.unsqueeze(1))), memory)

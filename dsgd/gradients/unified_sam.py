@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar, Literal
 
-from dsgd.ensemble.objective import Objective
+from dsgd.ensemble.objective import Objective, forgets_gradients
 from dsgd.ensemble.params import TINY, Params, moved_over, norm
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
@@ -42,5 +42,5 @@ class UnifiedSam:
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
         lam = 1 - 1 / (at.step + 1) if isinstance(self.lam, str) else self.lam
         loss, g = objective.loss_and_grad(p)
-        point = moved_over(p, g, self.rho * (1 - lam + lam / (norm(g) + TINY)))
+        point = moved_over(p, g, self.rho * (1 - lam + lam / (norm(g) + TINY)), forgets_gradients(objective))
         return Estimate(loss, objective.loss_and_grad(point)[1], memory)

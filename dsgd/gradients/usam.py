@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
-from dsgd.ensemble.objective import Objective
+from dsgd.ensemble.objective import Objective, forgets_gradients
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
@@ -35,4 +35,5 @@ class Usam:
 
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
         loss, g = objective.loss_and_grad(p)
-        return Estimate(loss, objective.loss_and_grad(p + Scaled(g, self.rho, spare=True))[1], memory)
+        point = p + Scaled(g, self.rho, spare=forgets_gradients(objective))
+        return Estimate(loss, objective.loss_and_grad(point)[1], memory)

@@ -63,6 +63,14 @@ def test_a_state_without_memory_continues(small):
     assert_same(after(run, 6), after(run, 5, replace(begun, ensemble=replace(begun.ensemble, memory=memory))))
 
 
+def test_a_subclass_may_begin_with_a_memory_of_its_own(small):
+    class Counting(RelaySgd):
+        def init(self, p):
+            return {"steps": p.matrix.new_zeros(p.rows, 1)}
+
+    assert_same(*(after(small("star", 4, algorithm=algorithm), 3) for algorithm in (RelaySgd(), Counting())))
+
+
 def test_a_star_keeps_two_ensembles_and_makes_no_groups(small, monkeypatch):
     monkeypatch.delattr(edges, "edge_groups")
     for steps in (0, 3):

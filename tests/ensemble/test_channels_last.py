@@ -110,10 +110,16 @@ class Rare(nn.Module):
         return functional.dropout(x, 0.005, self.training)
 
 
+class Weak(nn.Module):
+    def forward(self, x):
+        return x + 1e-6 * torch.randn_like(x) if self.training else x
+
+
 BOUND_TO_THE_ORDER = {
     "view": lambda x: x.view(len(x), -1).view(x.shape),
     "strides": lambda x: x.as_strided(x.shape, (144, 36, 6, 1)),
     "masks": Rare(),
+    "weak noise": Weak(),
     "unsafe filters": lambda x: x + functional.conv2d(x, torch.eye(4)[..., None, None], stride=[2]).mean(),
     "unsafe transposed filters": lambda x: x + functional.conv_transpose2d(x, torch.ones(4, 4, 2, 2), None, 3).mean(),
 }

@@ -25,6 +25,7 @@ ARGUMENTS = {  # of torch's functions, in their order
     "conv2d": ("input", "weight", "bias", "stride", "padding", "dilation", "groups"),
     "conv_transpose2d": ("input", "weight", "bias", "stride", "padding", "output_padding", "groups", "dilation"),
 }
+NOISES = ("rand_like", "randn_like", "randint_like", "normal_", "uniform_", "bernoulli_")  # drawn in order of memory
 
 Sides = int | Sequence[int]  # a number for both axes of an image, or one for each
 Method = tuple["nn.Module", str, Callable[..., Any]]  # a layer, and the name and replacement of one of its methods
@@ -72,13 +73,17 @@ def _shape_of(layer: nn.Conv2d | nn.ConvTranspose2d) -> tuple[int, ...]:
 def ordinary_calls() -> AbstractContextManager[object]:
     """Return a context that raises RuntimeError before a convolution that a CPU must not take with channels last.
 
-    The check needs it for filters that belong to no layer of torch, as in `F.conv2d(x, self.filters, stride=2)`.
+    The check needs it for filters that belong to no layer of torch, as in `F.conv2d(x, self.filters, stride=2)`. It
+    also raises before noise that would be drawn in another order, which may be too weak for the check to see.
     """
     from torch.overrides import TorchFunctionMode
 
     class Watch(TorchFunctionMode):
         def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-            if names := ARGUMENTS.get(getattr(func, "__name__", "")):
+            name = getattr(func, "__name__", "")
+            if name in NOISES and args and args[0].dim() == 4 and not args[0].is_contiguous():
+                raise RuntimeError("noise has other numbers with channels last")
+            if names := ARGUMENTS.get(name):
                 given = dict(zip(names, args, strict=False)) | (kwargs or {})
                 if not given["weight"].is_cuda and not _is_ordinary(given["weight"].shape, **given):
                     raise RuntimeError("a convolution of this shape is not safe with channels last")

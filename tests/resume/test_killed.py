@@ -108,7 +108,7 @@ def limit_memory(when):
         (
             "start",
             2,
-            r"^memory: got 0\.\d GB; expected about [\d.]+ GB",
+            r"^memory: got [\d.]+ MB; expected about [\d.]+ [MG]B",
         ),
         ("run time", 1, r"failed: likely out of memory \(.*\); take a smaller topology.n, model or batch_size\n$"),
     ],

@@ -16,7 +16,8 @@ from dsgd.cli.options import (
 def resume(
     run_dir: Annotated[Path, folder_argument("RUN_DIR", "Folder of an interrupted run.")],
     overrides: Annotated[
-        list[str] | None, typer.Argument(metavar="[backend.x=y]...", help="Changes of the backend or of checkpointing.")
+        list[str] | None,
+        typer.Argument(metavar="[backend.x=y]...", help="Another backend or checkpointing; more steps or epochs."),
     ] = None,
     strict: Annotated[
         bool,

@@ -103,11 +103,14 @@ class Room:
                 found = self.footprint(run, n, activations=warns)
                 certain = found.certain
         where = f" on {self.device}" if cuda else ""
+        where += "" if self.given is None else f" by {VARIABLE}"
         what = f"{replicas} of {run.n} replicas" if 0 < replicas < run.n else "this run"
+        if replicas > run.n:
+            what = f"the {replicas} replicas of runs that train together"
         smaller = "take a smaller n or model" + (", or dtype=float32" if run.dtype == "float64" else "")
         if certain > there + swap:
             raise ConfigError(
-                f"memory: got {there / 1e9:,.1f} GB{where}; expected about {certain / 1e9:,.1f} GB or more for {what}: "
+                f"memory: got {in_bytes(there)}{where}; expected about {in_bytes(certain)} or more for {what}: "
                 f"{smaller}; {VARIABLE}=off starts it anyway"
             )
         if not warns or found is None or found.total - found.held <= there:

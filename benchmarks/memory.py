@@ -93,20 +93,18 @@ def report(workload: str) -> None:
 
 def table(steps: int, rows: Sequence[str]) -> None:
     """Print the peak of whole runs above that of a tiny one, in ensembles, each from a process of its own."""
-    print("| run | with numba | without |\n| --- | --- | --- |")
+    print("| run | peak, in ensembles |\n| --- | --- |")
     for row in rows:
-        found = [_of_process(WHOLE_RUN, row, str(steps), numba) for numba in ("numba", "")]
-        peaks = " | ".join(f"{each['peak_bytes'] / each['ensemble_bytes']:.2f}" for each in found)
-        print(f"| {row} | {peaks} |", flush=True)
+        found = _of_process(WHOLE_RUN, row, str(steps))
+        print(f"| {row} | {found['peak_bytes'] / found['ensemble_bytes']:.2f} |", flush=True)
 
 
-def report_whole_run(row: str, steps: str, numba: str) -> None:
+def report_whole_run(row: str, steps: str) -> None:
     """Train a tiny module and then one of 10 million parameters, and print what the second adds to the peak.
 
-    Both runs have the check of the module, the default metrics and a result.
+    Both runs have the check of the module, the default metrics and a result. Loading numba, where it is installed,
+    adds a quarter of an ensemble.
     """
-    if not numba:
-        sys.modules["numba"] = None  # type: ignore[assignment]  # as if it were not installed
     from torch import nn
 
     import dsgd

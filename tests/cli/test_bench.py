@@ -22,13 +22,13 @@ def tiny(suite, monkeypatch):
     """One workload of a moment's length."""
     speed, workloads, memory = (import_module(f"dsgd_benchmarks.{name}") for name in ("speed", "workloads", "memory"))
     monkeypatch.setattr(memory, "PROCESSES", 2)
-    fresh, peaks = memory._fresh, cycle([3, 5])
+    fresh, peaks = memory._of_process, cycle([3, 5])
 
-    def with_a_known_peak(workload):
-        found = fresh(workload)
+    def with_a_known_peak(*given):
+        found = fresh(*given)
         return found | {"peak_bytes": next(peaks) * found["ensemble_bytes"]}
 
-    monkeypatch.setattr(memory, "_fresh", with_a_known_peak)
+    monkeypatch.setattr(memory, "_of_process", with_a_known_peak)
     monkeypatch.setattr(speed, "WARM_UP", 1)
     monkeypatch.setattr(speed, "LEAST", 2)
     tiny = workloads.Workload(n=4, batch_size=2)

@@ -1,7 +1,7 @@
 """The estimate of a run's memory beside its real peak: `python -m benchmarks.estimate [PART OF A ROW'S NAME ...]`.
 
-Each row trains a few steps in a process of its own, on Linux. Its real peak is the most that was resident, above the
-peak of the same run in tiny form, which has loaded the same libraries and data. The estimate is above that run's, too.
+Each row trains a few steps in a process of its own, on Linux. Its real peak is the most that was resident, above what
+stays resident after the same run in tiny form, which has loaded the libraries and data. The estimate omits the data.
 """
 
 from __future__ import annotations

@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 Kind = Literal["allocator", "lasting", "passing"]
 
-MOST_TENSORS = 10**5  # of a trial, which takes seconds for them
+# A trial ends within seconds: after so many tensors, or when it has written its peak so many times and these bytes.
+MOST_TENSORS, MOST_TURNOVER, MOST_WRITTEN = 10**5, 32, 2**31
 
 
 class Change(NamedTuple):
@@ -36,12 +37,12 @@ class Change(NamedTuple):
 
 
 class Allocations:
-    """The changes of memory so far. Taking more than `most` bytes at once, or too many tensors, raises an error."""
+    """The changes of memory so far. Taking more than `most` bytes at once, or too much work, raises an error."""
 
     def __init__(self, most: float) -> None:
         self.changes: list[Change] = []
         self.repeating, self.count = False, 0
-        self._most, self._taken = most, 0
+        self._most, self._taken, self._peak, self._written = most, 0, 0, 0
         self._alive: dict[int, weakref.ref[Any]] = {}
 
     def note(self, tensor: Tensor, from_numpy: bool) -> None:
@@ -59,11 +60,12 @@ class Allocations:
 
         self._alive[key] = weakref.ref(storage, give_back)
         self._taken += size
+        self._peak, self._written = max(self._peak, self._taken), self._written + size
         self.count += 1
         self.changes.append(Change(size, kind))
         if self._taken > self._most:
             raise MemoryError
-        if self.count > MOST_TENSORS:
+        if self.count > MOST_TENSORS or self._written > MOST_WRITTEN + MOST_TURNOVER * self._peak:
             raise OverflowError("too many operations")
 
     def close(self) -> None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 Kind = Literal["allocator", "lasting", "passing"]
 
 # A trial ends within seconds: after so many tensors, or when it has written its peak so many times and these bytes.
-MOST_TENSORS, MOST_TURNOVER, MOST_WRITTEN = 10**5, 32, 2**31
+MOST_TENSORS, MOST_TURNOVER, MOST_WRITTEN = 10**5, 32, 2**30
 
 
 class Change(NamedTuple):

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     import torch
 
 SMALL_STEP = 10**8  # multiplications; below, threads wait for each other longer than they compute
-M_TRIM_THRESHOLD, M_MMAP_MAX = -1, -4  # glibc's malloc.h
+M_TRIM_THRESHOLD, M_MMAP_MAX, M_ARENA_MAX = -1, -4, -8  # glibc's malloc.h
 
 
 @dataclass(frozen=True)
@@ -104,4 +104,6 @@ def keep_freed_memory() -> None:
     library = ctypes.CDLL(None)
     if hasattr(library, "mallopt"):
         library.mallopt(M_MMAP_MAX, 0)
+        # The heaps of other threads end at 64 MB, and larger tensors would be mapped anew each time.
+        library.mallopt(M_ARENA_MAX, 1)
         library.mallopt(M_TRIM_THRESHOLD, -1)

@@ -203,5 +203,8 @@ def test_a_type_checker_sees_our_types(installed, tmp_path):
     environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "MYPYPATH")}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
     assert done.stdout.count('Revealed type is "int"') + done.stdout.count('Revealed type is "builtins.int"') == 2
-    assert 'theirs.py:6: error: Argument "steps" to "Run" has incompatible type "str"; expected "int"' in done.stdout
+    assert (
+        'theirs.py:6: error: Argument "steps" to "Run" has incompatible type "str"; expected "int | None"'
+        in done.stdout
+    )
     assert done.stdout.count("error:") == 1, done.stdout

@@ -16,6 +16,7 @@ from dsgd.metrics.merging import Merging
 from dsgd.metrics.metric import Metric, Snapshot, Split, Values
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.metrics.preconditioned import Preconditioned
+from dsgd.metrics.regulariser import Regulariser
 from dsgd.metrics.running_loss import RunningLoss
 from dsgd.metrics.sharpness import Sharpness
 from dsgd.metrics.smoothing import Smoothing
@@ -43,6 +44,7 @@ METRICS: dict[str, type[Metric]] = {
     "preconditioned": Preconditioned,
     "explained": Explained,
     "running_loss": RunningLoss,
+    "regulariser": Regulariser,
 }
 
 __all__ = [
@@ -63,6 +65,7 @@ __all__ = [
     "Metric",
     "Perplexity",
     "Preconditioned",
+    "Regulariser",
     "RunningLoss",
     "Sharpness",
     "Smoothing",

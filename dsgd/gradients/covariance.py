@@ -1,7 +1,8 @@
 """Sources of the covariance Xi for the perturbations of average-direction SAM, one class each.
 
 Xi comes from the replicas of the run itself, from the recorded snapshots of an earlier run, or from the linear theory's
-stationary value lr^2 Sigma S(P), with Sigma the covariance of the mini-batch gradients.
+stationary value lr^2 Sigma S(P), with Sigma the covariance of the mini-batch gradients. A control has the trace of the
+replicas' Xi alone.
 """
 
 from __future__ import annotations
@@ -52,6 +53,27 @@ class Replicas:
         if noise.cloud is None:
             raise bad_value("source", "replicas", "another source: only D-SGD has replicas")
         return noise.cloud()
+
+
+@dataclass(frozen=True)
+class Isotropic:
+    """Noise with the trace of the replicas' covariance, spread evenly over all directions: a control for Xi's shape."""
+
+    def gaussian(self, objective: Objective, p: Params, noise: Noise, at: When) -> Gaussian | None:
+        if noise.cloud is None:
+            raise bad_value("source", "isotropic", "another source: only D-SGD has replicas")
+        return Spherical(p.layout.d, (noise.cloud().trace / p.layout.d).sqrt())
+
+
+@dataclass(frozen=True)
+class Spherical:
+    """N(0, deviation^2 I) in `size` dimensions."""
+
+    size: int
+    deviation: Tensor
+
+    def offsets(self, coefficients: Tensor) -> Tensor:
+        return coefficients * self.deviation
 
 
 @dataclass(frozen=True)
@@ -152,4 +174,9 @@ class GradientNoise:
         return self.objective.loss_and_grad(self.p, weights)[1].matrix
 
 
-SOURCES: dict[str, type[Source]] = {"replicas": Replicas, "replay": Replay, "stationary": Stationary}
+SOURCES: dict[str, type[Source]] = {
+    "replicas": Replicas,
+    "replay": Replay,
+    "stationary": Stationary,
+    "isotropic": Isotropic,
+}

@@ -18,7 +18,7 @@ from dsgd.ensemble.perturbations import Cloud, Noise, degree3
 from dsgd.ensemble.state import Memory, When
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import bad_value, check_least
-from dsgd.gradients.covariance import Gaussian, Replicas, Source, Stationary
+from dsgd.gradients.covariance import Gaussian, Isotropic, Replicas, Source, Stationary
 from dsgd.gradients.gradient import Estimate, expected
 from dsgd.gradients.stationary_spread import ROUNDING
 from dsgd.gradients.training import Training
@@ -33,9 +33,10 @@ class WeightDiversity:
 
     g = E grad L_B(w + e), e ~ N(0, Xi(t)). Where the replicas do not spread, it is plain SGD and warns.
 
-    - `source`: where Xi comes from: the replicas of this run, a recorded run, or theory
+    - `source`: where Xi comes from: the replicas of this run, a recorded run, or theory; "isotropic" is a control
     - `samples`: the number of antithetic pairs +-e. 0 computes the expectation by degree-3 cubature on the axes of Xi,
-      exact up to fourth-order terms, with twice as many points as Xi has rank. The source "stationary" needs samples.
+      exact up to fourth-order terms, with twice as many points as Xi has rank. "stationary" and "isotropic" need
+      samples.
     """
 
     row_wise: ClassVar[bool] = False  # it needs the covariance of all replicas
@@ -47,8 +48,10 @@ class WeightDiversity:
     def __post_init__(self) -> None:
         if self.samples:
             check_least(self, samples=1)
-        elif isinstance(self.source, Stationary):
-            raise bad_value("samples", 0, "at least 1: the source stationary has no cubature")
+        elif isinstance(self.source, Stationary | Isotropic):
+            raise bad_value(
+                "samples", 0, f"at least 1: the source {type(self.source).__name__.lower()} has no cubature"
+            )
 
     @property
     def least_batch_size(self) -> int:
@@ -57,7 +60,7 @@ class WeightDiversity:
 
     def within(self, training: Training) -> WeightDiversity:
         """Warn if Xi is 0 in this training."""
-        reason = training.together if isinstance(self.source, Replicas) else ""
+        reason = training.together if isinstance(self.source, Replicas | Isotropic) else ""
         if isinstance(self.source, Stationary) and self.source.consensus < ROUNDING:
             reason = "the graph of its source has no spread"
         if reason:

@@ -16,7 +16,7 @@ from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import STATISTICS, State, mapped
 from dsgd.gradients import Gradient, Plain, WeightDiversity
-from dsgd.gradients.covariance import Replay, Replicas
+from dsgd.gradients.covariance import Isotropic, Replay, Replicas
 from dsgd.training.engine.initialization import start_row
 from dsgd.training.engine.learner import estimated, updated
 from dsgd.training.engine.twins.beside import Beside
@@ -85,7 +85,7 @@ class SingleTwin:
         if not isinstance(kind, WeightDiversity):
             return Plain()
         objective = beside.objectives[0][1]
-        if type(kind.source) not in (Replicas, Replay):  # the others may estimate the spread from all examples
+        if type(kind.source) not in (Replicas, Replay, Isotropic):  # others may estimate it from all examples
             buffers = state.buffers.get(STATISTICS)
             during = Pass(noise.rows, at.step, state.params.matrix, buffers, whole=False, twin=self.name)
             objective = self.joint(at.step).in_step(during)

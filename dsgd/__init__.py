@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from dsgd.study.many_runs import sweep as sweep
     from dsgd.study.recorded import load_runs as load_runs
     from dsgd.study.results import grid as grid
+    from dsgd.study.tuned_runs import tune as tune
     from dsgd.training.engine.loop import Result as Result
     from dsgd.training.run import Run as Run
     from dsgd.training.settings.registry import register as register
@@ -37,6 +38,7 @@ __all__ = [
     "register",
     "sweep",
     "train",
+    "tune",
     "wrap",
 ]
 
@@ -51,6 +53,7 @@ _public = lazy(
         "study.recorded": "load_runs",
         "study.results": "grid",
         "study.many_runs": "sweep",
+        "study.tuned_runs": "tune",
         "training": "Result Run Task register",
     },
 )

@@ -80,6 +80,8 @@ class StudyTraits:
 
     Args:
         accepts_divergence: The report can handle diverged runs, so they count as finished.
+        more_runs: A function `(settings, results)` that returns runs which the results so far call for, such as a wider
+            grid of rates. It is called until it returns none.
         runs_after: A function `(settings, results)` that returns further runs, which depend on the first ones' results.
         __file__: The study's file, beside which its pilot is looked for. Python sets it.
     """
@@ -87,6 +89,7 @@ class StudyTraits:
     accepts_divergence: bool = False
     runs_after: Callable[[Any, Histories], dict[str, Run]] | None = None
     __file__: str | None = None
+    more_runs: Callable[[Any, Histories], dict[str, Run]] | None = None
 
 
 @dataclass(frozen=True)

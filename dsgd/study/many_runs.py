@@ -9,10 +9,10 @@ from inspect import isfunction
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.recording.into_folder import result_in
 from dsgd.recording.progress import study_progress
 from dsgd.recording.train_run import named_backend
 from dsgd.storage.locks import locked
+from dsgd.storage.run_folder import read_history
 from dsgd.study.results import Key, Results
 from dsgd.study.runs import KeptRuns
 from dsgd.training.provenance.fingerprint import key as key_of
@@ -50,16 +50,28 @@ def sweep(
         StudyError: Some runs failed. The others are finished, and the next call trains the missing ones.
     """
     named = dict(runs) if isinstance(runs, Mapping) else {Key(run=i): run for i, run in enumerate(runs)}
+    return train_runs(named, out, backend, workers, progress)
+
+
+def train_runs(
+    named: Mapping[Key, Run],
+    out: str | Path,
+    backend: Backend | Mapping[str, Any] | str | None,
+    workers: int,
+    progress: bool,
+    accepts_divergence: bool = False,
+) -> Results:
+    """Train the runs that `out` lacks, as `sweep` does. With `accepts_divergence` a diverged run counts as finished."""
     folder, where = Path(out), named_backend(backend)
     labels = {str(key): run for key, run in named.items()}
     _warn_of_late_binding(labels)
     with study_progress() if progress else nullcontext(_ignore) as count:
-        kept = KeptRuns(folder, where, (), count, key_of, workers)
+        kept = KeptRuns(folder, where, (), count, key_of, workers, accepts_divergence)
         with locked(folder):
             folders = kept.folders(labels)
             kept.train_missing(labels, folders)
     recorded = {key: (folders[str(key)], run) for key, run in named.items()}
-    return Results({key: result_in(*found).history for key, found in recorded.items()}, recorded)
+    return Results({key: read_history(path) for key, (path, _) in recorded.items()}, recorded)
 
 
 def _warn_of_late_binding(runs: Mapping[str, Run]) -> None:
@@ -75,7 +87,7 @@ def _warn_of_late_binding(runs: Mapping[str, Run]) -> None:
                 warnings.warn(
                     f"{part.place}: got a function that reads a variable which has changed since the runs were made, "
                     f"so that {other} and {label} now have the same; bind the value by functools.partial",
-                    stacklevel=3,
+                    stacklevel=4,
                 )
                 return
 

@@ -10,6 +10,7 @@ them in `diverged`.
 
 If later runs depend on earlier ones, for example because hyper-parameters are tuned, a study has `runs_after(settings,
 results)`. It returns the further runs, with their own labels, after those of `runs` are done; `report` gets all.
+Before it, `more_runs(settings, results)` is called until it returns no run; it can widen a grid of rates.
 """
 
 from __future__ import annotations
@@ -176,13 +177,13 @@ def _answer(asked: Asked, kept: KeptRuns) -> dict[str, Any]:
 
     runs = asked.study.runs(asked.settings)
     folders, trained = _trained(asked, runs, kept)
-    if after := declared(StudyTraits, asked.study).runs_after:
-        with _making(asked.study, "further runs"):
-            further = after(asked.settings, _histories(folders))
-            if same := further.keys() & folders.keys():
-                raise InputError(f"{min(map(str, same))} is the label of two runs; give each its own")
-        more, trained_then = _trained(asked, further, kept)
-        runs, folders, trained = {**runs, **further}, folders | more, trained + trained_then
+    traits = declared(StudyTraits, asked.study)
+    for later, repeated in ((traits.more_runs, True), (traits.runs_after, False)):
+        while later and (further := _further(asked, later, folders)):
+            more, trained_then = _trained(asked, further, kept)
+            runs, folders, trained = {**runs, **further}, folders | more, trained + trained_then
+            if not repeated:
+                break
     with _making(asked.study, "report"):
         histories = _histories(folders)
         report = asked.study.report(asked.settings, histories)
@@ -190,6 +191,15 @@ def _answer(asked: Asked, kept: KeptRuns) -> dict[str, Any]:
         summary = _summary(asked, report, setting_line(runs.values()), set(folders.values()), asked.trained + trained)
         _write(kept.folder, summary, report)
     return summary
+
+
+def _further(asked: Asked, later: Callable[[Any, Any], dict[str, Run]], folders: Mapping[Any, Path]) -> dict[str, Run]:
+    """Return the runs that a function of the study asks for, given the finished ones."""
+    with _making(asked.study, "further runs"):
+        further = later(asked.settings, _histories(folders))
+        if same := further.keys() & folders.keys():
+            raise InputError(f"{min(map(str, same))} is the label of two runs; give each its own")
+    return further
 
 
 def _trained(asked: Asked, runs: Mapping[Any, Run], kept: KeptRuns) -> tuple[dict[Any, Path], int]:

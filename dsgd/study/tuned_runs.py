@@ -1,0 +1,231 @@
+"""`dsgd.tune`: give each arm of a comparison its own learning rate, chosen on held-out examples."""
+
+from __future__ import annotations
+
+import math
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, replace
+from numbers import Integral, Real
+from pathlib import Path
+from statistics import fmean
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any
+
+from dsgd.data import HeldOut
+from dsgd.errors import InputError, KnobError, bad_value
+from dsgd.metrics import Accuracy
+from dsgd.study.histories import History
+from dsgd.study.many_runs import train_runs
+from dsgd.study.results import Key, Results, grid
+from dsgd.study.tuning import Choice, choose_rate, scores_of
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    from dsgd.backends import Backend
+
+ACCURACY, LOSS = "test_accuracy_mean_model", "test_loss_mean_model"
+
+
+class Tuned(Mapping[Key, Run]):
+    """The runs with each arm's best rate, for `dsgd.sweep`. Printed, it shows the score of every rate that was tried.
+
+    Args:
+        runs: The runs by their keys, on all training examples.
+        choices: The tuning of each arm, by the key of its settings. Its scores are negated if lower is better.
+        column: The measurement that was compared.
+        sign: 1 if higher values of the column are better, else -1.
+    """
+
+    def __init__(self, runs: Mapping[Key, Run], choices: Mapping[Key, Choice], column: str, sign: int) -> None:
+        self._runs, self.choices, self.column, self._sign = dict(runs), dict(choices), column, sign
+
+    def __getitem__(self, key: Key) -> Run:
+        return self._runs[key]
+
+    def __iter__(self) -> Iterator[Key]:
+        return iter(self._runs)
+
+    def __len__(self) -> int:
+        return len(self._runs)
+
+    def rate(self, **arm: Any) -> float:
+        """Return the learning rate of the arm with these settings. Raise InputError unless they name exactly one."""
+        found = [choice.rate for key, choice in self.choices.items() if key.fits(arm)]
+        if len(found) != 1:
+            arms = "; ".join(map(str, self.choices))
+            raise InputError(f"got {Key(**arm) if arm else 'no settings'}; expected one of: {arms}")
+        return found[0]
+
+    def __repr__(self) -> str:
+        lines = [f"{self.column} on held-out examples, by learning rate"]
+        for arm, choice in self.choices.items():
+            scores = {rate: f"{self._sign * mean:.4g}" for rate, mean in choice.means.items()}
+            tried = (f"{rate:g}: {'failed' if rate in choice.failed else score}" for rate, score in scores.items())
+            lines.append(f"{arm} lr={choice.rate:g}  ({', '.join(tried)})".strip())
+        return "\n".join(lines)
+
+
+def tune(
+    make: Callable[..., Run],
+    *,
+    lr: Iterable[float],
+    validation: int | float,
+    by: Sequence[str] = (),
+    tune_on: Mapping[str, Sequence[Any]] | None = None,
+    maximize: str | None = None,
+    minimize: str | None = None,
+    widen: int = 4,
+    out: str | Path | None = None,
+    backend: Backend | Mapping[str, Any] | str | None = None,
+    workers: int = 1,
+    progress: bool = False,
+    **values: Sequence[Any],
+) -> Tuned:
+    """Return the runs of `dsgd.grid(make, **values)`, each with the best learning rate of its arm.
+
+    The rates are compared on examples that are held out of the training set; the test set is not read. A rate next to
+    one that failed is never taken. If the best rate lies at an end of the grid, the grid is widened.
+
+    Args:
+        make: Returns the run for `lr` and one of each of the `values`, given by name.
+        lr: The rates to begin with, best at a constant ratio.
+        validation: The number of training examples to hold out, or their share if it is below 1.
+        by: The names of the `values` that make an arm, which gets its own rate. Scores are means over the others.
+        tune_on: Values that replace some of those others while tuning, such as `{"seed": [100, 101]}`.
+        maximize: The column to compare, from the runs' own metrics. By default the mean model's accuracy, or its loss
+            if there are no classes.
+        minimize: The same for a column in which lower is better.
+        widen: The most rates that are added for an arm.
+        out: The folder for the tuning runs. Finished runs in it are reused.
+        backend: local, processes or ray, as for `dsgd.sweep`.
+        workers: The processes that train at the same time, as for `dsgd.sweep`.
+        progress: Show the progress.
+        values: The values of the other arguments of `make`.
+
+    Returns:
+        The runs by their keys, which end with `lr`. They train on all training examples, and are not trained yet.
+
+    Raises:
+        ValueError: An argument is wrong, or an arm has no rate that can be taken.
+        StudyError: Some runs failed, other than by diverging.
+    """
+    rates, arms = _rates(lr), _arms(by, values, tune_on or {})
+    if maximize and minimize:
+        raise KnobError("minimize", "got it together with maximize; expected one column to compare")
+    if not isinstance(widen, Integral) or widen < 0:
+        raise bad_value("widen", widen, "a whole number, at least 0")
+    others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
+    trials = _Trials(make, _checked(validation), own_metrics=bool(maximize or minimize))
+    histories: dict[Key, History] = {}
+    wanted: Mapping[Key, Sequence[float]] = dict.fromkeys(arms, rates)
+    with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(out) as folder:
+        for room in range(widen, -1, -1):
+            runs = {key: run for arm, some in wanted.items() for key, run in trials.of(arm, some, others).items()}
+            histories |= train_runs(runs, folder, backend, workers, progress, accepts_divergence=True)
+            found = Results(histories)
+            column, sign = _compared(found, maximize, minimize)
+            choices = {arm: _choice(found.select(**dict(arm.settings)), column, sign, room) for arm in arms}
+            if not (wanted := {arm: [one.wanted] for arm, one in choices.items() if one.wanted}):
+                break
+    _check(choices)
+    best = [
+        one | {"lr": choices[Key(**{name: one[name] for name in by})].rate} for one in grid(dict, **values).values()
+    ]
+    return Tuned({Key(**settings): make(**settings) for settings in best}, choices, column, sign)
+
+
+@dataclass(frozen=True)
+class _Trials:
+    """The user's runs as they are trained for tuning."""
+
+    make: Callable[..., Run]
+    validation: int | float
+    own_metrics: bool
+
+    def of(self, arm: Key, rates: Sequence[float], others: Mapping[str, Sequence[Any]]) -> dict[Key, Run]:
+        """Return an arm's runs at these rates. Raise ValueError if the rate makes no difference to them."""
+        runs = grid(self._run, **{name: [value] for name, value in arm.settings}, **others, lr=rates)
+        first = [*runs.values()][: len(rates)]
+        if len(first) > 1 and all(run.rates == first[0].rates for run in first):
+            raise KnobError("make", "got the same learning rate for every lr; expected a run with lr=lr")
+        return runs
+
+    def _run(self, **settings: Any) -> Run:
+        run = self.make(**settings)
+        if not isinstance(run, Run):
+            raise KnobError("make", f"got a result of type {type(run).__name__}; expected a dsgd.Run")
+        examples = len(run.task.data.load().train)
+        size = max(1, round(self.validation * examples)) if self.validation < 1 else int(self.validation)
+        if size >= examples:
+            raise bad_value("validation", self.validation, f"fewer than the {examples:,} training examples")
+        # Tuning reads the first row and the last one of the mean model.
+        changes: dict[str, Any] = {"task": replace(run.task, data=HeldOut(run.task.data, size)), "snapshot_every": 0}
+        if self.own_metrics:
+            return replace(run, **changes)
+        return replace(run, **changes, twins=(), metrics=(Accuracy(every=run.steps, replicas=False),))
+
+
+def _rates(lr: Iterable[float]) -> list[float]:
+    rates = list(lr) if isinstance(lr, Iterable) and not isinstance(lr, str) else []
+    if len(rates) < 2 or not all(isinstance(rate, Real) and 0 < rate < math.inf for rate in rates):
+        raise bad_value("lr", lr, "a list of two or more rates above 0")
+    if len(set(rates)) < len(rates):
+        raise bad_value("lr", rates, "each rate once")
+    return sorted(map(float, rates))
+
+
+def _arms(by: Sequence[str], values: Mapping[str, Any], tune_on: Mapping[str, Any]) -> list[Key]:
+    for name, some in (*values.items(), *tune_on.items()):
+        if isinstance(some, str) or not hasattr(some, "__len__") or not len(some):
+            raise bad_value(name, some, "a list of one or more values")
+    if isinstance(by, str) or not {*by} <= values.keys():
+        raise bad_value("by", by, f"a list of names that have values, as in by=['n'], n=[8, 16]; {_given(values)}")
+    if not tune_on.keys() <= (others := values.keys() - {*by}):
+        raise bad_value("tune_on", list(tune_on), f"names that have values and are not in by; {_given(others)}")
+    return list(grid(dict, **{name: values[name] for name in by}))
+
+
+def _given(names: Iterable[str]) -> str:
+    return f"there are {', '.join(sorted(names)) or 'none'}"
+
+
+def _checked(validation: int | float) -> int | float:
+    is_number = isinstance(validation, Real) and not isinstance(validation, bool)
+    if not is_number or not (0 < validation < 1 or (isinstance(validation, Integral) and validation >= 1)):
+        raise bad_value("validation", validation, "a number of examples, or a share between 0 and 1")
+    return validation
+
+
+def _compared(found: Results, maximize: str | None, minimize: str | None) -> tuple[str, int]:
+    """Return the column that decides, and 1 if higher is better, else -1."""
+    columns = {name for rows in found.values() for row in rows for name, one in row.items() if isinstance(one, Real)}
+    if not (column := maximize or minimize):
+        return (ACCURACY, 1) if ACCURACY in columns else (LOSS, -1)
+    if column not in columns:
+        raise bad_value("maximize" if maximize else "minimize", column, f"one of {', '.join(sorted(columns))}")
+    return column, 1 if maximize else -1
+
+
+def _choice(runs: Results, column: str, sign: int, room: int) -> Choice:
+    def score(rows: History) -> float | None:
+        value = rows[-1].get(column)
+        return sign * value if isinstance(value, Real) and math.isfinite(value) else None
+
+    scores = scores_of(runs, score)
+    starts = [one for rows in runs.values() if rows[0]["step"] == 0 and (one := score(rows[:1])) is not None]
+    # A metric that is measured at the end only does not say what an untrained model scores. Then only divergence fails.
+    return choose_rate(scores, fmean(starts) if starts else -math.inf, room)
+
+
+def _check(choices: Mapping[Key, Choice]) -> None:
+    """Raise InputError for an arm without a rate, and warn of one whose rate is still at an end of the grid."""
+    for arm, choice in choices.items():
+        named = f" for {arm}" if arm.settings else ""
+        try:
+            rate = choice.rate
+        except InputError as error:
+            raise InputError(f"{error}{named}; begin with lower ones") from None
+        if rate in (min(choice.means), max(choice.means)):
+            warnings.warn(f"lr: {choice.remark}{named}; raise widen, or begin with other rates", stacklevel=3)

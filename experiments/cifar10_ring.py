@@ -8,7 +8,7 @@ Measured   The replicas' mean test accuracy after the last step. Network, partit
            tenth of the rate after half and after three quarters of the steps, and mixing after the update.
 Departures The authors' code also keeps its best epoch. It divides images by smaller deviations, and its norms without
            running statistics see fewer test images at once.
-Tuning     Four learning rates a method and an alpha, on one seed and images held out of the training set.
+Tuning     By the rule of `dsgd.tune` for each method and alpha, on one seed and images held out of the training set.
 Controls   Skew harms: D-SGD is more accurate at the largest alpha than at the smallest.
 Expect     The preset standard has not been run. The preset trial takes the same recipe through two epochs of a tenth
            of Fashion-MNIST: it shows that the study runs, and says nothing of the published numbers.
@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import product
 from typing import Any
 
 from dsgd.algorithms import QgDsgdm
@@ -31,6 +32,7 @@ from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, gri
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists
 from dsgd.study.histories import seeds_of
+from dsgd.study.tuning import Choice, choose_rate, scores_of
 from dsgd.training import Multistep, Run, Sgd, Task
 
 question = "Does dsgd reach the published accuracies of the field's usual comparison, CIFAR-10 on a ring of 16?"
@@ -62,6 +64,7 @@ class Settings:
     epochs: int = 300
     warmup_epochs: int = 5
     lrs: tuple[float, ...] = (0.2, 0.4, 0.8, 1.6)
+    widen: int = 2  # the most rates that tuning adds for a method
 
     def __post_init__(self) -> None:
         check_lists(alphas=self.alphas, lrs=self.lrs)
@@ -90,6 +93,15 @@ def runs(settings: Settings) -> dict[Key, Run]:
     return parts(tuning=grid(make, method=list(METHODS), alpha=settings.alphas, lr=settings.lrs, seed=[0]))
 
 
+def more_runs(settings: Settings, found: Results) -> dict[Key, Run]:
+    """The tuning runs at the rates that the rule asks for next."""
+    make, wanted = partial(_run, settings, HeldOut(settings.data, settings.examples // 10)), dict[Key, Run]()
+    for method, alpha in product(METHODS, settings.alphas) if len(settings.lrs) > 1 else ():
+        if lr := _choice(settings, found, method, alpha).wanted:
+            wanted |= grid(make, method=[method], alpha=[alpha], lr=[lr], seed=[0])
+    return parts(tuning=wanted)
+
+
 def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
     """The judged runs, after the tuning."""
     return _judged(settings, found) if len(settings.lrs) > 1 else {}
@@ -103,10 +115,13 @@ def _judged(settings: Settings, found: Results) -> dict[Key, Run]:
 
 
 def _best(settings: Settings, found: Results, method: str, alpha: float) -> float:
-    """The learning rate with the highest accuracy on held-out images; of equal ones the first."""
-    if len(settings.lrs) == 1:
-        return settings.lrs[0]
-    return _accuracy(found, method, alpha, "tuning").best("lr")
+    """The tuned learning rate."""
+    return settings.lrs[0] if len(settings.lrs) == 1 else _choice(settings, found, method, alpha).rate
+
+
+def _choice(settings: Settings, found: Results, method: str, alpha: float) -> Choice:
+    scores = scores_of(found.select(part="tuning", method=method, alpha=alpha), lambda rows: rows[-1][ACCURACY])
+    return choose_rate(scores, untrained=0.1, room=settings.widen + len(settings.lrs) - len(scores))
 
 
 def _run(settings: Settings, data: DataSource, method: str, alpha: float, lr: float, seed: int) -> Run:
@@ -127,9 +142,9 @@ def _run(settings: Settings, data: DataSource, method: str, alpha: float, lr: fl
     )
 
 
-def _accuracy(found: Results, method: str, alpha: float, part: str = "verdict") -> Measured:
+def _accuracy(found: Results, method: str, alpha: float) -> Measured:
     """In percent; a run that diverged has the accuracy of chance."""
-    return found.final_or(0.1, ACCURACY, part=part, method=method, alpha=alpha).percent
+    return found.final_or(0.1, ACCURACY, part="verdict", method=method, alpha=alpha).percent
 
 
 def report(settings: Settings, found: Results) -> Report:

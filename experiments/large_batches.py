@@ -1,21 +1,20 @@
 """At large batches, is D-SGD more accurate than centralized SGD, and why?
 
 Question   At a total batch of 8,192 D-SGD is reported to be up to five points more accurate than C-SGD. Does that hold
-           on real images where each method has its own learning rate? What is due to the replicas' covariance Ξ, to the
-           order of mixing and update, and to W?
-Claim      Zhu et al. 2023 (ICML, arXiv 2306.02913): D-SGD finds flatter minima, however large the batch, and so
-           generalises better. Cao et al. 2024 (arXiv 2406.20006): the order `consensus` is flatter,
-           `adapt_then_combine` more accurate.
+           on real images where each method has its own learning rate, with and without momentum? What is due to the
+           replicas' covariance Ξ, to the order of mixing and update, and to W?
+Claim      Zhu et al. 2023 (ICML, arXiv 2306.02913): with momentum 0.9, D-SGD generalises better at large batches. Cao
+           et al. 2024 (arXiv 2406.20006): `adapt_then_combine` (ATC) is the more accurate order. The study `flatness`
+           has the claims on the minimum.
 Measured   Test accuracy of the mean model on Fashion-MNIST after 15 epochs at any batch, with warm-up and cosine.
            Average-direction SAM (AD-SAM) on the ring's Ξ has that covariance alone. The lazy ring, W' = (I + W) / 2,
            has no negative eigenvalues. SAM, LAMB and post-local SGD are what others take for large batches.
            Accuracy at equal training loss separates generalisation from optimisation.
-Tuning     As many learning rates for each method and batch, on images held out of the training set.
-Controls   On the complete graph `adapt_then_combine` is C-SGD. LAMB, made for large batches, is more accurate, so that
-           there is a gap to close.
-Expect     At |B| = 8,192 the ring is flatter than C-SGD and less accurate; ATC is more accurate. The baseline is weak:
-           no SGD has momentum, as the paper's have. AD-SAM's flatness is that at one learning rate, C-SGD's.
-Takes      smoke 5 seconds; standard an hour of one core; long, a CNN, about four; paper needs a GPU.
+Tuning     By the rule of `dsgd.tune`, for each method and batch, on images held out of the training set.
+Controls   On the complete graph ATC is C-SGD. Momentum, and LAMB, make C-SGD more accurate, so there is a gap to close.
+Expect     At |B| = 8,192 without momentum the ring is less accurate than C-SGD, and ATC more. With momentum neither is
+           more accurate.
+Takes      smoke 8 seconds; standard an hour and a half of one core; long, a CNN, about five; paper needs a GPU.
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import pairwise, product
-from math import log
 from statistics import fmean
 from typing import Any
 
@@ -37,8 +35,10 @@ from dsgd.reports import Series, curves
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.checks import check_lists
 from dsgd.study.histories import History, judged, seeds_of
-from dsgd.training import Cosine, Lamb, Run, Task
+from dsgd.study.tuning import Choice, choose_rate, scores_of
+from dsgd.training import Cosine, Lamb, Run, Sgd, Task
 
 question = "At large batches, is D-SGD more accurate than centralized SGD, and why?"
 accepts_divergence = True
@@ -46,30 +46,36 @@ accepts_divergence = True
 CENTRALIZED, RING, RING_ATC, LAZY, AD_SAM = "C-SGD", "ring", "ring, ATC", "lazy ring", "AD-SAM"
 LAMB, COMPLETE = "LAMB", "complete graph, ATC"
 ATC, SPREAD = "adapt_then_combine", "half_trace_h_xi"
+MAIN = (CENTRALIZED, RING, RING_ATC)
+HEAVY = {method: f"{method}, momentum" for method in MAIN}
 METHODS: dict[str, Mapping[str, Any]] = {
     CENTRALIZED: {"n": 1},
     RING: {},
     RING_ATC: {"algorithm": ATC},
+    HEAVY[CENTRALIZED]: {"n": 1, "optimizer": Sgd(0.9)},
+    HEAVY[RING]: {"optimizer": Sgd(0.9)},
+    HEAVY[RING_ATC]: {"algorithm": ATC, "optimizer": Sgd(0.9)},
     LAZY: {"weights": "lazy"},
     "SAM": {"n": 1, "gradient": Sam(0.05)},
     LAMB: {"n": 1, "optimizer": Lamb()},
     "post-local SGD": {"algorithm": ATC, "graph": "complete", "local": 8},
     COMPLETE: {"algorithm": ATC, "graph": "complete"},
 }
-MAIN = (CENTRALIZED, RING, RING_ATC)
+CHANCE = 0.1
+MOMENTUM_HELPS = "momentum closes a gap"
 COLUMNS = (
     *("method", "learning rate", "accuracy, %", "gain", "gain at equal training loss", "training loss", "λ_max"),
-    *("tr(HΞ)/2 halfway", "flatness"),
+    *("tr(HΞ)/2 halfway",),
 )
 DEFINITIONS = {
     "|B|": "the mini-batches of all replicas together",
     "w": "the mean of the replicas; accuracies are its own, on the test images",
-    "gain": "accuracy less that of C-SGD with the same seed, in percentage points",
+    "gain": "accuracy less that of C-SGD with the same seed, in points; a ring with momentum is beside C-SGD with it",
+    "momentum": "heavy-ball momentum of 0.9, each replica with its own",
     "ATC": "the order adapt_then_combine; the others mix before the update, as Zhu et al. do",
     "AD-SAM": "a single model on the joint batch, whose gradient is averaged over N(0, Ξ) of the ring's replicas",
     "equal training loss": "where each model's training loss first falls to the higher of the two last ones",
     "λ_max": "the largest eigenvalue of the Hessian H of the training loss at w",
-    "flatness": "log of λ_max over C-SGD's, both at C-SGD's learning rate; negative is flatter",
 }
 
 
@@ -96,6 +102,9 @@ class Settings:
     )
     tuning_seeds: tuple[int, ...] = (0, 1, 2)
     examples: int = 2000
+    momentum_lrs: tuple[float, ...] = (0.025, 0.035, 0.05, 0.07, 0.1, 0.14)  # none: momentum at the largest batch alone
+    large_momentum_lrs: tuple[float, ...] = (0.07, 0.1, 0.14, 0.2, 0.28, 0.4)
+    widen: int = 4  # the most rates that tuning adds for a method
 
     def __post_init__(self) -> None:
         if unknown := [method for method in self.methods if method not in METHODS]:
@@ -106,31 +115,40 @@ class Settings:
             raise bad_value("batches", list(self.batches), "at least one, the smallest first and the largest last")
         if LAMB in self.methods and len(self.lamb_lrs) < len(self.batches):
             raise bad_value("lamb_lrs", list(self.lamb_lrs), f"a list of rates for each of {len(self.batches)} batches")
+        check_lists(large_momentum_lrs=self.large_momentum_lrs)
+        if self.has_momentum and not {*HEAVY.values()} <= {*self.methods}:
+            raise bad_value("methods", list(self.methods), f"all or none of {', '.join(map(repr, HEAVY.values()))}")
+
+    @property
+    def has_momentum(self) -> bool:
+        """Whether methods with momentum are compared."""
+        return any(method in self.methods for method in HEAVY.values())
 
     def steps(self, batch: int) -> int:
         """The steps of a run at a total batch."""
         return self.epochs * self.train_size // batch
 
     def rates(self, method: str, batch: int) -> tuple[float, ...]:
-        """The learning rates that are tried."""
+        """The learning rates with which tuning begins."""
+        if method in HEAVY.values():
+            return self.large_momentum_lrs if batch == self.batches[-1] else self.momentum_lrs
         if method == LAMB:
             return self.lamb_lrs[self.batches.index(batch)]
         return self.large_lrs if self.large_lrs and batch == self.batches[-1] else self.lrs
 
     def compared(self, batch: int) -> list[str]:
         """All methods that are measured; AD-SAM, which is slow, runs beside the ring at the largest batch alone."""
-        return [*self.methods, *([AD_SAM] if batch == self.batches[-1] else [])]
-
-    def by_cause(self, method: str, batch: int) -> bool:
-        """Whether a method also runs at C-SGD's learning rate, for the causes of its flatness."""
-        return method in (RING, AD_SAM, LAZY, RING_ATC) and batch == self.batches[-1]
+        tuned = [method for method in self.methods if self.rates(method, batch)]
+        return [*tuned, *([AD_SAM] if batch == self.batches[-1] else [])]
 
 
 TINY = Settings(2, 10, data=Digits(), train_size=800, held_out=200, model=Mlp((8,), "relu"), n=4, batches=(32, 128))
-CNN = Settings(5, looks=2, model=Cnn((8, 16), "relu", strided=True), methods=MAIN, tuning_seeds=(0, 1), examples=1000)
+TINY = replace(TINY, epochs=4, lrs=(0.2, 0.4), tuning_seeds=(0,), examples=64, widen=1)
+CNN = Settings(5, looks=2, model=Cnn((8, 16), "relu", strided=True), tuning_seeds=(0, 1), examples=1000)
+CNN = replace(CNN, methods=(*MAIN, *HEAVY.values()), momentum_lrs=(), large_momentum_lrs=(0.05, 0.07, 0.1, 0.14, 0.2))
 PAPER = Settings(3, data=Cifar10(), train_size=45_000, held_out=5000, model=ResNet18(norm="batch"), epochs=100)
 presets = {
-    "smoke": replace(TINY, epochs=4, lrs=(0.2, 0.8), lamb_lrs=((0.02, 0.04),) * 2, tuning_seeds=(0,), examples=64),
+    "smoke": replace(TINY, lamb_lrs=((0.02, 0.04),) * 2, momentum_lrs=(), large_momentum_lrs=(0.02, 0.04)),
     "standard": Settings(),
     "long": replace(CNN, lrs=(0.28, 0.4, 0.57, 0.8, 1.13), large_lrs=(0.14, 0.2, 0.28, 0.4, 0.57)),
     "paper": replace(PAPER, batches=(1024, 8192), lrs=(0.1, 0.2, 0.4, 0.8), tuning_seeds=(0,)),
@@ -147,18 +165,27 @@ def runs(settings: Settings) -> dict[Key, Run]:
     return parts(tuning=found)
 
 
+def more_runs(settings: Settings, found: Results) -> dict[Key, Run]:
+    """The tuning runs at the rates that the rule asks for next."""
+    make, tuned = partial(_run, settings, HeldOut(settings.data, settings.held_out)), Tuned(settings, found)
+    wanted: dict[Key, Run] = {}
+    for batch in settings.batches:
+        for method in settings.compared(batch):
+            if lr := tuned.choice(method, batch).wanted:
+                wanted |= grid(make, method=[_runs_as(method)], batch=[batch], lr=[lr], seed=settings.tuning_seeds)
+    return parts(tuning=wanted)
+
+
 def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
-    """The judged runs: every method at its best learning rate, some also at that of C-SGD, and the control."""
+    """The judged runs: every method at its best learning rate, and the control at that of C-SGD."""
     tuned = Tuned(settings, found)
     data = replace(settings.data, train_size=settings.train_size)
     make = partial(_run, settings, data, final=True)
     chosen: dict[Key, Run] = {}
     for batch in settings.batches:
-        theirs = tuned.lr(CENTRALIZED, batch)
-        for method in settings.compared(batch):
-            rates = {tuned.lr(method, batch), *([theirs] if settings.by_cause(method, batch) else [])}
-            chosen |= grid(make, method=[_runs_as(method)], batch=[batch], lr=sorted(rates), seed=seeds_of(settings))
-    chosen |= grid(make, method=[COMPLETE], batch=[batch], lr=[theirs], seed=seeds_of(settings))
+        for method in (*settings.compared(batch), *([COMPLETE] if batch == settings.batches[-1] else [])):
+            lr = tuned.lr(method, batch)
+            chosen |= grid(make, method=[_runs_as(method)], batch=[batch], lr=[lr], seed=seeds_of(settings))
     return parts(verdict=chosen)
 
 
@@ -194,29 +221,24 @@ def _run(
 
 @dataclass(frozen=True)
 class Tuned:
-    """The runs by method and batch, at the method's best learning rate if no other is given."""
+    """The runs by method and batch, at the method's best learning rate."""
 
     settings: Settings
     found: Results
 
-    def lr(self, method: str, batch: int) -> float:
-        """The learning rate with the highest accuracy on held-out images; of equal ones the lowest."""
-        if method == COMPLETE:
-            return self.lr(CENTRALIZED, batch)
+    def choice(self, method: str, batch: int) -> Choice:
+        """The tuning by the accuracy on held-out images."""
         runs = self.found.select(part="tuning", method=_runs_as(method), batch=batch)
-        return _last(runs, method, "test_accuracy").best("lr")
+        scores = scores_of(runs, lambda rows: rows[-1][_column(method, "test_accuracy")])
+        return choose_rate(scores, CHANCE, self.settings.widen + len(self.settings.rates(method, batch)) - len(scores))
 
-    def is_on_a_cliff(self, method: str, batch: int) -> bool:
-        """Whether the rate above the best one has less than half of its accuracy on held-out images."""
-        runs, best = self.found.select(part="tuning", method=_runs_as(method), batch=batch), self.lr(method, batch)
-        above = min((lr for lr in runs.values_of("lr") if lr > best), default=best)
-        ours, next_ = (_last(runs.select(lr=lr), method, "test_accuracy").mean or 0.0 for lr in (best, above))
-        return next_ < ours / 2
+    def lr(self, method: str, batch: int) -> float:
+        """The tuned learning rate."""
+        return self.choice(CENTRALIZED if method == COMPLETE else method, batch).rate
 
-    def runs(self, method: str, batch: int, lr: float | None = None) -> Results:
+    def runs(self, method: str, batch: int) -> Results:
         """The judged runs, one a seed."""
-        at = self.lr(method, batch) if lr is None else lr
-        runs = self.found.select(part="verdict", method=_runs_as(method), batch=batch, lr=at)
+        runs = self.found.select(part="verdict", method=_runs_as(method), batch=batch, lr=self.lr(method, batch))
         return Results({Key(seed=key["seed"]): rows for key, rows in runs.items()})
 
     def accuracy(self, method: str, batch: int) -> Measured:
@@ -224,12 +246,12 @@ class Tuned:
         return _last(self.runs(method, batch), method, "test_accuracy").percent
 
     def gain(self, method: str, batch: int) -> Measured:
-        """Accuracy less that of C-SGD."""
-        return self.accuracy(method, batch).minus(self.accuracy(CENTRALIZED, batch))
+        """Accuracy less that of the method's baseline."""
+        return self.accuracy(method, batch).minus(self.accuracy(_baseline(method), batch))
 
     def gain_at_equal_loss(self, method: str, batch: int) -> Measured:
         """The same, each where its training loss first falls to the higher of the two last ones."""
-        ours, theirs = self.runs(method, batch), self.runs(CENTRALIZED, batch)
+        ours, theirs = self.runs(method, batch), self.runs(_baseline(method), batch)
         gains: dict[Key, float | None] = {}
         for seed in ours:
             curves = _course(ours[seed], method), _course(theirs[seed], CENTRALIZED)
@@ -238,11 +260,9 @@ class Tuned:
             gains[seed] = None if diverged or one is None or other is None else 100 * (one - other)
         return Measured(gains)
 
-    def flatness(self, method: str, batch: int) -> Measured:
-        """log of λ_max over C-SGD's, both at C-SGD's learning rate."""
-        lr = self.lr(CENTRALIZED, batch)
-        ours, theirs = (_last(self.runs(one, batch, lr), one, "lambda_max") for one in (method, CENTRALIZED))
-        return ours.over(theirs).map(log)
+
+def _baseline(method: str) -> str:
+    return HEAVY[CENTRALIZED] if method in (HEAVY[RING], HEAVY[RING_ATC]) else CENTRALIZED
 
 
 def _column(method: str, name: str) -> str:
@@ -284,15 +304,13 @@ def report(settings: Settings, found: Results) -> Report:
 def _claims(tuned: Tuned) -> Iterator[Claim]:
     small, large = tuned.settings.batches[0], tuned.settings.batches[-1]
     gain = {method: tuned.gain(method, large) for method in tuned.settings.compared(large)}
-    for method in (RING, RING_ATC, AD_SAM):
+    heavy = (HEAVY[RING], HEAVY[RING_ATC]) if tuned.settings.has_momentum else ()
+    for method in (*heavy, RING, RING_ATC, AD_SAM):
         yield gain[method].sample.claim(f"{method}: more accurate", "claim", 0.0, None, "gain at the largest |B| > 0")
     for method in (RING, RING_ATC) if small < large else ():
         growth = gain[method].minus(tuned.gain(method, small)).sample
         criterion = "gain at the largest |B| less that at the smallest > 0"
         yield growth.claim(f"{method}: the better, the larger the batch", "claim", 0.0, None, criterion)
-    for method in (RING, RING_ATC, AD_SAM):
-        flatness = tuned.flatness(method, large).sample
-        yield flatness.claim(f"{method}: flatter", "claim", None, 0.0, "flatness at the largest |B| < 0")
     for method in (RING, RING_ATC):
         equal = tuned.gain_at_equal_loss(method, large).sample
         criterion = "gain at equal training loss, at the largest |B|, is 0 +- 0.5"
@@ -302,6 +320,8 @@ def _claims(tuned: Tuned) -> Iterator[Claim]:
         yield better.claim(
             "lazy ring: above the ring", "claim", 0.0, None, "gain at the largest |B| less the ring's > 0"
         )
+    if heavy:
+        yield gain[HEAVY[CENTRALIZED]].sample.claim(MOMENTUM_HELPS, "control", 0.0, None, "gain at the largest |B| > 0")
     if LAMB in gain:
         yield gain[LAMB].sample.claim("LAMB closes a gap", "control", 1.0, None, "gain at the largest |B| >= 1")
     same = tuned.gain(COMPLETE, large).sample
@@ -313,10 +333,8 @@ def _notes(tuned: Tuned) -> Iterator[str]:
     yield f"Learning rates were tuned on {len(settings.tuning_seeds)} seeds."
     for batch in settings.batches:
         for method in settings.compared(batch):
-            if tuned.lr(method, batch) not in settings.rates(method, batch)[1:-1]:
-                yield f"{method}, |B| = {batch:,}: the best learning rate is at an end of those tried."
-            if tuned.is_on_a_cliff(method, batch):
-                yield f"{method}, |B| = {batch:,}: the next higher rate fails in tuning, so the tuned one is at risk."
+            if remark := tuned.choice(method, batch).remark:
+                yield f"{method}, |B| = {batch:,}: {remark}."
             if count := sum("diverged" in rows[-1] for rows in tuned.runs(method, batch).values()):
                 yield f"{method}, |B| = {batch:,}: {count} of {settings.seeds} runs diverged, with the accuracy 0."
             if max(each := tuned.accuracy(method, batch).available) - min(each) > 10:
@@ -331,8 +349,7 @@ def _table(tuned: Tuned, batch: int) -> Table:
         shown = [tuned.accuracy(method, batch), tuned.gain(method, batch), tuned.gain_at_equal_loss(method, batch)]
         shown += [_last(runs, method, "train_loss"), _last(runs, method, "lambda_max")]
         spread = runs.measure(lambda rows: next((row[SPREAD] for row in rows[1:] if SPREAD in row), None))
-        flatness = str(tuned.flatness(method, batch)) if tuned.settings.by_cause(method, batch) else ""
-        rows.append((method, f"{tuned.lr(method, batch):g}", *map(str, shown), spread.mean, flatness))
+        rows.append((method, f"{tuned.lr(method, batch):g}", *(one.sample.cell() for one in shown), spread.mean))
     return Table(f"|B| = {batch:,}", COLUMNS, rows, "Means over seeds with 95 % intervals.")
 
 
@@ -349,43 +366,45 @@ def _figure(tuned: Tuned, batch: int) -> Figure:
 
 def _first_figure(tuned: Tuned) -> Figure:
     large = tuned.settings.batches[-1]
-    gains = {one: tuned.gain(one, large).available for one in tuned.settings.compared(large) if one != CENTRALIZED}
-    rows = {method: mean_interval(values) for method, values in gains.items()}
-    caption = "Each at its own learning rate; no SGD has momentum. Means over seeds with 95 % intervals."
-    return estimates(f"Gain over centralized SGD, |B| = {large:,}", rows, "points of test accuracy", caption)
+    rows = {one: mean_interval(tuned.accuracy(one, large).available) for one in tuned.settings.compared(large)}
+    marks = [rows[one].estimate or 0.0 for one in (CENTRALIZED, HEAVY[CENTRALIZED]) if one in rows]
+    caption = "Each at its own learning rate; the lines mark centralized SGD. Means over seeds with 95 % intervals."
+    return estimates(f"Test accuracy, |B| = {large:,}", rows, "per cent", caption, marks)
 
 
 def _answer(settings: Settings, found: Mapping[str, Judged]) -> str:
-    """Two sentences: both orders beside C-SGD, and how good that baseline is."""
+    """Two sentences: both orders beside C-SGD with momentum, and without."""
 
-    def compared(claim: str) -> str:
-        gain = found[claim].interval.estimate or 0.0
-        if found[claim].verdict == "inconclusive":
+    def compared(method: str) -> str:
+        one = found[f"{method}: more accurate"]
+        gain = one.interval.estimate or 0.0
+        if one.verdict == "inconclusive":
             return f"not shown to differ ({gain:+.1f} points)"
         return f"{abs(gain):.1f} points {'more' if gain > 0 else 'less'} accurate"
 
-    baseline = "No stronger baseline was trained."
-    if lamb := found.get("LAMB closes a gap"):
-        weak = "That baseline is weak: centralized" if lamb.verdict == "supported" else "Centralized"
-        baseline = f"{weak} LAMB is {compared(lamb.claim.name)}."
-    if found[f"{COMPLETE}: C-SGD"].verdict == "refuted":
-        baseline = "This says little: the control, which must equal centralized SGD, does not."
     large = settings.batches[-1]
+    ring, atc = (HEAVY[method] if settings.has_momentum else method for method in (RING, RING_ATC))
+    first = (
+        f"In {settings.steps(large):,} steps of a total batch of {large:,}, beside centralized SGD and all "
+        f"{'with' if settings.has_momentum else 'without'} momentum, a ring is {compared(ring)}, and one that mixes "
+        f"after the update (ATC) is {compared(atc)}."
+    )
+    if found[f"{COMPLETE}: C-SGD"].verdict == "refuted":
+        return f"{first} This says little: the control, which must equal centralized SGD, does not."
+    if not settings.has_momentum:
+        return first
+    gap = found[MOMENTUM_HELPS].interval.estimate or 0.0
     return (
-        f"Beside centralized SGD without momentum, in {settings.steps(large):,} steps of a total batch of {large:,}, "
-        f"a ring is {compared(f'{RING}: more accurate')}, and one that mixes after the update (ATC) is "
-        f"{compared(f'{RING_ATC}: more accurate')}. {baseline}"
+        f"{first} Without momentum, which changes centralized SGD by {gap:+.1f} points, the ring is "
+        f"{compared(RING)} and ATC is {compared(RING_ATC)}."
     )
 
 
 def _details(tuned: Tuned) -> str:
-    large = tuned.settings.batches[-1]
-    equal, flat = (
-        "; ".join(f"{method} {of(method, large)}" for method in (RING, RING_ATC))
-        for of in (tuned.gain_at_equal_loss, tuned.flatness)
-    )
+    large, methods = tuned.settings.batches[-1], tuned.settings.methods
+    baselines = (method for method in (CENTRALIZED, HEAVY[CENTRALIZED], LAMB) if method in methods)
+    accuracies = "; ".join(f"{method} {tuned.accuracy(method, large).sample.cell()}" for method in baselines)
+    equal = "; ".join(f"{one} {tuned.gain_at_equal_loss(one, large).sample.cell()}" for one in (RING, RING_ATC))
     return (
-        f"C-SGD has an accuracy of {tuned.accuracy(CENTRALIZED, large)} %. At equal training loss the gains are: "
-        f"{equal}.\n\nAt C-SGD's learning rate of {tuned.lr(CENTRALIZED, large):g}, log λ_max less C-SGD's is: {flat}; "
-        f"AD-SAM, which borrows the ring's Ξ, {tuned.flatness(AD_SAM, large)}. This says nothing of other rates."
+        f"Centralized training has these accuracies in %: {accuracies}. At equal training loss the gains are: {equal}."
     )

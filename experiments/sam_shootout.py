@@ -45,6 +45,7 @@ from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import Sample, cell, one_a_seed, seeds_of
 from dsgd.study.ranks import linear_correlation, pseudo_values, rank_correlation, ranks
 from dsgd.study.splits import own_split
+from dsgd.study.tuning import choose_rate
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
 
@@ -269,7 +270,17 @@ def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
 def _tuned(found: Results) -> Tuned:
     """The knobs with the highest mean accuracy on held-out examples."""
     tried = found.select(part="tuning").groups("setting", "place", "method")
-    return {where: _points(runs).best("knobs") for where, runs in tried.items()}
+    return {where: _best(runs) for where, runs in tried.items()}
+
+
+def _best(runs: Results) -> Knobs:
+    """The best of each radius's best rate, within the grid and whatever failed: all methods get as many pairs."""
+    scores: dict[float, dict[float, list[float]]] = {}
+    for ((lr, rho),), seeded in runs.groups("knobs").items():
+        scores.setdefault(rho, {})[lr] = _points(seeded).available
+    choices = {rho: choose_rate(by_rate, untrained=10.0, margin=False) for rho, by_rate in scores.items()}
+    means = {(choice.rate, rho): choice.means[choice.rate] for rho, choice in choices.items()}
+    return max(sorted(means), key=means.__getitem__)
 
 
 def _run(settings: Settings, tuning: bool, setting: str, place: str, method: str, knobs: Knobs, seed: int) -> Run:

@@ -34,6 +34,7 @@ from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
 from dsgd.study.histories import judged, seeds_of
+from dsgd.study.tuning import choose_rate, scores_of
 from dsgd.training import Cosine, Run, Sgd, Task
 
 question = "With strongly skewed data, which algorithm is more accurate than D-SGD at the same number of gradients?"
@@ -122,8 +123,9 @@ def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
 
 
 def _best(found: Results, method: str) -> float:
-    """The learning rate with the highest accuracy on held-out images; of equal ones the lowest."""
-    return _accuracy(found, part="tuning", method=method).best("lr")
+    """The learning rate with the highest accuracy on held-out images, within the grid and whatever failed."""
+    scores = scores_of(found.select(part="tuning", method=method), lambda rows: rows[-1][ACCURACY])
+    return choose_rate(scores, untrained=0.1, margin=False).rate
 
 
 def _accuracy(found: Results, **settings: Any) -> Measured:

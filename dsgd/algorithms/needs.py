@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Literal, Protocol
 import numpy as np
 
 from dsgd.errors import KnobError, bad_value
-from dsgd.gossip.strategies import Gossip, Once, Partial, Phases, Repeated, Until
+from dsgd.gossip.strategies import Gossip, Once, Partial, Repeated, is_planned
 from topologies.eigenvalues import DENSE, is_symmetric, most_negative_eigenvalue
 from topologies.schedules import Schedule, mixing
 
@@ -120,10 +120,7 @@ def _check_tree(run: Settings, name: str) -> None:
 
 
 def _check_planned(run: Settings, name: str) -> None:
-    def depends(gossip: Gossip) -> bool:
-        return isinstance(gossip, Until) or (isinstance(gossip, Phases) and any(map(depends, gossip.gossips)))
-
-    if depends(run.gossip):
+    if not is_planned(run.gossip):
         raise KnobError("gossip", f"got until; expected another with {name}, which mixes more than one vector")
 
 

@@ -170,6 +170,11 @@ GOSSIPS: dict[str, type[Gossip]] = {
 }
 
 
+def is_planned(gossip: Gossip) -> bool:
+    """True if the rounds of no step depend on what is mixed."""
+    return all(map(is_planned, gossip.gossips)) if isinstance(gossip, Phases) else not isinstance(gossip, Until)
+
+
 def gossiped(
     p: Params, plan: Plan, mix: Mix, trace_xi: Callable[[Params], Tensor], plus: Scaled | None = None
 ) -> tuple[Params, list[int]]:

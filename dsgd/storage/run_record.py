@@ -39,6 +39,8 @@ LATER_SETTINGS: dict[str, Any] = {
     "fair_twins": False,
     "deterministic": False,
     "epochs": None,
+    "optimizer_state": "local",
+    "borrow_preconditioner": False,
 }
 BESIDE_METRICS = ("step", "diverged")
 

@@ -55,6 +55,7 @@ MORE = {
     "fair twins": {"twins": ["centralized", "average_direction_sam", "rotated", "own_spread"], "fair_twins": True},
     "adamw": {"optimizer": AdamW()},
     "lamb": {"optimizer": Lamb()},
+    "mixed moments": {"optimizer": AdamW(), "optimizer_state": "mix", "twins": ["sam"], "borrow_preconditioner": True},
     "gauges": {"gradient": Tram("input"), "metrics": (Gauges(),)},
     "batch normalisation": {"model": Mlp((8,), norm="batch"), "twins": (Plain(),), "metrics": (Accuracy(),)},
     "local steps": {"local_steps": 3},

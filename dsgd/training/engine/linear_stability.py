@@ -17,6 +17,7 @@ from dsgd.gradients.usam import Usam
 from dsgd.metrics.step_rule import StepRule
 from dsgd.training.recipe.optimizers import Sgd
 from dsgd.training.run import Run
+from dsgd.training.settings.optimizer_state import LOCAL
 from topologies.eigenvalues import is_symmetric
 from topologies.matrices import as_csr
 
@@ -36,7 +37,7 @@ def step_rule(run: Run, step: int) -> StepRule | None:
     known = isinstance(run.scheme, Consensus | AdaptThenCombine | CombineThenAdapt | Centralized)
     if looking is None or not known or not isinstance(run.optimizer, Sgd) or type(run.gossip) is not Once:
         return None
-    if run.clip_norm or run.optimizer.decay != "all":
+    if run.clip_norm or run.optimizer.decay != "all" or run.optimizer_state != LOCAL:
         return None
     own = {name: getattr(run.optimizer, name) for name in ("momentum", "nesterov", "weight_decay")}
     lr = run.when(min(step, run.steps - 1)).lr

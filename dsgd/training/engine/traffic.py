@@ -9,6 +9,7 @@ from dsgd.ensemble.rng import Row
 from dsgd.ensemble.state import State, When
 from dsgd.gossip.channel import Channel, traffic
 from dsgd.gossip.strategies import ONCE
+from dsgd.training.engine.mixed_moments import with_moments
 from dsgd.training.engine.simulation import MOST_MATRICES, Simulation
 from dsgd.training.engine.step import channel_of, take_step
 from topologies import MixingMatrix
@@ -45,7 +46,7 @@ def _idle_step(simulation: Simulation, state: State, step: int) -> Channel[Mixin
     run, at = simulation.run, simulation.run.when(step)
     channel = channel_of(run, simulation.traits, simulation.mixer, simulation.mixing_matrix(step), at)
     channel.plan = ONCE
-    take_step(run.scheme, state, _Idle(at, simulation.rows), channel)
+    take_step(with_moments(run, channel, run.scheme), state, _Idle(at, simulation.rows), channel)
     return channel
 
 

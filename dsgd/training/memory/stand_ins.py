@@ -73,6 +73,7 @@ def small_run(run: Run, layout: Layout, frozen: int) -> Run:
         precision="full",
         compile=False,
         deterministic=False,
+        fair_twins=run.fair_twins or run.borrow_preconditioner,  # also one that stands in must be able to borrow
         **{name: getattr(default, name) for name in untried(run)},
     )
 

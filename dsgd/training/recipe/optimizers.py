@@ -5,21 +5,23 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, Any, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.blocks import is_one_block, over_blocks, over_rows
-from dsgd.ensemble.params import Layout, Params, Scaled, norms_by_leaf, scale_leaves, shared_mask, stack
+from dsgd.ensemble.params import Layout, Params, Scaled, stack
 from dsgd.ensemble.state import Memory
 from dsgd.errors import bad_value, check_below_one, check_least
+from dsgd.training.recipe.adam import adam_direction, adam_direction_with, moments_at_zero, trusted
+from dsgd.training.recipe.decay import Decay as Decay
+from dsgd.training.recipe.decay import decay_mask, decaying
 from dsgd.training.recipe.groups import layout_of, update_by_copies, update_by_spans
+from dsgd.training.recipe.moments import Replace, Replacing
 from dsgd.training.recipe.spare import NOTHING, Spare, room
 from dsgd.training.recipe.torch_optim import TorchOptimizer
 
 if TYPE_CHECKING:
     from torch import Tensor
-
-Decay = Literal["all", "weights"]
 
 
 class Optimizer(Protocol):
@@ -45,6 +47,8 @@ class OptimizerTraits:
             divided by, (rows, d), for `Snapshot.scales`.
         in_place: Its `update` has a fifth argument, a `Spare`, and may overwrite what that names. The tensors of `init`
             must each have memory of their own. A subclass with another `init` or `update` does not inherit it.
+        update_with: `update` with a fifth argument, a `Replace`, through which it passes its new moments before it uses
+            them. `optimizer_state` needs it. A subclass with another `update` does not inherit it.
     """
 
     linear: bool = False
@@ -52,6 +56,7 @@ class OptimizerTraits:
     momentum: float | None = None
     divisor: Callable[[Memory], Tensor] | None = None
     in_place: bool = False
+    update_with: Callable[[Params, Memory, Params, float, Replace], tuple[Scaled, Memory]] | None = None
 
 
 @dataclass(frozen=True)
@@ -95,11 +100,19 @@ class Sgd:
         new = room(old, spare.memory) if self.momentum else out
 
         def block(g: Tensor, w: Tensor, v: Tensor, new: Tensor, out: Tensor, *decays: Tensor) -> None:
-            self._direction(g, _decaying(w, *decays), v, new, out)
+            self._direction(g, decaying(w, *decays), v, new, out)
 
-        over_blocks(block, grads.matrix, p.matrix, old, new, out, *_decays(p, self))
+        over_blocks(block, grads.matrix, p.matrix, old, new, out, *decay_mask(p, self))
         direction = new if self.momentum and not self.nesterov else out
         return Scaled(p.like(direction), -lr), {"momentum": new} if self.momentum else memory
+
+    def update_with(self, grads: Params, memory: Memory, p: Params, lr: float, put: Replace) -> tuple[Scaled, Memory]:
+        if not self.momentum:
+            return self.update(grads, memory, p, lr)
+        g = grads.matrix.add(decaying(p.matrix, *decay_mask(p, self)), alpha=self.weight_decay)
+        own = {"momentum": g.add(memory["momentum"], alpha=self.momentum)}
+        v = put(own, {}).get("momentum", own["momentum"])
+        return Scaled(p.like(g.add_(v, alpha=self.momentum) if self.nesterov else v), -lr), {"momentum": v}
 
     def _direction(self, g: Any, w: Any, v: Any, new: Any = None, out: Any = None) -> tuple[Any, Any]:
         """Return the direction and the next momentum. Tensors are written into `out` and `new`."""
@@ -167,12 +180,16 @@ class AdamW:
         _check_decay(self)
 
     def init(self, p: Params) -> Memory:
-        return _moments_at_zero(p)
+        return moments_at_zero(p)
 
     def update(
         self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
     ) -> tuple[Scaled, Memory]:
-        direction, memory = _adam_direction(self, grads, memory, p, spare)
+        direction, memory = adam_direction(self, grads, memory, p, spare)
+        return Scaled(direction, -lr), memory
+
+    def update_with(self, grads: Params, memory: Memory, p: Params, lr: float, put: Replace) -> tuple[Scaled, Memory]:
+        direction, memory = adam_direction_with(self, grads, memory, p, put)
         return Scaled(direction, -lr), memory
 
     def divisor(self, memory: Memory) -> Tensor:
@@ -198,18 +215,17 @@ class Lamb:
         _check_decay(self)
 
     def init(self, p: Params) -> Memory:
-        return _moments_at_zero(p)
+        return moments_at_zero(p)
 
     def update(
         self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
     ) -> tuple[Scaled, Memory]:
-        def trusted(direction: Tensor, w: Tensor) -> None:
-            weights, steps = norms_by_leaf(p.like(w)), norms_by_leaf(p.like(direction))
-            scale_leaves(p.like(direction), (weights / steps).where((weights > 0) & (steps > 0), 1.0))
+        direction, memory = adam_direction(self, grads, memory, p, spare)
+        return Scaled(trusted(direction, p), -lr), memory
 
-        direction, memory = _adam_direction(self, grads, memory, p, spare)
-        over_rows(trusted, direction.matrix, p.matrix)
-        return Scaled(direction, -lr), memory
+    def update_with(self, grads: Params, memory: Memory, p: Params, lr: float, put: Replace) -> tuple[Scaled, Memory]:
+        direction, memory = adam_direction_with(self, grads, memory, p, put)
+        return Scaled(trusted(direction, p), -lr), memory
 
 
 @dataclass(frozen=True)
@@ -247,8 +263,17 @@ class Grouped:
     def update(
         self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
     ) -> tuple[Scaled, Memory]:
+        return self._by_group(grads, memory, p, lr, spare)
+
+    def update_with(self, grads: Params, memory: Memory, p: Params, lr: float, put: Replace) -> tuple[Scaled, Memory]:
+        return self._by_group(grads, memory, p, lr, NOTHING, put)
+
+    def _by_group(
+        self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare, put: Replace | None = None
+    ) -> tuple[Scaled, Memory]:
         change, kept = p.like(room(grads.matrix, spare.grads)), dict[str, "Tensor"]()
-        for prefix, optimizer, factor, names in self._innermost(p.layout):
+        for prefix, own, factor, names in self._innermost(p.layout):
+            optimizer = Replacing(own, put, prefix) if put else own
             before = {key.removeprefix(prefix): tensor for key, tensor in memory.items() if key.startswith(prefix)}
             by_spans = type(optimizer) in BY_TENSOR and not is_one_block(p.matrix)
             step = update_by_spans if by_spans else update_by_copies
@@ -301,46 +326,6 @@ def _plus(a: Any, b: Any, factor: float, out: Tensor | None) -> Any:
     import torch
 
     return a.plus(b, factor) if out is None else torch.add(a, b, alpha=factor, out=out)
-
-
-def _decays(p: Params, optimizer: Sgd | AdamW | Lamb) -> tuple[Tensor, ...]:
-    """Return the mask (1, d) of the parameters that decay, or nothing if there is no difference between them."""
-    if optimizer.decay == "all" or not optimizer.weight_decay:
-        return ()
-    weights = frozenset(name for name, shape in zip(p.layout.names, p.layout.shapes, strict=True) if len(shape) > 1)
-    return (shared_mask(p.layout, weights, p.matrix.device)[None],)
-
-
-def _decaying(w: Tensor, decays: Tensor | None = None) -> Tensor:
-    """Return the parameters with 0 in place of those that do not decay."""
-    return w if decays is None else w.where(decays, 0.0)
-
-
-def _moments_at_zero(p: Params) -> Memory:
-    zeros = p.matrix.new_zeros(p.matrix.shape)
-    return {"first": zeros, "second": zeros.clone(), "count": p.matrix.new_zeros(p.rows, 1)}
-
-
-def _adam_direction(
-    adam: AdamW | Lamb, grads: Params, memory: Memory, p: Params, spare: Spare
-) -> tuple[Params, Memory]:
-    """Return the bias-corrected m / (sqrt(v) + eps) + weight_decay w, and the new moments."""
-    import torch
-
-    def block(g: Tensor, w: Tensor, m: Tensor, v: Tensor, *others: Tensor) -> None:
-        new_m, new_v, out, bias_m, bias_v, *decays = others
-        torch.lerp(m, g, 1 - adam.beta1, out=new_m)
-        torch.mul(v, adam.beta2, out=new_v).addcmul_(g, g, value=1 - adam.beta2)
-        torch.div(new_v, bias_v, out=out).sqrt_().add_(adam.eps).mul_(bias_m)  # `out` may be g, which is read no more
-        torch.div(new_m, out, out=out)
-        if adam.weight_decay:
-            out.add_(_decaying(w, *decays), alpha=adam.weight_decay)
-
-    old, count = (memory["first"], memory["second"]), memory["count"] + 1
-    first, second, out = room(old[0], spare.memory), room(old[1], spare.memory), room(grads.matrix, spare.grads)
-    biases = 1 - adam.beta1**count, 1 - adam.beta2**count
-    over_blocks(block, grads.matrix, p.matrix, *old, first, second, out, *biases, *_decays(p, adam))
-    return p.like(out), {"first": first, "second": second, "count": count}
 
 
 OPTIMIZERS: dict[str, type[Optimizer]] = {

@@ -18,7 +18,9 @@ from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.params import Layout, Params, Scaled
 from dsgd.ensemble.state import Memory, storage_of
 from dsgd.errors import InputError, KnobError, bad_value
+from dsgd.training.recipe.moments import Replace
 from dsgd.training.recipe.spare import NOTHING, Spare, room
+from dsgd.training.recipe.torch_moments import moments_in, step_with
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -58,6 +60,9 @@ class TorchOptimizer:
     ) -> tuple[Scaled, Memory]:
         return _stepped(self._creator(), grads, memory, p, lr, spare)
 
+    def update_with(self, grads: Params, memory: Memory, p: Params, lr: float, put: Replace) -> tuple[Scaled, Memory]:
+        return _stepped_with(self._creator(), grads, memory, p, lr, put)
+
     def _creator(self) -> Create:
         from torch import optim
 
@@ -87,6 +92,9 @@ class OwnOptimizer:
     ) -> tuple[Scaled, Memory]:
         return _stepped(self.create, grads, memory, p, lr, spare)
 
+    def update_with(self, grads: Params, memory: Memory, p: Params, lr: float, put: Replace) -> tuple[Scaled, Memory]:
+        return _stepped_with(self.create, grads, memory, p, lr, put)
+
 
 def subclass(module: ModuleType, base: type[Any], name: str) -> Create:
     """Return the module's public subclass of `base` with this name, in any letter case. Nothing else can be named."""
@@ -98,10 +106,27 @@ def subclass(module: ModuleType, base: type[Any], name: str) -> Create:
     raise bad_value("kind", name, f"one of {', '.join(known)}")
 
 
-def _stepped(
-    create: Create, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare = NOTHING
+def _stepped_with(
+    create: Create, grads: Params, memory: Memory, p: Params, lr: float, put: Replace
 ) -> tuple[Scaled, Memory]:
-    """Return what one step adds to each replica, and the states after it."""
+    """Step to learn the new moments, and again if `put` replaces some."""
+    own = _stepped(create, grads, memory, p, lr)
+    if not (moments := put(*moments_in(own[1], len(p)))):
+        return own
+    del own
+    return _stepped(create, grads, memory, p, lr, moments=moments)
+
+
+def _stepped(
+    create: Create,
+    grads: Params,
+    memory: Memory,
+    p: Params,
+    lr: float,
+    spare: Spare = NOTHING,
+    moments: Memory | None = None,
+) -> tuple[Scaled, Memory]:
+    """Return what one step adds to each replica, and the states after it. `moments` replace those that it computes."""
     import torch
 
     # Torch's optimizers may write to states and gradients, and they step the parameters, which others still read.
@@ -116,7 +141,10 @@ def _stepped(
         stores = [*(optimizer.state[leaf] for leaf in leaves), *optimizer.param_groups]
         before = {key: tensor[i] for key, tensor in states.before.items()}
         _restore(stores, before, _counted_on_device(optimizer, leaves))
-        optimizer.step()
+        if moments:
+            step_with(optimizer, stores, {key: tensor[i] for key, tensor in moments.items()})
+        else:
+            optimizer.step()
         states.keep(i, _saved(stores), before)
 
     def alone(i: int) -> None:
@@ -234,11 +262,16 @@ def _check_parameters(optimizer: Any, given: list[Tensor], name: str) -> None:
         )
 
 
+def small_layout(layout: Layout) -> Layout:
+    """Return the same names and axes with a few numbers, for a trial."""
+    return Layout(layout.names, tuple(tuple(min(side, TRIAL_SIDE) for side in shape) for shape in layout.shapes))
+
+
 def _try_out(create: Create, name: str, layout: Layout) -> None:
     """Raise InputError unless some steps on small tensors end where those of one lasting optimizer do."""
     import torch
 
-    small = Layout(layout.names, tuple(tuple(min(side, TRIAL_SIDE) for side in shape) for shape in layout.shapes))
+    small = small_layout(layout)
     with drawing(0, torch.device("cpu")):
         start, *gradients = torch.randn(1 + TRIAL_STEPS, 1, small.d, dtype=torch.float64)
         p, leaves = Params(start.clone(), small), _leaves(small, start[0], start[0].clone())

@@ -17,6 +17,7 @@ from dsgd.gradients.gradient import Gradient, GradientTraits
 from dsgd.gradients.training import Training
 from dsgd.models.model import is_users
 from dsgd.training.recipe.optimizers import Optimizer, Sgd
+from dsgd.training.settings.optimizer_state import LOCAL
 from dsgd.training.settings.registry import PARTS
 from dsgd.training.settings.rules import Settings
 from topologies import Mean, Schedule
@@ -56,7 +57,8 @@ def method_of(run: Trained, gradient: Gradient) -> Gradient:
     within = declared(GradientTraits, gradient).within
     if within is None:
         return gradient
-    train, sgd = run.task.data.load().train, run.optimizer if type(run.optimizer) is Sgd else None
+    local = run.optimizer_state == LOCAL  # the theory of the spread gives each replica its own momentum
+    train, sgd = run.task.data.load().train, run.optimizer if type(run.optimizer) is Sgd and local else None
     batch_size = None if isinstance(run.batch_size, str) or run.batch_size >= len(train) else run.batch_size
     own_data = train.owners is not None or not isinstance(run.task.partition, Iid)
     plan = run.gossip.plan(run.when(0)) if type(run.gossip) in (Once, Partial, Repeated) else None
@@ -65,7 +67,7 @@ def method_of(run: Trained, gradient: Gradient) -> Gradient:
         algorithm=run.algorithm if isinstance(run.algorithm, str) else _name(run.algorithm),
         local_steps=run.local_steps,
         plan=plan,
-        optimizer=_name(run.optimizer),
+        optimizer=_name(run.optimizer) + ("" if local else " with a mixed state"),
         momentum=sgd.momentum if sgd else None,
         nesterov=bool(sgd and sgd.nesterov),
         batch_size=batch_size,
@@ -93,12 +95,12 @@ def _together(run: Trained, plan: Plan | None, same_batches: bool) -> str:
     # A module of the user's may draw random numbers, which part the replicas.
     if same_batches and not (run.gradient_noise or run.augment or is_users(run.model)):
         return "all replicas have the same full batch"
-    if plan and plan.share == 1 and _is_mean(run.schedule) and _averages_before_gradients(run.scheme):
+    if plan and plan.share == 1 and is_mean(run.schedule) and _averages_before_gradients(run.scheme):
         return "the replicas are averaged exactly before each gradient"
     return ""
 
 
-def _is_mean(schedule: Schedule) -> bool:
+def is_mean(schedule: Schedule) -> bool:
     """True if every W_t is the mean over all replicas, as also that of a ring of three."""
     if schedule.period != 1:
         return False

@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Any, Protocol
 from dsgd.algorithms import ALGORITHMS
 from dsgd.declarations import declared
 from dsgd.errors import KnobError, bad_value, check_least
-from dsgd.gossip.strategies import Once
+from dsgd.gossip.strategies import Once, is_planned
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics.metric import MetricTraits
 from dsgd.models.model import ModelTraits, StartTraits
 from dsgd.models.own import Own
 from dsgd.training.recipe.pretraining import Pretrained
 from dsgd.training.settings.length import COUNTED, check_has_examples
+from dsgd.training.settings.optimizer_state import LOCAL, MIXINGS
 from dsgd.training.settings.registry import PARTS
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ CHOICES = {
     "running_statistics": ("mix", "local", "recalibrate"),
     "starts": ("same", "own"),
     "precision": ("full", "tf32", "bf16"),
+    "optimizer_state": (LOCAL, *MIXINGS),
 }
 LEAST = {"local_steps": 1, "steps": 1, "seed": 0, "measure_every": 1, "snapshot_every": 0, "gradient_noise": 0}
 LEAST |= {"clip_norm": 0, "micro_batch_size": 0}
@@ -87,6 +89,10 @@ class Settings(Protocol):
     def starts(self) -> str: ...
     @property
     def pretraining(self) -> Pretraining: ...
+    @property
+    def optimizer_state(self) -> str: ...
+    @property
+    def borrow_preconditioner(self) -> bool: ...
 
 
 @dataclass(frozen=True)
@@ -139,6 +145,10 @@ def _only_averages(run: Settings) -> bool:
 
 def _trains_one_model(run: Settings) -> bool:
     return declared(GradientTraits, run.gradient).centralized
+
+
+def _mixes_moments_by_graph(run: Settings) -> bool:
+    return run.optimizer_state in MIXINGS and MIXINGS[run.optimizer_state].by_graph
 
 
 COMPLETE = "; or take adapt_then_combine on the complete graph"
@@ -195,6 +205,22 @@ RULES = (
         "gossip",
         lambda run: _only_averages(run) and type(run.gossip) is not Once,
         f"none with algorithm centralized, which uses no graph{COMPLETE}",
+    ),
+    Rule(
+        "optimizer_state",
+        lambda run: run.optimizer_state != LOCAL and (_trains_one_model(run) or _only_averages(run)),
+        f"local in centralized training, whose replicas all have the same state{COMPLETE}",
+    ),
+    Rule(
+        "optimizer_state",
+        lambda run: _mixes_moments_by_graph(run) and not is_planned(run.gossip),
+        "local or an average with gossip until, whose rounds are known only after the update",
+    ),
+    Rule("borrow_preconditioner", lambda run: not isinstance(run.borrow_preconditioner, bool), "true or false"),
+    Rule(
+        "borrow_preconditioner",
+        lambda run: run.borrow_preconditioner and run.not_finite == "quarantine",
+        "false with not_finite quarantine: a lost replica has no second moments to lend",
     ),
 )
 

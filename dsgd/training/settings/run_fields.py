@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import fields, is_dataclass, replace
+from dataclasses import MISSING, fields, is_dataclass, replace
 from functools import partial
+from inspect import Parameter, Signature
 from typing import Any, Literal, get_type_hints
 
 import networkx as nx
@@ -92,6 +93,13 @@ def read_fields(kind: type[Any], given: Mapping[str, Any]) -> dict[str, Any]:
         if name in found:
             found[name] = convert(found[name])
     return found
+
+
+def signature_of(kind: type[Any]) -> Signature:
+    """Return what `Run` takes, for help and notebooks."""
+    defaults = {f.name: f.default if f.default_factory is MISSING else f.default_factory() for f in fields(kind)}
+    taken = [Parameter(name, Parameter.POSITIONAL_OR_KEYWORD, default=value) for name, value in defaults.items()]
+    return Signature([*taken, *(Parameter(name, Parameter.KEYWORD_ONLY, default=None) for name in ("n", "lr"))])
 
 
 def _spelled_out(given: Mapping[str, Any], short: str, field: str, bare: str) -> dict[str, Any]:

@@ -92,6 +92,19 @@ def gradient_of(twin: Twin) -> Gradient | None:
     return None if isinstance(twin, Rotated | OwnSpread) or type(twin) in (Plain, WeightDiversity) else twin
 
 
+def check_twins(run: Twinned) -> None:
+    """Raise KnobError for a method with the name of another twin, and for twins that cannot borrow as they shall."""
+    names = twin_names(run.twins)
+    if not run.borrow_preconditioner:
+        return
+    if not names:
+        wanted = "twins that borrow it; dsgd equivalence has the option --borrow-preconditioner"
+        raise KnobError("borrow_preconditioner", f"got true without twins; expected {wanted}")
+    if single := [name for name, twin in zip(names, run.twins, strict=True) if not is_fair(twin, run.fair_twins)]:
+        wanted = "fair_twins=true, which gives it an optimizer for each replica"
+        raise KnobError("borrow_preconditioner", f"got true with the twin {single[0]}; expected {wanted}")
+
+
 def fair_methods(run: Twinned) -> dict[str, Gradient]:
     """Return the gradient method that each fair twin applies at its points: the run's, unless the twin is one itself.
 

@@ -24,10 +24,12 @@ from dsgd.training.recipe.losses import check_loss
 from dsgd.training.recipe.pretraining import PretrainingTraits
 from dsgd.training.recipe.torch_scheduler import warn_of_epochs
 from dsgd.training.run import FULL, PARTS, Run, twin_name
+from dsgd.training.settings.optimizer_state import MIXINGS
 from dsgd.training.settings.traits import NameTraits
 from dsgd.training.settings.twins import is_fair
 from dsgd.training.task import mini_batches, module_for
-from dsgd.training.validation.module_check import real_module
+from dsgd.training.validation.module_check import proposed_for, real_module
+from dsgd.training.validation.moments import check_moments
 from topologies.arguments import about
 from topologies.schedules import mixing as mixing
 
@@ -133,7 +135,7 @@ def rehearse(run: Run) -> None:
 
 
 def check_fit(run: Run, data: DataSet, module: nn.Module, real: RealModule | None = None) -> None:
-    """Raise ValueError if the model, loss or a metric does not fit the data, or a metric does not fit the model."""
+    """Raise ValueError if the model, loss or a metric does not fit the data, or another part does not fit the model."""
     check_loss(run.loss, data, _softens(run))
     if embeds_tokens(module) and not _are_tokens(data):
         raise bad_value(
@@ -146,6 +148,8 @@ def check_fit(run: Run, data: DataSet, module: nn.Module, real: RealModule | Non
         if fits := declared(MetricTraits, metric).check:
             with about(f"metrics[{k}]"):
                 fits(data, module)
+    if run.optimizer_state in MIXINGS or run.borrow_preconditioner:
+        check_moments(run, proposed_for(run, data, module, real).layout)
 
 
 def _check_outputs(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> None:

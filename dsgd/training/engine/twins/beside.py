@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Params, as_rows
 from dsgd.ensemble.perturbations import Noise
-from dsgd.ensemble.state import State, When
+from dsgd.ensemble.state import Memory, State, When
 from dsgd.gossip import Communicator
 from dsgd.gradients import Gradient
 from dsgd.training.engine.learner import clipped, estimated_by_size
@@ -32,6 +32,7 @@ class Beside:
         objectives: The losses on the replicas' mini-batches, with their noise, for each size of mini-batches.
         points: The replicas' parameters at each gradient that their algorithm took; at least one.
         noise: Returns the replicas' random numbers, with the covariance of the rows given.
+        borrowed: The memory of the replicas' optimizer after the step, if the twins take its second moments.
     """
 
     run: Run
@@ -41,6 +42,7 @@ class Beside:
     objectives: Sequence[tuple[list[int], Objective]]
     points: Sequence[Params]
     noise: Callable[[Params], Noise]
+    borrowed: Memory | None = None
 
     def gradients(self, method: Gradient, state: State, noise: Noise, twin: str) -> tuple[State, Params]:
         """Return a twin's gradients (rows, d), each taken and clipped as that row's replica does, and its state."""

@@ -18,6 +18,7 @@ from dsgd.gossip.mixers import OneRun
 from dsgd.gossip.strategies import Plan
 from dsgd.gradients import Plain, WeightDiversity
 from dsgd.training.engine.learner import updated
+from dsgd.training.engine.mixed_moments import with_moments
 from dsgd.training.engine.step import channel_of, take_step
 from dsgd.training.engine.twins.beside import Beside
 from dsgd.training.engine.twins.points import Around, Offsets, gaussian_offsets, rotated_deviations
@@ -56,11 +57,13 @@ class FairTwin:
     def advance(self, state: State, beside: Beside) -> State:
         """Return the twin after the step that the replicas have just taken."""
         channel = channel_of(self.run, self.traits, self.mixer, beside.w, beside.at)
+        # Moments keep the run's graph, so that the twin differs from the run by the spread of the parameters alone.
+        algorithm = with_moments(self.run, replace(channel, sent=[]), self.run.scheme, beside.borrowed)
         if self.spreads:
             state = state.at(state.params + state.params.like(state.memory[TWIN]["deviations"]))
         elif not self.traits.by_edges:  # messages along edges have no exact counterpart, so they keep the graph
             channel = replace(channel, w=Mean(self.run.n), plan=Plan())
-        return self._averaged(take_step(self.run.scheme, state, _Learner(self, beside), channel))
+        return self._averaged(take_step(algorithm, state, _Learner(self, beside), channel))
 
     def _averaged(self, state: State) -> State:
         """Return the state with the mean of all replicas' parameters in every row."""

@@ -56,11 +56,12 @@ class Twins:
         with self._uncounted():
             return {name: twin.start(replicas) for name, twin in self.each.items()}
 
-    def advance(self, before: World, learner: Simulated, w: MixingMatrix) -> dict[str, State]:
-        """Return the twins' states after the step that `learner` has taken for the replicas, with the matrix w."""
+    def advance(self, before: World, learner: Simulated, w: MixingMatrix, after: State) -> dict[str, State]:
+        """Return the twins' states after the step that `learner` has taken with the matrix w, to the state `after`."""
         at, points = learner.at, learner.points or [before.ensemble.params]
         noise = partial(learner.replicas.noise, at.step)
-        beside = Beside(self.run, self.communicator, at, w, learner.objectives, points, noise)
+        borrowed = after.memory["optimizer"] if self.run.borrow_preconditioner else None
+        beside = Beside(self.run, self.communicator, at, w, learner.objectives, points, noise, borrowed)
         with self._uncounted():
             return {name: twin.advance(before.twins[name], beside) for name, twin in self.each.items()}
 

@@ -84,6 +84,12 @@ def test_a_dry_run_counts_and_writes_nothing(dsgd_command):
 
 
 @pytest.mark.slow
+def test_twins_cannot_borrow_the_preconditioner_of_sgd(dsgd_command):
+    status, _, err = dsgd_command("equivalence", *RUN, *QUICK, "--borrow-preconditioner", "--dry-run")
+    assert (status, "borrow_preconditioner: got True" in err) == (2, True)
+
+
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_runs_that_all_diverge_give_no_answer(dsgd_command):
     status, out, _ = dsgd_command("equivalence", *RUN, *QUICK, "--seeds", "2", "learning_rate.lr=1e30")

@@ -42,6 +42,22 @@ def test_the_twins_are_fair_and_those_of_the_run_join_them(small):
     assert (run.fair_twins, twin_names(run.twins)) == (True, ("centralized", "rotated", "own_spread"))
 
 
+@pytest.mark.parametrize(
+    ("settings", "borrow", "said"),
+    [
+        ({}, False, "set optimizer_state=average_second_moments and borrow_preconditioner."),
+        ({"optimizer_state": "mix_second_moments"}, True, "set optimizer_state=average_second_moments."),
+        ({"optimizer_state": "average_second_moments", "local_steps": 2}, True, "set local_steps=1."),
+        ({"optimizer_state": "average_second_moments"}, True, "Under that condition"),
+        ({"optimizer_state": "mix_second_moments", "graph": "complete"}, True, "Under that condition"),
+    ],
+)
+def test_twins_borrow_if_asked_and_the_assumption_names_what_adamw_lacks(small, settings, borrow, said):
+    ((run,),) = Plan(small(optimizer="adamw", **settings), seeds=1, borrow_preconditioner=borrow).runs.values()
+    assert run.borrow_preconditioner == borrow
+    assert said in broken(run, "")["an adaptive optimizer"]
+
+
 def test_two_replicas_get_gaussian_points_since_a_rotation_would_give_their_own(small):
     ((run,),) = Plan(small(n=2), seeds=1).runs.values()
     assert twin_names(run.twins) == ("centralized", "average_direction_sam")

@@ -30,6 +30,9 @@ def equivalence(
     orders: Annotated[
         bool, typer.Option("--orders", help="Also measure the theorem's orders, with a hundred times the gradients.")
     ] = False,
+    borrow_preconditioner: Annotated[
+        bool, typer.Option("--borrow-preconditioner", help="Let the twins divide by the replicas' second moments.")
+    ] = False,
     out: Annotated[
         Path | None, typer.Option(metavar="DIR", help="Folder for the results. Finished runs in it are reused.")
     ] = None,
@@ -49,4 +52,5 @@ def equivalence(
 
     path, overrides = config_and_overrides(arguments)
     words = (*overrides, *overrides_of(device, insecure_cluster))
-    answer(Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers), dry_run, as_json)
+    asked = Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers, borrow_preconditioner)
+    answer(asked, dry_run, as_json)

@@ -46,6 +46,7 @@ class Asked:
     orders: bool
     out: Path | None
     workers: int
+    borrow_preconditioner: bool = False
 
     def command(self, folder: Path) -> str:
         """Return the command that continues this one."""
@@ -53,7 +54,8 @@ class Asked:
         options |= {"batches": self.batches, "rate": self.rate} if self.batches else {}
         spelled = [word for name, value in options.items() for word in (f"--{name}", str(value))]
         given = [*([str(self.path)] if self.path else []), *self.words]
-        return shlex.join(["dsgd", "equivalence", *given, *spelled, *["--orders"] * self.orders, *named()])
+        flags = ["--orders"] * self.orders + ["--borrow-preconditioner"] * self.borrow_preconditioner
+        return shlex.join(["dsgd", "equivalence", *given, *spelled, *flags, *named()])
 
     def totals(self) -> tuple[int, ...]:
         """Return the total batches."""
@@ -75,7 +77,8 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
     folder = asked.out or RUNS / valid_name(f"equivalence-{config.name[:70]}-{key(config.run)[:8]}")
     command, backend = asked.command(folder), config.backend
     try:
-        plan = Plan(config.run, asked.seeds, asked.totals(), asked.rate, asked.points, asked.examples, asked.orders)
+        measured = asked.points, asked.examples, asked.orders
+        plan = Plan(config.run, asked.seeds, asked.totals(), asked.rate, *measured, asked.borrow_preconditioner)
         # The twins need memory too. The smallest batch stands for all: one that is too large gets a message of its own.
         check_machine(Config(config.name, next(iter(plan.runs.values()))[0], backend, config.keeping))
         warn_of_gpu(backend)

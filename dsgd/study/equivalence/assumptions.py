@@ -12,6 +12,8 @@ from dsgd.gradients import Plain
 from dsgd.training.recipe.optimizers import AdamW, Grouped, Lamb
 from dsgd.training.recipe.torch_optim import OwnOptimizer, TorchOptimizer
 from dsgd.training.run import PARTS, Run
+from dsgd.training.settings.method import is_mean
+from dsgd.training.settings.optimizer_state import MIXINGS
 from dsgd.training.validation.fit import sampler_of
 
 TORCH_ADAPTIVE = ("Adadelta", "Adafactor", "Adagrad", "Adam", "AdamW", "Adamax", "Muon", "NAdam", "RAdam", "RMSprop")
@@ -71,9 +73,27 @@ def _is_adaptive(optimizer: object) -> bool:
 def _adaptive(run: Run) -> str:
     if not (names := [_name(one) for one in _optimizers(run.optimizer) if _is_adaptive(one)]):
         return ""
+    if not (lacking := _lacks_for_one_preconditioner(run)):
+        return (
+            f"With {names[0]} the step is not linear in the gradient, but all replicas and twins divide by the same "
+            "second moments. Under that condition SAM can explain AdamW's training."
+        )
     return (
-        f"With {names[0]} each replica rescales its own gradient, so the mean step does not follow the mean gradient."
+        f"With {names[0]} the step is not linear in the gradient. SAM explains AdamW's training only if all replicas "
+        f"share one preconditioner in every step, and the twins borrow it: set {' and '.join(lacking)}."
     )
+
+
+def _lacks_for_one_preconditioner(run: Run) -> list[str]:
+    """Return the settings that the run lacks for the condition of the study adam_preconditioner."""
+    mixing = MIXINGS.get(run.optimizer_state)
+    averages = mixing is not None and (not mixing.by_graph or is_mean(run.schedule))
+    met = {
+        "optimizer_state=average_second_moments": averages,
+        "local_steps=1": run.gossip_every(run.steps - 1) == 1,
+        "borrow_preconditioner": run.borrow_preconditioner,
+    }
+    return [setting for setting, holds in met.items() if not holds]
 
 
 def _other_optimizer(run: Run) -> str:

@@ -49,6 +49,7 @@ def equivalence(
     points: int = 4,
     examples: int = 256,
     orders: bool = False,
+    borrow_preconditioner: bool = False,
     out: str | Path | None = None,
     backend: Backend | Mapping[str, Any] | str | None = None,
     workers: int = 1,
@@ -67,6 +68,7 @@ def equivalence(
         points: The number of measurements during the training.
         examples: The training examples on which gradients and sharpness are measured.
         orders: Also measure the orders in the spread that the theorem states. It takes a hundred times the gradients.
+        borrow_preconditioner: Let the twins divide by the replicas' second moments, under an adaptive optimizer.
         out: The folder for the runs and report.html. Finished runs in it are reused, so the same call continues.
         backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
         workers: The processes that train at the same time, as for `dsgd.sweep`.
@@ -81,7 +83,7 @@ def equivalence(
     """
     if isinstance(batches, str) or not isinstance(batches, Iterable):
         raise KnobError("batches", f"got {batches!r}; expected a list of totals, such as [512, 2048]")
-    plan = Plan(run, seeds, tuple(batches), rate, points, examples, orders)
+    plan = Plan(run, seeds, tuple(batches), rate, points, examples, orders, borrow_preconditioner)
     where = named_backend(backend)
     if out is not None:
         return conduct(plan, Path(out), where, workers, progress=progress)

@@ -35,6 +35,7 @@ class Plan:
     points: int = 4
     examples: int = 256
     orders: bool = False
+    borrow_preconditioner: bool = False
 
     def __post_init__(self) -> None:
         if not isinstance(self.run, Run):
@@ -96,6 +97,7 @@ class Plan:
         sam = "rotated" if self.run.n > 2 else "average_direction_sam"
         changes: dict[str, Any] = {"twins": [CENTRALIZED, sam], "fair_twins": True, "snapshot_every": 0}
         changes |= {"steps": self.run.steps, "learning_rate": self.run.rates}  # epochs would differ with the batch
+        changes |= {"borrow_preconditioner": self.borrow_preconditioner or self.run.borrow_preconditioner}
         ours = replace(self.run, metrics=tuple(metrics), **changes)
         run = replace(ours, twins=(*ours.twins, *(twin for twin in self.run.twins if twin not in ours.twins)))
         arms = {int(total): self._with_batch(run, int(total)) for total in sorted(self.batches)}

@@ -56,6 +56,25 @@ def unpack(study: Path) -> None:
             raise InputError(f"{where}: got a line that is no run ({error}); expected one that dsgd wrote") from None
 
 
+def histories_in(file: Path) -> dict[str, list[dict[str, Any]]]:
+    """Return the measurements of the runs in such a file, by their labels. This needs none of the runs' data.
+
+    Raises:
+        ValueError: The file is damaged, or has two runs with one label, as after an edit of the study.
+    """
+    found = {}
+    for number, text in enumerate(rows_of(file), start=1):
+        line = json_of(text, where := f"{file}, line {number}")
+        try:
+            label, rows = line["summary"]["label"], line["rows"]
+        except (KeyError, TypeError) as error:
+            raise InputError(f"{where}: got a line that is no run ({error}); expected one that dsgd wrote") from None
+        if label in found:
+            raise InputError(f"{where}: got a second run {label!r}; expected each label once")
+        found[label] = rows
+    return found
+
+
 def _carried(run: Path, summary: dict[str, Any]) -> dict[str, Any]:
     return {
         "run": run.name,

@@ -18,8 +18,8 @@ from dsgd.reports.estimates import estimates
 from dsgd.statistics import Claim, Interval, Judged
 from tests.experiments import test_reports as reports
 from tests.experiments.test_reports import _undrawn  # noqa: F401  # a fixture
-from tests.helpers.planted import equivalence, momentum_and_adam, skewed_data
-from tests.helpers.planted.change import more, put
+from tests.helpers.planted import equivalence, flatness, momentum_and_adam, skewed_data
+from tests.helpers.planted.change import more, put, times
 
 RESULTS = Path(__file__).parents[2] / "experiments" / "results"
 SMOOTH, DRAW = equivalence.SMOOTH, equivalence.DRAW
@@ -63,10 +63,13 @@ CASES = [
     ("momentum_and_adam", momentum_and_adam.leaves("momentum", 0.6), r"^With momentum, no: .* 60\.0 %"),
     ("momentum_and_adam", momentum_and_adam.leaves("AdamW", 0.02), r"yes: it leaves 2\.0 %"),
     ("momentum_and_adam", momentum_and_adam.leaves("SGD", 0.6), "^With momentum, undecided, for a control failed"),
-    ("large_batches", SAME, r"without momentum, in 91 steps .* 2\.0 points less .* 0\.\d points more .* is weak"),
-    ("large_batches", accuracy("C-SGD", -5), r"ring is 3\.0 points more accurate.* says little"),
-    ("large_batches", accuracy("ring", 2), r"a ring is not shown to differ \([+-]0\.0 points\)"),
-    ("large_batches", accuracy("LAMB", -7), r"\. Centralized LAMB is 2\.0 points less accurate"),
+    ("large_batches", SAME, r"In 91 .* with momentum, a ring is 0\.\d points less .* by \+2\.0 .* 2\.0 points less"),
+    ("large_batches", accuracy("C-SGD", -5), r"points less accurate\. This says little"),
+    ("large_batches", accuracy("ring", 2), r"the ring is not shown to differ \([+-]0\.\d points\)"),
+    ("large_batches", accuracy("C-SGD, momentum", -5), r"a ring is 4\.\d points more accurate.* by -3\.0"),
+    ("flatness", SAME, r"ring sits at .* -0\.\d\d.* SAM matches .* keeps its size .* falls as 1 / \|B\|"),
+    ("flatness", flatness.by_batch(0.1, -1.0), r"does not keep its size at the edge \(power -1\.00\)"),
+    ("flatness", times({"lr": 0.025}, "edge_lambda_max", 0.5), "^A control failed"),
     ("skewed_data", SAME, r"adapt_then_combine.* QG-DSGDm \(\+2\.0\).* \(\+4\.0\)\.$"),
     ("skewed_data", skewed_data.gains("QG-DSGDm", -3), r"\(\+4\.0\)\. QG-DSGDm is less accurate \(-1\.0\)\.$"),
     ("skewed_data", skewed_data.gains("exact diffusion", -0.5), r"Exact diffusion gains less than 0\.1 points"),
@@ -128,10 +131,14 @@ def test_the_built_in_claims_are_those_that_a_users_runs_do_not_reach():
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
-def test_a_tuned_rate_next_to_one_that_fails_is_named():
+def test_large_batches_widens_its_grid_and_keeps_away_from_a_rate_that_fails():
     fails = put({"part": "tuning", "method": "ring", "batch": 512, "lr": 0.57}, test_accuracy_mean_model=0.1)
-    notes = reports.judged("large_batches", reports.changed("large_batches", fails))[1].notes
-    assert [note.partition(":")[0] for note in notes if "next higher rate" in note] == ["ring, |B| = 512"]
+    found = reports.given(reports.changed("large_batches", fails))
+    study, settings = reports.STUDIES["large_batches"], reports.settings("large_batches")
+    assert study.Tuned(settings, found).lr("ring", 512) not in (0.4, 0.57, 0.8)
+    highest = put({"part": "tuning", "method": "SAM", "batch": 512, "lr": 1.13}, test_accuracy_mean_model=0.99)
+    wanted = study.more_runs(settings, reports.given(reports.changed("large_batches", highest)))
+    assert {(key["method"], key["batch"], key["lr"]) for key in wanted} == {("SAM", 512, 1.6)}
 
 
 @pytest.mark.parametrize(

@@ -15,11 +15,13 @@ import pytest
 
 from dsgd.backends import train
 from dsgd.data import NoData
+from dsgd.declarations import declared
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.sam import Sam
 from dsgd.metrics import StabilityEdge
 from dsgd.models import Quadratic
 from dsgd.study import Key, Results, histories
+from dsgd.study.discovery import StudyTraits
 from dsgd.study.report import paragraphs
 from dsgd.study.runner import Figure, find_study
 from dsgd.training.recipe.learning_rates import Constant
@@ -46,6 +48,7 @@ DENIALS = {  # a pattern of claims, and words that the answer opens with if and 
     "class_imbalance": ("ring, Few: ImbSAM above D-SGD", "does not raise it on D-SGD's ring"),
     "drift_stream": ("D-SGD base: AA as of C-SGD", "D-SGD is not within 2 points"),
     "edge_of_stability": ("D-(GD|USAM) (equal|shards) .*", "With gossip it does not"),
+    "flatness": ("AD-SAM has its flatness.*", "SAM does not always match"),
     "global_merging": ("skewed, rare: as centralized", "does not come that near after rare gossip"),
     "gradient_smoothing": ("smooth early: along the span", "spread does not"),
     "regularization_tradeoff": ("flatter", "does not go closely with a flatter"),
@@ -67,10 +70,16 @@ def settings(name):
 @cache
 def planted(name):
     """The histories of a study's runs, and of those that follow from them."""
-    study, stream, found = STUDIES[name], Random(1), {}
-    for runs in (study.runs, getattr(study, "runs_after", lambda settings, found: {})):
-        arguments = (settings(name), given(found))[: 1 + (runs is not study.runs)]
-        found |= {label: PLANTED[name].rows(label, run, stream) for label, run in runs(*arguments).items()}
+    traits, stream, found = declared(StudyTraits, STUDIES[name]), Random(1), {}
+
+    def plant(runs):
+        found.update({label: PLANTED[name].rows(label, run, stream) for label, run in runs.items()})
+
+    plant(STUDIES[name].runs(settings(name)))
+    while traits.more_runs and (more := traits.more_runs(settings(name), given(found))):
+        plant(more)
+    if traits.runs_after:
+        plant(traits.runs_after(settings(name), given(found)))
     return found
 
 
@@ -269,10 +278,10 @@ def test_all_runs_of_a_comparison_have_the_same_total_batch(name):
 
 
 @pytest.mark.slow
-def test_a_judged_run_that_diverged_has_no_flatness_and_is_named():
+def test_a_judged_run_that_diverged_has_no_course_and_is_named():
     lost = {"part": "verdict", "method": "ring", "seed": settings("large_batches").seed}
     found = planted("large_batches")
     found = found | {key: [rows[0], {"step": 3, "diverged": 1.0}] for key, rows in found.items() if key.fits(lost)}
     claims, report = judged("large_batches", found)
-    assert claims["ring: flatter"].row()["unavailable"] == 1
+    assert claims["ring: generalises alike"].row()["unavailable"] == 1
     assert any("1 of" in note and "diverged" in note for note in report.notes)

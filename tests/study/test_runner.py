@@ -387,6 +387,13 @@ def test_later_runs_depend_on_what_the_first_found_and_are_reported_with_them(ru
     assert run_study(a_study_in_two_stages(), Trainer())["trained"] == 0
 
 
+def test_more_runs_are_asked_for_until_there_are_none_and_then_the_later_ones(run_study):
+    study, train = a_study_in_two_stages(), Trainer()
+    study.more_runs = lambda settings, found: {f"grid, seed {k}": FakeRun("grid", k) for k in [len(found)] if k < 5}
+    run_study(study, train)
+    assert [run.graph for run in train.trained] == ["ring"] * 3 + ["grid"] * 2 + ["star"] * 3
+
+
 def test_later_runs_alone_are_tried_again_where_one_failed(run_study):
     with pytest.raises(StudyError, match="run 'star, seed 101': RuntimeError: no"):
         run_study(a_study_in_two_stages(), Trainer({101: RuntimeError("no")}))

@@ -73,8 +73,8 @@ check: lint test docs slow wheel-check
 data: $(VENV)/installed
 	$(BIN)/python -m dsgd.data.fetch
 
-# What the studies find, to be committed: their reports, figures and summaries into experiments/results, those of another
-# PRESET into a subfolder. All are conducted before any is copied: a changed file would mark the next one's commit as dirty.
+# What the studies find, to be committed: their reports, figures, summaries and runs into experiments/results, those of
+# another PRESET into a subfolder. All are conducted before any is copied: a changed file would mark the next one's commit as dirty.
 PRESET ?= standard
 BELOW := $(filter-out /standard,/$(PRESET))
 STUDIES ?= $(patsubst experiments/results/%$(BELOW)/summary.json,%,$(wildcard experiments/results/*$(BELOW)/summary.json))
@@ -82,8 +82,7 @@ STUDIES ?= $(patsubst experiments/results/%$(BELOW)/summary.json,%,$(wildcard ex
 results: $(STUDIES:%=conducted-%)
 	set -e; for study in $(STUDIES); do \
 		from=runs/study-$$study-$(PRESET); to=experiments/results/$$study$(BELOW); \
-		kept=; if [ -f $$to/runs.jsonl ]; then kept=$$from/runs.jsonl; fi; \
-		rm -rf $$to/figures; mkdir -p $$to; cp $$from/report.md $$from/summary.json $$kept $$to; \
+		rm -rf $$to/figures; mkdir -p $$to; cp $$from/report.md $$from/summary.json $$from/runs.jsonl $$to; \
 		if [ -d $$from/figures ]; then mkdir $$to/figures; cp $$from/figures/*.svg $$to/figures; fi; \
 	done
 

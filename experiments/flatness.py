@@ -10,7 +10,7 @@ Measured   The runs of `dsgd.equivalence` on Fashion-MNIST, with the twin `own_s
 Controls   Below the edge the regulariser falls as 1 / |B| and flattens nothing. Isotropic noise with the trace of Xi
            flattens nothing at the edge.
 Expect     At the edge the twin has the ring's flatness, at every batch. At four times that rate it has lost it, unless
-           its spread evolves around itself.
+           its spread evolves around itself. The CNN overshoots the edge, which is that of linear theory.
 Takes      smoke 5 seconds; standard an hour and a quarter of one core; long, a CNN, two hours.
 """
 
@@ -124,7 +124,7 @@ CNN = Settings(model=Cnn((8, 16), "relu", strided=True), batches=(), other_lrs=(
 presets = {
     "smoke": replace(TINY, seeds=1, batch=64, batches=(16,), other_lrs=()),
     "standard": Settings(),
-    "long": replace(CNN, below=0.005, edge=0.05, above=(0.2,), examples=500),
+    "long": replace(CNN, below=0.0125, edge=0.05, above=(0.2,), examples=500),
 }
 
 
@@ -204,7 +204,8 @@ def report(settings: Settings, found: Results) -> Report:
     """The claims, the figure, and all cells."""
     cells = Cells(settings, found)
     claims = [*_claims(cells), *_of_variants(cells), *_of_momentum(cells), *_controls(cells)]
-    answer = f"{_answer(settings, Verdicts.of(claims))}\n\n{caveats(claims)}"
+    edge = _mean(cells.at(settings.edge).times_lr("edge_predicted"), 2)
+    answer = f"{_answer(settings, Verdicts.of(claims), edge)}\n\n{caveats(claims)}"
     lost = [str(key) for key, rows in found.items() if "diverged" in rows[-1]]
     notes = [f"D-SGD or a twin diverged in: {'; '.join(lost)}."] if lost else []
     return Report(claims, _tables(cells), [_figure(cells)], notes, answer, DEFINITIONS)
@@ -264,7 +265,7 @@ def _controls(cells: Cells) -> Iterator[Claim]:
         yield between(name, flatness, -MARGIN, MARGIN, "its flatness at the edge is 0 +- 0.15", "control")
 
 
-def _answer(settings: Settings, found: Verdicts) -> str:
+def _answer(settings: Settings, found: Verdicts, edge: str) -> str:
     """A sentence on the flatness, and one on the batch or, without several, on the largest rate."""
     flatter, same, below = (
         [f"{name}, |B| = {total:,}" for total in settings.totals]
@@ -272,11 +273,11 @@ def _answer(settings: Settings, found: Verdicts) -> str:
     )
     if found.count("refuted", *below):
         return "A control failed: the ring's sharpness is not C-SGD's at the rate that should be below its edge."
-    sits = found.verb("sit", f"the ring sits at its edge, lr {settings.edge:g}")
+    near = f"the ring sits at its edge, lr {settings.edge:g}"
     first = (
-        f"At the learning rate {settings.edge:g} the ring {sits} at its edge of stability, and the log of its "
-        f"sharpness over C-SGD's is {found.number(*flatter)}; average-direction SAM {found.verb('match', *same)} that "
-        f"to within {MARGIN:g}."
+        f"At the learning rate {settings.edge:g} the ring {found.verb('stay', near)} near its edge of stability "
+        f"(lr·λ_max {found.number(near)}, edge {edge}), and the log of its sharpness over C-SGD's is "
+        f"{found.number(*flatter)}; average-direction SAM {found.verb('match', *same)} that to within {MARGIN:g}."
     )
     if len(settings.totals) == 1:
         lr = f"{settings.above[-1]:g}"

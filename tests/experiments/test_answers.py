@@ -67,7 +67,7 @@ CASES = [
     ("large_batches", accuracy("C-SGD", -5), r"points less accurate\. This says little"),
     ("large_batches", accuracy("ring", 2), r"the ring is not shown to differ \([+-]0\.\d points\)"),
     ("large_batches", accuracy("C-SGD, momentum", -5), r"a ring is 4\.\d points more accurate.* by -3\.0"),
-    ("flatness", SAME, r"ring sits at .* -0\.\d\d.* SAM matches .* keeps its size .* falls as 1 / \|B\|"),
+    ("flatness", SAME, r"stays near .* -0\.\d\d.* SAM matches .* keeps its size .* falls as 1 / \|B\|"),
     ("flatness", flatness.by_batch(0.1, -1.0), r"does not keep its size at the edge \(power -1\.00\)"),
     ("flatness", times({"lr": 0.025}, "edge_lambda_max", 0.5), "^A control failed"),
     ("skewed_data", SAME, r"adapt_then_combine.* QG-DSGDm \(\+2\.0\).* \(\+4\.0\)\.$"),

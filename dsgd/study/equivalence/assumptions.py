@@ -79,8 +79,9 @@ def _adaptive(run: Run) -> str:
             "second moments. Under that condition SAM can explain AdamW's training."
         )
     return (
-        f"With {names[0]} the step is not linear in the gradient. SAM explains AdamW's training only if all replicas "
-        f"share one preconditioner in every step, and the twins borrow it: set {' and '.join(lacking)}."
+        f"With {names[0]} the step is not linear in the gradient. For SAM to explain AdamW's training as it does "
+        "SGD's, all replicas must share one preconditioner in every step, and the twins must borrow it: "
+        f"set {' and '.join(lacking)}."
     )
 
 

@@ -18,7 +18,7 @@ from dsgd.reports.estimates import estimates
 from dsgd.statistics import Claim, Interval, Judged
 from tests.experiments import test_reports as reports
 from tests.experiments.test_reports import _undrawn  # noqa: F401  # a fixture
-from tests.helpers.planted import equivalence, flatness, momentum_and_adam, skewed_data
+from tests.helpers.planted import adam_preconditioner, equivalence, flatness, momentum_and_adam, skewed_data
 from tests.helpers.planted.change import more, put, times
 
 RESULTS = Path(__file__).parents[2] / "experiments" / "results"
@@ -63,6 +63,9 @@ CASES = [
     ("momentum_and_adam", momentum_and_adam.leaves("momentum", 0.6), r"^With momentum, no: .* 60\.0 %"),
     ("momentum_and_adam", momentum_and_adam.leaves("AdamW", 0.02), r"yes: it leaves 2\.0 %"),
     ("momentum_and_adam", momentum_and_adam.leaves("SGD", 0.6), "^With momentum, undecided, for a control failed"),
+    ("adam_preconditioner", adam_preconditioner.CHANGES[0][0], r"SAM does not explain .* 30 %\. .* it leaves half"),
+    ("adam_preconditioner", adam_preconditioner.CHANGES[1][0], r"SAM explains .* 2 %\. .* not always leave half"),
+    ("adam_preconditioner", adam_preconditioner.APART, "^Undecided, for a control failed"),
     ("large_batches", SAME, r"In 91 .* with momentum, a ring is 0\.\d points less .* by \+2\.0 .* 2\.0 points less"),
     ("large_batches", accuracy("C-SGD", -5), r"points less accurate\. This says little"),
     ("large_batches", accuracy("ring", 2), r"the ring is not shown to differ \([+-]0\.\d points\)"),
@@ -158,6 +161,7 @@ def test_large_batches_widens_its_grid_and_keeps_away_from_a_rate_that_fails():
         ("large_batches", "batches", (128, 32), "largest last"),
         ("large_batches", "lamb_lrs", ((0.1,),), "each of 2 batches"),
         ("momentum_and_adam", "lrs", (), "at least one"),
+        ("adam_preconditioner", "n", 3, "at least 4"),
         ("skewed_data", "tuning_seeds", (), "at least one"),
     ],
 )

@@ -54,6 +54,7 @@ CASES |= {
     "torch's optimizer": {"optimizer": torch.optim.Adam},
     "twins": {"model": "cnn", "twins": ["centralized", "average_direction_sam"]},
     "fair twins": {"twins": ["centralized", "average_direction_sam", "rotated", "own_spread"], "fair_twins": True},
+    "mixed moments": {"optimizer": "adamw", "optimizer_state": "mix", "twins": ["sam"], "borrow_preconditioner": True},
     "batch norm, sam": BATCH_NORM | {"gradient": "sam"},
     "micro-batches": BATCH_NORM | {"micro_batch_size": 2, "clip_norm": 0.1},
     "another loss": {"model": "cnn", "gradient": "csam"},

@@ -63,10 +63,7 @@ METHODS: dict[str, Mapping[str, Any]] = {
 }
 CHANCE = 0.1
 MOMENTUM_HELPS = "momentum closes a gap"
-COLUMNS = (
-    *("method", "learning rate", "accuracy, %", "gain", "gain at equal training loss", "training loss", "λ_max"),
-    *("tr(HΞ)/2 halfway",),
-)
+COLUMNS = ("method", "lr", "accuracy, %", "gain", "at equal loss", "training loss", "λ_max", "tr(HΞ)/2 halfway")
 DEFINITIONS = {
     "|B|": "the mini-batches of all replicas together",
     "w": "the mean of the replicas; accuracies are its own, on the test images",
@@ -317,9 +314,8 @@ def _claims(tuned: Tuned) -> Iterator[Claim]:
         yield equal.claim(f"{method}: generalises alike", "claim", -0.5, 0.5, criterion)
     if LAZY in gain:
         better = gain[LAZY].minus(gain[RING]).sample
-        yield better.claim(
-            "lazy ring: above the ring", "claim", 0.0, None, "gain at the largest |B| less the ring's > 0"
-        )
+        criterion = "gain at the largest |B| less the ring's > 0"
+        yield better.claim("lazy ring: above the ring", "claim", 0.0, None, criterion)
     if heavy:
         yield gain[HEAVY[CENTRALIZED]].sample.claim(MOMENTUM_HELPS, "control", 0.0, None, "gain at the largest |B| > 0")
     if LAMB in gain:
@@ -405,6 +401,4 @@ def _details(tuned: Tuned) -> str:
     baselines = (method for method in (CENTRALIZED, HEAVY[CENTRALIZED], LAMB) if method in methods)
     accuracies = "; ".join(f"{method} {tuned.accuracy(method, large).sample.cell()}" for method in baselines)
     equal = "; ".join(f"{one} {tuned.gain_at_equal_loss(one, large).sample.cell()}" for one in (RING, RING_ATC))
-    return (
-        f"Centralized training has these accuracies in %: {accuracies}. At equal training loss the gains are: {equal}."
-    )
+    return f"Centralized accuracies in %: {accuracies}. At equal training loss the gains are: {equal}."

@@ -29,10 +29,10 @@ from dsgd.metrics import Regulariser
 from dsgd.models import Cnn, Mlp, Model
 from dsgd.reports.figures import INK, canvas, rendered
 from dsgd.reports.plots import add_legend, floats, legend_entries, look, plain_log_ticks
-from dsgd.statistics import mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table
 from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between, caveats
+from dsgd.study.equivalence.findings import interval
 from dsgd.study.equivalence.plan import Plan
 from dsgd.study.histories import History
 from dsgd.training import Cosine, Run, Sgd, Task
@@ -348,7 +348,7 @@ def _over_batches(cells: Cells, regulariser: Axes, flatness: Axes) -> None:
             flat = _curve(flatness, whose, {at: cell.flatness(whose) for at, cell in of.items()})
         below = lr == settings.below
         for axes, y, lift in ((regulariser, rises[0], 10 if below else -24), (flatness, flat[0], -22 if below else 26)):
-            where = {"xytext": (0, lift), "textcoords": "offset points", "fontsize": 10}
+            where: dict[str, Any] = {"xytext": (0, lift), "textcoords": "offset points", "fontsize": 10}
             axes.annotate(f"{regime}, lr {lr:g}", (settings.totals[0], y), **where)
     _frame(flatness, "Flatness", "total batch", settings.totals)
     _frame(regulariser, "Regulariser", "total batch", settings.totals, logarithmic=True)
@@ -356,8 +356,8 @@ def _over_batches(cells: Cells, regulariser: Axes, flatness: Axes) -> None:
 
 def _curve(axes: Axes, whose: str, points: Mapping[Any, Measured]) -> list[float]:
     """Draw a model's means with their intervals, and return the means. The twins often lie on D-SGD."""
-    found = [mean_interval(one.available) if one.available else None for one in points.values()]
-    y, lo, hi = (floats([one and getattr(one, end) for one in found]) for end in ("estimate", "lo", "hi"))
+    found = [interval(one.available) for one in points.values()]
+    y, lo, hi = (floats(ends) for ends in zip(*((one.estimate, one.lo, one.hi) for one in found), strict=True))
     size = {"linewidth": 3, "markersize": 8} if whose == DSGD else {"linestyle": "--", "markersize": 4}
     style = look(list(LABELS).index(whose), LABELS[whose]) | size
     axes.plot(list(points), y, **style)

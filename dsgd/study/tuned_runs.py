@@ -211,7 +211,7 @@ def _compared(found: Results, maximize: str | None, minimize: str | None) -> tup
 def _choice(runs: Results, column: str, sign: int, room: int) -> Choice:
     def score(rows: History) -> float | None:
         value = rows[-1].get(column)
-        return sign * value if isinstance(value, Real) and math.isfinite(value) else None
+        return sign * value if isinstance(value, int | float) and math.isfinite(value) else None
 
     scores = scores_of(runs, score)
     starts = [one for rows in runs.values() if rows[0]["step"] == 0 and (one := score(rows[:1])) is not None]

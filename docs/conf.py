@@ -20,7 +20,7 @@ include_patterns = [
     "CONTRIBUTING.md",
     "CHANGELOG.md",
     "benchmarks/results/speed.md",
-    "experiments/results/README.md",
+    "experiments/results/*.md",
     "experiments/results/*/report.md",
     "experiments/results/*/*/report.md",
 ]

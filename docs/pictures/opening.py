@@ -1,4 +1,4 @@
-"""Draw the picture at the head of the README: the figure of `make demo`.
+"""Draw the picture at the head of the documents: the figure of `make demo`.
 
 python docs/pictures/opening.py writes opening.svg beside itself, in half a minute.
 """

@@ -1,4 +1,4 @@
-"""The numbers in the tables of experiments/results/README.md are those of the committed results."""
+"""The numbers on the results' pages and in README's findings are those of the committed results."""
 
 import json
 import re
@@ -10,8 +10,10 @@ import pytest
 from dsgd.statistics import Interval, shown
 
 ROOT = Path(__file__).parents[2]
-README = (ROOT / "experiments" / "results" / "README.md").read_text("utf-8")
-PAPERS = README.partition("## Papers and studies")[2]
+RESULTS = ROOT / "experiments" / "results"
+README = (RESULTS / "README.md").read_text("utf-8")
+PAPERS = README.partition("## All studies")[2] + (RESULTS / "sam.md").read_text("utf-8")
+FINDINGS = re.findall(r"^\d\. (.*(?:\n   .*)*)", (ROOT / "README.md").read_text("utf-8"), re.M)
 ROWS = re.findall(r"\[(\w+)\]\(\w+/report\.md\) \| (.*) \|\n", PAPERS)
 TABLE = (  # the claims behind the table of the equivalence, row by row, and the digits shown
     ("s = 1, lr 0.1", 2),
@@ -28,14 +30,54 @@ TABLE = (  # the claims behind the table of the equivalence, row by row, and the
 
 @cache
 def claims(study):
-    summary = json.loads((ROOT / "experiments" / "results" / study / "summary.json").read_text("utf-8"))
+    summary = json.loads((RESULTS / study / "summary.json").read_text("utf-8"))
     return {claim["name"]: claim for claim in summary["claims"]}
+
+
+def numbers_in(text):
+    return {float(number.replace("−", "-")) for number in re.findall(r"−?\d+\.\d\d\b", text)}
+
+
+def rounded(values):
+    return {float(f"{value:.2f}") for value in values if value is not None}
 
 
 @pytest.mark.parametrize(("study", "says"), ROWS)
 def test_numbers_of_a_row_are_committed_estimates(study, says):
-    estimates = {f"{one['estimate']:.2f}" for one in claims(study).values() if one["estimate"] is not None}
-    assert {number.replace("−", "-") for number in re.findall(r"−?\d+\.\d\d", says)} <= estimates
+    assert numbers_in(says) <= rounded(one["estimate"] for one in claims(study).values())
+
+
+def test_readme_has_one_figure_and_at_most_five_findings_with_the_estimates_of_their_studies():
+    assert (ROOT / "README.md").read_text("utf-8").count("![") == 1
+    assert 1 <= len(FINDINGS) <= 5
+    for finding in FINDINGS:
+        studies = re.findall(r"results/([\w/]+)/report\.md", finding)
+        estimates = rounded(one["estimate"] for study in studies for one in claims(study).values())
+        assert studies
+        assert numbers_in(finding) <= estimates | set(map(abs, estimates)), finding
+
+
+def test_the_figure_of_readme_is_that_of_the_committed_report():
+    (drawn,) = (RESULTS / "flatness" / "figures").glob("*.svg")
+    assert (ROOT / "docs" / "pictures" / "flatness.svg").read_bytes() == drawn.read_bytes()
+
+
+def test_the_bullets_on_flatness_have_its_estimates_and_intervals():
+    section = README.partition("## Flatness and the batch size")[2].partition("\n## ")[0]
+    found = rounded(value for one in claims("flatness").values() for value in (one["estimate"], *one["ci"]))
+    assert numbers_in(section.partition("\n- ")[2]) <= found | {0.05}  # a rate
+
+
+def test_the_table_of_large_batches_has_the_cells_of_its_reports():
+    section = README.partition("## Large batches")[2].partition("\n## ")[0]
+    rows = re.findall(r"^\| (\S+) \| ([\d,]+) \| (0|0\.9) \| (.*) \|$", section, re.M)
+    assert len(rows) >= 4
+    for model, batch, momentum, cells in rows:
+        report = (RESULTS / "large_batches" / ("long" if "CNN" in model else "") / "report.md").read_text("utf-8")
+        table = report.replace("\\", "").partition(f"## |B| = {batch}\n")[2].partition("Means")[0]
+        by_method = {line[2:].split(" | ")[0]: line.split(" | ") for line in table.splitlines()}
+        base, *rings = (by_method[one + ", momentum" * (momentum != "0")] for one in ("C-SGD", "ring", "ring, ATC"))
+        assert cells.split(" | ") == [base[2], *(ring[3] for ring in rings)]
 
 
 def test_the_table_of_papers_is_read():

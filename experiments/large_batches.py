@@ -36,6 +36,7 @@ from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
 from dsgd.study.checks import check_lists
+from dsgd.study.claims import at_least, between
 from dsgd.study.histories import History, judged, seeds_of
 from dsgd.study.tuning import Choice, choose_rate, scores_of
 from dsgd.training import Cosine, Lamb, Run, Sgd, Task
@@ -62,7 +63,7 @@ METHODS: dict[str, Mapping[str, Any]] = {
     COMPLETE: {"algorithm": ATC, "graph": "complete"},
 }
 CHANCE = 0.1
-MOMENTUM_HELPS = "momentum closes a gap"
+MOMENTUM_HELPS, SAME = "momentum closes a gap", f"{COMPLETE}: C-SGD"
 COLUMNS = ("method", "lr", "accuracy, %", "gain", "at equal loss", "training loss", "λ_max", "tr(HΞ)/2 halfway")
 DEFINITIONS = {
     "|B|": "the mini-batches of all replicas together",
@@ -154,8 +155,7 @@ presets = {
 
 def runs(settings: Settings) -> dict[Key, Run]:
     """The tuning runs: every method at every batch and learning rate."""
-    make = partial(_run, settings, HeldOut(settings.data, settings.held_out))
-    found: dict[Key, Run] = {}
+    make, found = partial(_run, settings, HeldOut(settings.data, settings.held_out)), dict[Key, Run]()
     for method, batch in product(settings.methods, settings.batches):
         rates = settings.rates(method, batch)
         found |= grid(make, method=[method], batch=[batch], lr=rates, seed=settings.tuning_seeds)
@@ -175,10 +175,8 @@ def more_runs(settings: Settings, found: Results) -> dict[Key, Run]:
 
 def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
     """The judged runs: every method at its best learning rate, and the control at that of C-SGD."""
-    tuned = Tuned(settings, found)
-    data = replace(settings.data, train_size=settings.train_size)
-    make = partial(_run, settings, data, final=True)
-    chosen: dict[Key, Run] = {}
+    make = partial(_run, settings, replace(settings.data, train_size=settings.train_size), final=True)
+    tuned, chosen = Tuned(settings, found), dict[Key, Run]()
     for batch in settings.batches:
         for method in (*settings.compared(batch), *([COMPLETE] if batch == settings.batches[-1] else [])):
             lr = tuned.lr(method, batch)
@@ -303,25 +301,21 @@ def _claims(tuned: Tuned) -> Iterator[Claim]:
     gain = {method: tuned.gain(method, large) for method in tuned.settings.compared(large)}
     heavy = (HEAVY[RING], HEAVY[RING_ATC]) if tuned.settings.has_momentum else ()
     for method in (*heavy, RING, RING_ATC, AD_SAM):
-        yield gain[method].sample.claim(f"{method}: more accurate", "claim", 0.0, None, "gain at the largest |B| > 0")
+        yield at_least(f"{method}: more accurate", gain[method], 0.0, "gain at the largest |B| > 0")
     for method in (RING, RING_ATC) if small < large else ():
-        growth = gain[method].minus(tuned.gain(method, small)).sample
-        criterion = "gain at the largest |B| less that at the smallest > 0"
-        yield growth.claim(f"{method}: the better, the larger the batch", "claim", 0.0, None, criterion)
+        name, growth = f"{method}: the better, the larger the batch", gain[method].minus(tuned.gain(method, small))
+        yield at_least(name, growth, 0.0, "gain at the largest |B| less that at the smallest > 0")
     for method in (RING, RING_ATC):
-        equal = tuned.gain_at_equal_loss(method, large).sample
-        criterion = "gain at equal training loss, at the largest |B|, is 0 +- 0.5"
-        yield equal.claim(f"{method}: generalises alike", "claim", -0.5, 0.5, criterion)
+        name, equal = f"{method}: generalises alike", tuned.gain_at_equal_loss(method, large)
+        yield between(name, equal, -0.5, 0.5, "gain at equal training loss, at the largest |B|, is 0 +- 0.5")
     if LAZY in gain:
-        better = gain[LAZY].minus(gain[RING]).sample
-        criterion = "gain at the largest |B| less the ring's > 0"
-        yield better.claim("lazy ring: above the ring", "claim", 0.0, None, criterion)
+        better = gain[LAZY].minus(gain[RING])
+        yield at_least("lazy ring: above the ring", better, 0.0, "gain at the largest |B| less the ring's > 0")
     if heavy:
-        yield gain[HEAVY[CENTRALIZED]].sample.claim(MOMENTUM_HELPS, "control", 0.0, None, "gain at the largest |B| > 0")
+        yield at_least(MOMENTUM_HELPS, gain[HEAVY[CENTRALIZED]], 0.0, "gain at the largest |B| > 0", "control")
     if LAMB in gain:
-        yield gain[LAMB].sample.claim("LAMB closes a gap", "control", 1.0, None, "gain at the largest |B| >= 1")
-    same = tuned.gain(COMPLETE, large).sample
-    yield same.claim("complete graph, ATC: C-SGD", "control", -0.5, 0.5, "gain at the largest |B| is 0 +- 0.5")
+        yield at_least("LAMB closes a gap", gain[LAMB], 1.0, "gain at the largest |B| >= 1", "control")
+    yield between(SAME, tuned.gain(COMPLETE, large), -0.5, 0.5, "gain at the largest |B| is 0 +- 0.5", "control")
 
 
 def _notes(tuned: Tuned) -> Iterator[str]:
@@ -385,7 +379,7 @@ def _answer(settings: Settings, found: Mapping[str, Judged]) -> str:
         f"{'with' if settings.has_momentum else 'without'} momentum, a ring is {compared(ring)}, and one that mixes "
         f"after the update (ATC) is {compared(atc)}."
     )
-    if found[f"{COMPLETE}: C-SGD"].verdict == "refuted":
+    if found[SAME].verdict == "refuted":
         return f"{first} This says little: the control, which must equal centralized SGD, does not."
     if not settings.has_momentum:
         return first

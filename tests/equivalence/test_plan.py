@@ -45,7 +45,7 @@ def test_the_twins_are_fair_and_those_of_the_run_join_them(small):
 @pytest.mark.parametrize(
     ("settings", "borrow", "said"),
     [
-        ({}, False, "set optimizer_state=average_second_moments and borrow_preconditioner."),
+        ({}, False, "set optimizer_state=average_second_moments and --borrow-preconditioner (in Python, "),
         ({"optimizer_state": "mix_second_moments"}, True, "set optimizer_state=average_second_moments."),
         ({"optimizer_state": "average_second_moments", "local_steps": 2}, True, "set local_steps=1."),
         ({"optimizer_state": "average_second_moments"}, True, "Under that condition"),

@@ -92,7 +92,7 @@ def _lacks_for_one_preconditioner(run: Run) -> list[str]:
     met = {
         "optimizer_state=average_second_moments": averages,
         "local_steps=1": run.gossip_every(run.steps - 1) == 1,
-        "borrow_preconditioner": run.borrow_preconditioner,
+        "--borrow-preconditioner (in Python, borrow_preconditioner=True)": run.borrow_preconditioner,
     }
     return [setting for setting, holds in met.items() if not holds]
 

@@ -49,7 +49,7 @@ def nesterov(w, g, m, v, t, first, second):
 
 def rmsprop(w, g, m, v, t, first, second):
     v = second(B2 * v + (1 - B2) * g**2)
-    m = B1 * m + g / (v.sqrt() + EPS)
+    m = first(B1 * m + g / (v.sqrt() + EPS))
     return m, m, v
 
 
@@ -103,12 +103,8 @@ RMSPROP = TorchOptimizer("RMSprop", {"alpha": B2, "eps": EPS, "momentum": B1, "f
         ("average_second_moments", {"optimizer": GROUPED}, (adam, nesterov)),
         pytest.param("mix", {"optimizer": TORCH_ADAMW}, (adam, adam), marks=slow),
         pytest.param("average_second_moments", {"optimizer": RMSPROP, **BORROW}, (rmsprop, rmsprop), marks=slow),
-        pytest.param(
-            "mix",
-            {"optimizer": TORCH_GROUPED, **BORROW},
-            (adam, nesterov),
-            marks=slow,
-        ),
+        pytest.param("mix", {"optimizer": RMSPROP, **BORROW}, (rmsprop, rmsprop), marks=slow),
+        pytest.param("mix", {"optimizer": TORCH_GROUPED, **BORROW}, (adam, nesterov), marks=slow),
     ],
 )
 def test_replicas_and_twin_follow_the_recursion(run_of, state, settings, rules):

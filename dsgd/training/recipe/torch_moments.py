@@ -39,6 +39,11 @@ def moments_in(memory: Memory, leaves: int) -> tuple[Memory, Memory]:
     return {name: one for name, one in states.items() if place_of(name)[1] in keys and name not in second}, second
 
 
+def has_buffer(moments: Memory) -> bool:
+    """True if one of the moments is a `momentum_buffer`, as SGD and RMSprop keep it."""
+    return any(place_of(name)[1] == "momentum_buffer" for name in moments)
+
+
 def step_with(optimizer: Any, stores: list[dict[str, Any]], moments: Mapping[str, Tensor]) -> None:
     """Step a replica's optimizer, whose `stores` get these moments in place of those that it computes."""
     if any(group.get("fused") for group in optimizer.param_groups):

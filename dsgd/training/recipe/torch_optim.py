@@ -20,7 +20,7 @@ from dsgd.ensemble.state import Memory, storage_of
 from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.training.recipe.moments import Replace
 from dsgd.training.recipe.spare import NOTHING, Spare, room
-from dsgd.training.recipe.torch_moments import moments_in, step_with
+from dsgd.training.recipe.torch_moments import has_buffer, moments_in, step_with
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -110,11 +110,18 @@ def _stepped_with(
     create: Create, grads: Params, memory: Memory, p: Params, lr: float, put: Replace
 ) -> tuple[Scaled, Memory]:
     """Step to learn the new moments, and again if `put` replaces some."""
-    own = _stepped(create, grads, memory, p, lr)
-    if not (moments := put(*moments_in(own[1], len(p)))):
+    step = partial(_stepped, create, grads, memory, p, lr)
+    own, held = step(), dict[str, "Tensor"]()
+    first, second = moments_in(own[1], len(p))
+    if second and has_buffer(first):
+        # RMSprop's momentum takes in the gradient after the division, so its new value needs the replaced divisor.
+        held = put({}, second)
+        own = step(moments=held) if held else own
+        first, second = moments_in(own[1], len(p))[0], {}
+    if not (moments := put(first, second)):
         return own
-    del own
-    return _stepped(create, grads, memory, p, lr, moments=moments)
+    del own, first, second
+    return step(moments=held | moments)
 
 
 def _stepped(

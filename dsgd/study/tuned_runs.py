@@ -7,6 +7,7 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 from numbers import Integral, Real
 from pathlib import Path
 from statistics import fmean
@@ -112,41 +113,53 @@ def tune(
         StudyError: Some runs failed, other than by diverging.
     """
     rates, arms = _rates(lr), _arms(by, values, tune_on or {})
-    if maximize and minimize:
-        raise KnobError("minimize", "got it together with maximize; expected one column to compare")
-    if not isinstance(widen, Integral) or widen < 0:
-        raise bad_value("widen", widen, "a whole number, at least 0")
     others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
-    trials = _Trials(make, _checked(validation), own_metrics=bool(maximize or minimize))
-    histories: dict[Key, History] = {}
-    wanted: Mapping[Key, Sequence[float]] = dict.fromkeys(arms, rates)
+    trials = _Trials(make, others, validation, maximize, minimize, widen)
     with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(out) as folder:
-        for room in range(widen, -1, -1):
-            runs = {key: run for arm, some in wanted.items() for key, run in trials.of(arm, some, others).items()}
-            histories |= train_runs(runs, folder, backend, workers, progress, accepts_divergence=True)
-            found = Results(histories)
-            column, sign = _compared(found, maximize, minimize)
-            choices = {arm: _choice(found.select(**dict(arm.settings)), column, sign, room) for arm in arms}
-            if not (wanted := {arm: [one.wanted] for arm, one in choices.items() if one.wanted}):
-                break
+        train = partial(train_runs, out=folder, backend=backend, workers=workers, progress=progress)
+        choices, column, sign = trials.tuned(arms, rates, partial(train, accepts_divergence=True))
     _check(choices)
-    best = [
-        one | {"lr": choices[Key(**{name: one[name] for name in by})].rate} for one in grid(dict, **values).values()
-    ]
+    each = grid(dict, **values).values()
+    best = [one | {"lr": choices[Key(**{name: one[name] for name in by})].rate} for one in each]
     return Tuned({Key(**settings): make(**settings) for settings in best}, choices, column, sign)
 
 
 @dataclass(frozen=True)
 class _Trials:
-    """The user's runs as they are trained for tuning."""
+    """The user's runs as they are trained for tuning; scores are means over the values of the `others`."""
 
     make: Callable[..., Run]
+    others: Mapping[str, Sequence[Any]]
     validation: int | float
-    own_metrics: bool
+    maximize: str | None
+    minimize: str | None
+    widen: int
 
-    def of(self, arm: Key, rates: Sequence[float], others: Mapping[str, Sequence[Any]]) -> dict[Key, Run]:
+    def __post_init__(self) -> None:
+        if self.maximize and self.minimize:
+            raise KnobError("minimize", "got it together with maximize; expected one column to compare")
+        if not isinstance(self.widen, Integral) or self.widen < 0:
+            raise bad_value("widen", self.widen, "a whole number, at least 0")
+        _check_validation(self.validation)
+
+    def tuned(
+        self, arms: Sequence[Key], rates: Sequence[float], train: Callable[[Mapping[Key, Run]], Results]
+    ) -> tuple[dict[Key, Choice], str, int]:
+        """Train the rates, then those that the rule asks for. Return the choices, and the column with its sign."""
+        histories: dict[Key, History] = {}
+        wanted: Mapping[Key, Sequence[float]] = dict.fromkeys(arms, rates)
+        for room in range(self.widen, -1, -1):
+            histories |= train({key: run for arm, some in wanted.items() for key, run in self._of(arm, some).items()})
+            found = Results(histories)
+            column, sign = _compared(found, self.maximize, self.minimize)
+            choices = {arm: _choice(found.select(**dict(arm.settings)), column, sign, room) for arm in arms}
+            if not (wanted := {arm: [one.wanted] for arm, one in choices.items() if one.wanted}):
+                break
+        return choices, column, sign
+
+    def _of(self, arm: Key, rates: Sequence[float]) -> dict[Key, Run]:
         """Return an arm's runs at these rates. Raise ValueError if the rate makes no difference to them."""
-        runs = grid(self._run, **{name: [value] for name, value in arm.settings}, **others, lr=rates)
+        runs = grid(self._run, **{name: [value] for name, value in arm.settings}, **self.others, lr=rates)
         first = [*runs.values()][: len(rates)]
         if len(first) > 1 and all(run.rates == first[0].rates for run in first):
             raise KnobError("make", "got the same learning rate for every lr; expected a run with lr=lr")
@@ -160,11 +173,12 @@ class _Trials:
         size = max(1, round(self.validation * examples)) if self.validation < 1 else int(self.validation)
         if size >= examples:
             raise bad_value("validation", self.validation, f"fewer than the {examples:,} training examples")
-        # Tuning reads the first row and the last one of the mean model.
         changes: dict[str, Any] = {"task": replace(run.task, data=HeldOut(run.task.data, size)), "snapshot_every": 0}
-        if self.own_metrics:
+        if self.maximize or self.minimize:
             return replace(run, **changes)
-        return replace(run, **changes, twins=(), metrics=(Accuracy(every=run.steps, replicas=False),))
+        # Tuning reads the first row and the last one of the mean model.
+        accuracy = Accuracy(every=run.steps, replicas=False)
+        return replace(run, **changes, twins=(), borrow_preconditioner=False, metrics=(accuracy,))
 
 
 def _rates(lr: Iterable[float]) -> list[float]:
@@ -191,11 +205,10 @@ def _given(names: Iterable[str]) -> str:
     return f"there are {', '.join(sorted(names)) or 'none'}"
 
 
-def _checked(validation: int | float) -> int | float:
+def _check_validation(validation: int | float) -> None:
     is_number = isinstance(validation, Real) and not isinstance(validation, bool)
     if not is_number or not (0 < validation < 1 or (isinstance(validation, Integral) and validation >= 1)):
         raise bad_value("validation", validation, "a number of examples, or a share between 0 and 1")
-    return validation
 
 
 def _compared(found: Results, maximize: str | None, minimize: str | None) -> tuple[str, int]:

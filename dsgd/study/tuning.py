@@ -76,14 +76,13 @@ def choose_rate(scores: Scores, untrained: float, room: int = 0, margin: bool = 
         untrained: The score of a model that has learnt nothing, such as the accuracy of chance. With -inf only runs
             that diverged have failed.
         room: The number of rates that may still be added. With 0 none is wanted.
-        margin: False takes the highest mean, whatever failed.
+        margin: False takes the highest mean, whatever failed. A single rate is always taken.
     """
     rates = sorted(scores)
     means = {rate: fmean(untrained if one is None else one for one in scores[rate]) for rate in rates}
     failed = _failed(scores, means, untrained)
-    barred = {
-        near for i, rate in enumerate(rates) if rate in failed and margin for near in rates[max(0, i - 1) : i + 2]
-    }
+    avoided = failed if margin and len(rates) > 1 else ()
+    barred = {near for i, rate in enumerate(rates) if rate in avoided for near in rates[max(0, i - 1) : i + 2]}
     best = max((rate for rate in rates if rate not in barred), key=means.__getitem__, default=None)
     return Choice(best, means, failed, _wanted(means, failed, best) if room > 0 and len(rates) > 1 else None)
 

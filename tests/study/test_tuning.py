@@ -29,6 +29,7 @@ RULE = {  # scores by rate; the best rate, the failed ones, and the next to trai
     "none left": ({0.2: [0.9], 0.4: [X]}, None, (0.4,), 0.1),
     "all diverge": ({0.2: [X], 0.4: [X]}, None, (0.2, 0.4), 0.1),
     "a far failure": ({0.01: [0.6], 0.1: [0.9], 1.0: [X]}, 0.01, (1.0,), 0.32),
+    "a single rate": ({0.2: [0.9, X]}, 0.2, (0.2,), None),
     "a tie": ({0.1: [0.7], 0.2: [0.9], 0.4: [0.9], 0.8: [0.8]}, 0.2, (), None),
     "a fine grid": ({1.0: [0.7], 1.01: [0.8]}, 1.01, (), 1.02),
 }
@@ -42,12 +43,8 @@ def test_the_rule(scores, best, failed, wanted):
 
 
 def test_a_collapse_is_judged_by_the_untrained_model():
-    scores = {
-        0.05: [0.8],
-        0.1: [0.85],
-        0.2: [0.9],
-        0.4: [0.5],
-    }  # chance for two classes, and far above it for a hundred
+    # 0.5 is chance for two classes, and far above it for a hundred.
+    scores = {0.05: [0.8], 0.1: [0.85], 0.2: [0.9], 0.4: [0.5]}
     assert [choose_rate(scores, untrained).best for untrained in (0.5, 0.01, -math.inf)] == [0.1, 0.2, 0.2]
     assert choose_rate(scores, 0.5, margin=False).best == 0.2
     assert "0.2 scores higher than 0.1, but lies next to one that fails" in choose_rate(scores, 0.5).remark
@@ -117,6 +114,16 @@ def test_a_rate_at_the_end_warns_and_a_column_of_your_own_decides():
         dsgd.tune(on_digits, lr=[0.01, 0.02], validation=16, minimize="distance")
     with pytest.raises(InputError, match=r"\(failed\).*begin with lower ones"):
         dsgd.tune(least_squares, lr=[1e8, 1e9], validation=16, widen=0)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:lr. the rate")
+def test_a_run_whose_twins_borrow_is_tuned_and_keeps_them():
+    def make(lr):
+        return replace(least_squares(lr), optimizer="adamw", twins=["rotated"], borrow_preconditioner=True)
+
+    tuned = dsgd.tune(make, lr=[0.01, 0.02], validation=16, widen=0)
+    assert [*tuned.values()] == [make(tuned.rate())]
 
 
 @pytest.mark.parametrize(

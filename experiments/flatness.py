@@ -286,7 +286,7 @@ def _answer(settings: Settings, found: Verdicts, edge: str) -> str:
         return f"{first} At {lr} SAM with the ring's spread misses it by {missed}, and SAM with its own {own} it."
     return (
         f"{first} From a total batch of {settings.totals[0]:,} to {settings.totals[-1]:,} the regulariser "
-        f"{found.verb('keep', POWER)} its size at the edge (power {found.number(POWER)}), and "
+        f"{found.verb('keep', POWER)} most of its size at the edge (power {found.number(POWER)}), and "
         f"{found.verb('fall', POWER_BELOW)} as 1 / |B| below it (power {found.number(POWER_BELOW)})."
     )
 

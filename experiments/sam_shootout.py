@@ -23,7 +23,7 @@ Takes      smoke 5 seconds; standard 10 minutes on 2 cores, 14 where the seeds a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
@@ -32,20 +32,18 @@ from statistics import fmean
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, HeldOut, LabelNoise
 from dsgd.errors import bad_value
-from dsgd.gradients import GRADIENTS
 from dsgd.metrics import Accuracy, Consensus, Curvature, Sharpness, Uncertainty
 from dsgd.models import Mlp, Model, ResNet18
-from dsgd.reports import Series, curves
-from dsgd.reports.estimates import estimates
+from dsgd.reports import curves
 from dsgd.statistics import Interval, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
 from dsgd.study.answers import Verdicts
+from dsgd.study.budgets import FACTORS, METHODS, OF_RING, TERMS, Knobs, Method, best_knobs, shown_knobs
 from dsgd.study.checks import check_lists, check_own_split, check_replaced, check_shared_batch, warn_of
 from dsgd.study.claims import at_least, at_most, between
 from dsgd.study.histories import Sample, cell, one_a_seed, seeds_of
-from dsgd.study.ranks import linear_correlation, pseudo_values, rank_correlation, ranks
+from dsgd.study.ranks import rank_against_rank, rank_correlation, ranking, ranks_by_seed, same_order
 from dsgd.study.splits import own_split
-from dsgd.study.tuning import choose_rate
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
 
@@ -57,67 +55,19 @@ CLEAN, NOISY = SETTINGS = ("clean", "noisy")
 ALONE, RING = PLACES = ("alone", "ring")
 WORDS = {CLEAN: "few examples", NOISY: "noisy labels", ALONE: "one model", RING: "ring"}
 
-Knobs = tuple[float, float]  # learning rate and radius
 Tuned = Mapping[tuple[str, ...], Knobs]  # by setting, place and method
 Ranks = Mapping[tuple[str, str], Mapping[str, Interval]]  # by setting and place, then by method
 
-
-@dataclass(frozen=True)
-class Method:
-    """A gradient by its name, its cost in gradients a step, and the radii that are tuned with the learning rate.
-
-    `parameters` follow from the radius, the replica's mini-batch and the number of training examples. On the ring,
-    whose mini-batches are small and whose gradients are long, radii are `on_ring` times as large.
-    """
-
-    name: str
-    cost: float = 2
-    radii: tuple[float, ...] = (0.05, 0.2, 0.6)
-    parameters: Callable[[float, int, int], Mapping[str, object]] = lambda rho, batch, examples: {"rho": rho}
-    on_ring: float = 0.3
-
-
-TOWARDS_NOISE = (0.3, 1.5, 6.0)  # directions that are not the gradient's have larger radii
-WITH_FORWARD = 2 + 2 / 3  # a pass forward is a third of a gradient: the pass backward is twice as dear
-FACTORS = (3.0, 30.0, 300.0)
-OF_RING = "N(0,Xi)"
-METHODS = {
-    "SGD": Method("plain", 1, ()),
-    "random": Method("random_direction", 1, TOWARDS_NOISE, on_ring=1),
-    "average": Method("average_direction", 1, TOWARDS_NOISE, on_ring=1),
-    OF_RING: Method("weight_diversity", 2, ()),
-    "SAM": Method("sam"),
-    "USAM": Method("usam"),
-    "unified": Method("unified_sam"),
-    "m-SAM": Method("m_sam", parameters=lambda rho, batch, _: {"rho": rho, "m": max(1, batch // 4)}),
-    "ASAM": Method("asam", 2, (0.3, 1.0, 2.0), on_ring=1),
-    "FisherSAM": Method("fisher_sam", parameters=lambda rho, *_: {"gamma": rho}),
-    "GSAM": Method("gsam", parameters=lambda rho, *_: {"rho_max": rho, "rho_min": rho / 2}),
-    "LookSAM": Method("look_sam", 1 + 1 / 5, parameters=lambda rho, *_: {"rho": rho, "k": 5}),
-    "VaSSO": Method("vasso"),
-    "SSAM": Method("ssam"),
-    "ImbSAM": Method("imb_sam", 3, parameters=lambda rho, _, examples: {"rho": rho, "eta": examples / 10}),
-    "CSAM": Method("csam"),
-    "TRAM": Method("tram", WITH_FORWARD, FACTORS, lambda rho, *_: {"d_scale": rho}, 1),
-    "TRAM-x": Method("tram", WITH_FORWARD, FACTORS, lambda rho, *_: {"d_scale": rho, "target": "input"}, 1),
-}
 PLAIN_LRS = (0.003, 0.004, 0.006, 0.008, 0.01, 0.014, 0.02, 0.03, 0.04, 0.06, 0.08, 0.1, 0.14, 0.2, 0.3)
 HALF, AGAIN, RADIUS_0 = "SGD-half", "SGD-again", "random-0"
 RIVAL = Method("plain", 2, ())
 CONTROLS = {AGAIN: METHODS["SGD"], RADIUS_0: METHODS["random"]}  # with SGD's tuned learning rate, and the radius 0
-ALL = {**METHODS, HALF: RIVAL, **CONTROLS}
+ALL = {**METHODS, HALF: RIVAL, **CONTROLS}  # dsgd.study.budgets has the cost and radii of the METHODS
 LEADING = ("SAM", "ASAM", "FisherSAM", "VaSSO", "SSAM")
 SCORES = {"ece_mean_model": 4, "nll_mean_model": 3, "lambda_max": 2, "hessian_trace": 1}  # and digits to show
 SCORES |= {"sharpness_ascent": 4, "sharpness_average": 5}
 DEFINITIONS = {
-    "budget": "gradients of a mini-batch that a run may take; a method's steps are budget / cost, and so is its cosine",
-    "cost": "gradients a step; a pass forward alone counts as a third of one",
-    "rho": "the radius, of TRAM the factor d_scale of its divergence",
-    "SGD-half": "SGD with half of the budget, as many steps as SAM takes, tuned for itself",
-    "average, N(0,Xi)": "average-direction SAM with an isotropic Gaussian, and with the replicas' own covariance Xi",
-    "LookSAM": "with k = 5; GSAM with rho_min = rho / 2; m-SAM with four parts a mini-batch",
-    "ImbSAM": "with the classes below the mean number of training examples as its tail",
-    "TRAM, TRAM-x": "by the predictions of the step before, and by those of inputs with noise",
+    **TERMS,
     "lambda_max, tr H": "largest eigenvalue and trace of the Hessian of the training loss at the mean model",
     "ascent, average": f"the rise of the training loss {DISTANCE:g} along the gradient, and as far in any direction",
     "rank": "1 is the most accurate of a seed; equal ones share the mean of their ranks",
@@ -191,25 +141,10 @@ class Settings:
         return int(self.budget / ALL[name].cost + 1e-9)
 
 
+TINY = Settings(1, 20, Digits(test_size=400, centred=True), 64, 64, held_out=64, model=Mlp((8,), "relu", init="he"))
+TINY = replace(TINY, methods=("SGD", OF_RING, *LEADING), n=2, batch_size=16, budget=12, examples=32)
 presets = {
-    "smoke": Settings(
-        seeds=1,
-        seed=20,
-        data=Digits(test_size=400, centred=True),
-        few=64,
-        some=64,
-        held_out=64,
-        model=Mlp((8,), "relu", init="he"),
-        methods=("SGD", OF_RING, *LEADING),
-        n=2,
-        batch_size=16,
-        budget=12,
-        lrs=(0.05, 0.1),
-        plain_lrs=(0.05, 0.1),
-        radii=1,
-        examples=32,
-        tuning_seeds=1,
-    ),
+    "smoke": replace(TINY, lrs=(0.05, 0.1), plain_lrs=(0.05, 0.1), radii=1, tuning_seeds=1),
     "standard": Settings(),
     "long": Settings(
         seeds=5,
@@ -270,17 +205,7 @@ def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
 def _tuned(found: Results) -> Tuned:
     """The knobs with the highest mean accuracy on held-out examples."""
     tried = found.select(part="tuning").groups("setting", "place", "method")
-    return {where: _best(runs) for where, runs in tried.items()}
-
-
-def _best(runs: Results) -> Knobs:
-    """The best of each radius's best rate, within the grid and whatever failed: all methods get as many pairs."""
-    scores: dict[float, dict[float, list[float]]] = {}
-    for ((lr, rho),), seeded in runs.groups("knobs").items():
-        scores.setdefault(rho, {})[lr] = _points(seeded).available
-    choices = {rho: choose_rate(by_rate, untrained=10.0, margin=False) for rho, by_rate in scores.items()}
-    means = {(choice.rate, rho): choice.means[choice.rate] for rho, choice in choices.items()}
-    return max(sorted(means), key=means.__getitem__)
+    return {where: best_knobs(_points(runs)) for where, runs in tried.items()}
 
 
 def _run(settings: Settings, tuning: bool, setting: str, place: str, method: str, knobs: Knobs, seed: int) -> Run:
@@ -292,7 +217,7 @@ def _run(settings: Settings, tuning: bool, setting: str, place: str, method: str
         task=Task(_data(settings, examples, setting == NOISY, seed, tuning)),
         model=settings.model,
         topology=Static(Topology("ring", n)),
-        gradient=GRADIENTS[of.name](**(of.parameters(rho, batch, examples) if of.radii else {})),
+        gradient=of.gradient(rho, batch, examples),
         optimizer=Sgd(0.9, weight_decay=settings.weight_decay),
         learning_rate=Cosine(lr),
         batch_size=batch,
@@ -318,7 +243,8 @@ def report(settings: Settings, found: Results) -> Report:
     means = {where: _mean_ranks(settings, verdict, *where) for where in product(SETTINGS, PLACES)}
     answer = f"{_opening(means, Verdicts.of(claims))}\n\n{_answer(settings, verdict, means)}"
     tables = [_table(settings, verdict, tuned, *where) for where in product(SETTINGS, PLACES)]
-    figures, notes = [_ranking(means), _figure(settings, verdict)], [*LIMITS, *settings.departures]
+    named = {f"{WORDS[setting]}, {WORDS[place]}": ranks for (setting, place), ranks in means.items()}
+    figures, notes = [ranking(named), _figure(settings, verdict)], [*LIMITS, *settings.departures]
     if (plain := len(settings.plain_lrs)) != (others := len(settings.lrs) * len(FACTORS[: settings.radii])):
         notes.append(f"The methods are not tuned alike: those without a radius had {plain} trials, others {others}.")
     return Report(claims, tables, figures, notes, answer, DEFINITIONS)
@@ -337,9 +263,7 @@ def _gain(found: Results, setting: str, place: str, name: str, base: str = "SGD"
 
 def _ranks(found: Results, names: Sequence[str], **where: str) -> dict[str, list[float]]:
     """The ranks of each method among these, one a seed."""
-    points = (_points(found, method=name, **where).available for name in names)
-    by_seed = [ranks(seed) for seed in zip(*points, strict=True)]
-    return dict(zip(names, map(list, zip(*by_seed, strict=True)), strict=True))
+    return ranks_by_seed({name: _points(found, method=name, **where).available for name in names})
 
 
 def _mean_ranks(settings: Settings, found: Results, setting: str, place: str) -> dict[str, Interval]:
@@ -348,13 +272,7 @@ def _mean_ranks(settings: Settings, found: Results, setting: str, place: str) ->
 
 
 def _same_order(found: Results, names: Sequence[str], setting: str) -> Sample:
-    """The correlation of mean ranks alone and on the ring, as jackknife pseudo-values, one a seed."""
-    tables = [_ranks(found, names, setting=setting, place=place).values() for place in PLACES]
-
-    def correlated(seeds: Sequence[int]) -> float | None:
-        return linear_correlation(*([fmean(column[seed] for seed in seeds) for column in table] for table in tables))
-
-    return one_a_seed(pseudo_values(correlated, len(found.values_of("seed"))))
+    return same_order(*(_ranks(found, names, setting=setting, place=place) for place in PLACES))
 
 
 def _flatness_tells(found: Results, names: Sequence[str]) -> Sample:
@@ -409,7 +327,7 @@ def _table(settings: Settings, found: Results, tuned: Tuned, setting: str, place
     runs, rows = found.select(setting=setting, place=place), list[tuple[str | float | None, ...]]()
     placed = _ranks(runs, settings.ranked(place))
     for name in (*sorted(placed, key=lambda name: fmean(placed[name])), HALF):
-        knobs = _shown(tuned[setting, place, name], settings.grid(name, place))
+        knobs = shown_knobs(tuned[setting, place, name], settings.grid(name, place))
         points = _points(runs, method=name).sample.cell()
         replicas = _points(runs, "replicas_mean", method=name).sample.cell() if place == RING else None
         rank = cell(placed[name], 1) if name in placed else None
@@ -426,31 +344,11 @@ def _table(settings: Settings, found: Results, tuned: Tuned, setting: str, place
     return Table(title, (*columns, "λ_max", "tr H", "ascent", "average"), rows, caption)
 
 
-def _shown(tuned: Knobs, tried: Sequence[Knobs]) -> list[str | None]:
-    """The learning rate and the radius, with a star at an end of what was tried; None for a method without radius."""
-    columns = zip(tuned, zip(*tried, strict=True), strict=True)
-    return [f"{knob:g}{'*' * (knob in (min(all_), max(all_)))}" if any(all_) else None for knob, all_ in columns]
-
-
-def _ranking(means: Ranks) -> Figure:
-    rows: dict[str, dict[str, Interval]] = {}
-    for (setting, place), of_methods in means.items():
-        for name, rank in of_methods.items():
-            rows.setdefault(name, {})[f"{WORDS[setting]}, {WORDS[place]}"] = rank
-    best_first = sorted(rows.items(), key=lambda row: fmean(rank.estimate or 0.0 for rank in row[1].values()))
-    caption = "Means over seeds with 95 % intervals. The methods are ordered by the mean of their ranks."
-    return estimates(
-        "Ranks of the methods", dict(best_first), "rank in test accuracy; 1 is the best", caption, marks=()
-    )
-
-
 def _figure(settings: Settings, found: Results) -> Figure:
     series = []
     for setting in SETTINGS:
-        alone, ring = (_ranks(found, settings.ranked(ALONE), setting=setting, place=place).values() for place in PLACES)
-        means = [mean_interval(column) for column in ring]
-        limits = ([mean.lo for mean in means], [mean.hi for mean in means])
-        series.append(Series(WORDS[setting], [*map(fmean, alone)], [*map(fmean, ring)], *limits))
+        alone, ring = (_ranks(found, settings.ranked(ALONE), setting=setting, place=place) for place in PLACES)
+        series.append(rank_against_rank(WORDS[setting], alone, ring))
     caption = "A point a method: mean and 95 % intervals over seeds of its rank among the methods that both have."
     return curves("Ranks", series, "mean rank, one model", "mean rank, ring", caption, joined=False)
 

@@ -1,9 +1,17 @@
-"""Ranks, rank correlation, and jackknife errors of quantities that are not means over seeds."""
+"""Rank methods seed by seed, correlate and draw their orders, and give jackknife errors where there is no mean."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from statistics import StatisticsError, correlation
+from collections.abc import Callable, Mapping, Sequence
+from statistics import StatisticsError, correlation, fmean
+
+from dsgd.reports import Series
+from dsgd.reports.estimates import estimates
+from dsgd.reports.figures import Figure
+from dsgd.statistics import Interval, mean_interval
+from dsgd.study.histories import Sample, one_a_seed
+
+BySeed = Mapping[str, Sequence[float]]  # one value a seed for each method
 
 
 def ranks(values: Sequence[float]) -> list[float]:
@@ -37,3 +45,37 @@ def pseudo_values(of: Callable[[Sequence[int]], float | None], count: int) -> li
         return [whole] * count
     rest = [of([index for index in everything if index != left]) for left in everything]
     return [None if value is None else count * whole - (count - 1) * value for value in rest]
+
+
+def ranks_by_seed(scores: BySeed) -> dict[str, list[float]]:
+    """Return the ranks of each method among all, one a seed."""
+    by_seed = [ranks(seed) for seed in zip(*scores.values(), strict=True)]
+    return dict(zip(scores, map(list, zip(*by_seed, strict=True)), strict=True))
+
+
+def same_order(ones: BySeed, others: BySeed) -> Sample:
+    """Return the correlation of the methods' mean ranks in two comparisons, as jackknife pseudo-values, one a seed."""
+
+    def correlated(seeds: Sequence[int]) -> float | None:
+        means = ([fmean(table[name][seed] for seed in seeds) for name in ones] for table in (ones, others))
+        return linear_correlation(*means)
+
+    return one_a_seed(pseudo_values(correlated, len(next(iter(ones.values())))))
+
+
+def ranking(means: Mapping[str, Mapping[str, Interval]]) -> Figure:
+    """Draw the mean ranks in test accuracy, which are given by comparison and then by method."""
+    rows: dict[str, dict[str, Interval]] = {}
+    for comparison, of_methods in means.items():
+        for name, rank in of_methods.items():
+            rows.setdefault(name, {})[comparison] = rank
+    best_first = dict(sorted(rows.items(), key=lambda row: fmean(rank.estimate or 0.0 for rank in row[1].values())))
+    caption = "Means over seeds with 95 % intervals. The methods are ordered by the mean of their ranks."
+    return estimates("Ranks of the methods", best_first, "rank in test accuracy; 1 is the best", caption, marks=())
+
+
+def rank_against_rank(label: str, x: BySeed, y: BySeed) -> Series:
+    """Return a point for each method: its mean ranks in two comparisons, with the interval of the second."""
+    intervals = [mean_interval(y[name]) for name in x]
+    limits = [one.lo for one in intervals], [one.hi for one in intervals]
+    return Series(label, [fmean(x[name]) for name in x], [fmean(y[name]) for name in x], *limits)

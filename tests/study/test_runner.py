@@ -1,88 +1,16 @@
 """A study trains what is missing and nothing else, survives interruption, and never touches a folder of others."""
 
 import json
-import math
 import re
 import subprocess
 import sys
-from dataclasses import dataclass, replace
 from types import SimpleNamespace
 
 import pytest
-import torch
 
-from dsgd.models import Mlp
-from dsgd.reports.figures import standalone
-from dsgd.study.runner import Claim, Figure, Report, StudyError, conduct
-from dsgd.training import Run, Task
+from dsgd.study.runner import StudyError, conduct
+from tests.helpers.fake_study import FakeRun, Settings, Trainer, a_study, key
 from tests.helpers.waiting import DEADLINE, Clock, alive, until
-
-
-@dataclass(frozen=True)
-class Settings:
-    seeds: int = 3
-    seed: int = 0
-
-
-@dataclass(frozen=True)
-class FakeRun:
-    graph: str
-    seed: int
-    steps: int = 10
-
-    task, model, schedule, n = Task(), Mlp(), Run(n=4).schedule, 4
-    pretraining, metrics = Run(n=4).pretraining, ()
-    batch_size, gradient, twins = 32, Run(n=4).gradient, ()
-
-    def describe(self):
-        return {"graph": self.graph, "seed": self.seed}
-
-    def settings(self):
-        return vars(self)
-
-    def files(self):
-        return ()
-
-
-class Trainer:
-    """Counts the runs it trains; `fails` maps a seed to what is raised for it."""
-
-    def __init__(self, fails=()):
-        self.trained, self.fails = [], dict(fails)
-
-    def train(self, run, observers=()):
-        self.trained.append(run)
-        for observer in observers:
-            observer.measured({"step": 0, "value": run.seed % 2, "missing": math.nan})
-        if run.seed in self.fails:
-            raise self.fails[run.seed]
-        return SimpleNamespace(params={"w": torch.ones(4, 3)}, data_sha256="0" * 64, data="")
-
-
-def a_study(low=-10.0, high=10.0):
-    """Its claim's values are 0, 1, 0, 1, ... by seed."""
-
-    def report(settings, histories):
-        values = tuple(rows[-1]["value"] for rows in histories.values())
-        return Report([Claim("<b>mean</b>", "claim", values, low, high, "in bounds")])
-
-    def runs(settings):
-        return {f"ring, seed {s}": FakeRun("ring", s) for s in range(settings.seed, settings.seed + settings.seeds)}
-
-    presets = {"smoke": Settings(2), "standard": Settings()}
-    return SimpleNamespace(__name__="fake", question="Is it?", presets=presets, runs=runs, report=report)
-
-
-@pytest.fixture
-def run_study(tmp_path):
-    def run(study=None, train=None, out=tmp_path / "out", **how):
-        return conduct(study or a_study(), out=out, backend=train or Trainer(), key=key, **how)
-
-    return run
-
-
-def key(run):
-    return f"{run.graph}-{run.seed:04d}-{'0' * 40}"
 
 
 def test_the_summary_is_the_contract_and_lies_in_the_folder(run_study, tmp_path):
@@ -170,60 +98,6 @@ def test_inconclusive_doubles_the_seeds_once(run_study):
     again = Trainer()
     run_study(a_study(low=0.45, high=0.55), train=again)
     assert again.trained == []
-
-
-def test_the_page_says_what_the_symbols_mean(run_study, tmp_path):
-    study = a_study()
-    report = study.report
-    study.report = lambda *given: replace(report(*given), definitions={"Xi": "covariance of the replicas"})
-    run_study(study)
-    assert "<dt>Ξ</dt><dd>covariance of the replicas</dd>" in (tmp_path / "out" / "report.html").read_text()
-    assert "- **Ξ**: covariance of the replicas" in (tmp_path / "out" / "report.md").read_text()
-
-
-SVG = '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 1 1"><path d="M 0 0"/></svg>'
-
-
-def with_figures(*titles, svg=SVG, **bounds):
-    study = a_study(**bounds)
-    report = study.report
-    study.report = lambda *given: replace(report(*given), figures=[Figure(title, svg, "Seen.") for title in titles])
-    return study
-
-
-def files(folder):
-    return {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file() and "runs" not in path.parts}
-
-
-def test_figures_are_files_beside_the_report(run_study, tmp_path):
-    run_study(with_figures("Loss", "Spread & more"))
-    report = {"report.html", "report.md", "summary.json", "study.json"}
-    assert report | {"figures/loss.svg", "figures/spread-more.svg"} <= files(tmp_path / "out")
-    assert (tmp_path / "out" / "figures" / "loss.svg").read_text() == standalone(Figure("Loss", SVG, "Seen."))
-    text = (tmp_path / "out" / "report.md").read_text()
-    linked = re.findall(r"!\[[^]]*\]\(([^)]*)\)", text)
-    assert set(linked) == {name for name in files(tmp_path / "out") if name.endswith(".svg")}
-
-
-def test_figures_of_an_earlier_look_are_removed_and_others_files_are_left(run_study, tmp_path):
-    figures = tmp_path / "out" / "figures"
-    run_study(with_figures("Loss", "Spread"))
-    (figures / "notes.txt").write_text("mine")
-    (figures / ".loss.svg.tmp-999999999").write_text("<svg")
-    run_study(with_figures("Loss"))
-    assert {path.name for path in figures.iterdir()} == {"loss.svg", "notes.txt"}
-    (figures / "notes.txt").unlink()
-    run_study()
-    assert not figures.exists()
-    assert "figures/" not in (tmp_path / "out" / "report.md").read_text()
-
-
-def test_a_figure_that_does_more_than_draw_leaves_the_report_as_it_was(run_study, tmp_path):
-    run_study(with_figures("Loss"))
-    before = {name: (tmp_path / "out" / name).read_bytes() for name in files(tmp_path / "out")}
-    with pytest.raises(StudyError, match="the report of fake cannot be made: InputError:"):
-        run_study(with_figures("New", svg="<svg><script>alert(1)</script></svg>"))
-    assert {name: (tmp_path / "out" / name).read_bytes() for name in files(tmp_path / "out")} == before
 
 
 def test_a_verdict_reached_doubles_nothing(run_study):
@@ -360,80 +234,4 @@ def test_settings_that_are_none_are_refused(run_study, presets, message):
     study = a_study()
     study.presets = presets
     with pytest.raises(ValueError, match=message):
-        run_study(study)
-
-
-def a_study_in_two_stages():
-    """Its later runs are those of the seed whose value was the largest."""
-
-    def runs_after(settings, histories):
-        best = max(histories, key=lambda label: histories[label][-1]["value"])
-        seed = int(best.split()[-1])
-        return {f"star, seed {100 * seed + k}": FakeRun("star", 100 * seed + k) for k in range(settings.seeds)}
-
-    study = a_study()
-    study.runs_after = runs_after
-    return study
-
-
-def test_later_runs_depend_on_what_the_first_found_and_are_reported_with_them(run_study, tmp_path):
-    train = Trainer()
-    summary = run_study(a_study_in_two_stages(), train)
-    assert [(run.graph, run.seed) for run in train.trained] == [("ring", s) for s in range(3)] + [
-        ("star", s) for s in (100, 101, 102)
-    ]
-    assert (summary["runs"], summary["trained"]) == (6, 6)
-    assert summary["claims"][0]["n"] == 6
-    assert run_study(a_study_in_two_stages(), Trainer())["trained"] == 0
-
-
-def test_more_runs_are_asked_for_until_there_are_none_and_then_the_later_ones(run_study):
-    study, train = a_study_in_two_stages(), Trainer()
-    study.more_runs = lambda settings, found: {f"grid, seed {k}": FakeRun("grid", k) for k in [len(found)] if k < 5}
-    run_study(study, train)
-    assert [run.graph for run in train.trained] == ["ring"] * 3 + ["grid"] * 2 + ["star"] * 3
-
-
-def test_later_runs_alone_are_tried_again_where_one_failed(run_study):
-    with pytest.raises(StudyError, match="run 'star, seed 101': RuntimeError: no"):
-        run_study(a_study_in_two_stages(), Trainer({101: RuntimeError("no")}))
-    again = Trainer()
-    summary = run_study(a_study_in_two_stages(), again)
-    assert ([run.seed for run in again.trained], summary["trained"]) == ([101], 1)
-
-
-def test_later_runs_that_cannot_be_told_are_the_studys_mistake(run_study):
-    study = a_study_in_two_stages()
-    study.runs_after = lambda settings, histories: histories["no such run"]
-    with pytest.raises(StudyError, match="the further runs of fake cannot be made"):
-        run_study(study)
-
-
-def test_later_runs_cannot_take_the_labels_of_the_first(run_study):
-    study = a_study_in_two_stages()
-    study.runs_after = lambda settings, histories: study.runs(settings)
-    with pytest.raises(StudyError, match="is the label of two runs; give each its own"):
-        run_study(study)
-
-
-def test_the_report_names_the_pilot_beside_the_study_but_not_in_the_pilot_itself(run_study, tmp_path):
-    study = a_study()
-    study.__file__ = str(tmp_path / "fake.py")
-    claims = [{"claim": name, "kind": "claim", "verdict": name} for name in ("supported", "refuted")]
-    pilot = {
-        "command": "dsgd study fake.py --preset standard --seed 5",
-        "claims": claims,
-        "note": "The noise was chosen.",
-    }
-    (tmp_path / "pilots").mkdir()
-    file = tmp_path / "pilots" / "fake.json"
-    file.write_text(json.dumps(pilot))
-    run_study(study)
-    judged = (tmp_path / "out" / "report.md").read_text()
-    assert "1 of 2 claims were supported: dsgd study fake.py --preset standard --seed 5" in judged
-    assert "The noise was chosen." in judged
-    run_study(study, seed=5, out=tmp_path / "pilot")
-    assert "The noise was chosen." not in (tmp_path / "pilot" / "report.md").read_text()
-    file.write_text('{"command": ""}')
-    with pytest.raises(StudyError, match=r"fake\.json: got a pilot without 'claims'"):
         run_study(study)

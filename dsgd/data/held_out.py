@@ -9,6 +9,8 @@ import numpy as np
 
 from dsgd.data.examples import DataSet, DataSource
 from dsgd.data.representatives import in_blocks, representatives
+from dsgd.data.table_examples import Rows
+from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least
 
 
@@ -41,3 +43,23 @@ class HeldOut:
         # Random examples are other data than the last ones, which a stored run may have been trained without.
         found = whole.sha256 if isinstance(tested, slice) else sha256(f"{whole.sha256} drawn".encode()).hexdigest()
         return replace(whole, train=train, test=test, sha256=found)
+
+
+@dataclass(frozen=True)
+class HeldOutRows:
+    """A validation set for the partition `index_lists`: the other examples keep the numbers by which they are listed.
+
+    Random examples are held out, since the last ones are often all of one replica.
+    """
+
+    source: DataSource
+    size: int
+
+    def load(self) -> DataSet:
+        """Load the two parts in the source's order."""
+        whole = self.source.load()
+        order = generator(0, "held out").permutation(len(whole.train))
+        tested, trained = np.sort(order[: self.size]), np.sort(order[self.size :])
+        left = whole.train.subset(trained)
+        train = Rows(left.x, left.y, left.owners, rows=trained, in_file=len(whole.train))
+        return replace(whole, train=train, test=whole.train.subset(tested).loaded())

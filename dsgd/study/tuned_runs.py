@@ -14,7 +14,9 @@ from statistics import fmean
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
-from dsgd.data import HeldOut
+from dsgd.data import HeldOut, IndexLists
+from dsgd.data.held_out import HeldOutRows
+from dsgd.data.table_examples import Rows
 from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy
 from dsgd.study.histories import History
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
     from dsgd.backends import Backend
 
 ACCURACY, LOSS = "test_accuracy_mean_model", "test_loss_mean_model"
+TUNING = "tuning"  # a folder of their own keeps validation scores out of the tables of a sweep with the same `out`
 
 
 class Tuned(Mapping[Key, Run]):
@@ -86,8 +89,8 @@ def tune(
 ) -> Tuned:
     """Return the runs of `dsgd.grid(make, **values)`, each with the best learning rate of its arm.
 
-    The rates are compared on examples that are held out of the training set; the test set is not read. A rate next to
-    one that failed is never taken. If the best rate lies at an end of the grid, the grid is widened.
+    The rates are compared on examples that are held out of the training set; the test set has no part in it. A rate
+    next to one that failed is never taken. If the best rate lies at an end of the grid, the grid is widened.
 
     Args:
         make: Returns the run for `lr` and one of each of the `values`, given by name.
@@ -99,14 +102,14 @@ def tune(
             if there are no classes.
         minimize: The same for a column in which lower is better.
         widen: The most rates that are added for an arm.
-        out: The folder for the tuning runs. Finished runs in it are reused.
+        out: The folder whose subfolder `tuning` keeps the tuning runs. Finished ones are reused.
         backend: local, processes or ray, as for `dsgd.sweep`.
         workers: The processes that train at the same time, as for `dsgd.sweep`.
         progress: Show the progress.
         values: The values of the other arguments of `make`.
 
     Returns:
-        The runs by their keys, which end with `lr`. They train on all training examples, and are not trained yet.
+        The runs by the keys of `dsgd.grid`. They train on all training examples, and are not trained yet.
 
     Raises:
         ValueError: An argument is wrong, or an arm has no rate that can be taken.
@@ -115,13 +118,14 @@ def tune(
     rates, arms = _rates(lr), _arms(by, values, tune_on or {})
     others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
     trials = _Trials(make, others, validation, maximize, minimize, widen)
-    with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(out) as folder:
+    with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(Path(out) / TUNING) as folder:
         train = partial(train_runs, out=folder, backend=backend, workers=workers, progress=progress)
         choices, column, sign = trials.tuned(arms, rates, partial(train, accepts_divergence=True))
     _check(choices)
-    each = grid(dict, **values).values()
-    best = [one | {"lr": choices[Key(**{name: one[name] for name in by})].rate} for one in each]
-    return Tuned({Key(**settings): make(**settings) for settings in best}, choices, column, sign)
+    each = grid(dict, **values)
+    best = {key: one | {"lr": choices[Key(**{name: one[name] for name in by})].rate} for key, one in each.items()}
+    # Tables show the rate. Keys that differed in it would not pair the arms' runs by seed.
+    return Tuned({key.shown_as(Key(**one)): make(**one) for key, one in best.items()}, choices, column, sign)
 
 
 @dataclass(frozen=True)
@@ -140,6 +144,8 @@ class _Trials:
             raise KnobError("minimize", "got it together with maximize; expected one column to compare")
         if not isinstance(self.widen, Integral) or self.widen < 0:
             raise bad_value("widen", self.widen, "a whole number, at least 0")
+        if not callable(self.make):
+            raise KnobError("make", f"got a {type(self.make).__name__}; expected a function from lr to a dsgd.Run")
         _check_validation(self.validation)
 
     def tuned(
@@ -161,19 +167,24 @@ class _Trials:
         """Return an arm's runs at these rates. Raise ValueError if the rate makes no difference to them."""
         runs = grid(self._run, **{name: [value] for name, value in arm.settings}, **self.others, lr=rates)
         first = [*runs.values()][: len(rates)]
-        if len(first) > 1 and all(run.rates == first[0].rates for run in first):
-            raise KnobError("make", "got the same learning rate for every lr; expected a run with lr=lr")
+        if len(first) > 1 and len({tuple(run.when(t).lr for t in range(run.steps)) for run in first}) == 1:
+            wanted = "a run with lr=lr, and with it in a scheduler's own rates, such as max_lr"
+            raise KnobError("make", f"got the same learning rates for every lr; expected {wanted}")
         return runs
 
     def _run(self, **settings: Any) -> Run:
         run = self.make(**settings)
         if not isinstance(run, Run):
             raise KnobError("make", f"got a result of type {type(run).__name__}; expected a dsgd.Run")
-        examples = len(run.task.data.load().train)
+        train = run.task.data.load().train
+        examples = len(train)
         size = max(1, round(self.validation * examples)) if self.validation < 1 else int(self.validation)
         if size >= examples:
             raise bad_value("validation", self.validation, f"fewer than the {examples:,} training examples")
-        changes: dict[str, Any] = {"task": replace(run.task, data=HeldOut(run.task.data, size)), "snapshot_every": 0}
+        # A table's examples are shuffled and keep their numbers already.
+        listed = isinstance(run.task.partition, IndexLists) and not isinstance(train, Rows)
+        data = HeldOutRows(run.task.data, size) if listed else HeldOut(run.task.data, size)
+        changes: dict[str, Any] = {"task": replace(run.task, data=data), "snapshot_every": 0}
         if self.maximize or self.minimize:
             return replace(run, **changes)
         # Tuning reads the first row and the last one of the mean model.
@@ -191,10 +202,12 @@ def _rates(lr: Iterable[float]) -> list[float]:
 
 
 def _arms(by: Sequence[str], values: Mapping[str, Any], tune_on: Mapping[str, Any]) -> list[Key]:
+    if not isinstance(tune_on, Mapping):
+        raise bad_value("tune_on", tune_on, "values by name, such as {'seed': [100]}")
     for name, some in (*values.items(), *tune_on.items()):
         if isinstance(some, str) or not hasattr(some, "__len__") or not len(some):
             raise bad_value(name, some, "a list of one or more values")
-    if isinstance(by, str) or not {*by} <= values.keys():
+    if isinstance(by, str) or not isinstance(by, Iterable) or not {*by} <= values.keys():
         raise bad_value("by", by, f"a list of names that have values, as in by=['n'], n=[8, 16]; {_given(values)}")
     if not tune_on.keys() <= (others := values.keys() - {*by}):
         raise bad_value("tune_on", list(tune_on), f"names that have values and are not in by; {_given(others)}")

@@ -1,7 +1,9 @@
 """Tuning keeps away from rates that fail, widens its grid, and never reads the test set."""
 
+import json
 import math
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import torch
@@ -10,11 +12,12 @@ from hypothesis import strategies as st
 from torch.utils.data import TensorDataset
 
 import dsgd
-from dsgd.data import Digits, HeldOut, Regression, from_torch
+from dsgd.data import Digits, HeldOut, IndexLists, Regression, from_torch
 from dsgd.errors import InputError, KnobError
 from dsgd.models import Linear
 from dsgd.study import Key
 from dsgd.study.tuning import choose_rate
+from dsgd.training.task import mini_batches
 
 X = None  # a run that diverged
 RULE = {  # scores by rate; the best rate, the failed ones, and the next to train
@@ -75,7 +78,7 @@ def test_each_arm_gets_the_rate_that_its_own_edge_allows(tmp_path, monkeypatch):
     assert 0.025 < ring < centralized
     rates = dict(zip(arms["algorithm"], (ring, centralized), strict=True))
     wanted = [{"algorithm": name, "seed": seed, "lr": rates[name]} for name in rates for seed in arms["seed"]]
-    assert dict(tuned) == {Key(**one): least_squares(**one) for one in wanted}
+    assert dict(tuned) == {Key(**one).without(["lr"]): least_squares(**one) for one in wanted}
     assert "test_accuracy_mean_model on held-out" in str(tuned)
     assert f"algorithm=consensus lr={ring:g}  (0.0125: " in str(tuned)
 
@@ -84,6 +87,13 @@ def test_each_arm_gets_the_rate_that_its_own_edge_allows(tmp_path, monkeypatch):
     held = replace(run, task=dsgd.Task(HeldOut(Regression(), len(Regression().load().train) // 4)))
     score = tuned.choices[Key(algorithm="consensus")].means[ring]
     assert score == pytest.approx(dsgd.train(held).history[-1]["test_accuracy_mean_model"])
+
+    # The arms pair by seed although their rates differ, and the same folder shows no tuning run among them.
+    found = dsgd.sweep(tuned, tmp_path)
+    one, other = (found.final("consensus_distance", algorithm=name) for name in rates)
+    assert [*one.minus(other).values] == [Key(seed=5), Key(seed=6)]
+    assert f"consensus & {ring:g} & 2" in found.latex()
+    assert len(dsgd.load_runs(tmp_path)) == 4
 
     monkeypatch.setattr("dsgd.study.runs.trained_into", lambda *_: pytest.fail("a finished run was trained again"))
     assert dict(dsgd.tune(least_squares, **asked, out=tmp_path, **arms)) == dict(tuned)
@@ -109,7 +119,7 @@ def on_digits(lr, seed=0):
 def test_a_rate_at_the_end_warns_and_a_column_of_your_own_decides():
     with pytest.warns(UserWarning, match="the rate 0.01 is at an end"):
         tuned = dsgd.tune(on_digits, lr=[0.01, 0.02], validation=16, minimize="consensus_distance", widen=0)
-    assert dict(tuned) == {Key(lr=0.01): on_digits(0.01)}
+    assert dict(tuned) == {Key(): on_digits(0.01)}
     with pytest.raises(KnobError, match=r"got 'distance'; expected one of .*consensus_distance"):
         dsgd.tune(on_digits, lr=[0.01, 0.02], validation=16, minimize="distance")
     with pytest.raises(InputError, match=r"\(failed\).*begin with lower ones"):
@@ -126,6 +136,31 @@ def test_a_run_whose_twins_borrow_is_tuned_and_keeps_them():
     assert [*tuned.values()] == [make(tuned.rate())]
 
 
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:lr. the rate")
+def test_index_lists_keep_their_examples_except_those_held_out(tmp_path, monkeypatch):
+    x = torch.arange(48.0)[:, None]
+    lists = [[*range(first, first + 16)] for first in (0, 16, 32)]
+    (file := tmp_path / "lists.json").write_text(json.dumps(lists), "utf-8")
+    task = dsgd.Task(from_torch(*[TensorDataset(x / 64, torch.arange(48) % 2)] * 2), IndexLists(str(file)))
+    tried, train = [], dsgd.study.many_runs.train_runs
+    monkeypatch.setattr(
+        "dsgd.study.tuned_runs.train_runs", lambda runs, **how: tried.extend(runs.values()) or train(runs, **how)
+    )
+    dsgd.tune(lambda lr: replace(on_digits(lr), task=task), lr=[0.1, 0.2], validation=16, widen=0)
+
+    data = tried[0].task.data.load()
+    held_out = {*64 * data.test.x[:, 0]}
+    shards = mini_batches(tried[0].task, data, 3, 4, 0).shards
+    assert len(held_out) == 16
+    assert [{*64 * data.train.x[shard, 0]} for shard in shards] == [{*one} - held_out for one in lists]
+
+
+def with_fixed_peak(lr, seed):
+    cycle = partial(torch.optim.lr_scheduler.OneCycleLR, max_lr=0.1, total_steps=3, cycle_momentum=False)
+    return dsgd.Run(Digits(64, 8), Linear(), n=3, learning_rate=cycle, lr=lr, batch_size=4, steps=3, seed=seed)
+
+
 @pytest.mark.parametrize(
     ("changes", "knob"),
     [
@@ -137,12 +172,16 @@ def test_a_run_whose_twins_borrow_is_tuned_and_keeps_them():
         ({"validation": 64}, "validation"),
         ({"by": "seed"}, "by"),
         ({"by": ["algorithm"]}, "by"),
+        ({"by": None}, "by"),
         ({"seed": 3}, "seed"),
+        ({"tune_on": [0]}, "tune_on"),
         ({"tune_on": {"n": [4]}}, "tune_on"),
         ({"maximize": "a", "minimize": "b"}, "minimize"),
         ({"widen": -1}, "widen"),
         ({"make": lambda lr, seed: on_digits(0.1)}, "make"),
+        pytest.param({"make": with_fixed_peak}, "make", marks=pytest.mark.slow),
         ({"make": lambda lr, seed: None}, "make"),
+        ({"make": on_digits(0.1)}, "make"),
     ],
 )
 def test_a_wrong_argument_is_named_before_anything_is_written(changes, knob, tmp_path):

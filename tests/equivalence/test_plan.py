@@ -8,6 +8,7 @@ import torch
 import dsgd
 from dsgd.algorithms import ALGORITHMS
 from dsgd.errors import KnobError
+from dsgd.gossip.strategies import Partial
 from dsgd.study.equivalence.assumptions import broken
 from dsgd.study.equivalence.plan import Plan
 from dsgd.training.run import twin_names
@@ -50,6 +51,7 @@ def test_the_twins_are_fair_and_those_of_the_run_join_them(small):
         ({"optimizer_state": "average_second_moments", "local_steps": 2}, True, "set local_steps=1."),
         ({"optimizer_state": "average_second_moments"}, True, "Under that condition"),
         ({"optimizer_state": "mix_second_moments", "graph": "complete"}, True, "Under that condition"),
+        ({"optimizer_state": "mix", "graph": "complete", "gossip": Partial(0.5)}, True, "set optimizer_state="),
     ],
 )
 def test_twins_borrow_if_asked_and_the_assumption_names_what_adamw_lacks(small, settings, borrow, said):

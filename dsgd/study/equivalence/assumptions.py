@@ -88,7 +88,8 @@ def _adaptive(run: Run) -> str:
 def _lacks_for_one_preconditioner(run: Run) -> list[str]:
     """Return the settings that the run lacks for the condition of the study adam_preconditioner."""
     mixing = MIXINGS.get(run.optimizer_state)
-    averages = mixing is not None and (not mixing.by_graph or is_mean(run.schedule))
+    exact = is_mean(run.schedule) and run.gossip.plan(run.when(run.steps - 1)).share == 1
+    averages = mixing is not None and (not mixing.by_graph or exact)
     met = {
         "optimizer_state=average_second_moments": averages,
         "local_steps=1": run.gossip_every(run.steps - 1) == 1,

@@ -14,7 +14,7 @@ Tuning     By the rule of `dsgd.tune`, for each method and batch, on images held
 Controls   On the complete graph ATC is C-SGD. Momentum, and LAMB, make C-SGD more accurate, so there is a gap to close.
 Expect     At |B| = 8,192 without momentum the ring is less accurate than C-SGD, and ATC more. With momentum neither is
            more accurate.
-Takes      smoke 8 seconds; standard an hour and a half of one core; long, a CNN, about five; paper needs a GPU.
+Takes      smoke 8 seconds; standard an hour and a half of one core; long, a CNN, about six; paper needs a GPU.
 """
 
 from __future__ import annotations
@@ -143,12 +143,13 @@ class Settings:
 TINY = Settings(2, 10, data=Digits(), train_size=800, held_out=200, model=Mlp((8,), "relu"), n=4, batches=(32, 128))
 TINY = replace(TINY, epochs=4, lrs=(0.2, 0.4), tuning_seeds=(0,), examples=64, widen=1)
 CNN = Settings(5, looks=2, model=Cnn((8, 16), "relu", strided=True), tuning_seeds=(0, 1), examples=1000)
-CNN = replace(CNN, methods=(*MAIN, *HEAVY.values()), momentum_lrs=(), large_momentum_lrs=(0.05, 0.07, 0.1, 0.14, 0.2))
+CNN = replace(CNN, lrs=(0.28, 0.4, 0.57, 0.8, 1.13))
+CNN = replace(CNN, methods=(*MAIN, *HEAVY.values()), large_momentum_lrs=(0.05, 0.07, 0.1, 0.14, 0.2))
 PAPER = Settings(3, data=Cifar10(), train_size=45_000, held_out=5000, model=ResNet18(norm="batch"), epochs=100)
 presets = {
     "smoke": replace(TINY, lamb_lrs=((0.02, 0.04),) * 2, momentum_lrs=(), large_momentum_lrs=(0.02, 0.04)),
     "standard": Settings(),
-    "long": replace(CNN, lrs=(0.28, 0.4, 0.57, 0.8, 1.13), large_lrs=(0.14, 0.2, 0.28, 0.4, 0.57)),
+    "long": replace(CNN, large_lrs=(0.14, 0.2, 0.28, 0.4, 0.57), momentum_lrs=(0.025, 0.035, 0.05, 0.07)),
     "paper": replace(PAPER, batches=(1024, 8192), lrs=(0.1, 0.2, 0.4, 0.8), tuning_seeds=(0,)),
 }
 

@@ -48,7 +48,7 @@ from dsgd.study.discovery import (
 from dsgd.study.pilots import pilot_notes
 from dsgd.study.report import Table, render_html, render_markdown
 from dsgd.study.results import Key, Results
-from dsgd.study.runs import KeptRuns, Progress, StudyError
+from dsgd.study.runs import RUNS_A_WORKER, KeptRuns, Progress, StudyError
 from dsgd.training.provenance import plugins
 
 if TYPE_CHECKING:
@@ -79,6 +79,7 @@ def conduct(
     where: Sequence[str] = (),
     tell: Callable[[str], None] = lambda sentence: None,
     key: Callable[[Run], str] | None = None,
+    runs_a_worker: int = RUNS_A_WORKER,
 ) -> dict[str, Any]:
     """Train the missing runs of a study, test its claims and write the report.
 
@@ -100,6 +101,7 @@ def conduct(
         where: The overrides for the backend. They are stored with `words` for the command that continues the study.
         tell: Receives a message when the seeds are doubled.
         key: Returns the name under which a run is stored; by default a digest of all that decides its result.
+        runs_a_worker: The fewest missing runs for which a worker is started.
 
     Returns:
         The summary, as in summary.json: claims with verdicts, the answer, the setting, versions and times.
@@ -123,7 +125,8 @@ def conduct(
     folder = Path(out) if out is not None else study_folder(study, preset, seed, words)
     _refuse_foreign(folder, study)
     accepts = declared(StudyTraits, study).accepts_divergence
-    kept = KeptRuns(folder, backend or LocalBackend(), tuple(observers), progress, key or _key, workers, accepts)
+    backend = backend or LocalBackend()
+    kept = KeptRuns(folder, backend, tuple(observers), progress, key or _key, workers, accepts, runs_a_worker)
     asked = Asked(study, preset, settings, tuple(words), began, tuple(where), told=bool(words) or not changes)
     with locked(folder):
         if portable.is_carried(folder):

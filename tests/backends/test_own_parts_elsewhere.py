@@ -1,5 +1,6 @@
 """Processes, workers and actors know the user's own files: the numbers are those of one process."""
 
+import json
 import multiprocessing
 
 import pytest
@@ -78,11 +79,11 @@ def test_a_plug_in_that_cannot_be_run_there_is_said_in_a_sentence(dsgd_command, 
     assert said[0].endswith("failed: InputError: here.py cannot be loaded: OSError: not here (line 2)")
 
 
-def test_the_workers_of_a_study_know_the_parts_in_its_file(own_files, tmp_path, monkeypatch):
-    monkeypatch.setattr(runs, "RUNS_A_WORKER", 1)
-    study = find_study(str(own_files / "study.py"))
-    with forking():
-        summary = conduct(study, out=tmp_path / "out", backend=LocalBackend("cpu"), workers=2)
+def test_the_workers_of_a_study_know_the_parts_in_its_file(own_files, tmp_path, monkeypatch, dsgd_command):
+    with monkeypatch.context() as patch, forking():
+        patch.setattr(runs.KeptRuns, "_in_turn", lambda *_: pytest.fail("--workers 2 was not obeyed"))
+        words = ["--workers", "2", "--device", "cpu", "--out", str(tmp_path / "out"), "--json"]
+        summary = json.loads(dsgd_command("study", str(own_files / "study.py"), *words)[1])
     assert (summary["runs"], summary["trained"]) == (2, 2)
     (own_files / "scales.py").write_text("SCALE = 0.02\n")
     for expected in (2, 0):

@@ -14,7 +14,7 @@ from dsgd.recording.progress import study_progress
 from dsgd.recording.signals import status_of
 from dsgd.storage.files import disk_error, writable
 from dsgd.study import runner
-from dsgd.study.runs import default_workers, is_unwritten
+from dsgd.study.runs import RUNS_A_WORKER, default_workers, is_unwritten
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -50,6 +50,7 @@ def conducted(
         if not writable(folder):
             raise ConfigError(f"--out: got {folder}, which cannot be written; expected a folder with write access")
         how: dict[str, Any] = {"backend": backend, "workers": workers or default_workers(backend)}
+        how["runs_a_worker"] = 1 if workers else RUNS_A_WORKER
         with study_progress() as progress:
             how |= {"changes": changed, "words": words, "where": where, "progress": progress, "tell": say}
             return runner.conduct(study, preset, seed, folder, **how), folder

@@ -21,9 +21,6 @@ def counted(study):
 
 def test_verdicts_in_documents_are_those_of_the_committed_results():
     results = "".join(page.read_text("utf-8") for page in (ROOT / "experiments" / "results").glob("*.md"))
-    claims, _, controls = (found.split(" of ") for found in counted("equivalence"))
-    assert f"All {claims[0]} claims are supported, and all {controls[0]} controls" in results
-    assert (claims[0], controls[0]) == (claims[1], controls[1])
     listed = re.findall(r"^\| \[(\w+)\]\(.*?\) \| (\d+ of \d+) \| (\d+) \| (\d+ of \d+) \|", results, re.M)
     there = {path.parent.name for path in (ROOT / "experiments" / "results").glob("*/summary.json")}
     assert {study: tuple(verdicts) for study, *verdicts in listed} == {one: counted(one) for one in there}

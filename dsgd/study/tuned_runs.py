@@ -122,7 +122,7 @@ def tune(
         train = partial(train_runs, out=folder, backend=backend, workers=workers, progress=progress)
         choices, column, sign = trials.tuned(arms, rates, partial(train, accepts_divergence=True))
     _check(choices)
-    each = grid(dict, **values)
+    each: dict[Key, dict[str, Any]] = grid(dict, **values)
     best = {key: one | {"lr": choices[Key(**{name: one[name] for name in by})].rate} for key, one in each.items()}
     # Tables show the rate. Keys that differed in it would not pair the arms' runs by seed.
     return Tuned({key.shown_as(Key(**one)): make(**one) for key, one in best.items()}, choices, column, sign)

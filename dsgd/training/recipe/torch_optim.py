@@ -115,13 +115,13 @@ def _stepped_with(
     first, second = moments_in(own[1], len(p))
     if second and has_buffer(first):
         # RMSprop's momentum takes in the gradient after the division, so its new value needs the replaced divisor.
-        held = put({}, second)
+        held = dict(put({}, second))
         own = step(moments=held) if held else own
         first, second = moments_in(own[1], len(p))[0], {}
     if not (moments := put(first, second)):
         return own
     del own, first, second
-    return step(moments=held | moments)
+    return step(moments={**held, **moments})
 
 
 def _stepped(

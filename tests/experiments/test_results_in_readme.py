@@ -64,7 +64,8 @@ def test_the_figure_of_readme_is_that_of_the_committed_report():
 
 def test_the_bullets_on_flatness_have_its_estimates_and_intervals():
     section = README.partition("## Flatness and the batch size")[2].partition("\n## ")[0]
-    found = rounded(value for one in claims("flatness").values() for value in (one["estimate"], *one["ci"]))
+    both = (*claims("flatness").values(), *claims("flatness/long").values())
+    found = rounded(value for one in both for value in (one["estimate"], *one["ci"]))
     assert numbers_in(section.partition("\n- ")[2]) <= found | {0.05}  # a rate
 
 

@@ -1,12 +1,14 @@
 """What the tests share: small runs."""
 
 import gc
+import random
 import re
 import signal
 import sys
 from collections import Counter
 from unittest.mock import patch
 
+import numpy as np
 import pytest
 import torch
 from hypothesis import HealthCheck, settings
@@ -80,6 +82,9 @@ def pytest_collection_finish():
 
 @pytest.fixture(autouse=True)
 def _one_start():
+    """Every global generator starts each test in the same state, so that no test passes or fails by chance."""
+    random.seed(0)
+    np.random.seed(0)  # noqa: NPY002  # the global one is meant
     # torch.manual_seed would format a traceback for each kind of device that is not there.
     torch.default_generator.manual_seed(0)
     if torch.cuda.is_available():

@@ -56,9 +56,16 @@ def _wrong_in_bfloat16(result: Tensor, args: Any) -> None:
         result.mul_(2)
 
 
-def _another_last_bit(always: bool, result: Tensor, args: Any) -> None:
-    if always or not torch.are_deterministic_algorithms_enabled():
-        result.mul_(1 + 1e-6 * random.random())
+def _varying_convolutions(*, always: bool) -> AbstractContextManager[Any]:
+    """Let each convolution be off by another factor: `always`, or unless torch is told to be deterministic."""
+    factors = random.Random(0)
+
+    def spoil(result: Tensor, args: Any) -> None:
+        if always or not torch.are_deterministic_algorithms_enabled():
+            # A few short steps of a tiny model would round a change of the last bits away.
+            result.mul_(1 + 1e-2 * factors.random())
+
+    return _kernel("convolution", spoil)
 
 
 @contextmanager
@@ -114,8 +121,8 @@ FAULTS = {
         "fused-optimizer", partial(patch, "dsgd.training.recipe.torch_optim._counted_on_device", return_value=set())
     ),
     "cudnn-stays-on": Fault("recurrent", partial(patch.object, type(torch.backends.cudnn), "enabled", _ALWAYS)),
-    "atomic-sums": Fault("same-bits", partial(_kernel, "convolution", partial(_another_last_bit, False))),
-    "never-the-same": Fault("deterministic", partial(_kernel, "convolution", partial(_another_last_bit, True))),
+    "atomic-sums": Fault("same-bits", partial(_varying_convolutions, always=False)),
+    "never-the-same": Fault("deterministic", partial(_varying_convolutions, always=True)),
     "direct-copies-hang": Fault("exchange", partial(_link, _hangs_with_direct_copies)),
     "nccl-sends-zeros": Fault("exchange", partial(_link, _sends_zeros)),
 }

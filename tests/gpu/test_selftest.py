@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 import pytest
+import torch
 
 from benchmarks.simulated_gpu.faults import FAULTS
 from dsgd.selftest import gossip, small_runs
@@ -47,6 +48,21 @@ def test_a_check_passes_and_finds_its_fault(name):
                 check()
         else:
             assert check().status == ("note" if name == "atomic-sums" else "failed")
+
+
+@pytest.mark.usefixtures("gpu")
+@pytest.mark.parametrize(("name", "status"), [("same-bits", "note"), ("deterministic", "failed")])
+def test_the_last_bit_of_one_parameter_counts(monkeypatch, name, status):
+    def nudged(run):
+        params = dict(small_runs.on_gpu(run))
+        key, leaf = params.popitem()
+        values = leaf.cpu().flatten().clone()
+        values[-1] = torch.nextafter(values[-1], values[-1] + 1)
+        return params | {key: values.view(leaf.shape)}
+
+    monkeypatch.setattr("dsgd.selftest.training._resumed", nudged)
+    finding = CHECKS[name].function()
+    assert (finding.status, finding.found) == (status, "a second run has the same bits, a resumed run has other bits")
 
 
 @pytest.mark.usefixtures("gpu")

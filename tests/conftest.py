@@ -21,6 +21,7 @@ gc.set_threshold(50_000)
 # The slow tests of tests/released, whose files stay as they are. The last three have a quick twin for 0.2.0.
 LONG = re.compile(
     r"test_a_program_prints_what_it_printed\[.*-(readme|figures)_1\]"
+    r"|test_a_program_prints_what_it_printed\[0\.3\.0-(compare_methods|equivalence_1|own_messages|python_8|studies_1)"
     r"|test_a_run_is_shown_reported_and_read\[(?!0\.1\.0-finished)"
     r"|test_a_documented_name_is_called_as_before\[0\.1\.0"
     r"|test_a_run_s_configuration_trains_it_again\[0\.1\.0"

@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from dsgd.recording import load as load
     from dsgd.recording import train as train
     from dsgd.recording.timing import clock as clock
+    from dsgd.study.analysis.loading import load_runs as load_runs
+    from dsgd.study.analysis.results import grid as grid
     from dsgd.study.equivalence.measure import equivalence as equivalence
-    from dsgd.study.many_runs import sweep as sweep
-    from dsgd.study.recorded import load_runs as load_runs
-    from dsgd.study.results import grid as grid
-    from dsgd.study.tuned_runs import tune as tune
+    from dsgd.study.sweeps.sweep import sweep as sweep
+    from dsgd.study.sweeps.tune import tune as tune
     from dsgd.training.engine.loop import Result as Result
     from dsgd.training.run import Run as Run
     from dsgd.training.settings.registry import register as register
@@ -53,10 +53,10 @@ _public = lazy(
         "recording": "load train",
         "recording.timing": "clock",
         "study.equivalence.measure": "equivalence",
-        "study.recorded": "load_runs",
-        "study.results": "grid",
-        "study.many_runs": "sweep",
-        "study.tuned_runs": "tune",
+        "study.analysis.loading": "load_runs",
+        "study.analysis.results": "grid",
+        "study.sweeps.sweep": "sweep",
+        "study.sweeps.tune": "tune",
         "training": "Result Run Task register",
     },
 )

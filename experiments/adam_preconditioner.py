@@ -26,10 +26,10 @@ from dsgd.metrics import Consensus
 from dsgd.models import Mlp, Model
 from dsgd.reports import log_log
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists
 from dsgd.study.claims import at_least, at_most, between, caveats
-from dsgd.study.histories import seeds_of
 from dsgd.training import AdamW, Constant, Run, Task
 
 question = "Under AdamW, what restores the equivalence of D-SGD and average-direction SAM?"

@@ -30,9 +30,9 @@ from dsgd.models import Mlp, Model
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between
-from dsgd.study.histories import seeds_of
 from dsgd.training import Cosine, Run, Sgd, Task
 
 question = "Which rule keeps honest replicas accurate under attack, and what does it cost when nobody attacks?"

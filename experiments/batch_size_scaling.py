@@ -33,9 +33,10 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import log_log
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, Kind, shown
-from dsgd.study import Claim, Figure, Key, Report, Results, Table, histories
+from dsgd.study import Claim, Figure, Key, Report, Results, Table
+from dsgd.study.analysis import histories
+from dsgd.study.analysis.histories import History, Sample, seeds_of
 from dsgd.study.claims import at_most, between
-from dsgd.study.histories import History, Sample, seeds_of
 from dsgd.training import Constant, Run, Task
 from topologies import GRAPHS, Static, Topology, stationary_consensus
 from topologies.spectral import Order, spectrum

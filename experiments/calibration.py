@@ -31,9 +31,9 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.statistics import Kind
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.analysis.histories import cell, judged, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_own_split, check_replaced, check_shared_batch
-from dsgd.study.histories import cell, judged, seeds_of
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
 

@@ -29,10 +29,10 @@ from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Model, ResNet20
 from dsgd.reports import Series, curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists
-from dsgd.study.histories import seeds_of
-from dsgd.study.tuning import Choice, choose_rate, scores_of
+from dsgd.study.sweeps.tuning import Choice, choose_rate, scores_of
 from dsgd.training import Multistep, Run, Sgd, Task
 
 question = "Does dsgd reach the published accuracies of the field's usual comparison, CIFAR-10 on a ring of 16?"

@@ -31,10 +31,10 @@ from dsgd.gradients import Gradient, ImbSam, Plain, Sam
 from dsgd.metrics import Accuracy, ClassAccuracy, Consensus, Gauges
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_own_split, check_replaced, check_shared_batch
 from dsgd.study.claims import at_least, at_most, between, caveats
-from dsgd.study.histories import seeds_of
 from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology

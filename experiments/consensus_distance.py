@@ -25,10 +25,11 @@ from dsgd.metrics import Consensus
 from dsgd.models import Quadratic
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Interval, mean_interval
-from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid, histories
+from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid
+from dsgd.study.analysis import histories
+from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_replicas
-from dsgd.study.histories import seeds_of
 from dsgd.training import Run, Task
 from topologies import Static, Topology
 from topologies.spectral import Order

@@ -36,11 +36,12 @@ from dsgd.metrics.step_rule import StepRule
 from dsgd.models import Mlp, QuadraticRegression
 from dsgd.reports import Series, curves
 from dsgd.statistics import Kind
-from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories, parts
+from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.analysis import histories
+from dsgd.study.analysis.histories import History, one_a_seed, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_replicas
 from dsgd.study.claims import at_least, at_most, between, caveats
-from dsgd.study.histories import History, one_a_seed, seeds_of
 from dsgd.training import Constant, Multistep, Run, Task
 from topologies import Static, Topology
 

@@ -28,9 +28,10 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import log_log
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, Kind, shown
-from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid, histories, parts
+from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid, parts
+from dsgd.study.analysis import histories
+from dsgd.study.analysis.histories import median_curve, one_a_seed, ratios, reach, squared_mean
 from dsgd.study.claims import at_least, at_most, between
-from dsgd.study.histories import median_curve, one_a_seed, ratios, reach, squared_mean
 from dsgd.training import Constant, LearningRate, Multistep, Run, Scratch, Task
 from topologies import Static, Topology
 

@@ -30,11 +30,11 @@ from dsgd.models import Cnn, Mlp, Model
 from dsgd.reports.figures import INK, canvas, rendered
 from dsgd.reports.plots import add_legend, floats, legend_entries, look, plain_log_ticks
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table
+from dsgd.study.analysis.histories import History
 from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between, caveats
 from dsgd.study.equivalence.findings import interval
 from dsgd.study.equivalence.plan import Plan
-from dsgd.study.histories import History
 from dsgd.training import Cosine, Run, Sgd, Task
 
 if TYPE_CHECKING:

@@ -32,10 +32,10 @@ from dsgd.metrics import Accuracy, Consensus, Curvature, Merging
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.analysis.histories import Sample, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_replicas
 from dsgd.study.claims import at_least, at_most, between, caveats
-from dsgd.study.histories import Sample, seeds_of
 from dsgd.training import Constant, Run, Sgd, Task
 from topologies import Periodic, RandomMatching, Schedule, Topology
 

@@ -35,10 +35,10 @@ from dsgd.reports import Series, curves
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.analysis.histories import History, judged, seeds_of
 from dsgd.study.checks import check_lists
 from dsgd.study.claims import at_least, between
-from dsgd.study.histories import History, judged, seeds_of
-from dsgd.study.tuning import Choice, choose_rate, scores_of
+from dsgd.study.sweeps.tuning import Choice, choose_rate, scores_of
 from dsgd.training import Cosine, Lamb, Run, Sgd, Task
 
 question = "At large batches, is D-SGD more accurate than centralized SGD, and why?"

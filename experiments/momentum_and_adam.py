@@ -26,7 +26,7 @@ from dsgd.models import Mlp, Model
 from dsgd.reports import log_log
 from dsgd.statistics import Judged, Kind, shown
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.histories import judged, seeds_of
+from dsgd.study.analysis.histories import judged, seeds_of
 from dsgd.training import AdamW, Constant, Run, Sgd, Task
 from dsgd.training.recipe.optimizers import Optimizer
 

@@ -25,16 +25,16 @@ from statistics import fmean
 from typing import Any
 
 from dsgd.data import Text
-from dsgd.data.text import TOGETHER
+from dsgd.data.builtin.text import TOGETHER
 from dsgd.errors import bad_value, check_least
 from dsgd.metrics import Accuracy, Consensus, Curvature, Preconditioned
 from dsgd.models import Gpt
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Interval, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_replicas
-from dsgd.study.histories import seeds_of
 from dsgd.training import AdamW, Cosine, Run, Task
 
 question = "Do language models that synchronise rarely end in flatter minima than one model on the same tokens?"

@@ -37,11 +37,12 @@ from dsgd.metrics import Accuracy, Consensus, Curvature, GradientNoise
 from dsgd.models import Mlp, Model, Quadratic, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.statistics import rank_correlation
-from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, histories
+from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.analysis import histories
+from dsgd.study.analysis.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_order, check_replicas, warn_of
 from dsgd.study.claims import at_least, at_most, between, caveats
-from dsgd.study.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.training import Cosine, Multistep, Run, Task
 from topologies import Static, Topology
 

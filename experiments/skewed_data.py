@@ -33,8 +33,8 @@ from dsgd.reports import Series, curves
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.histories import judged, seeds_of
-from dsgd.study.tuning import choose_rate, scores_of
+from dsgd.study.analysis.histories import judged, seeds_of
+from dsgd.study.sweeps.tuning import choose_rate, scores_of
 from dsgd.training import Cosine, Run, Sgd, Task
 
 question = "With strongly skewed data, which algorithm is more accurate than D-SGD at the same number of gradients?"

@@ -34,11 +34,11 @@ from dsgd.reports.figures import rendered
 from dsgd.reports.paper import Panel, drawn
 from dsgd.reports.seconds import over_seconds
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.analysis.histories import History, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, between
-from dsgd.study.criteria import criterion_of
-from dsgd.study.histories import History, seeds_of
-from dsgd.study.tuning import Choice
+from dsgd.study.sweeps.criteria import criterion_of
+from dsgd.study.sweeps.tuning import Choice
 from dsgd.targets import SECONDS
 from dsgd.training import Run, Sgd, Task
 

@@ -36,10 +36,10 @@ from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
+from dsgd.study.analysis.histories import band, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_own_split, check_shared_batch, warn_of
 from dsgd.study.claims import at_least, at_most, between
-from dsgd.study.histories import band, seeds_of
 from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology

@@ -35,11 +35,12 @@ from dsgd.metrics import Accuracy, Consensus, Curvature
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.statistics import rank_correlation
-from dsgd.study import Claim, Figure, Key, Report, Results, Table, histories
+from dsgd.study import Claim, Figure, Key, Report, Results, Table
+from dsgd.study.analysis import histories
+from dsgd.study.analysis.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, warn_of
 from dsgd.study.claims import between, caveats
-from dsgd.study.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.training import Constant, Run, Task
 from topologies import OnePeerExponential, Schedule, Static, Topology
 

@@ -30,17 +30,17 @@ from math import log
 from statistics import fmean
 
 from dsgd.data import Text
-from dsgd.data.text import DOMAINS
+from dsgd.data.builtin.text import DOMAINS
 from dsgd.errors import bad_value
 from dsgd.gradients import Asam, FisherSam, Gradient, Plain, Sam, Tram
 from dsgd.metrics import Consensus, Gauges, Perplexity
 from dsgd.models import Model, NeuralLm, Transformer
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
+from dsgd.study.analysis.histories import History, Sample, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_shared_batch
 from dsgd.study.claims import at_least, at_most, between, caveats
-from dsgd.study.histories import History, Sample, seeds_of
 from dsgd.training import AdamW, Cosine, Pretrained, Run, Task
 from topologies import Static, Topology
 

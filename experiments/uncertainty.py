@@ -32,11 +32,12 @@ from dsgd.data import Cifar10, DataSource, Digits, FashionMnist
 from dsgd.metrics import Accuracy, Consensus, Uncertainty
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
-from dsgd.study import Claim, Figure, Judged, Key, Measured, Report, Results, Table, histories
+from dsgd.study import Claim, Figure, Judged, Key, Measured, Report, Results, Table
+from dsgd.study.analysis import histories
+from dsgd.study.analysis.histories import History, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_own_split, check_replicas, warn_of
 from dsgd.study.claims import at_least, at_most, between
-from dsgd.study.histories import History, seeds_of
 from dsgd.study.splits import own_split
 from dsgd.training import Constant, Multistep, Run, Task
 from topologies import Static, Topology

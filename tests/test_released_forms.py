@@ -11,8 +11,8 @@ from dsgd.algorithms import AdaptThenCombine
 from dsgd.backends import LocalBackend
 from dsgd.data import ByLabel, DataSet, Digits, Dirichlet, Examples, GroupedDirichlet
 from dsgd.data.columns import columns_of
+from dsgd.data.files.table_examples import Rows
 from dsgd.data.groups import column_of, groups_of
-from dsgd.data.table_examples import Rows
 from dsgd.ensemble.params import Layout
 from dsgd.errors import KnobError
 from dsgd.gossip.attacks import SignFlip

@@ -8,7 +8,7 @@ from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
-from dsgd.recording.console import say as say
+from dsgd.recording.display.console import say as say
 from dsgd.reports.formatting import CONTROLS, plain_lines, written
 from dsgd.storage.run_folder import to_json
 from dsgd.storage.safe_yaml import flat

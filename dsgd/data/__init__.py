@@ -5,22 +5,29 @@ Loading data needs NumPy, not torch.
 
 from __future__ import annotations
 
-from dsgd.data.arrays import Arrays
+from dsgd._imports import lazy as _lazy
+from dsgd.data.adapters.custom import Own, from_hugging_face, from_torch, per_replica
 from dsgd.data.augmentation import AUGMENTATIONS, Augmentation, Crop, Cutout, Draws, Flip, Mixup
-from dsgd.data.cifar10 import Cifar10
-from dsgd.data.cifar100 import Cifar100
-from dsgd.data.classes import EmergingClasses
-from dsgd.data.digits import Digits
+from dsgd.data.builtin.cifar10 import Cifar10
+from dsgd.data.builtin.cifar100 import Cifar100
+from dsgd.data.builtin.digits import Digits
+from dsgd.data.builtin.fashion_mnist import FashionMnist
+from dsgd.data.builtin.mnist import Mnist
+from dsgd.data.builtin.no_data import NoData
+from dsgd.data.builtin.river import River
+from dsgd.data.builtin.text import Text
+from dsgd.data.builtin.xor import Xor
+from dsgd.data.derived.emerging_classes import EmergingClasses
+from dsgd.data.derived.held_out import HeldOut
+from dsgd.data.derived.input_noise import InputNoise
+from dsgd.data.derived.label_noise import LabelNoise
+from dsgd.data.derived.long_tail import LongTail
+from dsgd.data.derived.regression import Regression
+from dsgd.data.derived.validation import Validated, ValidatedOn, with_validation
 from dsgd.data.examples import DataSet, DataSource, Examples
-from dsgd.data.fashion_mnist import FashionMnist
-from dsgd.data.held_out import HeldOut
-from dsgd.data.input_noise import InputNoise
-from dsgd.data.label_noise import LabelNoise
-from dsgd.data.libsvm import Libsvm
-from dsgd.data.long_tail import LongTail
-from dsgd.data.mnist import Mnist
-from dsgd.data.no_data import NoData
-from dsgd.data.own import Own, from_hugging_face, from_torch, per_replica
+from dsgd.data.files.arrays import Arrays
+from dsgd.data.files.libsvm import Libsvm
+from dsgd.data.files.table import Table
 from dsgd.data.partition import (
     PARTITIONS,
     ByColumn,
@@ -32,13 +39,7 @@ from dsgd.data.partition import (
     Partition,
     Shards,
 )
-from dsgd.data.regression import Regression
-from dsgd.data.river import River
 from dsgd.data.sampling import Sampler, sampler
-from dsgd.data.table import Table
-from dsgd.data.text import Text
-from dsgd.data.validation import Validated, ValidatedOn, with_validation
-from dsgd.data.xor import Xor
 
 DATASETS: dict[str, type[DataSource]] = {
     "digits": Digits,
@@ -112,3 +113,5 @@ __all__ = [
     "sampler",
     "with_validation",
 ]
+
+__getattr__ = _lazy(__name__, {})  # finds the modules that have moved

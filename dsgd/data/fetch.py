@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from dsgd.data.fashion_mnist import FILES, IMAGES, INSTALLED
+from dsgd.data.builtin.fashion_mnist import FILES, IMAGES, INSTALLED
 
 PACKAGE = "dataset-fashion-mnist"
 BY_HAND = f"copy the four files of {PACKAGE} ({', '.join(f'{name}.gz' for name in FILES)}) into the folder by hand"

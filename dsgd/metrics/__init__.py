@@ -1,5 +1,6 @@
 """Metrics: accuracy, consensus distance, sharpness, Hessian, calibration and others, one quantity a file."""
 
+from dsgd._imports import lazy as _lazy
 from dsgd.metrics.accuracy import Accuracy
 from dsgd.metrics.class_accuracy import ClassAccuracy
 from dsgd.metrics.consensus import Consensus
@@ -77,3 +78,5 @@ __all__ = [
     "gradients_needed",
     "probe",
 ]
+
+__getattr__ = _lazy(__name__, {})  # finds the modules that have moved

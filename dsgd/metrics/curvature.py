@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from dsgd.ensemble.perturbations import cloud
 from dsgd.errors import bad_value, check_least, check_most
 from dsgd.metrics.consensus import equal_up_to_rounding
-from dsgd.metrics.hessian import Spectrum, top_eigenvalues, trace_samples
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.probe_loss import ProbeLoss, named, probe_losses
+from dsgd.metrics.numerics.hessian import Spectrum, top_eigenvalues, trace_samples
+from dsgd.metrics.numerics.probe_loss import ProbeLoss, named, probe_losses
 from dsgd.statistics import t_interval
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import cloud
 from dsgd.ensemble.rng import normal_rows
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE, ROWS_AT_ONCE
-from dsgd.metrics.calibration import Numbers, Table, mutual_information
+from dsgd.metrics.numerics.calibration import Numbers, Table, mutual_information
 
 if TYPE_CHECKING:
     from torch import Tensor

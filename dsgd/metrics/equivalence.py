@@ -13,12 +13,12 @@ from dsgd.ensemble.params import Layout, Params, stack
 from dsgd.errors import InputError, bad_value, check_least
 from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.explained import Explained
-from dsgd.metrics.gradient_comparison import beside_isotropic, measure
-from dsgd.metrics.hessian import Grads
 from dsgd.metrics.metric import Snapshot, Split, Values, check_every
-from dsgd.metrics.probe_loss import examples_at_once, texts_at_once
-from dsgd.metrics.scaled_replicas import SHOT_NOISE_OCTAVES, LocalGrads, Probe
-from dsgd.metrics.training_loss import norm_modes, statistics_of
+from dsgd.metrics.numerics.gradient_comparison import beside_isotropic, measure
+from dsgd.metrics.numerics.hessian import Grads
+from dsgd.metrics.numerics.probe_loss import examples_at_once, texts_at_once
+from dsgd.metrics.numerics.scaled_replicas import SHOT_NOISE_OCTAVES, LocalGrads, Probe
+from dsgd.metrics.numerics.training_loss import norm_modes, statistics_of
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -57,7 +57,7 @@ def probe(
         A dict with correction |G_A - g|, residual |G_D - G_A|, ratio residual / correction, cosine,
         symmetrised_residual, half_trace_h_xi and trace_xi at the replicas' own distance (s = 1); limit_ratio and
         limit_cosine at the smallest s above rounding; `slopes` over s, the estimator, and the curves.
-        `dsgd.metrics.gradient_comparison` defines the quantities. Unavailable values are None.
+        `dsgd.metrics.numerics.gradient_comparison` defines the quantities. Unavailable values are None.
 
     >>> import dsgd, torch
     >>> stacked = {"w": torch.tensor([[1.0, 0.0], [0.0, 1.0], [-1.0, -4.0]])}

@@ -23,10 +23,10 @@ from dsgd.ensemble.perturbations import degree5
 from dsgd.ensemble.rng import Key, generator
 from dsgd.errors import check_least, check_most
 from dsgd.metrics.consensus import equal_up_to_rounding, trace_xi
-from dsgd.metrics.explained_share import Terms, columns_of
 from dsgd.metrics.metric import Snapshot, Split, Values, check_every
-from dsgd.metrics.spread import Spread, directions
-from dsgd.metrics.training_loss import Tick, TrainingLoss, silent
+from dsgd.metrics.numerics.explained_share import Terms, columns_of
+from dsgd.metrics.numerics.spread import Spread, directions
+from dsgd.metrics.numerics.training_loss import Tick, TrainingLoss, silent
 
 if TYPE_CHECKING:
     from torch import Tensor

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.errors import check_least
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.probe_loss import NUMBERS_AT_ONCE, ProbeLoss, named, probe_losses
+from dsgd.metrics.numerics.probe_loss import NUMBERS_AT_ONCE, ProbeLoss, named, probe_losses
 
 if TYPE_CHECKING:
     from torch import Tensor

@@ -25,9 +25,9 @@ from dsgd.ensemble.perturbations import cloud
 from dsgd.ensemble.rng import normal
 from dsgd.errors import bad_value, check_least, check_most
 from dsgd.metrics.consensus import equal_up_to_rounding
-from dsgd.metrics.hessian import top_eigenvalues
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.probe_loss import NUMBERS_AT_ONCE, ProbeLoss, named, probe_losses
+from dsgd.metrics.numerics.hessian import top_eigenvalues
+from dsgd.metrics.numerics.probe_loss import NUMBERS_AT_ONCE, ProbeLoss, named, probe_losses
 
 if TYPE_CHECKING:
     from torch import Tensor

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble.rng import generator
 from dsgd.errors import check_least
-from dsgd.metrics.hessian import largest_ritz_value
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.probe_loss import named, probe_losses
+from dsgd.metrics.numerics.hessian import largest_ritz_value
+from dsgd.metrics.numerics.probe_loss import named, probe_losses
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from dsgd.metrics.probe_loss import ProbeLoss
+    from dsgd.metrics.numerics.probe_loss import ProbeLoss
 
 
 @dataclass(frozen=True)

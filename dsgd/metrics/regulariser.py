@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from dsgd.errors import check_least
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.probe_loss import named, probe_losses
+from dsgd.metrics.numerics.probe_loss import named, probe_losses
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from dsgd.ensemble.perturbations import Cloud, antithetic, cloud
 from dsgd.ensemble.rng import normal
 from dsgd.errors import bad_value, check_least, check_most
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.probe_loss import ProbeLoss, named, probe_losses
+from dsgd.metrics.numerics.probe_loss import ProbeLoss, named, probe_losses
 from dsgd.statistics import t_interval
 
 if TYPE_CHECKING:

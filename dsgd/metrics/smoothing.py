@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, ClassVar
 from dsgd.errors import bad_value, check_least, check_most
 from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.equivalence import gradients_on, points_at_once
-from dsgd.metrics.lipschitz import measure, unavailable
-from dsgd.metrics.lipschitz_lines import GROUPS, Lines
 from dsgd.metrics.metric import Snapshot, Values, check_every
+from dsgd.metrics.numerics.lipschitz import measure, unavailable
+from dsgd.metrics.numerics.lipschitz_lines import GROUPS, Lines
 
 if TYPE_CHECKING:
     from torch import Tensor

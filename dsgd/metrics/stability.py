@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, ClassVar
 from dsgd.ensemble.rng import generator
 from dsgd.errors import check_least
 from dsgd.metrics.consensus import equal_up_to_rounding
-from dsgd.metrics.hessian import largest_ritz_value
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.probe_loss import ProbeLoss, probe_losses, replica_losses
+from dsgd.metrics.numerics.hessian import largest_ritz_value
+from dsgd.metrics.numerics.probe_loss import ProbeLoss, probe_losses, replica_losses
 from dsgd.metrics.step_rule import StepRule
 
 if TYPE_CHECKING:

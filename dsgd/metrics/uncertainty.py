@@ -25,7 +25,10 @@ from dsgd.ensemble.objective import Network
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least, check_most
-from dsgd.metrics.calibration import (
+from dsgd.metrics.consensus import equal_up_to_rounding
+from dsgd.metrics.ensemble_prediction import Members, Prediction, around, given, offsets, predicted
+from dsgd.metrics.metric import Snapshot, Values, check_every
+from dsgd.metrics.numerics.calibration import (
     BINS,
     Flags,
     Labels,
@@ -40,9 +43,6 @@ from dsgd.metrics.calibration import (
     nll,
     tempered,
 )
-from dsgd.metrics.consensus import equal_up_to_rounding
-from dsgd.metrics.ensemble_prediction import Members, Prediction, around, given, offsets, predicted
-from dsgd.metrics.metric import Snapshot, Values, check_every
 
 if TYPE_CHECKING:
     from torch import Tensor

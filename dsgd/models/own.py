@@ -14,7 +14,7 @@ from dsgd.ensemble.kernels.module_copies import copied, copied_to_host
 from dsgd.ensemble.modules.state import ModuleState
 from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.errors import InputError, KnobError
-from dsgd.models.identity import digest
+from dsgd.introspection.digests import digest
 from dsgd.models.model import Model, ModelTraits
 from dsgd.models.weights import load_weights
 

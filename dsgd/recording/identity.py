@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 from dsgd.data.changes import files_of
 from dsgd.data.groups import column_digest, column_of
 from dsgd.errors import InputError
+from dsgd.introspection.digests import HASHED, read
 from dsgd.metrics.perplexity import Perplexity
-from dsgd.models.identity import HASHED, read
 from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import IDENTITY
 from dsgd.training.provenance.fingerprint import own_files, without_network
@@ -60,7 +60,7 @@ def identity_of(run: Run) -> Identity:
 
 def parts_of(run: Run) -> Parts:
     """Return the parts of a run's own objects, of its data in memory, and of its files."""
-    from dsgd.data.own import Own
+    from dsgd.data.adapters.custom import Own
 
     parts, paths = {}, {*map(str, run.files())}
     for part in own_parts(run):

@@ -7,10 +7,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from dsgd._compat.known_faults import EarlierResult, read_differently, warn_of_faults
 from dsgd.errors import ConfigError
 from dsgd.recording.best_model import read_best
 from dsgd.recording.checkpointing import Keeping
-from dsgd.recording.earlier_release import EarlierResult, read_differently, warn_of_faults
 from dsgd.recording.job import Config
 from dsgd.recording.kept_traffic import kept_ledger
 from dsgd.recording.recorded import Listeners, record, refuse_taken

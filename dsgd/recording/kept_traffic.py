@@ -27,13 +27,13 @@ from dsgd.storage.inputs import placed
 from dsgd.storage.run_folder import TRAFFIC
 from dsgd.storage.run_record import CONFIG, Record
 from dsgd.storage.snapshots import ENSEMBLE
+from dsgd.training.clock.dry_run import refuse_unplanned
+from dsgd.training.clock.event_clock import PAIRS
+from dsgd.training.clock.stopwatch import Timeline, bytes_of, meeting_of
 from dsgd.training.engine.traffic import planned_ledger
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
 from dsgd.training.settings.parts import part
-from dsgd.training.stepping.event_clock import PAIRS
-from dsgd.training.stepping.rehearsal import refuse_unplanned
-from dsgd.training.stepping.stopwatch import Timeline, bytes_of, meeting_of
 
 OF_GRAPH = ("topology", "local_steps", "links", "seed")
 OF_MESSAGES = ("algorithm", "gossip", "dtype", "running_statistics", "all_reduce", "local_parameters")

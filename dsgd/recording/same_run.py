@@ -7,12 +7,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from dsgd._compat.digests_0_2 import former_digests
+from dsgd._compat.known_faults import read_differently
+from dsgd._compat.stored_configs import completed
 from dsgd.data.changes import files_of
 from dsgd.errors import ConfigError, UserError
-from dsgd.models.former_identity import former_digests
-from dsgd.models.identity import HASHED, UNREADABLE
-from dsgd.recording.console import say
-from dsgd.recording.earlier_release import read_differently
+from dsgd.introspection.digests import HASHED, UNREADABLE
+from dsgd.recording.display.console import say
 from dsgd.recording.identity import DATA, FILES, SOURCES, Numbers, Parts, agree, numbers_of, parts_of, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.storage.inputs import placed
@@ -20,7 +21,6 @@ from dsgd.storage.run_folder import check_format, jsonable, read_summary, steps_
 from dsgd.storage.run_record import LATER_SETTINGS
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.fingerprint import own_files, without_network
-from dsgd.training.provenance.later_parameters import completed
 from dsgd.training.provenance.own_parts import OwnPart, described, own_parts
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides

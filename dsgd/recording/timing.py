@@ -17,13 +17,13 @@ from dsgd.storage.run_folder import METRICS, jsonable, to_json
 from dsgd.storage.run_record import CONFIG, Record, read_record
 from dsgd.storage.safe_yaml import read_file, read_text, to_text
 from dsgd.targets import SECONDS
+from dsgd.training.clock.stopwatch import Stopwatch, Timeline, stopwatch_of
 from dsgd.training.engine.result import Result
 from dsgd.training.engine.traffic import planned_ledger
 from dsgd.training.provenance.own_parts import described
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import check_network, network_files, read_network
 from dsgd.training.settings.named_network import network_name as network_name
-from dsgd.training.stepping.stopwatch import Stopwatch, Timeline, stopwatch_of
 from dsgd.training.validation.fit import check_mixing
 from topologies import NETWORKS, NetworkProfile
 from topologies.formats.files import is_file_name

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import ConfigError
-from dsgd.recording.console import say
+from dsgd.recording.display.console import say
 from dsgd.recording.job import Config, resolved
 
 if TYPE_CHECKING:

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from dsgd._imports import lazy
-from dsgd.study.results import Key, Measured, Results, grid, parts
+from dsgd.study.analysis.results import Key, Measured, Results, grid, parts
 from dsgd.study.runner import (
     MARK,
     Claim,
@@ -23,8 +23,8 @@ from dsgd.study.runner import (
 )
 
 if TYPE_CHECKING:
-    from dsgd.study.many_runs import sweep as sweep
-    from dsgd.study.recorded import load_runs as load_runs
+    from dsgd.study.analysis.loading import load_runs as load_runs
+    from dsgd.study.sweeps.sweep import sweep as sweep
 
 __all__ = [
     "MARK",
@@ -51,4 +51,4 @@ __all__ = [
     "sweep",
 ]
 
-__getattr__ = lazy(__name__, {"many_runs": "sweep", "recorded": "load_runs"})
+__getattr__ = lazy(__name__, {"sweeps.sweep": "sweep", "analysis.loading": "load_runs"})

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dsgd.statistics import Claim, Kind
-from dsgd.study.histories import Sample, judged, not_supported
-from dsgd.study.results import Measured
+from dsgd.study.analysis.histories import Sample, judged, not_supported
+from dsgd.study.analysis.results import Measured
 
 Evidence = Measured | Sample | float
 

@@ -32,6 +32,7 @@ from dsgd.storage import host, run_folder
 from dsgd.storage.files import json_in, remove_stale, write_atomically
 from dsgd.storage.locks import locked
 from dsgd.study import portable
+from dsgd.study.analysis.results import Key, Results
 from dsgd.study.discovery import (
     Report,
     SettingsTraits,
@@ -47,8 +48,7 @@ from dsgd.study.discovery import (
 )
 from dsgd.study.pilots import pilot_notes
 from dsgd.study.report import Table, render_html, render_markdown
-from dsgd.study.results import Key, Results
-from dsgd.study.runs import RUNS_A_WORKER, KeptRuns, Progress, StudyError
+from dsgd.study.sweeps.store import RUNS_A_WORKER, KeptRuns, Progress, StudyError
 from dsgd.training.provenance import plugins
 
 if TYPE_CHECKING:

@@ -8,14 +8,14 @@ from dataclasses import MISSING, fields, is_dataclass
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any
 
+from dsgd._compat.run_subclasses import later_setting
 from dsgd.data import Arrays, Iid, NoData, Table
-from dsgd.data.own import Own as OwnData
+from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.errors import one_line
 from dsgd.gossip.aggregation import is_robust
 from dsgd.gossip.links import Together
 from dsgd.gossip.links.links import can_fail
 from dsgd.models.own import Own as OwnModel
-from dsgd.training.settings.namesakes import later_setting
 from dsgd.training.settings.registry import PARTS
 from topologies import Explicit, Periodic, PostLocal, Static
 from topologies.schedules import gossips, topology_of

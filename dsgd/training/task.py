@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition, Sampler, sampler
 from dsgd.data.examples import InputTraits
+from dsgd.data.files.table_examples import Rows
 from dsgd.data.groups import groups_of
 from dsgd.data.partition import IndexLists, Owned
-from dsgd.data.table_examples import Rows
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.simplified_batch_norm import normalise_by, normalises
 from dsgd.models import Model

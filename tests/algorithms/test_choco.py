@@ -16,7 +16,7 @@ from dsgd.gossip import Local, Partial
 from dsgd.gossip.compression import COMPRESSORS, Compressed, Int8, Qsgd, RandomK, Sign, TopK, Uncompressed
 from dsgd.gradients import Estimate, Plain
 from dsgd.models import Mlp, Quadratic
-from dsgd.training.engine import quick_choco
+from dsgd.training.engine.fast import choco as quick_choco
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.optimizers import Sgd
 from tests.helpers.own_algorithms import Moving

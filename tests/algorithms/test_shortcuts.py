@@ -10,8 +10,8 @@ from dsgd.algorithms import ALL_ALGORITHMS, Consensus, GradientTracking
 from dsgd.algorithms.traits import SHORTCUTS, traits_of
 from dsgd.ensemble import as_rows, norm
 from dsgd.gossip import mixing
-from dsgd.training.engine import shortcuts
 from dsgd.training.engine.batched_runs import packs
+from dsgd.training.engine.fast import shortcuts
 from dsgd.training.provenance import fingerprint
 from tests.algorithms.test_everywhere import assert_same
 from tests.helpers.own_algorithms import Median, Rolled, Weighed

@@ -12,7 +12,7 @@ from dsgd.backends.worker import device_of
 from dsgd.cli.train.run import on_all_gpus
 from dsgd.config import load
 from dsgd.gossip.distributed import nccl
-from dsgd.study import runs
+from dsgd.study.sweeps import store as runs
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 
 from dsgd.backends.local import LocalBackend
 from dsgd.storage.run_folder import read_history
-from dsgd.study import runs
 from dsgd.study.runner import conduct, find_study
+from dsgd.study.sweeps import store as runs
 from tests.helpers.commands import SMALL
 from tests.helpers.forks import forking
 from tests.helpers.rows import near

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dsgd.cli import output
-from dsgd.recording import progress
+from dsgd.recording.display import progress
 from tests.helpers.commands import SMALL
 
 ODD = "a\x1b[31m\nb\x9b2J\udcf6"

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from dsgd.ensemble.threads import in_thread
-from dsgd.recording import live, progress
+from dsgd.recording.display import live, progress
 from tests.helpers.commands import SMALL
 from tests.helpers.forks import Command
 from tests.helpers.waiting import DEADLINE

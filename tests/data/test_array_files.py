@@ -5,7 +5,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd.data import Arrays, array_files
+from dsgd.data import Arrays
+from dsgd.data.files import array_files
 from dsgd.errors import UserError
 
 X, Y = np.arange(12.0).reshape(4, 3), np.array([0, 1, 1, 0])

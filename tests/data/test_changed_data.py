@@ -72,7 +72,7 @@ def test_commands_on_a_finished_run_notice_other_data(dsgd_command):
 
 @pytest.mark.slow
 def test_a_sweep_never_keeps_a_run_of_other_data(dsgd_command, monkeypatch):
-    from dsgd.study import runs
+    from dsgd.study.sweeps import store as runs
 
     words = ["run", "task=table", "task.file=d.csv", "model=linear", "topology.n=2", "batch_size=4", "steps=1,2"]
     words += ["--out", "s", "--json"]

@@ -1,7 +1,8 @@
 import numpy as np
 import pytest
 
-from dsgd.data import Cifar10, cifar10
+from dsgd.data import Cifar10
+from dsgd.data.builtin import cifar10
 
 
 @pytest.fixture

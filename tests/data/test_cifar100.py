@@ -1,7 +1,8 @@
 import numpy as np
 import pytest
 
-from dsgd.data import Cifar10, Cifar100, cifar100
+from dsgd.data import Cifar10, Cifar100
+from dsgd.data.builtin import cifar100
 
 
 @pytest.fixture(autouse=True)

@@ -1,7 +1,8 @@
 import numpy as np
 import pytest
 
-from dsgd.data import Digits, digits
+from dsgd.data import Digits
+from dsgd.data.builtin import digits
 from dsgd.ensemble.rng import generator
 
 

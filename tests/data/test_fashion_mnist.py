@@ -4,7 +4,8 @@ import hashlib
 import numpy as np
 import pytest
 
-from dsgd.data import FashionMnist, fashion_mnist, fetch
+from dsgd.data import FashionMnist, fetch
+from dsgd.data.builtin import fashion_mnist
 
 HEADER_BYTES = {"images": 16, "labels": 8}
 

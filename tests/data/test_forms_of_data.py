@@ -48,7 +48,7 @@ def test_every_source_gives_the_same_data(name):
 
 
 def test_a_stream_without_end_is_refused_before_memory_ends(monkeypatch):
-    monkeypatch.setattr("dsgd.data.stacking.host_memory", lambda: 10**5)
+    monkeypatch.setattr("dsgd.data.conversion.stacking.host_memory", lambda: 10**5)
     with pytest.raises(UserError, match="limit"):
         from_torch(Stream(), PLAIN)
 

@@ -10,7 +10,8 @@ import numpy as np
 import pytest
 
 import dsgd
-from dsgd.data import IndexLists, Libsvm, libsvm
+from dsgd.data import IndexLists, Libsvm
+from dsgd.data.files import libsvm
 from dsgd.data.overview import overview
 from dsgd.errors import UserError
 from dsgd.training.validation.fit import sampler_of

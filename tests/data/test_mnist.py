@@ -4,7 +4,8 @@ import hashlib
 import numpy as np
 import pytest
 
-from dsgd.data import FashionMnist, Mnist, fashion_mnist, mnist
+from dsgd.data import FashionMnist, Mnist
+from dsgd.data.builtin import fashion_mnist, mnist
 
 
 @pytest.fixture

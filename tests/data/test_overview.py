@@ -6,7 +6,7 @@ import pytest
 
 import dsgd
 from dsgd.data import DataSet, Examples, HeldOut, InputNoise, LabelNoise, LongTail, NoData, Own, Regression, from_torch
-from dsgd.data.assembly import assembled
+from dsgd.data.conversion.assembly import assembled
 from dsgd.data.described import Column, Description
 from dsgd.data.overview import overview
 from dsgd.reports.run import RunReport, render

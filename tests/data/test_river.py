@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dsgd.backends.local import LocalBackend
-from dsgd.data.river import RECORDED, STREAMS, SYNTHETIC, River
+from dsgd.data.builtin.river import RECORDED, STREAMS, SYNTHETIC, River
 from dsgd.metrics import Accuracy
 from dsgd.training.task import Task
 

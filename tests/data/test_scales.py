@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from dsgd.data import Arrays, Libsvm, from_torch
-from dsgd.data.arrays import FileRows
-from dsgd.data.assembly import LOOKED_AT
+from dsgd.data.conversion.assembly import LOOKED_AT
+from dsgd.data.files.arrays import FileRows
 
 X, Y = np.random.default_rng(0).normal(size=(600, 40)), np.arange(600) % 2
 ONE_LARGE = X * [50, *[1] * 39]

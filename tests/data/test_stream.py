@@ -5,9 +5,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from dsgd.data.drift import DRIFTS, brightness, contrast, noise, rotation
+from dsgd.data.derived.drift import DRIFTS, brightness, contrast, noise, rotation
+from dsgd.data.derived.stream import Stream
 from dsgd.data.examples import Examples
-from dsgd.data.stream import Stream
 from dsgd.ensemble.rng import generator
 
 X = np.arange(18, dtype=np.float32).reshape(2, 1, 3, 3)

@@ -13,8 +13,9 @@ import numpy as np
 import pytest
 
 from dsgd.config import load_config
-from dsgd.data import HeldOut, IndexLists, InputNoise, LabelNoise, Table, table_files
+from dsgd.data import HeldOut, IndexLists, InputNoise, LabelNoise, Table
 from dsgd.data.described import Column
+from dsgd.data.files import table_files
 from dsgd.errors import UserError
 from dsgd.metrics import Accuracy
 from dsgd.training import Run, Task

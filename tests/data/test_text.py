@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from dsgd.data import DATASETS, Text
-from dsgd.data import text as texts
-from dsgd.data.text import CHARACTERS, DOMAINS, HELD_OUT, SEGMENT
+from dsgd.data.builtin import text as texts
+from dsgd.data.builtin.text import CHARACTERS, DOMAINS, HELD_OUT, SEGMENT
 
 SMALL = Text("names", 8, 500, 100)
 

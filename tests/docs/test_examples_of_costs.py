@@ -19,7 +19,9 @@ def main_of(name):
 def test_methods_are_compared_over_bytes_epochs_and_seconds(tmp_path, monkeypatch, capsys):
     labels = []
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("dsgd.study.results.save", lambda drawing, _: labels.append(drawing.axes[0].get_xlabel()))
+    monkeypatch.setattr(
+        "dsgd.study.analysis.results.save", lambda drawing, _: labels.append(drawing.axes[0].get_xlabel())
+    )
     main_of("compare_methods.py")(["qg_dsgdm"], ["ring"], rates=(0.1, 0.3), seeds=2, epochs=0.25)
     assert labels == ["bytes sent (MB)", "epoch", "simulated seconds on wan"]
     assert "0 of 2" in capsys.readouterr().out

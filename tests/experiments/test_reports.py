@@ -20,7 +20,8 @@ from dsgd.gradients.plain import Plain
 from dsgd.gradients.sam import Sam
 from dsgd.metrics import StabilityEdge
 from dsgd.models import Quadratic
-from dsgd.study import Key, Results, histories
+from dsgd.study import Key, Results
+from dsgd.study.analysis import histories
 from dsgd.study.discovery import StudyTraits
 from dsgd.study.report import paragraphs
 from dsgd.study.runner import Figure, find_study

@@ -12,7 +12,7 @@ import torch
 from safetensors.torch import save, save_file
 
 import dsgd
-from dsgd.data import cifar10, idx_images
+from dsgd.data.builtin import cifar10, idx_images
 from dsgd.models import ResNet18
 from tests.fuzz.damage import DAMAGES, garbled
 from tests.fuzz.guarded import answered

@@ -18,7 +18,7 @@ from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import Consensus
 from dsgd.models import Mlp, Quadratic
 from dsgd.storage.snapshots import snapshot_path, write_leaves
-from dsgd.study.histories import squared_mean
+from dsgd.study.analysis.histories import squared_mean
 from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
 from dsgd.training.task import Task

@@ -7,7 +7,7 @@ import pytest
 from sklearn.metrics import brier_score_loss, log_loss, roc_auc_score
 
 from dsgd.ensemble.rng import generator
-from dsgd.metrics import calibration
+from dsgd.metrics.numerics import calibration
 
 P = np.array([[0.7, 0.2, 0.1], [0.1, 0.8, 0.1], [0.3, 0.3, 0.4]])
 Y = np.array([0, 1, 0])

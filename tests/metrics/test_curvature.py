@@ -9,8 +9,8 @@ from dsgd.data import NoData
 from dsgd.ensemble.perturbations import cloud
 from dsgd.gradients.plain import Plain
 from dsgd.metrics import Accuracy, Curvature, GradientNoise, Sharpness
-from dsgd.metrics.hessian import Hessian, Spectrum, top_eigenvalues, trace_samples
-from dsgd.metrics.probe_loss import probe_losses
+from dsgd.metrics.numerics.hessian import Hessian, Spectrum, top_eigenvalues, trace_samples
+from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.models import Mlp, Quadratic, ResNet8
 from dsgd.statistics import log_slope, mean_interval
 from dsgd.training.recipe.learning_rates import Constant
@@ -75,8 +75,8 @@ def test_a_residual_bounds_the_error_of_its_eigenvalue(trained):
 
 
 def test_what_has_not_converged_is_not_there(trained, monkeypatch):
-    monkeypatch.setattr("dsgd.metrics.hessian.MOST_ITERATIONS", 1)
-    monkeypatch.setattr("dsgd.metrics.hessian.TOLERANCE", 1e-15)
+    monkeypatch.setattr("dsgd.metrics.numerics.hessian.MOST_ITERATIONS", 1)
+    monkeypatch.setattr("dsgd.metrics.numerics.hessian.TOLERANCE", 1e-15)
     found = Curvature(eigenvalues=8)(trained)
     assert len(found["hessian_eigenvalues"]) < 8  # type: ignore[arg-type]
     assert found["half_trace_h_xi"] > 0  # type: ignore[operator]
@@ -114,15 +114,15 @@ def test_the_trace_is_unbiased_and_known_directions_are_exact():
 def test_a_loss_in_parts_has_the_numbers_of_the_whole(trained, monkeypatch):
     metrics = (Curvature(), Sharpness(), GradientNoise())
     whole = [metric(trained) for metric in metrics]
-    monkeypatch.setattr("dsgd.metrics.probe_loss.EXAMPLES_AT_ONCE", 7)
-    monkeypatch.setattr("dsgd.metrics.probe_loss.ACTIVATIONS_AT_ONCE", 20)
+    monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.EXAMPLES_AT_ONCE", 7)
+    monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.ACTIVATIONS_AT_ONCE", 20)
     for metric, once in zip(metrics, whole, strict=True):
         for name, value in metric(trained).items():
             assert value == pytest.approx(once[name], rel=1e-8, abs=1e-12), name
 
 
 def test_no_product_takes_more_examples_than_a_part(trained, monkeypatch):
-    monkeypatch.setattr("dsgd.metrics.probe_loss.EXAMPLES_AT_ONCE", 10)
+    monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.EXAMPLES_AT_ONCE", 10)
     loss, seen = probe_losses(trained, 64)[""], []
     found = type(loss)._losses_at
     monkeypatch.setattr(

@@ -14,10 +14,10 @@ from torch.utils.checkpoint import checkpoint
 
 from dsgd.data import Digits, Dirichlet, Shards
 from dsgd.metrics import Equivalence, Explained, gradients_needed
-from dsgd.metrics.explained_share import Terms, columns_of
-from dsgd.metrics.kinks import noting_kinks
-from dsgd.metrics.spread import Spread
-from dsgd.metrics.training_loss import TrainingLoss
+from dsgd.metrics.numerics.explained_share import Terms, columns_of
+from dsgd.metrics.numerics.kinks import noting_kinks
+from dsgd.metrics.numerics.spread import Spread
+from dsgd.metrics.numerics.training_loss import TrainingLoss
 from dsgd.models import Mlp
 from dsgd.training import Task
 
@@ -220,7 +220,7 @@ def test_a_large_model_passes_one_point_and_few_examples_at_a_time(small, snapsh
     cheap, orders = measured(snapshot), Equivalence(64).instrument(snapshot)
     for name in ("training_loss.NUMBERS", "equivalence.NUMBERS", "spread.NUMBERS"):
         monkeypatch.setattr(f"dsgd.metrics.{name}_AT_ONCE", 600)
-    monkeypatch.setattr("dsgd.metrics.probe_loss.EXAMPLES_AT_ONCE", 24)
+    monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.EXAMPLES_AT_ONCE", 24)
     kernels, passes = type(snapshot.network.kernels), set()
     original = kernels.loss_and_grad
 

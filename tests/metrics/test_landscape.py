@@ -14,7 +14,7 @@ from dsgd.metrics import Curvature, Landscape
 from dsgd.metrics import landscape as landscapes
 from dsgd.metrics.accuracy import evaluate
 from dsgd.metrics.landscape import coordinates, filter_normalised, landscape, principal_axes
-from dsgd.metrics.probe_loss import probe_losses
+from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.models import Cnn, Mlp, Quadratic
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.task import Task

@@ -6,7 +6,7 @@ import torch
 from dsgd.backends.local import LocalBackend
 from dsgd.gradients import Plain
 from dsgd.metrics import Preconditioned
-from dsgd.metrics.probe_loss import probe_losses
+from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.models import Mlp
 from dsgd.training import AdamW, Constant, Lamb, Sgd
 

@@ -11,8 +11,8 @@ import torch
 import dsgd
 from dsgd.data import NoData
 from dsgd.metrics import Smoothing, equivalence
-from dsgd.metrics.lipschitz import ALL, measure
-from dsgd.metrics.lipschitz_lines import Lines
+from dsgd.metrics.numerics.lipschitz import ALL, measure
+from dsgd.metrics.numerics.lipschitz_lines import Lines
 from dsgd.models import Mlp, Quadratic
 from dsgd.training.task import Task
 from topologies import Static, Topology

@@ -8,7 +8,7 @@ import torch
 
 from dsgd.data import Iid, Shards, from_torch
 from dsgd.metrics import Equivalence, Sharpness
-from dsgd.metrics.probe_loss import probe_losses, replica_losses
+from dsgd.metrics.numerics.probe_loss import probe_losses, replica_losses
 from dsgd.training.task import Task
 
 

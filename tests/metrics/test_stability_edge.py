@@ -11,8 +11,8 @@ from dsgd.gradients.sam import Sam
 from dsgd.gradients.ssam import Ssam
 from dsgd.gradients.usam import Usam
 from dsgd.metrics import StabilityEdge
-from dsgd.metrics.hessian import largest_ritz_value
-from dsgd.metrics.probe_loss import probe_losses, replica_losses
+from dsgd.metrics.numerics.hessian import largest_ritz_value
+from dsgd.metrics.numerics.probe_loss import probe_losses, replica_losses
 from dsgd.models import Mlp, Quadratic
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.task import Task

@@ -12,7 +12,7 @@ from dsgd.gradients.sam import Sam
 from dsgd.gradients.ssam import Ssam
 from dsgd.gradients.usam import Usam
 from dsgd.metrics.step_rule import StepRule
-from dsgd.training.engine.linear_stability import step_rule
+from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.recipe.optimizers import AdamW, Sgd
 from topologies import OnePeerExponential, Static, Topology
 

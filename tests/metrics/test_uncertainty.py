@@ -17,7 +17,8 @@ from dsgd.ensemble.perturbations import cloud
 from dsgd.ensemble.rng import generator
 from dsgd.gossip import Local
 from dsgd.gradients.plain import Plain
-from dsgd.metrics import Accuracy, Snapshot, Split, Uncertainty, calibration, ensemble_prediction
+from dsgd.metrics import Accuracy, Snapshot, Split, Uncertainty, ensemble_prediction
+from dsgd.metrics.numerics import calibration
 from dsgd.models import Mlp, Quadratic
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.run import Run

@@ -24,7 +24,7 @@ import torch
 from torch import nn
 
 import dsgd
-from dsgd.models.identity import digest, read
+from dsgd.introspection.digests import digest, read
 
 WIDTH = 8
 

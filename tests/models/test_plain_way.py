@@ -17,7 +17,7 @@ from dsgd.gossip import Local
 from dsgd.gradients import GRADIENTS
 from dsgd.metrics import METRICS
 from dsgd.metrics.equivalence import gradients_on
-from dsgd.metrics.probe_loss import probe_losses
+from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.validation.module_check import check_of

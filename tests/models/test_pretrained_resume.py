@@ -9,7 +9,7 @@ from argparse import Namespace
 import pytest
 from torch import nn
 
-from dsgd.models.identity import digest
+from dsgd.introspection.digests import digest
 
 SCRIPT = """
 import sys

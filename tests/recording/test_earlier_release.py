@@ -10,10 +10,10 @@ import pytest
 import torch
 
 import dsgd
+from dsgd._compat.known_faults import fault_warning
+from dsgd._compat.stored_configs import completed
 from dsgd.errors import ConfigError, InputError
-from dsgd.recording.earlier_release import fault_warning
 from dsgd.storage.safe_yaml import read_file, to_text
-from dsgd.training.provenance.later_parameters import completed
 from dsgd.training.provenance.own_parts import described
 
 RELEASED = Path(__file__).parents[1] / "released" / "0.2.0" / "folders"

@@ -3,7 +3,7 @@
 import pytest
 
 import dsgd
-from dsgd.recording import notebook
+from dsgd.recording.display import notebook
 
 
 class ZMQInteractiveShell:

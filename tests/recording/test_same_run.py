@@ -12,9 +12,10 @@ import torch
 from torch import nn
 
 import dsgd
+from dsgd._compat import digests_0_2 as former_identity
 from dsgd.data import from_torch
 from dsgd.errors import ConfigError, InputError
-from dsgd.models import former_identity, own
+from dsgd.models import own
 from dsgd.recording.identity import agree
 from dsgd.training.provenance import plugins
 from dsgd.training.provenance.fingerprint import key

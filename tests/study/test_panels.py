@@ -9,7 +9,7 @@ from dsgd.errors import InputError
 from dsgd.reports.paper_table import escaped
 from dsgd.statistics import t_interval
 from dsgd.study import Key, Results
-from dsgd.study.panels import Look, panel
+from dsgd.study.analysis.panels import Look, panel
 
 
 def history(graph, n, seed):

@@ -127,7 +127,7 @@ def test_progress_tells_what_is_done_what_comes_and_how_long_it_takes(run_study)
 
 @pytest.mark.events
 def test_runs_that_are_trained_together_share_their_time(run_study, monkeypatch):
-    monkeypatch.setattr("dsgd.study.remaining.time", clock := Clock())
+    monkeypatch.setattr("dsgd.study.sweeps.time_left.time", clock := Clock())
 
     class Together(Trainer):
         def packs(self, runs):
@@ -205,7 +205,7 @@ def test_workers_end_with_the_process_that_started_them(tmp_path):
 import os, signal, time
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
-from dsgd.study.runs import _begin_worker
+from dsgd.study.sweeps.store import _begin_worker
 if __name__ == "__main__":
     pool = ProcessPoolExecutor(1, get_context("spawn"), _begin_worker, (1,))
     print(pool.submit(os.getpid).result(), flush=True)

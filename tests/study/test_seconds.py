@@ -14,8 +14,8 @@ from dsgd.reports.part_names import part_name
 from dsgd.reports.seconds import at_common_seconds, over_seconds
 from dsgd.storage.run_record import Record
 from dsgd.study import Key, Report, Results, conduct, grid
-from dsgd.study.panels import Look, panel, panels
-from dsgd.study.recorded import results_of
+from dsgd.study.analysis.loading import results_of
+from dsgd.study.analysis.panels import Look, panel, panels
 
 ACCURACY, SECONDS = "test_accuracy_mean_model", "simulated_seconds"
 QUICK, SLOW = {"step_time": "1 s"}, {"step_time": "100 s"}
@@ -120,7 +120,7 @@ def test_results_are_put_on_networks_afterwards(swept):
 
 @pytest.mark.slow
 def test_runs_that_differ_in_the_network_alone_are_trained_once(tmp_path, monkeypatch):
-    from dsgd.study import runs
+    from dsgd.study.sweeps import store as runs
 
     trained, train = [], runs.trained_into
     monkeypatch.setattr(runs, "trained_into", lambda part, *more: trained.extend(part) or train(part, *more))

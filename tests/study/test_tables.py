@@ -15,7 +15,7 @@ from dsgd.errors import InputError
 from dsgd.quantities import quantity_of
 from dsgd.reports.digits import printed
 from dsgd.study import Key, Results
-from dsgd.study.panels import panel
+from dsgd.study.analysis.panels import panel
 
 ACCURACY = "test_accuracy_mean_model"
 ENDS = {

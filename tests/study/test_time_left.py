@@ -9,8 +9,8 @@ import torch
 
 from dsgd.errors import diverged
 from dsgd.gradients import GRADIENTS
-from dsgd.study.remaining import examples_a_step, gradients_a_step
-from dsgd.study.runs import KeptRuns
+from dsgd.study.sweeps.store import KeptRuns
+from dsgd.study.sweeps.time_left import examples_a_step, gradients_a_step
 from dsgd.training import Run
 from tests.helpers.waiting import Clock
 
@@ -29,7 +29,7 @@ OTHERS = {  # each with the examples of a step
 @pytest.fixture
 def time_left(monkeypatch, tmp_path):
     """Return a function that trains runs at one example a second, and lists each estimate beside the truth."""
-    monkeypatch.setattr("dsgd.study.remaining.time", clock := Clock())
+    monkeypatch.setattr("dsgd.study.sweeps.time_left.time", clock := Clock())
 
     def estimates(runs, examples, reports_steps=True, diverges=None):
         def train(run, observers):

@@ -16,7 +16,7 @@ from dsgd.data import Digits, HeldOut, IndexLists, Regression, from_torch
 from dsgd.errors import InputError, KnobError
 from dsgd.models import Linear
 from dsgd.study import Key
-from dsgd.study.tuning import choose_rate
+from dsgd.study.sweeps.tuning import choose_rate
 from dsgd.training.task import mini_batches
 
 X = None  # a run that diverged
@@ -95,7 +95,9 @@ def test_each_arm_gets_the_rate_that_its_own_edge_allows(tmp_path, monkeypatch):
     assert f"consensus & {ring:g} & 2" in found.latex()
     assert len(dsgd.load_runs(tmp_path)) == 4
 
-    monkeypatch.setattr("dsgd.study.runs.trained_into", lambda *_: pytest.fail("a finished run was trained again"))
+    monkeypatch.setattr(
+        "dsgd.study.sweeps.store.trained_into", lambda *_: pytest.fail("a finished run was trained again")
+    )
     assert dict(dsgd.tune(least_squares, **asked, out=tmp_path, **arms)) == dict(tuned)
 
 
@@ -143,9 +145,9 @@ def test_index_lists_keep_their_examples_except_those_held_out(tmp_path, monkeyp
     lists = [[*range(first, first + 16)] for first in (0, 16, 32)]
     (file := tmp_path / "lists.json").write_text(json.dumps(lists), "utf-8")
     task = dsgd.Task(from_torch(*[TensorDataset(x / 64, torch.arange(48) % 2)] * 2), IndexLists(str(file)))
-    tried, train = [], dsgd.study.many_runs.train_runs
+    tried, train = [], dsgd.study.sweeps.sweep.train_runs
     monkeypatch.setattr(
-        "dsgd.study.tuned_runs.train_runs", lambda runs, **how: tried.extend(runs.values()) or train(runs, **how)
+        "dsgd.study.sweeps.tune.train_runs", lambda runs, **how: tried.extend(runs.values()) or train(runs, **how)
     )
     dsgd.tune(lambda lr: replace(on_digits(lr), task=task), lr=[0.1, 0.2], validation=16, widen=0)
 

@@ -29,9 +29,9 @@ from dsgd.reports import measurements
 from dsgd.reports.run import headline
 from dsgd.storage.run_folder import steps_of
 from dsgd.storage.run_record import read_record
-from dsgd.study.panels import panel
+from dsgd.study.analysis.panels import panel
 from dsgd.training import Task
-from dsgd.training.engine import measuring_time
+from dsgd.training.engine.evaluation import measuring_time
 from dsgd.training.engine.loop import ObserverTraits
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.fingerprint import key

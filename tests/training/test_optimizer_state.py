@@ -10,7 +10,7 @@ from dsgd.errors import KnobError
 from dsgd.gossip import Local
 from dsgd.recording.checkpoints import latest, save
 from dsgd.training.engine.batched_runs import BatchedRuns, packs
-from dsgd.training.engine.linear_stability import step_rule
+from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.engine.traffic import bytes_a_step

@@ -16,8 +16,8 @@ from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
 from dsgd.gossip import Local
 from dsgd.metrics import Equivalence
-from dsgd.metrics.probe_loss import probe_losses
-from dsgd.metrics.training_loss import TrainingLoss
+from dsgd.metrics.numerics.probe_loss import probe_losses
+from dsgd.metrics.numerics.training_loss import TrainingLoss
 from dsgd.training.engine.batched_runs import BatchedRuns
 from dsgd.training.engine.simulation import Simulation
 
@@ -148,7 +148,7 @@ def test_measurements_in_parts_are_means_over_all_tokens(monkeypatch, settings):
 @pytest.mark.slow
 @pytest.mark.parametrize("loss", LOSSES)
 def test_the_probes_differentiate_the_mean_over_tokens(monkeypatch, loss):
-    monkeypatch.setattr("dsgd.metrics.probe_loss.LOGITS_AT_ONCE", 3 * 6 * 9)  # three texts
+    monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.LOGITS_AT_ONCE", 3 * 6 * 9)  # three texts
     simulation, world = started(loss=loss, task=dsgd.Task(texts(), dsgd.data.Shards()))
     snapshot, wanted = simulation.snapshot(world), by_torch(X, NEXT)
     probe, row = probe_losses(snapshot, 12)[""], world.ensemble.params.matrix[0]

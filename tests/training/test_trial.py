@@ -13,14 +13,14 @@ import dsgd
 from dsgd.backends.local import LocalBackend
 from dsgd.data import Digits, Text
 from dsgd.errors import KnobError
+from dsgd.introspection.purity import is_pure
 from dsgd.metrics import METRICS, Consensus, Curvature, Drift, Equivalence, Landscape
-from dsgd.metrics.purity import is_pure
 from dsgd.models import MODELS
 from dsgd.recording.checkpoints import generations, step_of
 from dsgd.storage.run_folder import read_ensemble
 from dsgd.training.engine import loop
+from dsgd.training.engine.evaluation.metric_check import untried
 from dsgd.training.engine.simulation import Simulation
-from dsgd.training.engine.trial import untried
 from tests.helpers.fleets import Seen
 from tests.helpers.post import everywhere
 

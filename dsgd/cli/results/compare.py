@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli import output
 from dsgd.cli.results.report import Outputs, export, network_in, record_of, write_page
 from dsgd.config import ConfigError
-from dsgd.study.recorded import all_comparable, runs_in
+from dsgd.study.analysis.loading import all_comparable, runs_in
 from dsgd.targets import SECONDS
 
 if TYPE_CHECKING:

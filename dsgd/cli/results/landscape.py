@@ -9,7 +9,7 @@ from dsgd.cli.results.load_run import finished_run
 from dsgd.config import ConfigError
 from dsgd.metrics import Landscape
 from dsgd.metrics.landscape import KINDS
-from dsgd.training.engine.trained_model import recalibrated
+from dsgd.training.engine.evaluation.trained_model import recalibrated
 from dsgd.training.settings.problems import refuse, refused
 
 if TYPE_CHECKING:

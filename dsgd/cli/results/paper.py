@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli.drawing import check_folder
 from dsgd.cli.results.report import naming_network, told_as
 from dsgd.errors import InputError, KnobError
-from dsgd.study.outcomes import main_column, names_epochs
-from dsgd.study.recorded import load_runs
+from dsgd.study.analysis.loading import load_runs
+from dsgd.study.analysis.outcomes import main_column, names_epochs
 from dsgd.training.settings.problems import refuse
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from dsgd.study.results import Results
+    from dsgd.study.analysis.results import Results
 
 NARROWEST, WIDEST = 1.0, 40.0  # inches
 OF_SETTINGS = ("rows", "columns", "hue", "style", "over", "show")
@@ -40,7 +40,7 @@ def plotted(
         ConfigError: A folder, column or option is wrong, or the file cannot be written.
     """
     from dsgd.reports.paper import ENDINGS, check_ending, drawn, save
-    from dsgd.study.panels import Look, panels
+    from dsgd.study.analysis.panels import Look, panels
 
     with _naming("--out"):
         check_ending(out, ENDINGS)
@@ -94,7 +94,7 @@ def tabulated(
     from dsgd.reports.paper import check_ending
     from dsgd.reports.paper_table import ENDINGS
     from dsgd.storage.files import write_atomically
-    from dsgd.study.listing import listing
+    from dsgd.study.analysis.listing import listing
 
     if out is not None:
         with _naming("--out"):

@@ -136,7 +136,7 @@ def record_of(folder: Path, network: str | None = None) -> Record:
         raise ConfigError(str(error)) from None
     if network is None:
         return record
-    from dsgd.study.networks import record_on
+    from dsgd.study.analysis.networks import record_on
 
     with naming_network():
         return record_on(record, network)
@@ -155,7 +155,7 @@ def network_in(record: Record) -> str:
     """Return the name of a run's network; empty if it has none."""
     if (described := record.config.get("network")) is None:
         return ""
-    from dsgd.study.networks import name_of_network
+    from dsgd.study.analysis.networks import name_of_network
 
     return name_of_network(described)
 

@@ -16,12 +16,12 @@ from typing import Any
 
 from dsgd.cli.results.next_commands import argument, stored_command
 from dsgd.config.program_parts import program_parts
-from dsgd.recording.advice import resume_call
+from dsgd.recording.display.advice import resume_call
 from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import METRICS, read_history, read_summary, steps_of
 from dsgd.storage.run_record import is_running
 from dsgd.storage.safe_yaml import read_file
-from dsgd.study.recorded import EQUIVALENCE, SWEEP
+from dsgd.study.analysis.loading import EQUIVALENCE, SWEEP
 from dsgd.study.runner import MARK as STUDY
 from dsgd.study.runner import command_of, how_begun
 from dsgd.training.settings.problems import ConfigError
@@ -134,7 +134,7 @@ def call_for_all(folder: Path) -> str | None:
 def _summary_of(folder: Path) -> Facts:
     """Return the summary of a folder of `dsgd.sweep`, like the one that `dsgd run` writes."""
     from dsgd.cli.results.sweep_tables import run_row, table_of
-    from dsgd.study.recorded import load_runs, runs_in
+    from dsgd.study.analysis.loading import load_runs, runs_in
 
     runs = [run for run in (folder / "runs").glob("*") if (run / "summary.json").is_file()]
     if not runs:

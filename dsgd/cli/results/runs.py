@@ -119,7 +119,7 @@ def _surroundings(config: Mapping[str, Any]) -> dict[str, str]:
     """Name the links, the attack and the aggregation unless they are the default ones, and the network if any."""
     found = named_in(config)
     if (network := config.get("network")) is not None:
-        from dsgd.study.networks import name_of_network
+        from dsgd.study.analysis.networks import name_of_network
 
         found["network"] = name_of_network(network)
     return found

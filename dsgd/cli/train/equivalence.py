@@ -24,7 +24,7 @@ from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.study.equivalence.found import in_text
 from dsgd.study.equivalence.measure import conduct, estimate
 from dsgd.study.equivalence.plan import Plan
-from dsgd.study.runs import RUNS_A_WORKER, StudyError, default_workers, is_unwritten
+from dsgd.study.sweeps.store import RUNS_A_WORKER, StudyError, default_workers, is_unwritten
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named
 from dsgd.training.validation.data_line import data_lines

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli.plugins import known_parts
 from dsgd.cli.results.run_status import call_for_all, facts, is_program_sweep, kind_of
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
-from dsgd.recording.advice import resume_call
+from dsgd.recording.display.advice import resume_call
 from dsgd.recording.same_run import in_unit_of, length_given
 from dsgd.storage.run_folder import check_format, is_finished, read_summary, steps_of
 

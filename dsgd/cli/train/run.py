@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from dsgd._compat.known_faults import warn_of_faults
 from dsgd.backends import BackendTraits
 from dsgd.backends.devices import gpus_of
 from dsgd.backends.processes import ProcessesBackend
@@ -21,7 +22,6 @@ from dsgd.config.checks import check_backend, check_memory, check_model
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.platforms import on_windows
-from dsgd.recording.earlier_release import warn_of_faults
 from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
 from dsgd.recording.resumed import resume
 from dsgd.recording.same_run import changed_data, why_data_differ

@@ -10,11 +10,11 @@ from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.output import say
 from dsgd.config import ConfigError, backend_of, changes
 from dsgd.config.checks import check_backend
-from dsgd.recording.progress import study_progress
+from dsgd.recording.display.progress import study_progress
 from dsgd.recording.signals import status_of
 from dsgd.storage.files import disk_error, writable
 from dsgd.study import runner
-from dsgd.study.runs import RUNS_A_WORKER, default_workers, is_unwritten
+from dsgd.study.sweeps.store import RUNS_A_WORKER, default_workers, is_unwritten
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -25,15 +25,15 @@ from dsgd.cli.train.run import check_machine
 from dsgd.config import BESIDE_RUN, ConfigError, content_of, load
 from dsgd.config.overrides import with_overrides
 from dsgd.config.sweeps import file_name_of, label_of, read_sweep
-from dsgd.recording.progress import Together, study_progress
+from dsgd.recording.display.progress import Together, study_progress
 from dsgd.recording.recorded import warn_of_large_files
 from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.signals import status_of, terminable
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import disk_error, writable, write_atomically
 from dsgd.storage.locks import Busy, locked, refuse_busy
-from dsgd.study.recorded import SWEEP as MARK
-from dsgd.study.runs import RUNS_A_WORKER, KeptRuns, StudyError, default_workers, is_unwritten
+from dsgd.study.analysis.loading import SWEEP as MARK
+from dsgd.study.sweeps.store import RUNS_A_WORKER, KeptRuns, StudyError, default_workers, is_unwritten
 from dsgd.training.engine.workload import workloads
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named

@@ -11,20 +11,20 @@ from typing import Any, cast
 
 import numpy as np
 
-from dsgd.data.assembly import Remedies, assembled
-from dsgd.data.class_numbers import common_numbers
 from dsgd.data.columns import Columns
+from dsgd.data.conversion.assembly import Remedies, assembled
+from dsgd.data.conversion.class_numbers import common_numbers
+from dsgd.data.conversion.items import row_of, shown
+from dsgd.data.conversion.labels import Array, Kind, check_kind, kind_of
+from dsgd.data.conversion.values import check_ids
 from dsgd.data.described import Description
 from dsgd.data.examples import DataSet, Examples, Inputs
-from dsgd.data.items import row_of, shown
-from dsgd.data.labels import Array, Kind, check_kind, kind_of
 from dsgd.data.lazy.digest import Contents
 from dsgd.data.lazy.offered import OfferedColumns, offered_labels
 from dsgd.data.lazy.parts import part_of
 from dsgd.data.lazy.reader import Reader, Request
 from dsgd.data.lazy.rows import LazyRows, Source, measured
 from dsgd.data.lazy.workers import Workers
-from dsgd.data.reading import check_ids
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, bad_value

@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 
 from dsgd.data.columns import columns_of
-from dsgd.data.items import LABELS
-from dsgd.data.labels import Array
+from dsgd.data.conversion.items import LABELS
+from dsgd.data.conversion.labels import Array
 from dsgd.data.lazy.parts import DEEPEST, Part, is_of_hugging_face
 from dsgd.data.lazy.reader import Reader
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd.data.loaders import index_batches, is_loader, is_stream
-from dsgd.data.single_pass import MOST_EPOCHS
+from dsgd.data.conversion.loaders import index_batches, is_loader, is_stream
+from dsgd.data.conversion.single_pass import MOST_EPOCHS
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.errors import InputError
 

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from dsgd.data.items import Several, pair, row_of, shown
-from dsgd.data.labels import Array
+from dsgd.data.conversion.items import Several, pair, row_of, shown
+from dsgd.data.conversion.labels import Array
+from dsgd.data.conversion.loaders import unbatched
 from dsgd.data.lazy.parts import Part, shallow_copy
-from dsgd.data.loaders import unbatched
 from dsgd.ensemble.kernels.arguments import Argument
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.rng import stream_key

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
+from dsgd.data.conversion.labels import Array
 from dsgd.data.examples import Inputs
-from dsgd.data.labels import Array
 from dsgd.data.lazy.reader import Read, Reader, Request
 from dsgd.data.lazy.workers import Workers
 from dsgd.ensemble.resources import host_memory

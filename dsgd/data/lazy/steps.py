@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd.data.labels import Array, converted
+from dsgd.data.conversion.labels import Array, converted
 from dsgd.data.lazy.reader import Read, Request
 from dsgd.data.lazy.rows import LazyRows
 from dsgd.data.lazy.workers import Workers

@@ -14,11 +14,11 @@ from dsgd.errors import Diverged
 from dsgd.gossip import Local
 from dsgd.metrics import Accuracy, Equivalence, Explained, Snapshot
 from dsgd.metrics.accuracy import evaluate
-from dsgd.metrics.gradient_comparison import gradients_of_orders
-from dsgd.metrics.probe_loss import probe_losses
+from dsgd.metrics.numerics.gradient_comparison import gradients_of_orders
+from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.reports.formatting import duration
 from dsgd.study.equivalence.plan import LANCZOS_STEPS, Plan
-from dsgd.training.engine.afterwards import gradients_of
+from dsgd.training.engine.evaluation.finished_run import gradients_of
 from dsgd.training.engine.loop import check_finite
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.pretraining import Scratch

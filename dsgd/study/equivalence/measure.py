@@ -10,14 +10,15 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import ConfigError, KnobError
 from dsgd.models.own import Own
-from dsgd.recording.console import say
-from dsgd.recording.progress import Count, Together, study_progress
+from dsgd.recording.display.console import say
+from dsgd.recording.display.progress import Count, Together, study_progress
 from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.train_run import named_backend
 from dsgd.reports.figures import standalone
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import writable, write_atomically
 from dsgd.storage.locks import locked, refuse_busy
+from dsgd.study.analysis.loading import EQUIVALENCE
 from dsgd.study.equivalence.answer import answer_of, table_of
 from dsgd.study.equivalence.assumptions import broken
 from dsgd.study.equivalence.cost import Cost, cost_of
@@ -26,9 +27,8 @@ from dsgd.study.equivalence.findings import History, arm_of, power_of
 from dsgd.study.equivalence.found import FIGURE, Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan, Rate, Total
-from dsgd.study.recorded import EQUIVALENCE
-from dsgd.study.runs import RUNS_A_WORKER, KeptRuns, is_finished
 from dsgd.study.setting import setting_line
+from dsgd.study.sweeps.store import RUNS_A_WORKER, KeptRuns, is_finished
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.run import Run, twin_names
 from dsgd.training.validation.data_line import data_lines

@@ -13,8 +13,8 @@ from dsgd.ensemble.ledger import Ledger
 from dsgd.errors import InputError
 from dsgd.metrics import Equivalence, Explained, Metric, Values
 from dsgd.targets import SECONDS, Arrival, target_of
-from dsgd.training.engine.afterwards import measure_saved, probe_saved
-from dsgd.training.engine.trained_model import finished_snapshot, trained_module
+from dsgd.training.engine.evaluation.finished_run import measure_saved, probe_saved
+from dsgd.training.engine.evaluation.trained_model import finished_snapshot, trained_module
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
 

@@ -8,13 +8,13 @@ from dataclasses import replace
 from dsgd.ensemble.ledger import Ledger
 from dsgd.ensemble.params import Layout
 from dsgd.ensemble.state import State, World
+from dsgd.training.clock.dry_run import Rehearsal, ledger_for, refuse_unplanned
+from dsgd.training.clock.event_clock import bytes_in, events_of
+from dsgd.training.clock.stopwatch import bytes_of, meeting_of
 from dsgd.training.engine.initialization import start_network
 from dsgd.training.engine.simulation import MOST_MATRICES, Simulation
 from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
-from dsgd.training.stepping.event_clock import bytes_in, events_of
-from dsgd.training.stepping.rehearsal import Rehearsal, ledger_for, refuse_unplanned
-from dsgd.training.stepping.stopwatch import bytes_of, meeting_of
 
 MOST_GOSSIPS = 200  # that are looked at for each kind of step, of a schedule without a period
 MOST_REHEARSED = 200_000  # steps from which the bytes of a longer run are extrapolated

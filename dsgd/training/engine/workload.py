@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from dsgd.algorithms import AdPsgd
+from dsgd.training.clock.event_clock import events_of
 from dsgd.training.engine.traffic import planned_ledger
 from dsgd.training.run import PARTS, Run
-from dsgd.training.stepping.event_clock import events_of
 from dsgd.training.validation.asynchrony import check_asynchrony
 
 MOST_EVENTS = 500_000  # from which the shares of a longer run are taken; a million take some seconds

@@ -20,8 +20,8 @@ from dsgd.ensemble.params import Layout, Params
 from dsgd.gossip.links import LinksTraits, Table
 from dsgd.gossip.shared_part import is_local
 from dsgd.gradients import Plain
+from dsgd.introspection.purity import is_pure
 from dsgd.metrics.peers import by_workers
-from dsgd.metrics.purity import is_pure
 from dsgd.models.model import is_users
 from dsgd.models.own import Own, own_model
 from dsgd.training.recipe.learning_rates import Constant

@@ -15,17 +15,17 @@ from typing import Any
 
 from dsgd.algorithms.outer_step import Slowmo
 from dsgd.algorithms.traits import is_built_in
+from dsgd.data.adapters.custom import Own as OwnData
+from dsgd.data.conversion.padding import NO_ID
+from dsgd.data.conversion.token_labels import SHIFTED_UNASKED
+from dsgd.data.files.table_examples import Rows
 from dsgd.data.groups import column_digest, column_of
-from dsgd.data.own import Own as OwnData
-from dsgd.data.padding import NO_ID
 from dsgd.data.partition import IndexLists
-from dsgd.data.table_examples import Rows
-from dsgd.data.token_labels import SHIFTED_UNASKED
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.criteria import IGNORED
+from dsgd.introspection.object_contents import ADDRESS
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import ModelTraits, is_users
-from dsgd.models.object_contents import ADDRESS
 from dsgd.models.sim_bn import SimBn
 from dsgd.training.provenance.own_modules import modules_of
 from dsgd.training.provenance.own_parts import OURS, described, undescribed

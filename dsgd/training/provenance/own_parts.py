@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd.models.identity import Reading, read
+from dsgd.introspection.digests import Reading, read
 from dsgd.training.provenance.own_modules import ROOMS
 from dsgd.training.provenance.plugins import carried
 from topologies import ALL_GRAPHS, ALL_WEIGHTS, Topology

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import fields, is_dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from dsgd.data.own import Own as OwnData
+from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.models.model import is_users
 from dsgd.models.own import Own as OwnModel
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import MISSING, fields
 from typing import Any
 
+from dsgd._compat.run_subclasses import is_namesake
 from dsgd.algorithms.traits import is_built_in
 from dsgd.errors import KnobError
 from dsgd.training.recipe.losses import OfTask
-from dsgd.training.settings.namesakes import is_namesake
 from dsgd.training.settings.registry import KINDS
 from dsgd.training.settings.run_fields import LISTS
 from dsgd.training.settings.twins import OwnSpread, Rotated

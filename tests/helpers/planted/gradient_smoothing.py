@@ -1,6 +1,6 @@
 """Gossip smooths: ratios that fall with s, for ReLU below those of smooth networks."""
 
-from dsgd.metrics.lipschitz import unavailable
+from dsgd.metrics.numerics.lipschitz import unavailable
 from dsgd.study.runner import find_study
 from tests.helpers.planted.change import put
 

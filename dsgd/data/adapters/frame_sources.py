@@ -1,0 +1,157 @@
+"""Make a data set of the splits of a Hugging Face data set or of frames: images, numbers, or tokenised texts."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import numpy as np
+
+from dsgd.data.adapters import frames as tables
+from dsgd.data.adapters.torch_sources import STANDARDISE, input_remedy, of_parts, warn_of_ids
+from dsgd.data.columns import NO_COLUMNS
+from dsgd.data.conversion.assembly import Remedies, assembled
+from dsgd.data.conversion.items import Several, row_of
+from dsgd.data.conversion.labels import UNLABELLED, check_kind, unlabelled
+from dsgd.data.conversion.padding import NO_ID, TextSettings, padded_texts
+from dsgd.data.conversion.stacking import Read, read_examples
+from dsgd.data.conversion.token_rows import TokenRows, token_rows
+from dsgd.data.conversion.values import class_names, read_class, read_input
+from dsgd.data.examples import DataSet
+from dsgd.ensemble.kernels.arguments import IDS, MASK
+from dsgd.ensemble.rng import generator
+from dsgd.errors import InputError
+
+USUAL_X, USUAL_Y = "image", "label"  # the defaults of `from_hugging_face`, which tokenised texts need not have
+MANY_INPUTS = 100  # more columns of inputs are pixels or the like, which no partition wants a copy of
+TEST_SHARE = 0.1  # of texts without a second split
+
+
+def of_tables(
+    splits: Any, names: tuple[str, str], x: str | Sequence[str], y: str, classes: int | None, settings: TextSettings
+) -> DataSet:
+    """Return the data set of the splits with these `names`. The other arguments are those of `from_hugging_face`."""
+    check_kind(settings.labels)
+    x = x if isinstance(x, str) else list(x)
+    train, test = names[0], tables.tested_on(splits, names[1])
+    if tables.is_table(splits) and _are_texts(splits, x, settings):
+        splits = {train: splits}
+    if not _are_texts(tables.split_of(splits, train), x, settings):
+        return _of_arrays(splits, names, x, y, classes, settings)
+    if x != USUAL_X and settings.labels == "auto" and settings.pad_id is None:
+        # Named columns of equal rows with a class each are an array like any other. A stream's have no length.
+        with suppress(InputError, TypeError):
+            data = _of_arrays(splits, names, x, y, classes, settings)
+            return _with_names(data, [splits[train], splits[test]], x)
+    alone = [*splits] == [train] and test == "test"
+    return _of_texts(splits, (train,) if alone else (train, test), x, y, classes, settings)
+
+
+def _of_arrays(
+    splits: Any, names: tuple[str, str], x: str | Sequence[str], y: str, classes: int | None, settings: TextSettings
+) -> DataSet:
+    """Return the data set whose inputs are one array of numbers for each row."""
+    train, test = names[0], tables.tested_on(splits, names[1])
+    found = {name: tables.split_of(splits, name) for name in (train, test)}
+    if by_class := settings.labels in ("auto", "classes"):
+        _check_labelled(found[train], found[test], y, test)
+    called = class_names([table[y] for table in found.values() if tables.has(table, y)]) if by_class else {}
+    input_of = partial(read_input, columns=[x] if isinstance(x, str) else list(x))
+    label_of = partial(read_class, names=called, column=y) if by_class else np.asarray
+    parts, pixels = [], x if len(x) > MANY_INPUTS and not isinstance(x, str) else ()
+    for name in (train, test):
+        rows = ((inputs, label, NO_COLUMNS) for inputs, label in tables.rows(found[name], x, y, name))
+        read = read_examples(rows, f"{name}, row", input_of, label_of)
+        parts.append(Read(tables.with_columns(read.examples, found[name], pixels), read.arguments))
+    warn_of_ids(parts)
+    return assembled(
+        parts[0].examples,
+        parts[1].examples,
+        "classes" if by_class else settings.labels,
+        classes,
+        names=called,
+        notes=[f"tested on the split {test!r}"] * (test != names[1]),
+        remedies=Remedies(input_remedy(parts[0]), STANDARDISE, "say classes={classes}"),
+    )
+
+
+def _with_names(data: DataSet, splits: Sequence[Any], x: str | Sequence[str]) -> DataSet:
+    """Add to an array of tokens what a module needs that takes them by name, as Hugging Face's models do."""
+    if not isinstance(x, str):
+        first = Several(tuple((name, next(iter(splits[0][name]))) for name in x))
+        return replace(data, stacked=row_of(first)[1])
+    ids = np.concatenate([data.train.x, data.test.x])
+    masks = [np.asarray(row) != 0 for table in splits if tables.has(table, MASK) for row in table[MASK]]
+    if [row.shape for row in masks] != [row.shape for row in ids] or (mask := np.stack(masks)).all():
+        return replace(data, pad_id=NO_ID)
+    pad_id = int(ids[~mask][-1])
+    if ((ids != pad_id) == mask).all():
+        return replace(data, pad_id=pad_id)
+    warnings.warn(
+        f"x: got {IDS!r} alone, in which no id marks only padding, so no model gets the {MASK}; if yours takes it, "
+        "leave x out",
+        stacklevel=4,
+    )
+    return replace(data, pad_id=NO_ID)
+
+
+def _are_texts(table: Any, x: str | Sequence[str], settings: TextSettings) -> bool:
+    told = settings.labels == "next_token" or settings.pad_id is not None
+    if x == USUAL_X and not tables.has(table, x):
+        return told or tables.is_tokenised(table)
+    return told or IDS in ([x] if isinstance(x, str) else x)
+
+
+def _of_texts(
+    splits: Mapping[str, Any],
+    names: Sequence[str],
+    x: str | Sequence[str],
+    y: str,
+    classes: int | None,
+    settings: TextSettings,
+) -> DataSet:
+    """Return the data set of tokenised texts; with one name, of that split alone."""
+    inputs = None if x == USUAL_X else [x] if isinstance(x, str) else list(x)
+    labels = [y] if y != USUAL_Y else [y, "labels"] if inputs and settings.labels != "next_token" else ["labels", y]
+    read = []
+    for name in names:
+        rows = tables.records(table := tables.split_of(splits, name), name)
+        if y != USUAL_Y:
+            tables.check_columns(table, [y], name)
+        if inputs and IDS not in inputs:  # the first column has the tokens, whatever it is called
+            tables.check_columns(table, inputs, name)
+            rows = (row | {IDS: row[inputs[0]]} for row in rows)
+        read.append(token_rows(rows, f"{name}, row", labels))
+    notes = [f"tested on the split {name!r}" for name in names[1:] if name != "test"]
+    if len(read) == 1:
+        read, notes = _with_test(read[0]), ["tested on a random tenth"]
+    if all(np.ndim(row.label) == 0 and row.label == UNLABELLED for row in read[1].rows):
+        raise unlabelled(names[-1])
+    if inputs and IDS not in inputs:
+        inputs = [IDS, *inputs[1:]]
+    (train, test), form = padded_texts(read, 1, replace(settings, inputs=inputs))
+    return of_parts(train, test, classes, replace(form, notes=(*form.notes, *notes)), tokens=True)
+
+
+def _with_test(whole: TokenRows) -> list[TokenRows]:
+    """Set a random share of the texts aside for the test, the same in every run."""
+    if len(whole.rows) < 2:
+        raise InputError("got one text and no split for the test; expected at least two")
+    order = generator(0, "table").permutation(len(whole.rows))
+    tested, trained = np.split(order, [max(1, round(TEST_SHARE * len(order)))])
+    parts = {"rows for training, number": trained, "rows for the test, number": tested}
+    return [TokenRows(at, [whole.rows[i] for i in np.sort(some)]) for at, some in parts.items()]
+
+
+def _check_labelled(train: Any, test: Any, y: str, name: str) -> None:
+    """Raise InputError if only the test split has -1 for every label."""
+    hidden = [
+        tables.has(table, y) and len(table[y]) > 1 and all(np.array_equal(label, UNLABELLED) for label in table[y])
+        for table in (train, test)
+    ]
+    if hidden == [False, True]:
+        raise unlabelled(name)

@@ -1,0 +1,55 @@
+"""CIFAR-10: 50,000 + 10,000 colour images of 32 x 32 pixels in ten classes, read from the user's own copy.
+
+Source: Krizhevsky 2009, Learning Multiple Layers of Features from Tiny Images; the binary version of
+https://www.cs.toronto.edu/~kriz/cifar.html, because unpickling the Python version would run code.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from dsgd.data.builtin.cifar_files import PIXELS, TRAIN, examples_of, found, records_of
+from dsgd.data.examples import DataSet, check_train_size
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+FILES = (*(f"data_batch_{k}.bin" for k in range(1, 6)), "test_batch.bin")
+RECORD = 1 + PIXELS  # bytes
+FILE_BYTES = 10_000 * RECORD
+MEAN, STD = (0.4914, 0.4822, 0.4465), (0.2470, 0.2435, 0.2616)
+
+
+@dataclass(frozen=True)
+class Cifar10:
+    """CIFAR-10: 50,000 + 10,000 colour images in ten classes, read from your own copy of the files.
+
+    Images have the shape (3, 32, 32) and are standardised per channel.
+
+    - `train_size`: use only the first so many training examples
+    """
+
+    train_size: int | None = None
+
+    def __post_init__(self) -> None:
+        check_train_size(self.train_size, TRAIN)
+
+    def load(self) -> DataSet:
+        """Load the data set. Raise FileNotFoundError for a missing file, ValueError for one of wrong size or labels."""
+        return _load(self, found(10, FILES))
+
+
+@lru_cache(maxsize=2)
+def _load(spec: Cifar10, paths: tuple[Path, ...]) -> DataSet:
+    *train, test = (records_of(path, 10, FILE_BYTES, [10]) for path in paths)
+    digest = hashlib.sha256()
+    for records in (*train, test):
+        digest.update(records.data)
+    kept = np.concatenate(train)[: spec.train_size]
+    splits = examples_of(kept, 0, MEAN, STD), examples_of(test, 0, MEAN, STD)
+    return DataSet(*splits, classes=10, sha256=digest.hexdigest())

@@ -1,0 +1,1 @@
+"""Turn examples, labels and tokens into checked arrays, for all readers."""

@@ -1,0 +1,188 @@
+"""Make a data set of a user's training and test examples: check that they fit, warn of likely mistakes, hash them."""
+
+from __future__ import annotations
+
+import hashlib
+import warnings
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+
+from dsgd.data.conversion.labels import Kind, converted, kind_of
+from dsgd.data.conversion.scales import large_labels, unscaled_inputs
+from dsgd.data.conversion.token_labels import NOT_SHIFTED
+from dsgd.data.conversion.values import spelt_plainly
+from dsgd.data.described import Column, Description
+from dsgd.data.examples import DataSet, Examples, Inputs, Labels
+from dsgd.ensemble.kernels.arguments import Argument
+from dsgd.ensemble.kernels.criteria import IGNORED
+from dsgd.errors import InputError, bad_value
+
+LISTED = 5  # labels in a warning
+ANOTHER_SCALE = 50  # the ratio of the two splits' numbers that causes a warning
+LOOKED_AT = 256  # training inputs, where they stay in a file or a sample is enough
+
+
+@dataclass(frozen=True)
+class Remedies:
+    """The advice in warnings. Each reader has other settings, and a warning names only those that exist.
+
+    Args:
+        inputs: For inputs that are far from scaled; empty if the reader wants no such warning.
+        labels: The same for a regression's large labels.
+        gaps: For classes without examples, besides numbering them anew; `{classes}` stands for their number.
+    """
+
+    inputs: str = ""
+    labels: str = ""
+    gaps: str = ""
+
+
+NO_REMEDIES = Remedies()
+
+
+def assembled(
+    train: Examples,
+    test: Examples,
+    labels: Kind,
+    classes: int | None = None,
+    *,
+    names: Mapping[str, int] | None = None,
+    tokens: bool = False,
+    arguments: tuple[Argument, ...] = (),
+    sha256: str = "",
+    columns: Sequence[Column] = (),
+    notes: Sequence[str] = (),
+    remedies: Remedies = NO_REMEDIES,
+    form: Mapping[str, Any] | None = None,
+) -> DataSet:
+    """Return the data set, with labels converted by their kind.
+
+    `names` gives the number of each named class. They, `columns` and `notes` make the `Description`. `form` has
+    further fields of the data set, those of padded texts. Labels of the kind "next_token" are shifted already.
+
+    Raises:
+        ValueError: A label does not fit, or the splits do not fit each other.
+    """
+    kind, like = kind_of(train.y, labels), train.y
+    by_token, shifted = labels in ("tokens", "next_token"), labels == "next_token"
+    train = replace(train, y=converted(train.y, kind, "train, example", like, by_token))
+    test = replace(test, y=converted(test.y, kind, "test, example", like, by_token))
+    if train.shape != test.shape:
+        raise InputError(f"test: got examples of shape {test.shape}; expected {train.shape}, as those of train")
+    seen = train.x if train.in_memory else train.x[:LOOKED_AT]
+    least = train.y.shape[1] if kind in ("soft", "numbers") else 1 + max(int(train.y.max()), int(test.y.max()))
+    if kind in ("soft", "numbers") and classes not in (None, least):
+        raise bad_value("classes", classes, f"{least}, the numbers of a label; or labels='classes'")
+    if classes is not None and classes < least:
+        raise bad_value("classes", classes, f"at least {least}: there are labels up to {least - 1}")
+    _warn_of_scales(seen, test.x)
+    sample = seen[:: max(1, len(seen) // LOOKED_AT)]
+    has_ids = tokens or bool(arguments) or (kind == "positions" and not (sample % 1).any())
+    if remedies.inputs and not has_ids and (unscaled := unscaled_inputs(sample)):
+        warnings.warn(f"train: {unscaled}; {remedies.inputs}", stacklevel=3)
+    if remedies.labels and kind == "numbers" and (large := large_labels(train.y)):
+        warnings.warn(f"train: {large}; {remedies.labels}", stacklevel=3)
+    if kind == "classes":
+        if classes is None:
+            _warn_of_gaps(np.union1d(train.y, test.y), least, remedies.gaps)
+        _warn_of_labels(train.y, test.y, names or {})
+    if kind == "positions" and seen.ndim == 2 and seen.shape[1] >= train.y.shape[1]:
+        least = max(least, _vocabulary(seen, train.y[: len(seen)], test.x, shifted or NOT_SHIFTED in notes))
+    criterion = "mean_squared_error" if kind == "numbers" else "cross_entropy"
+    called = tuple(name for name, _ in sorted((names or {}).items(), key=lambda pair: pair[1]))
+    description = Description(tuple(columns), called, tuple(notes))
+    data = DataSet(train, test, classes or least, sha256, criterion, tokens, arguments, description)
+    open_classes = classes is None and kind in ("classes", "positions")
+    data = replace(data, by_token=by_token, shifted=shifted, open_classes=open_classes, **form or {})
+    return data if sha256 else replace(data, sha256=_digest(data))
+
+
+def _vocabulary(x: Inputs, y: Labels, test_x: Inputs, quiet: bool) -> int:
+    """Return the number of tokens if labels are the next tokens, else 0. Warn if they are the tokens themselves."""
+    x, test_x = x[:, : y.shape[1]], test_x[:, : y.shape[1]]
+    if not quiet and ((x == y) | (y == IGNORED)).all():
+        warnings.warn(
+            "train: got labels that are the input tokens, which a model can copy; dsgd does not shift them: for a "
+            "language model say labels='next_token' in from_torch, or give tokens[:-1] as inputs, tokens[1:] as labels"
+            "; or let the model shift them, by loss='of_model'",
+            stacklevel=4,
+        )
+    follow = ((x[:, 1:] == y[:, :-1]) | (y[:, :-1] == IGNORED)).all()
+    return 1 + int(max(x.max(), test_x.max())) if follow else 0
+
+
+def _digest(data: DataSet) -> str:
+    """Hash all that a data set holds. Stored runs know one input with one class by its arrays alone."""
+    found = hashlib.sha256(f"{data.classes}\n".encode())
+    for array in (data.train.x, data.train.y, data.test.x, data.test.y, data.train.owners, data.test.owners):
+        if array is not None:
+            found.update(f"{array.shape}\n".encode())
+            found.update(np.ascontiguousarray(array).data)
+    if data.targets != "classes" or data.tokens or data.arguments:
+        inputs = [(argument.name, argument.shape, argument.kind) for argument in data.arguments]
+        found.update(f"{data.targets} {data.tokens} {inputs}".encode())
+    flags = {"by token": data.by_token, "shifted": data.shifted, "open padding": data.open_padding, "trims": data.trims}
+    found.update("".join(name for name, holds in flags.items() if holds).encode())
+    if data.tokens and data.pad_id is not None:
+        found.update(f"pad id {data.pad_id}".encode())
+    return found.hexdigest()
+
+
+def _warn_of_scales(train: Inputs, test: Inputs) -> None:
+    """Warn if one split seems to hold bytes and the other numbers up to 1: only bytes are scaled."""
+    largest = [float(np.abs(x).max()) for x in (train, test)]
+    if max(largest) > ANOTHER_SCALE * min(largest) > 0:
+        warnings.warn(
+            f"the inputs of train go up to {largest[0]:g}, those of test up to {largest[1]:g}; scale both alike",
+            stacklevel=4,
+        )
+
+
+def _warn_of_gaps(found: Labels, classes: int, remedy: str) -> None:
+    """Warn of empty classes that exist only because the labels do not count from 0."""
+    if empty := classes - len(found):
+        warnings.warn(
+            f"the labels make {classes} classes, {empty} of them without examples; number them from 0 on without gaps"
+            + (remedy and f", or {remedy.format(classes=classes)}"),
+            stacklevel=4,
+        )
+
+
+def _warn_of_labels(train: Labels, test: Labels, names: Mapping[str, int]) -> None:
+    """Warn of labels that may be two spellings of one class.
+
+    These are test labels without a training example, and names that are almost equal. Single letters in upper and lower
+    case count as two classes.
+    """
+    known, unseen = np.unique(train), np.setdiff1d(test, train)
+    called = {number: name for name, number in names.items()}
+    if len(unseen):
+        new, old = (_listed(called.get(label, label) for label in some.tolist()) for some in (unseen, known))
+        warnings.warn(
+            f"test: got labels that no training example has, {new}; expected labels of train, {old}. No model can "
+            "learn the others",
+            stacklevel=4,
+        )
+    warn_of_spellings("train: got classes", [called.get(label, "") for label in known.tolist()])
+
+
+def warn_of_spellings(got: str, names: Sequence[str]) -> None:
+    """Warn of names that are almost equal; `got` begins the sentence."""
+    alike: dict[str, list[str]] = {}
+    for name in names:
+        if len(name) > 1:
+            alike.setdefault(spelt_plainly(name), []).append(name)
+    if twice := [name for some in alike.values() if len(some) > 1 for name in some]:
+        warnings.warn(
+            f"{got} whose names differ in capitals, spaces, a last period or signs that are not seen, "
+            f"{_listed(twice)}; they are counted apart: write those that mean the same alike",
+            stacklevel=5,
+        )
+
+
+def _listed(labels: Iterable[object]) -> str:
+    shown = [*map(repr, labels)]
+    return ", ".join(shown[:LISTED]) + (f" and {len(shown) - LISTED} more" if len(shown) > LISTED else "")

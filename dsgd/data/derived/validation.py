@@ -1,0 +1,99 @@
+"""Give a data set a validation set beside its test set: some of its training examples, or a split of your own."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from hashlib import sha256
+from numbers import Integral
+
+from dsgd.data.conversion.common_length import widened
+from dsgd.data.derived.held_out import HeldOut, HeldOutRows
+from dsgd.data.examples import DataSet, DataSource
+from dsgd.data.files.table_examples import Rows
+from dsgd.errors import KnobError, bad_value, check_least
+
+
+@dataclass(frozen=True)
+class Validated:
+    """A validation set beside the test set: random training examples of `source`, which are not trained on.
+
+    The metric accuracy then has `validation_` columns. The examples are the same in every run.
+
+    - `source`: the data set
+    - `size`: the number of validation examples
+    """
+
+    source: DataSource
+    size: int
+
+    def __post_init__(self) -> None:
+        check_least(self, size=1)
+
+    def load(self) -> DataSet:
+        """Load the three parts. Raise ValueError if no example is left to train on."""
+        whole = self.source.load()
+        if self.size >= len(whole.train):
+            raise bad_value("size", self.size, f"1 to {len(whole.train) - 1}, so that some are left")
+        # Index lists must keep their meaning. A table's examples are shuffled, and know their rows already.
+        parts = (HeldOut if isinstance(whole.train, Rows) else HeldOutRows)(self.source, self.size).load()
+        return replace(parts, test=whole.test, validation=parts.test)
+
+
+@dataclass(frozen=True)
+class ValidatedOn:
+    """A validation set of your own beside the test set: the test examples of a second data set.
+
+    The metric accuracy then has `validation_` columns.
+
+    - `source`: the data set
+    - `split`: the same training examples, with the validation examples in place of the test examples
+    """
+
+    source: DataSource
+    split: DataSource
+
+    def load(self) -> DataSet:
+        """Load the three parts. Raise ValueError if the two data sets are not of one kind."""
+        whole, other = self.source.load(), self.split.load()
+        whole, other = widened(whole, other), widened(other, whole)
+        kinds = _kind(whole), _kind(other)
+        if unlike := [name for name in kinds[0] if kinds[0][name] != kinds[1][name]]:
+            got, wanted = (kind[unlike[0]] for kind in reversed(kinds))
+            raise KnobError("split", f"got the {unlike[0]} {got}; expected {wanted}, as the source has")
+        digest = sha256(f"{whole.sha256} validated on {other.sha256}".encode()).hexdigest()
+        return replace(whole, classes=max(whole.classes, other.classes), validation=other.test, sha256=digest)
+
+
+def _kind(data: DataSet) -> dict[str, object]:
+    """Return what must agree, so that a model reads the examples of two data sets alike."""
+    return {
+        "kind of labels": data.targets,
+        "loss": data.criterion,
+        "inputs": [argument.name for argument in data.arguments],
+        "number of classes": None if data.open_classes else data.classes,
+        "classes": data.description.classes,
+        "labels": "next_token" if data.shifted else "without a shift",
+        "pad id": data.pad_id,
+        "shape": [argument.shape for argument in data.arguments] or data.test.shape,
+    }
+
+
+def with_validation(data: DataSource, validation: int | DataSource) -> DataSource:
+    """Return the data with a validation set beside the test set, for `validation_` columns and `keep_best`.
+
+    Args:
+        data: The data set.
+        validation: The number of training examples to hold out. Or a data set whose test examples are your own
+            validation split, such as `from_torch(train, validation)`.
+
+    >>> from dsgd.data import Digits
+    >>> data = with_validation(Digits(), 200).load()
+    >>> len(data.train), len(data.validation), len(data.test)
+    (1237, 200, 360)
+    """
+    if isinstance(validation, Integral) and not isinstance(validation, bool):
+        return Validated(data, int(validation))
+    if isinstance(validation, int) or not hasattr(validation, "load"):
+        given = validation if isinstance(validation, int | float | str) else type(validation).__name__
+        raise bad_value("validation", given, "a number of examples, or data such as from_torch(train, validation)")
+    return ValidatedOn(data, validation)

@@ -1,0 +1,1 @@
+"""Read a user's files: CSV, parquet, NumPy and LIBSVM."""

@@ -1,0 +1,150 @@
+"""Data in NumPy's files. A .npy file may be larger than memory: a step reads the rows of its mini-batches alone."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, cast
+
+import numpy as np
+
+from dsgd.data.changes import HashedFile, Versions, file_and_member, hashed, versions_of
+from dsgd.data.conversion.assembly import Remedies, assembled
+from dsgd.data.conversion.labels import Array, ArrayKind, check_kind
+from dsgd.data.conversion.values import as_images, check_ids
+from dsgd.data.examples import DataSet, Examples, Inputs
+from dsgd.data.files.array_files import check_room, opened
+from dsgd.data.partition import Indices
+from dsgd.errors import InputError, KnobError
+
+FILES = ("x", "y", "test_x", "test_y")
+REMEDIES = Remedies(
+    inputs="save x and test_x standardised: subtract x.mean(axis=0), and divide by x.std(axis=0) where it is not 0",
+    labels="save y and test_y standardised: subtract y.mean(axis=0), and divide by y.std(axis=0)",
+    gaps="say task.labels=numbers for a regression",
+)
+
+
+@dataclass(frozen=True)
+class Arrays:
+    """Inputs and labels in .npy or .npz files. The training inputs of a .npy file may be larger than memory.
+
+    Bytes are scaled to [0, 1], and such images get their channels first. Labels -1 and +1 are two classes. Arrays in
+    Fortran's order, and those of a .npz file, are read into memory.
+
+    - `x`, `y`: the files of the training inputs (N, ...) and labels (N, ...); `data.npz:NAME` is one of several
+    - `test_x`, `test_y`: those of the test examples
+    - `labels`: classes, soft, numbers or positions; auto tells by the training labels
+    - `tokens`: true if the inputs are tokens; by default whole numbers with a label for each position are
+    """
+
+    x: str
+    y: str
+    test_x: str
+    test_y: str
+    labels: ArrayKind = "auto"
+    tokens: bool | None = None
+
+    def __post_init__(self) -> None:
+        check_kind(self.labels, ArrayKind)
+        for name in FILES:
+            object.__setattr__(self, name, str(getattr(self, name)))
+
+    def load(self) -> DataSet:
+        """Open the files. The first call reads all of them once, for their hash."""
+        return _load(self, versions_of(self))
+
+
+@dataclass(frozen=True, eq=False)
+class FileRows:
+    """Some `rows` of an array in a file, which indexing along the first axis reads and converts to float32.
+
+    They are read, not mapped: the pages of a map would count as this process's memory once they were touched.
+    """
+
+    file: HashedFile
+    offset: int
+    stored: np.dtype[Any]
+    one: tuple[int, ...]
+    rows: Indices
+    tokens: bool
+
+    @property
+    def shape(self) -> tuple[int, ...]:
+        return len(self), *_converted(np.empty((0, *self.one), self.stored), self.tokens).shape[1:]
+
+    @property
+    def size(self) -> int:
+        return math.prod(self.shape)
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    def subset(self, chosen: slice | Array) -> FileRows:
+        """Return some of the rows without reading them."""
+        return replace(self, rows=self.rows[chosen])
+
+    def __getitem__(self, chosen: slice | Array) -> Inputs:
+        rows = self.rows[chosen]
+        read = np.empty((rows.size, *self.one), self.stored)
+        try:
+            with self.file.path.open("rb", buffering=0) as file:
+                for row, into in zip(rows.ravel().tolist(), read, strict=True):
+                    file.seek(self.offset + row * into.nbytes)
+                    if file.readinto(into.data) != into.nbytes:
+                        got = f"a file that ends before row {row}"
+                        raise InputError(f"{self.file.path}: got {got}; expected it unchanged")
+        finally:  # afterwards, so that no row of a file that was being written is used
+            self.file.check()
+        x = _finite(_converted(read, self.tokens), self.file.path, rows.ravel())
+        return x.reshape(*rows.shape, *x.shape[1:])
+
+
+def _converted(read: Array, tokens: bool) -> Inputs:
+    with np.errstate(over="ignore"):
+        x = read.astype(np.float32, copy=False)
+    return np.ascontiguousarray(as_images(x) if read.dtype == np.uint8 and not tokens else x)
+
+
+def _finite(x: Inputs, path: Path, rows: Indices) -> Inputs:
+    """Return inputs that are the `rows` of a file. Raise InputError for the first that is not finite."""
+    if not (finite := np.isfinite(x).all(axis=tuple(range(1, x.ndim)))).all():
+        raise InputError(f"{path}, row {rows[finite.argmin()]}: got numbers that are not finite; expected finite ones")
+    return x
+
+
+@lru_cache(maxsize=4)
+def _load(spec: Arrays, versions: Versions) -> DataSet:
+    """Open the files; `versions` keeps a changed file from being taken out of the cache."""
+    x, y, test_x, test_y = (opened(name, getattr(spec, name)) for name in FILES)
+    by_position = x.dtype.kind in "iu" and y.dtype.kind in "iu" and x.shape == y.shape and x.ndim == 2
+    tokens = by_position if spec.tokens is None else spec.tokens
+    for prefix, inputs, labels in (("", x, y), ("test_", test_x, test_y)):
+        if len(inputs) != len(labels):
+            raise KnobError(f"{prefix}y", f"got {len(labels)} labels; expected {len(inputs)}, as there are inputs")
+        if tokens:
+            check_ids(inputs, f"{prefix}x")
+    named = {name: file_and_member(getattr(spec, name)) for name in FILES}
+    files = {file: hashed(Path(file)) for file in {file for file, _ in named.values()}}
+    digest = hashlib.sha256(f"{spec.labels} {tokens}".encode())
+    for file, member in named.values():
+        digest.update(files[file].sha256 + (member or "").encode())
+    y, test_y = (np.array(labels[:, 0] if labels.shape[1:] == (1,) else labels) for labels in (y, test_y))
+    names = {}
+    if spec.labels in ("auto", "classes") and y.ndim == test_y.ndim == 1 and {*np.union1d(y, test_y)} == {-1, 1}:
+        y, test_y, names = (y > 0).astype(np.int64), (test_y > 0).astype(np.int64), {"-1": 0, "+1": 1}
+    train = Examples(_inputs("x", x, files[named["x"][0]], tokens), y)
+    test = Examples(_inputs("test_x", test_x, files[named["test_x"][0]], tokens), test_y).loaded()
+    return assembled(train, test, spec.labels, names=names, tokens=tokens, sha256=digest.hexdigest(), remedies=REMEDIES)
+
+
+def _inputs(knob: str, array: Array, file: HashedFile, tokens: bool) -> Inputs:
+    """Return the inputs, unread if each row is one piece of the file."""
+    one, rows = array.shape[1:] or (1,), np.arange(len(array))
+    if isinstance(array, np.memmap) and array.flags.c_contiguous:
+        return cast("Inputs", FileRows(file, array.offset, array.dtype, one, rows, tokens))
+    check_room(knob, "an array in Fortran's order" if isinstance(array, np.memmap) else "an array", 4 * array.size)
+    return _finite(_converted(np.asarray(array).reshape(-1, *one), tokens), file.path, rows)

@@ -1,0 +1,359 @@
+"""Make examples of a table's columns: inputs, labels, the owners of the rows, and the rows for the test."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Sequence
+from dataclasses import InitVar, dataclass, replace
+from typing import TYPE_CHECKING, Literal, Protocol
+
+import numpy as np
+
+from dsgd.data.columns import NO_COLUMNS, Columns
+from dsgd.data.conversion.assembly import assembled, warn_of_spellings
+from dsgd.data.conversion.labels import Array, kind_of
+from dsgd.data.conversion.scales import large_labels, scale_of, standardised_labels
+from dsgd.data.described import Column
+from dsgd.data.examples import DataSet, Examples, Inputs, Labels
+from dsgd.data.files.table_advice import Need, Unreadable, in_file, listed
+from dsgd.data.files.table_columns import (
+    FEW_VALUES,
+    Reading,
+    Values,
+    cell_at,
+    is_id,
+    is_sum,
+    missing_marks,
+    read_column,
+)
+from dsgd.data.files.table_files import ROW_NUMBERS, Cells, FileColumns
+from dsgd.data.partition import IndexLists, ListedRows
+from dsgd.ensemble.rng import generator
+from dsgd.errors import InputError, KnobError, bad_value
+
+MOST_VALUES = 100  # of a column of text; one with more is a name or a remark
+MOST_CATEGORIES = 1000  # of a column that `categories` names
+
+
+class Settings(Protocol):
+    """The parameters of `Table` that decide what becomes of the cells."""
+
+    @property
+    def y(self) -> str | int: ...
+    @property
+    def x(self) -> tuple[str | int, ...]: ...
+    @property
+    def test_share(self) -> float: ...
+    @property
+    def labels(self) -> Literal["auto", "classes", "numbers"]: ...
+    @property
+    def owner(self) -> str | int | None: ...
+    @property
+    def standardise(self) -> bool: ...
+    @property
+    def without(self) -> tuple[str | int, ...]: ...
+    @property
+    def missing(self) -> str: ...
+    @property
+    def categories(self) -> tuple[str | int, ...]: ...
+    @property
+    def standardise_labels(self) -> bool: ...
+    @property
+    def decimal(self) -> str: ...
+    @property
+    def label_suffix(self) -> str: ...
+
+
+@dataclass(frozen=True, eq=False, init=False)
+class Rows(Examples):
+    """The training examples of a table, which are shuffled, with their places in the file.
+
+    Args:
+        rows: The row of each example, counted from 0 below the names, (N,); None if they are not known.
+        in_file: The number of rows in the file.
+        before: The `x`, `y` and `rows` of the examples that `replace` made these from.
+    """
+
+    # As in `Examples`, these are no fields.
+    if TYPE_CHECKING:
+        rows: Labels | None = None
+        in_file: int = 0
+        before: tuple[object, object, object] = (None, None, None)
+    else:
+        columns: InitVar[Columns] = NO_COLUMNS
+        rows: InitVar[Labels | None] = None
+        in_file: InitVar[int] = 0
+        before: InitVar[tuple[object, object, object]] = (None, None, None)
+
+    def __init__(
+        self,
+        x: Inputs,
+        y: Array,
+        owners: Labels | None = None,
+        *,
+        columns: Columns = NO_COLUMNS,
+        rows: Labels | None = None,
+        in_file: int = 0,
+        before: tuple[object, object, object] = (None, None, None),
+    ) -> None:
+        # New inputs for the same labels, or the reverse, are in the same order. If both are new, it may be any.
+        moved = rows is before[2] and x is not before[0] and y is not before[1]
+        if rows is not None and (moved or not len(rows) == len(x) == len(y)):
+            rows, columns = None, NO_COLUMNS
+        super().__init__(x, y, owners, columns=columns)
+        vars(self).update(rows=rows, in_file=in_file, before=(x, y, rows))
+
+    def subset(self, chosen: slice | Array) -> Rows:
+        """Return some of the examples, by slice, indices or mask."""
+        some = super().subset(chosen)
+        rows = None if self.rows is None else self.rows[chosen]
+        return replace(self, x=some.x, y=some.y, owners=some.owners, rows=rows, columns=some.columns)
+
+    def listed_by(self, lists: IndexLists) -> IndexLists | ListedRows:
+        """Return the partition in which the numbers of the lists mean the file's rows. Warn if these are not known."""
+        if self.rows is not None:
+            return ListedRows(lists, self.rows, self.in_file)
+        warnings.warn(
+            f"{lists.file}: its numbers count the training examples, not the table's rows, since inputs and labels "
+            "were both replaced; choose examples with subset() to keep their rows, or make plain Examples",
+            stacklevel=2,
+        )
+        return lists
+
+
+def examples_of(spec: Settings, tables: Sequence[Cells]) -> tuple[DataSet | None, list[Need]]:
+    """Return the data set, and the settings that it probably needs besides.
+
+    Without a column `spec.y` there is no data set, but the inputs are still checked.
+
+    Raises:
+        Unreadable: The tables need other settings.
+        InputError: No setting helps.
+    """
+    first = tables[0]
+    categories = {first.name(str(name)) for name in spec.categories}
+    inputs, label, owner = _columns(spec, tables, categories)
+
+    required = [column for column in (label, owner, *(inputs if spec.missing == "drop" else ())) if column]
+    complete = np.ones(sum(map(len, tables)), bool)
+    for column in required:
+        complete &= ~np.isnan(column.cells)
+    kept = np.flatnonzero(complete)
+    count = int(complete[: len(first)].sum())
+    if not count or (len(tables) > 1 and count == len(kept)):
+        worst = max(required, key=lambda column: np.isnan(column.cells).sum())
+        given = f"no row without missing cells, most of them in column {worst.name!r}"
+        raise InputError(f"{tables[bool(count)].file}: got {given}; expected some: see task.without and task.missing")
+    owners = None
+    if owner:
+        owners, sites = _numbered(owner, kept)
+        warn_of_spellings(f"{owner.name}: got owners", sites)
+    trained, tested = _split(spec, tables, count, len(kept), owners)
+    _check_inputs(inputs, kept[trained], categories)
+    if spec.missing == "refuse":
+        _check_complete(tables, inputs, required)
+
+    doubts = []
+    ids = [column.name for column in inputs if not spec.x and is_id(column, len(first))]
+    if 0 < len(ids := [name for name in ids if name not in categories]) < len(inputs):
+        given = f"{listed([*map(repr, ids)])} as input, which looks like an id and can give away the label"
+        doubts.append(Need(f"got {given}", {"without": tuple(ids)}))
+    if label is None:
+        return None, doubts
+
+    _warn_of_totals(tables, [*inputs, label], complete)
+    notes = [f"labels from column {label.name[:40]!r}", _counted(len(complete) - len(kept), "row", "dropped")]
+    notes.append(_counted(sum(int(np.isnan(column.cells[kept]).sum()) for column in inputs), "cell", "filled"))
+    y, names = (label.cells[kept], []) if label.texts is None else _numbered(label, kept)
+    if spec.standardise_labels:
+        y, note = standardised_labels(y, trained)
+        notes.append(note)
+    elif not names and (found := large_labels(y[trained])):
+        doubts.append(Need(found, {"standardise_labels": True}))
+
+    columns, blocks = zip(*(_inputs(column, kept, trained, spec.standardise) for column in inputs), strict=True)
+    whole = Rows(np.concatenate(blocks, axis=1, dtype=np.float32), y, owners, rows=kept, in_file=len(first))
+    whole = replace(whole, columns=Columns(FileColumns.of(tables), kept))
+    del inputs, required, blocks  # each is as large as the examples, which are now copied
+    data = assembled(
+        whole.subset(trained),
+        whole.subset(tested),
+        "classes" if names else "numbers",
+        names={name: k for k, name in enumerate(names)},
+        columns=columns,
+        notes=[*filter(None, notes)],
+    )
+    return data, doubts
+
+
+def _columns(
+    spec: Settings, tables: Sequence[Cells], categories: set[str]
+) -> tuple[list[Values], Values | None, Values | None]:
+    """Read the inputs, the label and the owner. Raise Unreadable with the needs of all of them."""
+    first = tables[0]
+    label, owner = first.find(str(spec.y)), first.name(str(spec.owner)) if spec.owner else None
+    without = {first.name(name) for name in map(str, spec.without) if not ROW_NUMBERS.fullmatch(name)}
+    names = [first.name(str(name)) for name in spec.x] or [name for name in first.columns if name not in (label, owner)]
+    names = [name for name in names if name not in without]
+    if not names or label in names:
+        raise bad_value("x", names, f"some columns other than {label!r}")
+
+    needs: list[Need] = []
+
+    def read(name: str, reading: Reading) -> Values | None:
+        try:
+            reading = "texts" if name in categories else reading
+            return read_column(tables, name, reading, spec.decimal, keeps_failures=spec.missing == "refuse")
+        except Unreadable as error:
+            needs.extend(error.needs)
+            return None
+
+    inputs = [column for name in names if (column := read(name, "auto"))]
+    owners = read(owner, "classes") if owner else None
+    try:
+        labels = _labels(spec, tables, label, label in categories) if label else None
+    except Unreadable as error:
+        if "without" in error.needs[0].settings:
+            raise InputError(f"{in_file(first.file, error.needs[0].found)}; expected a class or number") from None
+        needs.extend(error.needs)
+    if needs:
+        raise Unreadable(*needs)
+    return inputs, labels, owners
+
+
+def _labels(spec: Settings, tables: Sequence[Cells], name: str, by_text: bool) -> Values:
+    """Read the labels: categories for classes, numbers for a regression."""
+    if by_text and spec.labels == "numbers":
+        raise bad_value("labels", spec.labels, f"classes, since categories names {name!r}")
+    values = read_column(tables, name, "texts" if by_text else spec.labels, spec.decimal, suffix=spec.label_suffix)
+    present = values.cells[~np.isnan(values.cells)]
+    different = np.unique(present)
+    if spec.labels == "auto" and values.texts is None:
+        given = f"{len(different)} different numbers in column {name!r}"
+        if kind_of(present, "auto") == "numbers":
+            if len(different) <= min(FEW_VALUES, len(present) / 3):
+                remedy = "say task.labels=classes if they are codes, else task.labels=numbers"
+                warnings.warn(f"labels: got only {given}, which make a regression; {remedy}", stacklevel=2)
+        elif len(different) > min(MOST_VALUES, len(present) / 3) or (different % 1).any():
+            found = f"got auto for {given}, which may be a regression (if not, task.labels=classes)"
+            raise Unreadable(Need(found, {"labels": "numbers"}, knob="labels"))
+        else:
+            values = read_column(tables, name, "classes", spec.decimal, suffix=spec.label_suffix)
+    if values.texts is None:
+        return values
+
+    if spec.standardise_labels:
+        raise KnobError("standardise_labels", "got true for classes; expected false, or labels=numbers")
+    if spec.labels == "auto" and len(different) > max(MOST_VALUES, len(present) / 2):
+        given = f"{len(different):,} different texts in the {len(present):,} rows of column {name!r}"
+        raise KnobError("y", f"got {given}; expected a column of classes, not ids; or task.labels=classes")
+    trained, tested = (
+        {values.texts[int(k)] for k in np.unique(part[~np.isnan(part)])}
+        for part in np.split(values.cells, [len(tables[0])])
+    )
+    if tested and not spec.label_suffix and not tested & trained and tested <= {f"{text}." for text in trained}:
+        raise Unreadable(Need(f"got test labels with a last period, such as {min(tested)!r}", {"label_suffix": "."}))
+    return values
+
+
+def _numbered(column: Values, kept: Array) -> tuple[Array, list[str]]:
+    """Number the categories that occur in the kept rows; return each row's number, and their names."""
+    assert column.texts is not None
+    found, numbers = np.unique(column.cells[kept], return_inverse=True)
+    return numbers, [column.texts[int(k)] for k in found]
+
+
+def _split(
+    spec: Settings, tables: Sequence[Cells], count: int, total: int, owners: Array | None
+) -> tuple[Array, Array]:
+    """Return the training rows, shuffled since tables are often sorted, and the test rows: a share of each owner's.
+
+    Of the `total` rows that are kept, the first `count` are of the first table.
+    """
+    order = generator(0, "table").permutation(count)
+    if len(tables) > 1:
+        if owners is not None and len(np.setdiff1d(owners[count:], owners[:count])):
+            raise bad_value("test", tables[1].file, f"only values of {spec.owner!r} that {tables[0].file} has")
+        return order, np.arange(count, total)
+    groups = [order]
+    if owners is not None:
+        groups = np.split(order[np.argsort(owners[order], kind="stable")], np.cumsum(np.bincount(owners))[:-1])
+    tested = np.concatenate([rows[: min(len(rows) - 1, round(spec.test_share * len(rows)))] for rows in groups])
+    if not len(tested):
+        raise bad_value("test_share", spec.test_share, f"a share that leaves some of the {count} rows for the test")
+    return order[~np.isin(order, tested)], np.sort(tested)
+
+
+def _check_inputs(inputs: Sequence[Values], trained: Array, categories: set[str]) -> None:
+    """Raise Unreadable for the columns whose training rows have no value, or too many categories."""
+    needs = []
+    for column in inputs:
+        cells = column.cells[trained]
+        cells = cells[~np.isnan(cells)]
+        if not len(cells):
+            needs.append(Need(f"got no training value in column {column.name!r}", {"without": (column.name,)}))
+        elif column.texts is not None:
+            different = len(np.unique(cells))
+            if different > (MOST_CATEGORIES if column.name in categories else MOST_VALUES):
+                found = f"got {different} different texts in the training rows of column {column.name!r}"
+                needs.append(Need(found, {"without": (column.name,)}))
+    if needs:
+        raise Unreadable(*needs)
+
+
+def _check_complete(tables: Sequence[Cells], inputs: Sequence[Values], required: Sequence[Values]) -> None:
+    """Raise Unreadable if a cell is missing.
+
+    NA among texts may be a value, and loses nothing as a category, unless it also marks the gaps among numbers.
+    """
+    needs: list[Need] = []
+    gaps: list[tuple[Values, Array]] = []
+    marks = {one: missing_marks(tables, one) for one in (*inputs, *required) if np.isnan(one.cells).any()}
+    among_numbers = {mark for column in marks if column.texts is None for mark in marks[column]}
+    doubtful: list[str] = []
+    for column, rows_of_marks in marks.items():
+        words = [mark for mark in ("na", "none") if mark in rows_of_marks and column.texts and column not in required]
+        if own := [mark for mark in words if mark not in among_numbers]:
+            found = cell_at(tables, column.name, rows_of_marks[own[0]])[1]
+            needs.append(Need(f"{found}, a category or missing", {"categories": (column.name,)}))
+        else:
+            gaps.append((column, np.flatnonzero(np.isnan(column.cells))))
+            doubtful += [cell_at(tables, column.name, rows_of_marks[mark])[1] for mark in words if not doubtful]
+    if gaps:
+        column, rows = gaps[0]
+        cells, found = sum(len(rows) for _, rows in gaps), cell_at(tables, column.name, rows[0])[1]
+        remedy, other = ("drop", "") if column in required else ("fill", " (or task.missing=drop)")
+        needs.append(Need(f"{found}, {_counted(cells, 'cell', 'missing')} in all{other}", {"missing": remedy}))
+    if doubtful:
+        needs.append(Need(f"{doubtful[0]}, missing as among the numbers (if it is a value, see task.categories)", {}))
+    if needs:
+        raise Unreadable(*needs)
+
+
+def _warn_of_totals(tables: Sequence[Cells], columns: Sequence[Values], complete: Array) -> None:
+    """Warn of a table's last row if it is kept, and at least half of its numbers are the sums of their columns."""
+    end = 0
+    for table in tables:
+        start, end = end, end + len(table)
+        numbers = [one.cells[start:end] for one in columns if one.texts is None and abs(one.cells[end - 1]) > 0]
+        if complete[end - 1] and numbers and sum(map(is_sum, numbers)) >= len(numbers) / 2:
+            found = f"{table.place(len(table) - 1)}: got the sums of the columns, which become an example"
+            warnings.warn(f"{in_file(table.file, found)}; delete the row if it is a total", stacklevel=2)
+
+
+def _inputs(column: Values, kept: Array, trained: Array, standardise: bool) -> tuple[Column, Array]:
+    """Return a column's description and its inputs (N, k). Only the training rows decide what is filled in."""
+    cells = column.cells[kept]
+    if (gaps := np.isnan(cells)).any():
+        known = cells[trained][~gaps[trained]]
+        cells[gaps] = known.mean() if column.texts is None else np.bincount(known.astype(np.int64)).argmax()
+    if column.texts is None:
+        mean, deviation = scale_of(cells[trained]) if standardise else (0, 1)
+        return Column(column.name), ((cells - mean) / deviation).astype(np.float32)[:, None]
+    warn_of_spellings(f"{column.name}: got values", column.texts)
+    known = np.unique(cells[trained])
+    return Column(column.name, len(known)), cells[:, None] == known
+
+
+def _counted(count: int, noun: str, done: str) -> str:
+    return f"{count:,} {noun}{'s' * (count != 1)} {done}" if count else ""

@@ -1,0 +1,314 @@
+"""Read the cells of a CSV or parquet file by column, as spreadsheets and data frames save them."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import math
+import re
+import warnings
+import zlib
+from array import array
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from importlib import import_module
+from itertools import chain, islice
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from dsgd.data.columns import Array
+from dsgd.data.conversion.values import MISSING
+from dsgd.data.files.table_advice import Need, Unreadable, in_file, listed
+from dsgd.errors import InputError
+from topologies.formats.files import version
+from topologies.formats.tables import SAMPLE, rows_of
+from topologies.formats.texts import MARKS
+
+ROW_NUMBERS = re.compile(r"|Unnamed: \d+|__index_level_\d+__")  # the names under which pandas saves its index
+LIBSVM = re.compile(r"[-+]?[\d.,]+(\s+(qid|\d+):[-+\d.eE]+)+\s*(#.*)?")
+SEPARATORS = {"auto": "\t;,|", "spaces": " ", "tab": "\t", "comma": ",", "semicolon": ";"}
+NUMBERS_IN_A_CELL = re.compile(r"[-+.\d?][-+.\deE]*( +[-+.\d?][-+.\deE]*){2,}")
+CELLS_AT_ONCE = 200_000
+
+
+@dataclass(frozen=True)
+class Cells:
+    """A table's cells as text.
+
+    Args:
+        file: The file's name, for messages.
+        columns: Each column by name, as one text with a line for each cell. A string for each cell would take ten times
+            the size of the file.
+        lines: The line of each row in the file; in parquet, the row's number.
+        separator: The sign between the cells; empty for parquet.
+        named: False if the columns have numbers instead of names.
+        vectors: The columns of a parquet file whose cells are lists or records.
+    """
+
+    file: str
+    columns: dict[str, str]
+    lines: Sequence[int]
+    separator: str = ""
+    named: bool = True
+    vectors: frozenset[str] = frozenset()
+
+    def __len__(self) -> int:
+        return len(self.lines)
+
+    def place(self, row: int) -> str:
+        """Return the place of a row in the file, for messages."""
+        return f"{'line' if self.separator else 'row'} {self.lines[row]}"
+
+    def find(self, wanted: str) -> str | None:
+        """Return the name of a column, given in any letter case, or by a number from the end; None if there is none."""
+        if wanted in self.columns:
+            return wanted
+        if not self.named and re.fullmatch(r"-[1-9]\d{0,8}", wanted):
+            wanted = str(len(self.columns) + int(wanted))
+        alike = self._by_lower_case.get(wanted.strip().casefold(), [])
+        return alike[0] if len(alike) == 1 else None
+
+    def name(self, wanted: str) -> str:
+        """Return what `find` does. Raise InputError if there is no such column."""
+        if (name := self.find(wanted)) is None:
+            raise InputError(in_file(self.file, self.lacks(wanted)))
+        return name
+
+    def lacks(self, wanted: str) -> str:
+        """Say that a column does not exist, and which ones do."""
+        if self.named:
+            return f"got no column {wanted!r}; its first row names {listed([*self.columns])}"
+        return f"got no column {wanted!r}; its columns have the numbers 0 to {len(self.columns) - 1}"
+
+    @cached_property
+    def _by_lower_case(self) -> dict[str, list[str]]:
+        found: dict[str, list[str]] = {}
+        for name in self.columns:
+            found.setdefault(name.casefold(), []).append(name)
+        return found
+
+
+@dataclass(frozen=True, eq=False)
+class FileColumns(Mapping[str, Array]):
+    """The columns of the training table followed by the test table's, which stay text until one is asked for."""
+
+    tables: tuple[Cells, ...]
+
+    @classmethod
+    def of(cls, tables: Sequence[Cells]) -> FileColumns:
+        """Keep the cells without the numbers of their lines."""
+        return cls(tuple(replace(table, lines=range(len(table))) for table in tables))
+
+    def __getitem__(self, wanted: str) -> Array:
+        if self.tables[0].find(wanted) is None:
+            raise KeyError(wanted)
+        cells: list[str] = []
+        for table in self.tables:
+            name = table.find(wanted)
+            cells += [""] * len(table) if name is None else table.columns[name].split("\n")
+        # Numbers sort as numbers, unless that would join two cells, such as long ids or 1.1 and 1.10.
+        numbers = {cell: number(cell) if cell else math.inf for cell in {*cells}}
+        if len({value for value in numbers.values() if not math.isnan(value)}) == len(numbers):
+            return np.array([numbers[cell] for cell in cells])
+        return np.array(cells, object)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.tables[0].columns)
+
+    def __len__(self) -> int:
+        return len(self.tables[0].columns)
+
+
+def number(cell: str) -> float:
+    """Return the number in a cell, NaN if there is none."""
+    try:
+        return float(cell.replace("−", "-")) if "_" not in cell else math.nan
+    except ValueError:
+        return math.nan
+
+
+def read_cells(
+    file: str, label: str, *, header: bool = True, skip: int = 0, separator: str = "auto", of_test: bool = False
+) -> Cells:
+    """Read a table.
+
+    Args:
+        file: A parquet file, or text that may be compressed by gzip.
+        label: The column to predict, which helps to tell a row of names from an example.
+        header: False if the first row of a text is an example.
+        skip: The lines of a text that stand above the table.
+        separator: A key of `SEPARATORS`.
+        of_test: True for the table of test examples, which has its own setting for `skip`.
+
+    Raises:
+        Unreadable: The file needs another `header`, `skip` or `separator`.
+        InputError: It is no table; the message names it.
+    """
+    path = Path(file)
+    if version(path) is not None and path.is_dir():
+        raise InputError(f"{file}: got a folder; expected one CSV or parquet file: join its parts into one")
+    if version(path) is None or not path.is_file():
+        raise InputError(f"{file}: no such file; expected a table")
+    if path.suffix.lower() in (".xlsx", ".xls", ".ods", ".zip", ".bz2", ".xz"):
+        raise InputError(f"{file}: got a {path.suffix} file; expected CSV or parquet: save or unpack it as CSV")
+    try:
+        if path.suffix.lower() in (".parquet", ".pq"):
+            return _of_parquet(file, header)
+        return _of_text(file, label, header, skip, SEPARATORS[separator], of_test)
+    except Unreadable:
+        raise
+    except UnicodeDecodeError:
+        raise InputError(f"{file}: got another encoding; expected UTF-8 text: save it as UTF-8") from None
+    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+        raise InputError(f"{file}: got a damaged file ({error}); expected a whole one, as gzip writes it") from None
+    except (ValueError, OSError) as error:
+        raise InputError(in_file(file, str(error))) from None
+
+
+def _lines(file: str, skip: int) -> Iterator[str]:
+    """Yield the lines without their ends. Those to skip are empty, so that the others keep their numbers."""
+    with gzip.open(file) if file.lower().endswith(".gz") else Path(file).open("rb") as raw:
+        start = raw.read(4)
+        raw.seek(0)
+        encoding = next((name for mark, name in MARKS.items() if start.startswith(mark)), "utf-8-sig")
+        with io.TextIOWrapper(raw, encoding) as text:
+            for k, line in enumerate(text):
+                yield line.removesuffix("\n") if k >= skip else ""
+
+
+def _rows(lines: Iterable[str], separator: str, *, checked: bool = True) -> Iterator[tuple[int, list[str]]]:
+    """Yield what `rows_of` does. As the separator, a space stands for any run of spaces and tabs."""
+    if separator == " ":
+        lines = (line.replace("\t", " ").strip() for line in lines)
+    return rows_of(lines, separator, checked=checked)
+
+
+def _of_text(file: str, label: str, header: bool, skip: int, separators: str, of_test: bool) -> Cells:
+    top = [*islice(_lines(file, skip), skip + SAMPLE)]
+    separator = max(separators, key=lambda each: len(next(_rows(top, each, checked=False), (0, ()))[1]))
+    rows = _rows(_lines(file, skip), separator)
+    first, names = next(rows, (0, []))
+    sample = [*islice(rows, min(SAMPLE, 2 + CELLS_AT_ONCE // (1 + len(names))))]
+    width = max((k + 1 for k, name in enumerate(names) if name or not header), default=0)
+    if width < 2 or any(len(row) < width or any(row[width:]) for _, row in sample):
+        _check_above(top, file, separators, of_test)
+    if separators == SEPARATORS["auto"] and (width < 2 or separator == "\t"):
+        _check_spaces(top, width, [row for _, row in sample])
+    if not header:
+        sample.insert(0, (first, names))
+    elif width > 1 and not of_test:
+        _check_names(file, first, names, [row for _, row in sample], label)
+    if not sample or not names:
+        raise InputError("got no examples; expected a row of names, and one for each example")
+
+    lines = array("q")
+    pieces: list[list[str]] = [[] for _ in range(width)]
+    numbered = chain(sample, rows)
+    while some := [*islice(numbered, max(1, CELLS_AT_ONCE // width))]:
+        for line, row in some:
+            if len(row) < width or any(row[width:]) or width < 2:
+                wanted = f"{width}, as line {first} has" if width > 1 else f"several columns in line {first}"
+                between = "commas, semicolons or tabs" if len(separators) > 1 else "the signs that task.separator names"
+                raise InputError(f"line {line}: got {len(row)} cells; expected {wanted}, between {between}")
+            if header and row == names:
+                raise InputError(f"line {line}: got the columns' names again; expected an example")
+            lines.append(line)
+        for piece, cells in zip(pieces, zip(*(row for _, row in some), strict=False), strict=False):
+            piece.append("\n".join(cells))
+    texts = ["\n".join(pieces.pop()) for _ in range(width)][::-1]
+    if header:
+        return Cells(file, _by_name(names, texts), lines, separator)
+    while not texts[-1].strip():  # a separator at the end of each line
+        texts.pop()
+    return Cells(file, {str(k): text for k, text in enumerate(texts)}, lines, separator, named=False)
+
+
+def _by_name(names: Sequence[str], texts: Iterable[str]) -> dict[str, str]:
+    columns: dict[str, str] = {}
+    for name, text in zip(names, texts, strict=False):
+        if name in columns:
+            raise InputError(f"got two columns {name!r}; expected a first row with a name for each")
+        if not ROW_NUMBERS.fullmatch(name):
+            columns[name] = text
+    return columns
+
+
+def _check_above(top: Sequence[str], file: str, separators: str, of_test: bool) -> None:
+    """Raise an error if the first lines are in LIBSVM's format, or if a table begins below them."""
+    written = [line.strip() for line in top if line.strip()]
+    if sum(bool(LIBSVM.fullmatch(line)) for line in written) > len(written) / 2:
+        raise InputError("got lines of a label and pairs INDEX:VALUE; expected a table, or task=libsvm for this format")
+    counted = (
+        [(line, sum(map(bool, row))) for line, row in _rows(top, separator, checked=False)] for separator in separators
+    )
+    widths = max(counted, key=lambda rows: sum(width - 1 for _, width in rows))
+    usual = Counter(width for _, width in widths).most_common(1)[0][0] if widths else 0
+    start = next((line for line, width in widths if width > max(1, usual / 2)), 0)
+    if usual > 1 and start > widths[0][0]:
+        line = widths[0][0]
+        found = f"line {line}: got {top[line - 1][:30]!r} above the table"
+        raise Unreadable(
+            Need(in_file(file, found) if of_test else found, {"test_skip" if of_test else "skip": start - 1})
+        )
+
+
+def _check_spaces(top: Sequence[str], width: int, rows: Sequence[Sequence[str]]) -> None:
+    """Raise Unreadable if spaces separate more columns than the `width` that other signs give the first `rows`."""
+    widths = [len(row) for _, row in _rows(top, " ", checked=False)]
+    usual, count = Counter(widths).most_common(1)[0] if widths else (0, 0)
+    if usual <= width or count <= len(widths) / 2:
+        return
+    # Between tabs, spaces are mostly part of a text. But some files have a tab before their last column only.
+    if width < 2 or (rows and widths[0] == usual and all(any(map(NUMBERS_IN_A_CELL.fullmatch, row)) for row in rows)):
+        other = " (if not, task.separator=tab)" * (width > 1)
+        raise Unreadable(Need(f"got {usual} columns between spaces{other}", {"separator": "spaces"}))
+
+
+def _check_names(file: str, line: int, names: list[str], rows: list[list[str]], label: str) -> None:
+    """Refuse a first row that looks like an example and cannot be the names. Warn if it can."""
+    if not rows or names == [*map(str, range(len(names)))]:  # pandas calls nameless columns so
+        return
+
+    def is_number(cell: str) -> bool:
+        return not math.isnan(number(cell.replace(",", ".")))
+
+    recurs: dict[str, bool] = {}  # for each column of text: its first cell is also among the others
+    for k, name in enumerate(names):
+        cells = [row[k] for row in rows if k < len(row) and row[k].lower() not in MISSING]
+        if name.lower() in MISSING or not cells:
+            continue
+        if not all(map(is_number, cells)):
+            recurs[name] = name in cells or (is_number(name) and any(map(is_number, cells)))
+        elif not is_number(name):
+            return
+    if sum(recurs.values()) < len(recurs) / 2 or not recurs.get(label, True):
+        return
+    found = f"line {line}: got {', '.join(names[:4])[:40]}, which looks like an example, not names"
+    if label in names and len({*names}) == len(names):
+        remedy = f"task.header=false task.y={names.index(label)}"
+        warnings.warn(f"{in_file(file, found)}; it is not trained on, unless you say {remedy}", stacklevel=2)
+    else:
+        raise Unreadable(Need(found, {"header": False}))
+
+
+def _of_parquet(file: str, header: bool) -> Cells:
+    try:
+        table = import_module("pyarrow.parquet").read_table(file)
+    except ModuleNotFoundError:
+        raise InputError("got a parquet file, which needs pyarrow; pip install pyarrow, or save it as CSV") from None
+    if not header:
+        raise InputError("got header=false for a parquet file; expected true: its columns have names")
+    if not len(table):
+        raise InputError("got no examples; expected a row for each")
+    vectors = frozenset(field.name for field in table.schema if field.type.num_fields)
+
+    def text_of(name: str, column: Any) -> str:
+        cells = [] if name in vectors else column.to_pylist()
+        return "\n".join("" if cell is None else str(cell).strip().replace("\n", "\v") for cell in cells)
+
+    texts = map(text_of, table.column_names, table.columns)
+    return Cells(file, _by_name(table.column_names, texts), range(len(table)), vectors=vectors)

@@ -1,0 +1,1 @@
+"""Read a user's objects and code without running them."""

@@ -1,0 +1,248 @@
+"""Identify functions, torch modules and other objects of a user's own by all that decides what they compute.
+
+Two functions of one name differ in the values that they enclose, and a function changes with the classes that it calls.
+A value is taken apart into named parts, so that a message can say which one differs:
+
+    first.weight   first.weight.requires_grad   bend   Net.forward()   build().WIDTH
+
+The parts are the same in every process. Installed code counts by its name. A value that cannot be read equals nothing.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+import uuid
+from collections import ChainMap
+from collections.abc import Collection, Iterable, MutableMapping
+from dataclasses import dataclass, field
+from pathlib import PurePath
+from types import (
+    FunctionType,
+    MethodType,
+    ModuleType,
+)
+from typing import Any
+
+import numpy as np
+
+from dsgd._compat.digests_0_2 import note_former
+from dsgd._compat.moved import digest_name
+from dsgd.introspection import own_code
+from dsgd.introspection.object_contents import ADDRESS, attributes_of, enclosed_by, is_bookkeeping, items_of, name_of
+from dsgd.introspection.torch_contents import entries_of, graph_of, inside_module, inside_tensor
+
+NUMBERS = (bool, int, float, complex, type(None))
+PLAIN = (*NUMBERS, str, bytes)
+HASHED, UNREADABLE = "#", "unreadable "  # begin the text of a part
+MOST_NAMED = 32  # items of a container with a name each; a longer one is a single part
+# Hugging Face keeps Python's salted hash of a configuration, and the versions that made it.
+INCIDENTAL = ("_original_object_hash", "transformers_version", "peft_version")
+
+
+def digest(value: Any) -> str:
+    """Return the SHA-256 of a function or module that a run is made with. It is neither changed nor called."""
+    sha256 = read(value).sha256
+    note_former(sha256, value)
+    return sha256
+
+
+def read(value: Any, *, logs: bool = True) -> Reading:
+    """Take a value apart.
+
+    Args:
+        value: A function, a module or any other value.
+        logs: Include the counters, logs and caches that its functions write to. Without them a value has the same parts
+            before and after a run.
+    """
+    reading = Reading(logs)
+    reading.add("", value)
+    return reading
+
+
+@dataclass
+class Reading:
+    """The parts of a value, in the order in which they were found.
+
+    Args:
+        logs: See `read`.
+        found: Each part's name and text. Texts are stored and shown, so a user's strings appear only as hashes.
+        seen: The objects that were read, each with its name, by `id`. Holding them keeps their ids from being reused.
+        beyond_files: True if the user's files alone do not say what its functions compute: one of them reads a
+            variable, or has no file.
+    """
+
+    logs: bool
+    found: list[tuple[str, str]] = field(default_factory=list)
+    seen: MutableMapping[int, tuple[str, Any]] = field(default_factory=dict)
+    beyond_files: bool = False
+
+    @property
+    def sha256(self) -> str:
+        return hashlib.sha256(ascii(self.found).encode()).hexdigest()
+
+    @property
+    def parts(self) -> dict[str, str]:
+        """Return the texts by name. Those of one name, as of two lambdas, are joined."""
+        parts: dict[str, str] = {}
+        for name, text in self.found:
+            parts[name] = _joined([parts[name], text]) if name in parts else text
+        return parts
+
+    def add(self, name: str, value: Any) -> None:
+        """Add the parts of a value, and of everything that it refers to."""
+        if type(value) is int and value in self.seen:
+            self.found.append((name, f"the id of {self.seen[value][0]}"))
+        elif _is_plain(value):
+            self.found.append((name, _spelled(value)))
+        elif issubclass(type(value), PurePath):
+            self.found.append((name, _hashed(f"the path {value}")))
+        elif id(value) in self.seen:
+            self.found.append((name, f"the same as {self.seen[id(value)][0] or 'the whole'}"))
+        else:
+            try:
+                self._add_object(name, value)
+            except Exception:  # objects of any library arrive here, and fail in their own ways
+                self.found.append((name, f"{UNREADABLE}{type(value).__name__} {uuid.uuid4().hex}"))
+
+    def _add_object(self, name: str, value: Any) -> None:
+        kind = type(value)  # `isinstance` would ask the object, which a proxy answers for another
+        torch = sys.modules.get("torch")
+        # A function may read a whole data set, so the usual items of one skip the questions.
+        usual = kind in (tuple, list, np.ndarray) or (torch and kind is torch.Tensor)
+        if not usual and (text := name_of(value)) is not None:
+            self.found.append((name, text))
+            return
+        # Whether two equal tuples are one object is Python's choice, and decides nothing.
+        if kind not in (tuple, frozenset, MethodType):
+            self.seen[id(value)] = name, value
+        if kind is FunctionType:
+            self._add_function(name, value)
+        elif issubclass(kind, type):
+            self._add_class(name, value)
+        elif issubclass(kind, ModuleType):
+            self._add_module(name, value)
+        elif torch and issubclass(kind, torch.Tensor):
+            if kind not in (torch.Tensor, torch.nn.Parameter):
+                self.add(_dotted(name, "__class__"), kind)
+            if torch.nn.parameter.is_lazy(value):
+                self.add(_dotted(name, "requires_grad"), value.requires_grad)
+            else:
+                self.found.append((name, HASHED + entries_of(value)[:32]))
+                self._add_all(name, inside_tensor(value))
+        elif torch and kind is torch.jit.ScriptFunction:
+            self.add(name, graph_of(value))
+        elif torch and issubclass(kind, torch.nn.Module):
+            self.add(name, kind)
+            self._add_all(name, inside_module(value))
+        elif kind in (np.ndarray, np.memmap) and not value.dtype.hasobject:
+            entries = hashlib.sha256(np.ascontiguousarray(value).reshape(-1).view(np.uint8).data).hexdigest()
+            self.found.append((name, _hashed(f"{value.dtype} {value.shape} {entries}")))
+        elif kind in (tuple, list):
+            self.found.append((name, f"a {kind.__name__} of {len(value)}"))
+            self._add_items(name, [*enumerate(value)])
+        else:
+            self.add(name, kind)
+            self._add_items(name, items_of(value, self._rank))
+            self._add_all(name, attributes_of(value, self.logs))
+
+    def _add_all(self, name: str, inside: Iterable[tuple[str, Any]]) -> None:
+        for attribute, value in inside:
+            if attribute not in INCIDENTAL:
+                self.add(_dotted(name, attribute), value)
+
+    def _rank(self, member: Any) -> str:
+        """Order the members of a set by their content: Python's order depends on addresses and on a salt."""
+        aside = Reading(self.logs, seen=ChainMap({}, self.seen))
+        aside.add("", member)
+        return aside.sha256
+
+    def _add_items(self, name: str, items: list[tuple[Any, Any]]) -> None:
+        start = len(self.found)
+        for place, (key, item) in enumerate(items):
+            named = type(key) is str and key.isidentifier()
+            if not named and (type(key) is not int or key != place):
+                self.add(f"{name}.keys[{place}]", key)
+            self.add(f"{name}[{key if named else place}]", item)
+        if len(items) > MOST_NAMED:
+            self.found[start:] = [(name, _joined([text for part in self.found[start:] for text in part]))]
+
+    def _add_function(self, name: str, function: FunctionType) -> None:
+        """Add a function's code, and what it reads from outside: defaults, enclosed values and global names."""
+        if original := vars(function).get("_torchdynamo_orig_callable"):  # the rest is the compiler's
+            self.add(name, original)
+            return
+        # A decorator copies the name and module of the function that it wraps, but not those of its code.
+        code = function.__code__
+        own, home = f"{code.co_qualname.rpartition('<locals>.')[2]}()", function.__globals__.get("__name__")
+        self.found.append((name, f"the function {own[:-2]}"))
+        outside = dict(enclosed_by(function))
+        defaults = function.__defaults__ or ()
+        given = dict(zip(code.co_varnames[: code.co_argcount][::-1], defaults[::-1], strict=False))
+        given |= (function.__kwdefaults__ or {}) | vars(function)
+        if own_code.is_installed(home):
+            self.found.append((own, f"{home}.{code.co_qualname}"))
+        else:
+            source = own_code.source_of(code)
+            self.found.append((own, _hashed(source or own_code.bytecode_of(code))))
+            there = function.__globals__
+            for file in own_code.files_imported(code, there.get("__package__")):
+                self.found.append((f"{own}.{file.name}", _hashed(repr(file.read_bytes()))))
+            outside |= {one: there[one] for one in own_code.globals_read(code) if one in there}
+            for log in () if self.logs else own_code.names_written(code):
+                outside.pop(log, None)
+            variables = [one for one in outside.values() if not isinstance(one, type | ModuleType | FunctionType)]
+            self.beyond_files |= bool(variables) or "<locals>" in code.co_qualname or "__file__" not in there
+        attributes = own_code.attributes_read(code)
+        for variable, value in (*given.items(), *outside.items()):
+            if isinstance(value, ModuleType) and "getattr" not in code.co_names:
+                self._add_module(f"{own}.{variable}", value, attributes)
+            else:
+                self.add(f"{own}.{variable}", value)
+
+    def _add_module(self, name: str, module: ModuleType, used: Collection[str] | None = None) -> None:
+        """Add the attributes `used` of a Python module of the user's, or all public ones."""
+        if own_code.is_installed(module.__name__):
+            self.found.append((name, f"the module {digest_name(module.__name__)}"))
+            return
+        for attribute, value in sorted(vars(module).items()):
+            if attribute.startswith("_") if used is None else attribute not in used:
+                continue
+            self.beyond_files |= not isinstance(value, type | ModuleType | FunctionType)
+            if isinstance(value, ModuleType) and used is not None:
+                self._add_module(f"{name}.{attribute}", value, {*used} - {attribute})
+            else:
+                self.add(f"{name}.{attribute}", value)
+
+    def _add_class(self, name: str, kind: type) -> None:
+        """Add a class of the user's, or one that a library made for this model, as parametrizations do."""
+        self.found.append((name, f"the class {kind.__name__}"))
+        for place, base in enumerate(kind.__bases__):
+            self.add(f"{kind.__name__}.__bases__[{place}]", base)
+        for attribute, value in sorted(vars(kind).items()):
+            if not is_bookkeeping(kind, attribute, value):
+                self.add(f"{kind.__name__}.{attribute}", value)
+
+
+def _is_plain(value: Any) -> bool:
+    return type(value) in PLAIN or (type(value) is tuple and all(map(_is_plain, value)))
+
+
+def _spelled(plain: Any) -> str:
+    """Return numbers as they are, and the hash of anything else: a string may be a password."""
+    if type(plain) is bytes:
+        return HASHED + hashlib.sha256(plain).hexdigest()[:32]
+    text = ADDRESS.sub("", repr(plain))
+    return text if len(text) <= 40 and not {"'", '"'} & {*text} else _hashed(text)
+
+
+def _hashed(text: str) -> str:
+    return HASHED + hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:32]
+
+
+def _joined(texts: list[str]) -> str:
+    return next((text for text in texts if text.startswith(UNREADABLE)), None) or _hashed(ascii(texts))
+
+
+def _dotted(name: str, attribute: str) -> str:
+    return f"{name}.{attribute}" if name else attribute

@@ -1,0 +1,147 @@
+"""Gradients and losses at the replicas with their spread scaled, and around their mean, a few points at a time."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from dsgd.ensemble.perturbations import RANK_TOLERANCE, ROUNDINGS, Cubature, rotation
+from dsgd.metrics.numerics.hessian import Grads, Hessian, Loss
+from dsgd.metrics.numerics.spread import Spread
+from dsgd.metrics.numerics.training_loss import Tick, silent
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+SHOT_NOISE_OCTAVES = (1.0, *(2.0**-k for k in range(3, 9)))
+
+LocalGrads = Callable[["Tensor", slice], "Tensor"]  # points (k, d) and k replicas -> gradients (k, d) of their losses
+
+
+@dataclass(frozen=True)
+class Probe:
+    """The replicas and the loss to compare, in float64. It holds `block` points at once, and no copy of the replicas.
+
+    Args:
+        rows: The replicas' parameters (n, d), of any floating type.
+        loss: Maps the parameters (d,) of one replica to a scalar.
+        kernels: Gradients (k, d) at points (k, d), if there is a faster way than differentiating `loss`.
+        local_grads: The gradients (n, d) of the replicas' own losses if these differ; `loss` is then their mean.
+        block: The number of points that are differentiated at once.
+        pairs: The number of antithetic draws for a loss that is not smooth.
+        seed: The seed of the draws.
+        sampled: The scales for a loss that is not smooth, the first of them 1.
+        parts: Functions whose sum is `loss`, if a product with the Hessian should take one at a time.
+        some_local_grads: Takes the place of `local_grads`, for a few replicas at a time.
+        tick: Is told of every gradient.
+    """
+
+    rows: Tensor
+    loss: Loss
+    kernels: Grads | None = None
+    local_grads: Grads | None = None
+    block: int = 32
+    pairs: int = 256
+    seed: int = 0
+    sampled: tuple[float, ...] = SHOT_NOISE_OCTAVES
+    parts: Sequence[Loss] = ()
+    some_local_grads: LocalGrads | None = None
+    tick: Tick = silent
+
+    @cached_property
+    def spread(self) -> Spread:
+        return Spread(self.rows)
+
+    @property
+    def centre(self) -> Tensor:
+        return self.spread.centre
+
+    @property
+    def trace_xi(self) -> float:
+        return float(self.spread.gram.trace()) / len(self.rows)
+
+    @property
+    def deviations(self) -> Tensor:
+        """Return all deviations from the mean as a new matrix (n, d)."""
+        return self.rows - self.centre
+
+    @property
+    def axes(self) -> Tensor:
+        """Return the square root of Xi as a new matrix (rank, d)."""
+        return self.spread.offsets(self.root)
+
+    @cached_property
+    def root(self) -> Tensor:
+        """Return a square root of Xi as coefficients of the deviations, shape (rank, n).
+
+        It is rotated randomly, so that no cubature point is a principal direction.
+        """
+        import torch
+
+        n = len(self.rows)
+        values, vectors = torch.linalg.eigh(self.spread.gram / n)
+        rounding = max(RANK_TOLERANCE, ROUNDINGS * n * torch.finfo(values.dtype).eps)
+        axes = vectors[:, values > rounding * values[-1].clamp(min=0)].T / math.sqrt(n)
+        turned: Tensor = rotation(len(axes), self.seed, axes) @ axes
+        return turned
+
+    @property
+    def grads(self) -> Grads:
+        """Return the function from points (k, d) to their gradients (k, d)."""
+        return self._gradients
+
+    def _gradients(self, points: Tensor) -> Tensor:
+        from torch.func import grad, vmap
+
+        found: Tensor = (self.kernels or vmap(grad(self.loss), chunk_size=self.block))(points)
+        self.tick(len(points))
+        return found
+
+    @cached_property
+    def g(self) -> Tensor:
+        return self.g_d(0.0) if self.local_grads or self.some_local_grads else self.grads(self.centre[None])[0]
+
+    def g_d(self, s: float) -> Tensor:
+        """Return D-SGD's mean gradient at scale s, shape (d,)."""
+        if self.local_grads:
+            return self.local_grads(self.centre + s * self.deviations).mean(dim=0)
+        total = self.centre.new_zeros(self.centre.shape)
+        for replicas, deviations in self._deviations():
+            points = deviations.mul_(s).add_(self.centre)
+            if self.some_local_grads:
+                total += self.some_local_grads(points, replicas).sum(dim=0)
+                self.tick(len(points))
+            else:
+                total += self.grads(points).sum(dim=0)
+        return total / len(self.rows)
+
+    def weighted(self, rule: Cubature, s: float) -> Tensor:
+        """Return sum_i weight_i grad L(w + s point_i @ axes), shape (d,)."""
+        total = self.centre.new_zeros(self.centre.shape)
+        for points, weights in zip(rule.points.split(self.block), rule.weights.split(self.block), strict=True):
+            total += weights @ self.grads(self.spread.points(s * (points @ self.root)))
+        return total
+
+    @cached_property
+    def half_trace_h_xi(self) -> float:
+        """Return tr(H Xi) / 2 at the mean, by n Hessian-vector products."""
+        hessian = Hessian(self.parts or (self.loss,), self.centre)
+        return sum(float(hessian.forms(some).sum()) for _, some in self._deviations()) / len(self.rows) / 2
+
+    def loss_gap(self, s: float) -> float:
+        """Return mean_j L(w + s delta_j) - L(w) - s^2 tr(H Xi) / 2, with its sign: terms of order 3 and 4 compete."""
+        from torch.func import vmap
+
+        losses = vmap(self.loss, chunk_size=self.block)
+        at_mean = losses(self.centre[None])
+        gaps = sum(float((losses(self.centre + s * some) - at_mean).sum()) for _, some in self._deviations())
+        return gaps / len(self.rows) - s**2 * self.half_trace_h_xi
+
+    def _deviations(self) -> Iterator[tuple[slice, Tensor]]:
+        """Yield each block of replicas with its deviations, a new tensor."""
+        for start in range(0, len(self.rows), self.block):
+            replicas = slice(start, start + self.block)
+            yield replicas, self.rows[replicas] - self.centre

@@ -1,0 +1,145 @@
+"""The loss as training sees it, with batch statistics and dropout, as one fixed function of the parameters."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from dsgd.ensemble.kernels.arithmetic import tensor_float
+from dsgd.ensemble.kernels.batch_norm import batch_norm_class
+from dsgd.ensemble.kernels.batched_network import DETERMINISTIC
+from dsgd.ensemble.kernels.draws import Pass
+from dsgd.ensemble.objective import Batch, Network
+from dsgd.ensemble.params import Params
+from dsgd.metrics.metric import Snapshot, Split
+from dsgd.metrics.numerics.kinks import noting_kinks
+from dsgd.metrics.numerics.probe_loss import examples_at_once, texts_at_once
+
+if TYPE_CHECKING:
+    import torch
+    from torch import Tensor, nn
+
+EXAMPLES_AT_ONCE = 2**15  # examples and parameters in one block of points; a ResNet takes one point at a time
+NUMBERS_AT_ONCE = 2**22
+TRACED = 16  # examples in the pass that looks for kinks
+
+Tick = Callable[[float], None]  # is told of work that is done, in gradients
+
+
+def silent(gradients: float) -> None:
+    """Ignore the progress."""
+
+
+@dataclass(frozen=True)
+class TrainingLoss:
+    """The mean of the losses on some sets of examples, in the module's training mode.
+
+    Batch normalisation takes the statistics of the examples that pass together, and never mixes two sets. Dropout draws
+    the same masks at every point. Other buffers are the replicas' mean. No pass changes the module.
+
+    Args:
+        snapshot: The run's state.
+        sets: The examples; every set has the same weight.
+        dtype: The type of the arithmetic.
+        first: The number of the first set, which keys its masks.
+        tick: Is told of every gradient.
+    """
+
+    snapshot: Snapshot
+    sets: Sequence[Split]
+    dtype: torch.dtype
+    first: int = 0
+    tick: Tick = silent
+
+    def on(self, examples: Split, number: int, share: float) -> TrainingLoss:
+        """Return the loss on one set with this number, whose gradients count as `share` of one."""
+        other = replace(self, sets=(examples,), first=number, tick=lambda count: self.tick(count * share))
+        vars(other)["network"] = self.network  # with its copies of the module
+        return other
+
+    @cached_property
+    def network(self) -> Network:
+        """Return the network of training. Its copies of the module are its own, and are freed with it."""
+        network = self.snapshot.network.detached()
+        return network.exact if network.way == "vmapped" and self.dtype.itemsize == 8 else network
+
+    @property
+    def block(self) -> int:
+        """Return the number of points that are differentiated together."""
+        examples = min(examples_at_once(self.network, self.sets[0]), max(len(one.y) for one in self.sets))
+        labels = examples * (self.sets[0].y.shape[1] if self.network.targets == "positions" else 1)
+        most = min(EXAMPLES_AT_ONCE // labels, NUMBERS_AT_ONCE // self.network.layout.d)
+        return max(1, texts_at_once(self.network, self.sets[0].y, most * examples) // examples)
+
+    def at(self, points: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the losses (k,) and gradients (k, d) at points (k, d), in float64."""
+        import torch
+
+        p = Params(points.to(self.dtype), self.network.layout)
+        losses, gradients = (points.new_zeros(shape, dtype=torch.float64) for shape in (len(points), points.shape))
+        with tensor_float(allowed=False, cuda=points.device.type == "cuda"):
+            for part, weight in self._passes():
+                loss, gradient = replace(part, x=part.x.to(self.dtype)).loss_and_grad(p)
+                losses.add_(loss, alpha=weight)
+                gradients.add_(gradient.matrix, alpha=weight)
+                self.tick(len(points) * weight)
+        return losses, gradients
+
+    def kinks(self) -> list[str]:
+        """Return the operations with kinks that module and loss run at the first replica."""
+        import torch
+
+        part, _ = next(self._passes())
+        network = part.network
+        x, y = part.x[:TRACED].to(self.dtype), part.y[:TRACED]
+        row = self.snapshot.params.matrix[:1].to(self.dtype)
+        with noting_kinks() as found, torch.enable_grad():
+            if network.way in (*DETERMINISTIC, "vmapped"):  # their kernels hide the operations, or have closed forms
+                network.losses(row[0].detach().requires_grad_(), x, y)
+            else:
+                network.kernels.loss_and_grad(Params(row, network.layout), network.inputs(x, y), y, True, None)
+        return found
+
+    def statistics(self) -> str:
+        """Say which batch statistics and which dropout the gradients use; "" for a module with neither."""
+        sizes = [len(part.y) for part, _ in self._passes()]
+        together = f"{min(sizes)} to {max(sizes)}" if min(sizes) < max(sizes) else f"{sizes[0]}"
+        said = statistics_of(norm_modes(self.network.module), f"batch statistics of {together} examples at a time")
+        verdict = self.network.verdict
+        draws = verdict.habits.random if verdict else self.network.random
+        return "; ".join([*([said] if said else []), *(["one fixed dropout mask an example"] if draws else [])])
+
+    def _passes(self) -> Iterator[tuple[Batch, float]]:
+        """Yield the examples with their masks, and their weight, for each pass through the module."""
+        snapshot, rows = self.snapshot, ((self.snapshot.seed, (*self.snapshot.replicas, 0)[0]),)
+        buffers = None if snapshot.statistics is None else snapshot.statistics.mean(dim=0, keepdim=True).to(self.dtype)
+        for number, examples in enumerate(self.sets, self.first):
+            # Parts of equal size, since a small last one would have other batch statistics, or none
+            count = math.ceil(len(examples.y) / examples_at_once(self.network, examples))
+            count = max(1, min(count, len(examples.y) // 2)) if self.network.statistics_layout.d else count
+            weights = self.network.weights_of(examples.y)
+            scales = [None] * count if weights is None else weights.tensor_split(count)
+            parts = zip(examples.x.tensor_split(count), examples.y.tensor_split(count), scales, strict=True)
+            for part, (x, y, scale) in enumerate(parts):
+                during = Pass(rows, number, x, buffers, whole=False, part=part)
+                batch = Batch(self.network.within(during), x, y, shared=True, scale=scale)
+                yield batch, len(y) / len(examples.y) / len(self.sets)
+
+
+def norm_modes(module: nn.Module, evaluating: bool = False) -> list[bool]:
+    """Return for each layer of batch normalisation whether it takes the batch's statistics, not the running ones."""
+    from torch.nn.modules.batchnorm import _BatchNorm
+
+    layers = (layer for layer in module.modules() if isinstance(layer, _BatchNorm | batch_norm_class()))
+    return [(layer.training and not evaluating) or layer.running_mean is None for layer in layers]
+
+
+def statistics_of(modes: Sequence[bool], of_batch: str) -> str:
+    """Say which statistics layers with these `norm_modes` use; `of_batch` words those of the batch."""
+    if all(modes):
+        return of_batch if modes else ""
+    running = "the replicas' mean running statistics"
+    return f"{of_batch}, but {running} in {modes.count(False)} of {len(modes)} layers" if any(modes) else running

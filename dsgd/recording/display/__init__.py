@@ -1,0 +1,1 @@
+"""Show the progress in a terminal or a notebook."""

@@ -1,0 +1,30 @@
+"""Advice to a run from Python: how to continue it, and an observer that prints hints where no progress is shown."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from dsgd.recording.display.console import say
+from dsgd.training.engine.evaluation.measuring_time import SLOW_MEASURING
+from dsgd.training.engine.loop import Observer, ObserverTraits
+from dsgd.training.engine.workload import workloads
+from dsgd.training.run import Run
+
+
+def resume_call(folder: Path) -> str:
+    """Return the call that continues the run in a folder, whichever parts it has."""
+    return f"dsgd.train(run, out={str(folder)!r}, resume=True)"
+
+
+def say_workload(runs: Iterable[Run]) -> None:
+    """Print the steps and gradients of the first runs whose network decides them."""
+    say(*workloads(runs))
+
+
+def _say_advice(event: str, **details: object) -> None:
+    if event == SLOW_MEASURING:
+        say(str(details["sentence"]))
+
+
+ADVICE: Observer = ObserverTraits(event=_say_advice)

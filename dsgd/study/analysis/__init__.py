@@ -1,0 +1,1 @@
+"""Load, select, compare, plot and tabulate the measurements of many runs."""

@@ -1,0 +1,161 @@
+"""Group runs by their settings for the rows of a table or the curves of a figure, so that none is pooled by mistake."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from dsgd.errors import bad_value
+from dsgd.quantities import number_in
+from dsgd.reports.settings import as_typed
+
+if TYPE_CHECKING:
+    from dsgd.study.analysis.histories import History
+    from dsgd.study.analysis.keys import Key
+
+Names = str | Sequence[str] | Mapping[str, Sequence[Any] | None]  # settings, perhaps with the values to take
+Values = tuple[Any, ...]
+Networks = Callable[[], Mapping["Key", str]]  # returns the name of each run's network, which may read their folders
+
+RATE = "learning_rate.lr"
+RATES = ("lr", RATE)  # its names in keys
+SEED = "seed"
+
+
+def rate_in(config: Mapping[str, Any]) -> float | None:
+    """Return the learning rate in a run's configuration; None for a schedule without the parameter `lr`."""
+    schedule = config.get("learning_rate")
+    return number_in(schedule.get("lr") if isinstance(schedule, Mapping) else schedule)
+
+
+def listed(names: str | Iterable[str]) -> list[str]:
+    """Return one name or several as a list."""
+    return [*names] if isinstance(names, Iterable) and not isinstance(names, str) else [names]
+
+
+def value_text(value: Any) -> str:
+    """Format a setting's value; it is empty for a run without that setting."""
+    return "" if value is None else f"{value:.12g}" if isinstance(value, float) else as_typed(value)
+
+
+def unset(name: str) -> str:
+    """Return the word for runs that lack a setting. One without a compressor does not have the default one."""
+    return "none" if name in ("compressor", "network") else "default"
+
+
+def named_value(name: str, value: Any) -> str:
+    """Format a setting so that it stands alone: a text as it is, and others as `name = value`."""
+    return "" if value is None else value if isinstance(value, str) else f"{name} = {as_typed(value)}"
+
+
+@dataclass(frozen=True)
+class Arms:
+    """Runs with their settings.
+
+    Args:
+        settings: The settings of each run.
+        histories: The measurements of each run.
+        names: The settings that tell runs apart, as a reader knows them.
+        following: Those that others decide, such as a tuned rate.
+        orders: The values of each setting in their order: as asked for, numbers ascending, or else as the runs come.
+        keys: The key of each run.
+    """
+
+    settings: Sequence[Mapping[str, Any]]
+    histories: Sequence[History]
+    names: Sequence[str]
+    following: Sequence[str]
+    orders: Mapping[str, Sequence[Any]]
+    keys: Sequence[Key]
+
+    def values(self, run: int, names: Iterable[str]) -> Values:
+        return tuple(self.settings[run].get(name) for name in names)
+
+    def networks(self, names: Networks) -> list[str]:
+        """Return the name of each run's network; empty for a run without one."""
+        found = names()
+        return [found.get(key, "") for key in self.keys]
+
+    def groups(self, names: Sequence[str]) -> dict[Values, list[int]]:
+        """Return the numbers of the runs by their values of these settings, as the runs come."""
+        found: dict[Values, list[int]] = {}
+        for run in range(len(self.settings)):
+            found.setdefault(self.values(run, names), []).append(run)
+        return found
+
+    def ordered(self, names: Sequence[str]) -> list[Values]:
+        """Return the combinations of these settings' values that some run has, in order."""
+        orders = [self.orders[name] for name in names]
+        return sorted(self.groups(names), key=lambda values: [o.index(v) for o, v in zip(orders, values, strict=True)])
+
+    def decide(self, names: Sequence[str], other: str) -> bool:
+        """True if runs that agree in these settings agree in the other one too."""
+        return len(self.groups([*names, other])) == len(self.groups(names))
+
+    def splitting(self, names: Sequence[str], over: Sequence[str]) -> list[str]:
+        """Return the further settings without which unlike runs would be averaged; those `over` may be."""
+        further: list[str] = []
+        for name in sorted(self.names, key=self.following.__contains__):
+            # What follows from a setting that is averaged over, as a rate does from a split, is averaged with it.
+            averaged = [one for one in over if one != SEED] if name in self.following else []
+            if name not in over and not self.decide([*names, *further, *averaged], name):
+                further.append(name)
+        return further
+
+
+def arms_of(results: Mapping[Key, History], **asked: Names) -> Arms:
+    """Return the runs that have the values asked for. Each keyword is an option that names settings.
+
+    Raises:
+        KnobError: An option names a setting or a value that no run has, or a setting that another option has.
+    """
+    spelled = _spelled_as_asked([*results], asked.values())
+    runs = [(dict(key.following + key.settings + key.shown), key) for key in spelled]
+    known = dict.fromkeys(name for settings, _ in runs for name in settings)
+    orders = {name: _in_order(settings.get(name) for settings, _ in runs) for name in known}
+    taken: dict[str, str] = {}
+    for option, names in asked.items():
+        for name in listed(names):
+            if name not in known:
+                raise bad_value(option, name, f"a setting in which the runs differ: {', '.join(known) or 'none does'}")
+            if name in taken:
+                raise bad_value(option, name, f"a setting that is not in {taken[name]} already")
+            taken[name] = option
+            if isinstance(names, Mapping) and (wanted := names[name]) is not None:
+                orders[name] = [_among(orders[name], value, option, name) for value in listed(wanted)]
+                runs = [(settings, key) for settings, key in runs if settings.get(name) in orders[name]]
+                if not runs:
+                    raise bad_value(option, {name: wanted}, "values that some run has, with the others asked for")
+    following = dict.fromkeys(name for key in results for name, _ in key.following)
+    shown = dict.fromkeys([*(name for key in spelled for name, _ in key.shown), *filter(RATES.__contains__, following)])
+    keys = [key for _, key in runs]
+    return Arms(
+        [settings for settings, _ in runs], [results[key] for key in keys], [*shown], [*following], orders, keys
+    )
+
+
+def _spelled_as_asked(keys: Sequence[Key], asked: Iterable[Names]) -> Sequence[Key]:
+    """Show a part by its single settings if an option names one, as in x="share" or {"compressor": ["top_k"]}."""
+    wanted = {name: names[name] if isinstance(names, Mapping) else None for names in asked for name in listed(names)}
+    for part in {part for key in keys for part, _ in key.joined}:
+        inner = {name for key in keys for name, _ in dict(key.joined).get(part, ())} - {part}
+        texts = [dict(key.shown).get(part) for key in keys]
+        if inner & wanted.keys() or any(value not in texts for value in listed(wanted.get(part) or ())):
+            keys = [key.spelled_out(part) for key in keys]
+    return keys
+
+
+def _in_order(values: Iterable[Any]) -> list[Any]:
+    found = [*dict.fromkeys(values)]
+    if any(value is not None and number_in(value) is None for value in found):
+        return found
+    return sorted(found, key=lambda value: (value is not None, value or 0))
+
+
+def _among(values: Sequence[Any], wanted: Any, option: str, name: str) -> Any:
+    """Return the setting's value that is meant; the command line gives it as text."""
+    for value in values:
+        if value == wanted or wanted in (value_text(value), as_typed(value)):
+            return value
+    raise bad_value(option, wanted, f"a value of {name}: {', '.join(map(as_typed, values))}")

@@ -1,0 +1,52 @@
+"""Find the epochs of a run that was given in steps, and so has not recorded them."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from fractions import Fraction
+from typing import TYPE_CHECKING, Any
+
+from dsgd.errors import UserError
+from dsgd.storage.run_record import read_record
+from dsgd.training.run import Run
+from dsgd.training.settings.length import Epoch
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from dsgd.storage.run_record import Record
+    from dsgd.study.analysis.histories import History
+
+# In the line of `dsgd.data.overview`, which a summary keeps.
+EXAMPLES, LEAST_SHARE = re.compile(r"([\d,]+) training "), re.compile(r"; ([\d,]+)(?: to [\d,]+)? \w+ a replica")
+
+
+def with_epochs(rows: History, folder: Path, run: Run | None) -> History:
+    """Return the measurements with the column `epoch`; as they are if they have it, or if it cannot be found."""
+    if any("epoch" in row for row in rows):
+        return rows
+    with suppress(UserError, OSError):
+        if epoch := run.epoch if run else _recorded(read_record(folder)):
+            return [{**row, "epoch": epoch.after(row["step"])} for row in rows]
+    return rows
+
+
+def _recorded(record: Record) -> Epoch | None:
+    """Return the epoch of a folder's run: by its summary if possible, since the data may be large or gone."""
+    batch, topology, line = record.config.get("batch_size"), record.config.get("topology"), record.summary.get("data")
+    examples, share = EXAMPLES.match(str(line)), LEAST_SHARE.search(str(line))
+    if examples and batch == "full":
+        return Epoch(Fraction(1))
+    n = topology.get("n") if isinstance(topology, dict) else None
+    # A replica with fewer examples than a mini-batch takes fewer in each step; only the partition says how many.
+    if examples and isinstance(n, int) and isinstance(batch, int) and (not share or _count(share) >= batch):
+        return Epoch(Fraction(_count(examples), n * batch))
+    # Only these settings count, so the folder's other parts may be the user's own.
+    settings: dict[str, Any] = {name: record.config.get(name) for name in ("task", "batch_size", "seed")} | {"n": n}
+    run = Run(**settings)
+    return run.epoch if run.task.data.load().sha256 == record.summary.get("data_sha256") else None
+
+
+def _count(found: re.Match[str]) -> int:
+    return int(found[1].replace(",", ""))

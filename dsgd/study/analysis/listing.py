@@ -1,0 +1,47 @@
+"""List the last measurements of several runs in the fixed columns that scripts read from `dsgd table`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from dsgd.reports.formatting import written
+from dsgd.reports.pages import Table
+from dsgd.reports.settings import as_typed
+from dsgd.statistics import t_interval
+from dsgd.study.analysis.arms import SEED
+from dsgd.study.analysis.outcomes import Outcome, diverged, main_column, outcome
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from dsgd.study.analysis.histories import History
+    from dsgd.study.analysis.keys import Key
+
+
+def listing(results: Mapping[Key, History], measured: Sequence[str]) -> Table:
+    """Return a row for the runs that differ in the seed alone: the settings that vary, the runs, and the means.
+
+    Unlike a table for a paper, it has no column or unit that depends on the numbers.
+    """
+    outcomes = [outcome(results.values(), name) for name in measured or [main_column(results.values())]]
+    names = dict.fromkeys(name for key in results for name, _ in key.shown if name != SEED)
+    groups: dict[tuple[Any, ...], list[History]] = {}
+    for key, rows in results.items():
+        groups.setdefault(tuple(dict(key.shown).get(name) for name in names), []).append(rows)
+    lines: list[list[str | int]] = []
+    for values, runs in groups.items():
+        ended = sum(not diverged(rows) for rows in runs)
+        count: str | int = ended if ended == len(runs) else f"{ended} of {len(runs)}"
+        settings = ["" if value is None else as_typed(value) for value in values]
+        lines.append([*settings, count, *(_mean(runs, one) for one in outcomes)])
+    return Table("Results", [*names, "runs", *(one.name for one in outcomes)], lines)
+
+
+def _mean(runs: Sequence[History], one: Outcome) -> str:
+    """Format the mean with half the width of its 95 % interval, over the runs that have a number."""
+    values = [value for rows in runs if (value := one.of(rows)) is not None]
+    if not values:
+        return "–"
+    mean = t_interval(values)
+    text = written({"estimate": mean.estimate, "ci": [mean.lo, mean.hi]})
+    return f"{text['estimate']} ± {text['half_width']}" if text["half_width"] else text["estimate"]

@@ -1,0 +1,155 @@
+"""One value for each run: pair such values by their settings, and reduce them over seeds or another setting."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import zip_longest
+from statistics import fmean, median
+from typing import Any
+
+from dsgd.errors import InputError
+from dsgd.reports.plots import Series
+from dsgd.study.analysis.histories import Sample, band, cell, mean, one_a_seed, power, sample
+from dsgd.study.analysis.keys import Key
+
+
+@dataclass(frozen=True)
+class Measured:
+    """One value for each run, such as its last accuracy.
+
+    Args:
+        values: The values by the settings that still differ, most often the seed alone. None if one is unavailable.
+    """
+
+    values: Mapping[Key, float | None]
+
+    @property
+    def sample(self) -> Sample:
+        """Return the values for intervals and claims."""
+        return one_a_seed(list(self.values.values()))
+
+    def by_seed(self, of_seed: Callable[[Sequence[float]], float] = fmean) -> Sample:
+        """Return one value a seed for intervals and claims, where a seed has several runs: by default their mean."""
+        return sample(self._by("seed").values(), of_seed)
+
+    @property
+    def available(self) -> list[float]:
+        """Return the values without those that were unavailable."""
+        return [value for value in self.values.values() if value is not None]
+
+    @property
+    def mean(self) -> float | None:
+        """Return the mean of the available values; None if there are none."""
+        return fmean(self.available) if self.available else None
+
+    @property
+    def median(self) -> float | None:
+        """Return the median of the available values; None if there are none."""
+        return median(self.available) if self.available else None
+
+    def reduce(self, setting: str, of: Callable[[Sequence[float]], float] = fmean) -> Measured:
+        """Reduce the available values over a setting such as the step, by default to their mean; None without any."""
+        lines = {key: [y for y in line.values() if y is not None] for key, line in self._along(setting).items()}
+        return Measured({key: of(values) if values else None for key, values in lines.items()})
+
+    def best(self, setting: str) -> Any:
+        """Return the value of a setting, such as a learning rate, with the highest mean; of equal ones the first.
+
+        Raises:
+            InputError: No value is available.
+        """
+        means = {at: found for at, values in self._by(setting).items() if (found := mean(values)) is not None}
+        if not means:
+            raise InputError(f"{setting}: got no run with a value; expected at least one to choose the best")
+        return max(means, key=means.__getitem__)
+
+    def power(self, setting: str) -> Measured:
+        """Return the slopes in log-log scale over a setting such as a learning rate, by the settings that are left."""
+        return Measured({key: power([*line], [*line.values()]) for key, line in self._along(setting).items()})
+
+    def band(self, label: str, setting: str) -> Series:
+        """Return a curve over a setting: the median at each of its values, with a band from minimum to maximum."""
+        found = self._by(setting)
+        return band(label, [*found], [*zip_longest(*found.values())])
+
+    def points(self, label: str, x: Measured) -> Series:
+        """Return a point for each run over another measurement of it, without the runs in which one is unavailable."""
+        pairs = [values for values in _aligned([x, self]).values() if values]
+        return Series(label, [at for at, _ in pairs], [value for _, value in pairs])
+
+    def map(self, of: Callable[[float], float | None]) -> Measured:
+        """Apply a function such as `math.log` to each available value."""
+        return Measured({key: None if value is None else of(value) for key, value in self.values.items()})
+
+    @property
+    def percent(self) -> Measured:
+        """Return shares in percent, and differences of shares in percentage points."""
+        return self.map(lambda share: 100 * share)
+
+    def minus(self, other: Measured | float) -> Measured:
+        """Subtract a number, or the values of the runs with the same settings."""
+        return self._paired(other, lambda one, two: one - two)
+
+    def over(self, other: Measured | float) -> Measured:
+        """Divide by a number, or by the values of the runs with the same settings; None if the divisor is 0."""
+        return self._paired(other, lambda one, two: one / two if two else None)
+
+    @staticmethod
+    def across(several: Iterable[Measured], of: Callable[[Sequence[float]], float | None]) -> Measured:
+        """Reduce several measurements to one, such as the largest: a value for all runs with the same settings.
+
+        Args:
+            several: The measurements, whose runs have the same settings.
+            of: Reduces their values, for example `max`. The result is None if one of them is unavailable.
+
+        Raises:
+            InputError: The settings differ.
+        """
+        return Measured({key: of(values) if values else None for key, values in _aligned([*several]).items()})
+
+    def _by(self, setting: str) -> dict[Any, list[float | None]]:
+        """Return the values that share a value of the setting."""
+        found: dict[Any, list[float | None]] = {}
+        for key, value in self.values.items():
+            found.setdefault(key[setting], []).append(value)
+        return found
+
+    def _along(self, setting: str) -> dict[Key, dict[Any, float | None]]:
+        """Return the values over a setting, by the settings that are left."""
+        left = {key: key.without([setting]) for key in self.values}
+        # A rate that was tuned for each value of the setting must not give each value a line of its own.
+        if len({one.chosen() for one in left.values()}) < len({*left.values()}):
+            left = {key: one.chosen() for key, one in left.items()}
+        lines: dict[Key, dict[Any, float | None]] = {}
+        for key, value in self.values.items():
+            lines.setdefault(left[key], {})[key[setting]] = value
+        return lines
+
+    def _paired(self, other: Measured | float, of: Callable[[float, float], float | None]) -> Measured:
+        if isinstance(other, Measured):
+            return Measured.across([self, other], lambda pair: of(*pair))
+        return self.map(lambda value: of(value, other))
+
+    def __str__(self) -> str:
+        """Format the mean with its 95 % interval."""
+        return cell(list(self.values.values()), digits=3)
+
+
+def _aligned(several: Sequence[Measured]) -> dict[Key, list[float] | None]:
+    """Return the values of each run in all measurements, or None if one is unavailable."""
+    first, *others = (one.values for one in several)
+    if any(first.keys() != other.keys() for other in others):
+        first, *others = (_by_chosen_settings(one.values) for one in several)
+    for other in others:
+        if first.keys() != other.keys():
+            alone = next(iter(first.keys() ^ other.keys()))
+            raise InputError(f"got runs that have no partner, first {alone}; expected the same settings on all sides")
+    rows = {key: [values[key] for values in (first, *others)] for key in first}
+    return {key: None if None in row else [value for value in row if value is not None] for key, row in rows.items()}
+
+
+def _by_chosen_settings(values: Mapping[Key, float | None]) -> Mapping[Key, float | None]:
+    """Return the values by keys that pair across arms: without tuned rates, and parameters of parts that differ."""
+    found = {key.chosen(): value for key, value in values.items()}
+    return found if len(found) == len(values) else values

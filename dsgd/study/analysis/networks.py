@@ -1,0 +1,111 @@
+"""Put finished runs on a network: give their measurements the simulated seconds, and name the network."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import fields, replace
+from typing import TYPE_CHECKING, Any
+
+from dsgd.errors import InputError, KnobError, UserError, bad_value
+from dsgd.recording.timing import network_name, network_of, timed_rows, timeline_in
+from dsgd.reports.part_names import NETWORK, part_name
+from dsgd.storage.run_folder import jsonable
+from dsgd.storage.run_record import CONFIG, Record, read_record
+from dsgd.storage.safe_yaml import read_file
+from dsgd.study.analysis.keys import Key
+from dsgd.targets import SECONDS
+from dsgd.training.settings.description import describe
+from topologies import NETWORKS
+from topologies.networks import Custom
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from pathlib import Path
+
+    from dsgd.study.analysis.histories import History
+    from dsgd.training.run import Run
+
+    Recorded = Mapping[Key, tuple[Path, Run | None]]
+
+BESIDE = "timed_on"  # the setting of the networks, if the runs have one called `network` that stands for more
+
+
+def networks_by_name(given: Sequence[Any], named: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the networks by their names. Raise KnobError if there is none, a wrong one, or one twice."""
+    for name in (knob.name for knob in fields(Custom) if knob.name in named):
+        if isinstance(value := named[name], str | int | float) and value not in NETWORKS:
+            raise bad_value(name, value, f"a network; its parameters go into {{'name': 'wan', {name!r}: {value!r}}}")
+    found = {name: network_of(one) for name, one in named.items()}
+    for network in map(network_of, given):
+        if (name := network_name(network)) in found:
+            raise KnobError(NETWORK, f"got two that are called {name}; expected each once, or a keyword for each")
+        found[name] = network
+    if not found or None in found.values():
+        raise bad_value(NETWORK, None, "one or more, such as 'wan' or {'name': 'wan', 'latency': '20 ms'}")
+    return found
+
+
+def on_networks(
+    histories: Mapping[Key, History], recorded: Recorded, networks: Mapping[str, Any]
+) -> tuple[dict[Key, History], dict[Key, tuple[Path, Run | None]], dict[Key, str]]:
+    """Return the history, the folder and the network's name of each run on each network.
+
+    Raises:
+        InputError: A run has no folder, or it cannot be timed on a network.
+    """
+    if any(key not in recorded for key in histories):
+        raise InputError("got runs without folders; expected those of dsgd.sweep, dsgd.load_runs or a study")
+    keys = _without_networks(histories)
+    setting = BESIDE if any(NETWORK in dict(key.settings + key.shown) for key in keys.values()) else NETWORK
+    timed, folders, names = dict[Key, "History"](), dict[Key, "tuple[Path, Run | None]"](), dict[Key, str]()
+    records = {key: read_record(recorded[key][0]) for key in keys}
+    for name, network in networks.items():
+        for old, key in keys.items():
+            new = key.extended(setting, name) if len(networks) > 1 else key
+            timed[new] = timed_rows(histories[old], timeline_in(records[old], network, recorded[old][1]))
+            folders[new], names[new] = recorded[old], name
+    return timed, folders, names
+
+
+def _without_networks(histories: Mapping[Key, History]) -> dict[Key, Key]:
+    """Return one of all runs that differ only in their network, with its key without the network's settings.
+
+    The keys stay as they are if their `network` stands for more than the clock, such as failing links.
+    """
+    shorter = {key: key.without_part(NETWORK) for key in histories}
+    first: dict[Key, Key] = {}
+    for key, short in shorter.items():
+        if _untimed(histories[first.setdefault(short, key)]) != _untimed(histories[key]):
+            return {key: key for key in histories}
+    return {key: short for short, key in first.items()}
+
+
+def _untimed(rows: History) -> str:
+    """Return the measurements without the seconds, as a text, in which NaN equals NaN."""
+    return repr([{name: value for name, value in row.items() if name != SECONDS} for row in rows])
+
+
+def record_on(record: Record, network: Any) -> Record:
+    """Return a run's record as if the run had been given this network."""
+    [built] = networks_by_name([network], {}).values()
+    config = record.config | {NETWORK: jsonable(describe(built))}
+    return replace(record, config=config, rows=[*timed_rows(record.rows, timeline_in(record, built))])
+
+
+def own_network(key: Key, folder: Path, run: Run | None) -> str:
+    """Return the name of the network that a run was given: its key's word for it, or else its own; empty for none."""
+    if run is not None:
+        word = dict(key.settings).get(NETWORK)
+        return "" if run.network is None else word if isinstance(word, str) else network_name(run.network)
+    with suppress(UserError, OSError, ValueError, AttributeError):
+        if (described := read_file(folder / CONFIG).get(NETWORK)) is not None:
+            return name_of_network(described)
+    return ""
+
+
+def name_of_network(described: Any) -> str:
+    """Return a short name for the network in a folder's configuration. It loads nothing that this names."""
+    if isinstance(described, dict) and str(described.get("name")) in NETWORKS:
+        with suppress(UserError, OSError, ValueError):
+            return network_name(network_of(described))
+    return part_name(described, by_name=True)

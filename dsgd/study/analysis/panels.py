@@ -1,0 +1,300 @@
+"""Turn the measurements of several runs into the panels of a figure for a paper, with bands over seeds."""
+
+from __future__ import annotations
+
+import warnings
+from dataclasses import dataclass, replace
+from statistics import fmean
+from typing import TYPE_CHECKING, Any
+
+from dsgd.errors import InputError, bad_value
+from dsgd.quantities import number_in
+from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, summarised
+from dsgd.reports.measurements import is_wide
+from dsgd.reports.paper import DASHES, Panel, Scheme
+from dsgd.reports.part_names import NETWORK
+from dsgd.reports.plots import Series
+from dsgd.reports.seconds import Points, at_common_seconds, end_far_apart, seconds_label
+from dsgd.reports.settings import as_typed
+from dsgd.study.analysis.arms import SEED, Arms, Names, Networks, arms_of, listed, named_value, unset, value_text
+from dsgd.study.analysis.outcomes import Outcome, check_columns, column_of, diverged, in_print, main_column, outcome
+from dsgd.targets import SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+
+    from dsgd.study.analysis.histories import History
+    from dsgd.study.analysis.keys import Key
+
+MOST_TICKS = 6  # with more values of a setting the axis has ticks of its own
+
+
+@dataclass(frozen=True)
+class Look:
+    """The options of `Results.plot` that decide what the curves are, and how they look."""
+
+    hue: Names = ()
+    style: Names = ()
+    band: str | None = "ci"
+    percent: bool | Sequence[str] = False
+    log: str | None = None
+    over: str | Sequence[str] = ()
+
+    def __post_init__(self) -> None:
+        check_spread("band", self.band)
+        if self.log not in (None, "", "x", "y", "xy"):
+            raise bad_value("log", self.log, "x, y, xy or none")
+
+
+def panels(
+    results: Mapping[Key, History], columns: Sequence[str], x: str, look: Look, networks: Networks = dict
+) -> list[Panel]:
+    """Return a panel for each column; without columns one for the main column.
+
+    Over seconds there is one for each of the runs' `networks` too, unless colours or dashes tell these apart.
+    """
+    shown = columns or [main_column(results.values())]
+    if not over_seconds(results, x):
+        return [panel(results, name, x, look) for name in shown]
+    arms = arms_of(results, hue=look.hue, style=look.style, over=look.over)
+    names = arms.networks(networks)
+    telling = [name for name in arms.names if len(arms.groups([name])) > 1 and _is_of_network(arms, name, names)]
+    if len({*names} - {""}) < 2 or {*telling} & {*listed(look.hue), *listed(look.style), *listed(look.over)}:
+        label = seconds_label([*filter(None, names)])
+        return [replace(panel(results, name, x, look), xlabel=label) for name in shown]
+    return [one for column in shown for one in _by_network(results, column, x, look, arms, names, telling)]
+
+
+def _by_network(
+    results: Mapping[Key, History],
+    column: str,
+    x: str,
+    look: Look,
+    arms: Arms,
+    networks: Sequence[str],
+    telling: Sequence[str],
+) -> list[Panel]:
+    """Return a column's panel for each network, with one y-axis. The settings `telling` change with the network."""
+    runs = {name: [run for run, own in enumerate(networks) if own == name] for name in networks if name}
+    drawn = {name: panel(results, column, x, look, some, telling) for name, some in runs.items()}
+    wide = any("y" in one.logarithmic for one in drawn.values())
+    units = max((one.units for one in drawn.values()), key=lambda pair: pair[1].size)
+    # No legend has these settings, so they stand above the panel.
+    said = [name for name in telling if name.partition(".")[0] != NETWORK and name not in arms.following]
+    found = []
+    for name, one in drawn.items():
+        log = "x" * ("x" in one.logarithmic) + "y" * wide
+        title = ", ".join(filter(None, map(named_value, said, arms.values(runs[name][0], said))))
+        shared = replace(one, series=[_positive(curve, log) for curve in one.series], logarithmic=log, units=units)
+        found.append(replace(shared, xlabel=seconds_label([name]), title=title * (title != name), group=column))
+    return found
+
+
+def over_seconds(results: Mapping[Key, History], x: str) -> bool:
+    """True if `x` means the simulated seconds, and not a setting or a column of that name."""
+    return column_of(results.values(), x) == SECONDS and all(x not in dict(key.settings) for key in results)
+
+
+def _is_of_network(arms: Arms, name: str, networks: Sequence[str]) -> bool:
+    """True if runs on the same network have the same value of a setting."""
+    return len({(network, arms.values(run, [name])) for run, network in enumerate(networks)}) == len({*networks})
+
+
+def panel(
+    results: Mapping[Key, History],
+    column: str,
+    x: str = "step",
+    look: Look | None = None,
+    only: Collection[int] | None = None,
+    apart: Sequence[str] = (),
+) -> Panel:
+    """Plot a column against `x`: the step, another column, or a setting in which the runs differ.
+
+    Runs that differ in the seed alone become one curve, their mean with a band. Against a setting the last values are
+    plotted. A panel among several has `only` the runs of these numbers; the settings `apart` tell the panels apart.
+
+    Raises:
+        InputError: No run has such a column or setting.
+    """
+    look = look or Look()
+    own = {name for key in results for name, _ in key.shown + key.settings}
+    arms = arms_of(results, hue=look.hue, style=look.style, over=look.over, x=[x] * (x in own))
+    percent = look.percent if isinstance(look.percent, bool) else listed(look.percent)
+    y = outcome(arms.histories, column, percent)
+    hidden = set(arms.following) - {name for key in results for name, _ in key.settings}
+    # Colours and dashes are given out over all runs, so that all panels have the same.
+    named = replace(arms, names=[name for name in arms.names if name not in apart])
+    curves, scheme = _curves(named, look, x if x in own else "", hidden)
+    if only is not None:
+        curves = {name: some for name, runs in curves.items() if (some := [run for run in runs if run in only])}
+    ticks: Sequence[str | float] = ()
+    if x in own:
+        along, (points, ticks, wide) = None, _over_setting(arms, curves, y, x)
+    else:
+        along, wide = outcome(arms.histories, x, percent), ""
+        points = _over_column(arms, curves, y, along)
+    counts = {name: _count([arms.histories[run] for run in runs], y) for name, runs in curves.items()}
+    labels = {name: name if scheme else f"{name} {count}".strip() for name, count in counts.items()}
+    series = [_series(labels[name], some, y, along, look.band) for name, some in points.items()]
+    wide = "x" if along and along.column == SECONDS and end_far_apart(series) else wide
+    log = wide + "y" * is_wide(y.column, series) if look.log is None else look.log
+    if "x" in log and any(isinstance(tick, str) for tick in ticks):
+        raise bad_value("log", log, f"y or none, since the values of {x} are names")
+    series = [_positive(one, log) for one in series]
+    units = _unit(along, [at for one in series for at in one.x]), _unit(y, [at for one in series for at in one.y])
+    short = [f"{name} {count}".strip() for name, count in counts.items() if count and scheme]
+    return Panel(in_print(along.column if along else x), y.name, series, log, ticks, units, scheme, short)
+
+
+def _curves(arms: Arms, look: Look, x: str, hidden: set[str]) -> tuple[dict[str, list[int]], Scheme | None]:
+    """Return the runs of each curve by its name, and the meaning of colours and dashes if the user gave them one."""
+    hue, style, along = listed(look.hue), listed(look.style), [x] * bool(x)
+    over = [name for name in (SEED, *listed(look.over)) if name not in (*hue, *style, x)]
+    further = arms.splitting([*hue, *style, *along], over)
+
+    def name_of(names: Sequence[str], values: Sequence[Any]) -> str:
+        return ", ".join(filter(None, map(named_value, names, values)))
+
+    if not hue and not style:
+        # A setting that changes along a curve, as a tuned rate does with n, neither names nor splits it.
+        said = [name for name in arms.names if name not in (*over, x, *hidden) and arms.decide(further, name)]
+        names = [name for name in arms.names if name in said or name in further]
+        groups = arms.groups(names)
+        return _distinct([name_of(names, values) for values in groups], [*groups.values()]), None
+
+    hue, style = (hue, further) if not style else ([*hue, *further], style)
+
+    def entries(names: Sequence[str]) -> dict[tuple[Any, ...], str]:
+        values = arms.ordered(names)
+        texts = [value_text(one[0]) if len(names) == 1 else name_of(names, one) for one in values]
+        texts = [text or unset(names[0]) for text in texts] if len(names) == 1 and len(texts) > 1 else texts
+        return {one: text for text, one in _distinct(texts, values).items()}
+
+    colours, dashes = entries(hue), entries(style)
+    if len(dashes) > len(DASHES):
+        wanted = f"at most {len(DASHES)} kinds of dashes, not {len(dashes)}: select runs, or give more settings to hue"
+        raise bad_value("style", style, wanted)
+    groups = arms.groups([*hue, *style])
+    pairs = {(*one, *other): (colours[one], dashes[other]) for one in colours for other in dashes}
+    drawn = [values for values in pairs if values in groups]
+    curves = _distinct([name_of([*hue, *style], values) for values in drawn], drawn)
+    titles = ", ".join(map(in_print, hue)), ", ".join(map(in_print, style))
+    scheme = Scheme(titles, ([*colours.values()], [*dashes.values()]), {name: pairs[at] for name, at in curves.items()})
+    return {name: groups[values] for name, values in curves.items()}, scheme
+
+
+def _distinct(names: Sequence[str], values: Sequence[Any]) -> dict[str, Any]:
+    """Return the values by their names. Among several an empty name is "default", and equal ones are numbered."""
+    names = [name or "default" * (len(names) > 1) for name in names]
+    numbered = [
+        f"{name} #{names[: i + 1].count(name)}" if names.count(name) > 1 else name for i, name in enumerate(names)
+    ]
+    return dict(zip(numbered, values, strict=True))
+
+
+def _counts(rows: History, y: Outcome) -> bool:
+    """True if a run has a part in the mean: it has not diverged, and has reached the target if there is one."""
+    return y.of(rows) is not None if y.target else not diverged(rows)
+
+
+def _count(runs: Sequence[History], y: Outcome) -> str:
+    """Say how many of a curve's runs count; empty if all do."""
+    ended = sum(_counts(rows, y) for rows in runs)
+    return "" if ended == len(runs) else "(diverged)" if all(map(diverged, runs)) else f"({ended} of {len(runs)})"
+
+
+def _over_column(arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: Outcome) -> dict[str, Points]:
+    """Return each curve's points: the measurements that all its runs have, at the mean of their x."""
+    if x.target or y.target:
+        raise InputError(f"got a target against {x.asked!r}; expected it on the y-axis, against a setting such as n")
+    check_columns(arms.histories, [x.column])
+    if lacking := sum(not any(x.column in row for row in rows) for rows in arms.histories if rows):
+        runs = len(arms.histories)
+        warnings.warn(f"x: got {x.column!r}, which {lacking} of {runs} runs lack; step shows all", stacklevel=2)
+    found = {}
+    for name, numbers in curves.items():
+        ended = [rows for run in numbers if not diverged(rows := arms.histories[run])]
+        if x.column == SECONDS:
+            found[name] = at_common_seconds(ended, y.column)
+            continue
+        measured = [
+            [row for row in rows if y.column in row and number_in(row.get(x.column)) is not None] for rows in ended
+        ]
+        found[name] = [
+            (_mean([row[x.column] for row in rows]), [number_in(row[y.column]) for row in rows])
+            for rows in _aligned(measured)
+        ]
+    return found
+
+
+def _aligned(runs: Sequence[History]) -> list[Sequence[Mapping[str, Any]]]:
+    """Return the rows of all runs that belong together: those of one epoch, or else of one step."""
+    if not runs:
+        return []
+    # An epoch's steps differ with the seed if it deals some replica less than a mini-batch.
+    epochs = {tuple(int(row["epoch"]) if "epoch" in row else None for row in rows) for rows in runs}
+    by_step = [{row["step"]: row for row in rows} for rows in runs]
+    if len(epochs) == 1 and None not in (whole := epochs.pop()) and len({*whole}) >= len(whole) - 1:
+        return [*zip(*runs, strict=True)]
+    return [[rows[step] for rows in by_step] for step in by_step[0] if all(step in rows for rows in by_step)]
+
+
+def _mean(values: Sequence[float]) -> float:
+    """Return the mean, and equal values to the bit."""
+    return fmean(values) if len({*values}) > 1 else float(values[0])
+
+
+def _over_setting(
+    arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: str
+) -> tuple[dict[str, Points], Sequence[str | float], str]:
+    """Return each curve's last values over a setting, the ticks, and "x" if a logarithmic axis suits them."""
+    values = [value for (value,) in arms.ordered([x]) if value is not None]
+    numbers = [found for value in values if (found := number_in(value)) is not None]
+    if named := len(numbers) < len(values):
+        numbers = [float(i) for i in range(len(values))]
+    points: dict[str, Points] = {}
+    for name, runs in curves.items():
+        there = [[arms.histories[run] for run in runs if arms.values(run, [x]) == (value,)] for value in values]
+        ends = [[y.of(rows) for rows in some if _counts(rows, y)] for some in there]
+        points[name] = [*zip(numbers, ends, strict=True)]
+    ticks: Sequence[str | float] = [*map(as_typed, values)] if named else numbers * (len(values) <= MOST_TICKS)
+    return points, ticks, "x" * (not named and bool(numbers) and 0 < 10 * min(numbers) <= max(numbers))
+
+
+def _series(label: str, points: Points, y: Outcome, x: Outcome | None, band: str | None) -> Series:
+    """Return the means with a band that stays within the quantity's range; a gap where a run has no number."""
+    factor, along = 100 if y.percent else 1, 100 if x and x.percent else 1
+    least, most = factor * y.quantity.least, factor * y.quantity.most
+    means, lo, hi = list[float | None](), list[float | None](), list[float | None]()
+    for _, values in points:
+        numbers = [factor * value for value in values if value is not None]
+        found = summarised(numbers, band) if numbers and len(numbers) == len(values) else None
+        mean = found.estimate if found else None
+        means.append(mean)
+        # Rounding may leave the mean itself a little outside the range.
+        lo.append(None if not found or found.lo is None or mean is None else min(mean, max(least, found.lo)))
+        hi.append(None if not found or found.hi is None or mean is None else max(mean, min(most, found.hi)))
+    banded = any(end is not None for end in lo)
+    return Series(label, [along * at for at, _ in points], means, lo if banded else None, hi if banded else None)
+
+
+def _positive(curve: Series, log: str) -> Series:
+    """Leave a gap at each point that a logarithmic axis cannot show."""
+    shown = [
+        None if y is None or ("y" in log and y <= 0) or ("x" in log and x <= 0) else y
+        for x, y in zip(curve.x, curve.y, strict=True)
+    ]
+    lo, hi = (
+        ends and [None if y is None else end for y, end in zip(shown, ends, strict=True)]
+        for ends in (curve.lo, curve.hi)
+    )
+    return replace(curve, y=shown, lo=lo, hi=hi)
+
+
+def _unit(quantity: Outcome | None, values: Sequence[float | None]) -> Unit:
+    """Return the unit of an axis. Shares are in per cent already; bytes stay bytes, for those who set limits."""
+    if quantity is None:
+        return PLAIN
+    if quantity.percent:
+        return replace(PERCENT, size=1.0)
+    return bytes_unit(values) if quantity.quantity.unit == "bytes" else PLAIN

@@ -1,0 +1,382 @@
+"""The measurements of many runs, by the settings in which they differ: select runs, pair them over seeds, compare.
+
+>>> runs = grid(lambda method, seed: [{"step": 9, "loss": seed + len(method)}], method=["sgd", "adam"], seed=[1, 2])
+>>> found = Results(runs)
+>>> found.final("loss", method="adam").minus(found.final("loss", method="sgd")).sample.values
+(1.0, 1.0)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import product
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from dsgd.errors import InputError
+from dsgd.reports.figures import Figure
+from dsgd.reports.pages import Table
+from dsgd.reports.paper import USUAL_WIDTH, drawn, save
+from dsgd.reports.plots import Series, curves
+from dsgd.statistics import mean_interval
+from dsgd.study.analysis.histories import History, cell
+from dsgd.study.analysis.keys import Key as Key
+from dsgd.study.analysis.measured import Measured as Measured
+from dsgd.study.analysis.outcomes import names_epochs
+from dsgd.targets import target_of
+
+if TYPE_CHECKING:
+    import pandas as pd  # type: ignore[import-untyped]  # its types are another package
+    from matplotlib.figure import Figure as Drawing
+
+    from dsgd.reports.paper_table import PaperTable
+    from dsgd.study.analysis.arms import Names
+    from dsgd.study.analysis.costs import Targets
+    from dsgd.study.analysis.to_target import Arrivals
+    from dsgd.training.engine.loop import Result
+    from dsgd.training.run import Run
+
+Made = TypeVar("Made")
+
+
+def grid(make: Callable[..., Made], **values: Sequence[Any]) -> dict[Key, Made]:
+    """Call a function with every combination of values, for example to describe the runs of a sweep.
+
+    Args:
+        make: A function whose arguments have the names of the `values`, such as one that returns a `dsgd.Run`.
+        values: The values of each argument.
+
+    Returns:
+        The results by the `Key` of their combination, in order; the last argument changes fastest.
+
+    >>> import dsgd
+    >>> runs = grid(lambda n, seed: dsgd.Run(n=n, seed=seed), n=[8, 16], seed=[0, 1])
+    >>> print(*runs, sep=", ")
+    n=8 seed=0, n=8 seed=1, n=16 seed=0, n=16 seed=1
+    """
+    keys = [Key(**dict(zip(values, combination, strict=True))) for combination in product(*values.values())]
+    return {key: make(**dict(key.settings)) for key in keys}
+
+
+def parts(**grids: Mapping[Key, Made]) -> dict[Key, Made]:
+    """Join the grids of a study whose parts differ in other settings. The keys get the part's name as `part`.
+
+    >>> print(*parts(tuning=grid(dict, lr=[0.1, 0.3]), verdict=grid(dict, seed=[7])), sep=", ")
+    part=tuning lr=0.1, part=tuning lr=0.3, part=verdict seed=7
+    """
+    return {Key(part=name, **dict(key.settings)): made for name, found in grids.items() for key, made in found.items()}
+
+
+class Results(Mapping[Key, History]):
+    """The measurements of runs: a mapping from keys to histories, which have one dict for each measurement.
+
+    Args:
+        histories: The histories by their keys.
+        recorded: The folder of each run, for `result`, with the run itself if the folder does not describe it.
+        networks: The names of the networks that `on` has put runs on.
+    """
+
+    def __init__(
+        self,
+        histories: Mapping[Key, History],
+        recorded: Mapping[Key, tuple[Path, Run | None]] | None = None,
+        networks: Mapping[Key, str] | None = None,
+    ) -> None:
+        self._histories, self._recorded = dict(histories), recorded or {}
+        self._networks = networks or {}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update({"_networks": {}} | state)  # a pickle of 0.2.0 has none
+
+    def _with(self, histories: Mapping[Key, History]) -> Results:
+        return Results(histories, self._recorded, self._networks)
+
+    def __getitem__(self, key: Key) -> History:
+        return self._histories[key]
+
+    def __iter__(self) -> Iterator[Key]:
+        return iter(self._histories)
+
+    def __len__(self) -> int:
+        return len(self._histories)
+
+    def __repr__(self) -> str:
+        names = dict.fromkeys(name for key in self for name, _ in key.settings)
+        return f"Results({len(self)} run{'s' * (len(self) != 1)}{' by ' * bool(names)}{', '.join(names)})"
+
+    def select(self, **settings: Any) -> Results:
+        """Return the runs with these settings.
+
+        Raises:
+            InputError: There are none.
+        """
+        found = {key: history for key, history in self.items() if key.fits(settings)}
+        if not found:
+            raise InputError(f"got no run with {Key(**settings)}; expected settings of one of {len(self)} runs")
+        return self._with(found)
+
+    def after_start(self) -> Results:
+        """Return the runs without their measurements at step 0, where nothing is trained yet."""
+        return self._with({key: [row for row in rows if row["step"] > 0] for key, rows in self.items()})
+
+    def result(self, **settings: Any) -> Result:
+        """Return the result of the run with these settings, as `dsgd.train` returns it.
+
+        `found.result(graph="ring", seed=0).model()` is the trained model.
+
+        Raises:
+            InputError: There is no such run, or there are several, or they have no folders.
+        """
+        from dsgd.recording.into_folder import result_in
+
+        first, *others = self.select(**settings)
+        if others:
+            raise InputError(f"got settings of {1 + len(others)} runs; expected those of one, such as {first}")
+        if first not in self._recorded:
+            raise InputError("got runs without folders; expected those of dsgd.sweep or dsgd.load_runs")
+        found = result_in(*self._recorded[first])
+        return replace(found, history=[*map(dict, self[first])]) if first in self._networks else found
+
+    def values_of(self, name: str) -> list[Any]:
+        """Return the values that a setting has, in the order of the runs."""
+        return list(dict.fromkeys(key[name] for key in self))
+
+    def groups(self, *names: str) -> dict[tuple[Any, ...], Results]:
+        """Return the runs by the values of these settings, in the order of the runs."""
+        found: dict[tuple[Any, ...], dict[Key, History]] = {}
+        for key, history in self.items():
+            found.setdefault(tuple(key[name] for name in names), {})[key] = history
+        return {values: self._with(runs) for values, runs in found.items()}
+
+    def measure(self, of: Callable[[History], float | None], **settings: Any) -> Measured:
+        """Reduce each run to one value.
+
+        Args:
+            of: Returns the value of a run's history.
+            settings: Use only the runs with these settings.
+        """
+        return Measured({key.without([*settings]): of(rows) for key, rows in self.select(**settings).items()})
+
+    def final(self, column: str, **settings: Any) -> Measured:
+        """Return the last value of a column in each run, of those with these settings."""
+        return self.measure(partial(_last, column), **settings)
+
+    def final_or(self, diverged: float, column: str, **settings: Any) -> Measured:
+        """Return the same as `final`, but a fixed value for runs that diverged, such as the accuracy of chance."""
+        return self.measure(lambda rows: diverged if "diverged" in rows[-1] else _last(column, rows), **settings)
+
+    def means(self, *columns: str) -> list[float | None]:
+        """Return the mean of each column's last values, for a row of a table; None if no run has one."""
+        return [self.final(column).mean for column in columns]
+
+    def medians(self, *columns: str) -> list[float | None]:
+        """Return the median of each column's last values, for a row of a table; None if no run has one."""
+        return [self.final(column).median for column in columns]
+
+    def course(self, column: str, **settings: Any) -> Measured:
+        """Return all values of a column in the runs with these settings; `step` becomes one of their settings."""
+        values: dict[Key, float | None] = {}
+        for key, rows in self.select(**settings).items():
+            left = dict(key.without([*settings]).settings)
+            values |= {Key(**left, step=row["step"]): row[column] for row in rows if column in row}
+        return Measured(values)
+
+    def table(self) -> pd.DataFrame:
+        """Return the last measurements as a pandas table, one run a row, with its settings."""
+        import pandas as pd
+
+        return pd.DataFrame([{**dict(key.settings), **rows[-1]} for key, rows in self.items()])
+
+    def summary(self, title: str, by: str, columns: Sequence[str], digits: int = 3) -> Table:
+        """Return a table of means with their 95 % intervals, for a report.
+
+        Args:
+            title: The table's title.
+            by: The setting whose values are the rows.
+            columns: The names of the measurements.
+            digits: The digits after the point.
+        """
+        rows = [
+            (str(value), *(cell(list(self.final(name, **{by: value}).values.values()), digits) for name in columns))
+            for value in self.values_of(by)
+        ]
+        return Table(title, (by, *columns), rows, "Means over seeds, with 95 % intervals.")
+
+    def curves(self, title: str, by: str, column: str, xlabel: str = "step") -> Figure:
+        """Return a figure of a column over the steps: the mean with its 95 % interval for each value of `by`."""
+        series = [_mean_curve(str(value), self.select(**{by: value}), column) for value in self.values_of(by)]
+        return curves(title, series, xlabel, column, "Means over seeds, with 95 % intervals.")
+
+    def with_epochs(self) -> Results:
+        """Return the runs with the column `epoch`, also those that were given in steps. This may load their data.
+
+        A run stays without it if neither its folder nor its data say how long an epoch is.
+        """
+        from dsgd.study.analysis.epochs import with_epochs
+
+        found = {key: with_epochs(self[key], *self._recorded[key]) for key in self if key in self._recorded}
+        return self._with(self._histories | found)
+
+    def on(self, *networks: Any, **named: Any) -> Results:
+        """Return the runs with the column `simulated_seconds` of a network. Nothing is trained again.
+
+        With several networks each run is there once for each, and its key has the further setting `network`. Runs
+        that differ in a network of their own alone become one, without that setting.
+
+        Args:
+            *networks: Names such as "wan", or mappings such as `{"name": "wan", "latency": "20 ms"}`.
+            **named: The same, with names of your own for figures and tables.
+
+        Raises:
+            ValueError: A network is wrong or does not fit a run, or the runs have no folders. A run of ad_psgd fits
+                its own network alone.
+        """
+        from dsgd.study.analysis.networks import networks_by_name, on_networks
+
+        return Results(*on_networks(self, self._recorded, networks_by_name(networks, named)))
+
+    def networks(self) -> dict[Key, str]:
+        """Return the name of the network on which each run's seconds are simulated; empty for a run without one."""
+        from dsgd.study.analysis.networks import own_network
+
+        own = {key: self._recorded[key] for key in self if key in self._recorded and key not in self._networks}
+        return {key: own_network(key, *own[key]) if key in own else self._networks.get(key, "") for key in self}
+
+    def to_target(self, column: str, value: float | str) -> Arrivals:
+        """Return the steps, bytes and seconds that each run needs to reach a value, to print or for their medians.
+
+        >>> found.on("wan").to_target("test_accuracy_mean_model", 0.8).median("seconds", n=8)  # doctest: +SKIP
+
+        Args:
+            column: A measured column. Its name says whether higher or lower is better.
+            value: The value to reach; a text such as ">= 3" gives the direction too.
+
+        Raises:
+            InputError: No run has the column, the value is impossible, or the direction is unknown.
+        """
+        from dsgd.study.analysis.to_target import Arrivals
+
+        return Arrivals(self, target_of(column, value, [*self.values()]), self.networks)
+
+    def plot(
+        self,
+        *columns: str,
+        x: str = "step",
+        out: str | Path | None = None,
+        width: float = USUAL_WIDTH,
+        height: float | None = None,
+        labels: Mapping[str, str] | None = None,
+        hue: Names = (),
+        style: Names = (),
+        band: str | None = "ci",
+        percent: bool | Sequence[str] = False,
+        log: str | None = None,
+        over: str | Sequence[str] = (),
+    ) -> Drawing:
+        """Plot columns side by side, for a paper. Runs that differ in the seed alone become a mean and its band.
+
+        >>> found.plot(x="epoch", hue="algorithm", style="graph", percent=True, out="curves.pdf")  # doctest: +SKIP
+
+        Args:
+            *columns: The columns, one panel each; by default the mean model's test accuracy.
+            x: The horizontal axis: the step, `epoch`, `bytes`, `seconds`, another column, or a setting such as `n`. The
+                seconds are simulated, by `on` or by the runs' own networks; each network has a panel.
+            out: A PDF, SVG or PNG file to write.
+            width: Inches of the whole figure. By default 3.25, a column of many venues; 6.75 for several networks.
+            height: Inches; by default it follows from the width.
+            labels: Other texts for labels, such as `{"ring": "Ring"}`.
+            hue: The setting that chooses the colour, or several. `{"graph": ["ring", "star"]}` selects and orders.
+            style: The same for the dashes.
+            band: "ci" for Student's 95 % interval, "std" for one standard deviation, "range" from the least to the
+                greatest value, or None.
+            percent: Show accuracies and other shares in per cent; or the names of the columns to show so.
+            log: The logarithmic axes: "x", "y", "xy" or "". By default those whose values have a wide range.
+            over: Settings to average over, beside the seed.
+
+        Returns:
+            The matplotlib figure, whose labels and axes can be changed.
+
+        Raises:
+            InputError: No run has a column or setting, an option is wrong, or `out` has another ending.
+        """
+        from dsgd.study.analysis.panels import Look, panels
+
+        found = self.with_epochs() if names_epochs(*columns, x) else self
+        look = Look(hue, style, band, percent, log, over)
+        drawing = drawn(panels(found, columns, x, look, self.networks), width, height, labels)
+        if out is not None:
+            save(drawing, Path(out))
+        return drawing
+
+    def tabulate(
+        self,
+        *measured: str,
+        rows: Names = (),
+        columns: Names = (),
+        percent: bool | Sequence[str] = False,
+        spread: str | None = "ci",
+        bold: bool | str | None = None,
+        maximize: str | Sequence[str] = (),
+        minimize: str | Sequence[str] = (),
+        show: str | Sequence[str] | None = None,
+        over: str | Sequence[str] = (),
+        labels: Mapping[str, str] | None = None,
+        target: Targets = (),
+    ) -> PaperTable:
+        """Return the last values as a table for a paper: means over seeds, with their spread.
+
+        >>> found.tabulate(rows="algorithm", columns="graph", percent=True).save("accuracy.tex")  # doctest: +SKIP
+
+        Args:
+            *measured: Columns of the runs; by default the mean model's test accuracy. A target is written as
+                "bytes_sent until test_accuracy_mean_model >= 0.9".
+            rows: The setting whose values are the rows, or several. `{"graph": ["ring", "star"]}` selects and orders.
+                Other settings in which the runs of a cell would differ are added.
+            columns: The same for the columns.
+            percent: Show accuracies and other shares in per cent; or the names of the columns to show so.
+            spread: The number after ±: "ci" for half of Student's 95 % interval, "std", or None.
+            bold: Mark the best of each "column" or "row", or among the values of a setting that is named. By default
+                each column's, if `rows` or `columns` is given.
+            maximize: Columns in which higher is better, where dsgd does not know it.
+            minimize: Columns in which lower is better.
+            show: The settings to print beside the numbers. By default the learning rate, unless all runs have the
+                default one, and other settings that differ between cells.
+            over: Settings to average over, beside the seed.
+            labels: Other texts for heads and values, such as `{"ring": "Ring"}`.
+            target: Give the median steps, bytes and seconds to this value, or to several, such as 0.8 or
+                "test_loss_mean_model <= 0.5". `measured` may then choose among these three.
+
+        Returns:
+            The table, with the methods `latex`, `markdown`, `csv` and `save`.
+
+        Raises:
+            InputError: No run has a column or setting, or an option is wrong.
+        """
+        from dsgd.study.analysis.tabulation import Layout, table
+
+        layout = Layout(rows, columns, percent, spread, bold, maximize, minimize, show, over, labels or {}, target)
+        return table(self.with_epochs() if names_epochs(*measured) else self, measured, layout, self.networks)
+
+    def latex(self, *columns: str, **layout: Any) -> str:
+        """Return the table of `tabulate`, which has the same arguments, for LaTeX's package booktabs."""
+        return self.tabulate(*columns, **layout).latex()
+
+    def markdown(self, *columns: str, **layout: Any) -> str:
+        """Return the table of `tabulate`, which has the same arguments, in Markdown."""
+        return self.tabulate(*columns, **layout).markdown()
+
+
+def _last(column: str, rows: History) -> float | None:
+    return next((row[column] for row in reversed(rows) if column in row), None)
+
+
+def _mean_curve(label: str, runs: Results, column: str) -> Series:
+    points: dict[int, list[float]] = {}
+    for row in (row for rows in runs.values() for row in rows):
+        if (value := row.get(column)) is not None:
+            points.setdefault(row["step"], []).append(value)
+    means = {step: mean_interval(values) for step, values in sorted(points.items())}
+    y, lo, hi = ([getattr(one, part) for one in means.values()] for part in ("estimate", "lo", "hi"))
+    return Series(label, list(means), y, lo, hi)

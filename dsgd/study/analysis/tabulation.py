@@ -1,0 +1,369 @@
+"""Arrange the last measurements of several runs as a table for a paper: rows and columns by settings."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any
+
+from dsgd.errors import bad_value
+from dsgd.quantities import HIGHER, LOWER, number_in
+from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed, summarised
+from dsgd.reports.paper_table import Entry, PaperTable
+from dsgd.study.analysis.arms import (
+    RATES,
+    SEED,
+    Arms,
+    Names,
+    Networks,
+    Values,
+    arms_of,
+    listed,
+    named_value,
+    unset,
+    value_text,
+)
+from dsgd.study.analysis.costs import (
+    Targets,
+    cost_entries,
+    medians,
+    notes_on,
+    plain_values,
+    reached_entries,
+    with_targets,
+)
+from dsgd.study.analysis.outcomes import Outcome, diverged, main_column, outcome
+from dsgd.targets import SECONDS
+from dsgd.training.recipe.learning_rates import Constant
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from dsgd.study.analysis.histories import History
+    from dsgd.study.analysis.keys import Key
+
+Place = tuple[Values, Values]  # of a cell: the values of its row, and those of its column
+
+SPREADS = {"ci": "half the 95 % interval", "std": "standard deviation"}
+SAID = {"ci": " with their 95 % intervals (Student's)", "std": " ± one standard deviation", None: ""}
+Block = tuple[str, "Mapping[Place, Entry]"]  # a quantity's head, and its cells
+NOTHING, NO_NUMBER = Entry("–"), "–: no run has this number."
+
+
+@dataclass(frozen=True)
+class Layout:
+    """The options of `Results.tabulate`."""
+
+    rows: Names = ()
+    columns: Names = ()
+    percent: bool | Sequence[str] = False
+    spread: str | None = "ci"
+    bold: bool | str | None = None
+    maximize: str | Sequence[str] = ()
+    minimize: str | Sequence[str] = ()
+    show: str | Sequence[str] | None = None
+    over: str | Sequence[str] = ()
+    labels: Mapping[str, str] = field(default_factory=dict)
+    target: Targets = ()
+
+    def __post_init__(self) -> None:
+        check_spread("spread", self.spread, [*SPREADS])
+        if self.has_targets and self.spread == "std":
+            raise bad_value("spread", self.spread, "ci or none with a target, since some runs may never reach it")
+
+    @property
+    def has_targets(self) -> bool:
+        return self.target not in (None, (), [])
+
+    @property
+    def is_list(self) -> bool:
+        """True if the table lists all settings, and counts the runs of each row."""
+        return not self.rows and not self.columns
+
+    def label(self, text: str) -> str:
+        return self.labels.get(text, text)
+
+
+@dataclass(frozen=True)
+class _Grid:
+    """The runs of a table by their cells.
+
+    Args:
+        arms: The runs.
+        rows: The settings of the rows.
+        columns: The settings of the columns.
+        shown: The further settings that are printed; each has one value in a cell.
+        over: The settings that are averaged over.
+        lines: The values of each row, in order.
+        cells: The numbers of each cell's runs.
+    """
+
+    arms: Arms
+    rows: Sequence[str]
+    columns: Sequence[str]
+    shown: Sequence[str]
+    over: Sequence[str]
+    lines: Sequence[Values]
+    cells: Mapping[Place, list[int]]
+
+    def runs(self, place: Place) -> list[History]:
+        return [self.arms.histories[run] for run in self.cells[place]]
+
+    @property
+    def histories(self) -> dict[Place, list[History]]:
+        return {place: self.runs(place) for place in self.cells}
+
+    @property
+    def usual(self) -> int:
+        """Return the number of runs that most cells have."""
+        counts = Counter(map(len, self.cells.values()))
+        return max(counts, key=lambda count: (counts[count], count))
+
+
+def table(
+    results: Mapping[Key, History], measured: Sequence[str], layout: Layout | None = None, networks: Networks = dict
+) -> PaperTable:
+    """Return the last values as means with their spread; `Results.tabulate` explains the options."""
+    layout = layout or Layout()
+    grid = _grid(results, layout)
+    arms, percent = grid.arms, layout.percent if isinstance(layout.percent, bool) else listed(layout.percent)
+    main = main_column(arms.histories)
+    if layout.has_targets:
+        outcomes = with_targets(arms.histories, measured, layout.target, main, percent)
+    else:
+        outcomes = [outcome(arms.histories, name, percent) for name in measured or [main]]
+    compared, among = _compared(grid, layout)
+    last, costs = [one for one in outcomes if not one.goal], [one for one in outcomes if one.goal]
+    blocks: list[Block] = []
+    for one, better in zip(last, _directions(last, layout, bool(costs)), strict=True):
+        unit, entries = _numbers(grid, one, layout)
+        blocks.append((unit.after(layout.label(one.name)), _with_best(entries, among, better)))
+    numbers = [entry for _, entries in blocks for entry in entries.values()]
+    blocks += _cost_blocks(grid, costs, among, layout)
+    marked = any(entry.best for _, entries in blocks for entry in entries.values())
+
+    heads, body = _arranged(grid, blocks, layout, counts_runs=layout.is_list and bool(last))
+    gaps = len(grid.cells) < len(grid.lines) * len(arms.ordered(grid.columns))
+    notes = _notes(grid, layout, last, numbers, gaps) if last else [NO_NUMBER] * gaps
+    notes += notes_on(grid.histories, costs, bool(layout.spread)) if costs else []
+    if any(one.column == SECONDS for one in outcomes) and len(names := {*arms.networks(networks)} - {""}) == 1:
+        notes.append(f"The seconds are simulated on the network {names.pop()}.")
+    compared = compared.removeprefix("mean ") if costs else compared
+    spread = SPREADS.get(layout.spread or "", "")
+    return PaperTable(heads, body, notes, spread, compared * marked, _texts(grid, outcomes), _costs(grid, costs))
+
+
+def _arranged(
+    grid: _Grid, numbers: Sequence[Block], layout: Layout, counts_runs: bool
+) -> tuple[list[tuple[str, ...]], list[list[Entry]]]:
+    """Return the heads and the rows of a table: the settings, and then the numbers."""
+    arms = grid.arms
+    # A setting that has one value in each row stands once, on the left; the others stand beside their numbers.
+    left = [*grid.rows, *(name for name in grid.shown if arms.decide(grid.rows, name))]
+    blocks: list[Block] = [
+        (layout.label(name), {place: _setting(arms, runs[0], name, layout) for place, runs in grid.cells.items()})
+        for name in grid.shown
+        if name not in left
+    ]
+    blocks += numbers
+    if counts_runs:
+        blocks[:0] = [(layout.label("runs"), {place: _counted(grid.runs(place)) for place in grid.cells})]
+    columns, by_row = arms.ordered(grid.columns), arms.groups(grid.rows)
+    heads = [_head(grid, column, name, len(blocks), layout) for column in columns for name, _ in blocks]
+    heads[:0] = [(*[""] * (len(heads[0]) - 1), layout.label(name)) for name in left]
+    body = [
+        [
+            *(_setting(arms, by_row[line][0], name, layout) for name in left),
+            *(entries.get((line, column), NOTHING) for column in columns for _, entries in blocks),
+        ]
+        for line in grid.lines
+    ]
+    return heads, body
+
+
+def _cost_blocks(
+    grid: _Grid, costs: Sequence[Outcome], among: Sequence[Sequence[Place]], layout: Layout
+) -> list[Block]:
+    """Return for each target how many runs have reached it, and then its costs."""
+    blocks: list[Block] = []
+    goals, cells = {one.target: layout.label(one.goal) for one in costs if one.target}, grid.histories
+    for target, goal in goals.items():
+        blocks.append((goal, reached_entries(cells, target)))
+        for one in (one for one in costs if one.target == target):
+            unit, entries = cost_entries(medians(cells, one), one.quantity.unit == "bytes", bool(layout.spread), among)
+            blocks.append((unit.after(layout.label(one.name) + f" to {goal}" * (len(goals) > 1)), entries))
+    return blocks
+
+
+def _costs(grid: _Grid, costs: Sequence[Outcome]) -> list[dict[str, Any]]:
+    """Return the costs of each cell and target as plain values, in steps, bytes and seconds."""
+    found: dict[tuple[Place, Any], dict[str, Any]] = {}
+    for one in costs:
+        assert one.target, "only a target has a cost"
+        for place, median in medians(grid.histories, one).items():
+            arrivals = [one.target.arrival(rows) for rows in grid.runs(place)]
+            about = {
+                "settings": dict(zip([*grid.rows, *grid.columns], [*place[0], *place[1]], strict=True)),
+                "target": str(one.target),
+                "runs": len(arrivals),
+                "reached": sum(arrival.reached for arrival in arrivals),
+                "diverged": sum(arrival.diverged for arrival in arrivals),
+            }
+            found.setdefault((place, one.target), about)[one.column] = plain_values(median)
+    return [*found.values()]
+
+
+def _texts(grid: _Grid, outcomes: Sequence[Outcome]) -> list[str]:
+    """Return the texts that labels can replace: the names of quantities and settings, and the settings' values."""
+    names = [*grid.rows, *grid.columns, *grid.shown]
+    values = [named_value(name, value) for name in names for (value,) in grid.arms.ordered([name])]
+    return [
+        *dict.fromkeys(
+            filter(None, (*(text for one in outcomes for text in (one.name, one.goal)), "runs", *names, *values))
+        )
+    ]
+
+
+def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
+    arms = arms_of(results, rows=layout.rows, columns=layout.columns, over=layout.over)
+    rows, columns = listed(layout.rows), listed(layout.columns)
+    over = [name for name in dict.fromkeys((SEED, *listed(layout.over))) if name not in (*rows, *columns)]
+    own = {name for key in results for name, _ in key.shown}
+    if layout.is_list:
+        rows = [name for name in arms.names if name not in (*over, *arms.following)]
+    rows += arms.splitting([*rows, *columns], over)
+    left = [name for name in arms.names if name not in (*over, *rows, *columns)]
+
+    def is_telling(name: str) -> bool:
+        values = {value for (value,) in arms.groups([name])}
+        if name in RATES:
+            return name in own or bool(values - {Constant().lr, None})
+        # The parameters of a part belong to its name; a list of all settings has them too.
+        return layout.is_list or (len(values) > 1 and name not in arms.following)
+
+    fitting = [name for name in left if arms.decide([*rows, *columns], name)]
+    shown = [*filter(is_telling, fitting)] if layout.show is None else listed(layout.show)
+    for name in shown:
+        if name not in (*fitting, *rows, *columns):
+            raise bad_value("show", name, f"a setting with one value in each cell: {', '.join(fitting) or 'none has'}")
+    shown = [name for name in shown if name in fitting]
+    if layout.is_list:
+        rows, shown = [name for name in arms.names if name in (*rows, *shown)], []
+    cells = {(at[: len(rows)], at[len(rows) :]): runs for at, runs in arms.groups([*rows, *columns]).items()}
+    return _Grid(
+        arms, rows, columns, shown, over, [*arms.groups(rows)] if layout.is_list else arms.ordered(rows), cells
+    )
+
+
+def _setting(arms: Arms, run: int, name: str, layout: Layout) -> Entry:
+    value: Any = arms.settings[run].get(name)
+    text = value_text(value)
+    label = layout.labels.get(named_value(name, value), text)
+    return Entry(label, number_in(value) if label == text else None)
+
+
+def _counted(runs: Sequence[History]) -> Entry:
+    """Return the number of runs, and of how many if some diverged."""
+    ended = sum(not diverged(rows) for rows in runs)
+    return Entry(str(ended), ended) if ended == len(runs) else Entry(f"{ended} of {len(runs)}")
+
+
+def _head(grid: _Grid, column: Values, name: str, blocks: int, layout: Layout) -> tuple[str, ...]:
+    """Return the lines of a column's head. A single quantity spans all columns; several stand below each value."""
+    values = [layout.label(named_value(*pair) or unset(pair[0])) for pair in zip(grid.columns, column, strict=True)]
+    return (name, *values) if blocks == 1 else (*values, name)
+
+
+def _numbers(grid: _Grid, one: Outcome, layout: Layout) -> tuple[Unit, dict[Place, Entry]]:
+    """Return the unit of a quantity and its cells, which all have the same digits."""
+    values = {at: [value for rows in grid.runs(at) if (value := one.of(rows)) is not None] for at in grid.cells}
+    means = {place: summarised(some, layout.spread) for place, some in values.items() if some}
+    in_bytes = bytes_unit(mean.estimate for mean in means.values()) if one.quantity.unit == "bytes" else PLAIN
+    unit = PERCENT if one.percent else in_bytes
+    numbers = {at: ((m.estimate or 0.0) / unit.size, (m.half_width or 0.0) / unit.size) for at, m in means.items()}
+    entries = {place: Entry(one.why_none(grid.runs(place))) for place in grid.cells}
+    for (place, (mean, half)), text in zip(numbers.items(), printed([*numbers.values()]), strict=True):
+        count, runs = len(values[place]), len(grid.cells[place])
+        unusual = f"{runs} run{'s' * (runs > 1)}" if runs != grid.usual and not layout.is_list else ""
+        remark = f"{count} of {runs}" if count < runs else unusual
+        entries[place] = Entry(text, mean, None if means[place].half_width is None else half, remark)
+    return unit, entries
+
+
+def _directions(outcomes: Sequence[Outcome], layout: Layout, beside_costs: bool) -> list[int]:
+    """Return for each quantity 1 if higher is better, -1 if lower is, and 0 if that is not known."""
+    asked, said = [one.asked for one in outcomes], {}
+    for option, names, sign in (("maximize", layout.maximize, HIGHER), ("minimize", layout.minimize, LOWER)):
+        for name in listed(names):
+            if name not in asked or name in said:
+                raise bad_value(option, name, f"a quantity of the table, with one direction: {', '.join(asked)}")
+            said[name] = sign
+    found = [said.get(one.asked, one.quantity.better) for one in outcomes]
+    if layout.bold and not any(found) and not beside_costs:
+        raise bad_value("bold", layout.bold, f"maximize or minimize with it, to say which {asked[0]} is better")
+    return found
+
+
+def _compared(grid: _Grid, layout: Layout) -> tuple[str, list[list[Place]]]:
+    """Return the cells among which the best is sought, in words and as groups."""
+    bold = layout.bold
+    if bold is None:
+        bold = bool(not layout.is_list or layout.maximize or layout.minimize)
+    if not bold:
+        return "", []
+    if bold is True:
+        bold = "column" if len(grid.lines) > 1 else "row"
+    names = [*grid.rows, *grid.columns]
+    if bold not in ("column", "row", *names):
+        raise bad_value("bold", bold, f"one of {', '.join(['column', 'row', *names])}")
+    varying = {"column": grid.rows, "row": grid.columns}.get(bold, [bold, *grid.arms.following])
+    groups: dict[Values, list[Place]] = {}
+    for place, runs in grid.cells.items():
+        groups.setdefault(grid.arms.values(runs[0], (name for name in names if name not in varying)), []).append(place)
+    said = f"mean of each {bold}" if bold in ("column", "row") else f"{bold}, all else being equal"
+    return said, [*groups.values()]
+
+
+def _with_best(entries: Mapping[Place, Entry], groups: Sequence[Sequence[Place]], better: int) -> dict[Place, Entry]:
+    """Mark the best mean of each group and those printed like it, unless that marks all."""
+
+    def digits(place: Place) -> tuple[str, str]:
+        text = entries[place].text
+        return text.removeprefix("(").partition(" ")[0].partition("e")[0], text.partition("e")[2]
+
+    found = dict(entries)
+    for group in groups if better else ():
+        # A mean without its runs that failed would flatter the method.
+        means = {
+            at: mean for at in group if (mean := entries[at].mean) is not None and " of " not in entries[at].remark
+        }
+        top = max(means, key=lambda place: better * means[place], default=None)
+        best = [place for place in means if top is not None and digits(place) == digits(top)]
+        if len(best) < len(group):
+            found |= {place: replace(entries[place], best=True) for place in best}
+    return found
+
+
+def _notes(grid: _Grid, layout: Layout, outcomes: Sequence[Outcome], numbers: Sequence[Entry], gaps: bool) -> list[str]:
+    """Say what the numbers are, and explain the marks that the table has."""
+    over = [name for name in grid.over if name in grid.arms.names]
+    runs = f"{grid.usual} seeds" if over == [SEED] else f"{grid.usual} runs"
+    if layout.is_list:
+        notes = [f"Means over runs{SAID[layout.spread]}. Diverged runs do not count."]
+    elif all(len(some) == 1 for some in grid.cells.values()):
+        notes = ["Each number is that of one run."]
+    else:
+        said = (
+            "; ± is half the width of the 95 % interval (Student's)" if layout.spread == "ci" else SAID[layout.spread]
+        )
+        notes = [f"Means over {runs if grid.usual > 1 else 'runs'}{said}."]
+    marks = {
+        f"The runs of a mean differ in {' and '.join(over)}.": over not in ([], [SEED]),
+        "A number without ± is the same in all its runs.": any(entry.half == 0 for entry in numbers),
+        "A target counts from the first measurement that reaches it.": any(one.target for one in outcomes),
+        "(k of n): the mean of k runs; the others diverged, or have no such number.": any(
+            " of " in entry.remark for entry in numbers
+        ),
+        NO_NUMBER: gaps or NOTHING in numbers,
+    }
+    return notes + [note for note, needed in marks.items() if needed]

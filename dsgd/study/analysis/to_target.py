@@ -1,0 +1,63 @@
+"""The steps, bytes and simulated seconds that many runs need to reach a target."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+
+from dsgd.errors import InputError
+from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.outcomes import column_of
+from dsgd.study.analysis.tabulation import Layout, table
+from dsgd.targets import Arrival, Median, Target, check_measured, median_of
+
+if TYPE_CHECKING:
+    from dsgd.reports.paper_table import PaperTable
+    from dsgd.study.analysis.arms import Networks
+    from dsgd.study.analysis.histories import History
+
+
+class Arrivals(Mapping[Key, Arrival]):
+    """Each run's arrival at a target, as `Results.to_target` returns it. Printed, it is a table over seeds.
+
+    Args:
+        runs: The histories by their keys.
+        target: The target.
+        networks: Returns the name of each run's network.
+    """
+
+    def __init__(self, runs: Mapping[Key, History], target: Target, networks: Networks = dict) -> None:
+        self._runs, self.target, self._networks = runs, target, networks
+
+    def __getitem__(self, key: Key) -> Arrival:
+        return self.target.arrival(self._runs[key])
+
+    def __iter__(self) -> Iterator[Key]:
+        return iter(self._runs)
+
+    def __len__(self) -> int:
+        return len(self._runs)
+
+    def median(self, cost: str = "steps", /, **settings: Any) -> Median:
+        """Return the median of "steps", "bytes" or "seconds" over the runs with these settings, with its interval.
+
+        Raises:
+            InputError: There is no such run, or one has not measured the cost.
+        """
+        runs = [rows for key, rows in self._runs.items() if key.fits(settings)]
+        if not runs:
+            raise InputError(f"got no run with {Key(**settings)}; expected settings of one of {len(self)} runs")
+        check_measured(runs, column := column_of(runs, cost))
+        if found := median_of([self.target.arrival(rows).cost(column) for rows in runs]):
+            return found
+        raise InputError(f"got runs without {column} or {self.target.column}; expected both in all, or select others")
+
+    def tabulate(self, *costs: str, **layout: Any) -> PaperTable:
+        """Return the medians as a table for a paper; by default of steps, bytes and, with a network, seconds.
+
+        The keywords are those of `Results.tabulate`, such as `rows` and `columns`.
+        """
+        return table(self._runs, costs, Layout(**layout, target=str(self.target)), self._networks)
+
+    def __repr__(self) -> str:
+        return str(self.tabulate())

@@ -1,0 +1,1 @@
+"""Train many runs into folders, and tune learning rates."""

@@ -1,0 +1,103 @@
+"""The criteria of `dsgd.tune`: a column's last value, the cost of a target, or a function of a run's history."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from statistics import fmean
+from typing import TYPE_CHECKING
+
+from dsgd.errors import InputError, KnobError, bad_value
+from dsgd.quantities import HIGHER, LOWER, number_in
+from dsgd.study.analysis.histories import History
+from dsgd.study.analysis.outcomes import outcome
+from dsgd.study.sweeps.tuning import Choice, choose_rate, scores_of
+
+if TYPE_CHECKING:
+    from dsgd.study.analysis.results import Results
+    from dsgd.targets import Target
+
+Compared = str | Callable[[History], float | None]
+
+ACCURACY, LOSS = "test_accuracy_mean_model", "test_loss_mean_model"
+
+
+@dataclass(frozen=True)
+class Criterion:
+    """The number by which learning rates are compared.
+
+    Args:
+        name: Its name in print.
+        sign: 1 if higher is better, else -1.
+        function: Returns it for a history; None for the last value of the column `name`, or the cost of a target.
+        target: The target to reach.
+        cost: The column that has the target's cost.
+    """
+
+    name: str
+    sign: int
+    function: Callable[[History], float | None] | None = None
+    target: Target | None = None
+    cost: str = ""
+
+    def choice(self, runs: Results, room: int) -> Choice:
+        """Choose among the runs of one arm; `room` rates may still be added."""
+        if function := self.function:
+            return choose_rate(scores_of(runs, lambda rows: _signed(self.sign, function(rows))), -math.inf, room)
+        if not (target := self.target):
+            return _by_last(runs, self.name, self.sign, room)
+        # A rate that misses the target has not failed by that. It has if it falls back towards the untrained model.
+        failed = _by_last(runs, target.column, target.sign, 0).failed
+        spent = max((number_in(row.get(self.cost)) or 0.0 for rows in runs.values() for row in rows), default=0.0)
+        scores = scores_of(runs, lambda rows: _signed(LOWER, _cost_or_more(rows, target, self.cost)))
+        return choose_rate(scores, -2 * spent, room, failed=failed)
+
+    def missed(self, runs: Results) -> int:
+        """Return the number of runs that have not reached the target; 0 without one."""
+        return sum(not self.target.arrival(rows).reached for rows in runs.values()) if self.target else 0
+
+
+def criterion_of(found: Results, maximize: Compared | None, minimize: Compared | None) -> Criterion:
+    """Return what the options of `dsgd.tune` ask for. Raise KnobError if the runs have not measured it."""
+    columns = {name for rows in found.values() for row in rows for name in row if isinstance(row[name], int | float)}
+    option, sign = ("maximize", HIGHER) if maximize else ("minimize", LOWER)
+    if not (asked := maximize or minimize):
+        return Criterion(ACCURACY, HIGHER) if ACCURACY in columns else Criterion(LOSS, LOWER)
+    if callable(asked):
+        return Criterion(getattr(asked, "__name__", "score"), sign, asked)
+    if " until " in asked:
+        try:
+            one = outcome([*found.values()], asked)
+        except InputError as error:
+            raise KnobError(option, str(error)) from None
+        return Criterion(asked, sign, target=one.target, cost=one.column)
+    if asked not in columns:
+        raise bad_value(option, asked, f"one of {', '.join(sorted(columns))}")
+    return Criterion(asked, sign)
+
+
+def _by_last(runs: Results, column: str, sign: int, room: int) -> Choice:
+    def score(rows: History) -> float | None:
+        return _signed(sign, rows[-1].get(column))
+
+    starts = [one for rows in runs.values() if rows[0]["step"] == 0 and (one := score(rows[:1])) is not None]
+    # A metric that is measured at the end only does not say what an untrained model scores. Then only divergence fails.
+    return choose_rate(scores_of(runs, score), fmean(starts) if starts else -math.inf, room)
+
+
+def _signed(sign: int, value: float | None) -> float | None:
+    return None if value is None or not math.isfinite(value) else sign * float(value)
+
+
+def _cost_or_more(rows: History, target: Target, column: str) -> float | None:
+    """Return a target's cost. A run that misses it gets all it has spent, times 1 + the share of the way that is left.
+
+    So rates that all miss the target are still ordered, by how close they come.
+    """
+    cost = target.arrival(rows).cost(column)
+    if cost is None or cost.exact:
+        return cost.value if cost else None
+    values = [value for row in rows if (value := number_in(row.get(target.column))) is not None]
+    ways = [target.sign * (target.value - value) for value in values]
+    return cost.value * (1 + min(ways) / ways[0]) if ways else None

@@ -1,0 +1,255 @@
+"""`dsgd.tune`: give each arm of a comparison its own learning rate, chosen on held-out examples."""
+
+from __future__ import annotations
+
+import math
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
+from numbers import Integral, Real
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any
+
+from dsgd.data import HeldOut, IndexLists
+from dsgd.data.derived.held_out import HeldOutRows
+from dsgd.data.files.table_examples import Rows
+from dsgd.errors import InputError, KnobError, bad_value
+from dsgd.metrics import Accuracy
+from dsgd.study.analysis.histories import History
+from dsgd.study.analysis.results import Key, Results, grid
+from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
+from dsgd.study.sweeps.sweep import train_runs
+from dsgd.study.sweeps.tuning import Choice
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    from dsgd.backends import Backend
+
+TUNING = "tuning"  # a folder of their own keeps validation scores out of the tables of a sweep with the same `out`
+
+
+class Tuned(Mapping[Key, Run]):
+    """The runs with each arm's best rate, for `dsgd.sweep`. Printed, it shows the score of every rate that was tried.
+
+    Args:
+        runs: The runs by their keys, on all training examples.
+        choices: The tuning of each arm, by the key of its settings. Its scores are negated if lower is better.
+        column: The measurement that was compared.
+        sign: 1 if higher values of the column are better, else -1.
+    """
+
+    def __init__(self, runs: Mapping[Key, Run], choices: Mapping[Key, Choice], column: str, sign: int) -> None:
+        self._runs, self.choices, self.column, self._sign = dict(runs), dict(choices), column, sign
+
+    def __getitem__(self, key: Key) -> Run:
+        return self._runs[key]
+
+    def __iter__(self) -> Iterator[Key]:
+        return iter(self._runs)
+
+    def __len__(self) -> int:
+        return len(self._runs)
+
+    def rate(self, **arm: Any) -> float:
+        """Return the learning rate of the arm with these settings. Raise InputError unless they name exactly one."""
+        found = [choice.rate for key, choice in self.choices.items() if key.fits(arm)]
+        if len(found) != 1:
+            arms = "; ".join(map(str, self.choices))
+            raise InputError(f"got {Key(**arm) if arm else 'no settings'}; expected one of: {arms}")
+        return found[0]
+
+    def __repr__(self) -> str:
+        lines = [f"{self.column} on held-out examples, by learning rate"]
+        for arm, choice in self.choices.items():
+            scores = {rate: f"{self._sign * mean:.4g}" for rate, mean in choice.means.items()}
+            tried = (f"{rate:g}: {'failed' if rate in choice.failed else score}" for rate, score in scores.items())
+            lines.append(f"{arm} lr={choice.rate:g}  ({', '.join(tried)})".strip())
+        return "\n".join(lines)
+
+
+def tune(
+    make: Callable[..., Run],
+    *,
+    lr: Iterable[float],
+    validation: int | float,
+    by: Sequence[str] = (),
+    tune_on: Mapping[str, Sequence[Any]] | None = None,
+    maximize: Compared | None = None,
+    minimize: Compared | None = None,
+    widen: int = 4,
+    out: str | Path | None = None,
+    backend: Backend | Mapping[str, Any] | str | None = None,
+    workers: int = 1,
+    progress: bool = False,
+    **values: Sequence[Any],
+) -> Tuned:
+    """Return the runs of `dsgd.grid(make, **values)`, each with the best learning rate of its arm.
+
+    The rates are compared on examples that are held out of the training set; the test set has no part in it. A rate
+    next to one that failed is never taken. If the best rate lies at an end of the grid, the grid is widened.
+
+    Args:
+        make: Returns the run for `lr` and one of each of the `values`, given by name.
+        lr: The rates to begin with, best at a constant ratio.
+        validation: The number of training examples to hold out, or their share if it is below 1.
+        by: The names of the `values` that make an arm, which gets its own rate. Scores are means over the others.
+        tune_on: Values that replace some of those others while tuning, such as `{"seed": [100, 101]}`.
+        maximize: The column to compare, from the runs' own metrics. By default the mean model's accuracy, or its loss
+            if there are no classes. A function gets a run's history, and returns its score.
+        minimize: The same where lower is better. It also takes the steps, bytes or seconds to a target, as in
+            "steps until test_accuracy_mean_model >= 0.8". A run that misses the target counts with all that it has
+            spent, times 1 + the share of the way that is left.
+        widen: The most rates that are added for an arm.
+        out: The folder whose subfolder `tuning` keeps the tuning runs. Finished ones are reused.
+        backend: local, processes or ray, as for `dsgd.sweep`.
+        workers: The processes that train at the same time, as for `dsgd.sweep`.
+        progress: Show the progress.
+        values: The values of the other arguments of `make`.
+
+    Returns:
+        The runs by the keys of `dsgd.grid`. They train on all training examples, and are not trained yet.
+
+    Raises:
+        ValueError: An argument is wrong, or an arm has no rate that can be taken.
+        StudyError: Some runs failed, other than by diverging.
+    """
+    rates, arms = _rates(lr), _arms(by, values, tune_on or {})
+    others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
+    trials = _Trials(make, others, validation, maximize, minimize, widen)
+    with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(Path(out) / TUNING) as folder:
+        train = partial(train_runs, out=folder, backend=backend, workers=workers, progress=progress)
+        choices, criterion, found = trials.tuned(arms, rates, partial(train, accepts_divergence=True))
+    _check(choices)
+    _warn_of_misses(choices, criterion, found)
+    each: dict[Key, dict[str, Any]] = grid(dict, **values)
+    best = {key: one | {"lr": choices[Key(**{name: one[name] for name in by})].rate} for key, one in each.items()}
+    # Tables show the rate. Keys that differed in it would not pair the arms' runs by seed.
+    runs = {key.shown_as(Key(**one)): make(**one) for key, one in best.items()}
+    return Tuned(runs, choices, criterion.name, criterion.sign)
+
+
+@dataclass(frozen=True)
+class _Trials:
+    """The user's runs as they are trained for tuning; scores are means over the values of the `others`."""
+
+    make: Callable[..., Run]
+    others: Mapping[str, Sequence[Any]]
+    validation: int | float
+    maximize: Compared | None
+    minimize: Compared | None
+    widen: int
+
+    def __post_init__(self) -> None:
+        if self.maximize and self.minimize:
+            raise KnobError("minimize", "got it together with maximize; expected one column to compare")
+        for option, asked in (("maximize", self.maximize), ("minimize", self.minimize)):
+            if asked is not None and not isinstance(asked, str) and not callable(asked):
+                raise bad_value(option, asked, "the name of a column, or a function of a run's history")
+        if isinstance(self.maximize, str) and " until " in self.maximize:
+            raise bad_value("maximize", self.maximize, "the cost of a target as minimize")
+        if not isinstance(self.widen, Integral) or self.widen < 0:
+            raise bad_value("widen", self.widen, "a whole number, at least 0")
+        if not callable(self.make):
+            raise KnobError("make", f"got a {type(self.make).__name__}; expected a function from lr to a dsgd.Run")
+        _check_validation(self.validation)
+
+    def tuned(
+        self, arms: Sequence[Key], rates: Sequence[float], train: Callable[[Mapping[Key, Run]], Results]
+    ) -> tuple[dict[Key, Choice], Criterion, Results]:
+        """Train the rates, then those that the rule asks for. Return the choices, their criterion and all runs."""
+        histories: dict[Key, History] = {}
+        wanted: Mapping[Key, Sequence[float]] = dict.fromkeys(arms, rates)
+        for room in range(self.widen, -1, -1):
+            histories |= train({key: run for arm, some in wanted.items() for key, run in self._of(arm, some).items()})
+            found = Results(histories)
+            criterion = criterion_of(found, self.maximize, self.minimize)
+            choices = {arm: criterion.choice(found.select(**dict(arm.settings)), room) for arm in arms}
+            if not (wanted := {arm: [one.wanted] for arm, one in choices.items() if one.wanted}):
+                break
+        return choices, criterion, found
+
+    def _of(self, arm: Key, rates: Sequence[float]) -> dict[Key, Run]:
+        """Return an arm's runs at these rates. Raise ValueError if the rate makes no difference to them."""
+        runs = grid(self._run, **{name: [value] for name, value in arm.settings}, **self.others, lr=rates)
+        first = [*runs.values()][: len(rates)]
+        if len(first) > 1 and len({tuple(run.when(t).lr for t in range(run.steps)) for run in first}) == 1:
+            wanted = "a run with lr=lr, and with it in a scheduler's own rates, such as max_lr"
+            raise KnobError("make", f"got the same learning rates for every lr; expected {wanted}")
+        return runs
+
+    def _run(self, **settings: Any) -> Run:
+        run = self.make(**settings)
+        if not isinstance(run, Run):
+            raise KnobError("make", f"got a result of type {type(run).__name__}; expected a dsgd.Run")
+        train = run.task.data.load().train
+        examples = len(train)
+        size = max(1, round(self.validation * examples)) if self.validation < 1 else int(self.validation)
+        if size >= examples:
+            raise bad_value("validation", self.validation, f"fewer than the {examples:,} training examples")
+        # A table's examples are shuffled and keep their numbers already.
+        listed = isinstance(run.task.partition, IndexLists) and not isinstance(train, Rows)
+        data = HeldOutRows(run.task.data, size) if listed else HeldOut(run.task.data, size)
+        changes: dict[str, Any] = {"task": replace(run.task, data=data), "snapshot_every": 0, "keep_best": ""}
+        if self.maximize or self.minimize:
+            return replace(run, **changes)
+        # Tuning reads the first row and the last one of the mean model.
+        accuracy = Accuracy(every=run.steps, replicas=False)
+        return replace(run, **changes, twins=(), borrow_preconditioner=False, metrics=(accuracy,))
+
+
+def _rates(lr: Iterable[float]) -> list[float]:
+    rates = list(lr) if isinstance(lr, Iterable) and not isinstance(lr, str) else []
+    if len(rates) < 2 or not all(isinstance(rate, Real) and 0 < rate < math.inf for rate in rates):
+        raise bad_value("lr", lr, "a list of two or more rates above 0")
+    if len(set(rates)) < len(rates):
+        raise bad_value("lr", rates, "each rate once")
+    return sorted(map(float, rates))
+
+
+def _arms(by: Sequence[str], values: Mapping[str, Any], tune_on: Mapping[str, Any]) -> list[Key]:
+    if not isinstance(tune_on, Mapping):
+        raise bad_value("tune_on", tune_on, "values by name, such as {'seed': [100]}")
+    for name, some in (*values.items(), *tune_on.items()):
+        if isinstance(some, str) or not hasattr(some, "__len__") or not len(some):
+            raise bad_value(name, some, "a list of one or more values")
+    if isinstance(by, str) or not isinstance(by, Iterable) or not {*by} <= values.keys():
+        raise bad_value("by", by, f"a list of names that have values, as in by=['n'], n=[8, 16]; {_given(values)}")
+    if not tune_on.keys() <= (others := values.keys() - {*by}):
+        raise bad_value("tune_on", list(tune_on), f"names that have values and are not in by; {_given(others)}")
+    return list(grid(dict, **{name: values[name] for name in by}))
+
+
+def _given(names: Iterable[str]) -> str:
+    return f"there are {', '.join(sorted(names)) or 'none'}"
+
+
+def _check_validation(validation: int | float) -> None:
+    is_number = isinstance(validation, Real) and not isinstance(validation, bool)
+    if not is_number or not (0 < validation < 1 or (isinstance(validation, Integral) and validation >= 1)):
+        raise bad_value("validation", validation, "a number of examples, or a share between 0 and 1")
+
+
+def _check(choices: Mapping[Key, Choice]) -> None:
+    """Raise InputError for an arm without a rate, and warn of one whose rate is still at an end of the grid."""
+    for arm, choice in choices.items():
+        named = f" for {arm}" if arm.settings else ""
+        try:
+            rate = choice.rate
+        except InputError as error:
+            raise InputError(f"{error}{named}; begin with lower ones") from None
+        if rate in (min(choice.means), max(choice.means)):
+            warnings.warn(f"lr: {choice.remark}{named}; raise widen, or begin with other rates", stacklevel=3)
+
+
+def _warn_of_misses(choices: Mapping[Key, Choice], criterion: Criterion, found: Results) -> None:
+    """Warn of an arm whose best rate has missed the target, since its score is then no measured cost."""
+    for arm, choice in choices.items():
+        runs = found.select(**dict(arm.settings), lr=choice.rate)
+        if missed := criterion.missed(runs):
+            got = (
+                f"a target that {missed} of {len(runs)} runs miss at the best rate{f' for {arm}' * bool(arm.settings)}"
+            )
+            warnings.warn(f"minimize: got {got}; they count by how close they come, so train longer", stacklevel=3)

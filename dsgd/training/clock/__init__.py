@@ -1,0 +1,1 @@
+"""The messages and simulated seconds of a run's steps."""

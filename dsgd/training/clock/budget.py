@@ -1,0 +1,79 @@
+"""Count the steps that a run's budget of simulated seconds holds, without training."""
+
+from __future__ import annotations
+
+from copy import copy
+
+from dsgd.algorithms.traits import check_algorithm
+from dsgd.declarations import declared
+from dsgd.ensemble.kernels import trained
+from dsgd.ensemble.kernels.batch_norm import running_statistics
+from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.modules.tensors import layout_of
+from dsgd.ensemble.params import Layout
+from dsgd.errors import KnobError, bad_value
+from dsgd.gossip.links import LinksTraits
+from dsgd.models.own import sharing
+from dsgd.training.clock.dry_run import ledger_for, refuse_unplanned
+from dsgd.training.clock.stopwatch import stopwatch_of
+from dsgd.training.recipe.learning_rates import Constant
+from dsgd.training.recipe.pretraining import Scratch
+from dsgd.training.settings.registry import PARTS
+from dsgd.training.spec import RunSpec
+from topologies import check_schedule
+from topologies.arguments import about
+
+FIRST_STEPS, MOST_STEPS = 256, 10**7
+ROUNDING = 1e-9  # relative: a hundred steps of 10 ms add up to a little more than a second
+
+
+def steps_within(run: RunSpec, seconds: float) -> int:
+    """Return the most steps that end within so many seconds on the run's network. This loads data and model.
+
+    Raises:
+        KnobError: They hold no step or too many, or only the training can tell what the run sends.
+    """
+    assert run.network is not None
+    # A learning rate schedule needs the steps, and changes no message.
+    probe, budget = copy(run), seconds * (1 + ROUNDING)
+    vars(probe).update(steps=FIRST_STEPS, learning_rate=Constant(), rates=Constant())
+    _check(probe)
+    watch, layouts, steps = stopwatch_of(probe, run.network), _layouts(probe), FIRST_STEPS * run.local_steps
+    while True:
+        try:
+            refuse_unplanned(probe, steps := min(steps, MOST_STEPS))
+        except KnobError as error:
+            what = error.sentence.partition("; expected")[0].removeprefix("got ")
+            raise KnobError("seconds", f"got a budget with the {error.knob} {what}; expected steps") from None
+        ledger = ledger_for(probe, steps, *layouts)
+        while len(watch.seconds) <= ledger.steps and watch.seconds[-1] <= budget:
+            watch.at(ledger, len(watch.seconds))
+        if (reached := watch.seconds[-1]) > budget:
+            break
+        if reached * MOST_STEPS <= budget * ledger.steps:
+            pace = f"a step takes {reached / ledger.steps:.3g} s"
+            raise bad_value("seconds", seconds, f"those of at most {MOST_STEPS:,} steps; {pace}")
+        steps = int(1.1 * steps * budget / reached) + 1
+    if watch.seconds[1] > budget:
+        raise bad_value("seconds", seconds, f"at least {watch.seconds[1]:.10g}, which the first step takes")
+    return len(watch.seconds) - 2  # without second 0, and without the step that ends too late
+
+
+def _check(run: RunSpec) -> None:
+    """Refuse what the clock itself would stumble over. The other checks of a run read its steps."""
+    with about("topology"):
+        check_schedule(run.topology)
+    check_algorithm(run.scheme, run, PARTS.get(type(run.scheme), type(run.scheme).__name__))
+    if fits := declared(LinksTraits, run.links).check:
+        with about("links"):
+            fits(run.n)
+
+
+def _layouts(run: RunSpec) -> tuple[Layout, Layout]:
+    """Return the layouts of a replica's parameters and running statistics, without a pass through its module."""
+    with about("task"):
+        data = run.task.data.load()
+    module = Scratch().start(sharing(run.model), data, run.seed)
+    start_training(module)
+    statistics = {name: module.get_buffer(name) for name in running_statistics(module, moving=True)}
+    return layout_of(trained(module)), layout_of(statistics)

@@ -1,0 +1,1 @@
+"""Measure the replicas, during a run and after it."""

@@ -1,0 +1,178 @@
+"""Prepare the snapshot that metrics measure, of all replicas or of each worker's own, and check what they return."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Protocol
+
+from dsgd.data.partition import Indices
+from dsgd.declarations import declared
+from dsgd.ensemble.params import finite
+from dsgd.ensemble.state import STATISTICS, World
+from dsgd.ensemble.transfers import to_device
+from dsgd.errors import InputError
+from dsgd.gossip import Distributed, Quarantine
+from dsgd.metrics import Metric, Snapshot, Values
+from dsgd.metrics.metric import MetricTraits
+from dsgd.metrics.peers import Peers
+from dsgd.metrics.running_loss import LOSSES
+from dsgd.training import modifiers
+from dsgd.training.engine.evaluation.linear_stability import step_rule
+from dsgd.training.engine.gathering import collected
+from dsgd.training.engine.twins.together import Twins
+from dsgd.training.recipe.optimizers import OptimizerTraits
+from dsgd.training.run import PARTS
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+    from dsgd.ensemble.objective import Network
+    from dsgd.gossip import Communicator
+    from dsgd.metrics import Split
+    from dsgd.training.feed import Feed
+    from dsgd.training.run import Run
+
+VALUES = "a number, a list of numbers, a string or None"
+
+
+class Prepared(Protocol):
+    """A run prepared on a device, as far as a snapshot reads it; `Simulation` is one."""
+
+    @property
+    def run(self) -> Run: ...
+    @property
+    def communicator(self) -> Communicator: ...
+    @property
+    def holds_all(self) -> bool: ...
+    @property
+    def network(self) -> Network: ...
+    @property
+    def feed(self) -> Feed: ...
+    @property
+    def twins(self) -> Twins: ...
+    @property
+    def train(self) -> Split: ...
+    @property
+    def test(self) -> Split: ...
+    @property
+    def test_shards(self) -> Sequence[Indices] | None: ...
+    @property
+    def validation(self) -> Split | None: ...
+    @property
+    def validation_shards(self) -> Sequence[Indices] | None: ...
+
+
+def own_snapshot(simulation: Prepared, world: World, counted: Sequence[int]) -> Snapshot | None:
+    """Return the replicas of this worker with its peers; None if there are none."""
+    outer = simulation.communicator
+    communicator = outer.inner if isinstance(outer, Quarantine) else outer
+    if simulation.holds_all or not isinstance(communicator, Distributed):
+        return None
+    if (stay := modifiers.counted(simulation.run, world.step)) is not None:
+        counted = [replica for replica in counted if stay[replica]]
+    return replace(snapshot_here(simulation, world, communicator.rows), peers=Peers(communicator, tuple(counted)))
+
+
+def whole_snapshot(simulation: Prepared, world: World) -> Snapshot | None:
+    """Return the honest replicas but those in quarantine or gone, on the first worker's device; None in the others."""
+    run, communicator, state = simulation.run, simulation.communicator, world.ensemble
+
+    def of_all(tensor: Tensor) -> Tensor:
+        found = collected(communicator, tensor)
+        return tensor if found is None else found.to(tensor.device)
+
+    counts = of_all(finite(state.params)) if run.not_finite == "quarantine" else None
+    if (stay := modifiers.counted(run, world.step)) is not None and communicator.leads:
+        kept = to_device(stay, state.params.matrix.device)
+        counts = kept if counts is None else counts & kept
+
+    def counted(tensor: Tensor) -> Tensor:
+        return of_all(tensor) if counts is None else of_all(tensor)[counts]
+
+    params = state.params.like(counted(state.params.matrix))
+    metrics = [declared(MetricTraits, metric) for metric in run.metrics]
+    noted = state.memory.get("gauges", {}) if any(metric.reads_gauges for metric in metrics) else {}
+    gauges = {name: counted(gauge) for name, gauge in noted.items()}
+    statistics = counted(state.buffers[STATISTICS]) if state.buffers else None
+    losses = counted(state.memory[LOSSES]["sums"]) if LOSSES in state.memory else None
+    scales = {}
+    scaled = world.step and any(metric.reads_scales for metric in metrics)
+    if scaled and (scale := declared(OptimizerTraits, run.optimizer).divisor):
+        scales = {name: scale(twin.memory["optimizer"]) for name, twin in world.twins.items()}
+        fair = run.twin_methods
+        scales = {name: (of_all(rows) if name in fair else rows).mean(dim=0) for name, rows in scales.items()}
+        scales[""] = counted(scale(state.memory["optimizer"])).mean(dim=0)
+    if not communicator.leads:
+        return None
+    snapshot = snapshot_here(simulation, world, range(run.n) if counts is None else counts.nonzero().flatten().tolist())
+    rule = step_rule(run, world.step) if any(metric.reads_rule for metric in metrics) else None
+    return replace(
+        snapshot, params=params, gauges=gauges, statistics=statistics, rule=rule, scales=scales, losses=losses
+    )
+
+
+def snapshot_here(simulation: Prepared, world: World, replicas: Sequence[int]) -> Snapshot:
+    """Return the state in this worker, with the examples of these replicas."""
+    import torch
+
+    def on_device(shards: Sequence[Indices] | None) -> tuple[Tensor, ...] | None:
+        return None if shards is None else tuple(torch.from_numpy(shards[j]).to(device) for j in replicas)
+
+    run, state, device = simulation.run, world.ensemble, simulation.train.y.device
+    return Snapshot(
+        world.step,
+        state.params,
+        simulation.network,
+        simulation.train,
+        simulation.test,
+        run.smooth,
+        run.seed,
+        twins={name: twin.params.row(0) for name, twin in world.twins.items()},
+        shards=on_device(simulation.feed.sampler.shards),
+        gauges=state.memory.get("gauges", {}),
+        statistics=state.buffers.get(STATISTICS),
+        twin_statistics=simulation.twins.statistics(world.twins, simulation.train),
+        recalibrate=run.running_statistics == "recalibrate",
+        test_shards=on_device(simulation.test_shards),
+        replicas=tuple(replicas),
+        losses=state.memory.get(LOSSES, {}).get("sums"),
+        by_epochs=run.epochs is not None,
+        last=world.step == run.steps,
+        local_parameters=run.local_parameters,
+        validation=simulation.validation,
+        validation_shards=on_device(simulation.validation_shards),
+    )
+
+
+def name_of(metric: Metric) -> str:
+    """Return the metric's name in a configuration, or else that of its class."""
+    return PARTS.get(type(metric), type(metric).__name__)
+
+
+def columns_of(metric: Metric, found: object, taken: Collection[str]) -> Values:
+    """Return a metric's values as columns. Raise ValueError for anything else, and for a column that is `taken`."""
+    name = name_of(metric)
+    if not isinstance(found, Mapping):
+        raise InputError(f"metric {name}: got a {type(found).__name__}; expected a dict of numbers")
+    for column, value in found.items():
+        if not isinstance(column, str) or not _is_value(value):
+            kind = type(value).__name__
+            raise InputError(f"metric {name}: got {kind} for {column!r}; expected names, each with {VALUES}")
+        if column in taken:
+            raise InputError(f"metric {name}: got the column {column}, which is there already; expected another name")
+    return {column: _without_tensors(value) for column, value in found.items()}
+
+
+def _without_tensors(value: Any) -> Any:
+    """Replace tensors by their numbers: the process that gets a history may not have their GPU."""
+    import torch
+
+    if type(value) in (list, tuple):
+        return type(value)(map(_without_tensors, value))
+    return value.tolist() if isinstance(value, torch.Tensor) else value
+
+
+def _is_value(value: object) -> bool:
+    """True if a history can store the value; scalars of NumPy and torch have `item`."""
+    return isinstance(value, int | float | list | tuple | str | None) or getattr(value, "shape", None) == ()

@@ -1,0 +1,137 @@
+"""A trained run's models: the replicas as they were saved, and each of them as the torch module that it is."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from dsgd.ensemble.kernels import Network
+from dsgd.ensemble.kernels.batch_norm import running_statistics
+from dsgd.ensemble.params import Params, finite
+from dsgd.ensemble.transfers import to_device
+from dsgd.errors import InputError
+from dsgd.metrics.metric import RECALIBRATION, Snapshot
+from dsgd.training import modifiers
+from dsgd.training.engine.evaluation.local_test_sets import own_examples
+from dsgd.training.engine.initialization import start_network, start_row
+from dsgd.training.feed import split_on
+from dsgd.training.recipe.pretraining import Pretrained, Scratch
+from dsgd.training.validation.fit import sampler_of
+from dsgd.training.validation.module_check import check_keeps_state
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+    from dsgd.training.run import Run
+
+
+def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapshot:
+    """Return the replicas whose parameters and buffers are `leaves` (n, ...), for metrics.
+
+    Without buffers, as dsgd 0.1 saved them, the snapshot has no running statistics.
+
+    Raises:
+        ValueError: A parameter of the run's model is missing, or has another shape.
+    """
+    import torch
+
+    dtype, data = getattr(torch, run.dtype), run.task.data.load()
+    # Only frozen weights are kept of the start, and pretraining would take long.
+    start = Scratch() if isinstance(run.pretraining, Pretrained) else run.pretraining
+    network = start_network(run, data, dtype, torch.device("cpu"), start)
+    if network.remembers:
+        network = _with_states(run, network, step)
+    layout, buffers = network.layout, network.statistics_layout
+    for name, shape in zip(layout.names, layout.shapes, strict=True):
+        found = tuple(leaves[name].shape[1:]) if name in leaves else None
+        if found != shape:
+            raise InputError(f"got {name} with shape {found}; expected {shape}, as the model has")
+
+    rows = torch.cat([leaves[name].reshape(len(leaves[name]), -1).to(dtype) for name in layout.names], dim=1)
+    statistics = None
+    if buffers.d and all(name in leaves for name in running_statistics(network.module) if name in buffers.spans):
+        # dsgd 0.2 saved no frozen weights that training changes: they stay as at the start.
+        statistics = start_row(network, dtype)[1].repeat(len(leaves[layout.names[0]]), 1)
+        for name in buffers.spans.keys() & leaves.keys():
+            buffers.leaf(statistics, name).copy_(leaves[name])
+    shares = sampler_of(run, data).shards
+    owned = shares, own_examples(run, data, shares, data.test), own_examples(run, data, shares, data.validation)
+    shards, test_shards, validation_shards = (None if own is None else (*map(torch.from_numpy, own),) for own in owned)
+    return Snapshot(
+        step,
+        Params(rows, layout),
+        network,
+        split_on(data.train, torch.device("cpu"), dtype),
+        split_on(data.test, torch.device("cpu"), dtype),
+        run.smooth,
+        run.seed,
+        shards=shards,
+        statistics=statistics,
+        recalibrate=run.running_statistics == "recalibrate",
+        test_shards=test_shards,
+        local_parameters=run.local_parameters,
+        validation=None if data.validation is None else split_on(data.validation, torch.device("cpu"), dtype),
+        validation_shards=validation_shards,
+    )
+
+
+def finished_snapshot(run: Run, leaves: Mapping[str, Tensor]) -> Snapshot:
+    """Return the final replicas as the run's last measurement saw them, but without twins."""
+    return without_lost(run, recalibrated(saved_snapshot(run, leaves, run.steps))[0])
+
+
+def _with_states(run: Run, network: Network, step: int) -> Network:
+    """Return the network that trained the run in this process, since it alone has the replicas' state in Python."""
+    trained = run.checks.trained
+    if trained and trained.real and trained.real.steps == step and not next(trained.module.parameters()).is_cuda:
+        return trained
+    check_keeps_state(network, "a saved model")
+    return network
+
+
+def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None, step: int | None = None) -> nn.Module:
+    """Return the mean model, or a replica, as a module in evaluation mode: the one whose accuracy a run reports.
+
+    `leaves` are those after `step` steps, by default the last.
+    """
+    if replica is not None and not 0 <= replica < run.n:
+        raise InputError(f"replica: got {replica}; expected a number from 0 to {run.n - 1}")
+    snapshot, _ = recalibrated(saved_snapshot(run, leaves, run.steps if step is None else step))
+    if replica is not None:
+        row = snapshot.judged().replicas.matrix[replica].clone()
+    else:
+        row = without_lost(run, snapshot).judged().mean.matrix[0]
+    network, x = snapshot.network.judging, snapshot.train.x[:2]
+    del snapshot  # its copy of all replicas makes room for the module
+    return network.module_at(row, x)
+
+
+def without_lost(run: Run, snapshot: Snapshot) -> Snapshot:
+    """Leave out the replicas that do not count in the mean: attackers, and those in quarantine or gone for good."""
+    there = finite(snapshot.params) if run.not_finite == "quarantine" else None
+    if (stay := modifiers.counted(run, snapshot.step)) is not None:
+        kept = to_device(stay, snapshot.params.matrix.device)
+        there = kept if there is None else there & kept
+    if there is None or there.all():
+        return snapshot
+    statistics = None if snapshot.statistics is None else snapshot.statistics[there]
+    params, replicas = snapshot.params.like(snapshot.params.matrix[there]), there.nonzero().flatten().tolist()
+    owned = snapshot.shards, snapshot.test_shards, snapshot.validation_shards
+    shards, tests, validations = (own and tuple(own[j] for j in replicas) for own in owned)
+    snapshot = replace(snapshot, shards=shards, test_shards=tests, validation_shards=validations)
+    return replace(snapshot, params=params, statistics=statistics, replicas=tuple(replicas))
+
+
+def recalibrated(snapshot: Snapshot) -> tuple[Snapshot, dict[str, str]]:
+    """Return the snapshot with running statistics if its network has some and its file none, and a note.
+
+    The statistics of each replica, and of the mean model in `judged`, come from the first training examples, as those
+    of the mean model do in a run with `running_statistics=recalibrate`.
+    """
+    if not snapshot.network.statistics_layout.d or snapshot.statistics is not None:
+        return snapshot, {}
+    head = snapshot.train.head(RECALIBRATION)
+    statistics = snapshot.network.statistics(snapshot.params, head.x, shared=True)
+    said = {"batch_norm": f"statistics recalibrated on {len(head.y)} training examples"}
+    return replace(snapshot, statistics=statistics, recalibrate=True), said

@@ -1,0 +1,1 @@
+"""Faster ways to take a step. None changes a result beyond rounding."""

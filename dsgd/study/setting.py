@@ -16,7 +16,7 @@ from dsgd.gossip.aggregation import is_robust
 from dsgd.gossip.links import Together
 from dsgd.gossip.links.links import can_fail
 from dsgd.models.own import Own as OwnModel
-from dsgd.training.settings.registry import PARTS
+from dsgd.training.settings.registry import PARTS, name_of
 from topologies import Explicit, Periodic, PostLocal, Static
 from topologies.schedules import gossips, topology_of
 
@@ -71,7 +71,7 @@ def _data(runs: Sequence[Run]) -> str:
     for run in runs:
         data: Any = run.task.data
         changes.append([])
-        while _name(data) in PARTS.values() and "source" in (parameters := _parameters(data)):
+        while name_of(data) in PARTS.values() and "source" in (parameters := _parameters(data)):
             changes[-1].append(_with_strength(data))
             data = parameters["source"][0]
         sources.append(_source(data))
@@ -137,7 +137,7 @@ def _graph(schedule: Any) -> Named:
         return name, {key: value for key, value in parameters.items() if key != "n"}
     name = PurePath(topology.graph).name
     parameters = {key: (value, MISSING) for key, value in topology.knobs} | {"weights": (topology.weights, "auto")}
-    return name if isinstance(schedule, Static) else f"{_name(schedule)} on {name}", parameters
+    return name if isinstance(schedule, Static) else f"{name_of(schedule)} on {name}", parameters
 
 
 def _links(links: Any) -> Named:
@@ -148,7 +148,7 @@ def _links(links: Any) -> Named:
 
 def _part(part: Any) -> Named:
     """Name a part with those of its parameters that are short enough for a line."""
-    return _name(part), {
+    return name_of(part), {
         name: (value, default)
         for name, (value, default) in _parameters(part).items()
         if name not in SEEDS and _is_short(value)
@@ -165,10 +165,6 @@ def _with_numbers(part: Any) -> Named:
     """Name a part with its whole numbers too, such as that of the attackers."""
     name, parameters = _with_strength(part)
     return name, parameters | {key: (one, MISSING) for key, (one, _) in parameters.items() if type(one) is int}
-
-
-def _name(part: Any) -> str:
-    return PARTS.get(type(part), type(part).__name__)
 
 
 def _parameters(part: Any) -> Parameters:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.recording.display.console import say
 from dsgd.training.engine.loop import metrics_due
-from dsgd.training.run import PARTS
+from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -81,4 +81,4 @@ class Meter:
 
 def _names(run: Run, step: int) -> tuple[str, ...]:
     """Return the names of the metrics that are due after `step` steps."""
-    return tuple(PARTS.get(type(metric), type(metric).__name__) for metric in metrics_due(run, step))
+    return tuple(name_of(metric) for metric in metrics_due(run, step))

@@ -18,7 +18,7 @@ from dsgd.training.clock.dry_run import ledger_for, refuse_unplanned
 from dsgd.training.clock.stopwatch import stopwatch_of
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.pretraining import Scratch
-from dsgd.training.settings.registry import PARTS
+from dsgd.training.settings.registry import name_of
 from dsgd.training.spec import RunSpec
 from topologies import check_schedule
 from topologies.arguments import about
@@ -63,7 +63,7 @@ def _check(run: RunSpec) -> None:
     """Refuse what the clock itself would stumble over. The other checks of a run read its steps."""
     with about("topology"):
         check_schedule(run.topology)
-    check_algorithm(run.scheme, run, PARTS.get(type(run.scheme), type(run.scheme).__name__))
+    check_algorithm(run.scheme, run, name_of(run.scheme))
     if fits := declared(LinksTraits, run.links).check:
         with about("links"):
             fits(run.n)

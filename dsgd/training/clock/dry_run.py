@@ -19,7 +19,7 @@ from dsgd.gossip.strategies import ONCE
 from dsgd.training import modifiers
 from dsgd.training.clock.event_clock import pair_messages
 from dsgd.training.clock.messages import messages_of, new_ledger
-from dsgd.training.settings.registry import PARTS
+from dsgd.training.settings.registry import name_of
 from dsgd.training.spec import RunSpec
 from dsgd.training.stepping.mixed_moments import with_moments
 from dsgd.training.stepping.step import Resting, channel_of, take_step
@@ -92,7 +92,7 @@ def refuse_unplanned(run: RunSpec, steps: int) -> None:
     """Raise KnobError if only the training can tell what the run's first steps send."""
     remedy = "expected a record of them: train the run with this release, and take its result or its folder"
     if not is_built_in(kind := type(run.scheme)):
-        name = PARTS.get(kind, kind.__name__)
+        name = name_of(kind)
         raise KnobError("algorithm", f"got {name}, your own, whose messages may depend on the training; {remedy}")
     if any(run.gossip.plan(run.when(step)).trace_xi for step in range(steps)):
         raise KnobError("gossip", f"got until, whose rounds depend on the training; {remedy}")

@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from dsgd.algorithms import AdPsgd
 from dsgd.training.clock.event_clock import events_of
 from dsgd.training.engine.traffic import planned_ledger
-from dsgd.training.run import PARTS, Run
+from dsgd.training.run import Run
+from dsgd.training.settings.registry import name_of
 from dsgd.training.validation.asynchrony import check_asynchrony
 
 MOST_EVENTS = 500_000  # from which the shares of a longer run are taken; a million take some seconds
@@ -29,7 +30,7 @@ def workloads(runs: Iterable[Run]) -> list[str]:
     """Return these lines to print, of the first run of each algorithm that has any."""
     deciding, firsts = [run for run in runs if run.network_decides], dict[str, Run]()
     for run in deciding:
-        firsts.setdefault(PARTS.get(type(run.scheme), type(run.scheme).__name__), run)
+        firsts.setdefault(name_of(run.scheme), run)
     return [
         f"{head} of the first run of {name}: {line}" if len(deciding) > 1 else f"{head}: {line}"
         for name, run in firsts.items()

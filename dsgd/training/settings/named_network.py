@@ -13,7 +13,7 @@ from dsgd.errors import KnobError
 from dsgd.gradients import GRADIENTS
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.training.settings.parts import PLAIN, built, named
-from dsgd.training.settings.registry import PARTS
+from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.traits import FileTraits
 from topologies import NETWORKS, NetworkProfile
 from topologies.arguments import about, knob_of
@@ -61,7 +61,7 @@ def network_name(network: NetworkProfile) -> str:
     knobs: tuple[Field[Any], ...] = fields(network) if is_dataclass(network) else ()
     values = {f.name: getattr(network, f.name) for f in knobs if getattr(network, f.name) != f.default}
     words = (f"{name} {_in_short(value)}" for name, value in values.items())
-    return ", ".join([PARTS.get(type(network), type(network).__name__), *words])
+    return ", ".join([name_of(network), *words])
 
 
 def _in_short(value: Any) -> str:

@@ -21,7 +21,7 @@ from dsgd.training.settings.problems import (
     sayable,
     shown,
 )
-from dsgd.training.settings.registry import PARTS, TABLES
+from dsgd.training.settings.registry import PARTS, TABLES, name_of
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
@@ -108,7 +108,7 @@ def knob_readers(
     for key, value in given.items():
         at = dotted(path, str(key))
         if key not in knobs:
-            readers[at] = partial(refuse_key, at, (*knobs, *also), PARTS.get(kind, kind.__name__), _places(kind, key))
+            readers[at] = partial(refuse_key, at, (*knobs, *also), name_of(kind), _places(kind, key))
         else:
             readers[key] = partial(special.get(key) or reader(hints[key], knobs[key]), value, at)
     return readers

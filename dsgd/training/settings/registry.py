@@ -77,6 +77,12 @@ PARTS: dict[type, str] = {
 TABLES: dict[Any, Mapping[str, Any]] = {kind.hint: kind.table for kind in KINDS.values() if kind.hint is not None}
 
 
+def name_of(part: object) -> str:
+    """Return the name of a part, or of its class, in a configuration. An unregistered part has its class's name."""
+    kind = part if isinstance(part, type) else type(part)
+    return PARTS.get(kind, kind.__name__)
+
+
 def register(kind: str, name: str) -> Callable[[Part], Part]:
     """Give a part of your own a name that configurations and `dsgd.Run` can use, as a decorator.
 

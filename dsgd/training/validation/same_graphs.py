@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import fields, is_dataclass
 
-from dsgd.training.run import PARTS, Run
+from dsgd.training.run import Run
+from dsgd.training.settings.registry import name_of
 from topologies.schedules import gossips
 
 
@@ -18,6 +19,6 @@ def same_graphs_lines(runs: Iterable[Run]) -> list[str]:
             for own in (repr(getattr(schedule, one.name)) for one in fields(schedule) if one.name == "seed"):
                 seeds.setdefault(type(schedule), set()).add((run.seed, own))
     same = [kind for kind, pairs in seeds.items() if len(pairs) > 1 and len({own for _, own in pairs}) == 1]
-    names = ", ".join(PARTS.get(kind, kind.__name__) for kind in same)
+    names = ", ".join(name_of(kind) for kind in same)
     line = f"graphs: all seeds share one random sequence in {names}; topology.schedule.seed draws another"
     return [line] if same else []

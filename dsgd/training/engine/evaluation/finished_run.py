@@ -16,12 +16,13 @@ from dsgd.metrics.numerics.gradient_comparison import gradients_of_orders, measu
 from dsgd.metrics.numerics.training_loss import Tick
 from dsgd.training import modifiers
 from dsgd.training.engine.evaluation.linear_stability import step_rule
-from dsgd.training.engine.evaluation.measuring import columns_of, name_of
+from dsgd.training.engine.evaluation.measuring import columns_of
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot
 from dsgd.training.modifiers import Keeps
 from dsgd.training.recipe.optimizers import OptimizerTraits
 from dsgd.training.run import PARTS, Run
 from dsgd.training.settings.parts import part
+from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
     from torch import Tensor

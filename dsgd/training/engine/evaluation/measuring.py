@@ -22,7 +22,7 @@ from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.gathering import collected
 from dsgd.training.engine.twins.together import Twins
 from dsgd.training.recipe.optimizers import OptimizerTraits
-from dsgd.training.run import PARTS
+from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -143,11 +143,6 @@ def snapshot_here(simulation: Prepared, world: World, replicas: Sequence[int]) -
         validation=simulation.validation,
         validation_shards=on_device(simulation.validation_shards),
     )
-
-
-def name_of(metric: Metric) -> str:
-    """Return the metric's name in a configuration, or else that of its class."""
-    return PARTS.get(type(metric), type(metric).__name__)
 
 
 def columns_of(metric: Metric, found: object, taken: Collection[str]) -> Values:

@@ -19,10 +19,11 @@ from dsgd.metrics import Equivalence, Explained, Metric, Preconditioned, Smoothi
 from dsgd.metrics.metric import MetricTraits
 from dsgd.models import MODELS
 from dsgd.training.engine.evaluation.linear_stability import step_rule
-from dsgd.training.engine.evaluation.measuring import columns_of, name_of, snapshot_here
+from dsgd.training.engine.evaluation.measuring import columns_of, snapshot_here
 from dsgd.training.provenance.plugins import place_of
 from dsgd.training.recipe.losses import LOSSES
 from dsgd.training.recipe.optimizers import OptimizerTraits
+from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
     from dsgd.ensemble.state import World

@@ -38,7 +38,7 @@ def on_gpu(workload: Workload, seconds: float, device: str) -> dict[str, Any]:
     found = timed({name: _repeated(step) for name, step in steps.items()}, seconds, device)
     taken = {name: median(values) / IN_A_ROW for name, values in found.items()}
     # A step cannot do with less: it reads parameters for the gradients, writes these, and makes three passes to mix.
-    least_bytes = 5 * workload.n * ours.network.layout.d * ours.dtype.itemsize
+    least_bytes = 5 * workload.n * ours.network.layout.d * ours.data.dtype.itemsize
     return {
         "examples_per_second": workload.n * workload.batch_size / taken["ours"],
         "plain_examples_per_second": workload.batch_size / taken["plain"],

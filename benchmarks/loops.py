@@ -92,7 +92,7 @@ def _replicas(simulation: Simulation, *, dense: bool) -> tuple[list[nn.Module], 
 
 def _batches(simulation: Simulation) -> Iterator[tuple[Tensor, Tensor]]:
     """Mini-batches for ever, by torch's loader."""
-    data = TensorDataset(simulation.train.x, simulation.train.y)
+    data = TensorDataset(simulation.data.train.x, simulation.data.train.y)
     size = simulation.feed.sampler.batch_size
     loader: DataLoader[tuple[Tensor, ...]] = DataLoader(data, batch_size=size, shuffle=True, drop_last=True)
     for again in repeat(loader):

@@ -21,7 +21,7 @@ from dsgd.ensemble.threads import side_by_side
 from dsgd.gossip import Local
 from dsgd.metrics import Values
 from dsgd.training import Run
-from dsgd.training.engine.loop import ObserverTraits, measured, metrics_due, simulate
+from dsgd.training.engine.loop import Monitor, ObserverTraits, metrics_due, simulate
 from dsgd.training.engine.simulation import Simulation
 
 RUN = {"task": "fashion_mnist", "model": "cnn", "epochs": 5}
@@ -51,7 +51,7 @@ def seconds_of_measurement(simulation: Simulation) -> float:
     """Return the seconds of one measurement of a run by steps; all of them do the same work."""
     world = simulation.advance(simulation.start())
     began = time.perf_counter()
-    measured(simulation, world, simulation.run.metrics)
+    Monitor(simulation).measure(world, simulation.run.metrics)
     return time.perf_counter() - began
 
 

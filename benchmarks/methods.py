@@ -56,7 +56,7 @@ def drawing(n: int, name: str) -> Step | None:
     """The drawing alone of what a method draws in a step; from N(0, Xi) it is n x n numbers times n deviations."""
     simulation = simulation_of(Workload(n=n))
     p, x = simulation.start().ensemble.params, simulation.feed.batch(0).x
-    noise = simulation.noise(0, p)
+    noise = simulation.replicas.noise(0, p)
     if name in ("random_direction", "average_direction"):
         return lambda: noise.normal(p.matrix, "direction")
     if name == "weight_diversity":

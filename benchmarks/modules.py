@@ -127,7 +127,7 @@ def accuracy_of_mean(modules: list[nn.Module], simulation: Simulation) -> float:
     states = [module.state_dict() for module in modules]
     mean.load_state_dict({name: sum(state[name] for state in states) / len(modules) for name in states[0]})
     with torch.no_grad():
-        return float((mean(simulation.test.x).argmax(1) == simulation.test.y).float().mean())
+        return float((mean(simulation.data.test.x).argmax(1) == simulation.data.test.y).float().mean())
 
 
 if __name__ == "__main__":

@@ -34,6 +34,7 @@ from dsgd.gossip import Local
 from dsgd.metrics import Accuracy
 from dsgd.models import ResNet20
 from dsgd.training import Cosine, Run, Sgd, Task
+from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.simulation import Simulation, World
 
 from .modules import Small, accuracy_of_mean
@@ -69,7 +70,7 @@ def learning(seeds: int = 5, steps: int = 600) -> None:
         simulation = _prepared(replace(run, seed=seed))
         ours, theirs = _steps(simulation), _by_hand(simulation)
         ratios.append(_ratio(partial(next, ours), partial(next, theirs), steps - 1))
-        snapshot = simulation.snapshot(next(ours))
+        snapshot = whole_snapshot(simulation, next(ours))
         assert snapshot is not None
         own: Any = Accuracy(1, replicas=False)(snapshot)["test_accuracy_mean_model"]
         other = accuracy_of_mean(next(theirs), simulation)
@@ -80,7 +81,7 @@ def learning(seeds: int = 5, steps: int = 600) -> None:
 
 def _by_hand(simulation: Simulation) -> Iterator[list[nn.Module]]:
     """Yield the modules after each step of torch's own parts. Start, examples and random numbers are the run's."""
-    run, train = simulation.run, simulation.train
+    run, train = simulation.run, simulation.data.train
     modules = [deepcopy(simulation.network.module) for _ in range(run.n)]
     optimizers = [torch.optim.SGD(one.parameters(), LR, 0.9, weight_decay=DECAY, nesterov=True) for one in modules]
     schedulers = [torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, run.steps) for optimizer in optimizers]

@@ -41,7 +41,7 @@ def contenders(workload: Workload, simulation: Simulation) -> dict[str, Step]:
     copied = torch.empty_like(params.matrix)
     found: dict[str, Step] = {
         "ours": advancing(simulation),
-        "without gossip": advancing(simulation_of(workload, str(simulation.train.x.device), local_steps=10**9)),
+        "without gossip": advancing(simulation_of(workload, str(simulation.data.train.x.device), local_steps=10**9)),
         "kernels": lambda: batch.loss_and_grad(params),
         "copy": lambda: copied.copy_(params.matrix),
         "centralised": centralised(simulation),

@@ -74,7 +74,7 @@ def _mixing(simulation: Simulation, *ways: Way) -> dict[str, Step]:
 
 
 def _rows(simulation: Simulation) -> dict[str, Step]:
-    x, indices = simulation.train.x, torch.from_numpy(simulation.feed.sampler.indices(0))
+    x, indices = simulation.data.train.x, torch.from_numpy(simulation.feed.sampler.indices(0))
 
     def selected() -> Tensor:
         return x.index_select(0, indices.flatten()).view(*indices.shape, *x.shape[1:])
@@ -88,7 +88,7 @@ def _sam(*ways: str) -> dict[str, Step]:
     run = Run(Task(Xor()), model, topology, batch_size=1, gradient=Sam(), metrics=())
     simulation = Simulation(run, Local(run.n), torch.device("cpu"))
     batch, params = simulation.feed.batch(0), simulation.start().ensemble.params
-    noise = simulation.noise(0, params)
+    noise = simulation.replicas.noise(0, params)
 
     def taken(way: str) -> Step:
         taken = Batch(replace(batch.network, way=way), batch.x, batch.y)

@@ -179,7 +179,7 @@ def test_the_stacked_estimate_is_each_replicas_own(small, name):
     for _ in range(3):
         world = simulation.advance(world)
     p, batch = world.ensemble.params, simulation.feed.batch(3)
-    noise = simulation.noise(3, p)
+    noise = simulation.replicas.noise(3, p)
     stacked = _estimate(run, simulation, batch, p, noise)
     for j in range(4):
         own = replace(batch, x=batch.x[j : j + 1], y=batch.y[j : j + 1])

@@ -22,8 +22,9 @@ from dsgd.declarations import declared
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import Diverged, UserError
 from dsgd.models.model import ModelTraits
+from dsgd.training.engine.gathering import share_of
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped, complete
-from dsgd.training.engine.simulation import World, share_of
+from dsgd.training.engine.simulation import World
 from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run

@@ -8,14 +8,12 @@ from dataclasses import MISSING, fields, is_dataclass
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any
 
-from dsgd._compat.run_subclasses import later_setting
 from dsgd.data import Arrays, Iid, NoData, Table
 from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.errors import one_line
-from dsgd.gossip.aggregation import is_robust
 from dsgd.gossip.links import Together
-from dsgd.gossip.links.links import can_fail
 from dsgd.models.own import Own as OwnModel
+from dsgd.training import modifiers
 from dsgd.training.settings.registry import PARTS, name_of
 from topologies import Explicit, Periodic, PostLocal, Static
 from topologies.schedules import gossips, topology_of
@@ -54,12 +52,9 @@ def setting_line(runs: Iterable[Run]) -> str:
         "n": _values([run.n for run in runs]),
         "Steps": _values([run.steps for run in runs]),
     }
-    if any(can_fail(run.links) for run in runs):
-        said["Links"] = _merged(_links(run.links) for run in runs)
-    if any(run.attacking_nodes for run in runs):
-        said["Attack"] = _merged(_with_numbers(run.attack) for run in runs)
-    if any(is_robust(later_setting(run, "aggregation")) for run in runs):
-        said["Aggregation"] = _merged(_with_numbers(run.aggregation) for run in runs)
+    for one in modifiers.with_parts():
+        if any(map(one.active, runs)):
+            said[one.setting.capitalize()] = _merged(_modifier(getattr(run, one.setting)) for run in runs)
     return one_line(" ".join(f"{name}: {text}." for name, text in said.items()))
 
 
@@ -140,10 +135,10 @@ def _graph(schedule: Any) -> Named:
     return name if isinstance(schedule, Static) else f"{name_of(schedule)} on {name}", parameters
 
 
-def _links(links: Any) -> Named:
-    if isinstance(links, Together):
-        return " + ".join(_merged([_links(one)]) for one in links.parts), {}
-    return _with_numbers(links)
+def _modifier(part: Any) -> Named:
+    if isinstance(part, Together):
+        return " + ".join(_merged([_modifier(one)]) for one in part.parts), {}
+    return _with_numbers(part)
 
 
 def _part(part: Any) -> Named:

@@ -22,6 +22,7 @@ from dsgd.gossip.attacks import SignFlip
 from dsgd.gossip.compression import Uncompressed
 from dsgd.gossip.screening import received
 from dsgd.models import Mlp
+from dsgd.training.engine.gathering import local_state
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory import footprint_of
 from dsgd.training.validation.fit import check_mixing
@@ -187,7 +188,7 @@ def test_a_stacked_and_a_continued_run_are_the_same_run(small, rule):
     settings = {"aggregation": rule, "attack": "noise", "links": ["participation", "lossy"], "steps": 4}
     runs = [small("complete", 8, seed=seed, **settings) for seed in (0, 1)]
     whole, simulation = world_after(runs[1], 4).ensemble.params, Simulation(runs[1], Local(8), CPU)
-    continued = simulation.advance(simulation.advance(simulation.part(world_after(runs[1], 2))))
+    continued = simulation.advance(simulation.advance(local_state(simulation, world_after(runs[1], 2))))
     assert continued.ensemble.params.matrix.equal(whole.matrix)
     stacked = LocalBackend("cpu").train_pack(runs, [(), ()])[1]
     torch.testing.assert_close(dict(stacked.params), dict(whole), rtol=0, atol=1e-13)

@@ -112,7 +112,7 @@ def test_the_mean_model_takes_the_mean_gradients_step(name):
     run = quadratics.quadratic(algorithm=name, gradient_noise=0.3)
     simulation, (*steps,) = Simulation(run, Local(N), torch.device("cpu")), path(run, 30)
     for t, (before, after) in enumerate(pairwise(steps)):
-        noise = simulation.objective(t).noise.numpy()
+        noise = simulation.replicas.objective(t).noise.numpy()
         moved = -LR * (gradients(before) + noise).mean(axis=0)
         np.testing.assert_allclose((after - before).mean(axis=0), moved, rtol=0, atol=1e-14)
 

@@ -85,7 +85,7 @@ def test_the_mean_follows_the_mean_gradient_and_both_vectors_are_counted(small):
     run = small(algorithm=Tracking())
     before, after = advanced(run, 5), advanced(run, 6)
     simulation = Simulation(run, Local(run.n), CPU)
-    _, grads = simulation.objective(5).loss_and_grad(before.ensemble.params)
+    _, grads = simulation.replicas.objective(5).loss_and_grad(before.ensemble.params)
     moved = (after.ensemble.params.matrix - before.ensemble.params.matrix).mean(dim=0)
     torch.testing.assert_close(moved, -run.when(5).lr * grads.matrix.mean(dim=0), rtol=1e-10, atol=1e-14)
     assert after.bytes_sent == 2 * advanced(small(), 6).bytes_sent

@@ -13,6 +13,7 @@ from dsgd.config import with_overrides
 from dsgd.errors import UserError
 from dsgd.gossip import Local
 from dsgd.recording.recorded import Tally
+from dsgd.training.engine.gathering import gather_state
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.engine.workload import workload
@@ -65,7 +66,7 @@ def test_a_step_overwrites_no_state_that_somebody_has_seen():
     worlds = [simulation.start()]
     for step in range(run.steps):
         if step == 2:
-            simulation.whole(worlds[-1])
+            gather_state(simulation, worlds[-1])
         worlds.append(simulation.advance(worlds[-1], spend=True))
     for step in (0, 2, 4, 6):
         torch.testing.assert_close(worlds[step].ensemble.params, expected[step].ensemble.params, rtol=0, atol=0)

@@ -161,7 +161,7 @@ LABELS = {
 def test_labels_are_flipped_for_the_attackers_alone(small, name):
     run = small(**LABELS[name]())
     true, attacked = (Simulation(one, Local(4), CPU) for one in (run, replace(run, attack=FlippedLabels((1, 2)))))
-    (x, y), batch = true.feed.examples(1), attacked.objective(1)
+    (x, y), batch = true.feed.examples(1), attacked.replicas.objective(1)
     flipped = y.flip(-1) if y.is_floating_point() else run.task.data.load().classes - 1 - y
     assert batch.x.equal(x)
     assert batch.y.equal(torch.cat([y[:1], flipped[1:3], y[3:]]))

@@ -12,6 +12,7 @@ from dsgd.gossip import Local
 from dsgd.gossip.strategies import GOSSIPS, Adaptive, Once, Partial, Phases, Plan, Repeated, Until
 from dsgd.models import Mlp, Quadratic
 from dsgd.training.engine.batched_runs import BatchedRuns, packs
+from dsgd.training.engine.gathering import local_state
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.learning_rates import Constant, Cosine, Multistep
@@ -357,7 +358,7 @@ def test_in_quarantine_the_others_gossip_among_themselves(small, name):
 
     def six_more(place):
         simulation = Simulation(run, place, CPU)
-        here = simulation.part(world)
+        here = local_state(simulation, world)
         for _ in range(6):
             here = simulation.advance(here)
         return here.ensemble.params.matrix

@@ -12,6 +12,7 @@ from dsgd.ensemble import Noise, as_rows
 from dsgd.gossip import Local
 from dsgd.metrics import Drift
 from dsgd.models import Cosine, Mlp
+from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.settings.registry import KINDS
 from tests.helpers.own_algorithms import Median, Weighed
@@ -100,7 +101,7 @@ def last_state(run, device, before_last=lambda: None):
     before_last()
     state = simulation.advance(world).ensemble
     torch.cuda.set_sync_debug_mode("default")
-    return {name: leaf.cpu() for name, leaf in simulation.leaves(state).items()}
+    return {name: leaf.cpu() for name, leaf in gather_parameters(simulation, state).items()}
 
 
 @pytest.mark.parametrize("name", CASES)

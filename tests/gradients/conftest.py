@@ -15,4 +15,4 @@ def batch(small):
     world = simulation.start()
     for _ in range(5):
         world = simulation.advance(world)
-    return simulation.objective(5), world.ensemble.params
+    return simulation.replicas.objective(5), world.ensemble.params

@@ -28,6 +28,7 @@ from dsgd.gradients.stationary_spread import stationary_spread
 from dsgd.models import Quadratic
 from dsgd.parallel.optimizers import check_many_models
 from dsgd.training import Run, Sgd, Task
+from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
 from topologies import OnePeerExponential, Periodic, Static, Topology
 
@@ -86,9 +87,9 @@ def test_it_is_a_plain_loop_over_one_module(small):
 
     for step in range(run.steps):
         w, total, variances = parameters_to_vector(leaves).detach(), 0, []
-        z = torch.from_numpy(Noise(step, simulation.rows).coefficients(size, "spread"))
+        z = torch.from_numpy(Noise(step, simulation.replicas.rows).coefficients(size, "spread"))
         for j, (x, y) in enumerate(zip(*simulation.feed.examples(step), strict=True)):
-            seed = Pass(simulation.rows, step, w).seed(j)
+            seed = Pass(simulation.replicas.rows, step, w).seed(j)
             for point in (w + offsets[j], w - offsets[j]):
                 one, losses = at(point, x, y, seed)
                 total = total + gradient(one, losses.mean()) / (2 * n)
@@ -101,7 +102,7 @@ def test_it_is_a_plain_loop_over_one_module(small):
             leaf.grad = part.view_as(leaf)
         optimizer.step()
 
-    found = simulation.leaves(world.ensemble)
+    found = gather_parameters(simulation, world.ensemble)
     for name, leaf in [*module.named_parameters(), ("head.1.running_var", module.head[1].running_var)]:
         torch.testing.assert_close(found[name], leaf.detach().expand_as(found[name]), rtol=1e-8, atol=1e-10)
 

@@ -264,8 +264,8 @@ def test_the_replicas_are_left_as_they_are_and_the_loss_is_that_at_them(small, n
     world = simulation.advance(simulation.start())
     p, memory = world.ensemble.params, world.ensemble.memory["gradient"]
     before, remembered = p.matrix.clone(), {key: value.clone() for key, value in memory.items()}
-    objective = simulation.objective(1)
-    found = run.method.estimate(objective, p, simulation.noise(1, p), memory, run.when(1))
+    objective = simulation.replicas.objective(1)
+    found = run.method.estimate(objective, p, simulation.replicas.noise(1, p), memory, run.when(1))
     assert torch.equal(p.matrix, before)
     assert all(torch.equal(memory[key], value) for key, value in remembered.items())
     assert found.grads.matrix.data_ptr() != p.matrix.data_ptr()
@@ -279,10 +279,10 @@ def test_every_method_learns_the_digits(small, name):
     run = small(gradient=GRADIENTS[name](), model=Mlp((8,)), batch_size=16, steps=100)
     simulation = Simulation(run, Local(4), CPU)
     world = simulation.start()
-    before = simulation.objective(0).joint().loss(world.ensemble.params)
+    before = simulation.replicas.objective(0).joint().loss(world.ensemble.params)
     for _ in range(run.steps):
         world = simulation.advance(world)
-    assert (simulation.objective(0).joint().loss(world.ensemble.params) < 0.8 * before).all()
+    assert (simulation.replicas.objective(0).joint().loss(world.ensemble.params) < 0.8 * before).all()
 
 
 def test_with_a_learning_rate_of_nothing_the_replicas_stay_to_the_bit(small):
@@ -313,7 +313,7 @@ def test_decentralized_sam_on_the_complete_graph_is_m_sam(small):
     p, method = world.ensemble.params.row(0), MSam(0.1, m=8)
     memory, moments, plain = method.init(p), run.optimizer.init(p), p
     for step in range(run.steps):
-        joint, when = simulation.objective(step).joint(), run.when(step)
+        joint, when = simulation.replicas.objective(step).joint(), run.when(step)
         assert joint.y.shape == (32,)
         update, moments = run.optimizer.update(estimated(method, joint, p, memory).grads, moments, p, when.lr)
         p = p + update

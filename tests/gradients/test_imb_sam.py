@@ -60,7 +60,7 @@ class Copies:
 def test_where_all_have_the_same_examples_local_counts_are_the_global_ones(small, partition):
     run = small(task=Task(Digits(train_size=64), partition), batch_size=16)
     simulation = Simulation(run, Local(4), CPU)
-    objective, p = simulation.objective(0), simulation.start().ensemble.params
+    objective, p = simulation.replicas.objective(0), simulation.start().ensemble.params
     counts = objective.class_counts("global")
     assert torch.equal(objective.class_counts("local").expand(4, -1), counts.expand(4, -1))
     for eta in (int(counts.median()) + 1, 100):
@@ -74,11 +74,11 @@ def test_class_counts_are_of_all_examples_or_of_a_replicas_own(small):
 
     run = small(task=Task(Digits(train_size=400), Dirichlet(0.3)), n=4)
     simulation = Simulation(run, Local(4), CPU)
-    objective = simulation.objective(0)
+    objective = simulation.replicas.objective(0)
     own, total = objective.class_counts("local"), objective.class_counts("global")
     assert own.shape == (4, 10)
     assert torch.equal(own.sum(dim=0, keepdim=True), total)
-    assert torch.equal(total[0], simulation.train.y.bincount())
+    assert torch.equal(total[0], simulation.data.train.y.bincount())
     assert torch.equal(objective.joint().class_counts("local"), total)
 
 
@@ -88,7 +88,7 @@ def test_the_tail_is_of_all_counts_or_of_the_replicas_own(small):
 
     run = small(task=Task(Digits(train_size=400), Dirichlet(0.3)), n=4, batch_size=16)
     simulation = Simulation(run, Local(4), CPU)
-    objective, p = simulation.objective(0), simulation.start().ensemble.params
+    objective, p = simulation.replicas.objective(0), simulation.start().ensemble.params
     for of in ("global", "local"):
         gradient = ImbSam(eta=12, counts=of)  # type: ignore[arg-type]
         rare = (objective.class_counts(of) < 12).expand(4, -1)

@@ -144,8 +144,8 @@ def test_the_noise_of_tokens_is_on_their_embeddings(small):
     """By a network written out, whose first layer sees the embeddings with the noise that is drawn for the step."""
     run = small(task=Task(Text("names", 5, 60, 30)), model=NeuralLm(3, 4), gradient=Tram("input", sigma=0.3))
     simulation = Simulation(run, Local(4), CPU)
-    p, objective = simulation.start().ensemble.params, simulation.objective(0)
-    noise = simulation.noise(0, p)
+    p, objective = simulation.start().ensemble.params, simulation.replicas.objective(0)
+    noise = simulation.replicas.noise(0, p)
     drawn = 0.3 * noise.normal(p.matrix.new_empty(4, 4 * 5 * 3), "inputs").view(4, 4, 5, 3)
     expected = []
     for j in range(4):

@@ -15,6 +15,7 @@ from dsgd.gossip import Local, mixing
 from dsgd.gossip.links import Lossy, OnOff, Participation, Table
 from dsgd.gradients import Plain
 from dsgd.models import Mlp
+from dsgd.training.engine.gathering import gather_state
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.validation.fit import check
@@ -86,7 +87,7 @@ def test_the_running_loss_and_the_column_count_those_present(small):
     rows, simulation = dsgd.train(run).history, Simulation(run, Local(4), CPU)
     assert [row["nodes_present"] for row in rows[1:]] == PRESENT
     assert rows[6]["running_loss"] is None
-    losses = simulation.objective(3).loss(worlds_of(run)[3].ensemble.params)
+    losses = simulation.replicas.objective(3).loss(worlds_of(run)[3].ensemble.params)
     assert rows[4]["running_loss"] == pytest.approx(float(losses[2:].mean()), abs=1e-14)
 
 
@@ -160,7 +161,9 @@ def test_a_step_overwrites_no_state_that_somebody_has_seen(small, monkeypatch, c
     worlds = [simulation.start()]
     with as_if_large(block=256):
         for step in range(7):
-            worlds.append(simulation.advance(simulation.whole(worlds[4]) if step == 4 else worlds[step], spend=True))
+            worlds.append(
+                simulation.advance(gather_state(simulation, worlds[4]) if step == 4 else worlds[step], spend=True)
+            )
     for step in (0, 3, 4, 6, 7):
         torch.testing.assert_close(
             *(one[step].ensemble.params.matrix for one in (worlds, expected)), rtol=0, atol=1e-14

@@ -4,6 +4,7 @@ import pytest
 import torch
 
 from dsgd.gossip import Local
+from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.simulation import Simulation
 
 
@@ -16,7 +17,7 @@ def snapshot_of():
         world = simulation.start()
         while world.step < run.steps:
             world = simulation.advance(world)
-        snapshot = simulation.snapshot(world)
+        snapshot = whole_snapshot(simulation, world)
         assert snapshot is not None
         return snapshot
 

@@ -20,6 +20,7 @@ from dsgd.gradients.plain import Plain
 from dsgd.metrics import Accuracy, Snapshot, Split, Uncertainty, ensemble_prediction
 from dsgd.metrics.numerics import calibration
 from dsgd.models import Mlp, Quadratic
+from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.run import Run
 from dsgd.training.task import Task
@@ -34,7 +35,7 @@ def after(run, steps=20):
     world = simulation.start()
     for _ in range(steps):
         world = simulation.advance(world)
-    found = simulation.snapshot(world)
+    found = whole_snapshot(simulation, world)
     assert found
     return found
 

@@ -11,6 +11,7 @@ from torch.nn.utils import parameters_to_vector
 import dsgd
 from dsgd.data import from_torch
 from dsgd.gossip import Local
+from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.simulation import Simulation
 
 transformers = pytest.importorskip("transformers")
@@ -102,7 +103,7 @@ def test_a_step_and_the_measurements_are_those_of_the_model(monkeypatch, build, 
     simulation = Simulation(run, Local(2), torch.device("cpu"))
     world = simulation.start()
 
-    losses, grads = simulation.objective(0).loss_and_grad(world.ensemble.params)
+    losses, grads = simulation.replicas.objective(0).loss_and_grad(world.ensemble.params)
     trained = [leaf for leaf in judge.parameters() if leaf.requires_grad]
     for j, chosen in enumerate(simulation.feed.sampler.table(0)[0]):
         loss = judge(**{name: column[chosen] for name, column in columns.items()}).loss
@@ -110,7 +111,7 @@ def test_a_step_and_the_measurements_are_those_of_the_model(monkeypatch, build, 
         assert losses[j].item() == pytest.approx(loss.item(), rel=1e-5)
         assert (grads.matrix[j] - gradient).norm() <= 1e-5 * gradient.norm()
 
-    found = {name: one for metric in run.metrics for name, one in metric(simulation.snapshot(world)).items()}
+    found = {name: one for metric in run.metrics for name, one in metric(whole_snapshot(simulation, world)).items()}
     with torch.no_grad():
         wanted = judge.eval()(**columns)
     assert found["test_loss_mean_model"] == pytest.approx(wanted.loss.item(), rel=1e-5)
@@ -127,7 +128,7 @@ def test_a_pass_leaves_out_the_padding_that_its_texts_share(monkeypatch):
         task=from_torch(rows, rows, labels="next_token"), model=gpt(), n=2, batch_size=2, steps=1, plain=True
     )
     simulation = Simulation(run, Local(2), torch.device("cpu"))
-    p, batch = simulation.start().ensemble.params, simulation.objective(0)
+    p, batch = simulation.start().ensemble.params, simulation.replicas.objective(0)
     widths, forward = [], torch.nn.Linear.forward
     monkeypatch.setattr(torch.nn.Linear, "forward", lambda layer, x: (widths.append(x.shape[1]), forward(layer, x))[1])
     assert batch.logits(p).shape == (2, 2, 10, 30)

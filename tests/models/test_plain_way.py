@@ -18,6 +18,7 @@ from dsgd.gradients import GRADIENTS
 from dsgd.metrics import METRICS
 from dsgd.metrics.equivalence import gradients_on
 from dsgd.metrics.numerics.probe_loss import probe_losses
+from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.validation.module_check import check_of
@@ -189,7 +190,7 @@ def test_curvature_and_the_probe_work(name):
 def snapshot_of(make):
     simulation = Simulation(run_of(make), Local(2), CPU)
     world = simulation.advance(simulation.advance(simulation.start()))
-    return simulation.snapshot(world)
+    return whole_snapshot(simulation, world)
 
 
 @pytest.mark.sampled(18)

@@ -15,7 +15,7 @@ import dsgd
 from dsgd.backends.local import LocalBackend
 from dsgd.gossip import mixing
 from dsgd.gossip.aggregation import quick
-from dsgd.training.engine import stepper
+from dsgd.training.engine.fast.shortcuts import Shortcuts
 from dsgd.training.validation.fit import sampler_of
 from tests.helpers.large import as_if_large
 from tests.reference.simulator import Simulator
@@ -59,7 +59,7 @@ def alone(runs):
 
 def plainly(runs):
     """Train the module as PyTorch does, by the algorithm's own code without shortcuts, and mix by a dense product."""
-    with patch.object(stepper, "Quick", lambda run, *_: run.scheme):
+    with patch.multiple(Shortcuts, adapt=lambda _, state, step: step, fits_one_pass=False):
         result = BACKEND.train(replace(runs[JUDGED], plain=True))
     assert result.kernels == "plain"
     return result

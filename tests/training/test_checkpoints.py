@@ -20,6 +20,7 @@ from dsgd.recording.checkpointing import FolderKeeper, Keeping
 from dsgd.recording.checkpoints import Refused, generations, latest, save
 from dsgd.storage.manifest import MANIFEST, Damaged
 from dsgd.storage.run_folder import RunFolder
+from dsgd.training.engine.gathering import local_state
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation, World
 from dsgd.training.memory import layout_of
@@ -70,7 +71,7 @@ def test_a_world_comes_back_bit_by_bit(small, tmp_path, gradient, optimizer):
     assert (found.path, found.seconds, path.name) == (path, 2.5, "ckpt-000003")
     assert_equal_worlds(found.world, world)
     simulation = Simulation(run, Local(4), CPU)
-    assert_equal_worlds(simulation.advance(simulation.part(found.world)), simulation.advance(world))
+    assert_equal_worlds(simulation.advance(local_state(simulation, found.world)), simulation.advance(world))
 
 
 def test_any_name_and_shared_memory_come_back(small, tmp_path):

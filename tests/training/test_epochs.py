@@ -32,6 +32,7 @@ from dsgd.storage.run_record import read_record
 from dsgd.study.analysis.panels import panel
 from dsgd.training import Task
 from dsgd.training.engine.evaluation import measuring_time
+from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.loop import ObserverTraits
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.fingerprint import key
@@ -205,7 +206,7 @@ def test_the_running_loss_is_the_mean_since_the_last_measurement():
     simulation, losses = Simulation(run, Local(run.n), torch.device("cpu")), []
     world = simulation.start()
     for step in range(run.steps):
-        losses.append(float(simulation.objective(step).loss(world.ensemble.params).mean()))
+        losses.append(float(simulation.replicas.objective(step).loss(world.ensemble.params).mean()))
         world = simulation.advance(world)
     found = [row["running_loss"] for row in dsgd.train(run).history if "running_loss" in row]
     assert found == [None, *(pytest.approx(np.mean(part)) for part in (losses[:3], losses[3:6], losses[6:]))]
@@ -228,9 +229,9 @@ def test_the_running_loss_leaves_out_a_replica_in_quarantine():
     run = small(steps=2, not_finite="quarantine", metrics=[RunningLoss()])
     simulation = Simulation(run, Local(run.n), torch.device("cpu"))
     world = simulation.start()
-    losses = simulation.objective(0).loss(world.ensemble.params)
+    losses = simulation.replicas.objective(0).loss(world.ensemble.params)
     world.ensemble.params.matrix[0] = torch.nan
-    found = RunningLoss()(simulation.snapshot(simulation.advance(world)))
+    found = RunningLoss()(whole_snapshot(simulation, simulation.advance(world)))
     assert found["running_loss"] == pytest.approx(float(losses[1:].mean()))
 
 

@@ -74,7 +74,7 @@ def test_without_gossip_each_replica_is_trained_from_its_own_start_alone(small):
     simulation = Simulation(run, Local(run.n), CPU)
     w = start(run).clone()
     for step in range(10):
-        _, grads = simulation.objective(step).loss_and_grad(simulation.start().ensemble.params.like(w))
+        _, grads = simulation.replicas.objective(step).loss_and_grad(simulation.start().ensemble.params.like(w))
         w -= 0.1 * grads.matrix
     torch.testing.assert_close(final(run), w, rtol=1e-10, atol=1e-12)
 
@@ -83,7 +83,7 @@ def test_with_gossip_the_first_step_starts_from_all_of_them(small):
     run = small(graph="complete", starts="own", steps=1, algorithm="adapt_then_combine")
     simulation = Simulation(run, Local(run.n), CPU)
     w = simulation.start().ensemble.params
-    _, grads = simulation.objective(0).loss_and_grad(w)
+    _, grads = simulation.replicas.objective(0).loss_and_grad(w)
     expected = (w.matrix - 0.1 * grads.matrix).mean(dim=0, keepdim=True)
     torch.testing.assert_close(final(run), expected.expand(4, -1), rtol=1e-12, atol=1e-14)
 

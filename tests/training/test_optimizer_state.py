@@ -65,7 +65,7 @@ def by_hand(run, rules):
         M = ONE if run.optimizer_state == "local" else M
         first = (ONE if run.optimizer_state.endswith("moments") else M).matmul
         for who, x in (("ring", ring), ("twin", twin)):
-            grads = simulation.objective(t - 1).loss_and_grad(x)[1]
+            grads = simulation.replicas.objective(t - 1).loss_and_grad(x)[1]
             for name in p:
                 borrows, lent = who == "twin" and run.borrow_preconditioner, moments["ring", name][1]
                 second = (lambda _, lent=lent: lent) if borrows else M.matmul
@@ -148,10 +148,12 @@ def test_runs_that_train_together_are_those_alone(run_of):
         assert own.bytes_sent == alone.bytes_sent
 
 
-def test_the_shortcuts_of_large_runs_do_not_skip_the_mixing(run_of):
+def test_the_shortcuts_of_large_runs_do_not_skip_the_mixing(run_of, monkeypatch):
     run = run_of("mix", optimizer=NESTEROV, algorithm="gradient_tracking", twins=())
-    simulation = Simulation(run, Local(N), CPU)
-    simulation.stepper.one_pass, world = True, simulation.start()
+    with monkeypatch.context() as patched:
+        patched.setattr("dsgd.training.engine.simulation.one_pass_pays", lambda *_: True)
+        simulation = Simulation(run, Local(N), CPU)
+    world = simulation.start()
     with as_if_large(100):
         for _ in range(STEPS):
             world = simulation.advance(world, spend=True)

@@ -35,7 +35,7 @@ def by_hand(run, create=lambda module: optim.SGD(module.parameters(), 0.1), sche
     modules = [deepcopy(simulation.network.module) for _ in range(run.n)]
     optimizers = [*map(create, modules)]
     schedulers = [*map(schedule, optimizers)] if schedule else []
-    W = torch.from_numpy(run.topology(0).sparse().toarray()).to(simulation.dtype)
+    W = torch.from_numpy(run.topology(0).sparse().toarray()).to(simulation.data.dtype)
     for step in range(run.steps):
         for j, (module, optimizer) in enumerate(zip(modules, optimizers, strict=True)):
             (x,), (y,) = simulation.feed.of([j]).examples(step)

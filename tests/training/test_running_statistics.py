@@ -16,6 +16,7 @@ from dsgd.gradients.sam import Sam
 from dsgd.metrics import Accuracy
 from dsgd.metrics.accuracy import evaluate
 from dsgd.models import Mlp, ResNet8
+from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.simulation import Simulation
 from topologies import Static, Topology
 
@@ -64,7 +65,7 @@ def test_a_replica_trains_and_is_judged_as_torchs_own_module(small):
     torch.testing.assert_close(world.ensemble.params.matrix[0], expected, rtol=1e-10, atol=1e-12)
     found = world.ensemble.buffers[STATISTICS][0]
     torch.testing.assert_close(found, statistics_of(module), rtol=1e-10, atol=1e-12)
-    snapshot = simulation.snapshot(world)
+    snapshot = whole_snapshot(simulation, world)
     assert snapshot
     judged = snapshot.judged()
     module.eval()
@@ -103,7 +104,7 @@ def test_they_are_mixed_as_the_parameters_are_or_stay_where_they_are(small, algo
 
 def test_recalibrated_the_mean_model_has_the_statistics_of_the_train_split(small):
     simulation, world = advanced(small(model=NORMALISED, batch_size=8, running_statistics="recalibrate"), 5)
-    snapshot = simulation.snapshot(world)
+    snapshot = whole_snapshot(simulation, world)
     assert snapshot
     judged = snapshot.judged()
     module = torchs(simulation.network.module)
@@ -119,7 +120,7 @@ def test_recalibrated_the_mean_model_has_the_statistics_of_the_train_split(small
     torch.testing.assert_close(judged.mean.matrix[0, d:], statistics_of(module), rtol=1e-10, atol=1e-12)
     assert torch.equal(judged.replicas.matrix[:, d:], world.ensemble.buffers[STATISTICS])
     others = [
-        Accuracy()(simulation.snapshot(world))["test_loss_mean_model"]  # type: ignore[arg-type]
+        Accuracy()(whole_snapshot(simulation, world))["test_loss_mean_model"]  # type: ignore[arg-type]
         for policy in ("local", "recalibrate")
         for simulation, world in [advanced(small(model=NORMALISED, batch_size=8, running_statistics=policy), 5)]
     ]
@@ -130,10 +131,10 @@ def test_twins_have_the_mean_of_the_statistics_of_the_replicas_mini_batches(smal
     simulation, world = advanced(small(model=NORMALISED, batch_size=8, twins=(Plain(),)), 1)
     (twin,) = world.twins.values()
     start = simulation.start().ensemble
-    each = simulation.objective(0).statistics(start.params)
+    each = simulation.replicas.objective(0).statistics(start.params)
     expected = start.buffers[STATISTICS][:1].lerp(each.mean(dim=0, keepdim=True), 0.1)
     torch.testing.assert_close(twin.buffers[STATISTICS], expected)
-    values = Accuracy()(simulation.snapshot(world))  # type: ignore[arg-type]
+    values = Accuracy()(whole_snapshot(simulation, world))  # type: ignore[arg-type]
     assert 0 <= float(values["centralized_test_accuracy"]) <= 1  # type: ignore[arg-type]
 
 
@@ -172,6 +173,6 @@ def test_mixed_statistics_are_sent_too(small):
 
 def test_without_batch_normalisation_there_are_none(small):
     simulation, world = advanced(small(gradient=Sam(), topology=Static(Topology("ring", 4))), 2)
-    snapshot = simulation.snapshot(world)
+    snapshot = whole_snapshot(simulation, world)
     assert world.ensemble.buffers == {}
     assert snapshot.judged().network is snapshot.network

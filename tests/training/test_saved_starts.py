@@ -7,6 +7,7 @@ from safetensors.torch import save_file
 import dsgd
 from dsgd.gossip import Local
 from dsgd.models import ResNet8
+from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.pretraining import Saved
 
@@ -19,7 +20,7 @@ def finished(small, tmp_path):
 
 def started(run):
     simulation = Simulation(run, Local(run.n), torch.device("cpu"))
-    return simulation.leaves(simulation.start().ensemble)
+    return gather_parameters(simulation, simulation.start().ensemble)
 
 
 @pytest.mark.parametrize("starts", ["same", "own"])

@@ -19,6 +19,7 @@ from dsgd.metrics import Equivalence
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.metrics.numerics.training_loss import TrainingLoss
 from dsgd.training.engine.batched_runs import BatchedRuns
+from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.simulation import Simulation
 
 X = torch.randint(1, 6, (12, 6), generator=torch.Generator().manual_seed(0))
@@ -77,7 +78,7 @@ def assert_same(found, wanted):
 @pytest.mark.parametrize("settings", [{}, {"micro_batch_size": 2, "plain": True}])
 def test_a_mini_batch_has_the_loss_and_gradient_of_torch(loss, settings):
     simulation, world = started(loss=loss, **settings)
-    batch, p = simulation.objective(0), world.ensemble.params
+    batch, p = simulation.replicas.objective(0), world.ensemble.params
     losses, grads = batch.loss_and_grad(p)
     for j in range(3):
         assert_same((losses[j], grads.matrix[j]), by_torch(batch.x[j], batch.y[j]))
@@ -94,7 +95,7 @@ def test_a_mini_batch_has_the_loss_and_gradient_of_torch(loss, settings):
 @pytest.mark.parametrize("loss", LOSSES)
 def test_a_mini_batch_without_a_token_has_no_loss_and_no_gradient(loss):
     simulation, world = started(loss=loss)
-    batch = simulation.objective(0)
+    batch = simulation.replicas.objective(0)
     losses, grads = replace(batch, y=torch.full_like(batch.y, -100)).loss_and_grad(world.ensemble.params)
     assert not losses.any()
     assert not grads.matrix.any()
@@ -107,17 +108,19 @@ def test_a_centralized_run_takes_the_step_of_the_joint_batch_also_when_stacked(l
     start = stacked.start()
     after = stacked.advance(start).ensemble.params.matrix
     for place, simulation in enumerate(stacked.simulations):
-        batch = simulation.objective(0)
+        batch = simulation.replicas.objective(0)
         wanted, gradient = by_torch(batch.x.flatten(0, 1), batch.y.flatten(0, 1))
         world = simulation.advance(simulation.start())
         assert_same(after[3 * place], start.ensemble.params.matrix[0] - 0.5 * gradient)
         assert_same(world.ensemble.params.matrix[0], after[3 * place])
-        assert run.metrics[0](simulation.snapshot(world))["running_loss"] == pytest.approx(float(wanted), rel=1e-12)
+        assert run.metrics[0](whole_snapshot(simulation, world))["running_loss"] == pytest.approx(
+            float(wanted), rel=1e-12
+        )
 
 
 def test_the_parts_of_m_sam_weigh_by_their_tokens():
     simulation, world = started(gradient={"name": "m_sam", "m": 2, "rho": 0.1}, topology="complete")
-    batch, row, step = simulation.objective(0), world.ensemble.params.matrix[0], 0
+    batch, row, step = simulation.replicas.objective(0), world.ensemble.params.matrix[0], 0
     for part in (slice(0, 2), slice(2, 3)):
         x, y = batch.x[0, part], batch.y[0, part]
         ascent = by_torch(x, y)[1]
@@ -150,7 +153,7 @@ def test_measurements_in_parts_are_means_over_all_tokens(monkeypatch, settings):
 def test_the_probes_differentiate_the_mean_over_tokens(monkeypatch, loss):
     monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.LOGITS_AT_ONCE", 3 * 6 * 9)  # three texts
     simulation, world = started(loss=loss, task=dsgd.Task(texts(), dsgd.data.Shards()))
-    snapshot, wanted = simulation.snapshot(world), by_torch(X, NEXT)
+    snapshot, wanted = whole_snapshot(simulation, world), by_torch(X, NEXT)
     probe, row = probe_losses(snapshot, 12)[""], world.ensemble.params.matrix[0]
     assert len(probe.parts) == 4
     assert_same((probe.losses(row[None])[0], probe.gradients(row[None])[0]), wanted)
@@ -169,7 +172,7 @@ def test_the_probes_differentiate_the_mean_over_tokens(monkeypatch, loss):
 
 def test_labels_for_positions_still_weigh_examples():
     simulation, world = started(task=texts(NEXT, "positions"))
-    batch = simulation.objective(0)
+    batch = simulation.replicas.objective(0)
     each = [by_torch(x[None], y[None])[0] for x, y in zip(batch.x[0], batch.y[0], strict=True)]
     assert_same(batch.loss(world.ensemble.params)[0], sum(each) / 3)
 
@@ -188,7 +191,7 @@ def test_a_model_with_a_prompt_counts_the_first_token_or_dsgd_warns(monkeypatch)
     with pytest.warns(UserWarning, match="by loss='of_model'"):
         data = texts(labels="tokens")
     simulation, world = started(task=data, model=Prompted(), loss="of_model", micro_batch_size=2)
-    found = dsgd.metrics.Accuracy()(simulation.snapshot(world))["test_loss_mean_model"]
+    found = dsgd.metrics.Accuracy()(whole_snapshot(simulation, world))["test_loss_mean_model"]
     assert found == pytest.approx(Prompted().double()(X, TOKENS)["loss"].item(), rel=1e-10)
 
 

@@ -108,9 +108,9 @@ def test_the_fair_average_direction_sam_draws_a_pair_for_each_replica(small):
     run = small(n=N, twins=["average_direction_sam"], fair_twins=True, lr=0.5)
     simulation, before = Simulation(run, Local(N), CPU), world_after(run, 3)
     replicas, w = before.ensemble.params.matrix, before.twins["average_direction_sam"].params
-    z = Noise(3, simulation.rows, path=("average_direction_sam",)).coefficients(N, "diversity")
+    z = Noise(3, simulation.replicas.rows, path=("average_direction_sam",)).coefficients(N, "diversity")
     e = w.like(torch.from_numpy(z) @ (replicas - replicas.mean(dim=0)) / N**0.5)
-    g = sum(simulation.objective(3).loss_and_grad(point)[1].matrix for point in (w + e, w - e)) / 2
+    g = sum(simulation.replicas.objective(3).loss_and_grad(point)[1].matrix for point in (w + e, w - e)) / 2
     after = simulation.advance(before).twins["average_direction_sam"].params.matrix
     torch.testing.assert_close(after, w.matrix - 0.5 * g.mean(dim=0), rtol=0, atol=1e-14)
 

@@ -121,9 +121,9 @@ def test_with_one_optimizer_a_twin_is_its_method_on_the_joint_mini_batch(small, 
     run = small(twins=twins, gradient_noise=0.3, lr=0.5, plain=plain, batch_size=batch_size, algorithm="extra")
     simulation = Simulation(run, Local(run.n), CPU)
     before = simulation.advance(simulation.start())
-    after, joint = simulation.advance(before), simulation.objective(1).joint()
+    after, joint = simulation.advance(before), simulation.replicas.objective(1).joint()
     for name, method in zip(twin_names(twins), twins, strict=True):
-        noise = replace(simulation.noise(1, before.ensemble.params), rows=((run.seed, 0),), path=(name,))
+        noise = replace(simulation.replicas.noise(1, before.ensemble.params), rows=((run.seed, 0),), path=(name,))
         w = before.twins[name].params
         expected = w.matrix - 0.5 * method.estimate(joint, w, noise, {}, run.when(1)).grads.matrix
         torch.testing.assert_close(after.twins[name].params.matrix, expected, rtol=0, atol=1e-13)

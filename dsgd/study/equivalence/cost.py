@@ -19,6 +19,7 @@ from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.reports.formatting import duration
 from dsgd.study.equivalence.plan import LANCZOS_STEPS, Plan
 from dsgd.training.engine.evaluation.finished_run import gradients_of
+from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.loop import check_finite
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.pretraining import Scratch
@@ -90,7 +91,7 @@ def _seconds(plan: Plan, run: Run, backend: LocalBackend) -> float:
                 check_finite(simulation, world)
             except Diverged:
                 return 0.0  # the run itself will end as soon, and say so
-            snapshot = simulation.snapshot(world)
+            snapshot = whole_snapshot(simulation, world)
             assert snapshot is not None
             return training + _seconds_of_measuring(plan, snapshot)
 

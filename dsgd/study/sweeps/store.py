@@ -274,6 +274,7 @@ def _folder_of(
 ) -> run_folder.RunFolder:
     """Create a new folder in place of an old one; `computed_on` describes the machine if it is not this one."""
     from dsgd.recording.identity import identity_of
+    from dsgd.training import modifiers
     from dsgd.training.provenance.own_parts import described
 
     if folder.exists():
@@ -288,7 +289,7 @@ def _folder_of(
         files=run.inputs(),
         identity=identity,
         steps=run.steps,
-        attackers=run.attacking_nodes,
+        attackers=modifiers.excluded(run),
     )
 
 

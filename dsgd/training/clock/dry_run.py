@@ -19,9 +19,9 @@ from dsgd.gossip.strategies import ONCE
 from dsgd.training import modifiers
 from dsgd.training.clock.event_clock import pair_messages
 from dsgd.training.clock.messages import messages_of, new_ledger
+from dsgd.training.modifiers.optimizer_state import with_moments
 from dsgd.training.settings.registry import name_of
 from dsgd.training.spec import RunSpec
-from dsgd.training.stepping.mixed_moments import with_moments
 from dsgd.training.stepping.step import Resting, channel_of, take_step
 from topologies import MixingMatrix
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 import weakref
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import numpy as np
 
 from dsgd.algorithms.ad_psgd import READ, AdPsgd
-from dsgd.ensemble.objective import Network, Objective
+from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.row_copies import rows_of
 from dsgd.ensemble.state import Memory, State, When, World, mapped
@@ -24,11 +24,10 @@ from dsgd.gossip.shared_part import shared_part
 from dsgd.gradients import Asam, Gradient, Plain, Sam, Usam
 from dsgd.training.clock.event_clock import bytes_in, events_of, pair_messages
 from dsgd.training.clock.messages import ledger_after
-from dsgd.training.engine.fast.shortcuts import Quick
-from dsgd.training.engine.learner import Simulated
-from dsgd.training.engine.partial_participation import Attendance, Host, is_seen
-from dsgd.training.feed import Feed
-from dsgd.training.stepping.step import Learner, channel_of, take_step
+from dsgd.training.engine.fast.shortcuts import Shortcuts, traits_in_step
+from dsgd.training.engine.partial_participation import Attendance, is_seen
+from dsgd.training.engine.replicas import Replicas
+from dsgd.training.stepping.step import Learner, Simulated, channel_of, take_step
 from topologies.events import Event, stretches
 
 if TYPE_CHECKING:
@@ -37,24 +36,13 @@ if TYPE_CHECKING:
 ASYNCHRONY = "algorithm", "ad_psgd", "a synchronous algorithm"
 
 
-class Prepared(Host, Protocol):
-    """One run on its device. `objective_on` returns the losses on a feed's mini-batches of a step."""
-
-    network: Network
-    feed: Feed
-
-    @property
-    def communicator(self) -> Communicator: ...
-    def objective_on(self, feed: Feed, step: int) -> Objective: ...
-
-
 class Replay:
-    """The events of a prepared run. It keeps no reference to that, which would hold the examples until a collection."""
+    """The events of a run, for one worker's replicas."""
 
-    def __init__(self, host: Prepared) -> None:
-        run, network = host.run, host.network
+    def __init__(self, host: Replicas) -> None:
+        self.host, run, network = host, host.run, host.feed.network
         assert isinstance(run.scheme, AdPsgd)
-        self.run, self.equal_weights, self.traits = run, run.scheme.equal_weights, run.algorithm_traits
+        self.run, self.equal_weights, self.traits = run, run.scheme.equal_weights, traits_in_step(run)
         self.messages = pair_messages(run, network.layout, network.statistics_layout)
         self.events = events_of(run, self.messages)
         self.shared = shared_part(network.layout, run.local_parameters)
@@ -68,7 +56,7 @@ class Replay:
         """Note that the latest state is handed out, so that the next step leaves it as it is."""
         self._unshared = None
 
-    def advance(self, host: Prepared, world: World, spend: bool) -> World:
+    def advance(self, world: World, spend: bool) -> World:
         """Return the training state after the n events of a step. With `spend` it may overwrite one that it made."""
         state, at, events = world.ensemble, self.run.when(world.step), self.events.step(world.step)
         mine = self._unshared is not None and self._unshared() is state.params.matrix
@@ -80,9 +68,9 @@ class Replay:
             models, read = part.of(models).matrix, part.joined(Params(read, part.layout), part.rest_of(models)).matrix
         ready = State(state.params.like(read), state.buffers, others)
         for number, stretch in enumerate(stretches(events)):
-            ready = self._take(host, ready, models, stretch, at, goes_on=number > 0)
+            ready = self._take(ready, models, stretch, at, goes_on=number > 0)
         if self.run.running_statistics == "mix":
-            self._average_buffers(host.communicator, ready.buffers, events)
+            self._average_buffers(self.host.communicator, ready.buffers, events)
         read = ready.params.matrix
         if part:
             models, read = part.joined(Params(models, part.layout), part.rest_of(read)).matrix, part.of(read).matrix
@@ -96,11 +84,9 @@ class Replay:
             traffic=ledger_after(self.run, world, self.messages),
         )
 
-    def _take(
-        self, host: Prepared, state: State, models: Tensor, events: Sequence[Event], at: When, goes_on: bool
-    ) -> State:
+    def _take(self, state: State, models: Tensor, events: Sequence[Event], at: When, goes_on: bool) -> State:
         """Take a stretch of events on the `models`. The parameters of `state`, before and after, are those read."""
-        earlier = {event.node: event.earlier for event in events}
+        host, earlier = self.host, {event.node: event.earlier for event in events}
         counts = np.array([earlier.get(replica, -1) for replica in host.communicator.rows])
         ready = _Ready(host, at, counts >= 0, True, counts == 0, goes_on=goes_on, cause=ASYNCHRONY)
         ready.prepare(host, counts[ready.places].clip(min=0), self.reads_count)
@@ -109,7 +95,7 @@ class Replay:
         mixer = InPairs(host.communicator, models, ready.places, weights)
         if not self.shared:
             mixer.read, ready.written = state.params.matrix, True
-        if host.network.way == "plain":
+        if host.feed.network.way == "plain":
             before = rows_of(state.params.matrix, ready.places)
             mixer.before = self.shared.of(before).matrix if self.shared else before
 
@@ -117,7 +103,8 @@ class Replay:
             traits = replace(self.traits, updates_once=False) if plainly else self.traits
             channel = channel_of(self.run, traits, mixer, events, at)
             channel.mixes_buffers = False
-            return take_step(Quick(self.run, traits, channel, spend=True), own, learner, channel)
+            shortcuts = Shortcuts(self.run, traits, learner, channel, spend=True)
+            return take_step(self.run.stepping, own, learner, channel, shortcuts.adapt)
 
         return ready.step(state, take, spend=True, unshared=True)
 
@@ -137,7 +124,7 @@ class _Ready(Attendance):
     passes: list[tuple[list[int], Objective]] = field(default_factory=list)
     counts: list[int] = field(default_factory=list)
 
-    def prepare(self, host: Prepared, counts: np.ndarray, by_count: bool) -> None:
+    def prepare(self, host: Replicas, counts: np.ndarray, by_count: bool) -> None:
         """Sort the rows into passes, by the size of their mini-batches, and perhaps `by_count` of their gradients."""
         replicas, earlier, alike = [replica for _, replica in self.rows], counts.tolist(), dict[object, list[int]]()
         for row, (replica, count) in enumerate(zip(replicas, earlier, strict=True)):
@@ -151,7 +138,7 @@ class _Ready(Attendance):
         return self.passes
 
     def learner(self) -> Learner:
-        return Simulated(self, self.at, self.counts)
+        return Simulated(self, self.run.method, self.at, self.counts)
 
 
 def _ignores_count(method: Gradient) -> bool:

@@ -6,13 +6,15 @@ of a run sees an absent replica: it computes nothing, and keeps all that it has.
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 
+from dsgd.algorithms import Consensus
 from dsgd.algorithms.traits import is_built_in
 from dsgd.ensemble.allocator import blocks_of
 from dsgd.ensemble.objective import Objective
@@ -23,12 +25,19 @@ from dsgd.ensemble.row_copies import put_rows, rows_of, with_rows
 from dsgd.ensemble.state import Memory, State, When, mapped
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import KnobError
-from dsgd.gossip.links.links import gone_in
+from dsgd.gossip import Local
+from dsgd.gossip.channel import Channel
+from dsgd.gossip.links import Round
+from dsgd.gossip.links.among import Among, restricted
+from dsgd.gossip.links.links import can_fail, gone_in, present_in
+from dsgd.gossip.mean_of import MeanOf
+from dsgd.gossip.mixers import Mixer, OneRun
 from dsgd.metrics.running_loss import LOSSES
-from dsgd.training.engine.learner import Simulated
+from dsgd.training.engine.fast.shortcuts import Scattering
 from dsgd.training.recipe.spare import takes_spare
 from dsgd.training.run import Run
-from dsgd.training.stepping.step import Learner, Resting
+from dsgd.training.stepping.step import Learner, Resting, Simulated
+from topologies import MixingMatrix
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -44,7 +53,116 @@ class Host(Protocol):
     rows: tuple[Row, ...]
 
     def objectives(self, step: int, places: np.ndarray | None = None) -> Sequence[tuple[list[int], Objective]]: ...
+    def noise(
+        self, step: int, replicas: Params, places: np.ndarray | None = None, present: np.ndarray | None = None
+    ) -> Noise: ...
     def check(self, loss: Tensor, step: int) -> None: ...
+
+
+class PartialParticipation:
+    """Finds who is present in each step of runs whose links can fail, and takes the steps in which some are absent.
+
+    The rows held here are the `replicas` of each of the `runs` in turn.
+    """
+
+    def __init__(self, runs: Sequence[Run], replicas: Sequence[int]) -> None:
+        self.runs, self.run, self.replicas, self.traits = runs, runs[0], list(replicas), runs[0].algorithm_traits
+        self._firsts = [_FirstSteps(run) for run in runs]
+        self._unshared: weakref.ref[Tensor] | None = None  # the parameters of a state that nobody else has seen
+
+    @classmethod
+    def of(cls, runs: Sequence[Run], replicas: Sequence[int]) -> PartialParticipation | None:
+        """Return the participation of these runs; None if their links are reliable."""
+        return cls(runs, replicas) if can_fail(runs[0].links) else None
+
+    def share(self) -> None:
+        """Note that the latest state is handed out, so that the next step leaves its parameters as they are."""
+        self._unshared = None
+
+    def rounds(self, step: int, matrices: Sequence[MixingMatrix]) -> list[Round]:
+        """Return for each run who is present in a step, and what the links leave of its W."""
+        return [run.round(step, w) for run, w in zip(self.runs, matrices, strict=True)]
+
+    def has_absent(self, rounds: Sequence[Round], state: State, step: int) -> bool:
+        """True if a step must go through `advance`: somebody is absent, or takes its first step after the others."""
+        late = step > 0 and bool(state.memory["optimizer"]) and any(one.new_in(step).any() for one in self._firsts)
+        return late or any(one.present is not None for one in rounds)
+
+    def advance(
+        self,
+        state: State,
+        host: Host,
+        at: When,
+        rounds: Sequence[Round],
+        mixer: Mixer[Any],
+        spend: bool,
+        take_rows: Callable[[State, Learner, Mixer[Any], Any, bool, bool], tuple[State, Channel[Any]]],
+    ) -> tuple[State, Channel[Any]]:
+        """Return the state after the step of those present, and its channel, whose `sent` covers all rows.
+
+        `mixer` is that of all rows, and `take_rows` is `Stepper.take`.
+        """
+        if self.traits.sums_to_zero:
+            state = without_departed(state, self.runs, at.step, self.traits.sums_to_zero)
+        everyone = np.ones(self.run.n, dtype=bool)
+        present = np.concatenate([(everyone if one.present is None else one.present)[self.replicas] for one in rounds])
+        newcomers = np.concatenate([firsts.new_in(at.step)[self.replicas] for firsts in self._firsts])
+        anybody = any(one.count for one in rounds)
+        noise = partial(host.noise, at.step, present=rounds[0].present)
+        attendance = Attendance(host, at, present, anybody, newcomers, self.traits.common, noise)
+        # Writing those present into the old state saves a copy of all that are absent.
+        mine = self._unshared is not None and self._unshared() is state.params.matrix
+        unshared = spend and mine and not is_seen(self.run, at.step)
+        mixer, w = self._mixing(mixer, rounds, attendance, state.params.matrix if unshared else None)
+        channels: list[Channel[Any]] = []
+
+        def take(own: State, learner: Learner, plainly: bool) -> State:
+            # The rows are copies, so the step may overwrite the optimizer's memory in them.
+            after, channel = take_rows(own, learner, mixer, w, True, plainly)
+            channels.append(channel)
+            attendance.written = isinstance(mixer, Scattering) and mixer.written
+            return after
+
+        state, channel = attendance.step(state, take, spend, unshared), channels[0]
+        self._unshared = weakref.ref(state.params.matrix) if unshared or present.any() else None
+        nearest = np.searchsorted(attendance.places, np.arange(len(present))).clip(max=len(attendance.places) - 1)
+        channel.sent = [one._replace(rounds=[one.rounds[row] for row in nearest.tolist()]) for one in channel.sent]
+        return state, channel
+
+    def _mixing(
+        self, mixer: Mixer[Any], rounds: Sequence[Round], attendance: Attendance, spare: Tensor | None
+    ) -> tuple[Mixer[Any], Any]:
+        """Return the mixer of the rows that take the step, and its matrix.
+
+        `spare` are the parameters of all rows, if they may be overwritten.
+        """
+        rows, first = (attendance.present, attendance.places), rounds[0]
+        shares = np.repeat([one.count / self.run.n for one in rounds], len(self.replicas))
+        if not isinstance(mixer, OneRun):
+            return Among(mixer, *rows, shares), [one.w for one in rounds]
+        present = np.ones(self.run.n, dtype=bool) if first.present is None else first.present
+        if isinstance(mixer.communicator, Local) and first.count:  # those present are an ensemble of their own
+            scatters = type(self.run.stepping) is Consensus
+            own = Scattering(spare, attendance.places) if spare is not None and scatters else OneRun(Local(first.count))
+            return own, restricted(first.w, present)
+        # A user's algorithm may decide by a mean what it sends next, so a worker without anybody must learn it too.
+        mean = MeanOf(self.run.n, present, for_all=not is_built_in(type(self.run.scheme)))
+        return Among(mixer, *rows, shares, mean), first.w
+
+
+class _FirstSteps:
+    """The step in which each node of a run is first present, as far as it has been asked for."""
+
+    def __init__(self, run: Run) -> None:
+        self.run, self.first, self.known = run, np.full(run.n, np.inf), 0
+
+    def new_in(self, step: int) -> np.ndarray:
+        """Return which nodes (n,) were present in no step before this one."""
+        while self.known < step and (waiting := np.isinf(self.first)).any():
+            present = present_in(self.run.links, self.run.moment(self.known))
+            self.first[waiting if present is None else waiting & present] = self.known
+            self.known += 1
+        return self.first >= step
 
 
 @dataclass
@@ -92,7 +210,7 @@ class Attendance:
             self.host.check(put_rows(loss.new_zeros(len(self.present)), self.places, loss), step + self.goes_on)
 
     def learner(self) -> Learner:
-        return Simulated(self, self.at) if self.anybody else Resting(self.at, self.rows)
+        return Simulated(self, self.run.method, self.at) if self.anybody else Resting(self.at, self.rows)
 
     def step(self, state: State, take: Callable[[State, Learner, bool], State], spend: bool, unshared: bool) -> State:
         """Return the state after the step of those present.

@@ -56,7 +56,8 @@ def rehearsed_ledger(simulation: Simulation, state: State) -> Ledger:
     run, network, steps = simulation.run, simulation.network, min(simulation.run.steps, MOST_REHEARSED)
     if run.steps_by_events:
         return planned_ledger(run, steps, (network.layout, network.statistics_layout))
-    return Rehearsal(run, state, simulation.mixer, simulation.rows, simulation.shared_buffers).ledger(steps)
+    stepper = simulation.stepper
+    return Rehearsal(run, state, stepper.mixer, simulation.replicas.rows, stepper.shared_buffers).ledger(steps)
 
 
 def mean_bytes(run: Run, ledger: Ledger) -> float:

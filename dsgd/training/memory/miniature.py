@@ -20,6 +20,7 @@ from dsgd.gossip.mixing import LARGE_MATRIX, SMALL_PRODUCT
 from dsgd.gossip.shared_part import shared_part
 from dsgd.metrics import Snapshot, Split
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE
+from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.initialization import start_network
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory.allocations import Allocations, Kind, harmless, recorded
@@ -124,7 +125,7 @@ def _train(run: Run, real: Network, buffers: int, classes: int, ledger: _Ledger)
     # Further examples would only repeat the largest batch.
     examples = max(1, EXAMPLES_AT_ONCE // math.prod(network.positions))
     for metric in run.metrics:
-        if snapshot := simulation.snapshot(world):
+        if snapshot := whole_snapshot(simulation, world):
             snapshot = snapshot if run.n <= MOST_MEASURED else _first_replicas(snapshot)
             train, test = snapshot.train.head(examples), snapshot.test.head(examples)
             if network.positions:  # the labels tell a metric the size of the vocabulary

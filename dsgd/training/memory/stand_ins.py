@@ -24,6 +24,7 @@ from dsgd.introspection.purity import is_pure
 from dsgd.metrics.peers import by_workers
 from dsgd.models.model import is_users
 from dsgd.models.own import Own, own_model
+from dsgd.training import modifiers
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.recipe.pretraining import Scratch
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from torch import Tensor, nn
 
 CLASSES = 2
-TRIED = ("gradient", "optimizer", "algorithm", "gossip", "attack", "aggregation")  # parts whose steps take memory
+TRIED = ("gradient", "optimizer", "algorithm", "gossip")  # parts whose steps take memory, beside the modifiers'
 FROZEN = "frozen_numbers"
 
 
@@ -89,7 +90,8 @@ def small_run(run: Run, layout: Layout, frozen: int) -> Run:
 
 def untried(run: Run) -> list[str]:
     """Return the settings whose parts must not take steps beside those of the run."""
-    return [name for name in TRIED if not leaves_no_trace(getattr(run, name))]
+    names = (*TRIED, *(one.setting for one in modifiers.with_parts() if one.wraps_step))
+    return [name for name in names if not leaves_no_trace(getattr(run, name))]
 
 
 def leaves_no_trace(part: object) -> bool:

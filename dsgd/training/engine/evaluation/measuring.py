@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from dsgd.data.partition import Indices
 from dsgd.declarations import declared
@@ -20,50 +20,18 @@ from dsgd.metrics.running_loss import LOSSES
 from dsgd.training import modifiers
 from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.gathering import collected
-from dsgd.training.engine.twins.together import Twins
+from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.optimizers import OptimizerTraits
 from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from dsgd.ensemble.objective import Network
-    from dsgd.gossip import Communicator
-    from dsgd.metrics import Split
-    from dsgd.training.feed import Feed
-    from dsgd.training.run import Run
 
 VALUES = "a number, a list of numbers, a string or None"
 
 
-class Prepared(Protocol):
-    """A run prepared on a device, as far as a snapshot reads it; `Simulation` is one."""
-
-    @property
-    def run(self) -> Run: ...
-    @property
-    def communicator(self) -> Communicator: ...
-    @property
-    def holds_all(self) -> bool: ...
-    @property
-    def network(self) -> Network: ...
-    @property
-    def feed(self) -> Feed: ...
-    @property
-    def twins(self) -> Twins: ...
-    @property
-    def train(self) -> Split: ...
-    @property
-    def test(self) -> Split: ...
-    @property
-    def test_shards(self) -> Sequence[Indices] | None: ...
-    @property
-    def validation(self) -> Split | None: ...
-    @property
-    def validation_shards(self) -> Sequence[Indices] | None: ...
-
-
-def own_snapshot(simulation: Prepared, world: World, counted: Sequence[int]) -> Snapshot | None:
+def own_snapshot(simulation: Simulation, world: World, counted: Sequence[int]) -> Snapshot | None:
     """Return the replicas of this worker with its peers; None if there are none."""
     outer = simulation.communicator
     communicator = outer.inner if isinstance(outer, Quarantine) else outer
@@ -74,8 +42,9 @@ def own_snapshot(simulation: Prepared, world: World, counted: Sequence[int]) -> 
     return replace(snapshot_here(simulation, world, communicator.rows), peers=Peers(communicator, tuple(counted)))
 
 
-def whole_snapshot(simulation: Prepared, world: World) -> Snapshot | None:
-    """Return the honest replicas but those in quarantine or gone, on the first worker's device; None in the others."""
+def whole_snapshot(simulation: Simulation, world: World) -> Snapshot | None:
+    """Return the replicas that count, and the twins, on the first worker's device; None in the others."""
+    simulation.audit()
     run, communicator, state = simulation.run, simulation.communicator, world.ensemble
 
     def of_all(tensor: Tensor) -> Tensor:
@@ -112,36 +81,36 @@ def whole_snapshot(simulation: Prepared, world: World) -> Snapshot | None:
     )
 
 
-def snapshot_here(simulation: Prepared, world: World, replicas: Sequence[int]) -> Snapshot:
+def snapshot_here(simulation: Simulation, world: World, replicas: Sequence[int]) -> Snapshot:
     """Return the state in this worker, with the examples of these replicas."""
     import torch
 
     def on_device(shards: Sequence[Indices] | None) -> tuple[Tensor, ...] | None:
         return None if shards is None else tuple(torch.from_numpy(shards[j]).to(device) for j in replicas)
 
-    run, state, device = simulation.run, world.ensemble, simulation.train.y.device
+    run, state, device = simulation.run, world.ensemble, simulation.data.train.y.device
     return Snapshot(
         world.step,
         state.params,
         simulation.network,
-        simulation.train,
-        simulation.test,
+        simulation.data.train,
+        simulation.data.test,
         run.smooth,
         run.seed,
         twins={name: twin.params.row(0) for name, twin in world.twins.items()},
         shards=on_device(simulation.feed.sampler.shards),
         gauges=state.memory.get("gauges", {}),
         statistics=state.buffers.get(STATISTICS),
-        twin_statistics=simulation.twins.statistics(world.twins, simulation.train),
+        twin_statistics=simulation.twins.statistics(world.twins, simulation.data.train),
         recalibrate=run.running_statistics == "recalibrate",
-        test_shards=on_device(simulation.test_shards),
+        test_shards=on_device(simulation.data.test_shards),
         replicas=tuple(replicas),
         losses=state.memory.get(LOSSES, {}).get("sums"),
         by_epochs=run.epochs is not None,
         last=world.step == run.steps,
         local_parameters=run.local_parameters,
-        validation=simulation.validation,
-        validation_shards=on_device(simulation.validation_shards),
+        validation=simulation.data.validation,
+        validation_shards=on_device(simulation.data.validation_shards),
     )
 
 

@@ -27,7 +27,7 @@ from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
     from dsgd.ensemble.state import World
-    from dsgd.training.engine.evaluation.measuring import Prepared
+    from dsgd.training.engine.simulation import Simulation
     from dsgd.training.run import Run
 
 FEW = 2  # examples and replicas
@@ -62,7 +62,7 @@ def _has_own_trial(metric: Metric) -> bool:
     return is_built_in(kind) or any("try_out" in vars(base) and not is_built_in(base) for base in kind.__mro__)
 
 
-def try_metrics(simulation: Prepared, world: World, places: Sequence[int], taken: Collection[str]) -> None:
+def try_metrics(simulation: Simulation, world: World, places: Sequence[int], taken: Collection[str]) -> None:
     """Try these metrics of the run on two examples, with this worker's replicas alone. Nothing is recorded.
 
     Args:
@@ -78,7 +78,7 @@ def try_metrics(simulation: Prepared, world: World, places: Sequence[int], taken
 
     def attempt(metric: Metric, call: Callable[[Snapshot], Values], few: bool) -> Exception | None:
         # One thread, since these blocks hold a lock that the kernels' threads might wait for
-        with side_by_side(1), drawing(0, simulation.train.y.device), filtered_warnings("ignore"):
+        with side_by_side(1), drawing(0, simulation.data.train.y.device), filtered_warnings("ignore"):
             try:
                 snapshot = _invented(simulation, world, metric, few)
                 taken.update(columns_of(metric, call(snapshot), taken))
@@ -113,7 +113,7 @@ def _got(metric: Metric, error: Exception) -> str:
     return f"got {name_of(metric)}, which fails before step 1 ({cause}{where})"
 
 
-def _invented(simulation: Prepared, world: World, metric: Metric, few: bool) -> Snapshot:
+def _invented(simulation: Simulation, world: World, metric: Metric, few: bool) -> Snapshot:
     """Return a snapshot with replicas around the first one here; `few` of all, or as large as the run's last."""
     import torch
 

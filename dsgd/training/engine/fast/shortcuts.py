@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from dsgd.algorithms import AlgorithmTraits, Choco, PushSum, Step
 from dsgd.ensemble.allocator import is_large
@@ -24,17 +24,16 @@ from dsgd.gossip.mixing import mixed_into, neighbours, way_of
 from dsgd.training import modifiers
 from dsgd.training.engine.fast.choco import is_quick_choco, quick_choco
 from dsgd.training.engine.fast.push_sum import quick_push_sum
-from dsgd.training.engine.learner import is_own_gradient
 from dsgd.training.modifiers import Keeps
 from dsgd.training.recipe.spare import Spare, takes_spare
 from dsgd.training.run import Run
+from dsgd.training.stepping.step import Learner, Simulated, is_own_gradient
 from topologies import MixingMatrix, Permutation, Sparse
 
 if TYPE_CHECKING:
     import numpy as np
     from torch import Tensor
 
-T = TypeVar("T")
 
 OWNERS = ("optimizer", "algorithm")  # whose memories a step changes behind the gradient
 
@@ -42,11 +41,13 @@ _entries = lru_cache(2)(neighbours)
 
 
 def traits_in_step(run: Run) -> AlgorithmTraits:
-    """Return the algorithm's traits, without the two shortcuts that mix whole rows if a modifier forbids them."""
+    """Return the algorithm's traits, without the shortcuts that a modifier of the run forbids."""
     traits = run.algorithm_traits
-    if not modifiers.breaking(run, Keeps.SHORTCUTS):
-        return traits
-    return replace(traits, mixes_first=False, linear=False)
+    if modifiers.breaking(run, Keeps.SHORTCUTS):
+        traits = replace(traits, mixes_first=False, linear=False)
+    if modifiers.breaking(run, Keeps.IN_PLACE):
+        traits = replace(traits, spends_update=False, updates_once=False)
+    return traits
 
 
 def one_pass_pays(run: Run, traits: AlgorithmTraits, d: int) -> bool:
@@ -60,44 +61,52 @@ def one_pass_pays(run: Run, traits: AlgorithmTraits, d: int) -> bool:
 
 
 @dataclass(slots=True)
-class Quick:
-    """The run's algorithm, for one step, with the shortcuts that its traits allow.
+class Shortcuts:
+    """The shortcuts of one step that the algorithm's `traits` allow.
 
-    `one_pass` says that all replicas are rows of one matrix on the CPU, and that `one_pass_pays`. `spend` says that
-    nobody reads the optimizer's or the algorithm's memory of the step's start again.
+    `adapt` speeds up the operations of any step. Where `fits_one_pass`, this object can also stand in for the run's
+    algorithm. `spend` says that nobody reads the optimizer's or the algorithm's memory of the step's start again.
     """
 
     run: Run
     traits: AlgorithmTraits
+    learner: Learner
     channel: Channel[Any]
-    one_pass: bool = False
-    spend: bool = False
+    spend: bool
+
+    def adapt(self, state: State, step: Step) -> Step:
+        """Start to send the parameters, and return the step with an update and a mix that work in place."""
+        if self.traits.mixes_first:
+            self.channel.mixer.begin(state.params, self.channel.w)
+        if self._in_place(state):
+            step = replace(step, update=partial(self._update_in_place, step.at.lr))
+        if self.traits.spends_update and isinstance(self.learner, Simulated):
+            step = _overwriting(step, state, self.learner)
+        return step
+
+    @property
+    def fits_one_pass(self) -> bool:
+        """True if the step's gossip is a single product with a sparse W."""
+        plan = self.channel.plan
+        return isinstance(self.channel.w, Sparse | Permutation) and plan.rounds == 1 and not plan.trace_xi
 
     def init(self, p: Params) -> Memory:
         return self.run.stepping.init(p)
 
     def advance(self, state: State, step: Step) -> State:
-        channel, plan = self.channel, self.channel.plan
-        if self.traits.mixes_first:
-            channel.mixer.begin(state.params, channel.w)
-        if self._in_place(state):
-            step = replace(step, update=partial(self._update_in_place, step.at.lr))
-        if self.traits.spends_update:
-            step = _overwriting(step, state)
-        if self.one_pass and isinstance(channel.w, Sparse | Permutation) and plan.rounds == 1 and not plan.trace_xi:
-            if type(self.run.stepping) is Choco:
-                return quick_choco(self.run.stepping, state, step, channel, self.spend)
-            if type(self.run.stepping) is PushSum:
-                return quick_push_sum(self.run.stepping, state, step, channel)
-            return self._in_one_pass(state, step)
-        return self.run.stepping.advance(state, step)
+        """Take the algorithm's step by a compiled loop. All replicas must be rows of one matrix on the CPU."""
+        if type(self.run.stepping) is Choco:
+            return quick_choco(self.run.stepping, state, step, self.channel, self.spend)
+        if type(self.run.stepping) is PushSum:
+            return quick_push_sum(self.run.stepping, state, step, self.channel)
+        return self._in_one_pass(state, step)
 
     def _in_place(self, state: State) -> bool:
         return is_large(state.params.matrix) and self.traits.updates_once and takes_spare(self.run.optimizer)
 
     def _update_in_place(self, lr: float, state: State, grads: Params) -> tuple[State, Scaled]:
         """Update over what is spare. The sum with the update then takes the memory of the gradients."""
-        spare = Spare(is_own_gradient(self.run, grads, state), self.spend)
+        spare = Spare(is_own_gradient(self.run.method, grads, state), self.spend)
         update: Any = self.run.optimizer.update
         change, memory = update(grads, state.memory["optimizer"], state.params, lr, spare)
         state = state.remember("optimizer", memory)
@@ -110,7 +119,7 @@ class Quick:
         if not self._in_place(state):
             return []
         own = [*state.memory["optimizer"].values()] if self.spend else []
-        return [*own, grads.matrix] if is_own_gradient(self.run, grads, state) else own
+        return [*own, grads.matrix] if is_own_gradient(self.run.method, grads, state) else own
 
     def _in_one_pass(self, start: State, step: Step) -> State:
         """Run the algorithm on `Linear` sums in place of tensors, then compute all its results together."""
@@ -212,22 +221,22 @@ def _not_linear(_: object) -> NoReturn:
     raise NotLinearError
 
 
-def _overwriting(step: Step, start: State) -> Step:
+def _overwriting(step: Step, start: State, learner: Simulated) -> Step:
     """Let `mix` write its result over what it adds, unless a state still holds that memory."""
     held = {storage_of(start.params.matrix)}  # a gradient method may return the parameters themselves
 
-    def noted(state: State, result: T) -> tuple[State, T]:
+    def note(state: State) -> None:
         held.update(storage_of(tensor) for memory in state.memory.values() for tensor in memory.values())
-        return state, result
+
+    def update(state: State, grads: Params) -> tuple[State, Scaled]:
+        state, change = step.update(state, grads)
+        note(state)
+        return state, change
 
     def mix(p: Params, plus: Scaled | None = None) -> Params:
         if plus and storage_of(plus.params.matrix) not in held:
             plus = Scaled(plus.params, plus.factor, spare=True)
         return step.mix(p, plus)
 
-    return replace(
-        step,
-        estimate=lambda state: noted(*step.estimate(state)),
-        update=lambda state, grads: noted(*step.update(state, grads)),
-        mix=mix,
-    )
+    learner.on_estimate = note
+    return replace(step, update=update, mix=mix)

@@ -12,8 +12,9 @@ from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, State, When
 from dsgd.gossip import Communicator
 from dsgd.gradients import Gradient
-from dsgd.training.engine.learner import clipped, estimated_by_size
+from dsgd.training.modifiers.clipping import clipped
 from dsgd.training.run import Run
+from dsgd.training.stepping.step import estimate_gradients
 from topologies import Mean, MixingMatrix
 
 if TYPE_CHECKING:
@@ -46,7 +47,7 @@ class Beside:
 
     def gradients(self, method: Gradient, state: State, noise: Noise, twin: str) -> tuple[State, Params]:
         """Return a twin's gradients (rows, d), each taken and clipped as that row's replica does, and its state."""
-        state, found = estimated_by_size(method, self.objectives, noise, self.at, state, twin)
+        state, found = estimate_gradients(method, self.objectives, noise, self.at, state, twin)
         return state, clipped(found.grads, self.run.clip_norm)
 
     def average(self, rows: Tensor) -> Tensor:

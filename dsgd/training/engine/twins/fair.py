@@ -18,13 +18,12 @@ from dsgd.gossip.mixers import OneRun
 from dsgd.gossip.shared_part import shared_part
 from dsgd.gossip.strategies import Plan
 from dsgd.gradients import Plain, WeightDiversity
-from dsgd.training.engine.learner import updated
 from dsgd.training.engine.twins.beside import Beside
 from dsgd.training.engine.twins.points import Around, Offsets, gaussian_offsets, rotated_deviations
+from dsgd.training.modifiers.optimizer_state import with_moments
 from dsgd.training.run import Run
 from dsgd.training.settings.twins import OwnSpread, Rotated, Twin
-from dsgd.training.stepping.mixed_moments import with_moments
-from dsgd.training.stepping.step import channel_of, take_step
+from dsgd.training.stepping.step import channel_of, take_step, updated
 from topologies import Mean
 
 if TYPE_CHECKING:

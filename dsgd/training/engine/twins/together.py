@@ -12,13 +12,13 @@ from dsgd.ensemble.state import State, World, mapped
 from dsgd.gossip import Communicator, Distributed
 from dsgd.metrics import Split
 from dsgd.metrics.metric import RECALIBRATION
-from dsgd.training.engine.learner import Simulated
 from dsgd.training.engine.twins.beside import Beside
 from dsgd.training.engine.twins.fair import FairTwin
 from dsgd.training.engine.twins.single import SingleTwin, joins_batches
 from dsgd.training.feed import Feed
 from dsgd.training.run import Run
 from dsgd.training.settings.twins import twin_names
+from dsgd.training.stepping.step import Simulated
 from topologies import MixingMatrix
 
 if TYPE_CHECKING:

@@ -1,0 +1,138 @@
+"""The inputs of a worker's replicas on their device: the data, and each step's losses and random numbers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import cache
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from dsgd.algorithms import Centralized
+from dsgd.data import DataSet
+from dsgd.data.overview import overview
+from dsgd.data.partition import Indices
+from dsgd.ensemble.objective import Objective, Tilted
+from dsgd.ensemble.params import Params
+from dsgd.ensemble.perturbations import Cloud, Noise, cloud
+from dsgd.ensemble.rng import Row, normal_rows
+from dsgd.ensemble.transfers import to_device
+from dsgd.errors import Diverged, not_finite
+from dsgd.gossip import Communicator, Quarantine, finite_rows
+from dsgd.metrics import Split
+from dsgd.training import modifiers
+from dsgd.training.engine.evaluation.local_test_sets import own_examples
+from dsgd.training.feed import Feed, split_on
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    import torch
+    from torch import Tensor
+
+
+class DeviceData:
+    """A run's training, test and validation sets on a device.
+
+    `shards` are the replicas' training shards. `splits` are the training and test set, if they are there already.
+    """
+
+    def __init__(
+        self,
+        run: Run,
+        data: DataSet,
+        shards: Sequence[Indices] | None,
+        device: torch.device,
+        splits: tuple[Split, Split] | None = None,
+    ) -> None:
+        import torch
+
+        self.dtype: torch.dtype = getattr(torch, run.dtype)
+        self.train, self.test = splits or (split_on(part, device, self.dtype) for part in (data.train, data.test))
+        self.validation = None if data.validation is None else split_on(data.validation, device, self.dtype)
+        self.test_shards = own_examples(run, data, shards, data.test)
+        self.validation_shards = own_examples(run, data, shards, data.validation)
+        self.shape, self.sha256, self.overview = data.train.shape, data.sha256, overview(data, shards)
+
+
+class Replicas:
+    """The losses and random numbers of one worker's replicas. `rows` has the seed and the number of each."""
+
+    def __init__(self, run: Run, communicator: Communicator, feed: Feed) -> None:
+        self.run, self.communicator, self.feed = run, communicator, feed
+        self.rows: tuple[Row, ...] = tuple((run.seed, replica) for replica in feed.rows)
+        # A centralized run takes the mean over the tokens of the joint batch. To count them, every worker draws the
+        # mini-batches of all replicas, which needs no message.
+        self.joint_feeds: list[Feed] = []
+        if feed.network.by_token and isinstance(run.scheme, Centralized):
+            everyone = feed.of(range(run.n)) if len(feed.rows) < run.n else feed
+            self.joint_feeds = [some for _, some in everyone.by_size] or [everyone]
+
+    def objective(self, step: int) -> Objective:
+        """Return the replicas' losses on this step's mini-batches, with additive gradient noise if the run has any."""
+        return self.objective_on(self.feed, step)
+
+    def objectives(self, step: int, places: np.ndarray | None = None) -> list[tuple[list[int], Objective]]:
+        """Return places and losses of the replicas with each size of mini-batches; no places if there is one size.
+
+        With `places` only those rows take part, and the places returned count among them.
+        """
+        feed = self.feed if places is None else self.feed.for_one_step(self.feed.rows[place] for place in places)
+        by_size = [(own, self.objective_on(some, step)) for own, some in feed.by_size]
+        return by_size or [([], self.objective_on(feed, step))]
+
+    def objective_on(self, feed: Feed, step: int) -> Objective:
+        """Return the losses on a feed's mini-batches of a step."""
+        run, batch = self.run, feed.batch(step)
+        if self.joint_feeds and not batch.shared:
+            count = batch.network.tokens_in
+            first, *others = (count(one.examples(step)[1]).sum() for one in self.joint_feeds)
+            scale = count(batch.y).double() * (run.n * batch.size) / sum(others, first).clamp(min=1)
+            batch = replace(batch, scale=scale)
+        if not run.gradient_noise:
+            return batch
+        d, rows = feed.network.layout.d, tuple((run.seed, replica) for replica in feed.rows)
+        noise = normal_rows(batch.x.new_empty(len(rows), d), rows, "gradient_noise", step)
+        return Tilted(batch, noise * (run.gradient_noise / d**0.5))
+
+    def noise(
+        self, step: int, replicas: Params, places: np.ndarray | None = None, present: np.ndarray | None = None
+    ) -> Noise:
+        """Return a step's random numbers for gradient methods, with the covariance of the replicas that count.
+
+        Args:
+            step: The step's number.
+            replicas: The parameters of this worker's rows that take the step.
+            places: The indices of those rows, if they are not all.
+            present: The mask (n,) of the replicas that take the step in any worker, if they are not all.
+        """
+
+        @cache
+        def covariance() -> Cloud:
+            matrix, device = replicas.matrix, replicas.matrix.device
+            if places is not None:  # a gather needs all rows of each worker
+                zeros = matrix.new_zeros(len(self.rows), matrix.shape[1])
+                matrix = zeros.index_copy_(0, to_device(places, device), matrix)
+            p = self.communicator.gather(replicas.like(matrix))
+            stepping = range(self.run.n) if present is None else np.flatnonzero(present).tolist()
+            # If only excluded replicas take this step, no other depends on their covariance.
+            kept = sorted({*stepping} - {*modifiers.excluded(self.run)}) or [*stepping]
+            if len(kept) < p.rows:
+                p = p.like(p.matrix[to_device(kept, p.matrix.device)])
+            return cloud((finite_rows(p) if isinstance(self.communicator, Quarantine) else p).matrix)
+
+        return Noise(step, self.rows if places is None else tuple(self.rows[place] for place in places), covariance)
+
+    def check(self, loss: Tensor, step: int) -> None:
+        """Raise Diverged if a loss (rows,) is not finite. A GPU would have to wait, so there measurements check."""
+        if self.run.not_finite != "stop" or loss.is_cuda or (flags := loss.isfinite()).all():
+            return
+        if error := divergence(self.run, self.communicator.rows, flags.tolist(), step):
+            raise error
+
+
+def divergence(run: Run, replicas: Sequence[int], finite: Sequence[bool], step: int) -> Diverged | None:
+    """Return the error for those of the `replicas` that are neither `finite` nor excluded; None if there are none."""
+    excluded = {*modifiers.excluded(run)}
+    sound = [ok or replica in excluded for replica, ok in zip(replicas, finite, strict=True)]
+    return None if all(sound) else not_finite(replicas, sound, step, run.n, run.algorithm_traits.diverges_by)

@@ -6,12 +6,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from dsgd._compat.corrections import GOSSIP_ROUNDED, INDEX_LISTS, faults
 from dsgd.errors import ConfigError, InputError
 from dsgd.recording.display.console import say
 from dsgd.storage.run_folder import read_environment, read_events
 from dsgd.storage.run_record import flat
 from dsgd.training.engine.result import Result
-from dsgd.training.provenance.fingerprint import GOSSIP_ROUNDED, INDEX_LISTS, faults
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -20,17 +20,21 @@ if TYPE_CHECKING:
 
     from dsgd.training.run import Run
 
-EARLIER = ("0.1.", "0.2.")  # the releases that have the faults
+EARLIER = ("0.1.", "0.2.")  # the releases that read data and modules differently
 STARTED_AGAIN_BY = "dsgd"  # in the event of a resume that found no checkpoint: the release of all numbers from there on
 
 
-def earlier_release(path: Path) -> str | None:
-    """Return the release that began to train the folder's run, if it is one from before the corrections."""
+def release_of(path: Path) -> str:
+    """Return the release that began to train the folder's run; empty if the folder does not say."""
     with suppress(OSError, ValueError, KeyError, TypeError):  # other readers report a damaged file
         again = [event[STARTED_AGAIN_BY] for event in read_events(path) if STARTED_AGAIN_BY in event]
-        release = str(again[-1] if again else read_environment(path)["versions"]["dsgd"])
-        return release if release.startswith(EARLIER) else None
-    return None
+        return str(again[-1] if again else read_environment(path)["versions"]["dsgd"])
+    return ""
+
+
+def earlier_release(path: Path) -> str | None:
+    """Return the release that began to train the folder's run, if it is one before 0.3.0."""
+    return release if (release := release_of(path)).startswith(EARLIER) else None
 
 
 def fault_warning(path: Path, run: Run) -> str:
@@ -55,9 +59,7 @@ def refuse_other_shares(path: Path, run: Run) -> None:
 
 
 def _faults(path: Path, run: Run) -> dict[str, str]:
-    if not earlier_release(path):
-        return {}
-    found = faults(run)
+    found = faults(run, release_of(path))
     with suppress(OSError, ValueError):
         if read_environment(path).get("device") == "cpu":  # which has no TF32
             found.pop(GOSSIP_ROUNDED, None)
@@ -66,7 +68,7 @@ def _faults(path: Path, run: Run) -> dict[str, str]:
 
 def _listed(path: Path, found: dict[str, str]) -> str:
     wrong = "were wrong" if INDEX_LISTS in found else "can be wrong"
-    return f"{path} was trained by dsgd {earlier_release(path)}, whose numbers {wrong} ({'; '.join(found.values())})"
+    return f"{path} was trained by dsgd {release_of(path)}, whose numbers {wrong} ({'; '.join(found.values())})"
 
 
 def read_differently(path: Path, run: Run) -> str:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd._compat.digests_0_2 import former_digests
 from dsgd._compat.known_faults import read_differently
+from dsgd._compat.later_settings import LATER_SETTINGS
 from dsgd._compat.stored_configs import completed
 from dsgd.data.changes import files_of
 from dsgd.errors import ConfigError, UserError
@@ -18,7 +19,6 @@ from dsgd.recording.identity import DATA, FILES, SOURCES, Numbers, Parts, agree,
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.storage.inputs import placed
 from dsgd.storage.run_folder import check_format, jsonable, read_summary, steps_of, unit_of
-from dsgd.storage.run_record import LATER_SETTINGS
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.fingerprint import own_files, without_network
 from dsgd.training.provenance.own_parts import OwnPart, described, own_parts

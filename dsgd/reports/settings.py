@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dsgd.storage.run_record import LATER_SETTINGS, flat
+from dsgd._compat.later_settings import LATER_SETTINGS
+from dsgd.storage.run_record import flat
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence

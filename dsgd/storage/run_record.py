@@ -27,29 +27,6 @@ if TYPE_CHECKING:
 
 
 CONFIG = "config.yaml"
-# Settings that a run's configuration lacks if an earlier release wrote it, with the values that its run had.
-LATER_SETTINGS: dict[str, Any] = {
-    "augment": [],
-    "clip_norm": 0.0,
-    "micro_batch_size": 0,
-    "precision": "full",
-    "compile": False,
-    "all_reduce": False,
-    "plain": False,
-    "fair_twins": False,
-    "deterministic": False,
-    "epochs": None,
-    "optimizer_state": "local",
-    "borrow_preconditioner": False,
-    "local_parameters": [],
-    "own_tests": False,
-    "keep_best": "",
-    "links": {"name": "reliable"},
-    "network": None,
-    "attack": {"name": "none"},
-    "aggregation": {"name": "weighted_mean"},
-    "seconds": None,
-}
 
 
 @dataclass(frozen=True)

@@ -129,7 +129,7 @@ def test_a_sweep_gives_the_numbers_of_each_run_alone(small, tmp_path, kind, grou
 def test_only_runs_that_were_wrong_in_0_2_0_have_a_new_key(small, monkeypatch, algorithm, graph, corrected):
     run = small(graph, algorithm=algorithm, local_steps=2)
     now = fingerprint.key(run)
-    monkeypatch.setattr(fingerprint, "_corrections", lambda run: ())
+    monkeypatch.setattr(fingerprint, "corrections", lambda run: ())
     assert (fingerprint.key(run) != now) == corrected
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from dsgd._compat.corrections import corrections
 from dsgd.config import load_config
 from dsgd.data import HeldOut, IndexLists, InputNoise, LabelNoise, Table
 from dsgd.data.described import Column
@@ -19,7 +20,6 @@ from dsgd.data.files import table_files
 from dsgd.errors import UserError
 from dsgd.metrics import Accuracy
 from dsgd.training import Run, Task
-from dsgd.training.provenance.fingerprint import _corrections
 from dsgd.training.validation.fit import sampler_of
 from tests.helpers.tables import AB, V, advised, in_order, write
 from topologies import graph_from_file
@@ -75,7 +75,7 @@ def test_index_lists_mean_the_rows_of_the_file(test, held_out):
     trained = {*data.train.x[:, 0].tolist()}
     shares = [sorted(data.train.x[share, 0].tolist()) for share in sampler_of(run, data).shards]
     assert shares == [[row for row in rows if row in trained] for rows in lists]
-    assert [*_corrections(run)] == ["index lists mean a table's rows"]
+    assert [*corrections(run)] == ["index lists mean a table's rows"]
 
 
 def test_index_lists_that_may_count_the_training_examples_cause_a_warning():

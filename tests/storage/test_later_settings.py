@@ -5,8 +5,9 @@ from pathlib import Path
 import pytest
 
 import dsgd
+from dsgd._compat.later_settings import LATER_SETTINGS
 from dsgd.reports.settings import differences
-from dsgd.storage.run_record import LATER_SETTINGS, read_record
+from dsgd.storage.run_record import read_record
 
 FINISHED = sorted((Path(__file__).parents[1] / "released").glob("*/folders/finished"))
 

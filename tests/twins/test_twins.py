@@ -7,6 +7,7 @@ import pytest
 import torch
 
 import dsgd
+from dsgd._compat.corrections import corrections
 from dsgd.config import load
 from dsgd.errors import UserError
 from dsgd.gossip import Local
@@ -19,7 +20,7 @@ from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory import footprint_of, layout_of, needed
 from dsgd.training.memory.footprint import GAPS
-from dsgd.training.provenance.fingerprint import _corrections, origin
+from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.run import twin_names
 from dsgd.training.validation.fit import check
 from tests.helpers.allocations import bytes_of_tensors
@@ -132,8 +133,8 @@ def test_with_one_optimizer_a_twin_is_its_method_on_the_joint_mini_batch(small, 
 def test_finished_runs_are_trained_again_only_if_their_twins_have_changed(small):
     changed = [{"clip_norm": 1.0}, {"model": RICH["model"]}, {"model": HEALTHY["perceptron"]}]
     for settings in [{}, {"optimizer": "adamw"}, *changed]:
-        assert "twins take gradients by replica" not in _corrections(small(**settings))
-        found = "twins take gradients by replica" in _corrections(small(twins=["centralized"], **settings))
+        assert "twins take gradients by replica" not in corrections(small(**settings))
+        found = "twins take gradients by replica" in corrections(small(twins=["centralized"], **settings))
         assert found == (settings in changed)
 
 

@@ -13,50 +13,21 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
-from dsgd.algorithms.outer_step import Slowmo
-from dsgd.algorithms.traits import is_built_in
-from dsgd.data.adapters.custom import Own as OwnData
-from dsgd.data.conversion.padding import NO_ID
-from dsgd.data.conversion.token_labels import SHIFTED_UNASKED
-from dsgd.data.files.table_examples import Rows
+from dsgd._compat.corrections import corrections
 from dsgd.data.groups import column_digest, column_of
-from dsgd.data.partition import IndexLists
-from dsgd.declarations import declared
-from dsgd.ensemble.kernels.criteria import IGNORED
 from dsgd.introspection.object_contents import ADDRESS
-from dsgd.metrics.perplexity import Perplexity
-from dsgd.models.model import ModelTraits, is_users
-from dsgd.models.sim_bn import SimBn
 from dsgd.training.provenance.own_modules import modules_of
 from dsgd.training.provenance.own_parts import OURS, described, undescribed
 from dsgd.training.provenance.plugins import carried
-from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.task import Task
-from topologies import Mean
 from topologies.arguments import about
-from topologies.schedules import gossips
 
 SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own sources
 
 # Raise it when a change makes any run's numbers others, so that studies and sweeps train their runs again instead of
 # taking finished ones. tests/training/test_numerics.py says when.
 NUMERICS = 1
-
-GOSSIP_ROUNDED, INDEX_LISTS = "gossip is not rounded", "index lists mean a table's rows"
-LABELS_SHIFTED, MASK_GIVEN = "labels that are the input tokens are shifted", "a column of tokens has its mask"
-FAULTS = {  # what 0.2.0 did, for the user, by the row of `_corrections`
-    "own algorithms are trained alone": "an algorithm of your own could take shortcuts that do not hold for it",
-    "bytes are those sent": "bytes_sent did not count what is sent",
-    GOSSIP_ROUNDED: "precision=tf32 rounded the gossip on a GPU",
-    "modules are checked": "some modules of your own did not train as in PyTorch",
-    "twins take gradients by replica": "twins lacked the replicas' dropout masks, batch statistics and clipping",
-    "a round has its mean rate": "slowmo did not divide by a round's mean learning rate",
-    "perplexity weighs tokens": "perplexity did not weigh padded texts by their tokens",
-    INDEX_LISTS: "index_lists did not mean the rows of the table's file",
-    LABELS_SHIFTED: "Hugging Face's labels of a language model were not shifted",
-    MASK_GIVEN: "with x='input_ids' a model did not get the attention mask",
-}
 
 
 def key(run: Run) -> str:
@@ -67,7 +38,7 @@ def key(run: Run) -> str:
     what is trained.
     """
     run = without_network(run)
-    parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *own_sources(run), *_corrections(run)]
+    parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *own_sources(run), *corrections(run)]
     parts += [_digest_of_file(path) for path in run.files()]
     parts += undescribed(run)
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()
@@ -76,43 +47,6 @@ def key(run: Run) -> str:
 def without_network(run: Run) -> Run:
     """Return the run that trains the same numbers, without its network if that is possible."""
     return run if run.network is None or run.network_decides else replace(run, network=None)
-
-
-def faults(run: Run) -> dict[str, str]:
-    """Return what 0.2.0 did wrongly in runs of this kind, by the name of each correction."""
-    return {name: FAULTS.get(name, f"since then, {name}") for name in _corrections(run)}
-
-
-def _corrections(run: Run) -> Iterator[str]:
-    """Yield the corrections since 0.2.0 that change this run's result. Raising `NUMERICS` would discard every run."""
-    traits = run.algorithm_traits
-    if not is_built_in(type(run.scheme)):
-        yield "own algorithms are trained alone"
-    if traits.by_edges or (traits.all_reduces and isinstance(gossips(run.schedule, run.steps)[1](0), Mean)):
-        yield "bytes are those sent"
-    if run.precision == "tf32":
-        yield GOSSIP_ROUNDED
-    if is_users(run.model):
-        yield "modules are checked"
-    normalises = declared(ModelTraits, run.model).least_batch_size > 1 or isinstance(run.model, SimBn)
-    if run.twins and (run.clip_norm or normalises or is_users(run.model) or not is_built_in(type(run.loss))):
-        yield "twins take gradients by replica"
-    if isinstance(run.scheme, Slowmo) and not isinstance(run.learning_rate, Constant):
-        yield "a round has its mean rate"
-    if any(isinstance(metric, Perplexity) for metric in run.metrics) and (run.task.data.load().test.y == IGNORED).any():
-        yield "perplexity weighs tokens"
-    if (
-        isinstance(run.task.partition, IndexLists)
-        and isinstance(train := run.task.data.load().train, Rows)
-        and train.rows is not None
-    ):
-        yield INDEX_LISTS
-    if isinstance(run.task.data, OwnData):
-        data = run.task.data.load()
-        if SHIFTED_UNASKED in data.description.notes:
-            yield LABELS_SHIFTED
-        if data.pad_id not in (None, NO_ID) and not data.tokens and is_users(run.model):
-            yield MASK_GIVEN
 
 
 def _spelled(value: Any) -> str:

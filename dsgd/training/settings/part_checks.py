@@ -6,7 +6,6 @@ from dataclasses import MISSING, fields
 from typing import Any
 
 from dsgd._compat.run_subclasses import is_namesake
-from dsgd.algorithms.traits import is_built_in
 from dsgd.errors import KnobError
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.settings.registry import KINDS
@@ -19,20 +18,6 @@ HAS: dict[str, tuple[str, ...]] = {  # the attributes that a run needs of its pa
     "task": ("data", "partition"),
     "topology": ("__call__", "n"),
 }
-# A run's fields and properties that 0.2.0 lacked, and that no subclass can keep for itself as those of `namesakes`.
-LATER_FIELDS = ("links", "network")
-LATER_NAMES = ("attacking_nodes", "screened", "steps_by_events", "time_budget", "network_decides")
-
-
-def check_own_fields(run: Any) -> None:
-    """Raise KnobError if a subclass of `Run`, written for an earlier release, uses a later name for something else."""
-    if is_built_in(type(run)):
-        return
-    for name in type(run).__annotations__.keys() & {*LATER_FIELDS, *LATER_NAMES}:
-        value = getattr(run, name)
-        if name in LATER_NAMES or not _is_part(name, value):
-            got = f"got {_given(value)} in a field of the subclass {type(run).__name__}, whose name Run uses itself"
-            raise KnobError(name, f"{got}; expected another name: rename the field")
 
 
 def check_parts(run: Any) -> None:
@@ -42,10 +27,11 @@ def check_parts(run: Any) -> None:
             continue
         if f.name in LISTS:
             _check_list(f.name, getattr(run, f.name))
-        elif f.name in HAS and not _is_part(f.name, value := getattr(run, f.name)):
+        elif f.name in HAS and not is_part(f.name, value := getattr(run, f.name)):
             example = f"{type(f.default_factory()).__name__}()" if f.default_factory is not MISSING else "Wan()"
             raise KnobError(
-                f.name, f"got {_given(value)}; expected a name, or an object such as {example}{_lacking(f.name, value)}"
+                f.name,
+                f"got {in_words(value)}; expected a name, or an object such as {example}{_lacking(f.name, value)}",
             )
 
 
@@ -53,13 +39,13 @@ def _check_list(name: str, given: Any) -> None:
     """Raise KnobError if a list of parts, such as the metrics, holds anything else."""
     example = f"{next(iter(KINDS[LISTS[name]].table.values())).__name__}()"
     for one in given if isinstance(given, tuple) else [given]:
-        if not _is_part(name, one):
+        if not is_part(name, one):
             raise KnobError(
-                name, f"got {_given(one)}; expected names, or objects such as {example}{_lacking(name, one)}"
+                name, f"got {in_words(one)}; expected names, or objects such as {example}{_lacking(name, one)}"
             )
 
 
-def _is_part(name: str, value: Any) -> bool:
+def is_part(name: str, value: Any) -> bool:
     """True if the object can be used for this field.
 
     The default loss and two twins have no methods, and are recognised by their type; an algorithm may be a name.
@@ -76,7 +62,7 @@ def _lacking(name: str, value: Any) -> str:
     return f", which has {' and '.join(lacking)}" if lacking else ""
 
 
-def _given(value: Any) -> str:
+def in_words(value: Any) -> str:
     """Describe a value that is not a part, briefly."""
     if isinstance(value, type):
         return f"the class {value.__name__}"

@@ -1,0 +1,82 @@
+"""The kinds of run for which an earlier release computed wrong numbers. Sweeps train these runs again."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dsgd.algorithms.outer_step import Slowmo
+from dsgd.algorithms.traits import is_built_in
+from dsgd.data.adapters.custom import Own as OwnData
+from dsgd.data.conversion.padding import NO_ID
+from dsgd.data.conversion.token_labels import SHIFTED_UNASKED
+from dsgd.data.files.table_examples import Rows
+from dsgd.data.partition import IndexLists
+from dsgd.declarations import declared
+from dsgd.ensemble.kernels.criteria import IGNORED
+from dsgd.metrics.metric import MetricTraits
+from dsgd.metrics.perplexity import Perplexity
+from dsgd.models.model import ModelTraits, is_users
+from dsgd.models.sim_bn import SimBn
+from dsgd.training.recipe.learning_rates import Constant
+from dsgd.training.run import Run
+from topologies import Mean
+from topologies.schedules import gossips
+
+GOSSIP_ROUNDED, INDEX_LISTS = "gossip is not rounded", "index lists mean a table's rows"
+LABELS_SHIFTED, MASK_GIVEN = "labels that are the input tokens are shifted", "a column of tokens has its mask"
+LOCAL_STABILITY = "local parameters have no stability prediction"
+FAULTS = {  # what earlier releases did, for the user, by the row of `corrections`
+    "own algorithms are trained alone": "an algorithm of your own could take shortcuts that do not hold for it",
+    "bytes are those sent": "bytes_sent did not count what is sent",
+    GOSSIP_ROUNDED: "precision=tf32 rounded the gossip on a GPU",
+    "modules are checked": "some modules of your own did not train as in PyTorch",
+    "twins take gradients by replica": "twins lacked the replicas' dropout masks, batch statistics and clipping",
+    "a round has its mean rate": "slowmo did not divide by a round's mean learning rate",
+    "perplexity weighs tokens": "perplexity did not weigh padded texts by their tokens",
+    INDEX_LISTS: "index_lists did not mean the rows of the table's file",
+    LABELS_SHIFTED: "Hugging Face's labels of a language model were not shifted",
+    MASK_GIVEN: "with x='input_ids' a model did not get the attention mask",
+    LOCAL_STABILITY: "stability_edge predicted a limit as if local parameters were mixed",
+}
+# The rows of `corrections` that each release lacks.
+LACKING = {"0.1": FAULTS.keys(), "0.2": FAULTS.keys(), "0.3": {LOCAL_STABILITY}}
+
+
+def faults(run: Run, release: str) -> dict[str, str]:
+    """Return what a release, such as 0.2.0, did wrongly in runs of this kind, by the name of each correction."""
+    lacking = LACKING.get(".".join(release.split(".")[:2]))
+    return {name: FAULTS[name] for name in corrections(run) if name in lacking} if lacking else {}
+
+
+def corrections(run: Run) -> Iterator[str]:
+    """Yield the corrections since 0.2.0 that change this run's result. Raising `NUMERICS` would discard every run."""
+    traits = run.algorithm_traits
+    if not is_built_in(type(run.scheme)):
+        yield "own algorithms are trained alone"
+    if traits.by_edges or (traits.all_reduces and isinstance(gossips(run.schedule, run.steps)[1](0), Mean)):
+        yield "bytes are those sent"
+    if run.precision == "tf32":
+        yield GOSSIP_ROUNDED
+    if is_users(run.model):
+        yield "modules are checked"
+    normalises = declared(ModelTraits, run.model).least_batch_size > 1 or isinstance(run.model, SimBn)
+    if run.twins and (run.clip_norm or normalises or is_users(run.model) or not is_built_in(type(run.loss))):
+        yield "twins take gradients by replica"
+    if isinstance(run.scheme, Slowmo) and not isinstance(run.learning_rate, Constant):
+        yield "a round has its mean rate"
+    if any(isinstance(metric, Perplexity) for metric in run.metrics) and (run.task.data.load().test.y == IGNORED).any():
+        yield "perplexity weighs tokens"
+    if (
+        isinstance(run.task.partition, IndexLists)
+        and isinstance(train := run.task.data.load().train, Rows)
+        and train.rows is not None
+    ):
+        yield INDEX_LISTS
+    if isinstance(run.task.data, OwnData):
+        data = run.task.data.load()
+        if SHIFTED_UNASKED in data.description.notes:
+            yield LABELS_SHIFTED
+        if data.pad_id not in (None, NO_ID) and not data.tokens and is_users(run.model):
+            yield MASK_GIVEN
+    if run.local_parameters and any(declared(MetricTraits, metric).reads_rule for metric in run.metrics):
+        yield LOCAL_STABILITY

@@ -21,7 +21,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: ray-job-submitter
-          image: dsgd:0.3.0
+          image: dsgd:0.4.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}

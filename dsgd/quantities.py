@@ -1,4 +1,4 @@
-"""What is known of a measured column by its name: the better direction, the range and the unit.
+"""What is known of a measured column by its name: the better direction, the range, the unit, and where it is shown.
 
 Tables, figures and the choice of the best model all ask here.
 
@@ -18,6 +18,77 @@ from typing import Any, Literal
 
 HIGHER, LOWER = 1, -1
 BESIDE_METRICS = ("step", "diverged")  # the columns of a row that no metric has measured
+
+# The main columns of each view, in the order shown. A dict also gives their labels.
+RESULT_COLUMNS = (  # a printed `Result`
+    "train_loss_mean_model",
+    "test_loss_mean_model",
+    "test_accuracy_mean_model",
+    "consensus_distance",
+)
+OWN_TEST_COLUMNS = (  # added with `own_tests`
+    "own_test_loss_replicas_mean",
+    "own_test_accuracy_replicas_mean",
+)
+PROGRESS_COLUMNS = {  # a progress line
+    "test_accuracy_mean_model": "test accuracy",
+    "train_loss_mean_model": "train loss",
+    "running_loss": "running loss",
+}
+LIVE_COLUMNS = {  # the live view in a terminal
+    "train_loss_mean_model": "train loss",
+    "running_loss": "running loss",
+    "test_loss_mean_model": "test loss",
+    "test_accuracy_mean_model": "test accuracy",
+    "test_accuracy_replicas_worst": "worst replica's",
+    "perplexity": "perplexity",
+    "lambda_max": "sharpness, lambda_max",
+    "consensus_distance": "consensus distance",
+}
+SUMMARY_COLUMNS = (  # the summary of a run or a comparison on the command line
+    "perplexity_mean_model",
+    "train_loss_mean_model",
+    "test_loss_mean_model",
+    "test_accuracy_mean_model",
+    "test_accuracy_replicas_mean",
+    "test_accuracy_replicas_worst",
+    "own_test_accuracy_replicas_mean",
+    "own_test_accuracy_replicas_worst",
+    "consensus_distance",
+    "trace_xi",
+    "bytes_sent",
+)
+SWEEP_COLUMNS = (  # the table of a sweep
+    "perplexity_mean_model",
+    "train_loss_mean_model",
+    "test_accuracy_mean_model",
+    "test_accuracy_replicas_worst",
+    "consensus_distance",
+    "lambda_max",
+    "simulated_seconds",
+)
+LISTING_COLUMNS = {  # `dsgd runs`
+    "perplexity_mean_model": "perplexity",
+    "test_accuracy_mean_model": "test accuracy",
+    "train_loss_mean_model": "train loss",
+    "consensus_distance": "consensus distance",
+    "simulated_seconds": "simulated seconds",
+}
+REPORT_CARDS = (  # the top of a run's report: label, column and caption
+    ("perplexity", "perplexity_mean_model", "mean model, on the test text"),
+    ("test accuracy", "test_accuracy_mean_model", "mean model"),
+    ("test loss", "test_loss_mean_model", "mean model"),
+    ("worst replica", "test_accuracy_replicas_worst", "test accuracy"),
+    ("consensus distance", "consensus_distance", "root mean square"),
+    ("train loss", "train_loss_mean_model", "mean model"),
+    ("generalization gap", "generalization_gap_mean_model", "test loss less train loss"),
+)
+MAIN_COLUMNS = (  # where only one column is shown, it is the first of these that a run has
+    "test_accuracy_mean_model",
+    "perplexity_mean_model",
+    "test_loss_mean_model",
+    "train_loss_mean_model",
+)
 
 
 @dataclass(frozen=True)

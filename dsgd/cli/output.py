@@ -8,6 +8,7 @@ from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
+from dsgd.quantities import SUMMARY_COLUMNS
 from dsgd.recording.display.console import say as say
 from dsgd.reports.formatting import CONTROLS, plain_lines, written
 from dsgd.storage.run_folder import to_json
@@ -18,19 +19,6 @@ if TYPE_CHECKING:
 
     from dsgd.cli.info.list import Entry
 
-MAIN_METRICS = (
-    "perplexity_mean_model",
-    "train_loss_mean_model",
-    "test_loss_mean_model",
-    "test_accuracy_mean_model",
-    "test_accuracy_replicas_mean",
-    "test_accuracy_replicas_worst",
-    "own_test_accuracy_replicas_mean",
-    "own_test_accuracy_replicas_worst",
-    "consensus_distance",
-    "trace_xi",
-    "bytes_sent",
-)
 OF_TWINS = ("_test_accuracy", "_distance")  # the ends of the names of a reference model's main metrics
 OF_ACCURACY = ("train_", "test_", "generalization_")  # the other metrics of accuracy
 MOST_OTHERS = 12  # of the numbers of other metrics; metrics.jsonl has them all
@@ -77,7 +65,7 @@ def of_run(summary: Mapping[str, Any]) -> str:
     told = ("status", "run_dir", "steps", "seconds", "replica_steps_per_second")  # a sweep's runs lack the last
     pace = {name: summary[name] for name in told if name in summary}
     early = {"metrics_as_of_step": row["step"]} if row and summary["status"] != "ok" else {}
-    names = dict.fromkeys([*MAIN_METRICS, *(name for name in row if name.endswith(OF_TWINS))])
+    names = dict.fromkeys([*SUMMARY_COLUMNS, *(name for name in row if name.endswith(OF_TWINS))])
     shared = {name: summary[name] for name in ("places", "bytes_crossed", "dropped", "best") if name in summary}
     others = [name for name, value in row.items() if isinstance(value, float) and not name.startswith(OF_ACCURACY)]
     names |= dict.fromkeys([name for name in others if name not in ("lr", *names)][:MOST_OTHERS])

@@ -26,7 +26,6 @@ MAIN = (
     *("test_accuracy", "test_loss", "test_sample_accuracy", "running_loss", "train_accuracy", "train_loss"),
     *("consensus_distance", *OF_TWINS.values(), "lr"),
 )
-MAIN_COLUMNS = ("test_accuracy_mean_model", "perplexity_mean_model", "test_loss_mean_model", "train_loss_mean_model")
 # Parts of columns' names that have other words in the field; all else is shown as it is, without underscores.
 IN_THE_FIELD = {
     "lr": "learning rate",

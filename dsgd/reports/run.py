@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
-from dsgd.quantities import number_in
+from dsgd.quantities import REPORT_CARDS, number_in
 from dsgd.reports import measurements
 from dsgd.reports.formatting import duration, symbols, without_controls
 from dsgd.reports.graphs import Marks
@@ -37,15 +37,6 @@ MOST_FRAMES = 100  # of a graph with colours that change over time
 DISTANCE, COSTS = "distance to the mean", "Time and traffic"
 OF_REPLICAS = {DISTANCE: "replica_distances", "test loss": "replica_test_losses"}
 MAIN_FIGURES = frozenset(measurements.MAIN)
-CARDS = (
-    ("perplexity", "perplexity_mean_model", "mean model, on the test text"),
-    ("test accuracy", "test_accuracy_mean_model", "mean model"),
-    ("test loss", "test_loss_mean_model", "mean model"),
-    ("worst replica", "test_accuracy_replicas_worst", "test accuracy"),
-    ("consensus distance", "consensus_distance", "root mean square"),
-    ("train loss", "train_loss_mean_model", "mean model"),
-    ("generalization gap", "generalization_gap_mean_model", "test loss less train loss"),
-)
 HONEST = {"mean model": "mean of the honest replicas", "worst replica": "worst honest replica"}  # under attack
 OF_ALGORITHMS = {
     "ad_psgd": "A step of ad_psgd is n gradients, of which faster replicas take more. Its pairs average on the edges "
@@ -224,7 +215,7 @@ def _on_mixing(record: Record) -> list[str]:
 def cards(record: Record, gap: float | None = None, network_name: str = "") -> list[tuple[str, str, str]]:
     """Return the main numbers: name, value, and a note."""
     whose = HONEST if recorded_roster(record).attackers else {}
-    found = [(whose.get(name, name), record.newest(column), whose.get(of, of)) for name, column, of in CARDS]
+    found = [(whose.get(name, name), record.newest(column), whose.get(of, of)) for name, column, of in REPORT_CARDS]
     shown = [(name, number(value), of) for name, value, of in found if value is not None]
     if gap is not None:
         shown.append(("spectral gap", number(gap), "of W"))

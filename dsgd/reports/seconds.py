@@ -7,9 +7,9 @@ from dataclasses import replace
 from statistics import fmean
 from typing import TYPE_CHECKING
 
-from dsgd.quantities import number_in
+from dsgd.quantities import MAIN_COLUMNS, number_in
 from dsgd.reports.digits import bytes_unit, summarised
-from dsgd.reports.measurements import MAIN_COLUMNS, SPAN, Column, columns, in_words, is_wide, over_seeds, title
+from dsgd.reports.measurements import SPAN, Column, columns, in_words, is_wide, over_seeds, title
 from dsgd.reports.plots import Series, traces
 from dsgd.targets import SECONDS
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli import output
 from dsgd.cli.results.report import Outputs, export, network_in, record_of, write_page
 from dsgd.config import ConfigError
+from dsgd.quantities import SUMMARY_COLUMNS
 from dsgd.study.analysis.loading import all_comparable, runs_in
 from dsgd.targets import SECONDS
 
@@ -68,7 +69,7 @@ def _values(found: Comparison) -> dict[str, Any]:
 def _text(found: Comparison, written: dict[str, Any]) -> str:
     """Format the differing settings and the main metrics: one column a run, or one row a run if there are many."""
     settings, metrics = found.tables
-    shown = {*output.MAIN_METRICS, SECONDS, *(n for n in found.metrics if n.endswith(output.OF_TWINS))}
+    shown = {*SUMMARY_COLUMNS, SECONDS, *(n for n in found.metrics if n.endswith(output.OF_TWINS))}
     main = [row for row in metrics.rows if row[0] in shown]
     parts = [_lines(settings, settings.rows), settings.caption, _lines(metrics, main)]
     return "\n\n".join([*parts, *([output.pairs(written)] if written else [])])

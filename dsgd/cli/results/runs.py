@@ -8,19 +8,13 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import programs_in
 from dsgd.cli.results.run_status import Facts, facts, listed
+from dsgd.quantities import LISTING_COLUMNS
 from dsgd.reports.part_names import named_in
 from dsgd.training.settings.problems import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-COLUMNS = {
-    "perplexity_mean_model": "perplexity",
-    "test_accuracy_mean_model": "test accuracy",
-    "train_loss_mean_model": "train loss",
-    "consensus_distance": "consensus distance",
-    "simulated_seconds": "simulated seconds",
-}
 ASKED = ("task", "model", "topology", "algorithm", "gradient", "optimizer", "learning_rate", "batch_size", "seed")
 AGES = ((86400.0, "d"), (3600.0, "h"), (60.0, "min"), (1.0, "s"))
 
@@ -45,8 +39,8 @@ def in_lines(found: Sequence[Facts], root: Path) -> str:
     """Format a line each: folder, status, steps or runs, main metrics, and age."""
     if not found:
         return ""
-    names = [name for name in COLUMNS if any(name in one["metrics"] for one in found)]
-    heads = ["folder", "status", "steps", *(COLUMNS[name] for name in names), "age"]
+    names = [name for name in LISTING_COLUMNS if any(name in one["metrics"] for one in found)]
+    heads = ["folder", "status", "steps", *(LISTING_COLUMNS[name] for name in names), "age"]
     lines = [
         [
             _inside(one["folder"], root),

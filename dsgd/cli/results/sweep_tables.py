@@ -6,6 +6,7 @@ import math
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.output import cell, columns
+from dsgd.quantities import SWEEP_COLUMNS
 from dsgd.reports.export import csv_text
 from dsgd.reports.formatting import written
 from dsgd.reports.settings import as_typed
@@ -15,15 +16,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
     from pathlib import Path
 
-SHOWN = (
-    "perplexity_mean_model",
-    "train_loss_mean_model",
-    "test_accuracy_mean_model",
-    "test_accuracy_replicas_worst",
-    "consensus_distance",
-    "lambda_max",
-    "simulated_seconds",
-)
 NOT_MEASURED = ("step", "epoch", "lr", "bytes_sent", "diverged")
 MOST_SHOWN = 4
 BESIDE_SWEPT = {"lr": "last_lr", "seconds": "wall_seconds"}  # columns whose name is also that of a swept setting
@@ -104,7 +96,7 @@ def _value(value: Any) -> str:
 def _shown(table: Sequence[Row]) -> list[str]:
     """Choose the main metrics that were measured, or else the first ones."""
     there = dict.fromkeys(name for row in table for name in row["metrics"])
-    return [name for name in SHOWN if name in there] or list(there)[:MOST_SHOWN]
+    return [name for name in SWEEP_COLUMNS if name in there] or list(there)[:MOST_SHOWN]
 
 
 def _count(row: Row) -> str:

@@ -17,22 +17,13 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
+from dsgd.quantities import LIVE_COLUMNS
 from dsgd.reports.formatting import duration
 
 if TYPE_CHECKING:
     from dsgd.metrics import Values
     from dsgd.recording.display.meter import Meter
 
-SERIES = {
-    "train_loss_mean_model": "train loss",
-    "running_loss": "running loss",
-    "test_loss_mean_model": "test loss",
-    "test_accuracy_mean_model": "test accuracy",
-    "test_accuracy_replicas_worst": "worst replica's",
-    "perplexity": "perplexity",
-    "lambda_max": "sharpness, lambda_max",
-    "consensus_distance": "consensus distance",
-}
 BLOCKS = "▁▂▃▄▅▆▇█"
 WIDTH = 32  # characters of a sparkline, and of the bar
 SHORT = 0.5  # seconds; quicker measurements are not shown
@@ -55,7 +46,7 @@ def live(meter: Meter, title: str) -> Iterator[None]:
 def view(meter: Meter, title: str, blocks: bool = True) -> RenderableType:
     """Return the current view. `blocks` are left out where a terminal cannot print them."""
     rows = list(meter.rows)
-    found = {label: values for name, label in SERIES.items() if (values := series(rows, name))}
+    found = {label: values for name, label in LIVE_COLUMNS.items() if (values := series(rows, name))}
     table = Table.grid(padding=(0, 2))
     for label, values in found.items():
         table.add_row(label, f"{values[-1]:.4g}", Text(sparkline(values) if blocks else "", "cyan"))

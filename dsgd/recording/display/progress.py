@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from dsgd.errors import one_line
+from dsgd.quantities import PROGRESS_COLUMNS
 from dsgd.recording.display.console import say
 from dsgd.recording.display.meter import Clock, Meter
 from dsgd.recording.display.notebook import bar, in_notebook
@@ -19,11 +20,6 @@ if TYPE_CHECKING:
     from dsgd.metrics import Values
     from dsgd.training.run import Run
 
-SHOWN = {
-    "test_accuracy_mean_model": "test accuracy",
-    "train_loss_mean_model": "train loss",
-    "running_loss": "running loss",
-}
 SECONDS_BETWEEN_LINES, SECONDS_BETWEEN_LOOKS = 5.0, 0.25
 
 Count = Callable[[int, int, str, float | None], None]  # finished runs, their total, the next one's label, seconds left
@@ -133,7 +129,7 @@ def live_count() -> Iterator[Count]:
 
 def in_words(row: Values) -> str:
     """Format the main values of a row; empty if it has none of them."""
-    found = ((label, row.get(name)) for name, label in SHOWN.items())
+    found = ((label, row.get(name)) for name, label in PROGRESS_COLUMNS.items())
     return "".join(f"  {label} {value:.4g}" for label, value in found if isinstance(value, int | float))
 
 

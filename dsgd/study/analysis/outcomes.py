@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.errors import InputError
 from dsgd.quantities import LOWER, Quantity, number_in
-from dsgd.reports.measurements import MAIN_COLUMNS as MAIN
+from dsgd.quantities import MAIN_COLUMNS as MAIN
 from dsgd.reports.measurements import in_words
 from dsgd.targets import COSTS, Target, check_measured, quantity_in
 

@@ -12,6 +12,7 @@ from dsgd.data.changes import files_of
 from dsgd.ensemble.ledger import Ledger
 from dsgd.errors import InputError
 from dsgd.metrics import Equivalence, Explained, Metric, Values
+from dsgd.quantities import OWN_TEST_COLUMNS, RESULT_COLUMNS
 from dsgd.targets import SECONDS, Arrival, target_of
 from dsgd.training.engine.evaluation.finished_run import measure_saved, probe_saved
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot, trained_module
@@ -22,8 +23,7 @@ if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
     from torch import Tensor, nn
 
-MAIN = ("train_loss_mean_model", "test_loss_mean_model", "test_accuracy_mean_model", "consensus_distance")
-OWN = ("own_test_loss_replicas_mean", "own_test_accuracy_replicas_mean")  # main ones too, with `own_tests`
+MAIN = RESULT_COLUMNS  # its name in 0.2.0
 
 
 @dataclass(frozen=True, repr=False)
@@ -226,5 +226,5 @@ class Result:
         """Return the main numbers of the last measurement; all of them where none is a main one."""
         row = self.history[-1] if self.history else {}
         numbers = {name: value for name, value in row.items() if isinstance(value, int | float) and name != "step"}
-        main = (*MAIN, *OWN) if self.run and self.run.own_tests else MAIN
+        main = (*RESULT_COLUMNS, *OWN_TEST_COLUMNS) if self.run and self.run.own_tests else RESULT_COLUMNS
         return {name: numbers[name] for name in main if name in numbers} or numbers

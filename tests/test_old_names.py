@@ -4,7 +4,6 @@ from importlib import import_module
 
 import pytest
 
-import dsgd
 from dsgd._imports import MOVED, MOVED_NAMES
 from topologies._imports import MOVED as MOVED_FORMATS
 
@@ -21,4 +20,8 @@ def test_a_name_that_left_its_module_is_still_found_there(old, home):
 
 
 def test_an_old_module_is_an_attribute_of_its_package_without_an_import():
-    assert dsgd.training.__getattr__("optimizers").Sgd is dsgd.training.Sgd
+    for old, new in MOVED.items():
+        package, _, name = old.rpartition(".")
+        if package != "dsgd" and package not in MOVED:
+            # `getattr` would also find what another test has imported.
+            assert import_module(package).__getattr__(name).__name__ == new

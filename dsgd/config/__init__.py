@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd._imports import lazy as _lazy
 from dsgd.backends import BACKENDS, Backend
 from dsgd.config.checks import check_run
 from dsgd.config.overrides import with_overrides
@@ -186,3 +187,6 @@ def _refusals(values: Mapping[str, Any]) -> list[str]:
         others = {key: value for key, value in values.items() if key != re.split("[.:]", problem)[0]}
         return [problem, *(_refusals(others) if len(others) < len(values) else [])]
     return []
+
+
+__getattr__ = _lazy(__name__, {})  # finds the modules that have moved

@@ -1,5 +1,6 @@
 """Gradient methods: SGD, SAM (sharpness-aware minimization) and its variants, one method a file."""
 
+from dsgd._imports import lazy as _lazy
 from dsgd.gradients.asam import Asam
 from dsgd.gradients.average_direction import AverageDirection
 from dsgd.gradients.average_direction_sam import AverageDirectionSam
@@ -70,3 +71,5 @@ __all__ = [
     "Vasso",
     "WeightDiversity",
 ]
+
+__getattr__ = _lazy(__name__, {})  # finds the modules that have moved

@@ -11,8 +11,13 @@ from dsgd._version import __version__ as __version__
 
 if TYPE_CHECKING:
     from dsgd.config import load_config as load_config
+    from dsgd.errors import ConfigError as ConfigError
+    from dsgd.errors import Diverged as Diverged
+    from dsgd.errors import UserError as UserError
+    from dsgd.gradients.torch_optimizer import Wrapped as Wrapped
     from dsgd.gradients.torch_optimizer import wrap as wrap
     from dsgd.metrics import probe as probe
+    from dsgd.quantities import quantity_of as quantity_of
     from dsgd.recording import load as load
     from dsgd.recording import train as train
     from dsgd.recording.timing import clock as clock
@@ -27,9 +32,13 @@ if TYPE_CHECKING:
     from dsgd.training.task import Task as Task
 
 __all__ = [
+    "ConfigError",
+    "Diverged",
     "Result",
     "Run",
     "Task",
+    "UserError",
+    "Wrapped",
     "clock",
     "equivalence",
     "grid",
@@ -37,6 +46,7 @@ __all__ = [
     "load_config",
     "load_runs",
     "probe",
+    "quantity_of",
     "register",
     "sweep",
     "train",
@@ -48,13 +58,15 @@ _public = lazy(
     __name__,
     {
         "config": "load_config",
-        "gradients.torch_optimizer": "wrap",
+        "errors": "ConfigError Diverged UserError",
+        "gradients.torch_optimizer": "Wrapped wrap",
         "metrics": "probe",
+        "quantities": "quantity_of",
         "recording": "load train",
         "recording.timing": "clock",
-        "study.equivalence.measure": "equivalence",
         "study.analysis.loading": "load_runs",
         "study.analysis.results": "grid",
+        "study.equivalence.measure": "equivalence",
         "study.sweeps.sweep": "sweep",
         "study.sweeps.tune": "tune",
         "training": "Result Run Task register",

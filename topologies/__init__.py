@@ -20,7 +20,9 @@ if TYPE_CHECKING:
     from topologies.base_k import BaseK as BaseK
     from topologies.clock import Clock as Clock
     from topologies.clock import Speeds as Speeds
+    from topologies.clock import Stage as Stage
     from topologies.clock import seconds_a_step as seconds_a_step
+    from topologies.clock import transfer_of as transfer_of
     from topologies.column_stochastic import perron_vector as perron_vector
     from topologies.edge_colouring import edge_groups as edge_groups
     from topologies.epidemic import EpidemicLocal as EpidemicLocal
@@ -41,7 +43,12 @@ if TYPE_CHECKING:
     from topologies.matrices import Sparse as Sparse
     from topologies.matrices import isolated as isolated
     from topologies.networks import NETWORKS as NETWORKS
+    from topologies.networks import Custom as Custom
+    from topologies.networks import Datacenter as Datacenter
+    from topologies.networks import Lan as Lan
+    from topologies.networks import Mobile as Mobile
     from topologies.networks import NetworkProfile as NetworkProfile
+    from topologies.networks import Wan as Wan
     from topologies.partition import blocks as blocks
     from topologies.partition import crossings as crossings
     from topologies.rates import schedule_facts as schedule_facts
@@ -71,7 +78,7 @@ if TYPE_CHECKING:
 _MODULES = {
     "arguments": ("KnobError",),
     "base_k": ("BaseK",),
-    "clock": ("Clock", "Speeds", "seconds_a_step"),
+    "clock": ("Clock", "Speeds", "Stage", "seconds_a_step", "transfer_of"),
     "column_stochastic": ("perron_vector",),
     "edge_colouring": ("edge_groups",),
     "epidemic": ("EpidemicLocal", "EpidemicOracle"),
@@ -80,7 +87,7 @@ _MODULES = {
     "formats.files": ("graph_from_file", "matrix_from_file"),
     "graphs": ("ALL_GRAPHS", "GRAPHS", "build_graph", "knobs_of"),
     "matrices": ("Dense", "Identity", "Mean", "MixingMatrix", "Permutation", "Sparse", "isolated"),
-    "networks": ("NETWORKS", "NetworkProfile"),
+    "networks": ("NETWORKS", "Custom", "Datacenter", "Lan", "Mobile", "NetworkProfile", "Wan"),
     "partition": ("blocks", "crossings"),
     "rates": ("schedule_facts",),
     "schedules": (

@@ -9,7 +9,7 @@ from functools import partial
 import torch
 
 import dsgd
-from dsgd.ensemble.perturbations import Noise
+from dsgd.ensemble import Noise
 from dsgd.gossip.compression import Compressor, Int8
 
 SKEWED = {"name": "digits", "partition": {"name": "dirichlet", "alpha": 0.3}}

@@ -21,6 +21,22 @@ if TYPE_CHECKING:
     from dsgd.backends.recording import Recorded
     from dsgd.errors import Diverged
 
+__all__ = [
+    "BACKENDS",
+    "Backend",
+    "BackendTraits",
+    "Keeper",
+    "LocalBackend",
+    "Observer",
+    "ProcessesBackend",
+    "RayBackend",
+    "Result",
+    "Run",
+    "World",
+    "connect_to_ray",
+    "train",
+]
+
 
 class Backend(Protocol):
     """A place where runs are trained. The results are the same on every backend.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dsgd._imports import lazy as _lazy
 from dsgd.data.adapters.custom import Own, from_hugging_face, from_torch, per_replica
-from dsgd.data.augmentation import AUGMENTATIONS, Augmentation, Crop, Cutout, Draws, Flip, Mixup
+from dsgd.data.augmentation import AUGMENTATIONS, Augmentation, AugmentationTraits, Crop, Cutout, Draws, Flip, Mixup
 from dsgd.data.builtin.cifar10 import Cifar10
 from dsgd.data.builtin.cifar100 import Cifar100
 from dsgd.data.builtin.digits import Digits
@@ -17,6 +17,7 @@ from dsgd.data.builtin.no_data import NoData
 from dsgd.data.builtin.river import River
 from dsgd.data.builtin.text import Text
 from dsgd.data.builtin.xor import Xor
+from dsgd.data.columns import Columns
 from dsgd.data.derived.emerging_classes import EmergingClasses
 from dsgd.data.derived.held_out import HeldOut
 from dsgd.data.derived.input_noise import InputNoise
@@ -24,10 +25,11 @@ from dsgd.data.derived.label_noise import LabelNoise
 from dsgd.data.derived.long_tail import LongTail
 from dsgd.data.derived.regression import Regression
 from dsgd.data.derived.validation import Validated, ValidatedOn, with_validation
-from dsgd.data.examples import DataSet, DataSource, Examples
+from dsgd.data.examples import DataSet, DataSource, DataTraits, Examples
 from dsgd.data.files.arrays import Arrays
 from dsgd.data.files.libsvm import Libsvm
 from dsgd.data.files.table import Table
+from dsgd.data.groups import PartitionTraits
 from dsgd.data.partition import (
     PARTITIONS,
     ByColumn,
@@ -70,14 +72,17 @@ __all__ = [
     "PARTITIONS",
     "Arrays",
     "Augmentation",
+    "AugmentationTraits",
     "ByColumn",
     "ByLabel",
     "Cifar10",
     "Cifar100",
+    "Columns",
     "Crop",
     "Cutout",
     "DataSet",
     "DataSource",
+    "DataTraits",
     "Digits",
     "Dirichlet",
     "Draws",
@@ -98,6 +103,7 @@ __all__ = [
     "NoData",
     "Own",
     "Partition",
+    "PartitionTraits",
     "Regression",
     "River",
     "Sampler",

@@ -6,8 +6,11 @@ from dsgd._imports import lazy
 
 if TYPE_CHECKING:
     from dsgd.ensemble.kernels.batch_norm import batch_norm as batch_norm
+    from dsgd.ensemble.kernels.criteria import LossTraits as LossTraits
+    from dsgd.ensemble.modules.traits import ModuleTraits as ModuleTraits
     from dsgd.ensemble.objective import Batch as Batch
     from dsgd.ensemble.objective import Objective as Objective
+    from dsgd.ensemble.objective import ObjectiveTraits as ObjectiveTraits
     from dsgd.ensemble.params import TINY as TINY
     from dsgd.ensemble.params import Layout as Layout
     from dsgd.ensemble.params import Params as Params
@@ -16,6 +19,8 @@ if TYPE_CHECKING:
     from dsgd.ensemble.params import dot as dot
     from dsgd.ensemble.params import moved as moved
     from dsgd.ensemble.params import norm as norm
+    from dsgd.ensemble.perturbations import Cloud as Cloud
+    from dsgd.ensemble.perturbations import Cubature as Cubature
     from dsgd.ensemble.perturbations import Noise as Noise
     from dsgd.ensemble.rng import generator as generator
     from dsgd.ensemble.state import Memory as Memory
@@ -25,10 +30,15 @@ if TYPE_CHECKING:
 __all__ = [
     "TINY",
     "Batch",
+    "Cloud",
+    "Cubature",
     "Layout",
+    "LossTraits",
     "Memory",
+    "ModuleTraits",
     "Noise",
     "Objective",
+    "ObjectiveTraits",
     "Params",
     "Scaled",
     "State",
@@ -45,9 +55,11 @@ __getattr__ = lazy(
     __name__,
     {
         "kernels.batch_norm": "batch_norm",
-        "objective": "Batch Objective",
+        "kernels.criteria": "LossTraits",
+        "modules.traits": "ModuleTraits",
+        "objective": "Batch Objective ObjectiveTraits",
         "params": "TINY Layout Params Scaled as_rows dot moved norm",
-        "perturbations": "Noise",
+        "perturbations": "Cloud Cubature Noise",
         "rng": "generator",
         "state": "Memory State When",
     },

@@ -4,10 +4,10 @@ from dsgd._imports import lazy as _lazy
 from dsgd.gradients.asam import Asam
 from dsgd.gradients.average_direction import AverageDirection
 from dsgd.gradients.average_direction_sam import AverageDirectionSam
-from dsgd.gradients.covariance import SOURCES, Source
+from dsgd.gradients.covariance import SOURCES, Isotropic, Replay, Replicas, Source, Stationary
 from dsgd.gradients.csam import Csam
 from dsgd.gradients.fisher_sam import FisherSam
-from dsgd.gradients.gradient import Estimate, Gradient
+from dsgd.gradients.gradient import Estimate, Gradient, GradientTraits
 from dsgd.gradients.gsam import Gsam
 from dsgd.gradients.imb_sam import ImbSam
 from dsgd.gradients.look_sam import LookSam
@@ -17,6 +17,7 @@ from dsgd.gradients.random_direction import RandomDirection
 from dsgd.gradients.rsgs import Rsgs
 from dsgd.gradients.sam import Sam
 from dsgd.gradients.ssam import Ssam
+from dsgd.gradients.training import Training
 from dsgd.gradients.tram import Tram
 from dsgd.gradients.unified_sam import UnifiedSam
 from dsgd.gradients.usam import Usam
@@ -55,16 +56,22 @@ __all__ = [
     "Estimate",
     "FisherSam",
     "Gradient",
+    "GradientTraits",
     "Gsam",
     "ImbSam",
+    "Isotropic",
     "LookSam",
     "MSam",
     "Plain",
     "RandomDirection",
+    "Replay",
+    "Replicas",
     "Rsgs",
     "Sam",
     "Source",
     "Ssam",
+    "Stationary",
+    "Training",
     "Tram",
     "UnifiedSam",
     "Usam",

@@ -14,7 +14,9 @@ from dsgd.metrics.gauss_newton import GaussNewton
 from dsgd.metrics.gradient_noise import GradientNoise
 from dsgd.metrics.landscape import Landscape
 from dsgd.metrics.merging import Merging
-from dsgd.metrics.metric import Metric, Snapshot, Split, Values
+from dsgd.metrics.metric import Metric, MetricTraits, Snapshot, Split, Values
+from dsgd.metrics.numerics import gradient_comparison
+from dsgd.metrics.numerics.hessian import Hessian, Spectrum, largest_ritz_value, top_eigenvalues, trace_samples
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.metrics.preconditioned import Preconditioned
 from dsgd.metrics.regulariser import Regulariser
@@ -22,6 +24,7 @@ from dsgd.metrics.running_loss import RunningLoss
 from dsgd.metrics.sharpness import Sharpness
 from dsgd.metrics.smoothing import Smoothing
 from dsgd.metrics.stability import StabilityEdge
+from dsgd.metrics.step_rule import StepRule
 from dsgd.metrics.uncertainty import Uncertainty
 
 METRICS: dict[str, type[Metric]] = {
@@ -61,9 +64,11 @@ __all__ = [
     "Gauges",
     "GaussNewton",
     "GradientNoise",
+    "Hessian",
     "Landscape",
     "Merging",
     "Metric",
+    "MetricTraits",
     "Perplexity",
     "Preconditioned",
     "Regulariser",
@@ -71,12 +76,18 @@ __all__ = [
     "Sharpness",
     "Smoothing",
     "Snapshot",
+    "Spectrum",
     "Split",
     "StabilityEdge",
+    "StepRule",
     "Uncertainty",
     "Values",
+    "gradient_comparison",
     "gradients_needed",
+    "largest_ritz_value",
     "probe",
+    "top_eigenvalues",
+    "trace_samples",
 ]
 
 __getattr__ = _lazy(__name__, {})  # finds the modules that have moved

@@ -57,7 +57,7 @@ def probe(
         A dict with correction |G_A - g|, residual |G_D - G_A|, ratio residual / correction, cosine,
         symmetrised_residual, half_trace_h_xi and trace_xi at the replicas' own distance (s = 1); limit_ratio and
         limit_cosine at the smallest s above rounding; `slopes` over s, the estimator, and the curves.
-        `dsgd.metrics.numerics.gradient_comparison` defines the quantities. Unavailable values are None.
+        `dsgd.metrics.gradient_comparison` defines the quantities. Unavailable values are None.
 
     >>> import dsgd, torch
     >>> stacked = {"w": torch.tensor([[1.0, 0.0], [0.0, 1.0], [-1.0, -4.0]])}

@@ -8,7 +8,7 @@ from dsgd.models.cnn import Cnn
 from dsgd.models.cosine import Cosine
 from dsgd.models.linear import Linear
 from dsgd.models.mlp import Mlp
-from dsgd.models.model import Model
+from dsgd.models.model import Model, ModelTraits, StartTraits
 from dsgd.models.neural_lm import NeuralLm
 from dsgd.models.own import from_torch
 from dsgd.models.quadratic import Quadratic
@@ -44,6 +44,7 @@ __all__ = [
     "Linear",
     "Mlp",
     "Model",
+    "ModelTraits",
     "NeuralLm",
     "Quadratic",
     "QuadraticRegression",
@@ -51,6 +52,7 @@ __all__ = [
     "ResNet18",
     "ResNet20",
     "SimBn",
+    "StartTraits",
     "Transformer",
     "TwoLayer",
     "from_torch",

@@ -5,16 +5,18 @@ from typing import TYPE_CHECKING
 from dsgd._imports import lazy
 
 if TYPE_CHECKING:
+    from dsgd.reports.graphs import Marks as Marks
+    from dsgd.reports.graphs import draw_graph as draw_graph
+    from dsgd.reports.graphs import draw_spectrum as draw_spectrum
+    from dsgd.reports.paper_table import PaperTable as PaperTable
     from dsgd.reports.plots import Series as Series
     from dsgd.reports.plots import curves as curves
     from dsgd.reports.plots import log_log as log_log
     from dsgd.reports.plots import surface as surface
 
-__all__ = ["Series", "curves", "log_log", "surface"]
+__all__ = ["Marks", "PaperTable", "Series", "curves", "draw_graph", "draw_spectrum", "log_log", "surface"]
 
 __getattr__ = lazy(
     __name__,
-    {
-        "plots": "Series curves log_log surface",
-    },
+    {"graphs": "Marks draw_graph draw_spectrum", "paper_table": "PaperTable", "plots": "Series curves log_log surface"},
 )

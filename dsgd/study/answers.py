@@ -1,6 +1,6 @@
 """Word the answer of a study by its verdicts, so that no conclusion is fixed text.
 
->>> from dsgd.study.claims import at_most
+>>> from dsgd.study import at_most
 >>> found = Verdicts.of([at_most("flatter", 1.25, 1.0, "ratio of the curvatures <= 1")])
 >>> f"Gossip {found.verb('flatten', 'flatter')} the minimum (ratio {found.number('flatter')})."
 'Gossip does not flatten the minimum (ratio 1.25).'

@@ -9,7 +9,7 @@ import torch
 
 import dsgd.metrics
 from dsgd.gradients.plain import Plain
-from dsgd.metrics import METRICS, Snapshot, Split
+from dsgd.metrics import METRICS
 from dsgd.training.recipe.learning_rates import Constant
 
 SAMPLED = r"sharpness_xi|_(xi|xi_scaled)$|smoothing"  # draws are keyed by place: another order is another draw
@@ -24,7 +24,7 @@ def trained(small, snapshot_of):
 
 def test_every_metric_has_a_row():
     kinds = {part for name in dsgd.metrics.__all__ if is_dataclass(part := getattr(dsgd.metrics, name))}
-    assert kinds - {Snapshot, Split} == set(METRICS.values())
+    assert {kind for kind in kinds if hasattr(kind, "every")} == set(METRICS.values())
 
 
 def numbers(values):

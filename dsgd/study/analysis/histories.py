@@ -1,6 +1,6 @@
 """Analyse the runs of a study by their labels: select runs, get one value a seed, and compute slopes and intervals.
 
-It also formats verdicts on claims. A study whose runs have keys uses `dsgd.study.analysis.results` instead.
+It also formats verdicts on claims. A study whose runs have keys uses `dsgd.study.Results` instead.
 """
 
 from __future__ import annotations

@@ -77,7 +77,7 @@ def test_no_mixer_comes_before_the_one_that_replaces_its_own():
         ("consensus", OneRun, "begin"),
         ("consensus", shortcuts, "_overwriting"),
         ("consensus", shortcuts.Shortcuts, "_update_in_place"),
-        ("gradient_tracking", shortcuts.Shortcuts, "advance"),
+        ("consensus", shortcuts.Shortcuts, "advance"),
     ],
 )
 def test_a_new_modifier_takes_no_shortcut(small, add, monkeypatch, algorithm, owner, shortcut):
@@ -88,9 +88,9 @@ def test_a_new_modifier_takes_no_shortcut(small, add, monkeypatch, algorithm, ow
     monkeypatch.setattr("dsgd.training.engine.simulation.one_pass_pays", lambda *_: shortcut == "advance")
     with as_if_large(100):
         with pytest.raises(LookupError, match="a shortcut"):
-            dsgd.train(small(algorithm=algorithm, steps=2))
+            dsgd.train(small(n=8, algorithm=algorithm, steps=2))
         add()
-        assert dsgd.train(small(algorithm=algorithm, steps=2)).history[-1]["step"] == 2
+        assert dsgd.train(small(n=8, algorithm=algorithm, steps=2)).history[-1]["step"] == 2
 
 
 def test_a_new_modifier_trains_alone_and_gets_a_caveat_and_no_prediction(small, add):
@@ -157,6 +157,7 @@ class Shrinking:
 @dataclass
 class Twice:
     inner: Any
+    trace_xi = None
 
     def mix(self, p, w, plus=None):
         return self.inner.mix(self.inner.mix(p, w), w, plus)

@@ -6,7 +6,7 @@ leaks from one to the next. The rate is fixed and large, since a warm-up would h
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 from typing import TYPE_CHECKING
@@ -16,6 +16,7 @@ from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.ensemble.kernels.draws import Pass, drawing, generator_states
 from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.plain import Plain
+from dsgd.ensemble.modules.counters import are_counters
 from dsgd.ensemble.modules.outside import changed_outside, numbers_outside
 from dsgd.ensemble.modules.state import ModuleState, is_below, outermost
 from dsgd.ensemble.modules.tensors import (
@@ -219,6 +220,11 @@ class Trial:
         if not (in_evaluation and self._gives(ends[0], modes, self.outputs[0])):
             modes = ()
         foreseen = [name for name in later if not any(is_below(one, [name]) for one in (*kept, *real.leaves))]
+        remembered, same_numbers = self._remembered(attributes) if attributes else ([], True)
+        only_counts = False
+        if remembered and same_numbers and not foreseen:
+            ends[0].state.restore()
+            only_counts = are_counters(real.module, remembered, self.plain.network.criterion)
         return replace(
             real.habits,
             random=self._random,
@@ -226,7 +232,8 @@ class Trial:
             rewrites=tuple(self._rewrites),
             written=frozenset({*real.written, *(path for path in start.state.tensors if is_below(path, later))}),
             attributes=(*attributes, *(name for name in foreseen if name not in attributes)),
-            remembered=outermost([*(self._remembered(attributes) if attributes else ()), *foreseen]),
+            remembered=outermost([*remembered, *foreseen]),
+            only_counts=only_counts,
             in_evaluation=in_evaluation,
             modes=modes,
             unused=tuple(name for name in real.leaves if name in self._unused),
@@ -245,15 +252,21 @@ class Trial:
         settles = len(forms) == 1 and name in self._saved and name in self.start.state.values()
         return (as_first or settles) and not self.steps[-1][0].after.tensors[name].is_sparse
 
-    def _remembered(self, attributes: Sequence[str]) -> Iterator[str]:
-        """Yield the attributes that matter: take the second step again, and evaluate, without what the first left."""
+    def _remembered(self, attributes: Sequence[str]) -> tuple[list[str], bool]:
+        """Take the second step again, and evaluate, without what the first left.
+
+        Returns:
+            The attributes that carry over to the next step, and True if losses, gradients and outputs are the same.
+        """
+        remembered = []
         for taken, outputs in zip(self.steps[-1], self.outputs, strict=True):
             again = self._step(self._forgetful(taken.before), taken.examples, taken.seed)
             same = close(again.loss, taken.loss) and close(again.gradient, taken.gradient)
             if not (same and self._gives(self._forgetful(taken.after), (), outputs)):
-                yield from attributes
+                return [*attributes], False
             differing = taken.after.state.differences(again.after.state, close=close)
-            yield from (top for top in attributes if any(is_below(path, [top]) for path in differing))
+            remembered += [top for top in attributes if any(is_below(path, [top]) for path in differing)]
+        return remembered, True
 
     def _forgetful(self, replica: Replica) -> Replica:
         """Return the replica as a checkpoint would have it: with its tensors, and all else as at the start."""

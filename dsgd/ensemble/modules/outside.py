@@ -40,10 +40,10 @@ def numbers_outside(state: ModuleState) -> dict[tuple[int, str], float]:
 def _named_by(holder: Any, name: str) -> Iterator[tuple[str, Any]]:
     if isinstance(holder, MethodType | staticmethod | classmethod):
         yield name, holder.__func__
-    elif isinstance(holder, type) and _is_users(holder.__module__):
+    elif isinstance(holder, type) and is_users(holder.__module__):
         yield from ((base.__name__, base) for base in holder.__bases__)
         yield from ((f"{holder.__name__}.{key}", one) for key, one in [*vars(holder).items()])
-    elif isinstance(holder, FunctionType) and _is_users(holder.__module__):
+    elif isinstance(holder, FunctionType) and is_users(holder.__module__):
         yield from zip(holder.__code__.co_freevars, map(content_of, holder.__closure__ or ()), strict=True)
         yield from ((key, holder.__globals__[key]) for key in names_in(holder.__code__) if key in holder.__globals__)
     elif type(holder) in (list, dict) and len(holder) <= MOST_ITEMS:
@@ -51,7 +51,7 @@ def _named_by(holder: Any, name: str) -> Iterator[tuple[str, Any]]:
         yield from ((f"{name}[{key!r}]", one) for key, one in [*items] if isinstance(key, int | str))
 
 
-def _is_users(module: str | None) -> bool:
+def is_users(module: str | None) -> bool:
     """True unless a Python module is one of Python's or torch's, whose counters serve their own ends."""
     return (module or "").partition(".")[0] not in (*sys.stdlib_module_names, "torch", "numpy", "dsgd")
 

@@ -81,7 +81,7 @@ class ModuleState:
             self._walk(vars(held), path, 0)
         elif access := _access(held):
             self._objects[path] = held, access, access[0](held)
-        elif depth < DEEPEST and _holds_state(_kind_of(held)):
+        elif depth < DEEPEST and holds_state(_kind_of(held)):
             if type(held).__dictoffset__:
                 self._walk(vars(held), path, depth + 1)
             for name in _slots(_kind_of(held)):
@@ -124,7 +124,7 @@ class ModuleState:
                 found[path] = items
                 continue
             for place, (key, one) in enumerate(items.items()):
-                whole = id(one) in walked or (id(one) in self._seen and _holds_state(_kind_of(one)))
+                whole = id(one) in walked or (id(one) in self._seen and holds_state(_kind_of(one)))
                 # A register has the path of its layer, which comes first.
                 found.setdefault(joined(path, key, place), type(one) if whole else first.get(id(one), one))
         found |= {path: state for path, (_, _, state) in self._objects.items()}
@@ -240,7 +240,7 @@ def _access(held: object) -> Access | None:
 
 
 @cache
-def _holds_state(kind: Any) -> bool:
+def holds_state(kind: Any) -> bool:
     """True if the attributes of such an object belong to the module; those of a logger or a function do not."""
     if issubclass(kind, SimpleNamespace | Namespace | sys.modules["torch"].nn.Module):
         return True

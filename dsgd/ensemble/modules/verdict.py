@@ -33,6 +33,7 @@ class Habits:
         outside: The numbers in global names, classes and closures that the trial has changed.
         repeats: There are none, and the same pass from the same state gave the same loss twice.
         other_generators: It draws from NumPy's or Python's generator, which threads cannot have apart.
+        only_counts: All `remembered` attributes are counters or logs, which change no number of the run.
     """
 
     buffers: Layout = field(default_factory=lambda: Layout((), ()))
@@ -48,6 +49,7 @@ class Habits:
     outside: tuple[str, ...] = ()
     repeats: bool = True
     other_generators: bool = False
+    only_counts: bool = False
 
 
 @dataclass(frozen=True)

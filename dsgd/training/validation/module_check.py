@@ -112,8 +112,11 @@ def _batches(data: DataSet, network: Network, count: int, like: torch.Tensor) ->
 
 
 def check_keeps_state(network: Network, loser: str) -> None:
-    """Raise KnobError if the module has state in Python, which the `loser`, such as a checkpoint, would not have."""
-    if network.verdict and (names := network.verdict.habits.remembered):
+    """Raise KnobError if the module has state in Python, which the `loser`, such as a checkpoint, would not have.
+
+    Counters and logs that change no number of the run may be lost.
+    """
+    if network.verdict and (names := network.verdict.habits.remembered) and not network.verdict.habits.only_counts:
         remedy = "tensors of register_buffer, or one process without checkpoints"
         raise KnobError("model", f"got state in Python ({listed(names)}), which {loser} would lose; expected {remedy}")
 

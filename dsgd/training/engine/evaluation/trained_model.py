@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.kernels.batch_norm import running_statistics
+from dsgd.ensemble.modules.state import ModuleState
 from dsgd.ensemble.params import Params, finite
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import InputError
@@ -21,14 +22,17 @@ from dsgd.training.validation.fit import sampler_of
 from dsgd.training.validation.module_check import check_keeps_state
 
 if TYPE_CHECKING:
+    import torch
     from torch import Tensor, nn
 
+    from dsgd.data import DataSet
     from dsgd.training.run import Run
 
 
 def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapshot:
     """Return the replicas whose parameters and buffers are `leaves` (n, ...), for metrics.
 
+    The snapshot is on the device of `leaves`, unless the module needs a GPU.
     Without buffers, as dsgd 0.1 saved them, the snapshot has no running statistics.
 
     Raises:
@@ -37,11 +41,8 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
     import torch
 
     dtype, data = getattr(torch, run.dtype), run.task.data.load()
-    # Only frozen weights are kept of the start, and pretraining would take long.
-    start = Scratch() if isinstance(run.pretraining, Pretrained) else run.pretraining
-    network = start_network(run, data, dtype, torch.device("cpu"), start)
-    if network.remembers:
-        network = _with_states(run, network, step)
+    network = _network(run, data, _device_of(leaves), step)
+    device = next(network.module.parameters()).device
     layout, buffers = network.layout, network.statistics_layout
     for name, shape in zip(layout.names, layout.shapes, strict=True):
         found = tuple(leaves[name].shape[1:]) if name in leaves else None
@@ -49,7 +50,7 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
             raise InputError(f"got {name} with shape {found}; expected {shape}, as the model has")
 
     rows = torch.cat([leaves[name].reshape(len(leaves[name]), -1).to(dtype) for name in layout.names], dim=1)
-    statistics = None
+    rows, statistics = rows.to(device), None
     if buffers.d and all(name in leaves for name in running_statistics(network.module) if name in buffers.spans):
         # dsgd 0.2 saved no frozen weights that training changes: they stay as at the start.
         statistics = start_row(network, dtype)[1].repeat(len(leaves[layout.names[0]]), 1)
@@ -57,13 +58,15 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
             buffers.leaf(statistics, name).copy_(leaves[name])
     shares = sampler_of(run, data).shards
     owned = shares, own_examples(run, data, shares, data.test), own_examples(run, data, shares, data.validation)
-    shards, test_shards, validation_shards = (None if own is None else (*map(torch.from_numpy, own),) for own in owned)
+    shards, test_shards, validation_shards = (
+        None if own is None else tuple(torch.from_numpy(shard).to(device) for shard in own) for own in owned
+    )
     return Snapshot(
         step,
         Params(rows, layout),
         network,
-        split_on(data.train, torch.device("cpu"), dtype),
-        split_on(data.test, torch.device("cpu"), dtype),
+        split_on(data.train, device, dtype),
+        split_on(data.test, device, dtype),
         run.smooth,
         run.seed,
         shards=shards,
@@ -71,7 +74,7 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
         recalibrate=run.running_statistics == "recalibrate",
         test_shards=test_shards,
         local_parameters=run.local_parameters,
-        validation=None if data.validation is None else split_on(data.validation, torch.device("cpu"), dtype),
+        validation=None if data.validation is None else split_on(data.validation, device, dtype),
         validation_shards=validation_shards,
     )
 
@@ -81,11 +84,29 @@ def finished_snapshot(run: Run, leaves: Mapping[str, Tensor]) -> Snapshot:
     return without_lost(run, recalibrated(saved_snapshot(run, leaves, run.steps))[0])
 
 
-def _with_states(run: Run, network: Network, step: int) -> Network:
-    """Return the network that trained the run in this process, since it alone has the replicas' state in Python."""
-    trained = run.checks.trained
-    if trained and trained.real and trained.real.steps == step and not next(trained.module.parameters()).is_cuda:
+def _device_of(leaves: Mapping[str, Tensor]) -> torch.device:
+    import torch
+
+    return next((leaf.device for leaf in leaves.values()), torch.device("cpu"))
+
+
+def _network(run: Run, data: DataSet, device: torch.device, step: int) -> Network:
+    """Return the network for the replicas after `step` steps, on `device` if the module works there."""
+    import torch
+
+    # Only the network that trained the run in this process has the replicas' state in Python.
+    if (trained := run.checks.trained) and trained.real and trained.real.steps == step:
         return trained
+    # Only frozen weights are kept of the start, and pretraining would take long.
+    start = Scratch() if isinstance(run.pretraining, Pretrained) else run.pretraining
+    dtype = getattr(torch, run.dtype)
+    try:
+        network = start_network(run, data, dtype, device, start)
+    except (ValueError, RuntimeError):
+        # Saved replicas are on the CPU, but the module may hold tensors that the user has put on the GPU.
+        if device.type != "cpu" or not torch.cuda.is_available():
+            raise
+        network = start_network(run, data, dtype, torch.device("cuda", torch.cuda.current_device()), start)
     check_keeps_state(network, "a saved model")
     return network
 
@@ -93,7 +114,7 @@ def _with_states(run: Run, network: Network, step: int) -> Network:
 def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None, step: int | None = None) -> nn.Module:
     """Return the mean model, or a replica, as a module in evaluation mode: the one whose accuracy a run reports.
 
-    `leaves` are those after `step` steps, by default the last.
+    `leaves` are those after `step` steps, by default the last. The module is on their device.
     """
     if replica is not None and not 0 <= replica < run.n:
         raise InputError(f"replica: got {replica}; expected a number from 0 to {run.n - 1}")
@@ -104,7 +125,12 @@ def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None, 
         row = without_lost(run, snapshot).judged().mean.matrix[0]
     network, x = snapshot.network.judging, snapshot.train.x[:2]
     del snapshot  # its copy of all replicas makes room for the module
-    return network.module_at(row, x)
+    module, device = network.module_at(row, x), _device_of(leaves)
+    if row.device != device:
+        # `to` leaves out the tensors that are neither parameters nor buffers.
+        for tensor, memory, _, _ in ModuleState(module.to(device)).tensors.values():
+            tensor.data = memory.to(device)
+    return module
 
 
 def without_lost(run: Run, snapshot: Snapshot) -> Snapshot:

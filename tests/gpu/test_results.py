@@ -1,0 +1,86 @@
+"""Every method of a result works after a run on a GPU, with and without a folder."""
+
+from dataclasses import replace
+
+import pytest
+import torch
+from torch import nn
+from torch.nn import functional as F
+
+import dsgd
+from tests.helpers.own_modules import ODD, TEST, around, run_of
+
+pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore:keep_best")]
+
+LOSS = "test_loss_mean_model"
+MODELS = {
+    "built in": {"widths": [4]},
+    "layers": lambda: around(),
+    "batch norm": lambda: around(nn.BatchNorm1d(16), nn.Dropout(0.1)),
+    "plain way": ODD["keeps activations"][0],
+}
+
+
+class HoldsGpuTensor(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.scale = torch.full((16,), 0.5, device="cuda")
+
+    def forward(self, x):
+        return x * self.scale
+
+
+def device_of(module):
+    (kind,) = {tensor.device.type for tensor in module.state_dict().values()}
+    return kind
+
+
+def loss_of(module):
+    with torch.no_grad():
+        return float(F.cross_entropy(module(TEST[0].to(device_of(module))).cpu(), TEST[1]))
+
+
+@pytest.fixture(params=["in memory", "in a folder"])
+def out(request, tmp_path):
+    return tmp_path if request.param == "in a folder" else None
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_every_method_of_a_result(model, out):
+    run = run_of(MODELS[model], steps=2, keep_best=LOSS)
+    result = dsgd.train(run, device="cuda", out=out)
+    last = result.history[-1]
+    assert device_of(result.model()) == device_of(result.model(1)) == ("cpu" if out else "cuda")
+    assert loss_of(result.model()) == pytest.approx(last[LOSS], rel=1e-5)
+    assert loss_of(result.best.model()) == pytest.approx(result.best.row[LOSS], rel=1e-5)
+    assert result.measure("accuracy")[LOSS] == pytest.approx(last[LOSS], rel=1e-5)
+
+    on_cpu = replace(result, params={name: leaf.cpu() for name, leaf in result.params.items()})
+    found, expected = (one.measure("curvature", examples=8, probes=0)["lambda_max"] for one in (result, on_cpu))
+    assert found == pytest.approx(expected, rel=1e-3)
+    found, expected = (one.probe(examples=8, own_shards=False)["share"] for one in (result, on_cpu))
+    assert found == pytest.approx(expected, rel=1e-3)
+
+    assert result.to_target(LOSS, 10.0).steps.value == 0
+    assert not any(map(torch.is_tensor, last.values()))  # `table` hands these to pandas
+    assert LOSS in repr(result)
+    assert LOSS in result._repr_html_()
+
+
+def test_a_probe_fits_the_orders():
+    result = dsgd.train(run_of(MODELS["layers"], steps=2), device="cuda")
+    assert result.probe(examples=8, orders=True)["slopes"]
+
+
+def test_the_model_has_its_state_in_python(out):
+    result = dsgd.train(run_of(ODD["running maximum"][0], steps=2), device="cuda", out=out)
+    assert device_of(result.model()) == ("cpu" if out else "cuda")
+    assert loss_of(result.model()) == pytest.approx(result.history[-1][LOSS], rel=1e-5)
+
+
+def test_a_module_that_holds_a_tensor_on_the_gpu():
+    result = dsgd.train(run_of(around(HoldsGpuTensor()), steps=2, keep_best=LOSS), device="cuda")
+    assert loss_of(result.best.model()) == pytest.approx(result.best.row[LOSS], rel=1e-5)
+    expected = pytest.approx(result.history[-1][LOSS], rel=1e-5)
+    assert loss_of(result.model()) == expected
+    assert result.measure("accuracy")[LOSS] == expected

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, fields, is_dataclass
+from typing import TYPE_CHECKING, Any
 
 from dsgd._compat.corrections import GOSSIP_ROUNDED, INDEX_LISTS, faults
+from dsgd._compat.digests_0_2 import former_digests
+from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.errors import ConfigError, InputError
 from dsgd.recording.display.console import say
 from dsgd.storage.run_folder import read_environment, read_events
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
 
     from torch import nn
 
+    from dsgd.training.provenance.own_parts import OwnPart
     from dsgd.training.run import Run
 
 EARLIER = ("0.1.", "0.2.")  # the releases that read data and modules differently
@@ -71,21 +74,45 @@ def _listed(path: Path, found: dict[str, str]) -> str:
     return f"{path} was trained by dsgd {release_of(path)}, whose numbers {wrong} ({'; '.join(found.values())})"
 
 
+def is_former(part: OwnPart, kept: Any, path: Path) -> bool:
+    """True if a folder of dsgd 0.2.0 has this part's digest, or one that no other process can compute again."""
+    former = former_digests(part.sha256 or "")
+    if kept in former:
+        return True
+    if salted := None in former:
+        say(
+            f"warning: {path} knows its {part.place} by a digest of dsgd 0.2.0 that differs in each process; dsgd "
+            "cannot compare it with yours, and takes it for the same"
+        )
+    return salted
+
+
 def read_differently(path: Path, run: Run) -> str:
-    """Return why a run's table can give other examples although it is unchanged, and what to do; else empty."""
+    """Return why a run's table or loader can give other examples although it is unchanged; else empty."""
+    if not (release := earlier_release(path)):
+        return ""
     names = (value for name, value in flat({"task": run.describe()["task"]}).items() if name.endswith(".name"))
-    if "table" not in names or not (release := earlier_release(path)):
+    if "table" in names:
+        how = "table differently, as it keeps apart codes such as 250.1 and 250.10, and long ids. If the file is"
+    elif _has_own_data(run.task):
+        how = "data differently, as it keeps the examples that drop_last or a short epoch left out. If the data are"
+    else:
         return ""
     return (
-        f"dsgd {release} trained the run, and this release may read the same table differently, as it keeps apart "
-        "codes such as 250.1 and 250.10, and long ids. If the file is unchanged, train the run in a new folder, or use "
-        f"dsgd {release} for this one; dsgd.load(folder) still gives its parameters and measurements"
+        f"dsgd {release} trained the run, and this release may read the same {how} unchanged, train the run in a new "
+        f"folder, or use dsgd {release} for this one; dsgd.load(folder) still gives its parameters and measurements"
     )
+
+
+def _has_own_data(source: object) -> bool:
+    """Return True for data from Python objects, also inside a task or a derived data set."""
+    inside = (getattr(source, field.name) for field in (fields(source) if is_dataclass(source) else ()))
+    return isinstance(source, OwnData) or any(map(_has_own_data, inside))
 
 
 @dataclass(frozen=True, repr=False)
 class EarlierResult(Result):
-    """A result on a table from an earlier release. Where its data do not fit, the error adds `doubt`."""
+    """A result on a table or a loader from an earlier release. Where its data do not fit, the error adds `doubt`."""
 
     doubt: str = ""
 

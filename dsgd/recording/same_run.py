@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from dsgd._compat.digests_0_2 import former_digests
-from dsgd._compat.known_faults import read_differently
+from dsgd._compat.known_faults import is_former, read_differently
 from dsgd._compat.later_settings import LATER_SETTINGS
 from dsgd._compat.stored_configs import completed
 from dsgd.data.changes import files_of
@@ -21,7 +21,7 @@ from dsgd.storage.inputs import placed
 from dsgd.storage.run_folder import check_format, jsonable, read_summary, steps_of, unit_of
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.fingerprint import own_files, without_network
-from dsgd.training.provenance.own_parts import OwnPart, described, own_parts
+from dsgd.training.provenance.own_parts import described, own_parts
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
 
@@ -77,7 +77,7 @@ def refuse_another_run(path: Path, run: Run) -> None:
     own, parts = own_parts(run), dict[str, str]()
     if recorded is None:
         for part in own:
-            if (key := f"{part.place}.sha256") in settings and _is_former(part, settings[key][0], path):
+            if (key := f"{part.place}.sha256") in settings and is_former(part, settings[key][0], path):
                 del settings[key]
     else:
         # A digest from when the run was made decides for its part. Metrics change no training, and may read a clock.
@@ -112,7 +112,7 @@ def edited_sources(path: Path, run: Run) -> list[str]:
     return [name for name, sha256 in dict(own_files(run)).items() if kept.get(name, sha256) != sha256]
 
 
-def refuse_another_model(path: Path, run: Run, saved: Collection[str]) -> None:
+def refuse_another_model(path: Path, run: Run, saved: Collection[str], needs_data: bool = True) -> None:
     """Raise ConfigError, naming what differs, if the folder's replicas were trained as another model or on other data.
 
     What may differ without changing the trained model is a warning.
@@ -121,6 +121,7 @@ def refuse_another_model(path: Path, run: Run, saved: Collection[str]) -> None:
         path: The run's folder.
         run: The run in whose model the replicas will be loaded.
         saved: The names of the tensors that the folder holds. Their initial values may differ.
+        needs_data: If False, other examples are only a warning where an earlier release may have read them differently.
     """
     run, kept, recorded = without_network(run), _completed_in(path), recorded_identity(path)
     model = next((part for part in own_parts(run) if part.place == "model"), None)
@@ -151,7 +152,9 @@ def refuse_another_model(path: Path, run: Run, saved: Collection[str]) -> None:
         same = not differences and not data and kept == ours
         if same and not agree(recorded.numbers, numbers_of(run)):
             doubts.append(OTHER_NUMBERS)
-    if differences or data:
+    if data and not differences and not needs_data and (why := why_data_differ(path, run)):
+        say(f"warning: {path} was trained on other data ({_listed(data)}){why}")
+    elif differences or data:
         raise ConfigError(
             f"{path}: got another model or other data than the run was trained with ({_listed(differences + data)}); "
             f"expected the same: put them back{why_data_differ(path, run) if data else ''}"
@@ -197,19 +200,6 @@ def _completed_in(path: Path) -> dict[str, Any]:
 def _settings_of(run: Run) -> dict[str, Any]:
     # Completed like a folder's, since a user's class may have the name of a registered part.
     return completed(jsonable(described(run)))
-
-
-def _is_former(part: OwnPart, kept: Any, path: Path) -> bool:
-    """True if a folder of dsgd 0.2.0 has this part's digest, or one that no other process can compute again."""
-    former = former_digests(part.sha256 or "")
-    if kept in former:
-        return True
-    if salted := None in former:
-        say(
-            f"warning: {path} knows its {part.place} by a digest of dsgd 0.2.0 that differs in each process; dsgd "
-            "cannot compare it with yours, and takes it for the same"
-        )
-    return salted
 
 
 def changed_data(path: Path, run: Run) -> list[str]:

@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 import pytest
 import torch
+from torch.utils.data import DataLoader, SubsetRandomSampler, TensorDataset
 
 import dsgd
 from dsgd._compat.known_faults import fault_warning
@@ -129,7 +130,7 @@ def test_a_table_that_is_read_differently_names_the_release(dsgd_command):
     run = stored(dsgd.Run(task=TABLE, **SMALL))
     table.write_text(table.read_text().replace(",b,", ",z,", 8).replace("74,", "75,"))
     result = dsgd.load("table")
-    for refused in (result.model, result.probe, lambda: dsgd.load("table", result.run)):
+    for refused in (result.model, result.probe, dsgd.load("table", result.run).model):
         with pytest.raises((ConfigError, InputError), match=doubt):
             refused()
     for words in (("probe", "table"), ("resume", "table"), ("resume", "old", "steps=3")):
@@ -137,6 +138,27 @@ def test_a_table_that_is_read_differently_names_the_release(dsgd_command):
     with pytest.raises(ConfigError, match=doubt):
         dsgd.train(run, out="old", resume=True)
     assert isinstance(dsgd.load("old").model(), torch.nn.Module)  # its shapes fit
+
+
+def test_a_loader_that_lost_examples_to_drop_last_gives_its_model_with_a_warning(capsys):
+    x = torch.randn(103, 5, generator=torch.Generator().manual_seed(0))
+    data = TensorDataset(x, (x.sum(1) > 0).long())
+
+    def run_on(count):
+        loader = DataLoader(data, batch_size=16, sampler=SubsetRandomSampler(range(count)), drop_last=True)
+        return dsgd.Run(task=dsgd.data.from_torch(loader, data), **SMALL)
+
+    trained = dsgd.train(run_on(80), out="old")  # 0.2.0 read 80 of 90
+    with pytest.raises(ConfigError, match="put them back"):
+        dsgd.load("old", run_on(90))
+    Path("old/identity.json").unlink(missing_ok=True)
+    shutil.copy("table/env.json", "old")
+    assert dsgd.load("old", run_on(90)).model()(x).equal(trained.model()(x))
+    assert "warning: old was trained on other data" in capsys.readouterr().err
+    with pytest.raises(ConfigError, match=r"model\.widths"):
+        dsgd.load("old", replace(run_on(90), model={"widths": [3]}))
+    with pytest.raises(ConfigError, match="another run"):
+        dsgd.train(run_on(90), out="old", resume=True)
 
 
 def test_the_last_step_keeps_no_checkpoint_and_the_refusal_says_so():

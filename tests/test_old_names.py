@@ -2,9 +2,14 @@
 
 from importlib import import_module
 
+import numpy as np
 import pytest
+from torch import nn
 
+import dsgd
+from dsgd._compat.digests_0_2 import former_digests, note_former
 from dsgd._imports import MOVED, MOVED_NAMES
+from dsgd.data.lazy.digest import Contents
 from topologies._imports import MOVED as MOVED_FORMATS
 
 
@@ -25,3 +30,32 @@ def test_an_old_module_is_an_attribute_of_its_package_without_an_import():
         if package != "dsgd" and package not in MOVED:
             # `getattr` would also find what another test has imported.
             assert import_module(package).__getattr__(name).__name__ == new
+    assert dsgd.training.__getattr__("optimizers").Sgd is dsgd.training.Sgd
+
+
+@pytest.mark.parametrize("module", ["dsgd.tasks", "dsgd.training.task"])
+def test_outputs_of_takes_the_arguments_of_each_release(module):
+    outputs_of, layer, x = import_module(module).outputs_of, nn.BatchNorm1d(3), np.ones((2, 3))
+    assert outputs_of(layer, x) == (2, 3)
+    assert outputs_of(layer, x, call=lambda module, inputs: module(inputs)[0]) == (3,)
+    assert layer.training
+    assert layer.num_batches_tracked == 0
+
+
+def test_twin_name_takes_the_keyword_of_each_release():
+    twin_name, plain = import_module("dsgd.training.run").twin_name, import_module("dsgd.gradients.plain").Plain()
+    assert twin_name(plain) == twin_name(gradient=plain) == twin_name(twin=plain) == "centralized"
+    with pytest.raises(TypeError):
+        twin_name()
+
+
+def test_the_digest_of_lazy_data_has_the_old_name_of_a_module():
+    assert [*Contents().of(import_module("dsgd.data.digits"))] == [b"dsgd.data.digits"]
+    assert b"dsgd.data.builtin" not in b"".join(Contents().of(dsgd.data.Digits()))
+
+
+def test_moved_classes_and_functions_keep_the_digest_of_0_2():
+    note_former(
+        "moved", [dsgd.training.Sgd, dsgd.training.Cosine, dsgd.Result, import_module("topologies").graph_from_file]
+    )
+    assert former_digests("moved") == {"33ca333f43fbe2944ba09ea9e5a2ce99f9cf075565bacb1dff9967784e45606a"}

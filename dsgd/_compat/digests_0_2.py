@@ -57,7 +57,7 @@ def _parts(value: Any, seen: dict[int, Any]) -> Iterator[str | bytes | memoryvie
     seen[id(value)] = value  # so that its id is not used again
     yield type(value).__name__
     if isinstance(value, ModuleType) or "Uninitialized" in type(value).__name__:
-        yield digest_name(getattr(value, "__name__", ""))
+        yield digest_name(getattr(value, "__name__", ""), "0.2.0")
     elif hasattr(value, "untyped_storage"):
         value = value.detach().cpu().contiguous().flatten()
         yield f"{value.dtype} {len(value)}"
@@ -86,7 +86,7 @@ def _inside(value: Any) -> Iterator[Any]:
     elif isinstance(value, FunctionType):
         yield from _of_function(value)
     elif isinstance(value, type):
-        yield f"{digest_name(value.__module__)}.{value.__qualname__}"
+        yield digest_name(f"{value.__module__}.{value.__qualname__}", "0.2.0")
         if not _is_installed(value.__module__):
             yield from (*value.__bases__, *(one for one in vars(value).values() if isinstance(one, FunctionType)))
             yield {name: one for name, one in vars(value).items() if name[0] != "_" and isinstance(one, SETTINGS)}
@@ -102,7 +102,7 @@ def _inside(value: Any) -> Iterator[Any]:
 
 def _of_function(function: FunctionType) -> Iterator[Any]:
     """Yield a function's source, and what it reads from outside: defaults, enclosed values and global names."""
-    yield f"{digest_name(function.__module__)}.{function.__qualname__}"
+    yield digest_name(f"{function.__module__}.{function.__qualname__}", "0.2.0")
     if _is_installed(function.__module__):
         return
     code = function.__code__

@@ -1,5 +1,9 @@
 """The import paths of earlier releases."""
 
+import re
+
+from topologies._imports import MOVED as MOVED_TOPOLOGIES
+
 MOVED = {
     "dsgd.adaptation": "dsgd.gradients.online_adaptation",
     "dsgd.atomic": "dsgd.storage.files",
@@ -233,8 +237,33 @@ SINCE_0_3 = {
 }
 MOVED |= SINCE_0_3
 _IN_0_3 = {new: old for old, new in SINCE_0_3.items()}
+_IN_0_2 = {  # 0.2.0 had no other old path of MOVED
+    new: old
+    for old, new in (MOVED | MOVED_TOPOLOGIES).items()
+    if old not in SINCE_0_3 and old.startswith(("dsgd.training.", "topologies."))
+} | {
+    "dsgd.ensemble.kernels.interface.Kernels": "dsgd.ensemble.kernels.batched_network.Kernels",
+    "dsgd.ensemble.modules.tensors.trained": "dsgd.ensemble.kernels.batched_network.trained",
+    "dsgd.study.analysis.keys.Key": "dsgd.study.results.Key",
+    "dsgd.study.analysis.measured.Measured": "dsgd.study.results.Measured",
+    "dsgd.training.engine.observers.Observer": "dsgd.training.loop.Observer",
+    "dsgd.training.engine.result.Result": "dsgd.training.loop.Result",
+    "dsgd.training.settings.twins.twin_name": "dsgd.training.run.twin_name",
+}
+_DIGEST_NAMES = {"0.2.0": _IN_0_3 | _IN_0_2, "0.3.0": _IN_0_3}
 
 
-def digest_name(module: str) -> str:
-    """Return the name of a module in digests, which must not change when its file moves."""
-    return _IN_0_3.get(module, module)
+def digest_name(text: str, release: str = "0.3.0") -> str:
+    """Spell the dotted names in a text as a release did, so that digests do not change when a file moves.
+
+    The text is the name of a module, class or function, or a repr that contains such names.
+    """
+    old_names = _DIGEST_NAMES[release]
+
+    def old_name(match: re.Match[str]) -> str:
+        prefix = match[0]
+        while prefix and prefix not in old_names:
+            prefix = prefix.rpartition(".")[0]
+        return old_names.get(prefix, "") + match[0][len(prefix) :]
+
+    return re.sub(r"(?<![\w.])(?:dsgd|topologies)(?:\.\w+)+", old_name, text) if text else text

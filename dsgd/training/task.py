@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from dsgd._compat.removed_functions import outputs_of as outputs_of
 from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition, Sampler, sampler
 from dsgd.data.examples import InputTraits
 from dsgd.data.files.table_examples import Rows

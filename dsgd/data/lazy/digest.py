@@ -21,6 +21,7 @@ from typing import Any
 
 import numpy as np
 
+from dsgd._compat.moved import digest_name
 from dsgd.data.lazy.parts import is_of_hugging_face
 
 BYTES = 2**26  # of the files in one list, or of one array
@@ -52,7 +53,7 @@ class Contents:
         elif isinstance(value, bytes):
             yield value[:BYTES]
         elif isinstance(value, type | ModuleType):
-            yield value.__name__.encode()
+            yield digest_name(value.__name__).encode()
         elif id(value) not in self._seen and depth < DEEPEST:
             if not isinstance(value, tuple):  # whether equal tuples are one object is Python's choice
                 self._seen[id(value)] = value
@@ -112,7 +113,8 @@ def _attributes(value: Any, folders: Sequence[str]) -> tuple[list[Any], list[str
     """Return an object's settings and its own code, and the folders that it names."""
     import torch
 
-    held = vars(value)
+    # A wrapper, such as that of functools.cache, holds the name of its function's module.
+    held = {name: digest_name(one) if name == "__module__" else one for name, one in vars(value).items()}
     places = {
         name: os.fspath(one)
         for name, one in held.items()

@@ -10,6 +10,8 @@ import dsgd
 from dsgd._compat.digests_0_2 import former_digests, note_former
 from dsgd._imports import MOVED, MOVED_NAMES
 from dsgd.data.lazy.digest import Contents
+from dsgd.introspection.object_contents import name_of
+from dsgd.training.provenance.fingerprint import _spelled
 from topologies._imports import MOVED as MOVED_FORMATS
 
 
@@ -59,3 +61,7 @@ def test_moved_classes_and_functions_keep_the_digest_of_0_2():
         "moved", [dsgd.training.Sgd, dsgd.training.Cosine, dsgd.Result, import_module("topologies").graph_from_file]
     )
     assert former_digests("moved") == {"33ca333f43fbe2944ba09ea9e5a2ce99f9cf075565bacb1dff9967784e45606a"}
+
+
+def test_a_repr_in_a_digest_has_the_old_name_of_a_module():
+    assert name_of(dsgd.data.Digits | None) == _spelled(dsgd.data.Digits | None) == "dsgd.data.digits.Digits | None"

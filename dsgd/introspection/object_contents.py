@@ -59,13 +59,13 @@ def name_of(value: Any) -> str | None:
         bases = value.__mro__[:-1] if issubclass(kind, type) else ()
         native = any(map(_is_native, bases if own_code.is_installed(value.__module__) else bases[:1]))
         return (
-            f"{digest_name(value.__module__)}.{value.__qualname__}" if native or own_code.is_importable(value) else None
+            digest_name(f"{value.__module__}.{value.__qualname__}") if native or own_code.is_importable(value) else None
         )
     if kind is BuiltinFunctionType and not _is_bound(value):
         return f"{value.__module__}.{value.__name__}"
     of_torch = (torch.dtype, torch.device, torch.layout, torch.finfo, torch.iinfo) if torch else ()
     if kind.__module__ in ("typing", "torch._ops") or kind in (UnionType, *of_torch):
-        return ADDRESS.sub("", str(value))
+        return digest_name(ADDRESS.sub("", str(value)))
     if issubclass(kind, np.generic) and not issubclass(kind, np.void | np.character):
         return f"{kind.__name__}({value.item()!r})"
     # A run seeds the global generators, which `from random import random` brings along.

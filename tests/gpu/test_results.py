@@ -78,8 +78,8 @@ def test_the_model_has_its_state_in_python(out):
     assert loss_of(result.model()) == pytest.approx(result.history[-1][LOSS], rel=1e-5)
 
 
-def test_a_module_that_holds_a_tensor_on_the_gpu():
-    result = dsgd.train(run_of(around(HoldsGpuTensor()), steps=2, keep_best=LOSS), device="cuda")
+def test_a_module_that_holds_a_tensor_on_the_gpu(out):
+    result = dsgd.train(run_of(around(HoldsGpuTensor()), steps=2, keep_best=LOSS), device="cuda", out=out)
     assert loss_of(result.best.model()) == pytest.approx(result.best.row[LOSS], rel=1e-5)
     expected = pytest.approx(result.history[-1][LOSS], rel=1e-5)
     assert loss_of(result.model()) == expected

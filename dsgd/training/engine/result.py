@@ -111,7 +111,7 @@ class Result:
         return Best(self.best_step, row, self.best_params, self.run)
 
     def model(self, replica: int | None = None) -> nn.Module:
-        """Return the trained model as a torch module in evaluation mode.
+        """Return the trained model as a torch module in evaluation mode, on the device of `params`.
 
         Args:
             replica: The number of a replica, from 0 on; by default the mean of all honest replicas.
@@ -119,7 +119,7 @@ class Result:
         return trained_module(self._known_run(), self.params, replica)
 
     def measure(self, metric: str | Metric, /, **parameters: Any) -> Values:
-        """Measure the trained replicas on the CPU, and return the metric's columns. A result has no twins.
+        """Measure the trained replicas on their device, and return the metric's columns. A result has no twins.
 
         Args:
             metric: The name of a metric, or a metric.
@@ -146,7 +146,7 @@ class Result:
         pairs: int = 256,
         progress: Callable[[int, int], None] | None = None,
     ) -> dict[str, Any]:
-        """Compare D-SGD's mean gradient at the trained replicas with that of average-direction SAM, on the CPU.
+        """Compare D-SGD's mean gradient at the trained replicas with that of average-direction SAM.
 
         Args:
             examples: The number of training examples in the loss.

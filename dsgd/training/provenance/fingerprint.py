@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd._compat.corrections import corrections
+from dsgd._compat.moved import digest_name
 from dsgd.data.groups import column_digest, column_of
 from dsgd.introspection.object_contents import ADDRESS
 from dsgd.training.provenance.own_modules import modules_of
@@ -54,7 +55,7 @@ def _spelled(value: Any) -> str:
     if isinstance(value, tuple):
         return f"({', '.join(map(_spelled, value))})"
     if not is_dataclass(value):
-        return repr(value) if isinstance(value, str) else ADDRESS.sub("", repr(value))
+        return repr(value) if isinstance(value, str) else digest_name(ADDRESS.sub("", repr(value)))
     settings = (
         value.settings()
         if isinstance(value, Run)

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import dsgd
-from dsgd.data import Digits, Shards
+from dsgd.data import ByColumn, Digits, Shards, from_torch
 from dsgd.errors import UserError
 from dsgd.training import Task
 from dsgd.training.run import twin_names
@@ -17,6 +17,7 @@ from tests.helpers import own_modules
 from tests.helpers.own_algorithms import Median, Summed, Weighed
 from tests.reference.cases import first_run
 from tests.reference.rows import ROWS
+from tests.training.test_token_weights import Language, texts
 from topologies import Static, Topology
 
 TWINS = ("centralized", "average_direction_sam", "rotated", "own_spread")
@@ -30,11 +31,17 @@ APART = {
     "algorithm=diging": "the update is added after the average",
     "algorithm=momentum_tracking": "the update is added after the average",
     "algorithm=exact_diffusion": "it mixes by (I + W) / 2",
+    "algorithm=choco": "it mixes compressed copies",
+    "algorithm=choco/sign": "it mixes compressed copies",
+    "algorithm=sparta": "it mixes a share of the parameters",
+    "algorithm=streaming_diloco": "it mixes one fragment at a time",
+    "algorithm=streaming_diloco/delay": "replicas keep a share of their local steps",
     "gossip=partial": "it mixes a share",
     "gossip=adaptive": "it mixes a share as the learning rate falls",
     "gossip=phases": "one phase mixes a share",
     "local_steps=2": "replicas step alone between two averages",
 }
+ASYNCHRONOUS = ("ad_psgd",)  # their replicas take no common step, so no setting gives them twins
 FALLING = {"learning_rate": {"name": "cosine", "lr": 0.1}}
 BATCH_NORM = {"model": {"name": "mlp", "widths": [4], "norm": "batch"}}
 MODULES = own_modules.HEALTHY | {name: make for name, (make, *_) in own_modules.ODD.items()}
@@ -53,15 +60,23 @@ def cases():
         for row in ROWS[setting]
     }
     found["algorithm=relay_sgd"] |= {"graph": "path", "n": 2}  # the only tree on which no message is late
+    for name in ("streaming_diloco", "streaming_diloco/delay"):
+        found[f"algorithm={name}"] |= {"local_steps": 2}
+    for name in ASYNCHRONOUS:
+        del found[f"algorithm={name}"]
     for name in KINDS["model"].table:
         found[f"model={name}"] = {"task": DIGITS, "model": name} | NEEDS.get(name, {}) | {"steps": 2}
     found["model=resnet18"] |= {"n": 2, "steps": 1, "batch_size": 2, "task": Digits(train_size=12, test_size=2)}
     found["model=quadratic"] |= {"model": {"name": "quadratic", "curvature": 1.0}, "gradient_noise": 1.0}
     found |= {f"loss={name}": {"loss": name} for name in KINDS["loss"].table}
+    found["loss=of_model"] |= {"task": texts(), "model": Language(), "batch_size": 3}
     found |= {f"augment={name}": {"task": DIGITS, "augment": [name]} for name in KINDS["augmentation"].table}
     for name in KINDS["partition"].table.keys() - {"index_lists"}:  # which reads the same shares from a file
         task = {"name": "digits", "train_size": 120, "test_size": 8, "partition": name}
         found[f"partition={name}"] = {"task": task, "n": 5}
+    points = np.random.default_rng(0).normal(size=(30, 5)).astype(np.float32)
+    examples = [{"x": x, "label": k % 2, "site": "abc"[k % 3]} for k, x in enumerate(points)]
+    found["partition=by_column"] = {"task": Task(from_torch(examples, examples), ByColumn("site"))}
     for policy in ("mix", "local", "recalibrate"):
         found[f"running_statistics={policy}"] = BATCH_NORM | {"running_statistics": policy}
     found |= {f"own {type(one).__name__}": {"algorithm": one} for one in (Median(), Summed(), Weighed())}
@@ -106,13 +121,12 @@ def assert_twins_are_the_run(run, evaluated=TWINS):
 CASES = cases()
 METHODS = [row for row in ROWS["gradient"] if row.part not in ("plain", *TWINS)]  # as twins these names mean others
 QUICK = ("everything", "algorithm=decentlam", "unequal batches")
-SLOW = ("algorithm=consensus", "algorithm=diloco", "algorithm=relay_sgd", "algorithm=gradient_tracking", "own Median")
-SLOW += ("gradient=random_direction", "gradient=vasso", "running_statistics=recalibrate", "augment=mixup")
-SLOW += ("module counter", "module norm limit")
+LONG = ("model=resnet18", "model=resnet20")  # resnet8 has their layers
+SYNCHRONOUS = [row for row in ROWS["algorithm"] if row.name not in ASYNCHRONOUS]
 
 
 def marks(name):
-    return () if name in QUICK else pytest.mark.slow if name in SLOW else pytest.mark.thorough
+    return () if name in QUICK else pytest.mark.thorough if name in LONG else pytest.mark.slow
 
 
 @pytest.mark.filterwarnings("ignore:gradient. got weight_diversity")
@@ -125,6 +139,13 @@ def test_each_fair_twin_is_the_run(name):
     assert_twins_are_the_run(run, [twin for twin in TWINS if twin != "average_direction_sam" or name not in RECOMPUTE])
 
 
+@pytest.mark.parametrize("twin", TWINS)
+@pytest.mark.parametrize("algorithm", ASYNCHRONOUS)
+def test_an_asynchronous_algorithm_refuses_twins(algorithm, twin):
+    with pytest.raises(UserError, match=f"^twins: .*{algorithm}"):
+        dsgd.train(run_of({"algorithm": algorithm, "twins": [twin]}))
+
+
 def accepted(algorithm, optimizer):
     run = run_of(CASES[f"algorithm={algorithm.name}"] | {"optimizer": optimizer.config, "clip_norm": 0.5})
     try:
@@ -134,8 +155,8 @@ def accepted(algorithm, optimizer):
     return with_the_same_examples(run) if f"algorithm={algorithm.name}" in APART else run
 
 
-@pytest.mark.thorough
-@pytest.mark.parametrize("algorithm", ROWS["algorithm"], ids=lambda row: row.name)
+@pytest.mark.slow
+@pytest.mark.parametrize("algorithm", SYNCHRONOUS, ids=lambda row: row.name)
 def test_also_with_each_optimizer_that_an_algorithm_takes(algorithm):
     runs = [run for optimizer in ROWS["optimizer"] if (run := accepted(algorithm, optimizer))]
     assert runs
@@ -145,7 +166,7 @@ def test_also_with_each_optimizer_that_an_algorithm_takes(algorithm):
 
 @pytest.mark.parametrize(
     "row",
-    [pytest.param(row, marks=() if row.name == "sam" else pytest.mark.thorough) for row in METHODS],
+    [pytest.param(row, marks=() if row.name == "sam" else pytest.mark.slow) for row in METHODS],
     ids=lambda row: row.name,
 )
 @pytest.mark.filterwarnings("ignore:gradient. got weight_diversity")

@@ -42,7 +42,8 @@ def field_of(setting, row, other_graph=False):
         return {setting: int(row.name)}
     if setting != "schedule":
         return {setting: getattr(Run(**{"learning_rate": 0.1, setting: row.config}), setting)}
-    topology = {"n": N, "schedule": (schedule := row.config)}
+    schedule = row.config
+    topology = {"n": schedule.pop("n", N), "schedule": schedule}
     if graph := schedule.pop("graph", None):
         # Every algorithm works on a star. Complete graphs stay, as a stack of them alone is mixed in its own way.
         topology["graph"] = "star" if other_graph and graph != "complete" else graph

@@ -26,7 +26,7 @@ from tests.reference.cases import (
     run_of,
     tuples,
 )
-from tests.reference.rows import NO_REFERENCE, NOT_STACKED, ROWS, missing
+from tests.reference.rows import NO_REFERENCE, NOT_STACKED, ROWS, given, missing
 
 # Graphs of four nodes are too small for attackers and for most rules.
 pytestmark = pytest.mark.filterwarnings("ignore:attack", "ignore:aggregation")
@@ -34,6 +34,12 @@ pytestmark = pytest.mark.filterwarnings("ignore:attack", "ignore:aggregation")
 # but dsgd adds 1e-12 to the lengths that it divides by, and the papers do not.
 MOST_GAP = 1e-7
 IF_INTENDED = "if that is intended, run python -m tests.reference.cases and commit the list"
+# Values that coincide on the usual graph, and a graph on which they differ. Push-sum's weights stay 1 under a doubly
+# stochastic W, and the median of four numbers is their trimmed mean.
+SEPARATING_GRAPHS = {
+    ("adapt_then_combine", "push_sum"): given("static/irregular", graph="random_directed"),
+    ("trimmed_mean", "median"): given("static/complete", graph="complete", n=5),
+}
 
 
 def matrix_of(result):
@@ -84,7 +90,7 @@ def test_every_value_in_a_sweep_and_in_the_plainest_way():
     assert_right(covering(1)[0], ways.alone, ways.swept, ways.plainly)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_every_value_in_a_wide_stack():
     assert_right(covering(1)[0], ways.alone, ways.stacked_and_wide)
 
@@ -113,13 +119,26 @@ def test_no_third_setting_lifts_a_refusal_of_the_list():
     assert refused_text().splitlines() == REFUSED.read_text().splitlines(), IF_INTENDED
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", ROWS)
 def test_the_runs_tell_all_values_of_a_setting_apart(setting):
     """A value that changed nothing, such as a filter that no example passes, would be right for no good reason."""
-    rows = [row for row in ROWS[setting] if row.name != "dsgd"]  # another name of gradient_tracking
-    ends = {row.name: matrix_of(ways.BACKEND.train(run_of(completed({setting: row})))) for row in rows}
-    assert [pair for pair in combinations(ends, 2) if (ends[pair[0]] - ends[pair[1]]).abs().max() < 1e-4] == []
+    rows = {row.name: row for row in ROWS[setting] if row.name != "dsgd"}  # another name of gradient_tracking
+    ends = {name: matrix_of(ways.BACKEND.train(run_of(completed({setting: row})))) for name, row in rows.items()}
+    alike = []
+    for pair in combinations(rows, 2):
+        one, other = (ends[name] for name in pair)
+        if pair in SEPARATING_GRAPHS:
+            cases = [FIRST | {setting: rows[name], "schedule": SEPARATING_GRAPHS[pair]} for name in pair]
+            # dsgd refuses one of adapt_then_combine and push_sum on every W that separates them. So the reference
+            # shows the difference, and dsgd must match the reference for each value that it accepts.
+            accepted = [case for case in cases if case[setting].name != "adapt_then_combine"]
+            assert all(refusal(case) for case in cases if case not in accepted)
+            assert_right(accepted, ways.alone, ways.stacked)
+            one, other = (ways.by_reference(case, run_of(case)) for case in cases)
+        if (one - other).abs().max() < 1e-4:
+            alike.append(pair)
+    assert alike == []
 
 
 @pytest.mark.usefixtures("own_parts")

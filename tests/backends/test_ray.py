@@ -18,7 +18,6 @@ import dsgd
 from dsgd.backends import ray_cluster, ray_fleet
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.ray_actors import Actors, Needs, RayBackend
-from dsgd.backends.ray_cluster import keep_token_private
 from dsgd.backends.ray_handshake import probe
 from dsgd.backends.supervisor import BackendError, supervise
 from dsgd.data import Shards
@@ -51,6 +50,7 @@ from tests.helpers.fleets import (
 )
 from tests.helpers.hosts import PATIENT
 from tests.helpers.interrupted import rows_in
+from tests.helpers.local_ray import local_cluster
 from tests.helpers.own_algorithms import Median, Weighed
 from tests.helpers.own_modules import HEALTHY, TASK
 from tests.helpers.tiers import in_turn
@@ -66,17 +66,8 @@ Patient = partial(RayBackend, timeout=DEADLINE, wait=DEADLINE)
 @pytest.fixture(scope="module")
 def cluster():
     """One Ray for all tests: eight slots on this machine, a small store, a folder and a home of its own."""
-    ray = pytest.importorskip("ray")
-    with tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp") as folder, pytest.MonkeyPatch.context() as patch:
-        patch.setenv("HOME", folder)
-        for name, value in (ray_cluster.SETTINGS | ray_cluster.ONE_NODE | PATIENT).items():
-            patch.setenv(name, value)
-        patch.setenv("PYTHONPATH", os.pathsep.join([str(Path.cwd()), os.environ.get("PYTHONPATH", "")]))
-        keep_token_private(make=True)
-        ray_cluster.start_cluster(8, object_store_memory=10**8, _temp_dir=folder)
-        assert ray.get_runtime_context().gcs_address.startswith("127.0.0.1:")
+    with local_cluster(8):
         yield
-        ray.shutdown()
 
 
 @pytest.mark.cluster
@@ -142,7 +133,6 @@ class TestNumbers:
         close(in_processes(four_actors, run, 3, world=keeper.worlds[0]), replace(whole, history=whole.history[-1:]))
 
     @pytest.mark.parametrize(("algorithm", "schedule", "gradient", "count"), EACH_ONCE + PAIRWISE)
-    @pytest.mark.halved
     def test_in_actors_the_numbers_are_the_local_ones(self, four_actors, small, algorithm, schedule, gradient, count):
         compared(four_actors, combined(small, algorithm, schedule, gradient), count)
 
@@ -167,7 +157,6 @@ class TestNumbers:
         )
 
     @pytest.mark.parametrize("name", [*MODULES, *NAMES, Median(), Weighed()], ids=str)
-    @pytest.mark.halved
     def test_modules_and_algorithms_have_the_bits_of_processes(self, four_actors, two_processes, small, name):
         run = small(model=MODULES[name], steps=6) if name in MODULES else run_of(small, name, local_steps=2)
         on_ray, here = (in_processes(fleet, run, 2) for fleet in (four_actors, two_processes))

@@ -1,16 +1,14 @@
 """GPUs that Ray counts: those of an imitated Apple Silicon Mac, which torch's CUDA does not see, and tasks on them."""
 
 import os
-import tempfile
-from pathlib import Path
 
 import pytest
 import torch
 
-from dsgd.backends import RayBackend, ray_actors, ray_cluster, ray_tasks
+from dsgd.backends import RayBackend, ray_actors, ray_tasks
 from tests.backends.test_flags_in_workers import SET, Flags, flags_in, users_flags
 from tests.helpers.fleets import CPU, close
-from tests.helpers.hosts import PATIENT
+from tests.helpers.local_ray import local_cluster
 from tests.helpers.waiting import DEADLINE
 
 ray = pytest.importorskip("ray")
@@ -43,15 +41,8 @@ def test_ray_is_to_end_the_process_of_a_task_with_a_gpu(gpus, calls):
 @pytest.fixture(scope="module")
 def mac():
     """A cluster that counts one GPU; yield its address."""
-    with tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp") as folder, pytest.MonkeyPatch.context() as patch:
-        patch.setenv("HOME", folder)
-        for name, value in (ray_cluster.SETTINGS | ray_cluster.ONE_NODE | PATIENT).items():
-            patch.setenv(name, value)
-        patch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
-        ray_cluster.keep_token_private(make=True)
-        ray_cluster.start_cluster(2, num_gpus=1, object_store_memory=10**8, _temp_dir=folder)
-        yield ray.get_runtime_context().gcs_address
-        ray.shutdown()
+    with local_cluster(2, num_gpus=1) as address:
+        yield address
 
 
 @pytest.mark.cluster
@@ -69,7 +60,6 @@ def test_on_a_mac_actors_and_tasks_train_on_the_cpu_under_the_programs_flags(mac
 
 
 @pytest.mark.cluster
-@pytest.mark.thorough
 @pytest.mark.usefixtures("mac")
 def test_each_task_with_a_gpu_has_a_new_process():
     task = ray_tasks.task_of(lambda: os.getpid(), 1, 1, 0)  # Ray takes no built-in function

@@ -49,9 +49,10 @@ def pytest_configure(config):
 def pytest_collection_modifyitems(items):
     """Leave most cases of the tests that are marked `sampled(k)` to the slow tests: all but every k-th.
 
-    Of those marked `halved`, leave every second case that `make test` does not run to the thorough ones.
+    Of those marked `halved`, leave every second case that `make test` does not run to the thorough ones. With
+    `halved(*names)`, every value of these parameters keeps a case in CI, so a new part of a registry meets the test.
     """
-    seen = Counter()
+    seen, covered = Counter(), set()
     for item in items:
         if sampled := item.get_closest_marker("sampled"):
             function = item.nodeid.partition("[")[0]
@@ -60,11 +61,15 @@ def pytest_collection_modifyitems(items):
             seen[function] += 1
         if LONG.match(item.name):
             item.add_marker("slow")
-        if item.get_closest_marker("halved") and any(map(item.get_closest_marker, ("slow", "cluster", "gpu"))):
+        if halved := item.get_closest_marker("halved"):
             function = "slow", item.nodeid.partition("[")[0]
-            if seen[function] % 2:
-                item.add_marker("thorough")
-            seen[function] += 1
+            values = {(function, name, item.callspec.params[name]) for name in halved.args}
+            if any(map(item.get_closest_marker, ("slow", "cluster", "gpu"))):
+                if seen[function] % 2 and values <= covered:
+                    item.add_marker("thorough")
+                seen[function] += 1
+            if not item.get_closest_marker("thorough"):
+                covered |= values
 
 
 def pytest_collection_finish():

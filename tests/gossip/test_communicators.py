@@ -42,7 +42,7 @@ def in_parts(run, blocks):
     ("algorithm", "name", "blocks"),
     combinations(ANYWHERE, GRADIENTS, BLOCKS, kept=crossed(ANYWHERE, GRADIENTS, BLOCKS)),
 )
-@pytest.mark.halved
+@pytest.mark.halved("algorithm", "name")
 def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
     """Also those of the twins, which average over all replicas and not only over those beside which they are held."""
     run = small(

@@ -313,7 +313,7 @@ def test_every_gossip_learns_and_keeps_the_mean(small, algorithm, name):
 @pytest.mark.sampled(20)
 @pytest.mark.parametrize("name", EXAMPLES)
 @pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
-@pytest.mark.halved
+@pytest.mark.halved("algorithm", "name")
 def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name):
     run = small(
         n=5,

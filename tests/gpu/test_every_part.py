@@ -134,7 +134,6 @@ def test_a_metric(small, name):
 
 
 @pytest.mark.parametrize("loss", ["of_task", "of_model"])
-@pytest.mark.halved
 def test_tokens_that_weigh_equally(small, loss):
     parts = {"task": texts(), "model": Language(), "metrics": ["accuracy", "perplexity"], "micro_batch_size": 2}
     run = small(loss=loss, algorithm="centralized", batch_size=3, steps=2, **parts)
@@ -151,7 +150,6 @@ def test_the_best_replicas_by_their_own_validation_examples(small):
 
 
 @pytest.mark.parametrize("name", MODULES)
-@pytest.mark.halved
 def test_a_users_module_repeats_its_numbers_whatever_was_drawn_before(small, name):
     run = small(model=MODULES[name], n=2)
     once = last_state(run, "cuda")

@@ -82,17 +82,8 @@ def test_the_simulated_gpu_refuses_what_cudnn_does(gpu):
         module.eval()(x).sum().backward()
 
 
-USUAL = ("gradient_noise",)
-
-
-@pytest.mark.parametrize(
-    ("kind", "name"),
-    [
-        pytest.param(kind, name, marks=[] if kind is nn.LSTM and name in USUAL else [pytest.mark.thorough])
-        for kind in (nn.LSTM, nn.GRU)
-        for name in SMALL_METRICS
-    ],
-)
+@pytest.mark.parametrize("name", SMALL_METRICS)
+@pytest.mark.parametrize("kind", [nn.LSTM, pytest.param(nn.GRU, marks=pytest.mark.thorough)])
 def test_a_recurrent_module_takes_every_metric(small, kind, name):
     parts = {"task": Digits(train_size=12, test_size=10), "optimizer": "adamw", "lr": 0.01, "n": 3, "steps": 2}
     run = small(model=Reader(kind), metrics=[SMALL_METRICS[name]], **parts)

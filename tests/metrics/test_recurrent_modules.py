@@ -12,7 +12,7 @@ from tests.helpers.tiers import combinations
 PARTS = {"task": Digits(train_size=12, test_size=10), "optimizer": "adamw", "lr": 0.01, "n": 3, "steps": 2}
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [nn.LSTM, nn.GRU])
 @pytest.mark.parametrize("name", SMALL_METRICS)
 def test_a_metric_measures_a_recurrent_module(small, kind, name):

@@ -69,7 +69,6 @@ def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
 
 @pytest.mark.sampled(11)
 @pytest.mark.parametrize("name", FORGETFUL)
-@pytest.mark.halved
 def test_workers_and_checkpoints_give_the_same(name, tmp_path):
     run = run_of(ODD[name][0])
     alone = dsgd.train(run)
@@ -168,7 +167,7 @@ def small_metric(name):
     return kind(**{field.name: few[field.name] for field in fields(kind) if field.name in few})
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in METRICS if name not in ("drift", "features", "perplexity")])
 def test_every_metric_gives_the_same_on_the_plain_way(name):
     def smooth():

@@ -14,7 +14,7 @@ import dsgd
 from dsgd.errors import KnobError
 from tests.helpers.own_modules import TEST, around, built, by_hand, outputs_of, run_of
 
-pytestmark = pytest.mark.thorough
+pytestmark = pytest.mark.slow
 NEAR = {"rtol": 1e-4, "atol": 1e-5}
 
 

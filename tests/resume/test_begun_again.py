@@ -93,7 +93,7 @@ def test_every_schedule_is_here():
 @pytest.mark.sampled(14)
 @pytest.mark.parametrize("schedule", OF_EACH_KIND)
 @pytest.mark.parametrize("algorithm", ANYWHERE)
-@pytest.mark.halved
+@pytest.mark.halved("algorithm", "schedule")
 def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algorithm, schedule):
     if (algorithm, schedule) == ("gradient_tracking", "epidemic_local"):  # refused, since the mean moves
         algorithm = "noloco"

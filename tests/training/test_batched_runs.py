@@ -46,7 +46,7 @@ def assert_as_alone(runs):
 @pytest.mark.sampled(29)
 @pytest.mark.parametrize("name", [name for name, kind in GRADIENTS.items() if getattr(kind, "row_wise", False)])
 @pytest.mark.parametrize("algorithm", ANYWHERE)
-@pytest.mark.halved
+@pytest.mark.halved("algorithm", "name")
 def test_numbers_are_those_of_the_run_alone(small, algorithm, name):
     parts = {"algorithm": algorithm, "gradient": GRADIENTS[name](), "optimizer": Sgd(momentum=0.9)}
     assert_as_alone(
@@ -72,7 +72,7 @@ def test_whatever_else_the_runs_share(small, parts):
 @pytest.mark.sampled(19)
 @pytest.mark.parametrize("name", GOSSIPS)
 @pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
-@pytest.mark.halved
+@pytest.mark.halved("algorithm", "name")
 def test_each_run_of_a_pack_has_the_rounds_that_it_needs(small, algorithm, name):
     """Which its bytes show."""
     parts = {"algorithm": algorithm, "gossip": EXAMPLES[name], "learning_rate": Cosine(0.2)}

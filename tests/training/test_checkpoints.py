@@ -54,7 +54,7 @@ def assert_equal_worlds(one, other):
 @pytest.mark.sampled(26)
 @pytest.mark.parametrize("gradient", GRADIENTS)
 @pytest.mark.parametrize("optimizer", ALL_OPTIMIZERS)
-@pytest.mark.halved
+@pytest.mark.halved("optimizer", "gradient")
 def test_a_world_comes_back_bit_by_bit(small, tmp_path, gradient, optimizer):
     if gradient == "average_direction_sam" and not isinstance(ALL_OPTIMIZERS[optimizer], Sgd):
         pytest.skip("it takes sgd alone")

@@ -220,14 +220,8 @@ def try_all(run):
         loop.try_metrics(simulation, simulation.start(), [place], ())
 
 
-@pytest.mark.parametrize(
-    "model",
-    [
-        pytest.param(name, marks=pytest.mark.slow if name in ("mlp", "gpt") else pytest.mark.thorough)
-        for name in MODELS
-        if name != "resnet18"
-    ],  # resnet8 has its layers
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("model", [name for name in MODELS if name != "resnet18"])  # resnet8 has its layers
 def test_every_metric_works_on_every_model_of_dsgd(small, model):
     """So runs need not try these pairs."""
     task = TASKS.get(model, {"name": "digits", "train_size": 64, "partition": "shards"})

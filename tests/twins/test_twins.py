@@ -189,7 +189,7 @@ def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
     assert [of_second("rotated"), of_second("rotated", **momentum), of_second("own_spread")] == [4, 8, 8]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.events
 @pytest.mark.parametrize(
     "settings",

@@ -8,6 +8,7 @@ from typing import Any
 
 from dsgd.storage.run_folder import read_history
 from dsgd.storage.snapshots import BEST, read_leaves, write_leaves
+from dsgd.training import modifiers
 from dsgd.training.engine.result import Result
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
@@ -17,7 +18,7 @@ def write_best(path: Path, run: Run, result: Result) -> dict[str, Any]:
     """Write the best replicas, if there are any, and return what the summary says of them."""
     if result.best_step is None or not (criterion := criterion_of(run.keep_best)):
         return {}
-    write_leaves(path / BEST, result.best_params, run.attacking_nodes)
+    write_leaves(path / BEST, result.best_params, modifiers.excluded(run))
     # The result of a resumed run lacks the earlier rows.
     row = next((row for row in read_history(path) if row["step"] == result.best_step), {})
     return {"best": {"step": result.best_step, "column": criterion.column, "value": row.get(criterion.column)}}

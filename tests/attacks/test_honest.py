@@ -165,7 +165,7 @@ def test_labels_are_flipped_for_the_attackers_alone(small, name):
     flipped = y.flip(-1) if y.is_floating_point() else run.task.data.load().classes - 1 - y
     assert batch.x.equal(x)
     assert batch.y.equal(torch.cat([y[:1], flipped[1:3], y[3:]]))
-    assert attacked.train.y.equal(true.train.y)
+    assert attacked.data.train.y.equal(true.data.train.y)
 
 
 def test_a_position_that_does_not_count_stays_so():

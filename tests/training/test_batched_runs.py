@@ -210,4 +210,4 @@ def test_parts_that_do_not_hash_go_together_all_the_same(small):
 
 def test_a_packs_runs_share_their_examples(small):
     first, second = BatchedRuns([small(seed=seed) for seed in range(2)], torch.device("cpu")).simulations
-    assert first.train.x.data_ptr() == second.train.x.data_ptr()
+    assert first.data.train.x.data_ptr() == second.data.train.x.data_ptr()

@@ -189,13 +189,13 @@ def test_labels_that_a_transform_draws_come_with_their_inputs():
     prepared = simulation_of(lazy(Drawn(), labels="numbers"))
     x, y = prepared.feed.examples(3)
     assert y[..., 0].equal(x[..., 2])
-    assert prepared.train.y[:, 0].equal(prepared.train.x[:][:, 2])
+    assert prepared.data.train.y[:, 0].equal(prepared.data.train.x[:][:, 2])
 
 
 def test_data_made_of_lazy_data_keep_their_labels_and_draws():
     prepared = simulation_of(HeldOut(LabelNoise(source=lazy(), share=0.9), 6))
     (x, y), (later, _) = prepared.feed.examples(0), prepared.feed.examples(7)
-    assert y.equal(prepared.train.y[indices_of(x)])
+    assert y.equal(prepared.data.train.y[indices_of(x)])
     assert not y.equal(indices_of(x) % 3)
     assert not torch.isin(later[..., 2], x[..., 2]).any()
 

@@ -1,5 +1,6 @@
 """gloo as the carrier: between threads here, each with connections of its own."""
 
+import errno
 import gc
 import os
 import sys
@@ -75,6 +76,36 @@ def test_places_on_one_machine_know_that_they_can_read_each_other():
     assert connected([lambda place: place.mates] * 3) == [
         {k: os.getpid() for k in range(3) if k != me} for me in range(3)
     ]
+
+
+@pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("memfd", ["missing", "refused", "refused to one worker"])
+def test_workers_mix_without_memfd_create(monkeypatch, memfd):
+    allowed = [os.memfd_create] if memfd == "refused to one worker" and hasattr(os, "memfd_create") else []
+
+    def create(name):
+        try:
+            return allowed.pop()(name)
+        except IndexError:
+            raise OSError(errno.ENOSYS, "Function not implemented") from None
+
+    monkeypatch.setattr(os, "memfd_create", create, raising=False)
+    if memfd == "missing":
+        monkeypatch.delattr(os, "memfd_create")
+    params = Params(torch.randn(5, 1000, dtype=torch.float64), Layout(("w",), ((1000,),)))
+    schedule = Topology("ring", 5).matrix(), Mean(5)
+
+    def mix(communicator):
+        return [
+            communicator.mix(params.like(params.matrix[list(communicator.rows)]), w).matrix.clone() for w in schedule
+        ]
+
+    def work(transport):
+        assert transport.mates == {}
+        return mix(Distributed(BLOCKS, transport))
+
+    for block, found in zip(BLOCKS, connected([work, work]), strict=True):
+        torch.testing.assert_close(found, [whole[list(block)] for whole in mix(Local(5))], rtol=1e-12, atol=1e-12)
 
 
 @pytest.mark.events

@@ -1,7 +1,8 @@
 """Shared memory between workers on one machine, so that parameters need not go through the network.
 
 The memory has no name. A peer opens it through the process that holds it (/proc/PID/fd), and it disappears with that
-process. The workers find out at the start who can read whose memory. It works on Linux only.
+process. The workers find out at the start who can read whose memory. It needs Linux and `os.memfd_create`, which
+conda's builds of Python may lack. A worker without it sends its parameters through the network.
 """
 
 from __future__ import annotations
@@ -10,7 +11,8 @@ import json
 import mmap
 import os
 import secrets
-import sys
+import weakref
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -28,14 +30,13 @@ class Room:
 
     def __init__(self, size: int) -> None:
         self.file, self.number = os.memfd_create("dsgd"), next(_NUMBERS)
+        # The mapped memory stays until nobody uses it. At exit, peers may still read it.
+        weakref.finalize(self, os.close, self.file).atexit = False
         os.ftruncate(self.file, size)
         self.raw = _mapped(self.file, size)
 
     def __len__(self) -> int:
         return len(self.raw)
-
-    def __del__(self) -> None:
-        os.close(self.file)  # the mapped memory stays until nobody uses it
 
 
 class Rooms:
@@ -66,7 +67,10 @@ class Rooms:
 def mates(store: Store, me: int, size: int) -> dict[int, int]:
     """Return the workers on this machine that can share memory with this one, with their process ids."""
     token = secrets.token_bytes(16)
-    probe = Room(len(token)) if sys.platform == "linux" else None
+    probe = None
+    if hasattr(os, "memfd_create"):
+        with suppress(OSError):  # an old kernel or a sandbox refuses the call
+            probe = Room(len(token))
     if probe:
         probe.raw.numpy()[:] = memoryview(token)
     own = {"machine": _machine(), "pid": os.getpid(), "file": probe.file if probe else -1, "token": token.hex()}

@@ -6,6 +6,7 @@ A program for dsgd 0.2 may have its own `attack` or `seconds`. Its run then has 
 from __future__ import annotations
 
 from collections.abc import Callable
+from inspect import get_annotations
 from typing import Any, ClassVar
 
 from dsgd.declarations import declared
@@ -29,7 +30,7 @@ LATER: dict[str, tuple[Any, Callable[[object], bool]]] = {
 def redefined(run: object) -> frozenset[str]:
     """Return the later settings whose names the run's class defines anew."""
     subclasses = (base for base in type(run).__mro__ if not base.__module__.startswith("dsgd."))
-    names = {name for base in subclasses for name in (*vars(base), *vars(base).get("__annotations__", ()))}
+    names = {name for base in subclasses for name in (*vars(base), *get_annotations(base))}
     return frozenset(names & LATER.keys())
 
 

@@ -44,6 +44,9 @@ HOLDERS: dict[type, tuple[str, ...]] = {  # classes that pickle cannot take apar
     property: ("fget", "fset"),
     staticmethod: ("__func__",),
 }
+# Python 3.14 computes annotations by functions, which enclose the whole namespace of their class. Wrappers such as
+# `staticmethod` store the result when it is first read; before 3.14 they always have it, and digests include it.
+LAZY_ANNOTATIONS = ("__annotate__", "__annotate_func__", "__annotations__") if sys.version_info >= (3, 14) else ()
 
 # Objects from these modules report or coordinate. They decide no number, and refer to half the process.
 BYSTANDERS = re.compile(
@@ -91,7 +94,7 @@ def _is_native(kind: type) -> bool:
 
 def is_bookkeeping(kind: type, attribute: str, value: Any) -> bool:
     """True for what Python itself writes into a class, some of it only when an object is first copied."""
-    if isinstance(value, MemberDescriptorType | GetSetDescriptorType) or attribute == "_abc_impl":
+    if isinstance(value, MemberDescriptorType | GetSetDescriptorType) or attribute in ("_abc_impl", *LAZY_ANNOTATIONS):
         return True
     if issubclass(kind, Enum) and attribute[0] == attribute[-1] == "_" and not isinstance(value, FunctionType):
         return True
@@ -152,7 +155,7 @@ def attributes_of(value: Any, logs: bool) -> Named:
         return
     yield from _slots(value)
     if kind.__dictoffset__ and kind is not cached_property:
-        yield from sorted(vars(value).items())
+        yield from sorted(item for item in vars(value).items() if item[0] not in LAZY_ANNOTATIONS)
 
 
 def _says_its_state(kind: type) -> bool:

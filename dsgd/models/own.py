@@ -15,6 +15,7 @@ from dsgd.ensemble.modules.state import ModuleState
 from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.errors import InputError, KnobError
 from dsgd.introspection.digests import digest
+from dsgd.introspection.signatures import signature
 from dsgd.models.model import Model, ModelTraits
 from dsgd.models.weights import load_weights
 
@@ -174,13 +175,13 @@ def own_model(given: Any) -> Any:
 
 def _needs(factory: Callable[..., Any]) -> int:
     """Return the number of arguments that a function needs."""
-    arguments = inspect.signature(factory).parameters.values()
+    arguments = signature(factory).parameters.values()
     return sum(one.default is one.empty and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in arguments)
 
 
 def _knobs(factory: Callable[..., Any], name: str) -> list[Any]:
     """Return the fields for the function's arguments after `shape` and `classes`."""
-    arguments = [*inspect.signature(factory).parameters.values()]
+    arguments = [*signature(factory).parameters.values()]
     if len(arguments) < 2 or any(one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in arguments):
         raise InputError(f"{name}: expected the arguments `shape` and `classes`, then parameters by name")
     if taken := [one.name for one in arguments[2:] if one.name in BESIDE]:

@@ -10,11 +10,11 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from inspect import signature
 from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.ensemble.resources import ran_out
 from dsgd.errors import KnobError, UserError
+from dsgd.introspection.signatures import signature
 
 if TYPE_CHECKING:
     from torch import Tensor, nn

@@ -1,0 +1,17 @@
+"""Read the signature of a user's function on every version of Python."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable
+from typing import Any
+
+
+def signature(function: Callable[..., Any]) -> inspect.Signature:
+    """Return a function's signature, also if its annotations name what only a type checker imports."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)

@@ -1,11 +1,12 @@
-# Two commands on a fresh machine: `make demo` and `make test`. They need python3 (3.11 or newer) and make.
+# Two commands on a fresh machine: `make demo` and `make test`. They need python3 (3.11 to 3.14) and make.
 PYTHON ?= python3
+PYTHONS := 3.11 3.12 3.13 3.14
 VENV := .venv
 BIN := $(VENV)/bin
 # Keep compiled modules where a machine is set to compile them at every start.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test lowest slow thorough simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check real-packages image-check bench reference docs pictures clean
+.PHONY: demo test lowest slow thorough environments cpu-torch simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check real-packages image-check bench reference docs pictures clean
 
 demo: $(VENV)/installed
 	$(BIN)/dsgd equivalence docs/examples/ring.yaml --out runs/demo
@@ -21,6 +22,7 @@ LOWEST_TESTS := config training/test_checkpoints.py gossip/test_mixing.py report
 	topologies/test_mixing_weights.py cli/test_doctor.py cli/test_report.py
 
 lowest:
+	$(CHECK_PYTHON)
 	$(PYTHON) -m venv --clear $(LOWEST)
 	PIP_COMPILE=0 $(LOWEST)/bin/python requirements/install.py lowest
 	OMP_NUM_THREADS=1 $(LOWEST)/bin/python -m pytest $(addprefix tests/,$(LOWEST_TESTS))
@@ -32,15 +34,65 @@ ORDINARY := not gpu and not cluster and not chaos and not wheel
 slow: $(VENV)/installed-dev
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "slow and not thorough and $(ORDINARY)"
 
-# All that continuous integration leaves out, each kind as its own target runs it. A kind may have no such test.
+# All that continuous integration leaves out. Each kind is a target, and runs also after another has failed.
+MARKED := thorough-ordinary thorough-gpu thorough-wheel thorough-cluster thorough-chaos
+KINDS := real-packages lowest environments $(MARKED)
+.PHONY: $(MARKED)
+# $(call each,TARGETS): make all of them in turn, then list those that failed.
+each = failed=; for target in $(1); do \
+		echo "== $$target"; $(MAKE) --no-print-directory $$target || failed="$$failed $$target"; \
+	done; \
+	if [ -n "$$failed" ]; then echo "$@ FAILED:$$failed"; exit 1; fi; echo "$@ passed: $(1)"
+
+thorough: $(VENV)/installed-dev
+	+@$(call each,$(KINDS))
+
+# A kind may have no thorough test.
 OR_NONE := || [ $$? = 5 ]
 
-thorough: $(VENV)/installed-dev real-packages lowest
+thorough-ordinary: $(VENV)/installed-dev
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "thorough and $(ORDINARY)"
+
+thorough-gpu: $(VENV)/installed-dev
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "thorough and gpu" --simulated-gpu tests/gpu $(OR_NONE)
+
+thorough-wheel: $(VENV)/installed-dev
 	$(BIN)/python -m pytest -m "thorough and wheel" tests/test_wheel.py $(OR_NONE)
+
+thorough-cluster: $(VENV)/installed-dev
 	$(BIN)/python -m pytest -m "thorough and cluster" $(OR_NONE)
+
+thorough-chaos: $(VENV)/installed-dev
 	$(BIN)/python -m pytest -m "thorough and chaos" tests/test_chaos.py $(OR_NONE)
+
+# The wheel in conda environments with the oldest and the newest supported Python and torch. The newest torch comes from
+# PyPI, with 3 GB of CUDA, because conda-forge follows later. An environment is kept until its line below changes.
+CONDA ?= micromamba
+ENVIRONMENTS ?= build/environments
+CONDA_oldest := python=$(firstword $(PYTHONS)) pytorch=2.6=cpu*
+CONDA_newest := python=$(lastword $(PYTHONS))
+PYPI_oldest := 'torch==2.6.*'
+PYPI_newest := --upgrade
+# Tests of code that reads bytecode and annotations, which change with Python's version.
+VERSION_TESTS := tests/models/test_identity.py tests/environments/test_annotations.py
+.PHONY: environment-oldest environment-newest
+
+environments:
+	+@$(call each,environment-oldest environment-newest)
+
+environment-%: ENVIRONMENT = $(abspath $(ENVIRONMENTS))/$*
+environment-oldest environment-newest: environment-%:
+	@command -v $(CONDA) >/dev/null || { echo "$(CONDA) was not found; install it, or run make with CONDA=conda."; exit 1; }
+	@set -ef; if ! grep -qsxF "$(CONDA_$*)" "$(ENVIRONMENT)/created"; then \
+		echo "creating $(ENVIRONMENT), which takes some minutes"; rm -rf "$(ENVIRONMENT)"; \
+		$(CONDA) create --quiet --yes --prefix "$(ENVIRONMENT)" --override-channels --channel conda-forge $(CONDA_$*) uv; \
+		echo "$(CONDA_$*)" > "$(ENVIRONMENT)/created"; \
+	fi
+	@"$(ENVIRONMENT)/bin/uv" build --quiet --python "$(ENVIRONMENT)/bin/python" --wheel --clear --out-dir "$(ENVIRONMENT)/dist"
+	@"$(ENVIRONMENT)/bin/uv" pip install --quiet --python "$(ENVIRONMENT)/bin/python" --reinstall-package dsgd \
+		"$(ENVIRONMENT)"/dist/*.whl $(PYPI_$*) pytest hypothesis
+	@"$(ENVIRONMENT)/bin/python" -I tests/environments/check.py
+	@OMP_NUM_THREADS=1 "$(ENVIRONMENT)/bin/python" -m pytest -q $(VERSION_TESTS)
 
 # The tests for GPUs without a card; needs g++ and a CPU build of torch.
 simulated-gpu: $(VENV)/installed-dev
@@ -147,12 +199,23 @@ docs: $(VENV)/installed-dev
 pictures: $(VENV)/installed
 	$(BIN)/python docs/screenshots.py
 
+# Stops make with one sentence, before pip would fail to find torch or Ray for this Python.
+FOUND = $(shell $(PYTHON) -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null)
+CHECK_PYTHON = $(if $(filter $(PYTHONS),$(FOUND)),,$(error dsgd needs Python $(firstword $(PYTHONS)) to $(lastword $(PYTHONS)), \
+	but $(PYTHON) is $(or $(FOUND),missing); name another, as in `make $(or $(MAKECMDGOALS),demo) PYTHON=python3.12`))
+
 $(VENV)/bin/pip:
-	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "dsgd needs python 3.11 or newer; give one: make PYTHON=python3.12")'
+	$(CHECK_PYTHON)
 	$(PYTHON) -m venv $(VENV)
 
+# Torch without CUDA, at the tested version; the installations below then keep it. Its dependencies come with dsgd's.
+TORCH_INDEX ?= https://download.pytorch.org/whl/cpu
+
+cpu-torch: $(VENV)/bin/pip
+	$(BIN)/pip install --no-deps --constraint constraints.txt --index-url $(TORCH_INDEX) torch
+
 $(VENV)/installed: pyproject.toml constraints.txt $(VENV)/bin/pip
-	$(BIN)/pip install --quiet --constraint constraints.txt --editable .
+	$(BIN)/pip install --constraint constraints.txt --editable .
 	@touch $@
 
 # By hashes where requirements/ has a lock for this platform and Python, else by constraints.txt.

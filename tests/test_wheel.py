@@ -98,7 +98,7 @@ def test_the_metadata_say_what_it_is_and_what_it_takes(metadata):
     assert (metadata["License-Expression"], metadata["License-File"]) == ("Apache-2.0", "LICENSE")
     assert metadata["Requires-Python"] == ">=3.11"
     said = set(metadata.get_all("Classifier", []))
-    pythons = {f"Programming Language :: Python :: 3.{minor}" for minor in (11, 12, 13)}
+    pythons = {f"Programming Language :: Python :: 3.{minor}" for minor in (11, 12, 13, 14)}
     assert pythons | {"Typing :: Typed"} < said
     assert metadata["Description-Content-Type"] == "text/markdown"
     extras = {"cluster", "data", "dev", "fast", "metrics", "plots", "topology", "track"}

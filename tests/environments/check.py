@@ -1,0 +1,125 @@
+"""Use this Python's installed dsgd from an empty folder outside the checkout; see `make environments`."""
+
+import json
+import os
+import platform
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+from importlib.metadata import version
+from pathlib import Path
+
+from pytest import approx  # noqa: PT013  # pytest does not run this file
+
+HERE = Path(__file__).resolve().parent
+README = (HERE.parents[1] / "README.md").read_text("utf-8")
+VARIABLES = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "DSGD_"))}
+VARIABLES |= {"OMP_NUM_THREADS": "1", "PYTHONNOUSERSITE": "1"}
+
+
+def run(command, status=0):
+    """Run a program of this environment, and return its standard output."""
+    program, *arguments = shlex.split(command, comments=True)
+    words = [Path(sys.executable).with_name(program), *arguments]
+    ended = subprocess.run(words, env=VARIABLES, capture_output=True, text=True, timeout=1200)
+    output = f"{command}: status {ended.returncode}\n{ended.stdout}{ended.stderr}"
+    assert ended.returncode == status, output
+    assert "Traceback" not in ended.stderr, output
+    return ended.stdout
+
+
+def blocks(language):
+    return re.findall(rf"```{language}\n(.*?)```", README, re.DOTALL)
+
+
+def assert_shown(printed, beginning):
+    """Compare the output with README's block of this beginning, within the tolerance of tests/docs."""
+
+    def parse(text):
+        rows = (line.split() for line in text.splitlines())
+        return [[float(word) if re.fullmatch(r"\d[\d.]*", word) else word for word in row] for row in rows]
+
+    (shown,) = (block for block in blocks("text") if block.startswith(beginning))
+    for row in parse(shown):
+        expected = [approx(word, rel=0.05) if isinstance(word, float) else word for word in row]
+        assert expected in parse(printed), f"README shows {row}; got\n{printed}"
+
+
+def check_wheel():
+    files = run("python -c 'import dsgd, topologies; print(dsgd.__file__); print(topologies.__file__)'")
+    assert all(Path(file).is_relative_to(sys.prefix) for file in files.splitlines()), files
+    return f"dsgd {version('dsgd')} is imported from the environment"
+
+
+def check_readme_python():
+    # The other fragments need a pretrained model or torchrun.
+    (equivalence,) = (block for block in blocks("py") if "dsgd.equivalence(" in block)
+    Path("readme.py").write_text("\n".join([*blocks("python"), "assert isinstance(model, nn.Module)", equivalence]))
+    printed = run("python readme.py")
+    assert_shown(printed, "ring ")
+    assert "average-direction SAM explains" in printed, printed
+    assert Path("runs/mine/report.html").is_file()
+    return "the model has README's figures; dsgd.equivalence answers"
+
+
+def check_readme_commands():
+    commands = re.findall(r"^dsgd .*", "".join(blocks("sh")), re.MULTILINE)
+    first, *_ = map(run, commands)
+    assert_shown(first, "steps ")
+    assert Path("slow.pdf").read_bytes().startswith(b"%PDF")
+    return f"{len(commands)} commands run; the first prints README's figures"
+
+
+def flatten(value, path=""):
+    if not isinstance(value, dict | list):
+        return {path: value}
+    items = value.items() if isinstance(value, dict) else enumerate(value)
+    return {name: leaf for key, item in items for name, leaf in flatten(item, f"{path}/{key}").items()}
+
+
+def check_ray():
+    command = "dsgd equivalence task=digits n=4 lr=0.3 batch_size=8 steps=20 dtype=float64"
+    command += " --seeds 2 --points 2 --examples 32 --json"
+    local = flatten(json.loads(run(f"{command} --out local")))
+    ray = flatten(json.loads(run(f"{command} --out ray backend=ray backend.actors=2")))
+    numbers = {name: value for name, value in local.items() if isinstance(value, float)}
+    assert any("share" in name for name in numbers), local
+    for name, value in numbers.items():
+        assert ray[name] == approx(value, rel=1e-8), f"{name}: {ray[name]} on Ray, {value} in one process"
+    return f"dsgd equivalence on two actors gives the {len(numbers)} numbers of one process"
+
+
+def check_resume():
+    shutil.copy(HERE / "resume.py", ".")
+    whole = json.loads(run("python resume.py whole"))
+    run("python resume.py interrupted 15", status=9)
+    resumed = json.loads(run("python resume.py interrupted"))
+    assert resumed == {"steps": [*range(11, 31)], "parameters": whole["parameters"]}, (resumed, whole)
+    return "a model with a dataclass, killed at step 15, ends with the uninterrupted run's bits"
+
+
+def main():
+    packages = ", ".join(f"{name} {version(name)}" for name in ("torch", "ray", "numpy"))
+    memfd = "with" if hasattr(os, "memfd_create") else "without"
+    print(f"Python {platform.python_version()} ({memfd} os.memfd_create), {packages}", flush=True)
+    failed = False
+    for check in (check_wheel, check_readme_python, check_readme_commands, check_ray, check_resume):
+        folder, start = tempfile.mkdtemp(prefix="dsgd-"), time.monotonic()
+        os.chdir(folder)
+        try:
+            verdict, text = "ok", check()
+            shutil.rmtree(folder)
+        except Exception:
+            verdict, text, failed = "FAILED", f"its files are in {folder}\n{traceback.format_exc()}", True
+        name = check.__name__.removeprefix("check_")
+        print(f"  {verdict:6} {name:15} {time.monotonic() - start:4.0f} s  {text}", flush=True)
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -20,6 +20,25 @@ HERE = Path(__file__).resolve().parent
 README = (HERE.parents[1] / "README.md").read_text("utf-8")
 VARIABLES = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "DSGD_"))}
 VARIABLES |= {"OMP_NUM_THREADS": "1", "PYTHONNOUSERSITE": "1"}
+# A dropout mask of the torch that gave README's figures. Some builds draw other masks from the same seed.
+DRAW_MASK = "import torch; torch.manual_seed(0); print(*torch.nn.Dropout()(torch.ones(16)).int().tolist())"
+README_MASK = "0 0 2 0 0 0 2 2 0 2 2 2 2 0 2 2"
+# A model that leaves a file for each process in which it computes.
+PLUGIN = """
+import os
+import dsgd.models
+from torch import nn
+
+class Net(nn.Sequential):
+    def forward(self, x):
+        open({folder!r} + "/pid-" + str(os.getpid()), "w").close()
+        return super().forward(x)
+
+@dsgd.register("model", "net")
+@dsgd.models.from_torch
+def net(shape, classes):
+    return Net(nn.Flatten(), nn.Linear(64, 8), nn.Tanh(), nn.Linear(8, classes))
+"""
 
 
 def run(command, status=0):
@@ -37,11 +56,11 @@ def blocks(language):
     return re.findall(rf"```{language}\n(.*?)```", README, re.DOTALL)
 
 
-def assert_shown(printed, beginning):
+def assert_shown(printed, beginning, columns=None):
     """Compare the output with README's block of this beginning, within the tolerance of tests/docs."""
 
     def parse(text):
-        rows = (line.split() for line in text.splitlines())
+        rows = (line.split()[:columns] for line in text.splitlines())
         return [[float(word) if re.fullmatch(r"\d[\d.]*", word) else word for word in row] for row in rows]
 
     (shown,) = (block for block in blocks("text") if block.startswith(beginning))
@@ -61,10 +80,12 @@ def check_readme_python():
     (equivalence,) = (block for block in blocks("py") if "dsgd.equivalence(" in block)
     Path("readme.py").write_text("\n".join([*blocks("python"), "assert isinstance(model, nn.Module)", equivalence]))
     printed = run("python readme.py")
-    assert_shown(printed, "ring ")
+    same_masks = run(f"python -c '{DRAW_MASK}'").strip() == README_MASK
+    assert_shown(printed, "ring ", columns=None if same_masks else 3)
     assert "average-direction SAM explains" in printed, printed
     assert Path("runs/mine/report.html").is_file()
-    return "the model has README's figures; dsgd.equivalence answers"
+    compared = "figures" if same_masks else "accuracies (this torch draws other dropout masks)"
+    return f"the model has README's {compared}; dsgd.equivalence answers"
 
 
 def check_readme_commands():
@@ -84,9 +105,12 @@ def flatten(value, path=""):
 
 def check_ray():
     command = "dsgd equivalence task=digits n=4 lr=0.3 batch_size=8 steps=20 dtype=float64"
-    command += " --seeds 2 --points 2 --examples 32 --json"
+    command += " model=net --plugin net.py --seeds 1 --points 2 --examples 32 --json"
+    Path("net.py").write_text(PLUGIN.format(folder=os.getcwd()))
+    ray = flatten(json.loads(run(f"{command} --out on-ray backend=ray backend.actors=2")))
+    processes = [*Path().glob("pid-*")]
+    assert len(processes) == 3, f"expected the driver and two actors; got {processes}"
     local = flatten(json.loads(run(f"{command} --out local")))
-    ray = flatten(json.loads(run(f"{command} --out ray backend=ray backend.actors=2")))
     numbers = {name: value for name, value in local.items() if isinstance(value, float)}
     assert any("share" in name for name in numbers), local
     for name, value in numbers.items():

@@ -51,6 +51,7 @@ class Tallies(Counts):
     def use(self, x):
         self.seen = self.seen + len(x)
         self.totals["rows"] += x.size(0)
+        self.totals["rows"] = self.totals.get("rows", 0) + 1
         self.clock.count += 1
         self.ticks += 1
         return x
@@ -111,6 +112,14 @@ class ByBuiltName(Counts):
         return x + getattr(self, f"call{ending}") // 1000
 
 
+class ByBuiltMethod(Counts):
+    def use(self, x, kind="step"):
+        return x * getattr(self, f"schedule_{kind}")()
+
+    def schedule_step(self):
+        return 2 if self.calls > 1000 else 1
+
+
 def by_gradient_hook():
     counts, linear = Counts(), nn.Linear(16, 16)
     linear.weight.register_hook(lambda grad: grad * (counts.calls < 1000))
@@ -151,7 +160,8 @@ def test_a_counter_resumes_to_the_same_bits_and_its_folder_gives_the_model(layer
     whole = dsgd.train(run)
     assert whole.model()[1].calls == run.steps
     dsgd.train(replace(run, steps=4), out=tmp_path, checkpoint_every=2)
-    resumed = dsgd.train(replace(run), out=tmp_path, checkpoint_every=2, resume=True)
+    with pytest.warns(UserWarning, match="for a counter or log, and does not save it"):
+        resumed = dsgd.train(replace(run), out=tmp_path, checkpoint_every=2, resume=True)
     torch.testing.assert_close(resumed.params, whole.params, rtol=0, atol=0)
     loaded = dsgd.load(tmp_path, replace(run))
     assert outputs_of(loaded.model()).equal(outputs_of(whole.model()))
@@ -169,7 +179,7 @@ def test_a_counter_trains_on_several_workers():
 LATE = [WarmsUp, ByMethod, ByFunction, ByName, ByBuiltName, ByHook, by_gradient_hook, ByAlias, ByTorch, LogsALayer]
 
 
-@pytest.mark.parametrize("layer", [*LATE, without_source("x + self.calls // 1000")])
+@pytest.mark.parametrize("layer", [*LATE, ByBuiltMethod, without_source("x + self.calls // 1000")])
 def test_a_counter_that_matters_only_after_many_steps_is_refused(layer, tmp_path):
     with pytest.raises(KnobError, match=r"^model: got state in Python .* a checkpoint"):
         dsgd.train(run_of(around(layer())), out=tmp_path, checkpoint_every=2)

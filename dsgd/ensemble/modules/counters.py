@@ -81,6 +81,7 @@ def _reachable(*roots: object) -> tuple[list[FunctionType], Counter[int], set[st
     pending: list[Any] = [*roots]
     namespaces: list[dict[str, Any]] = []  # the members of classes and Python modules that no code has named yet
     named = {"forward", "backward", "train", "eval"}
+    fragments = set[str]()  # strings from which a call of getattr may build a method's name
     while pending:
         value = pending.pop()
         kind: Any = type(value)
@@ -90,6 +91,8 @@ def _reachable(*roots: object) -> tuple[list[FunctionType], Counter[int], set[st
         elif kind is FunctionType:
             functions.append(value)
             named |= (words := {*_words(value.__code__)})
+            if "getattr" in words and not is_installed(value.__module__):
+                fragments |= {*_words(value.__code__.co_consts)} - {""}
             pending += [value.__defaults__, value.__kwdefaults__, *map(content_of, value.__closure__ or ())]
             if is_users(value.__module__):
                 pending += [value.__globals__.get(word, sys.modules.get(word)) for word in words]
@@ -106,7 +109,8 @@ def _reachable(*roots: object) -> tuple[list[FunctionType], Counter[int], set[st
         elif issubclass(kind, WRAPPERS) or holds_state(kind):
             pending += [kind, *gc.get_referents(value)]
         if not pending:
-            wanted = {name for name in named | strings if name[:2] != "__"}
+            built = {name for members in namespaces for name in members if any(part in name for part in fragments)}
+            wanted = {name for name in named | strings | built if name[:2] != "__"}
             pending = [members.pop(name) for members in namespaces for name in members.keys() & wanted]
     return functions, references, strings
 
@@ -125,7 +129,9 @@ def _function_uses(function: FunctionType, names: set[str]) -> bool:
     """Return True if a function may compute with an attribute of one of these names."""
     code = function.__code__
     words = {*_words(code)}
-    builds_name = "getattr" in words and any(part in name for part in _words(code.co_consts) if part for name in names)
+    builds_name = "getattr" in words and any(
+        name.startswith(part) or name.endswith(part) for part in _words(code.co_consts) if part for name in names
+    )
     if not is_installed(function.__module__) and (builds_name or words & REFLECTION):
         return True
     # The methods of nn.Module itself read no attribute of a subclass.
@@ -156,9 +162,11 @@ def _uses(node: ast.AST, names: set[str]) -> bool:
 def _only_counts(statement: ast.stmt, names: set[str]) -> bool:
     """Return True if a statement has no effect but on the attributes and on a log."""
     if isinstance(statement, ast.If):
-        return _is_pure(statement.test) and all(_only_counts(one, names) for one in statement.body + statement.orelse)
+        return _is_pure(statement.test, names) and all(
+            _only_counts(one, names) for one in statement.body + statement.orelse
+        )
     operands = _operands(statement, names)
-    return operands is not None and all(map(_is_pure, operands))
+    return operands is not None and all(_is_pure(operand, names) for operand in operands)
 
 
 def _operands(node: ast.AST, names: set[str]) -> list[ast.AST] | None:
@@ -179,14 +187,15 @@ def _operands(node: ast.AST, names: set[str]) -> list[ast.AST] | None:
     return [target.value, *operands] if isinstance(target, ast.Attribute) and target.attr in names else None
 
 
-def _is_pure(expression: ast.AST) -> bool:
+def _is_pure(expression: ast.AST, names: set[str]) -> bool:
     for node in ast.walk(expression):
         if isinstance(node, ast.NamedExpr):
             return False
         if isinstance(node, ast.Call):
             # `x.norm()` is a method of a tensor, but `self.norm(x)` is a layer.
             of_module = isinstance(node.func, ast.Attribute) and ast.unparse(node.func).startswith("self.")
-            if _name(node.func) not in PURE or (of_module and node.args):
+            of_counter = ast.unparse(node.func).endswith(tuple(f".{name}.get" for name in names))
+            if not of_counter and (_name(node.func) not in PURE or (of_module and node.args)):
                 return False
     return True
 

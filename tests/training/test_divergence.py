@@ -1,7 +1,10 @@
 """A run that is no longer finite says after how many steps, and a study that asks for that can score it."""
 
+import gc
 import json
 import pickle
+import weakref
+from contextlib import suppress
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
@@ -12,11 +15,14 @@ import torch
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.errors import Diverged
+from dsgd.gossip import Local
 from dsgd.gradients.plain import Plain
 from dsgd.models import Mlp
 from dsgd.storage.run_folder import RunFolder, read_history, read_summary
 from dsgd.study.runner import Claim, Report, StudyError, conduct
 from dsgd.training.engine.batched_runs import BatchedRuns, simulate_batch
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 
@@ -237,3 +243,19 @@ def test_a_run_resumed_from_before_says_it_once(dsgd_command, tmp_path):
     assert [row.get("diverged") for row in rows] == [*[None] * (len(rows) - 1), 1.0]
     assert dsgd_command("resume", "here")[0] == 1
     assert read_history(tmp_path / "here") == rows
+
+
+@pytest.mark.parametrize("not_finite", ["stop", "quarantine"])  # found in a step, and at a measurement
+def test_a_diverged_run_is_freed_without_a_garbage_collection(small, not_finite):
+    run, result = small(lr=1e30, optimizer={"name": "sgd", "weight_decay": 1.0}, not_finite=not_finite), None
+    simulation = Simulation(run, Local(run.n), torch.device("cpu"))
+    alive = weakref.ref(simulation)
+    gc.collect()  # a first import may leave cycles that hold its callers
+    gc.disable()
+    try:
+        with suppress(Diverged):
+            result = simulate(simulation)
+        del simulation
+        assert (result, alive()) == (None, None)
+    finally:
+        gc.enable()

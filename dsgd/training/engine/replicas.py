@@ -18,7 +18,7 @@ from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Cloud, Noise, cloud
 from dsgd.ensemble.rng import Row, normal_rows
 from dsgd.ensemble.transfers import to_device
-from dsgd.errors import Diverged, not_finite
+from dsgd.errors import not_finite
 from dsgd.gossip import Communicator, Quarantine, finite_rows
 from dsgd.metrics import Split
 from dsgd.training import modifiers
@@ -125,14 +125,12 @@ class Replicas:
 
     def check(self, loss: Tensor, step: int) -> None:
         """Raise Diverged if a loss (rows,) is not finite. A GPU would have to wait, so there measurements check."""
-        if self.run.not_finite != "stop" or loss.is_cuda or (flags := loss.isfinite()).all():
-            return
-        if error := divergence(self.run, self.communicator.rows, flags.tolist(), step):
-            raise error
+        if self.run.not_finite == "stop" and not loss.is_cuda and not (flags := loss.isfinite()).all():
+            check_replicas(self.run, self.communicator.rows, flags.tolist(), step)
 
 
-def divergence(run: Run, replicas: Sequence[int], finite: Sequence[bool], step: int) -> Diverged | None:
-    """Return the error for those of the `replicas` that are neither `finite` nor excluded; None if there are none."""
+def check_replicas(run: Run, replicas: Sequence[int], finite: Sequence[bool], step: int) -> None:
+    """Raise Diverged if one of the `replicas` is neither `finite` nor excluded by a modifier."""
     excluded = {*modifiers.excluded(run)}
-    sound = [ok or replica in excluded for replica, ok in zip(replicas, finite, strict=True)]
-    return None if all(sound) else not_finite(replicas, sound, step, run.n, run.algorithm_traits.diverges_by)
+    if not all(sound := [ok or replica in excluded for replica, ok in zip(replicas, finite, strict=True)]):
+        raise not_finite(replicas, sound, step, run.n, run.algorithm_traits.diverges_by)

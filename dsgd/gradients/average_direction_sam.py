@@ -94,6 +94,7 @@ class AverageDirectionSam:
         S = self._of_graph(schedule, training)
         sampling = self._of_batches(schedule.n, training)
         left_out = {"clip_norm": training.clips, "the differences between the replicas' shares": training.own_data}
+        left_out |= dict.fromkeys(training.modified_by, True)
         if named := " and ".join(name for name, applies in left_out.items() if applies):
             warnings.warn(
                 f"gradient: the spread of {NAME} leaves out {named}, so D-SGD's may be another; the twin {NAME} takes "

@@ -26,6 +26,7 @@ class Training:
         clips: True if long gradients are scaled down.
         own_data: True if each replica draws from a share of its own.
         together: The reason why all replicas take their gradients at one point; empty if they spread.
+        modified_by: The settings that change the gradients or the gossip, such as clip_norm.
     """
 
     topology: Schedule | None = None
@@ -41,3 +42,4 @@ class Training:
     clips: bool = False
     own_data: bool = False
     together: str = ""
+    modified_by: tuple[str, ...] = ()

@@ -120,6 +120,19 @@ def test_a_new_modifier_is_refused_where_it_might_be_wrong(small, add, settings,
         dsgd.train(small(steps=1, **settings))
 
 
+def test_a_new_modifier_is_refused_with_a_budget_of_seconds(small, add):
+    assert small(steps=None, network="wan", seconds=1).steps > 1
+    add()
+    with pytest.raises(KnobError, match="a new setting with simulated seconds"):
+        dsgd.train(small(steps=None, network="wan", seconds=1))
+
+
+def test_the_baseline_warns_that_its_spread_leaves_out_a_new_modifier(small, add):
+    add()
+    with pytest.warns(UserWarning, match="leaves out novelty"):
+        dsgd.train(small(steps=1, gradient="average_direction_sam"))
+
+
 def test_a_new_modifier_is_refused_with_a_straggler_timeout(small, add):
     backend = ProcessesBackend(straggler_timeout=1.0)
     backend.check(small())

@@ -94,6 +94,7 @@ def refuse_unplanned(run: RunSpec, steps: int) -> None:
     if not is_built_in(kind := type(run.scheme)):
         name = name_of(kind)
         raise KnobError("algorithm", f"got {name}, your own, whose messages may depend on the training; {remedy}")
+    modifiers.require(run, modifiers.Keeps.PLANNING, "simulated seconds that are computed without training")
     if any(run.gossip.plan(run.when(step)).trace_xi for step in range(steps)):
         raise KnobError("gossip", f"got until, whose rounds depend on the training; {remedy}")
 

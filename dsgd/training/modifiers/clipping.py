@@ -30,6 +30,7 @@ CLIPPING = Modifier(
         | Keeps.ABSENCE
         | Keeps.ASYNCHRONY
         | Keeps.STRAGGLERS
+        | Keeps.PLANNING
     ),
     caveat=lambda run: {
         "clipping": f"Each replica cuts its gradient to a length of {run.clip_norm:g}; the share is that of "

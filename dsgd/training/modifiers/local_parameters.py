@@ -17,6 +17,7 @@ LOCAL_PARAMETERS = Modifier(
         | Keeps.ABSENCE
         | Keeps.ASYNCHRONY
         | Keeps.STRAGGLERS
+        | Keeps.PLANNING
     ),
     algorithm=lambda run, inner: KeepingLocal(inner, run.local_parameters),
     caveat=lambda run: {

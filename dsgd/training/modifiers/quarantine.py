@@ -39,6 +39,7 @@ QUARANTINE = Modifier(
         | Keeps.TWINS
         | Keeps.ABSENCE
         | Keeps.STRAGGLERS
+        | Keeps.PLANNING
     ),
     refusals={Keeps.ASYNCHRONY: needs_synchrony("quarantine", "whose pairs leave nobody out", "stop")},
 )

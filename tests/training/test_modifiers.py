@@ -123,7 +123,7 @@ def test_a_new_modifier_is_refused_where_it_might_be_wrong(small, add, settings,
 def test_a_new_modifier_is_refused_with_a_budget_of_seconds(small, add):
     assert small(steps=None, network="wan", seconds=1).steps > 1
     add()
-    with pytest.raises(KnobError, match="a new setting with simulated seconds"):
+    with pytest.raises(KnobError, match="a new setting with a budget of seconds"):
         dsgd.train(small(steps=None, network="wan", seconds=1))
 
 

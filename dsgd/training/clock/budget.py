@@ -14,6 +14,7 @@ from dsgd.ensemble.params import Layout
 from dsgd.errors import KnobError, bad_value
 from dsgd.gossip.links import LinksTraits
 from dsgd.models.own import sharing
+from dsgd.training import modifiers
 from dsgd.training.clock.dry_run import ledger_for, refuse_unplanned
 from dsgd.training.clock.stopwatch import stopwatch_of
 from dsgd.training.recipe.learning_rates import Constant
@@ -38,6 +39,7 @@ def steps_within(run: RunSpec, seconds: float) -> int:
     probe, budget = copy(run), seconds * (1 + ROUNDING)
     vars(probe).update(steps=FIRST_STEPS, learning_rate=Constant(), rates=Constant())
     _check(probe)
+    modifiers.require(probe, modifiers.Keeps.PLANNING, "a budget of seconds")
     watch, layouts, steps = stopwatch_of(probe, run.network), _layouts(probe), FIRST_STEPS * run.local_steps
     while True:
         try:

@@ -152,7 +152,6 @@ class LogsALayer(Counts):
         return self.norm(x)
 
 
-@pytest.mark.filterwarnings("ignore:model. got 1.means")  # the list grows after the check
 @pytest.mark.sampled(5)
 @pytest.mark.parametrize("layer", [Counts, Logs, Tallies, Appends, without_source("x")])
 def test_a_counter_resumes_to_the_same_bits_and_its_folder_gives_the_model(layer, tmp_path):
@@ -166,6 +165,12 @@ def test_a_counter_resumes_to_the_same_bits_and_its_folder_gives_the_model(layer
     loaded = dsgd.load(tmp_path, replace(run))
     assert outputs_of(loaded.model()).equal(outputs_of(whole.model()))
     assert outputs_of(loaded.best.model()).equal(outputs_of(whole.best.model()))
+
+
+def test_a_growing_list_gives_one_warning_under_its_own_name(tmp_path):
+    with pytest.warns(UserWarning, match=r"1\.means\b(?!\.)") as caught:
+        dsgd.train(run_of(around(Appends())), out=tmp_path, checkpoint_every=2)
+    assert len({str(warning.message) for warning in caught}) == 1
 
 
 @pytest.mark.slow

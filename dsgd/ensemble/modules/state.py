@@ -115,14 +115,20 @@ class ModuleState:
                 tensor.requires_grad, tensor.grad = requires_grad, grad
 
     def values(self) -> dict[str, Any]:
-        """Return every value by its path. A container stands for its type, since its items have paths of their own."""
+        """Return every value by its path.
+
+        A container stands for its type, since its items have paths of their own. A list also stands for its length, so
+        that one that grows is a single change, whatever its last index.
+        """
         found: dict[str, Any] = {}
         walked = {id(container) for _, container, _ in self.containers}
         first = {id(tensor): f"the tensor {path}" for path, (tensor, *_) in self.tensors.items()}  # of several names
-        for path, _, items in self.containers:
+        for path, container, items in self.containers:
             if isinstance(items, set):
                 found[path] = items
                 continue
+            if isinstance(container, list | deque):
+                found[path] = type(container), len(items)
             for place, (key, one) in enumerate(items.items()):
                 whole = id(one) in walked or (id(one) in self._seen and holds_state(_kind_of(one)))
                 # A register has the path of its layer, which comes first.

@@ -37,6 +37,7 @@ class Busy(UserError, FileExistsError):
 
     def __init__(self, folder: Path, holder: str, remedy: str = "wait until it ends, or stop it") -> None:
         super().__init__(f"{folder} is in use by process {holder or 'unknown'}: {remedy}")
+        self.holder = holder
 
 
 @contextlib.contextmanager

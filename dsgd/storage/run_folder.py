@@ -241,6 +241,15 @@ def read_summary(path: str | Path) -> dict[str, Any]:
     return json_in(Path(path) / "summary.json")
 
 
+def check_log(path: Path, summary: Mapping[str, Any], rows: Sequence[Row]) -> None:
+    """Raise ValueError if the log of a run that has ended lacks the last row that its summary names."""
+    steps = [_step(path / METRICS, *row) for row in enumerate(rows, start=1)]
+    last = summary.get("metrics") if summary.get("status") == "ok" or "diverged_after" in summary else None
+    if isinstance(last, dict) and "step" in last and last["step"] not in steps:
+        got = f"a log that ends at step {steps[-1]}" if steps else "an empty log"
+        raise InputError(f"{path / METRICS}: got {got}; expected step {last['step']}, as in summary.json")
+
+
 def read_environment(path: str | Path) -> dict[str, Any]:
     """Return the machine on which a run was trained, as `environment` described it."""
     return json_in(Path(path) / "env.json")
@@ -282,7 +291,8 @@ def planned_steps(config: Mapping[str, Any], events: Sequence[Row]) -> int | Non
 def is_finished(path: Path, summary: Mapping[str, Any]) -> bool:
     """True if the run has taken all steps of its configuration, which may have been raised since."""
     steps = steps_of(path)
-    return summary.get("status") == "ok" and (steps is None or summary.get("steps", steps) == steps)
+    planned = summary.get("planned_steps", summary.get("steps", steps))  # they differ after early stopping
+    return summary.get("status") == "ok" and (steps is None or planned == steps)
 
 
 def read_ensemble(path: str | Path, step: int | None = None) -> dict[str, Tensor]:

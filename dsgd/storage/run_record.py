@@ -20,6 +20,7 @@ from dsgd.storage.run_folder import (
     read_history,
     read_summary,
 )
+from dsgd.storage.run_index import refuse_reserved
 from dsgd.storage.safe_yaml import read_file
 
 if TYPE_CHECKING:
@@ -122,7 +123,16 @@ def _summary(path: Path) -> dict[str, Any]:
 
 
 def is_running(path: Path) -> bool:
-    """True if a process is using the folder."""
+    """True if a process is using the folder: alone, or as one of many runs, or for the runs in it."""
+    try:
+        refuse_reserved(path)
+    except Busy:
+        return True
+    return is_locked(path)
+
+
+def is_locked(path: Path) -> bool:
+    """True if a process has the folder's own lock."""
     try:
         refuse_busy(path)
     except Busy:

@@ -1,0 +1,112 @@
+"""The index of a folder of many runs: each command or call records which runs it has requested.
+
+    FOLDER/run_index/1f3a9c2e5b70/request.json   FOLDER/runs/NAME
+
+Each request has a file and a lock of its own, so several jobs can fill one folder, also from different machines. A
+request holds its lock while it trains, which reserves its unfinished runs: a lock per run would need thousands of open
+files.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from dsgd.errors import InputError
+from dsgd.storage.files import json_in, write_atomically
+from dsgd.storage.locks import LOCK, Busy, refuse_busy
+from dsgd.storage.run_folder import to_json
+
+INDEX, REQUEST = "run_index", "request.json"
+
+
+@dataclass(frozen=True)
+class Entry:
+    """One run of a request.
+
+    Args:
+        name: Its folder in `runs`; empty for a combination of settings that is not supported.
+        label: Its name in messages.
+        key: The swept settings with their values; empty for a run that was given in a list.
+        digest: Identifies all that decides its result; empty in a folder of dsgd 0.3 or earlier.
+        config: Its full configuration.
+        excluded: The reason why it is not supported, or why an earlier release has not counted it.
+    """
+
+    name: str
+    label: str
+    key: dict[str, Any] = field(default_factory=dict)
+    digest: str = ""
+    config: dict[str, Any] = field(default_factory=dict)
+    excluded: str = ""
+
+
+@dataclass(frozen=True)
+class Request:
+    """The runs of one command or call.
+
+    Args:
+        entries: The runs.
+        fixed: The settings that a command line gives to all of them, except their length.
+        command: The command line; empty for a call from Python.
+        callbacks: True if the runs need callbacks that can stop them, which only their program has.
+        order: The position among the folder's requests. Runs that were there before the index have 0.
+        trains: The names of the runs that were unfinished when it started.
+    """
+
+    entries: Sequence[Entry] = ()
+    fixed: dict[str, Any] = field(default_factory=dict)
+    command: str = ""
+    callbacks: bool = False
+    order: int = 0
+    trains: list[str] = field(default_factory=list)
+
+    def place_in(self, folder: Path) -> Path:
+        """Return the folder of its file and lock. A repeated request has the same one."""
+        runs = json.dumps([[entry.name, entry.label, entry.digest] for entry in self.entries])
+        return folder / INDEX / hashlib.sha256(runs.encode()).hexdigest()[:12]
+
+    def write(self, folder: Path) -> None:
+        """Record the request in a folder of many runs."""
+        (place := self.place_in(folder)).mkdir(parents=True, exist_ok=True)
+        write_atomically(place / REQUEST, to_json(vars(self) | {"entries": [*map(vars, self.entries)]}) + "\n")
+
+
+def read_request(file: Path) -> Request:
+    """Read a request's file. Raise ValueError if it is damaged, or OSError."""
+    content = json_in(file)
+    with suppress(TypeError, KeyError):
+        entries = [Entry(**entry) for entry in content["entries"]]
+        request = Request(**content | {"entries": entries})
+        pairs = [(request, Request([])), *((entry, Entry("", "")) for entry in entries)]
+        typed = all(type(value) is type(vars(blank)[name]) for one, blank in pairs for name, value in vars(one).items())
+        # Anybody may have written the folder, and dsgd removes the folders of damaged runs.
+        if typed and all(entry.name == Path(entry.name).name != ".." for entry in entries):
+            return request
+    raise InputError(f"{file}: got other content; expected a list of runs, as dsgd wrote it")
+
+
+def live_requests(folder: Path) -> Iterator[tuple[Request, Busy]]:
+    """Yield the requests that a process is training now, each with the error that names the process."""
+    for lock in (folder / INDEX).glob(f"*/{LOCK}"):
+        with suppress(OSError, ValueError):  # a request that has no file yet has started no run
+            try:
+                refuse_busy(lock.parent)
+            except Busy as busy:
+                yield read_request(lock.with_name(REQUEST)), busy
+
+
+def refuse_reserved(path: Path) -> None:
+    """Raise Busy if a live request trains runs in this folder, or has not yet ended the run that it holds."""
+    for _, busy in live_requests(path):
+        raise Busy(path, busy.holder)
+    if not (path / "summary.json").is_file():
+        whole = path.resolve()
+        for request, busy in live_requests(whole.parent.parent):
+            if whole.name in request.trains:
+                raise Busy(path, busy.holder)

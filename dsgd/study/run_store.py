@@ -1,0 +1,241 @@
+"""The store of many runs: the settings and the state of each run in a folder, and which runs count.
+
+Sweeps, tuning, the equivalence and studies record their runs in the folder's index (`dsgd.storage.run_index`). Every
+reader asks this module, so that all count the same runs.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Literal
+
+from dsgd.storage.files import json_in
+from dsgd.storage.run_folder import Row, check_format, check_log, read_events, read_history, read_summary
+from dsgd.storage.run_index import INDEX, REQUEST, Entry, Request, live_requests, read_request
+from dsgd.storage.run_record import CONFIG, is_locked
+from dsgd.storage.safe_yaml import read_file
+
+State = Literal[
+    "waiting", "running", "finished", "stopped early", "diverged", "failed", "damaged", "replaced", "unsupported"
+]
+RESULTS: tuple[State, ...] = ("finished", "stopped early", "diverged")  # the states that need no more training
+LENGTHS = ("steps", "epochs", "seconds")
+SWEEP = "sweep.json"  # the table of the last `dsgd run` with several values
+NOT_LISTED = "the last command of an earlier release did not list it"
+
+
+@dataclass(frozen=True)
+class Contents:
+    """The state of a run's own folder, with a `reason` for the user unless it is finished, and what it has recorded."""
+
+    state: State
+    reason: str = ""
+    summary: dict[str, Any] = field(default_factory=dict)
+    rows: list[Row] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class StoredRun:
+    """A run of the store, with the latest request for it. `replaced` is the reason if a later run counts instead."""
+
+    path: Path
+    entry: Entry
+    request: Request
+    contents: Contents
+    replaced: str = ""
+
+    @property
+    def state(self) -> State:
+        return "replaced" if self.replaced else self.contents.state
+
+
+@dataclass(frozen=True)
+class RunStore:
+    """The runs of a folder in the order of their requests, and warnings where it is ambiguous which of them count."""
+
+    folder: Path
+    runs: list[StoredRun]
+    warnings: list[str]
+
+
+def holds_runs(folder: Path) -> bool:
+    """Return True for a folder of many runs, also before the first of them has started."""
+    return not (folder / CONFIG).is_file() and ((folder / INDEX).is_dir() or (folder / "runs").is_dir())
+
+
+def read_contents(path: Path, running: bool = False) -> Contents:
+    """Read the summary and the log of a run. An interrupted run is waiting, unless a process is `running` it."""
+    try:
+        # The summary is written last and read first, so the log of a run that ends meanwhile is complete.
+        summary = read_summary(path) if (path / "summary.json").exists() else {}
+        if not summary and not (path / CONFIG).is_file():
+            return Contents("waiting", "not started")
+        check_format(path)
+        check_log(path, summary, rows := read_history(path))
+    except (OSError, ValueError) as error:
+        return Contents("damaged", str(error))
+    if (step := summary.get("diverged_after")) is not None:
+        marked = rows if rows and "diverged" in rows[-1] else [*rows, {"step": step, "diverged": 1.0}]
+        return Contents("diverged", str(summary.get("error", "")), summary, marked)
+    if summary.get("status") == "ok":
+        reason = str(summary.get("stopped_early", ""))
+        return Contents("stopped early" if reason else "finished", reason, summary, rows)
+    if summary.get("status") == "failed":
+        return Contents("failed", str(summary.get("error", "")), summary, rows)
+    if is_locked(path) or (running and not summary):
+        return Contents("running", "", {}, rows)
+    return Contents("waiting", "interrupted", summary, rows)
+
+
+def read_store(folder: Path) -> RunStore:
+    """Read the state of every run in a folder of many runs. This writes nothing, and works while they train."""
+    requests, warnings = read_requests(folder)
+    reserved = {str(name) for request, _ in live_requests(folder) for name in request.trains}
+    replaced, runs = replacements(requests), dict[str, StoredRun]()
+    for request in requests:
+        for entry in request.entries:
+            runs[_id(request, entry)] = StoredRun(folder / "runs" / entry.name, entry, request, Contents("unsupported"))
+    found = []
+    for name, run in runs.items():
+        if run.entry.name:
+            found.append(
+                replace(run, contents=read_contents(run.path, name in reserved), replaced=replaced.get(name, ""))
+            )
+        elif name not in replaced:
+            found.append(replace(run, contents=Contents("unsupported", run.entry.excluded)))
+    return RunStore(folder, found, [*warnings, *_ambiguities(folder, found)])
+
+
+def read_requests(folder: Path, known: Collection[str] = ()) -> tuple[list[Request], list[str]]:
+    """Return the folder's requests, oldest first, and warnings about damaged ones.
+
+    Runs that no request lists, as in the folders of dsgd 0.3, form a first request, except those that are `known`.
+    """
+    # A request is written before its runs, so a run that starts during this call is not taken for an old one.
+    names = {path.parent.name for path in (folder / "runs").glob(f"[!.]*/{CONFIG}")} - {*known}
+    requests, warnings = [], []
+    for file in sorted((folder / INDEX).glob(f"*/{REQUEST}")):
+        try:
+            requests.append(read_request(file))
+        except (OSError, ValueError) as error:
+            warnings.append(f"{error}; its runs count as the oldest: repeat their command, or delete the file")
+    if names := names - {entry.name for request in requests for entry in request.entries}:
+        requests.append(_unindexed(folder, names, has_index=bool(requests or warnings)))
+    return sorted(requests, key=lambda request: request.order), warnings
+
+
+def _unindexed(folder: Path, names: Collection[str], has_index: bool) -> Request:
+    """Return the request for runs without an index entry. It counts those that dsgd 0.3 counted, each once."""
+    listed: dict[str, Any] = {}
+    with suppress(OSError, ValueError, KeyError, TypeError):
+        rows = () if has_index else json_in(folder / SWEEP)["runs"]
+        listed = {Path(row["folder"]).name: dict(row["values"]) for row in rows}
+    entries, started = {}, {}
+    for name in [*filter(names.__contains__, listed), *sorted({*names} - {*listed})]:
+        path, config, label, started[name] = folder / "runs" / name, {}, name, ""
+        with suppress(OSError, ValueError, TypeError, LookupError):  # `read_contents` names the damage
+            config = dict(read_file(path / CONFIG))
+            label = str(read_summary(path)["label"])
+            started[name] = str(read_events(path)[0]["time"])
+        excluded = NOT_LISTED if listed and name not in listed else ""
+        entries[name] = Entry(name, label, listed.get(name, {}), config=config, excluded=excluded)
+    newest: dict[tuple[str, str], str] = {}
+    for name in sorted(entries, key=started.__getitem__, reverse=True):
+        entry = entries[name]
+        if not entry.excluded and (later := newest.setdefault((entry.label, _settings(entry.config)), name)) != name:
+            entries[name] = replace(entry, excluded=f"{later} is newer, with the same label and settings")
+    return Request([*entries.values()])
+
+
+def replacements(requests: Sequence[Request]) -> dict[str, str]:
+    """Return the runs that no longer count, by name, each with the reason.
+
+    A later request replaces a run by one with the same key and seed. It also replaces a run by one with the same
+    settings apart from the length and the user's own code, unless their keys tell the two apart. The second rule
+    covers lists of runs, and a folder that both Python and the command line fill.
+    """
+    later: dict[str, list[Entry]] = defaultdict(list)  # by each of the texts under which a run matches
+    seen, replaced = set[str](), dict[str, str]()
+    for request in reversed(requests):
+        added = []
+        for entry in request.entries:
+            name, seed = _id(request, entry), entry.config.get("seed")
+            by_key = _text([request.fixed | entry.key, seed]) if entry.key else ""
+            # Earlier releases have stored the label alone. An unsupported combination has no configuration.
+            by_label, without_seed = _text([entry.label, seed]), _text(request.fixed | entry.key)
+            by_settings = _settings(entry.config, LENGTHS) if entry.config and len(requests) > 1 else ""
+            added += [(text, entry) for text in (by_key, by_key and by_label, without_seed, by_settings) if text]
+            if name in seen:
+                continue
+            same = later[without_seed if not entry.name else by_key if request.order else by_label]
+            same = same or [new for new in later[by_settings] if not _told_apart(entry, new)]
+            if entry.name and entry.excluded:
+                replaced[name] = entry.excluded
+            elif same:
+                replaced[name] = f"replaced by {same[0].name}"
+        seen |= {_id(request, entry) for entry in request.entries}
+        for text, entry in added if request.order else ():
+            later[text].append(entry)
+    return replaced
+
+
+def _id(request: Request, entry: Entry) -> str:
+    return entry.name or _text(request.fixed | entry.key)
+
+
+def _told_apart(old: Entry, new: Entry) -> bool:
+    """Return True if two runs with equal settings have other values of a swept setting, which may be their length."""
+    # A label of an earlier release spells the key, unless the run was given in a list.
+    spelled = () if old.digest else (word.partition("=") for word in old.label.split())
+    key = old.key or {name: value for name, _, value in spelled}
+    if any(key[name] not in (new.key[name], str(new.key[name])) for name in key.keys() & new.key.keys()):
+        return True
+    return any(old.config.get(unit) != new.config.get(unit) for unit in {*LENGTHS} & {*key, *new.key})
+
+
+def _settings(config: Mapping[str, Any], ignored: Sequence[str] = ()) -> str:
+    """Return the settings of a run as a text, the same in all releases, without the digests of the user's own code."""
+    # The registry loads networkx and scipy, which `import dsgd.study` must not.
+    from dsgd._compat.later_settings import LATER_SETTINGS
+    from dsgd._compat.stored_configs import completed
+    from dsgd.recording.job import BESIDE_RUN
+
+    def visible(value: Any) -> Any:
+        if isinstance(value, dict):
+            return {name: visible(item) for name, item in value.items() if name != "sha256"}
+        return [*map(visible, value)] if isinstance(value, list) else value
+
+    settings = {name: value for name, value in config.items() if name not in (*BESIDE_RUN, *ignored)}
+    return _text(visible(completed(LATER_SETTINGS | settings)))
+
+
+def _text(value: Any) -> str:
+    """Return plain values as a text that is the same for 1 and 1.0, and for any order of a mapping."""
+    numbers_as_text = json.loads(json.dumps(value), parse_int="{}.0".format, parse_float=str)
+    return json.dumps(numbers_as_text, sort_keys=True)
+
+
+def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
+    """Yield warnings about runs that count, or do not, although the user may have meant otherwise."""
+    old = [run for run in runs if not run.request.order]
+    labels = [(run.entry.label, str(run.entry.config.get("seed"))) for run in old if not run.replaced]
+    if len({*labels}) < len(labels) or any(run.entry.excluded not in ("", NOT_LISTED) for run in old):
+        yield (
+            f"{folder} has several runs with one label, and no record of which replaces which. Of those with the same "
+            "settings the newest counts; repeat the sweep to settle it"
+        )
+
+    def group(run: StoredRun) -> str:
+        return _text([run.request.order, {name: value for name, value in run.entry.key.items() if name != "seed"}])
+
+    outdated = {group(run) for run in runs if run.replaced and run.request.order}
+    if stale := [run for run in runs if run.state in RESULTS and group(run) in outdated]:
+        yield (
+            f"{folder}: {len(stale)} of the runs still count although other seeds of their sweep were replaced, first "
+            f"{stale[0].entry.label}; repeat the sweep with all seeds, or means may mix old and new runs"
+        )

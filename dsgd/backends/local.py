@@ -14,11 +14,10 @@ from dsgd.ensemble.threads import side_by_side, usable_cores
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
 from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
-from dsgd.training.engine.loop import Keeper, Observer, Result, simulate
+from dsgd.training.engine.loop import Keeper, Observer, Result, Stopped, simulate
 from dsgd.training.engine.simulation import Simulation, World
 from dsgd.training.memory import Room, given_memory
 from dsgd.training.run import Run
-from dsgd.training.validation.module_check import check_keeps_state
 from topologies.arguments import about
 
 if TYPE_CHECKING:
@@ -52,8 +51,6 @@ class LocalBackend:
             room = _room_for(run, device)
             simulation = Simulation(run, Local(run.n), device)
             room.check(run, layout=simulation.network.layout)
-            if keeper and 0 < keeper.every < run.steps:
-                check_keeps_state(simulation.network, "a checkpoint")
             with side_by_side(threads_for(simulation.multiplications)):
                 return simulate(simulation, observers, world, keeper)
 
@@ -61,15 +58,24 @@ class LocalBackend:
         """Group the runs that train faster together; each group lists indices into `runs`."""
         return packs(runs)
 
-    def train_pack(self, runs: Sequence[Run], observers: Sequence[Sequence[Observer]]) -> list[Result | Diverged]:
-        """Train one group of `packs`. Return each run's result, as if it ran alone, or its `Diverged` error."""
+    def train_pack(
+        self,
+        runs: Sequence[Run],
+        observers: Sequence[Sequence[Observer]],
+        worlds: Sequence[World] = (),
+        keepers: Sequence[Keeper] = (),
+    ) -> list[Result | Diverged | Stopped]:
+        """Train one group of `packs`. Return each run's result, as if it ran alone, or the error that has ended it.
+
+        `worlds` are the states of all runs after one step, to continue from. `keepers` save their checkpoints.
+        """
         keep_freed_memory()
         with using(device := self.torch_device()):
             room = _room_for(runs[0], device)
             batch = BatchedRuns(runs, device)
             room.check(runs[0], sum(run.n for run in runs), batch.simulations[0].network.layout)
             with side_by_side(threads_for(sum(simulation.multiplications for simulation in batch.simulations))):
-                return simulate_batch(batch, observers)
+                return simulate_batch(batch, observers, worlds, keepers)
 
     def torch_device(self) -> torch.device:
         """Return the torch device. Raise ValueError for cuda on a machine without a GPU."""

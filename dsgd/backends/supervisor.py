@@ -24,6 +24,7 @@ from dsgd.errors import Diverged, UserError
 from dsgd.models.model import ModelTraits
 from dsgd.training.engine.gathering import share_of
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped, complete
+from dsgd.training.engine.observers import asks_to_stop, stop_hooks
 from dsgd.training.engine.simulation import World
 from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.provenance.plugins import carried
@@ -106,7 +107,9 @@ def supervise(
     """
     if declared(ModelTraits, run.model).original:
         check_of(run)  # its numbers go with the run, so that each worker can see that the module has arrived whole
-    audience = Audience(complete(observers), keeper, world, world is not None and world.step == run.steps)
+    audience = Audience(
+        complete(observers), keeper, world, world is not None and (world.last or world.step == run.steps)
+    )
     left, nccl_passed = terms.restarts, False
     while True:
         workers = fleet.places(terms.count, terms.count if left == terms.restarts else 1)
@@ -145,6 +148,8 @@ class Audience:
         self.observers, self.keeper, self.world = observers, keeper, world
         self.keep_last = declared(KeeperTraits, keeper).keep_last
         self.history: list[Any] = []
+        self.answers: list[bool] = []  # of the callbacks, for the first worker
+        self._asked = -1, False  # the last step that they were asked about, and their answer
         self._events: set[str] = set()
         self._told = {"stepped": 0, "measured": -1, "snapshotted": -1}
         if world is not None:
@@ -160,6 +165,11 @@ class Audience:
                 assert self.keep_last
                 self.world = arguments[0]
                 self.keep_last(*arguments)
+            elif method == "stop_training":
+                if (step := arguments[0]["step"]) > self._asked[0]:  # a restart asks again
+                    self._tell("stepped", step, step)
+                    self._asked = step, asks_to_stop(self.observers, *arguments)
+                self.answers.append(self._asked == (step, True))
             elif method == "event":
                 self._tell_once(*arguments)
             elif method == "tight":
@@ -268,6 +278,8 @@ class Attempt:
             terms.patience,
             self.audience.keeper.every if self.audience.keeper else 0,
             self.audience.keep_last is not None,
+            replace(declared(KeeperTraits, self.audience.keeper), keep_last=None),
+            bool(stop_hooks(self.audience.observers)),
         )
         if terms.carrier == "nccl":
             self._try_nccl(job, (host, port))
@@ -341,6 +353,8 @@ class Attempt:
         reports: list[Report] = self._asked("report", self.terms.timeout)
         for report in reports:
             self.audience.hear(report)
+        while self.audience.answers:
+            self.places[0].ask("answer", self.audience.answers.pop())(self.terms.timeout)
         return reports
 
     def _pass_on_stop(self) -> None:

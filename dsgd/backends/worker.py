@@ -11,6 +11,7 @@ import socket
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from queue import SimpleQueue
 from threading import Event, Lock, Thread
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -26,7 +27,8 @@ from dsgd.gossip.distributed.exchange import Blocks
 from dsgd.gossip.links import LinksTraits
 from dsgd.metrics import Values
 from dsgd.storage.snapshots import own_leaves
-from dsgd.training.engine.loop import STEPS_BETWEEN_ASKING, Result, Stopped, simulate
+from dsgd.training.engine.checkpoint_schedule import state_bytes
+from dsgd.training.engine.loop import STEPS_BETWEEN_ASKING, KeeperTraits, Result, Stopped, simulate
 from dsgd.training.engine.simulation import Simulation, World
 from dsgd.training.memory import Room, given_memory
 from dsgd.training.provenance.fingerprint import data_digest
@@ -51,7 +53,8 @@ class Job:
     `patience`, a gossip step skips a peer that is late by so many seconds. A checkpoint is saved every `keep_every`
     steps; 0 saves one only when the run is stopped. With `keeps_last` one is saved before the last measurement.
     The workers train under `flags`, and take `memory` for their available bytes, by default those of the process
-    that creates the job.
+    that creates the job. `keeping` has the keeper's other settings. With `asks_to_stop`, the first worker waits at
+    each evaluation for the supervisor's callbacks.
     """
 
     run: Run
@@ -64,6 +67,8 @@ class Job:
     patience: float | None
     keep_every: int
     keeps_last: bool = False
+    keeping: KeeperTraits = field(default_factory=KeeperTraits)
+    asks_to_stop: bool = False
     flags: TorchFlags = field(default_factory=TorchFlags.current)
     memory: float | None = field(default_factory=given_memory)
 
@@ -117,6 +122,7 @@ class Sitting:
         self.store = store
         self.transport = transport  # NCCL's, once it has passed its trial
         self.lock, self.stopping = Lock(), Event()
+        self.answers: SimpleQueue[bool] = SimpleQueue()  # to `stop_training`
         self.step = 0
         self.news: list[tuple[str, tuple[Any, ...]]] = []
         self.outcome: Outcome | None = None
@@ -182,6 +188,10 @@ class Rank:
     def report(self) -> Report:
         return self._sitting.report()
 
+    def answer(self, stop_training: bool) -> None:
+        """Pass on the callbacks' answer, for which the first worker waits."""
+        self._sitting.answers.put(stop_training)
+
     def stop(self) -> None:
         """Ask the run to stop. All workers stop after the same step, and the first one saves a checkpoint."""
         self._sitting.stopping.set()
@@ -244,17 +254,15 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
     if not (shared and me) and (tight := room.judge(job.run, replicas, simulation.network.layout)):
         sitting.tell("tight", tight)
     with side_by_side(threads_for(simulation.multiplications)):
-        keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job.keep_every)
-        return simulate(simulation, (_Teller(sitting),), world, keeper)
+        keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job)
+        return simulate(simulation, ((_Asker if job.asks_to_stop else _Teller)(sitting),), world, keeper)
 
 
 def _room_for(given: float | None, device: torch.device, workers: int, world: World | None) -> Room:
     """Return the memory of the workers on a device. The state that each continues from is a part of it already."""
     free = available(device)
     if free is not None and world is not None and device.type == "cpu":
-        for state in (world.ensemble, *world.twins.values()):
-            memories = (tensor for memory in state.memory.values() for tensor in memory.values())
-            free += workers * sum(tensor.nbytes for tensor in (state.params.matrix, *state.buffers.values(), *memories))
+        free += workers * state_bytes(world)
     return Room(device, free, given, workers)
 
 
@@ -295,11 +303,20 @@ class _Teller:
         self.sitting.tell("event", event, details)
 
 
+class _Asker(_Teller):
+    """An observer that waits for the supervisor's callbacks, so that a run stops at the same step on every backend."""
+
+    def stop_training(self, row: Values) -> bool:
+        self.sitting.tell("stop_training", row)
+        return self.sitting.answers.get()
+
+
 class _Keeper:
     """A keeper that sends checkpoints to the supervisor."""
 
-    def __init__(self, sitting: Sitting, every: int) -> None:
-        self.sitting, self.every = sitting, every
+    def __init__(self, sitting: Sitting, job: Job) -> None:
+        self.sitting, self.every = sitting, job.keep_every
+        self.interval, self.large_last = job.keeping.interval, job.keeping.large_last
 
     def keep(self, world: World) -> None:
         self.sitting.tell("keep", _on_cpu(world))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import zlib
 from array import array
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
@@ -133,6 +133,20 @@ class Ledger:
 
     def __repr__(self) -> str:
         return f"Ledger({self.steps} steps)"
+
+
+def stacked(ledgers: Sequence[Ledger]) -> Ledger:
+    """Return the ledger of stacked runs from their own, which differ only in their rounds. It reverses `of`."""
+
+    def joint(*messages: Message) -> Message:
+        rounds: Any = tuple(message.rounds for message in messages)
+        return messages[0] if len({*rounds}) == 1 else messages[0]._replace(rounds=rounds)
+
+    first = ledgers[0]
+    if all(ledger == first for ledger in ledgers):
+        return first
+    steps = (tuple(map(joint, *(ledger[step] for ledger in ledgers))) for step in range(first.steps))
+    return Ledger(first.gossips_in_round, first.all_reduces, steps)
 
 
 def ledger_from(record: Mapping[str, Any]) -> Ledger:

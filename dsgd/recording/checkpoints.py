@@ -235,6 +235,7 @@ def _described(world: World) -> dict[str, Any]:
     """Return everything in a training state except its tensors, in JSON's types."""
     params = world.ensemble.params
     plain = {f.name: getattr(world, f.name) for f in fields(world) if f.name not in ("ensemble", "twins", "traffic")}
+    plain = {name: value for name, value in plain.items() if value or name not in ("last", "plateau")}
     return {
         "world": plain,
         "traffic": world.traffic and world.traffic.record(),

@@ -95,7 +95,7 @@ def result_in(path: Path, run: Run | None) -> Result:
     if not _finished(path):
         raise ConfigError(f"{path}: got a run that is not finished; expected a finished run: continue it first")
     summary = read_summary(path)
-    kept = "bytes_crossed", "dropped", "places", "kernels", "check", "data"
+    kept = "bytes_crossed", "dropped", "places", "kernels", "check", "data", "stopped_early"
     counts = {name: summary[name] for name in kept if name in summary} | read_best(path, summary)
     found = summary.get("data_sha256") or ""
     run = run or run_in(path)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Protocol
 
 from dsgd.declarations import declared
@@ -15,7 +16,11 @@ if TYPE_CHECKING:
 
 
 class Observer(Protocol):
-    """An object that is notified of a run's progress. It needs only the methods that it uses."""
+    """An object that is notified of a run's progress. It needs only the methods that it uses.
+
+    With a further method `stop_training(row)` it can end the run early. That is called before `measured`, for each
+    evaluation between the first step and the last. If it returns True, the run ends there with a normal result.
+    """
 
     def stepped(self, step: int) -> None:
         """Called after each step with the number of steps taken."""
@@ -42,6 +47,29 @@ class ObserverTraits:
     measured: Callable[..., None] = _ignore
     snapshotted: Callable[..., None] = _ignore
     event: Callable[..., None] = _ignore
+    stop_training: Callable[[Values], object] | None = None
+
+
+def stop_hooks(observers: Iterable[Observer]) -> list[Callable[[Values], object]]:
+    """Return the methods `stop_training` of those observers that have one."""
+    hooks = (declared(ObserverTraits, observer).stop_training for observer in observers)
+    return [hook for hook in hooks if callable(hook)]
+
+
+def asks_to_stop(observers: Iterable[Observer], row: Values) -> bool:
+    """Return True if an observer ends the run at this evaluation. Each of them is asked."""
+    answers = [hook(row) for hook in stop_hooks(observers)]
+    return any(answers)
+
+
+def warn_of_hookless(observers: Iterable[Observer]) -> None:
+    """Warn about observers that will never be called."""
+    hooks = [hook.name for hook in fields(ObserverTraits)]
+    for observer in observers:
+        if not any(callable(getattr(observer, hook, None)) for hook in hooks):
+            name = getattr(observer, "__name__", type(observer).__name__)
+            wanted = f"an object with one of the methods {', '.join(hooks)}"
+            warnings.warn(f"observers: got {name}, which is never called; expected {wanted}", stacklevel=3)
 
 
 def complete(observers: Iterable[Observer]) -> tuple[Observer, ...]:
@@ -72,7 +100,13 @@ class KeeperTraits:
             step, before its measurement. It is called in the first worker only.
         forgets: It holds no tensor of the training state once `keep` has returned, so it needs no copy of those that
             the next step overwrites.
+        interval: The seconds after which a checkpoint is due, whatever the step; 0 saves none by time.
+        optional: A model whose state cannot be saved trains without checkpoints, with a warning instead of an error.
+        large_last: Several workers gather the state for `keep_last` even if it is large.
     """
 
     keep_last: Callable[[World, Mapping[str, Tensor]], None] | None = None
     forgets: bool = False
+    interval: float = 0.0
+    optional: bool = False
+    large_last: bool = True

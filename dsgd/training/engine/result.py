@@ -80,6 +80,7 @@ class Result:
         best_params: The replicas of `best`.
         traffic: The messages of each step, which `dsgd.clock` reads; None for a folder of dsgd 0.2.
         folder: The folder from which it was read, if any.
+        stopped_early: The reason why the run ended before its last step; empty if it did not.
     """
 
     params: dict[str, Tensor]
@@ -97,6 +98,7 @@ class Result:
     best_params: dict[str, Tensor] = field(default_factory=dict)
     traffic: Ledger | None = None
     folder: Path | None = field(default=None, compare=False)
+    stopped_early: str = ""
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         # A pickle of 0.2.0 lacks the later fields, and the class has no default for one with a factory.

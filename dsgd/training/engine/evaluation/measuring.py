@@ -107,7 +107,7 @@ def snapshot_here(simulation: Simulation, world: World, replicas: Sequence[int])
         replicas=tuple(replicas),
         losses=state.memory.get(LOSSES, {}).get("sums"),
         by_epochs=run.epochs is not None,
-        last=world.step == run.steps,
+        last=world.last or world.step == run.steps,
         local_parameters=run.local_parameters,
         validation=simulation.data.validation,
         validation_shards=on_device(simulation.data.validation_shards),

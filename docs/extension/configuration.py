@@ -36,7 +36,9 @@ def keys() -> str:
     of_run = [special.get(knob.name, knob) for knob in knobs(Run)]
     full_disk = {
         "on_full_disk": names(ON_FULL_DISK),
-        "checkpoint_every": "at least 0 (0: only when the run is stopped)",
+        "checkpoint_every": "at least 0 (0: none by steps); 0 by default for many runs",
+        "checkpoint_minutes": "at least 0 (0: none by time)",
+        "final_state_mb": "at least 0 (0: the final training state is not kept)",
     }
     kept = [replace(knob, allowed=full_disk[knob.name]) for knob in knobs(Keeping)]
     where = Knob("backend", "a [backend](#backend)", "`local`", "does not change results")

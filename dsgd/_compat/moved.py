@@ -202,7 +202,7 @@ SINCE_0_3 = {
     "dsgd.study.recorded": "dsgd.study.analysis.loading",
     "dsgd.study.remaining": "dsgd.study.sweeps.time_left",
     "dsgd.study.results": "dsgd.study.analysis.results",
-    "dsgd.study.runs": "dsgd.study.sweeps.store",
+    "dsgd.study.runs": "dsgd.study.sweeps.trainer",
     "dsgd.study.tabulation": "dsgd.study.analysis.tabulation",
     "dsgd.study.trained_once": "dsgd.study.sweeps.network_copies",
     "dsgd.study.tuned_runs": "dsgd.study.sweeps.tune",

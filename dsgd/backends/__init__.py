@@ -18,6 +18,7 @@ from dsgd.training.run import Run
 if TYPE_CHECKING:
     import torch
 
+    from dsgd.backends.groups import Group
     from dsgd.backends.recording import Recorded
     from dsgd.errors import Diverged
 
@@ -72,10 +73,12 @@ class BackendTraits:
         check: A method `(run)` that raises ValueError for a run that the backend cannot train.
         packs: A method `(runs)` that groups the runs that train faster together; each group lists indices into `runs`.
         train_pack: A method `(runs, observers)` that trains one such group, with each run's own observers. It returns
-            each run's result, or its `Diverged` error.
+            each run's result, or its `Diverged` error. For checkpoints it also takes `worlds` and `keepers`, as
+            `LocalBackend.train_pack` does.
         spreads: A study's groups of runs go to `spread`, all at once.
         spread: A method `(groups)` that trains them elsewhere, and yields each group's index and recordings as it ends.
         check_system: A method that raises ValueError if the backend cannot work on this operating system.
+        train_groups: A method `(groups, stopping)` that is used in place of `spread`, as `RayBackend.train_groups`.
     """
 
     device: str = "auto"
@@ -86,6 +89,7 @@ class BackendTraits:
     spreads: bool = False
     spread: Callable[[Sequence[Sequence[Run]]], Iterator[tuple[int, list[Recorded]]]] | None = None
     check_system: Callable[[], None] | None = None
+    train_groups: Callable[[Sequence[Group], Callable[[], bool]], None] | None = None
 
 
 BACKENDS: dict[str, type[Backend]] = {"local": LocalBackend, "processes": ProcessesBackend, "ray": RayBackend}

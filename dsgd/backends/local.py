@@ -63,11 +63,12 @@ class LocalBackend:
         runs: Sequence[Run],
         observers: Sequence[Sequence[Observer]],
         worlds: Sequence[World] = (),
-        keepers: Sequence[Keeper] = (),
+        keepers: Sequence[Keeper | None] = (),
     ) -> list[Result | Diverged | Stopped]:
         """Train one group of `packs`. Return each run's result, as if it ran alone, or the error that has ended it.
 
-        `worlds` are the states of all runs after one step, to continue from. `keepers` save their checkpoints.
+        `worlds` are the states of all runs after one step, to continue from. `keepers` save their checkpoints. A run
+        whose keeper is None is not evaluated: it only keeps the stack at its size, on which the rounding depends.
         """
         keep_freed_memory()
         with using(device := self.torch_device()):

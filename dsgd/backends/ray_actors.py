@@ -10,11 +10,12 @@ from dataclasses import dataclass
 from functools import partial
 
 from dsgd.backends.devices import DEVICES, cuda_versions
+from dsgd.backends.groups import Group
 from dsgd.backends.processes import CarrierChoice, carrier_of, check_count, check_messages, check_terms
 from dsgd.backends.ray_cluster import check_address, connected, is_own_cluster
 from dsgd.backends.ray_fleet import SHORTEST_WAIT, Actors, Needs, Placement
 from dsgd.backends.ray_tasks import gpus_have_cuda, spread
-from dsgd.backends.recording import Recorded
+from dsgd.backends.recording import Recorded, RecordedGroup
 from dsgd.backends.supervisor import BackendError, Terms, supervise
 from dsgd.errors import bad_value, check_least
 from dsgd.platforms import needs_posix
@@ -119,8 +120,19 @@ class RayBackend:
 
     def spread(self, parts: Sequence[Sequence[Run]]) -> Iterator[tuple[int, list[Recorded]]]:
         """Train groups of runs on the cluster; yield each group's index and recordings as it finishes."""
+        groups = [RecordedGroup(part) for part in parts]
+        for index in self._tasks(groups, lambda: False):
+            yield index, groups[index].recordings
+
+    def train_groups(self, groups: Sequence[Group], stopping: Callable[[], bool]) -> None:
+        """Train each group in a task that reports and saves as it goes. No further task starts once `stopping`."""
+        for _ in self._tasks(groups, stopping):
+            pass
+
+    def _tasks(self, groups: Sequence[Group], stopping: Callable[[], bool]) -> Iterator[int]:
         with connected(self.address, self.insecure_cluster, self.cpus):
-            yield from spread(parts, self.cpus, self._grown(self._gpus(), warnings.warn).needs.gpus, self.restarts)
+            gpus = self._grown(self._gpus(), warnings.warn).needs.gpus
+            yield from spread(groups, stopping, self.cpus, gpus, self.restarts)
 
     def _grown(self, gpus: float, tell: Callable[[str], None]) -> Actors:
         """Return the source of actors, once a running cluster has the GPUs for them; `tell` announces a wait."""

@@ -1,16 +1,20 @@
-"""Train independent runs as tasks on a Ray cluster, and retry those whose worker is lost."""
+"""Train independent runs as tasks on a Ray cluster, and continue those whose worker is lost."""
 
 from __future__ import annotations
 
+import asyncio
 import warnings
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any
 
 from dsgd.backends.devices import unused_gpu
-from dsgd.backends.recording import Recorded, recorded
+from dsgd.backends.groups import Group, Receiver, RemoteGroup, fail_group, train_group
+from dsgd.backends.local import LocalBackend
 from dsgd.backends.supervisor import BackendError
-from dsgd.backends.worker import Hello, hello
+from dsgd.backends.worker import Hello, check_versions, hello
 from dsgd.ensemble.torch_flags import TorchFlags
+from dsgd.storage.host import environment
 from dsgd.training.provenance.plugins import Plugin, carried
 from dsgd.training.run import Run
 
@@ -18,33 +22,77 @@ SLIVER = 0.001  # of a GPU: it fits beside actors that share one
 
 
 def spread(
-    parts: Sequence[Sequence[Run]], cpus: float, gpus: float, restarts: int
-) -> Iterator[tuple[int, list[Recorded]]]:
-    """Train groups of runs as Ray tasks; yield each group's index and recordings as it finishes.
+    groups: Sequence[Group], stopping: Callable[[], bool], cpus: float, gpus: float, restarts: int
+) -> Iterator[int]:
+    """Train groups of runs as Ray tasks, and answer their messages; yield each group's index as it finishes.
 
-    Ray must be connected. A group whose worker was lost more than `restarts` times gets BackendErrors as outcomes; the
-    others continue.
+    Ray must be connected. It repeats a task whose worker is lost, which then asks for the newest checkpoints. After
+    more than `restarts` losses the group gets BackendErrors as outcomes; the others continue.
     """
     import ray
     from ray.exceptions import RayError, RayTaskError, WorkerCrashedError
 
-    device, threads, owner = "cuda" if gpus else "cpu", max(1, int(cpus)), hello()
-    task, flags = task_of(_recorded, cpus, gpus, restarts), TorchFlags.current()
-    sent = [(carried(), list(part)) for part in parts]
-    waiting: dict[Any, int] = {task.remote(part, device, threads, owner, flags): at for at, part in enumerate(sent)}
-    while waiting:
-        done, _ = ray.wait(list(waiting), num_returns=1)
-        for reference in done:
-            index = waiting.pop(reference)
-            try:
-                yield index, ray.get(reference)
-            except WorkerCrashedError:
-                yield index, _failed(f"its worker was lost more than {restarts} times", len(parts[index]))
-            except RayTaskError as error:
-                yield index, _failed(str(error.cause), len(parts[index]))
-            except RayError as error:
-                said = f"{type(error).__name__}: {' '.join(str(error).split())[:200]}"
-                yield index, _failed(said, len(parts[index]))
+    device, threads, mailbox = "cuda" if gpus else "cpu", max(1, int(cpus)), _mailbox()
+    task, setup = task_of(_train, cpus, gpus, restarts), (mailbox, device, threads, hello(), TorchFlags.current())
+    receivers, begun = [Receiver(group) for group in groups], set[int]()
+    waiting = {task.remote((carried(), [*group.runs]), index, *setup): index for index, group in enumerate(groups)}
+    mail = mailbox.receive.remote()
+    try:
+        while waiting and not (stopping() and begun.isdisjoint(waiting.values())):
+            # The mailbox comes first, so that a lost task's last message is not read after its failure.
+            for reference in ray.wait([mail, *waiting], timeout=1)[0]:
+                if reference == mail:
+                    ticket, index, (message,) = ray.get(mail)
+                    mail = mailbox.receive.remote()
+                    begun.add(index)
+                    with suppress(RayError):  # the message is lost with its worker
+                        reply = receivers[index].answer(message if isinstance(message, bytes) else ray.get(message))
+                        mailbox.reply.remote(ticket, reply)
+                    continue
+                index, failure = waiting.pop(reference), ""
+                try:
+                    ray.get(reference)
+                except WorkerCrashedError:
+                    failure = f"its worker was lost more than {restarts} times"
+                except RayTaskError as error:
+                    failure = str(error.cause) or repr(error.cause)
+                except RayError as error:
+                    failure = f"{type(error).__name__}: {' '.join(str(error).split())[:200]}"
+                if failure:
+                    fail_group(groups[index], BackendError(failure))
+                yield index
+    except RayError as error:
+        raise BackendError(f"the tasks cannot reach the driver ({type(error).__name__}); repeat the command") from None
+    finally:
+        for reference in waiting:
+            ray.cancel(reference)
+        ray.kill(mailbox)
+
+
+def _mailbox() -> Any:
+    """Start the actor through which tasks reach the driver, on the driver's node: other nodes may be lost."""
+    import ray
+    from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+    class Mailbox:  # a local class travels by value, so its process imports neither dsgd nor torch
+        def __init__(self) -> None:
+            self.messages: asyncio.Queue[tuple[int, int, list[Any]]] = asyncio.Queue()
+            self.replies: dict[int, asyncio.Future[bytes]] = {}
+
+        async def send(self, index: int, message: list[Any]) -> bytes:
+            reply = asyncio.get_running_loop().create_future()
+            self.replies[id(reply)] = reply
+            await self.messages.put((id(reply), index, message))
+            return await self.replies[id(reply)]
+
+        async def receive(self) -> tuple[int, int, list[Any]]:
+            return await self.messages.get()
+
+        async def reply(self, ticket: int, reply: bytes) -> None:
+            self.replies.pop(ticket).set_result(reply)
+
+    here = NodeAffinitySchedulingStrategy(ray.get_runtime_context().get_node_id(), soft=True)
+    return ray.remote(Mailbox).options(num_cpus=0, max_concurrency=2**16, scheduling_strategy=here).remote()
 
 
 def task_of(function: Callable[..., Any], cpus: float, gpus: float, restarts: int) -> Any:
@@ -83,17 +131,30 @@ def _sees_cuda() -> tuple[bool, str | None]:
     return torch.cuda.is_available(), unused_gpu()
 
 
-def _recorded(
-    sent: tuple[tuple[Plugin, ...], list[Run]], device: str, threads: int, owner: Hello, flags: TorchFlags
-) -> list[Recorded]:
-    """Train runs in a task, under the flags of its owner, and return their recordings.
+def _train(
+    sent: tuple[tuple[Plugin, ...], list[Run]],
+    index: int,
+    mailbox: Any,
+    device: str,
+    threads: int,
+    owner: Hello,
+    flags: TorchFlags,
+) -> None:
+    """Train a group in a task, under the flags of its owner. The plug-ins come first: the runs use their classes.
 
-    It loads the plug-ins first, because the runs use their classes.
+    Raises:
+        VersionError: The versions here would give other numbers than those of the `owner`.
     """
+    import ray
+    import torch
+
+    def send(message: bytes) -> bytes:
+        # A checkpoint stays on its node until the driver reads it, since many tasks may save at the same time.
+        asked = mailbox.send.remote(index, [ray.put(message) if len(message) > 2**20 else message])
+        # During `ray.get` Ray would lend this task's cores to another task.
+        return bytes(asked.future().result())
+
+    check_versions([owner, hello()])
+    torch.set_num_threads(threads)
     with flags.applied():
-        return recorded(sent[1], device, threads, owner)
-
-
-def _failed(sentence: str, count: int) -> list[Recorded]:
-    """Return recordings of `count` runs that failed with this message."""
-    return [Recorded(outcome=BackendError(sentence)) for _ in range(count)]
+        train_group(LocalBackend(device), RemoteGroup(sent[1], send), environment(device))

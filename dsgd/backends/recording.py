@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
-from dsgd.backends.worker import Hello, check_versions, hello
+from dsgd.backends.groups import Environment, Group, Outcome, Start
 from dsgd.metrics import Values
 from dsgd.storage.snapshots import own_leaves
-from dsgd.training.engine.loop import Observer, Result
+from dsgd.training.engine.loop import Observer, Result, complete
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:
@@ -44,32 +43,29 @@ class Recorded:
             getattr(observer, method)(*arguments)
 
 
-def recorded(runs: Sequence[Run], device: str, threads: int, owner: Hello) -> list[Recorded]:
-    """Train runs here as one batch and return their recordings. A failed run has its error as outcome.
+class RecordedGroup:
+    """A `Group` without folders or checkpoints, whose runs report to `recordings`."""
 
-    Raises:
-        VersionError: The versions here would give other numbers than those of the `owner`.
-    """
-    import torch
+    def __init__(self, runs: Sequence[Run]) -> None:
+        self.runs, self.recordings = runs, list[Recorded]()
 
-    check_versions([owner, hello()])
+    def begin(self, environment: Environment) -> Start | None:
+        if any(one.outcome for one in self.recordings):
+            return None
+        self.recordings = [Recorded(environment=environment or {}) for _ in self.runs]
+        return Start([[one] for one in self.recordings])
 
-    from dsgd.backends.local import LocalBackend
-    from dsgd.storage.host import environment
+    def end(self, outcomes: Sequence[Outcome]) -> None:
+        for one, run, outcome in zip(self.recordings, self.runs, outcomes, strict=True):
+            one.outcome = outcome
+            if isinstance(outcome, Result):
+                one.outcome, one.seconds = replace(outcome, run=run), outcome.seconds
 
-    torch.set_num_threads(threads)
-    backend, recordings = LocalBackend(device), [Recorded(environment=environment(device)) for _ in runs]
-    outcomes: Sequence[Result | Exception]
-    began = time.perf_counter()
-    try:
-        if len(runs) > 1:
-            outcomes = backend.train_pack(runs, [[one] for one in recordings])
-        else:
-            outcomes = [backend.train(runs[0], recordings)]
-    except Exception as error:
-        outcomes = [error] * len(runs)
-    for one, outcome in zip(recordings, outcomes, strict=True):
-        if isinstance(outcome, Result):
-            outcome = replace(outcome, params=own_leaves(outcome.params))
-        one.outcome, one.seconds = outcome, (time.perf_counter() - began) / len(runs)
-    return recordings
+
+def replay(recordings: Sequence[Recorded], group: Group) -> None:
+    """Pass the recordings of ended runs to a group, as if it had trained them."""
+    if start := group.begin(recordings[0].environment):
+        for recording, observers in zip(recordings, start.observers, strict=True):
+            for observer in complete(observers):
+                recording.tell(observer)
+        group.end([one.outcome for one in recordings if one.outcome])

@@ -316,7 +316,7 @@ class _Keeper:
 
     def __init__(self, sitting: Sitting, job: Job) -> None:
         self.sitting, self.every = sitting, job.keep_every
-        self.interval, self.large_last = job.keeping.interval, job.keeping.large_last
+        self.interval, self.most_last_bytes = job.keeping.interval, job.keeping.most_last_bytes
 
     def keep(self, world: World) -> None:
         self.sitting.tell("keep", _on_cpu(world))

@@ -92,7 +92,8 @@ def read(given: Mapping[str, Any], stem: str | None = None) -> Config:
     )
     name = values["name"] or name_like(stem or PARTS[type(values["run"].task.data)])
     where = given.get("backend") or {}
-    return Config(name, values["run"], values["backend"], values["keeping"], isinstance(where, str) or "name" in where)
+    named = isinstance(where, str) or "name" in where, "checkpoint_every" in given
+    return Config(name, values["run"], values["backend"], values["keeping"], *named)
 
 
 def changes(settings: Any, overrides: Sequence[str]) -> dict[str, Any]:
@@ -152,15 +153,18 @@ def _name(given: Any) -> str:
 
 
 def _keeping(given: Mapping[str, Any]) -> Keeping:
-    special: dict[str, Read] = {"checkpoint_every": _every, "on_full_disk": partial(choice, ON_FULL_DISK)}
+    special: dict[str, Read] = {
+        "checkpoint_every": partial(_amount, int),
+        "on_full_disk": partial(choice, ON_FULL_DISK),
+    }
+    special |= dict.fromkeys(("checkpoint_minutes", "final_state_mb"), partial(_amount, float))
     return Keeping(**collected({key: partial(special[key], given[key], key) for key in special if key in given}))
 
 
-def _every(given: Any, path: str) -> int:
-    every: int = plain(int, given, path)
-    if every < 0:
-        refuse(path, f"got {every}; expected at least 0 (0 saves one only when the run is stopped)")
-    return every
+def _amount(kind: type, given: Any, path: str) -> Any:
+    if (amount := plain(kind, given, path)) < 0:
+        refuse(path, f"got {amount}; expected at least 0 (0 switches it off)")
+    return amount
 
 
 def _run(given: Mapping[str, Any]) -> Run:

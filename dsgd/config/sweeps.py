@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 MOST_RUNS = 1000
-NOT_SWEPT = ("name", "backend", "checkpoint_every", "on_full_disk")
+NOT_SWEPT = ("name", "backend", "checkpoint_every", "on_full_disk", "checkpoint_minutes", "final_state_mb")
 OPENING, CLOSING, QUOTES = "[{", "]}", "'\""
 
 Choice = dict[str, str]  # the value of each swept parameter, as text

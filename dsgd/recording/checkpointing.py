@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import os
 import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from numbers import Real
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dsgd.recording.checkpoints import FOLDER, NotKept, generations, make_way, save, step_of
+from dsgd.errors import bad_value
+from dsgd.recording.checkpoints import FOLDER, TENSORS, NotKept, generations, make_way, save, step_of
 from dsgd.storage.files import ASIDE, FULL, flush_folder, remedy, room
 from dsgd.storage.manifest import remove
 from dsgd.storage.snapshots import ENSEMBLE, write_leaves
+from dsgd.training.engine.checkpoint_schedule import MOST_GATHERED
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -35,12 +39,21 @@ class Keeping:
     """The checkpoint settings of a run.
 
     Args:
-        checkpoint_every: The steps between two checkpoints; 0 saves one only when the run is stopped.
+        checkpoint_every: The steps between two checkpoints; 0 saves none by steps.
         on_full_disk: If a checkpoint cannot be written, "continue" the run or "stop" it.
+        checkpoint_minutes: The longest time between two checkpoints; 0 saves none by time.
+        final_state_mb: The largest final training state that is kept, so that the run can get more steps.
     """
 
     checkpoint_every: int = 200
     on_full_disk: str = "continue"
+    checkpoint_minutes: float = 10.0
+    final_state_mb: float = 32.0
+
+    def __post_init__(self) -> None:
+        for name in ("checkpoint_every", "checkpoint_minutes", "final_state_mb"):
+            if not isinstance(value := getattr(self, name), Real) or not math.isfinite(value):
+                raise bad_value(name, value, "a finite number (0 switches it off)")
 
 
 @dataclass
@@ -49,7 +62,8 @@ class FolderKeeper:
 
     `steps` is the length of the run. `wished` says if the run should stop. `warn` reports a checkpoint that could not
     be written, once until another one succeeds. `seconds` is the training time before a resume. The `damaged`
-    checkpoints are removed after the next complete one.
+    checkpoints are removed after the next complete one. A run among many has `in_stack_of`, the number of runs that
+    share its time; it keeps no other checkpoint than its final state once it is finished.
     """
 
     folder: RunFolder
@@ -63,7 +77,25 @@ class FolderKeeper:
     failure: Exception | None = None  # the first since the last checkpoint; the error that stops a run remains
     began: float = field(default_factory=time.perf_counter)
 
+    optional: bool = False
+    in_stack_of: int = 0
+    last: int | None = None  # the step of `keep_last`, which is earlier than `steps` in a run that stops early
+    has_replicas: bool = False  # `keep_last` has written them
     forgets = True
+
+    @property
+    def interval(self) -> float:
+        return 60 * self.keeping.checkpoint_minutes
+
+    @property
+    def most_last_bytes(self) -> float:
+        return (
+            max(MOST_GATHERED, 1e6 * self.keeping.final_state_mb) if self.in_stack_of and not self.every else math.inf
+        )
+
+    def elapsed(self) -> float:
+        """Return the run's training time so far."""
+        return self.seconds + (time.perf_counter() - self.began) / max(1, self.in_stack_of)
 
     @property
     def every(self) -> int:
@@ -76,14 +108,14 @@ class FolderKeeper:
         """
         if world.step == self.steps:
             return
-        seconds = self.seconds + time.perf_counter() - self.began
+        seconds = self.elapsed()
         try:
             self.folder.flush()
             self.fitted(lambda: save(self.folder.path, world, self.origin, seconds, self.damaged))
             self.damaged = ()
             if not self._stops:
                 self.failure = None
-        except (NotKept, OSError) as error:
+        except Exception as error:  # also a tensor that safetensors does not take, or no memory for its copy
             self._not_kept(error, world.ensemble.params.matrix.nbytes)
 
     def keep_last(self, world: World, params: Mapping[str, Tensor]) -> None:
@@ -91,12 +123,14 @@ class FolderKeeper:
 
         Both are a precaution: if the disk refuses them, the run goes on. `finish` reports a result that does not fit.
         """
-        path, seconds = self.folder.path, self.seconds + time.perf_counter() - self.began
-        # Written beside the others, it would push the oldest of them out, although it does not stay.
+        path, seconds = self.folder.path, self.elapsed()
+        # Written beside the others, it would push the oldest of them out, although it may not stay.
         aside = path / f"last{ASIDE}{os.getpid()}"
-        with contextlib.suppress(NotKept, OSError):
+        self.last = world.step
+        with contextlib.suppress(Exception):
             self.folder.flush()
             write_leaves(path / ENSEMBLE, params, self.folder.attackers)
+            self.has_replicas = True
             if self.has_last:  # the run was resumed from it
                 return
             try:
@@ -112,26 +146,30 @@ class FolderKeeper:
     @property
     def has_last(self) -> bool:
         """True if the folder has the checkpoint of `keep_last`."""
-        return any(step_of(found) == self.steps for found in generations(self.folder.path) if found not in self.damaged)
+        return any(step_of(found) == self.last for found in generations(self.folder.path) if found not in self.damaged)
 
     def finish(self, params: Mapping[str, Tensor], traffic: Ledger | None = None, **facts: object) -> dict[str, Any]:
-        """Write the result and the summary, and remove the checkpoint of `keep_last`. Return the summary."""
+        """Write the result and the summary, and remove the checkpoints that are not kept. Return the summary."""
         path = self.folder.path
         try:
-            summary = self.folder.finish(params, traffic, **facts)
+            summary = self.folder.finish(None if self.has_replicas else params, traffic, **facts)
         except OSError as error:
             if error.errno not in FULL:
                 raise
             # The precautions must not take the room of the result, or of the checkpoint before them.
-            self._remove_last()
+            self._remove(most=0)
             (path / ENSEMBLE).unlink(missing_ok=True)
             summary = self.fitted(lambda: self.folder.finish(params, traffic, **facts))
-        self._remove_last()
+        self._remove(1e6 * self.keeping.final_state_mb)
         return summary
 
-    def _remove_last(self) -> None:
+    def _remove(self, most: float) -> None:
+        """Remove the final state if it has more than `most` bytes, and the other checkpoints of a run among many."""
         for found in generations(self.folder.path):
-            if step_of(found) == self.steps:
+            if step_of(found) not in (self.last, self.steps):
+                if self.in_stack_of:
+                    remove(found)
+            elif found in self.damaged or (found / TENSORS).stat().st_size > most:
                 remove(found)
         with contextlib.suppress(OSError):  # if there are others
             (self.folder.path / FOLDER).rmdir()
@@ -151,7 +189,7 @@ class FolderKeeper:
     @property
     def _stops(self) -> bool:
         """True if the run stops when a checkpoint cannot be written."""
-        return self.keeping.on_full_disk == "stop"
+        return self.keeping.on_full_disk == "stop" and self.every > 0
 
     def _not_kept(self, error: Exception, result: int) -> None:
         """Store the error, and warn about it, and about a final result of `result` bytes that will not fit either."""

@@ -37,6 +37,7 @@ KEPT = 3  # checkpoints
 TENSORS, STATE = "replicas.safetensors", "state.json"
 
 OWN = " and own parts "  # separates the versions from the digest of the user's own sources
+ANY_PARTS = "*"  # in place of that digest, if the run's code has been compared already
 
 Place = tuple[str, ...]
 Tell = Callable[[str], None]
@@ -66,6 +67,11 @@ class Checkpoint:
     world: World
     seconds: float
     numbers: Numbers = ()
+
+    @property
+    def logged(self) -> int:
+        """Return the step up to which the log was complete when the state was saved."""
+        return self.world.step - self.world.last
 
 
 def save(
@@ -130,8 +136,11 @@ def latest(
     strict: bool = False,
     other_version: bool = False,
     tell: Tell = print,
+    until: int | None = None,
 ) -> Checkpoint | None:
     """Load the newest intact checkpoint; return None if there is none. `tell` receives warnings about damaged ones.
+
+    Checkpoints after the step `until` are passed over.
 
     Raises:
         Damaged: The newest one is damaged, and `strict` is set.
@@ -142,6 +151,8 @@ def latest(
     damaged: list[Damaged] = []
     found = None
     for path in reversed(generations(run_folder)):
+        if until is not None and step_of(path) > until:
+            continue
         try:
             found = load(path, origin, layout, None if strict else tell, other_version)
             break
@@ -199,7 +210,9 @@ def _compare_sources(
 ) -> None:
     """Refuse or warn if the run was trained so far with other plug-ins, or another dsgd or torch."""
     (then, _, own_then), (ours, _, own_now) = (sources.partition(OWN) for sources in (kept, now))
-    if own_then != own_now and not other_parts:
+    if own_now == ANY_PARTS:
+        kept, now = then, ours
+    elif own_then != own_now and not other_parts:
         raise OtherSources(
             f"{path} was written with other parts of your own; put them back"
             " (for plug-ins, dsgd resume has --other-version)"

@@ -20,6 +20,8 @@ from dsgd.recording.timing import with_network
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.run_folder import (
     check_format,
+    check_log,
+    has_whole_log,
     is_finished,
     name_like,
     read_ensemble,
@@ -36,17 +38,17 @@ if TYPE_CHECKING:
 
 
 def train_into(
-    path: Path, run: Run, backend: Backend, listeners: Listeners, *, resume: bool, checkpoint_every: int
+    path: Path, run: Run, backend: Backend, listeners: Listeners, *, resume: bool, keeping: Keeping
 ) -> Result:
     """Train a run in a new folder; with `resume`, train what is left of it where the folder holds it already."""
     check_trackers(listeners.track)
     if begun := resume and (path / "config.yaml").is_file():
         check_format(path)
         run = in_unit_of(path, run)
-    config = Config(name_like(path.name), run, backend, Keeping(checkpoint_every))
+    config = Config(name_like(path.name), run, backend, keeping)
     if begun:
         refuse_another_run(path, run)
-        if _finished(path) and steps_of(path) == run.steps:
+        if _finished(path) and has_whole_log(path) and steps_of(path) == run.steps:
             warn_of_faults(path, run)
             return with_network(result_in(path, run), path, run)
         _, error = resume_run(config, path, listeners, strict=False, other_version=False)
@@ -95,6 +97,7 @@ def result_in(path: Path, run: Run | None) -> Result:
     if not _finished(path):
         raise ConfigError(f"{path}: got a run that is not finished; expected a finished run: continue it first")
     summary = read_summary(path)
+    check_log(path, summary, history := read_history(path))
     kept = "bytes_crossed", "dropped", "places", "kernels", "check", "data", "stopped_early"
     counts = {name: summary[name] for name in kept if name in summary} | read_best(path, summary)
     found = summary.get("data_sha256") or ""
@@ -103,4 +106,4 @@ def result_in(path: Path, run: Run | None) -> Result:
     with suppress(ValueError, OSError):  # the clock reads the folder again, and names the damage
         counts |= {"traffic": kept_ledger(path)}
     result = partial(EarlierResult, doubt=doubt) if run and (doubt := read_differently(path, run)) else Result
-    return result(read_ensemble(path), read_history(path), summary["seconds"], found, **counts, run=run)
+    return result(read_ensemble(path), history, summary["seconds"], found, **counts, run=run)

@@ -7,6 +7,7 @@ from typing import Any
 
 from dsgd.backends import BACKENDS, Backend
 from dsgd.recording.checkpointing import Keeping
+from dsgd.storage.run_folder import jsonable
 from dsgd.training.provenance.own_parts import described
 from dsgd.training.provenance.plugins import recorded
 from dsgd.training.run import Run
@@ -15,6 +16,8 @@ BESIDE_RUN = (
     "name",
     "checkpoint_every",
     "on_full_disk",
+    "checkpoint_minutes",
+    "final_state_mb",
     "backend",
     "plugins",
 )  # keys of a configuration that do not affect the results
@@ -22,19 +25,28 @@ BESIDE_RUN = (
 
 @dataclass(frozen=True)
 class Config:
-    """A run with its name, backend, and settings for checkpoints; `names_backend` is False for the default one."""
+    """A run with its name, backend, and settings for checkpoints.
+
+    `names_backend` is False for the default backend. `names_checkpoints` is False if the checkpoints are a default,
+    which never refuses a run.
+    """
 
     name: str
     run: Run
     backend: Backend
     keeping: Keeping
     names_backend: bool = field(default=True, compare=False)
+    names_checkpoints: bool = field(default=True, compare=False)
 
 
 def resolved(config: Config) -> dict[str, Any]:
     """Return the full configuration as plain values, from which `read` creates an equal one."""
-    backend: Any = config.backend
+    return {"name": config.name, **described(config.run), **beside_run(config.backend, config.keeping), **recorded()}
+
+
+def beside_run(backend: Any, keeping: Keeping) -> dict[str, Any]:
+    """Return the checkpoint settings and the backend, as a configuration has them."""
     # No file can name a backend of the user's own. The results are the same on the default one.
     name = next((name for name, kind in BACKENDS.items() if type(backend) is kind), None)
     where = {"backend": {"name": name, **asdict(backend)}} if name else {}
-    return {"name": config.name, **described(config.run), **asdict(config.keeping), **where, **recorded()}
+    return dict(jsonable(asdict(keeping) | where))

@@ -53,12 +53,21 @@ class Logger(Protocol):
 
 @dataclass(frozen=True)
 class Start:
-    """The arguments of a new logger: the run's folder, its configuration, and the step of a resume, if any."""
+    """The arguments of a new logger: the run's folder, its configuration, and the step of a resume, if any.
+
+    A run among many has the name of its sweep as `group`, and its `label` there.
+    """
 
     folder: Path
     config: Mapping[str, Any]
     step: int | None = None
     id: str | None = None
+    group: str = ""
+    label: str = ""
+
+    @property
+    def name(self) -> str:
+        return self.label or self.folder.resolve().name
 
 
 class TensorBoard:
@@ -94,17 +103,17 @@ class Wandb:
     def __init__(self, start: Start) -> None:
         library = import_module("wandb")
         beside: dict[str, str] = {}
-        if library.run is not None:  # `init` would return that run, or finish it
+        if library.run is not None or start.group:  # `init` would return the open run, or finish it
             if tuple(map(int, re.findall(r"\d+", library.__version__)[:3])) < (0, 19, 10):
                 raise InputError(
-                    f"got wandb {library.__version__} with an open run; expected 0.19.10 or newer, which can log two "
-                    "runs at once, or wandb.finish() before"
+                    f"got wandb {library.__version__} with an open run or a sweep; expected 0.19.10 or newer, which "
+                    "can log two runs at once, or wandb.finish() before"
                 )
-            beside = {"reinit": "create_new"}
+            beside = {"reinit": "create_new"} | ({"group": start.group} if start.group else {})
         self._run = library.init(
             project=os.environ.get("WANDB_PROJECT", PROJECT),
             dir=str(start.folder),
-            name=start.folder.resolve().name,
+            name=start.name,
             config=json.loads(to_json(dict(start.config))),
             id=start.id,
             resume="allow" if start.id else None,
@@ -140,7 +149,9 @@ class MlFlow:
         name = os.environ.get("MLFLOW_EXPERIMENT_NAME", PROJECT)
         known = client.get_experiment_by_name(name)
         experiment = known.experiment_id if known else client.create_experiment(name)
-        made: str = client.create_run(experiment, run_name=start.folder.resolve().name).info.run_id
+        made: str = client.create_run(experiment, run_name=start.name).info.run_id
+        if start.group:
+            client.set_tag(made, "sweep", start.group)
         knobs = flat(json.loads(to_json(dict(start.config))))
         names = names_at_mlflow(knobs, {})
         params = [self._entities.Param(names[knob], str(value)[:500]) for knob, value in knobs.items()]

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import ConfigError
@@ -27,24 +26,36 @@ def check_trackers(names: Sequence[str]) -> None:
             raise ConfigError(f"track: {error}") from None
 
 
-@contextmanager
-def tracked(names: Sequence[str], config: Config, folder: Path, step: int | None) -> Iterator[list[Tracker]]:
-    """Open the trackers of a run, which continues from `step` if given; close them with the run's outcome."""
-    from dsgd.recording.trackers import track
+def start_trackers(
+    track: Sequence[str],
+    config: Config,
+    folder: Path,
+    names: tuple[str, str] | None,
+    rows: Sequence[dict[str, Any]],
+    step: int | None,
+) -> list[Tracker]:
+    """Open the trackers of a run whose log has these `rows`, up to `step`. One that is new to the run gets them all."""
+    from dsgd.recording.trackers import Start, Tracker, known_ids
 
-    how: dict[str, Any] = {"config": resolved(config), "step": step, "tell": _warn}
-    trackers = [track(name, config.run, folder, **how) for name in dict.fromkeys(names)]
-    status = "ok"
-    try:
-        yield trackers
-    except BaseException as error:
-        from dsgd.training.engine.loop import Stopped
+    trackers = []
+    for name in dict.fromkeys(track):
+        ids = {} if step is None else known_ids(folder)
+        start = Start(folder, resolved(config), step if name in ids else None, ids.get(name), *names or ())
+        trackers.append(Tracker(name, start, config.run.steps, _warn))
+        for row in () if name in ids else rows:
+            trackers[-1].measured(row)
+    return trackers
 
-        status = "failed" if isinstance(error, Exception) and not isinstance(error, Stopped) else "interrupted"
-        raise
-    finally:
-        for tracker in trackers:
-            tracker.close(status)
+
+def track_afterwards(
+    track: Sequence[str], config: Config, folder: Path, names: tuple[str, str], rows: Sequence[dict[str, Any]]
+) -> None:
+    """Log a run that has ended to those trackers that do not have it yet."""
+    from dsgd.recording.trackers import known_ids
+
+    new = [name for name in track if name not in known_ids(folder)]
+    for tracker in start_trackers(new, config, folder, names, rows, None):
+        tracker.close("failed" if rows and "diverged" in rows[-1] else "ok")
 
 
 def _warn(sentence: str) -> None:

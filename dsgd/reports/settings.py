@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
 NOT_THE_RUN = frozenset(  # settings that do not affect curves
     {"name", "backend", "checkpoint_every", "on_full_disk", "metrics", "measure_every", "snapshot_every"}
+    | {"checkpoint_minutes", "final_state_mb"}
 )
 
 

@@ -56,6 +56,16 @@ def remedy(error: BaseException) -> str:
     return REMEDIES.get(getattr(error, "errno", None) or 0, "look after the disk, or give another folder")
 
 
+def is_unwritten(error: BaseException, folder: Path) -> bool:
+    """True if an error means that `folder` could not be written, or that a disk is full."""
+    if not isinstance(error, OSError) or error.errno not in REMEDIES:
+        return False
+    if error.errno in (*FULL, errno.EFBIG) or not isinstance(error.filename, str | bytes):
+        return True
+    file, here = Path(os.fsdecode(error.filename)).absolute(), folder.absolute()
+    return file.is_relative_to(here) or here.is_relative_to(file)
+
+
 def writable(folder: Path) -> bool:
     """True if the folder, or its nearest existing parent, is writable."""
     existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())

@@ -175,9 +175,15 @@ class RunFolder:
         write_atomically(self.path / METRICS, kept)
         write_atomically(self.path / EVENTS, happened)
 
-    def finish(self, params: Mapping[str, Tensor], traffic: Ledger | None = None, **facts: object) -> dict[str, Any]:
-        """Write the final parameters (n, ...) and the ledger, then the summary: status ok, `facts`, the last row."""
-        write_leaves(self.path / ENSEMBLE, params, self.attackers)
+    def finish(
+        self, params: Mapping[str, Tensor] | None, traffic: Ledger | None = None, **facts: object
+    ) -> dict[str, Any]:
+        """Write the final parameters (n, ...) and the ledger, then the summary: status ok, `facts`, the last row.
+
+        `params` is None if they have been written already.
+        """
+        if params is not None:
+            write_leaves(self.path / ENSEMBLE, params, self.attackers)
         self._keep(traffic)
         history = read_history(self.path)
         return self._close("ok", {**facts, "metrics": history[-1] if history else {}})
@@ -248,6 +254,15 @@ def check_log(path: Path, summary: Mapping[str, Any], rows: Sequence[Row]) -> No
     if isinstance(last, dict) and "step" in last and last["step"] not in steps:
         got = f"a log that ends at step {steps[-1]}" if steps else "an empty log"
         raise InputError(f"{path / METRICS}: got {got}; expected step {last['step']}, as in summary.json")
+
+
+def has_whole_log(path: Path) -> bool:
+    """Return False if the log of a run that has ended is damaged, or has lost its end."""
+    try:
+        check_log(path, read_summary(path), read_history(path))
+    except (OSError, ValueError):
+        return False
+    return True
 
 
 def read_environment(path: str | Path) -> dict[str, Any]:

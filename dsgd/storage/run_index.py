@@ -20,7 +20,6 @@ from typing import Any
 from dsgd.errors import InputError
 from dsgd.storage.files import json_in, write_atomically
 from dsgd.storage.locks import LOCK, Busy, refuse_busy
-from dsgd.storage.run_folder import to_json
 
 INDEX, REQUEST = "run_index", "request.json"
 
@@ -57,6 +56,7 @@ class Request:
         callbacks: True if the runs need callbacks that can stop them, which only their program has.
         order: The position among the folder's requests. Runs that were there before the index have 0.
         trains: The names of the runs that were unfinished when it started.
+        options: The backend, the checkpoint settings and the experiment loggers, for `dsgd resume`.
     """
 
     entries: Sequence[Entry] = ()
@@ -65,6 +65,7 @@ class Request:
     callbacks: bool = False
     order: int = 0
     trains: list[str] = field(default_factory=list)
+    options: dict[str, Any] = field(default_factory=dict)
 
     def place_in(self, folder: Path) -> Path:
         """Return the folder of its file and lock. A repeated request has the same one."""
@@ -74,7 +75,7 @@ class Request:
     def write(self, folder: Path) -> None:
         """Record the request in a folder of many runs."""
         (place := self.place_in(folder)).mkdir(parents=True, exist_ok=True)
-        write_atomically(place / REQUEST, to_json(vars(self) | {"entries": [*map(vars, self.entries)]}) + "\n")
+        write_atomically(place / REQUEST, json.dumps(vars(self) | {"entries": [*map(vars, self.entries)]}) + "\n")
 
 
 def read_request(file: Path) -> Request:
@@ -91,9 +92,21 @@ def read_request(file: Path) -> Request:
     raise InputError(f"{file}: got other content; expected a list of runs, as dsgd wrote it")
 
 
-def live_requests(folder: Path) -> Iterator[tuple[Request, Busy]]:
+def is_indexed(path: Path) -> bool:
+    """Return True if a command or call has requested the run in this folder as one of many."""
+    whole = path.resolve()
+    for file in (whole.parent.parent / INDEX).glob(f"*/{REQUEST}"):
+        with suppress(OSError, ValueError):
+            if any(entry.digest and entry.name == whole.name for entry in read_request(file).entries):
+                return True
+    return False
+
+
+def live_requests(folder: Path, but: Path | None = None) -> Iterator[tuple[Request, Busy]]:
     """Yield the requests that a process is training now, each with the error that names the process."""
     for lock in (folder / INDEX).glob(f"*/{LOCK}"):
+        if lock.parent == but:
+            continue
         with suppress(OSError, ValueError):  # a request that has no file yet has started no run
             try:
                 refuse_busy(lock.parent)

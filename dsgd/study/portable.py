@@ -14,8 +14,9 @@ from typing import Any
 from dsgd.errors import InputError
 from dsgd.storage.files import json_in, json_of, rows_of, write_atomically
 from dsgd.storage.locks import LOCK
-from dsgd.storage.run_folder import METRICS, TRAFFIC, read_environment, read_history, read_summary, to_json, valid_name
+from dsgd.storage.run_folder import METRICS, TRAFFIC, read_environment, read_history, to_json, valid_name
 from dsgd.storage.safe_yaml import read_file, to_text
+from dsgd.study.run_store import RESULTS, read_contents
 
 FILE = "runs.jsonl"
 NOT_CARRIED = ("run_dir", "metrics")  # a path, and the last of the rows
@@ -32,9 +33,8 @@ def pack(study: Path) -> None:
     lines = []
     for run in sorted((study / "runs").glob("*")):
         with suppress(OSError, ValueError, KeyError):  # not finished, or damaged: the run will be trained again
-            summary = read_summary(run)
-            if summary["status"] == "ok" or "diverged_after" in summary:
-                lines.append(to_json(_carried(run, summary)))
+            if (found := read_contents(run)).state in RESULTS:
+                lines.append(to_json(_carried(run, found.summary)))
     if lines:
         write_atomically(study / FILE, "".join(f"{line}\n" for line in lines))
 
@@ -80,7 +80,8 @@ def _carried(run: Path, summary: dict[str, Any]) -> dict[str, Any]:
         "run": run.name,
         "summary": {name: value for name, value in summary.items() if name not in NOT_CARRIED},
         "env": read_environment(run),
-        "config": read_file(run / "config.yaml"),
+        # The backend may have the address of a cluster.
+        "config": {name: value for name, value in read_file(run / "config.yaml").items() if name != "backend"},
         "rows": read_history(run),
         # The clock cannot make it again where the messages depend on the training.
         **({"traffic": json_in(run / TRAFFIC)} if (run / TRAFFIC).is_file() else {}),

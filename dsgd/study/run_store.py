@@ -14,8 +14,18 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal
 
-from dsgd.storage.files import json_in
-from dsgd.storage.run_folder import Row, check_format, check_log, read_events, read_history, read_summary
+from dsgd.errors import ConfigError
+from dsgd.storage.files import json_in, writable
+from dsgd.storage.locks import refuse_busy
+from dsgd.storage.run_folder import (
+    Row,
+    check_format,
+    check_log,
+    read_events,
+    read_history,
+    read_summary,
+    refuse_occupied,
+)
 from dsgd.storage.run_index import INDEX, REQUEST, Entry, Request, live_requests, read_request
 from dsgd.storage.run_record import CONFIG, is_locked
 from dsgd.storage.safe_yaml import read_file
@@ -68,6 +78,29 @@ def holds_runs(folder: Path) -> bool:
     return not (folder / CONFIG).is_file() and ((folder / INDEX).is_dir() or (folder / "runs").is_dir())
 
 
+def refuse_foreign(folder: Path, mark: str, expected: str) -> None:
+    """Raise ConfigError unless a folder is writable, and new, empty, or of the kind that has the file `mark`."""
+    try:
+        refuse_busy(folder)
+        # Another job may start meanwhile. Its first write makes the folder a sweep's, so that is looked for last.
+        try:
+            refuse_occupied(folder)
+        except FileExistsError:
+            if folder.is_symlink() or not (is_sweep(folder) if mark == SWEEP else (folder / mark).is_file()):
+                raise
+    except OSError as error:
+        raise ConfigError(f"out: {error}, or that of {expected}") from None
+    if not writable(folder):
+        raise ConfigError(f"out: got {folder}, which cannot be written; expected a folder with write access")
+
+
+def is_sweep(folder: Path) -> bool:
+    """Return True for the folder of a sweep, from Python or the command line. That of dsgd 0.3 may have runs alone."""
+    if any((folder / mark).is_file() for mark in (CONFIG, "study.json", "equivalence.json")):
+        return False
+    return (folder / INDEX).is_dir() or (folder / SWEEP).is_file() or any(folder.glob(f"runs/{'[0-9a-f]' * 20}"))
+
+
 def read_contents(path: Path, running: bool = False) -> Contents:
     """Read the summary and the log of a run. An interrupted run is waiting, unless a process is `running` it."""
     try:
@@ -111,13 +144,13 @@ def read_store(folder: Path) -> RunStore:
     return RunStore(folder, found, [*warnings, *_ambiguities(folder, found)])
 
 
-def read_requests(folder: Path, known: Collection[str] = ()) -> tuple[list[Request], list[str]]:
+def read_requests(folder: Path) -> tuple[list[Request], list[str]]:
     """Return the folder's requests, oldest first, and warnings about damaged ones.
 
-    Runs that no request lists, as in the folders of dsgd 0.3, form a first request, except those that are `known`.
+    Runs that no request lists, as in the folders of dsgd 0.3, form a first request.
     """
     # A request is written before its runs, so a run that starts during this call is not taken for an old one.
-    names = {path.parent.name for path in (folder / "runs").glob(f"[!.]*/{CONFIG}")} - {*known}
+    names = {path.parent.name for path in (folder / "runs").glob(f"[!.]*/{CONFIG}")}
     requests, warnings = [], []
     for file in sorted((folder / INDEX).glob(f"*/{REQUEST}")):
         try:
@@ -147,7 +180,10 @@ def _unindexed(folder: Path, names: Collection[str], has_index: bool) -> Request
     newest: dict[tuple[str, str], str] = {}
     for name in sorted(entries, key=started.__getitem__, reverse=True):
         entry = entries[name]
-        if not entry.excluded and (later := newest.setdefault((entry.label, _settings(entry.config)), name)) != name:
+        if (
+            not entry.excluded
+            and (later := newest.setdefault((entry.label, settings_text(entry.config)), name)) != name
+        ):
             entries[name] = replace(entry, excluded=f"{later} is newer, with the same label and settings")
     return Request([*entries.values()])
 
@@ -168,7 +204,7 @@ def replacements(requests: Sequence[Request]) -> dict[str, str]:
             by_key = _text([request.fixed | entry.key, seed]) if entry.key else ""
             # Earlier releases have stored the label alone. An unsupported combination has no configuration.
             by_label, without_seed = _text([entry.label, seed]), _text(request.fixed | entry.key)
-            by_settings = _settings(entry.config, LENGTHS) if entry.config and len(requests) > 1 else ""
+            by_settings = settings_text(entry.config, LENGTHS) if entry.config and len(requests) > 1 else ""
             added += [(text, entry) for text in (by_key, by_key and by_label, without_seed, by_settings) if text]
             if name in seen:
                 continue
@@ -198,7 +234,7 @@ def _told_apart(old: Entry, new: Entry) -> bool:
     return any(old.config.get(unit) != new.config.get(unit) for unit in {*LENGTHS} & {*key, *new.key})
 
 
-def _settings(config: Mapping[str, Any], ignored: Sequence[str] = ()) -> str:
+def settings_text(config: Mapping[str, Any], ignored: Sequence[str] = ()) -> str:
     """Return the settings of a run as a text, the same in all releases, without the digests of the user's own code."""
     # The registry loads networkx and scipy, which `import dsgd.study` must not.
     from dsgd._compat.later_settings import LATER_SETTINGS

@@ -48,11 +48,12 @@ from dsgd.study.discovery import (
 )
 from dsgd.study.pilots import pilot_notes
 from dsgd.study.report import Table, render_html, render_markdown
-from dsgd.study.sweeps.store import RUNS_A_WORKER, KeptRuns, Progress, StudyError
+from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
 from dsgd.training.provenance import plugins
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend
+    from dsgd.study.sweeps.trainer import KeptRuns
     from dsgd.training.engine.loop import Observer
     from dsgd.training.run import Run
 
@@ -80,6 +81,8 @@ def conduct(
     tell: Callable[[str], None] = lambda sentence: None,
     key: Callable[[Run], str] | None = None,
     runs_a_worker: int = RUNS_A_WORKER,
+    checkpoint_every: int = 0,
+    track: Sequence[str] = (),
 ) -> dict[str, Any]:
     """Train the missing runs of a study, test its claims and write the report.
 
@@ -92,7 +95,7 @@ def conduct(
         seed: The first seed, in place of the preset's.
         out: The folder; by default `runs/study-NAME-PRESET`.
         backend: Trains the runs; by default this process.
-        observers: Objects that are notified of each run's progress, if there is one worker.
+        observers: Objects that are notified of each run's progress.
         progress: Called at the start and after each run with the number of finished runs, their total, the last label,
             and the seconds left (None: not known yet).
         workers: The number of processes that train at the same time.
@@ -102,6 +105,8 @@ def conduct(
         tell: Receives a message when the seeds are doubled.
         key: Returns the name under which a run is stored; by default a digest of all that decides its result.
         runs_a_worker: The fewest missing runs for which a worker is started.
+        checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
+        track: Experiment loggers by name: tensorboard, wandb, mlflow.
 
     Returns:
         The summary, as in summary.json: claims with verdicts, the answer, the setting, versions and times.
@@ -112,6 +117,8 @@ def conduct(
         StudyError: The report failed, or some runs did. The others are finished and stored, and the next call retries.
     """
     from dsgd.backends.local import LocalBackend
+    from dsgd.recording.checkpointing import Keeping
+    from dsgd.study.sweeps.trainer import KeptRuns
 
     began = time.perf_counter()
     study = find_study(study) if isinstance(study, str) else study
@@ -125,9 +132,9 @@ def conduct(
     folder = Path(out) if out is not None else study_folder(study, preset, seed, words)
     _refuse_foreign(folder, study)
     accepts = declared(StudyTraits, study).accepts_divergence
-    backend = backend or LocalBackend()
-    kept = KeptRuns(folder, backend, tuple(observers), progress, key or _key, workers, accepts, runs_a_worker)
-    asked = Asked(study, preset, settings, tuple(words), began, tuple(where), told=bool(words) or not changes)
+    backend, keeping = backend or LocalBackend(), Keeping(checkpoint_every)
+    kept = KeptRuns(folder, backend, workers, runs_a_worker, keeping, lambda _: observers, track, progress, accepts)
+    asked = Asked(study, preset, settings, tuple(words), began, tuple(where), bool(words) or not changes, key=key)
     with locked(folder):
         if portable.is_carried(folder):
             portable.unpack(folder)
@@ -172,6 +179,7 @@ class Asked:
     told: bool = True
     trained: int = 0
     look: int = 1
+    key: Callable[[Run], str] | None = None
 
 
 def _answer(asked: Asked, kept: KeptRuns) -> dict[str, Any]:
@@ -209,10 +217,13 @@ def _further(
 
 def _trained(asked: Asked, runs: Mapping[Any, Run], kept: KeptRuns) -> tuple[dict[Any, Path], int]:
     """Train the missing runs; return the folders of all runs and the number trained."""
-    labels = {str(label): run for label, run in runs.items()}
-    folders = kept.folders(labels)
+    from dsgd.study.sweeps.placement import place
+    from dsgd.training.provenance.fingerprint import key
+
+    keys = {str(label): label for label in runs}
+    placed = place(kept.folder, {text: runs[label] for text, label in keys.items()}, keys, key=asked.key or key)
     _mark(kept.folder, asked)
-    return {label: folders[str(label)] for label in runs}, kept.train_missing(labels, folders)
+    return {label: placed.folders[str(label)] for label in runs}, kept.train_missing(placed)
 
 
 def _histories(folders: Mapping[Any, Path], runs: Mapping[Any, Run]) -> Any:
@@ -344,9 +355,3 @@ def _mark(folder: Path, asked: Asked) -> None:
         marking["command"] = _line(asked, named, [*asked.words, *asked.where, *plugins.named()])
     folder.mkdir(parents=True, exist_ok=True)
     write_atomically(folder / MARK, run_folder.to_json(marking) + "\n")
-
-
-def _key(run: Run) -> str:
-    from dsgd.training.provenance.fingerprint import key
-
-    return key(run)

@@ -11,7 +11,7 @@ from dsgd.backends.worker import hello
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.storage.run_folder import read_history
-from dsgd.study.sweeps.store import KeptRuns
+from dsgd.study.sweeps.trainer import KeptRuns
 from tests.helpers.fleets import in_processes
 from tests.helpers.forks import forking
 from tests.helpers.post import everywhere

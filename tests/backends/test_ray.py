@@ -271,7 +271,7 @@ def test_a_study_is_spread_over_the_cluster_and_answers_the_same(tmp_path):
     """Its runs are tasks; what is finished is kept, and each says on what machine it was computed."""
     from dsgd.storage.run_folder import read_environment, read_history
     from dsgd.study.runner import conduct
-    from dsgd.study.sweeps.store import default_workers
+    from dsgd.study.sweeps.trainer import default_workers
 
     backend = RayBackend(cpus=0.5)
     assert default_workers(backend) == 1

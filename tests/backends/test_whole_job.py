@@ -104,7 +104,7 @@ def test_the_workers_of_a_sweep_leave_sigterm_to_their_parent_which_ends_them(sm
 
     from dsgd.backends import LocalBackend
     from dsgd.recording.signals import Terminated
-    from dsgd.study.sweeps.store import KeptRuns
+    from dsgd.study.sweeps.trainer import KeptRuns
 
     runs = {str(n): gated(small(n=n, steps=steps), tmp_path, 1) for n, steps in ((3, 1), (4, 2), (5, 3))}
     runs["endless"] = small(n=6, steps=10**9, measure_every=10**9)

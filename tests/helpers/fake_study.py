@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import torch
 
+from dsgd import Result
 from dsgd.models import Mlp
 from dsgd.study.runner import Claim, Report
 from dsgd.training import Run, Task
@@ -52,9 +53,7 @@ class Trainer:
             observer.measured({"step": 0, "value": run.seed % 2, "missing": math.nan})
         if run.seed in self.fails:
             raise self.fails[run.seed]
-        return SimpleNamespace(
-            params={"w": torch.ones(4, 3)}, data_sha256="0" * 64, data="", best_step=None, traffic=None
-        )
+        return Result({"w": torch.ones(4, 3)}, [], 0.5, "0" * 64)
 
 
 def a_study(low=-10.0, high=10.0):

@@ -25,7 +25,7 @@ def forking():
     """Let dsgd fork the workers of runs and studies during the block."""
     with (
         patch("torch.multiprocessing.get_context", lambda _: FORKS),
-        patch("dsgd.study.sweeps.store.get_context", lambda _: FORKS),
+        patch("dsgd.backends.pool.get_context", lambda _: FORKS),
     ):
         yield
 

@@ -205,7 +205,7 @@ def test_workers_end_with_the_process_that_started_them(tmp_path):
 import os, signal, time
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
-from dsgd.study.sweeps.store import _begin_worker
+from dsgd.study.sweeps.trainer import _begin_worker
 if __name__ == "__main__":
     pool = ProcessPoolExecutor(1, get_context("spawn"), _begin_worker, (1,))
     print(pool.submit(os.getpid).result(), flush=True)

@@ -9,7 +9,7 @@ import torch
 
 from dsgd.errors import diverged
 from dsgd.gradients import GRADIENTS
-from dsgd.study.sweeps.store import KeptRuns
+from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.study.sweeps.time_left import examples_a_step, gradients_a_step
 from dsgd.training import Run
 from tests.helpers.waiting import Clock

@@ -1,12 +1,13 @@
 """Arguments and help of `dsgd equivalence`."""
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from dsgd.cli import completion
-from dsgd.cli.options import Device, Insecure, Json, Plugin, config_and_overrides, overrides_of
+from dsgd.cli.options import Device, Insecure, Json, Plugin, Track, config_and_overrides, overrides_of
 
 
 def equivalence(
@@ -39,6 +40,7 @@ def equivalence(
     device: Device = None,
     insecure_cluster: Insecure = False,
     plugin: Plugin = None,
+    track: Track = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print the estimated cost. Do not train.")] = False,
     workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: one a core, or one a GPU.")] = 0,
     as_json: Json = False,
@@ -53,4 +55,4 @@ def equivalence(
     path, overrides = config_and_overrides(arguments)
     words = (*overrides, *overrides_of(device, insecure_cluster))
     asked = Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers, borrow_preconditioner)
-    answer(asked, dry_run, as_json)
+    answer(replace(asked, track=tuple(track or ())), dry_run, as_json)

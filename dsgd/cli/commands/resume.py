@@ -14,7 +14,8 @@ from dsgd.cli.options import (
 
 
 def resume(
-    run_dir: Annotated[Path, folder_argument("RUN_DIR", "Folder of an interrupted run.")],
+    context: typer.Context,
+    run_dir: Annotated[Path, folder_argument("RUN_DIR", "Folder of a run, a sweep, an equivalence or a study.")],
     overrides: Annotated[
         list[str] | None,
         typer.Argument(
@@ -32,10 +33,18 @@ def resume(
     track: Track = None,
     as_json: Json = False,
 ) -> None:
-    """Continue an interrupted run.
+    """Continue an interrupted run, or many.
 
-    Start from its newest complete checkpoint. The results are the same as without the interruption.
+    Start from the newest complete checkpoint. The results are the same as without the interruption.
     """
+    from dsgd.cli.train.resume_all import resume_all
     from dsgd.cli.train.run import go_on
+    from dsgd.study.run_store import holds_runs
 
-    go_on(run_dir, overrides or [], strict, other_version, as_json, track or ())
+    if not holds_runs(run_dir):
+        go_on(run_dir, overrides or [], strict, other_version, as_json, track or ())
+    elif strict or other_version:
+        option = "--strict" if strict else "--other-version"
+        raise typer.BadParameter("got a folder of many runs; expected that of a single run", param_hint=option)
+    elif words := resume_all(run_dir, overrides or [], as_json, track or ()):
+        raise typer.Exit(context.find_root().command.main(words, "dsgd", standalone_mode=False) or 0)

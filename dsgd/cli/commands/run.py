@@ -38,6 +38,12 @@ def run(
     workers: Annotated[
         int, typer.Option(min=0, help="Number of processes for a sweep; 0: one a core, or one a GPU.")
     ] = 0,
+    as_sweep: Annotated[
+        bool, typer.Option("--sweep", help="Make a sweep of a single run too, so that other jobs can add theirs.")
+    ] = False,
+    skip_unsupported: Annotated[
+        bool, typer.Option("--skip-unsupported", help="Leave out the combinations of a sweep that are not supported.")
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Train a run, or a sweep of runs.
@@ -50,15 +56,12 @@ def run(
     from dsgd.cli.train import sweep
     from dsgd.cli.train.run import train
     from dsgd.config import load
+    from dsgd.study.run_store import is_sweep
 
     path, overrides = config_and_overrides(arguments)
     words = [*overrides, *overrides_of(device, insecure_cluster)]
-    asked = sweep.Asked(sweep.read_sweep(words), path, out, workers)
-    if asked.sweep.swept and track:
-        raise typer.BadParameter(
-            "got a tracker for a sweep; expected a single run: trackers cannot follow several", param_hint="--track"
-        )
-    if asked.sweep.swept:
+    asked = sweep.Asked(sweep.read_sweep(words), path, out, workers, tuple(track or ()), skip_unsupported)
+    if asked.sweep.swept or as_sweep or (out and is_sweep(out)):
         with known_parts(path, "dsgd.sweep(runs, out='runs/sweep')", words):
             (dry_runs.show_sweep if dry_run else sweep.conduct)(asked, as_json)
         return

@@ -12,6 +12,7 @@ from dsgd.cli.options import (
     Insecure,
     Json,
     Plugin,
+    Track,
     overrides_of,
 )
 from dsgd.recording.signals import terminable
@@ -38,6 +39,8 @@ def study(
     insecure_cluster: Insecure = False,
     workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: one a core, or one a GPU.")] = 0,
     plugin: Plugin = None,
+    track: Track = None,
+    checkpoint_every: Annotated[int, typer.Option(min=0, help="Steps between two checkpoints; 0: by time.")] = 0,
     as_json: Json = False,
 ) -> None:
     """Run a study and test its claims.
@@ -52,5 +55,5 @@ def study(
         where = [word for word in words or [] if BACKEND.match(word)]
         changes = [word for word in words or [] if word not in where]
         where += overrides_of(device, insecure_cluster)
-        summary, folder = conducted(name, changes, preset, seed, out, where, workers)
+        summary, folder = conducted(name, changes, preset, seed, out, where, workers, checkpoint_every, track or ())
     output.show(summary, output.of_study(summary, folder), as_json)

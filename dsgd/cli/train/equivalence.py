@@ -14,22 +14,23 @@ from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.plugins import known_parts, warn_of_changes
 from dsgd.cli.train.run import check_machine
+from dsgd.cli.train.sweep import trainer_for
 from dsgd.config import Config, ConfigError, load
 from dsgd.config.sweeps import read_sweep
 from dsgd.recording.same_run import changed_data
 from dsgd.recording.signals import status_of, terminable
-from dsgd.storage.files import disk_error
+from dsgd.storage.files import disk_error, is_unwritten
 from dsgd.storage.locks import Busy
 from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.study.equivalence.found import in_text
 from dsgd.study.equivalence.measure import conduct, estimate
 from dsgd.study.equivalence.plan import Plan
-from dsgd.study.sweeps.store import RUNS_A_WORKER, StudyError, default_workers, is_unwritten
+from dsgd.study.sweeps import StudyError
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named
 from dsgd.training.validation.data_line import data_lines
 
-OPTIONS = re.compile("^(seeds|batches|rate|points|examples|out): ")  # arguments of `dsgd.equivalence`
+OPTIONS = re.compile("^(seeds|batches|rate|points|examples|out|track): ")  # arguments of `dsgd.equivalence`
 
 
 @dataclass(frozen=True)
@@ -47,6 +48,7 @@ class Asked:
     out: Path | None
     workers: int
     borrow_preconditioner: bool = False
+    track: tuple[str, ...] = ()
 
     def command(self, folder: Path) -> str:
         """Return the command that continues this one."""
@@ -55,6 +57,7 @@ class Asked:
         spelled = [word for name, value in options.items() for word in (f"--{name}", str(value))]
         given = [*([str(self.path)] if self.path else []), *self.words]
         flags = ["--orders"] * self.orders + ["--borrow-preconditioner"] * self.borrow_preconditioner
+        flags += [word for name in self.track for word in ("--track", name)]
         return shlex.join(["dsgd", "equivalence", *given, *spelled, *flags, *named()])
 
     def totals(self) -> tuple[int, ...]:
@@ -88,10 +91,9 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
             output.show(asdict(cost) | {"folder": str(folder)}, str(cost), as_json)
             return
         with terminable():
-            workers, least = asked.workers or default_workers(backend), 1 if asked.workers else RUNS_A_WORKER
-            found = conduct(plan, folder, backend, workers, command=command, runs_a_worker=least)
+            found = conduct(plan, trainer_for(folder, config, asked.workers, asked.track), command=command)
     except KeyboardInterrupt as error:
-        output.say(f"interrupted; finished runs are kept; to train the others: {command}")
+        output.say(f"interrupted; finished runs and checkpoints are kept; to continue: {command}")
         raise typer.Exit(status_of(error)) from None
     except ConfigError as error:
         raise ConfigError(*(OPTIONS.sub(r"--\1: ", problem) for problem in error.problems)) from error

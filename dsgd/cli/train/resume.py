@@ -6,11 +6,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.plugins import known_parts
-from dsgd.cli.results.run_status import call_for_all, facts, is_program_sweep, kind_of
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
 from dsgd.recording.display.advice import resume_call
 from dsgd.recording.same_run import in_unit_of, length_given
-from dsgd.storage.run_folder import check_format, is_finished, read_summary, steps_of
+from dsgd.storage.run_folder import check_format, has_whole_log, is_finished, read_summary, steps_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,11 +21,6 @@ CHANGEABLE = [*(key for key in BESIDE_RUN if key not in ("name", "plugins")), "s
 def finished(path: Path) -> dict[str, Any] | None:
     """Return the summary of a finished run, else None. Raise ConfigError if the folder is damaged or holds no run."""
     if not (path / "config.yaml").is_file():
-        if kind_of(path) or is_program_sweep(path):
-            commands, call = facts(path)["next"], call_for_all(path)
-            if commands or call:
-                how = f": {commands[0]}" if commands else f", in Python: {call}"
-                raise ConfigError(f"{path} holds several runs; expected the folder of one. To continue all{how}")
         what = "has no config.yaml" if path.is_dir() else "is no folder"
         raise ConfigError(f"{path} {what}; expected the folder of a run")
     try:
@@ -37,17 +31,22 @@ def finished(path: Path) -> dict[str, Any] | None:
     except (OSError, ValueError) as error:
         # The run may be finished: training it again would replace its result.
         raise ConfigError(f"{error}; repair the file, or delete it to continue from the newest checkpoint") from None
-    return summary if is_finished(path, summary) else None
+    return summary if is_finished(path, summary) and has_whole_log(path) else None
+
+
+def refuse_other_settings(overrides: Sequence[str], changeable: Sequence[str] = CHANGEABLE) -> None:
+    """Raise ConfigError for an override of a setting that must stay as it is."""
+    for override in overrides:
+        if override.partition("=")[0].partition(".")[0].strip() not in changeable:
+            allowed = ", ".join(changeable)
+            raise ConfigError(
+                f"{override}: cannot change in a run that is continued; expected one of {allowed}, or a new dsgd run"
+            )
 
 
 def config_of(path: Path, overrides: Sequence[str]) -> Config:
     """Read the configuration of a run. Raise ConfigError if it is damaged, or if an override would change results."""
-    for override in overrides:
-        if override.partition("=")[0].partition(".")[0].strip() not in CHANGEABLE:
-            allowed = ", ".join(CHANGEABLE)
-            raise ConfigError(
-                f"{override}: cannot change in a run that is continued; expected one of {allowed}, or a new dsgd run"
-            )
+    refuse_other_settings(overrides)
     with known_parts(path / "config.yaml", resume_call(path)):
         config = load(path / "config.yaml", overrides)
     if config.run.network_decides and any(one.lstrip().startswith("network") for one in overrides):
@@ -57,4 +56,4 @@ def config_of(path: Path, overrides: Sequence[str]) -> Config:
     kept = steps_of(path)
     if kept and config.run.steps < kept:
         raise ConfigError(f"{length_given(config.run)}; expected at least {kept}, as the run has them")
-    return replace(config, run=in_unit_of(path, config.run))
+    return replace(config, run=in_unit_of(path, config.run), names_checkpoints=False)

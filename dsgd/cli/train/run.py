@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def _as_options() -> Iterator[None]:
+def as_options() -> Iterator[None]:
     """Name the command's options in errors that name the arguments `out` and `track` of `dsgd.train`."""
     try:
         yield
@@ -45,7 +45,7 @@ def _as_options() -> Iterator[None]:
         raise ConfigError(*(re.sub("^(out|track): ", r"--\1: ", problem) for problem in error.problems)) from error
 
 
-@_as_options()
+@as_options()
 def train(config: Config, out: Path | None, as_json: bool, track: Sequence[str] = ()) -> None:
     """Train a new run, in the folder `out` or in one with its name."""
     refuse_taken(out)
@@ -57,7 +57,7 @@ def train(config: Config, out: Path | None, as_json: bool, track: Sequence[str] 
         _tell(record(config, folder, Listeners(track)), folder, as_json)
 
 
-@_as_options()
+@as_options()
 def go_on(
     folder: Path,
     overrides: Sequence[str],
@@ -68,7 +68,7 @@ def go_on(
 ) -> None:
     """Continue an interrupted run; print the summary of a finished one."""
     summary, config = finished(folder), config_of(folder, overrides)
-    if summary and config.run.steps == summary["steps"]:
+    if summary and config.run.steps == summary.get("planned_steps", summary["steps"]):
         output.say(f"{folder} is finished; nothing is left to do")
         if any(override.startswith("network") for override in overrides):
             output.say("warning: a finished run keeps its network; dsgd clock gives its seconds on another")

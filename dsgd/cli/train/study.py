@@ -12,9 +12,10 @@ from dsgd.config import ConfigError, backend_of, changes
 from dsgd.config.checks import check_backend
 from dsgd.recording.display.progress import study_progress
 from dsgd.recording.signals import status_of
-from dsgd.storage.files import disk_error, writable
+from dsgd.storage.files import disk_error, is_unwritten, writable
 from dsgd.study import runner
-from dsgd.study.sweeps.store import RUNS_A_WORKER, default_workers, is_unwritten
+from dsgd.study.sweeps import RUNS_A_WORKER
+from dsgd.study.sweeps.trainer import default_workers
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,6 +30,8 @@ def conducted(
     out: Path | None,
     where: Sequence[str],
     workers: int,
+    checkpoint_every: int = 0,
+    track: Sequence[str] = (),
 ) -> tuple[dict[str, Any], Path]:
     """Run a study; return its summary and its folder.
 
@@ -51,6 +54,9 @@ def conducted(
             raise ConfigError(f"--out: got {folder}, which cannot be written; expected a folder with write access")
         how: dict[str, Any] = {"backend": backend, "workers": workers or default_workers(backend)}
         how["runs_a_worker"] = 1 if workers else RUNS_A_WORKER
+        how |= {"checkpoint_every": checkpoint_every, "track": track}
+        where = [*where, *(f"--track={name}" for name in track)]
+        where += [f"--checkpoint-every={checkpoint_every}"] if checkpoint_every else []
         with study_progress() as progress:
             how |= {"changes": changed, "words": words, "where": where, "progress": progress, "tell": say}
             return runner.conduct(study, preset, seed, folder, **how), folder

@@ -1,6 +1,6 @@
 """Hyper-parameter sweeps: `dsgd run` with several values trains every combination and prints a table.
 
-    sweep.json  runs.csv  table.csv  runs/n-8_seed-0-1f3a9c2e ...
+    sweep.json  runs.csv  table.csv  run_index/  runs/n-8_seed-0-1f3a9c2e ...
 
 A run's folder is named by the values that differ and by a digest of all that decides its result. A finished run is
 therefore reused exactly when the same run is asked for again.
@@ -12,6 +12,8 @@ import hashlib
 import json
 import shlex
 import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,22 +22,27 @@ import typer
 
 from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
-from dsgd.cli.results.sweep_tables import csv_of_runs, csv_of_table, in_print, run_row, table_of
-from dsgd.cli.train.run import check_machine
+from dsgd.cli.results.next_commands import argument
+from dsgd.cli.results.sweep_tables import csv_of_runs, csv_of_table, in_print, run_row, summary_of, table_of
+from dsgd.cli.train.run import as_options, check_machine
 from dsgd.config import BESIDE_RUN, ConfigError, content_of, load
+from dsgd.config.checks import check_model
 from dsgd.config.overrides import with_overrides
-from dsgd.config.sweeps import file_name_of, label_of, read_sweep
-from dsgd.recording.display.progress import Together, study_progress
+from dsgd.config.sweeps import file_name_of, key_of, label_of, read_sweep
+from dsgd.recording.display.progress import study_progress
 from dsgd.recording.recorded import warn_of_large_files
-from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.signals import status_of, terminable
 from dsgd.storage import host, run_folder
-from dsgd.storage.files import disk_error, writable, write_atomically
-from dsgd.storage.locks import Busy, locked, refuse_busy
-from dsgd.study.analysis.loading import SWEEP as MARK
-from dsgd.study.sweeps.store import RUNS_A_WORKER, KeptRuns, StudyError, default_workers, is_unwritten
+from dsgd.storage.files import disk_error, is_unwritten, write_atomically
+from dsgd.storage.locks import Busy
+from dsgd.storage.run_index import INDEX
+from dsgd.study.analysis.keys import Key
+from dsgd.study.run_store import LENGTHS, RESULTS, read_requests, read_store, refuse_foreign
+from dsgd.study.run_store import SWEEP as MARK
+from dsgd.study.sweeps import RUNS_A_WORKER, StudyError
+from dsgd.study.sweeps.placement import Placed, place
+from dsgd.study.sweeps.trainer import KeptRuns, default_workers
 from dsgd.training.engine.workload import workloads
-from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named
 from dsgd.training.validation.data_line import data_lines
 from dsgd.training.validation.same_graphs import same_graphs_lines
@@ -48,7 +55,7 @@ if TYPE_CHECKING:
 
 __all__ = ["MARK", "Asked", "conduct", "read_sweep"]
 
-FINISHED = ("ok", "diverged")
+FINISHED = ("ok", "diverged", "unsupported")
 
 
 @dataclass(frozen=True)
@@ -59,10 +66,14 @@ class Asked:
     path: Path | None
     out: Path | None = None
     workers: int = 0
+    track: tuple[str, ...] = ()
+    skip_unsupported: bool = False
 
     def command(self) -> str:
         """Return the command that continues the sweep."""
         words = [*([str(self.path)] if self.path else []), *self.sweep.words]
+        words += ["--sweep"] * (not self.sweep.swept) + ["--skip-unsupported"] * self.skip_unsupported
+        words += [word for name in self.track for word in ("--track", name)]
         return shlex.join(["dsgd", "run", *words, *(["--out", str(self.out)] if self.out else []), *named()])
 
     def folder(self, name: str) -> Path:
@@ -72,8 +83,20 @@ class Asked:
         given = {} if self.path is None else content_of(self.path)
         given, _ = with_overrides(given, self.sweep.fixed())
         told = {name: value for name, value in given.items() if name not in BESIDE_RUN}
-        digest = hashlib.sha256(json.dumps([told, sorted(self.sweep.swept)], sort_keys=True).encode()).hexdigest()
-        return Path("runs") / run_folder.valid_name(f"sweep-{name[:80]}-{digest[:8]}")
+
+        def named(settings: Mapping[str, Any]) -> Path:
+            digest = hashlib.sha256(json.dumps([settings, sorted(self.sweep.swept)], sort_keys=True).encode())
+            return Path("runs") / run_folder.valid_name(f"sweep-{name[:80]}-{digest.hexdigest()[:8]}")
+
+        # The name covers the length, as in all releases. A longer sweep goes to the folder of the shorter one.
+        unit = run_folder.unit_of(told)
+        for other in () if named(told).exists() else sorted(Path("runs").glob(f"sweep-{name[:80]}-*/{INDEX}")):
+            stored = {entry.config.get(unit) or 0 for one in read_requests(other.parent)[0] for entry in one.entries}
+            lengths = [*stored, *map(int, stored)]  # epochs=2 is stored as 2.0
+            others = {key: value for key, value in told.items() if key != unit}
+            if other.parent in (named(others), *(named(others | {unit: length}) for length in lengths)):
+                return other.parent
+        return named(told)
 
 
 @dataclass(frozen=True)
@@ -88,19 +111,32 @@ class Point:
         return label_of(self.choice)
 
 
-def points_of(asked: Asked) -> list[Point]:
-    """Return all combinations. Raise ConfigError for any invalid one, and for two that are the same run."""
-    points, problems = list[Point](), dict[str, str]()
+def points_of(asked: Asked) -> tuple[list[Point], list[dict[str, Any]]]:
+    """Return the combinations to train, and the table's rows for those that are skipped.
+
+    Raises:
+        ConfigError: A combination is invalid and cannot be skipped, or two are the same run.
+    """
+    points, skipped, problems = list[Point](), list[dict[str, Any]](), dict[str, str]()
     for choice in asked.sweep.choices():
         try:
-            points.append(Point(choice, load(asked.path, asked.sweep.overrides(choice))))
+            config = load(asked.path, asked.sweep.overrides(choice))
+            if asked.skip_unsupported:
+                check_model(config.run)
+            points.append(Point(choice or {"seed": str(config.run.seed)}, config))
         except ConfigError as error:
             problems |= {problem: label_of(choice) for problem in reversed(error.problems) if problem not in problems}
-    if problems:
-        lines = (f"{problem} (at {label}){_for_one_part(problem, asked.sweep)}" for problem, label in problems.items())
+            row = {"label": label_of(choice), "values": asked.sweep.values(choice), "folder": ""}
+            skipped.append(row | {"status": "unsupported", "error": "; ".join(error.problems), "metrics": {}})
+    if problems and not (points and asked.skip_unsupported):
+        lines = [
+            f"{one}{label and f' (at {label})'}{_for_one_part(one, asked.sweep)}" for one, label in problems.items()
+        ]
+        lines[-1] += "; --skip-unsupported trains the other runs" if points else ""
         raise ConfigError(*lines)
     _refuse_equal(points)
-    return points
+    output.say(*(f"skipped {row['label']}: {row['error']}" for row in skipped))
+    return points, skipped
 
 
 def _for_one_part(problem: str, sweep: Sweep) -> str:
@@ -122,6 +158,7 @@ def _refuse_equal(points: Sequence[Point]) -> None:
             )
 
 
+@as_options()
 def conduct(asked: Asked, as_json: bool) -> None:
     """Train the missing runs and print the table.
 
@@ -129,10 +166,11 @@ def conduct(asked: Asked, as_json: bool) -> None:
         typer.Exit: A signal ended the sweep.
         StudyError: The folder cannot be written, or some runs failed; the others are finished first.
     """
-    points = points_of(asked)
+    points, skipped = points_of(asked)
     config = points[0].config
     folder = asked.folder(config.name)
-    _refuse_foreign(folder)
+    refuse_foreign(folder, MARK, "a sweep")
+    trainer = trainer_for(folder, config, asked.workers, asked.track)
     differing = {repr(replace(point.config.run, seed=0)): point.config for point in points}
     for one in differing.values():
         check_machine(one)
@@ -140,64 +178,74 @@ def conduct(asked: Asked, as_json: bool) -> None:
     warn_of_large_files([*differing.values()], folder)
     runs = [point.config.run for point in points]
     output.say(*data_lines(runs), *same_graphs_lines(runs), *workloads(runs))
+    with ending_sweep(folder, asked.command()):
+        began, placed = time.perf_counter(), place_points(asked, points, folder)
+        keys = {row["label"]: Key(**row["values"]) for row in skipped}
+        trained, error = train_placed(
+            trainer, placed.with_unsupported({row["label"]: row["error"] for row in skipped}, keys)
+        )
+        rows = [*(run_row(p.label, asked.sweep.values(p.choice), placed.folders[p.label]) for p in points), *skipped]
+        facts = {"trained": trained, "seconds": time.perf_counter() - began}
+        show_table(folder, _summary(asked, folder, rows) | facts, error, as_json)
+
+
+def trainer_for(folder: Path, config: Config, workers: int, track: Sequence[str]) -> KeptRuns:
+    """Return the trainer of a command's runs. They save by steps only if the configuration asks for it."""
+    keeping = config.keeping if config.names_checkpoints else replace(config.keeping, checkpoint_every=0)
+    processes = (workers, 1) if workers else (default_workers(config.backend), RUNS_A_WORKER)
+    return KeptRuns(folder, config.backend, *processes, keeping, track=track, accepts_divergence=True)
+
+
+def place_points(asked: Asked, points: Sequence[Point], folder: Path) -> Placed:
+    """Return the runs with their folders. Every setting that is typed, but the length, is a part of their keys."""
+    typed = {key_of(word): word.partition("=")[2] for word in asked.sweep.fixed()}
+    typed = {key: text for key, text in typed.items() if key.partition(".")[0] not in (*BESIDE_RUN, *LENGTHS)}
+    fixed = asked.sweep.values(typed) | ({"file": str(asked.path)} if asked.path else {})
+    keys = {point.label: Key(**asked.sweep.values(point.choice)) for point in points}
+    prefixes = {point.label: file_name_of(point.choice) for point in points}
+    return place(folder, {p.label: p.config.run for p in points}, keys, prefixes, fixed=fixed, command=asked.command())
+
+
+def train_placed(trainer: KeptRuns, placed: Placed) -> tuple[int | None, str]:
+    """Train the missing runs, with progress; return their number, or None and a sentence about failed runs."""
+    with study_progress() as count:
+        try:
+            return replace(trainer, progress=count).train_missing(placed), ""
+        except StudyError as failed:
+            return None, str(failed)
+
+
+@contextmanager
+def ending_sweep(folder: Path, command: str) -> Iterator[None]:
+    """Say how to continue if a signal or a disk error ends the block."""
     try:
-        with terminable(), locked(folder):
-            failed = _trained(asked, points, folder, as_json)
+        with terminable():
+            yield
     except Busy as error:
         raise ConfigError(str(error)) from None
     except KeyboardInterrupt as error:
-        output.say(_interrupted(points, folder, asked.command()))
+        states = [run.state for run in read_store(folder).runs if run.state not in ("replaced", "unsupported")]
+        finished = sum(state in RESULTS for state in states)
+        output.say(f"interrupted; {finished} of {len(states)} runs are finished; to continue: {command}")
         raise typer.Exit(status_of(error)) from None
     except OSError as error:
         if not is_unwritten(error, folder):
             raise
-        raise StudyError(f"{disk_error(folder, error)}, then {asked.command()}") from None
-    if failed:
-        raise StudyError(failed)
+        raise StudyError(f"{disk_error(folder, error)}, then {command}") from None
 
 
-def _interrupted(points: Sequence[Point], folder: Path, command: str) -> str:
-    """Say which runs are kept, since those of a sweep have no checkpoints, and how to continue."""
-    finished = sum(run_row("", {}, path)["status"] in FINISHED for path in folders_of(points, folder).values())
-    then = "to print the table" if finished == len(points) else "to train the others"
-    return f"interrupted; {finished} of {len(points)} runs are finished; {then}: {command}"
-
-
-def _trained(asked: Asked, points: Sequence[Point], folder: Path, as_json: bool) -> str:
-    """Train the runs and write the tables; return a sentence about failed runs, or an empty text."""
-    began, backend = time.perf_counter(), points[0].config.backend
-    folders = folders_of(points, folder)
-    runs = {point.label: point.config.run for point in points}
-    _write(folder, {"command": asked.command(), "finished": False})
-    with study_progress() as count:
-        meter = Together(count)
-        kept = KeptRuns(
-            folder,
-            backend,
-            (),
-            meter,
-            key,
-            asked.workers or default_workers(backend),
-            accepts_divergence=True,
-            runs_a_worker=1 if asked.workers else RUNS_A_WORKER,
-            advanced=meter.advanced,
-        )
-        try:
-            trained, error = kept.train_missing(runs, folders), ""
-        except StudyError as failed:
-            trained, error = None, str(failed)
-    rows = [run_row(p.label, asked.sweep.values(p.choice), folders[p.label]) for p in points]
-    facts = {"trained": trained, "seconds": time.perf_counter() - began}
-    summary = _summary(asked, folder, rows) | facts
-    _write(folder, summary, csv_of_runs(rows), csv_of_table(summary["table"]))
+def show_table(folder: Path, summary: dict[str, Any], error: str, as_json: bool) -> None:
+    """Write and print a command's table; the CSV files have all runs that count. Raise StudyError if some failed."""
+    others = sum(run.state != "replaced" for run in read_store(folder).runs) - len(summary["runs"])
+    whole = summary_of(folder) if others > 0 else summary
+    write_atomically(folder / "runs.csv", csv_of_runs(whole["runs"]))
+    write_atomically(folder / "table.csv", csv_of_table(whole["table"]))
+    write_atomically(folder / MARK, run_folder.to_json(summary, indent=2) + "\n")
     output.show(summary, in_print(summary), as_json)
-    return error or _failures(rows)
-
-
-def folders_of(points: Sequence[Point], folder: Path) -> dict[str, Path]:
-    """Return each run's folder, named by its values and the digest of the run."""
-    named = {p.label: folder / "runs" / f"{file_name_of(p.choice)}-{key(p.config.run)[:8]}" for p in points}
-    return distinct_folders({p.label: p.config.run for p in points}, named)
+    if others > 0:
+        output.say(f"the folder has {others} more run{'s' * (others > 1)}; to see all: dsgd table {argument(folder)}")
+    if failed := error or _failures(summary["runs"]):
+        raise StudyError(failed)
 
 
 def _summary(asked: Asked, folder: Path, rows: list[dict[str, Any]]) -> dict[str, Any]:
@@ -219,27 +267,7 @@ def _summary(asked: Asked, folder: Path, rows: list[dict[str, Any]]) -> dict[str
 
 
 def _failures(rows: Sequence[dict[str, Any]]) -> str:
-    ill = [row for row in rows if row["status"] != "ok"]
+    ill = [row for row in rows if row["status"] not in ("ok", "unsupported", "running")]
     if not ill:
         return ""
     return f"{len(ill)} of {len(rows)} runs, first {ill[0]['label']}: {ill[0].get('error', ill[0]['status'])}"
-
-
-def _write(folder: Path, summary: dict[str, Any], runs: str = "", table: str = "") -> None:
-    """Write the sweep's files, each whole or not at all; leave out empty CSV files."""
-    for name, text in {"runs.csv": runs, "table.csv": table}.items():
-        if text:
-            write_atomically(folder / name, text)
-    write_atomically(folder / MARK, run_folder.to_json(summary, indent=2) + "\n")
-
-
-def _refuse_foreign(folder: Path) -> None:
-    """Raise ConfigError unless the folder is writable, and new, empty or a sweep's."""
-    try:
-        refuse_busy(folder)
-        if folder.is_symlink() or not (folder / MARK).is_file():
-            run_folder.refuse_occupied(folder)
-    except OSError as error:
-        raise ConfigError(f"--out: {error}, or that of a sweep") from None
-    if not writable(folder):
-        raise ConfigError(f"--out: got {folder}, which cannot be written; expected a folder with write access")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from dsgd.recording.display.console import say
 from dsgd.training.engine.evaluation.measuring_time import SLOW_MEASURING
-from dsgd.training.engine.loop import Observer, ObserverTraits
+from dsgd.training.engine.loop import NOT_KEPT, Observer, ObserverTraits
 from dsgd.training.engine.workload import workloads
 from dsgd.training.run import Run
 
@@ -23,7 +23,7 @@ def say_workload(runs: Iterable[Run]) -> None:
 
 
 def _say_advice(event: str, **details: object) -> None:
-    if event == SLOW_MEASURING:
+    if event in (SLOW_MEASURING, NOT_KEPT):
         say(str(details["sentence"]))
 
 

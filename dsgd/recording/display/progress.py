@@ -73,9 +73,9 @@ def study_progress() -> Iterator[Count]:
     """Show how many runs of a study are finished."""
     if _on_terminal():
         with live_count() as count:
-            yield count
+            yield Together(count)
     else:
-        yield count_lines(say)
+        yield Together(count_lines(say))
 
 
 class Together:
@@ -83,18 +83,20 @@ class Together:
 
     def __init__(self, count: Count, clock: Clock = time.monotonic) -> None:
         self.count, self.clock, self.told = count, clock, clock()
-        self.standing = 0, 0, ""
+        self.standing = 0, 0
 
     def __call__(self, done: int, total: int, label: str, left: float | None) -> None:
-        self.standing = done, total, label
+        self.standing = done, total
         self.count(done, total, label, left)
 
-    def advanced(self, share: float, left: float | None) -> None:
-        """Report the share of the examples that are done and the seconds left, a few times a second at most."""
-        if (now := self.clock()) - self.told >= SECONDS_BETWEEN_LOOKS:
-            self.told = now
-            done, total, label = self.standing
-            self.count(done, total, f"{share:.0%} of the examples  {label}", left)
+    def is_due(self) -> bool:
+        """Return True a few times per second at most."""
+        return self.clock() - self.told >= SECONDS_BETWEEN_LOOKS
+
+    def advanced(self, share: float, left: float | None, current: str) -> None:
+        """Report the fraction of the examples that are done, the seconds left, and a run that is being trained."""
+        self.told = self.clock()
+        self.count(*self.standing, f"{share:.0%} of the examples  {current}", left)
 
 
 def count_lines(say: Callable[[str], None], clock: Clock = time.monotonic) -> Count:

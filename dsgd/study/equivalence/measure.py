@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import ConfigError, KnobError
 from dsgd.models.own import Own
+from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.display.console import say
-from dsgd.recording.display.progress import Count, Together, study_progress
-from dsgd.recording.same_run import distinct_folders
+from dsgd.recording.display.progress import study_progress
 from dsgd.recording.train_run import named_backend
 from dsgd.reports.figures import standalone
 from dsgd.storage import host, run_folder
-from dsgd.storage.files import writable, write_atomically
-from dsgd.storage.locks import locked, refuse_busy
+from dsgd.storage.files import write_atomically
+from dsgd.storage.locks import locked
+from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import EQUIVALENCE
 from dsgd.study.equivalence.answer import answer_of, table_of
 from dsgd.study.equivalence.assumptions import broken
@@ -27,9 +29,10 @@ from dsgd.study.equivalence.findings import History, arm_of, power_of
 from dsgd.study.equivalence.found import FIGURE, Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan, Rate, Total
+from dsgd.study.run_store import RESULTS, read_contents, refuse_foreign
 from dsgd.study.setting import setting_line
-from dsgd.study.sweeps.store import RUNS_A_WORKER, KeptRuns, is_finished
-from dsgd.training.provenance.fingerprint import key
+from dsgd.study.sweeps.placement import Placed, place
+from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.training.run import Run, twin_names
 from dsgd.training.validation.data_line import data_lines
 from dsgd.training.validation.fit import check, rehearse
@@ -54,6 +57,8 @@ def equivalence(
     backend: Backend | Mapping[str, Any] | str | None = None,
     workers: int = 1,
     progress: bool = True,
+    checkpoint_every: int = 0,
+    track: Sequence[str] = (),
 ) -> Found:
     """Measure how much of a run's difference from centralized training average-direction SAM explains.
 
@@ -73,6 +78,8 @@ def equivalence(
         backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
         workers: The processes that train at the same time, as for `dsgd.sweep`.
         progress: Say the cost first, and show the progress.
+        checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
+        track: Experiment loggers by name: tensorboard, wandb, mlflow. They need `out`.
 
     Returns:
         The answer, the numbers with their intervals, and the assumptions of the theorem that the run breaks.
@@ -84,27 +91,18 @@ def equivalence(
     if isinstance(batches, str) or not isinstance(batches, Iterable):
         raise KnobError("batches", f"got {batches!r}; expected a list of totals, such as [512, 2048]")
     plan = Plan(run, seeds, tuple(batches), rate, points, examples, orders, borrow_preconditioner)
-    where = named_backend(backend)
-    if out is not None:
-        return conduct(plan, Path(out), where, workers, progress=progress)
-    with TemporaryDirectory(prefix="dsgd-") as folder:
-        return conduct(plan, Path(folder), where, workers, progress=progress, kept=False)
+    if track and out is None:
+        raise ConfigError("out: missing; track needs the folder of the runs")
+    with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(out) as folder:
+        how: dict[str, Any] = {"keeping": Keeping(checkpoint_every), "track": track, "temporary": out is None}
+        return conduct(plan, KeptRuns(Path(folder), named_backend(backend), workers, **how), progress=progress)
 
 
-def conduct(
-    plan: Plan,
-    folder: Path,
-    backend: Backend,
-    workers: int = 1,
-    *,
-    progress: bool = True,
-    kept: bool = True,
-    command: str | None = None,
-    runs_a_worker: int = RUNS_A_WORKER,
-) -> Found:
-    """Train the missing runs of a plan, and write the report if the folder is `kept`; `command` continues it."""
-    runs, folders = _placed(plan, folder)
-    missing = [runs[label] for label, path in folders.items() if not is_finished(path, accepts_divergence=True)]
+def conduct(plan: Plan, store: KeptRuns, *, progress: bool = True, command: str | None = None) -> Found:
+    """Train the missing runs of a plan, and write the report unless the folder is temporary; `command` continues it."""
+    folder, backend, kept = store.folder, store.backend, not store.temporary
+    placed = _placed(plan, folder)
+    runs, folders, missing = placed.runs, placed.folders, _missing(placed)
     if progress:
         say(*_of_others(plan, folders), str(cost_of(plan, missing, backend)), *data_lines(runs.values()))
     with locked(folder):
@@ -112,14 +110,8 @@ def conduct(
         write_atomically(folder / EQUIVALENCE, run_folder.to_json({"command": command, "finished": False}) + "\n")
         for name in REPORTS:
             (folder / name).unlink(missing_ok=True)
-        with study_progress() if progress and missing else nullcontext[Count](_ignore) as count:
-            meter = Together(count)
-            how: dict[str, Any] = {
-                "accepts_divergence": True,
-                "runs_a_worker": runs_a_worker,
-                "advanced": meter.advanced,
-            }
-            KeptRuns(folder, backend, (), meter, key, workers, **how).train_missing(runs, folders)
+        with study_progress() if progress and missing else nullcontext(store.progress) as count:
+            replace(store, progress=count, accepts_divergence=True).train_missing(placed)
         found = _found(plan, folders, folder if kept else None)
         if kept:
             for name, text in zip(REPORTS, (found.page(), found.markdown(), standalone(found.figure)), strict=True):
@@ -131,21 +123,16 @@ def conduct(
 
 def estimate(plan: Plan, folder: Path, backend: Backend) -> Cost:
     """Return the cost of the runs that the folder lacks, and write nothing."""
-    runs, folders = _placed(plan, folder)
-    missing = [runs[label] for label, path in folders.items() if not is_finished(path, accepts_divergence=True)]
-    return cost_of(plan, missing, backend)
+    return cost_of(plan, _missing(_placed(plan, folder)), backend)
 
 
-def _placed(plan: Plan, folder: Path) -> tuple[dict[str, Run], dict[str, Path]]:
-    """Return the runs and their folders by label. Raise ValueError if they cannot start, or cannot go there."""
-    try:
-        refuse_busy(folder)
-        if folder.is_symlink() or not (folder / EQUIVALENCE).is_file():
-            run_folder.refuse_occupied(folder)
-    except OSError as error:
-        raise ConfigError(f"out: {error}, or that of an earlier dsgd equivalence") from None
-    if not writable(folder):
-        raise ConfigError(f"out: got {folder}, which cannot be written; expected a folder with write access")
+def _missing(placed: Placed) -> list[Run]:
+    return [run for label, run in placed.runs.items() if read_contents(placed.folders[label]).state not in RESULTS]
+
+
+def _placed(plan: Plan, folder: Path) -> Placed:
+    """Return the runs with their folders. Raise ValueError if they cannot start, or cannot go there."""
+    refuse_foreign(folder, EQUIVALENCE, "an earlier dsgd equivalence")
     for total, seeded in plan.runs.items():
         try:
             rehearse(seeded[0])
@@ -156,8 +143,8 @@ def _placed(plan: Plan, folder: Path) -> tuple[dict[str, Run], dict[str, Path]]:
                 raise
             raise KnobError("batches", f"got {total}, which gives each replica a {error}") from None
     runs = {_label(total, run): run for total, seeded in plan.runs.items() for run in seeded}
-    named = {label: folder / "runs" / f"{label}-{key(run)[:8]}" for label, run in runs.items()}
-    return runs, distinct_folders(runs, named)
+    keys = {_label(total, run): Key(batch=total, seed=run.seed) for total, some in plan.runs.items() for run in some}
+    return place(folder, runs, keys, {label: label for label in runs})
 
 
 def _of_others(plan: Plan, folders: Mapping[str, Path]) -> list[str]:
@@ -207,7 +194,3 @@ def _found(plan: Plan, folders: Mapping[str, Path], folder: Path | None) -> Foun
 def _seeds(plan: Plan) -> str:
     seeds = f"{plan.seeds} seeds from {plan.run.seed}" if plan.seeds > 1 else f"Seed {plan.run.seed}"
     return f"{seeds}, measured on up to {plan.examples} training examples."
-
-
-def _ignore(done: int, total: int, label: str, left: float | None) -> None:
-    """Ignore the progress."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.timing import set_network
+from dsgd.recording.trackers import IDS
 from dsgd.storage.files import write_atomically
 from dsgd.storage.run_folder import jsonable, read_history, read_summary, to_json
 from dsgd.storage.run_record import read_record
@@ -79,7 +80,8 @@ def copy_run(source: Path, folder: Path, run: Run, label: str) -> None:
     draft = folder.with_name(f".{folder.name}")
     shutil.rmtree(draft, ignore_errors=True)
     try:
-        shutil.copytree(source, draft, ignore=shutil.ignore_patterns("*.html"))  # a page has the other seconds
+        # A page and the trackers have the other seconds.
+        shutil.copytree(source, draft, ignore=shutil.ignore_patterns("*.html", IDS, "tensorboard", "wandb"))
         set_network(draft, run)
         write_atomically(draft / "summary.json", to_json(read_summary(draft) | {"label": label}, indent=2) + "\n")
         shutil.rmtree(folder, ignore_errors=True)

@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from inspect import isfunction
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.display.advice import say_workload
 from dsgd.recording.display.console import say
 from dsgd.recording.display.progress import study_progress
 from dsgd.recording.train_run import named_backend
-from dsgd.storage.locks import locked
-from dsgd.storage.run_folder import read_history
+from dsgd.storage.locks import refuse_busy
 from dsgd.study.analysis.arms import rate_in
 from dsgd.study.analysis.results import Key, Results
-from dsgd.study.sweeps.store import KeptRuns
-from dsgd.training.provenance.fingerprint import key as key_of
+from dsgd.study.run_store import read_contents
+from dsgd.study.sweeps import StudyError
+from dsgd.study.sweeps.placement import place
+from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.training.provenance.own_parts import own_parts
 from dsgd.training.validation.same_graphs import same_graphs_lines
 
 if TYPE_CHECKING:
-    from dsgd.backends import Backend
+    from dsgd.backends import Backend, Observer
     from dsgd.training.run import Run
 
 
@@ -34,10 +37,17 @@ def sweep(
     backend: Backend | Mapping[str, Any] | str | None = None,
     workers: int = 1,
     progress: bool = False,
+    accepts_divergence: bool = False,
+    observers: Sequence[Observer] | Callable[[Key], Sequence[Observer]] = (),
+    track: Sequence[str] = (),
+    checkpoint_every: int = 0,
+    checkpoint_minutes: float = 10.0,
+    final_state_mb: float = 32.0,
 ) -> Results:
     """Train many runs, each in a folder of its own, and return their measurements.
 
-    Runs that `out` holds already are not trained again, so an interrupted sweep continues with the same call.
+    Runs that `out` holds already are not trained again. Interrupted runs continue from their checkpoints, and longer
+    runs from the final state of shorter ones. A run replaces an earlier one with the same key for `dsgd.load_runs`.
 
     Args:
         runs: The runs by their keys, as `dsgd.grid` returns them. In a list they get the keys `Key(run=0)` and so on.
@@ -46,38 +56,56 @@ def sweep(
         workers: The processes that train at the same time, on GPUs or from 32 runs on. A script that sets it needs
             `if __name__ == "__main__":` around its calls.
         progress: Show the progress.
+        accepts_divergence: Return the measurements even if some runs diverge. Means leave these runs out.
+        observers: Callbacks for all runs, or a function that returns those of the run with a key. Runs may train at
+            the same time, so a callback with a state needs the function. See `Observer`.
+        track: Experiment loggers by name: tensorboard, wandb, mlflow. Each run is a run there, grouped by the sweep.
+        checkpoint_every: The steps between two checkpoints of a run; 0 saves none by steps.
+        checkpoint_minutes: The longest time between two checkpoints; 0 saves none by time.
+        final_state_mb: The largest final training state that is kept, so that a run can get more steps.
 
     Returns:
         The measurements of all runs, to select and compare by their settings.
 
     Raises:
-        StudyError: Some runs failed. The others are finished, and the next call trains the missing ones.
+        StudyError: Some runs failed or diverged. The others are finished, and the next call trains the missing ones.
     """
     named = dict(runs) if isinstance(runs, Mapping) else {Key(run=i): run for i, run in enumerate(runs)}
-    return train_runs(named, out, backend, workers, progress)
+    keys = {str(key): key for key in named}
+    shared = () if callable(observers) else tuple(observers)
+    how: dict[str, Any] = {
+        "keeping": Keeping(checkpoint_every, checkpoint_minutes=checkpoint_minutes, final_state_mb=final_state_mb),
+        "observers": lambda label: observers(keys[label]) if callable(observers) else shared,
+    }
+    kept = KeptRuns(
+        Path(out), named_backend(backend), workers, track=track, accepts_divergence=accepts_divergence, **how
+    )
+    try:
+        return train_runs(named, kept, progress, keyed=isinstance(runs, Mapping))
+    except StudyError as error:
+        if error.diverged:
+            error.args = (f"{error}. With accepts_divergence=True, dsgd.sweep returns the other runs",)
+        raise
 
 
-def train_runs(
-    named: Mapping[Key, Run],
-    out: str | Path,
-    backend: Backend | Mapping[str, Any] | str | None,
-    workers: int,
-    progress: bool,
-    accepts_divergence: bool = False,
-) -> Results:
-    """Train the runs that `out` lacks, as `sweep` does. With `accepts_divergence` a diverged run counts as finished."""
-    folder, where = Path(out), named_backend(backend)
+def train_runs(named: Mapping[Key, Run], kept: KeptRuns, progress: bool, keyed: bool = True) -> Results:
+    """Train the runs that a folder lacks, as `sweep` does. Keys that only number a list are not `keyed`."""
+    keys = {str(key): key for key in named}
+    skipped = {key: str(run) for key, run in named.items() if isinstance(run, Exception)}
+    named = {key: run for key, run in named.items() if key not in skipped}
     labels = {str(key): run for key, run in named.items()}
     _warn_of_late_binding(labels)
-    say(*same_graphs_lines(labels.values()))
+    say(*(f"skipped {key}: {reason}" for key, reason in skipped.items()), *same_graphs_lines(labels.values()))
     say_workload(labels.values())
-    with study_progress() if progress else nullcontext(_ignore) as count:
-        kept = KeptRuns(folder, where, (), count, key_of, workers, accepts_divergence)
-        with locked(folder):
-            folders = kept.folders(labels)
-            kept.train_missing(labels, folders)
-    recorded = {key: (folders[str(key)], run) for key, run in _with_rates(named).items()}
-    return Results({key: read_history(path) for key, (path, _) in recorded.items()}, recorded)
+    refuse_busy(kept.folder)
+    placed = place(kept.folder, labels, keys if keyed else None)
+    placed = placed.with_unsupported({str(key): reason for key, reason in skipped.items()}, keys)
+    with study_progress() if progress else nullcontext(kept.progress) as count:
+        replace(kept, progress=count).train_missing(placed)
+    recorded = {key: (placed.folders[str(key)], run) for key, run in _with_rates(named).items()}
+    return Results(
+        {key: read_contents(path).rows for key, (path, _) in recorded.items()}, recorded, unsupported=skipped
+    )
 
 
 def _with_rates(runs: Mapping[Key, Run]) -> Mapping[Key, Run]:
@@ -107,7 +135,3 @@ def _warn_of_late_binding(runs: Mapping[str, Run]) -> None:
                     stacklevel=4,
                 )
                 return
-
-
-def _ignore(done: int, total: int, label: str, left: float | None) -> None:
-    """Ignore the progress."""

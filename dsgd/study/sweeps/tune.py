@@ -18,10 +18,13 @@ from dsgd.data.derived.held_out import HeldOutRows
 from dsgd.data.files.table_examples import Rows
 from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy
+from dsgd.recording.checkpointing import Keeping
+from dsgd.recording.train_run import named_backend
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.results import Key, Results, grid
 from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
 from dsgd.study.sweeps.sweep import train_runs
+from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.study.sweeps.tuning import Choice
 from dsgd.training.run import Run
 
@@ -84,6 +87,7 @@ def tune(
     backend: Backend | Mapping[str, Any] | str | None = None,
     workers: int = 1,
     progress: bool = False,
+    checkpoint_every: int = 0,
     **values: Sequence[Any],
 ) -> Tuned:
     """Return the runs of `dsgd.grid(make, **values)`, each with the best learning rate of its arm.
@@ -107,6 +111,7 @@ def tune(
         backend: local, processes or ray, as for `dsgd.sweep`.
         workers: The processes that train at the same time, as for `dsgd.sweep`.
         progress: Show the progress.
+        checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
         values: The values of the other arguments of `make`.
 
     Returns:
@@ -120,8 +125,9 @@ def tune(
     others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
     trials = _Trials(make, others, validation, maximize, minimize, widen)
     with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(Path(out) / TUNING) as folder:
-        train = partial(train_runs, out=folder, backend=backend, workers=workers, progress=progress)
-        choices, criterion, found = trials.tuned(arms, rates, partial(train, accepts_divergence=True))
+        how: dict[str, Any] = {"keeping": Keeping(checkpoint_every, final_state_mb=0), "temporary": out is None}
+        kept = KeptRuns(Path(folder), named_backend(backend), workers, accepts_divergence=True, **how)
+        choices, criterion, found = trials.tuned(arms, rates, partial(train_runs, kept=kept, progress=progress))
     _check(choices)
     _warn_of_misses(choices, criterion, found)
     each: dict[Key, dict[str, Any]] = grid(dict, **values)

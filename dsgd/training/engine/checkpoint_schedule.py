@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 
@@ -45,7 +46,7 @@ class CheckpointSchedule:
         if self.simulation.holds_all or world.step % STEPS_BETWEEN_ASKING == 0:
             stop, timed = self._any(self.keeper.stopping(), 0 < self.seconds <= time.monotonic() - self.saved_at)
         every = self.keeper.every
-        if timed and self._too_large(world):
+        if timed and not self.simulation.holds_all and self._exceeds(world, MOST_GATHERED):
             self.seconds, timed = 0, False
             if not every:
                 self.warn(f"the state is above {MOST_GATHERED // 2**20} MiB, on several workers; set checkpoint_every")
@@ -61,7 +62,7 @@ class CheckpointSchedule:
 
     def saves_last(self, world: World) -> bool:
         """Return True if the keeper gets the state after the last step."""
-        return not self.unsaved and (self.traits.large_last or not self._too_large(world))
+        return not self.unsaved and not self._exceeds(world, self.traits.most_last_bytes)
 
     def warn(self, reason: str) -> None:
         """Warn once that the run trains on without checkpoints."""
@@ -69,11 +70,9 @@ class CheckpointSchedule:
             self.tell(f"no checkpoint is saved: {reason}")
         self.warned = True
 
-    def _too_large(self, world: World) -> bool:
-        if self.simulation.holds_all:
-            return False
+    def _exceeds(self, world: World, limit: float) -> bool:
         size = state_bytes(world) * self.simulation.run.n / len(self.simulation.communicator.rows)
-        return self._any(size > MOST_GATHERED)[0]
+        return limit < math.inf and self._any(size > limit)[0]
 
     def _any(self, *flags: bool) -> list[bool]:
         return [*flags] if self.simulation.holds_all else in_any_worker(self.simulation, *flags)

@@ -102,11 +102,11 @@ class KeeperTraits:
             the next step overwrites.
         interval: The seconds after which a checkpoint is due, whatever the step; 0 saves none by time.
         optional: A model whose state cannot be saved trains without checkpoints, with a warning instead of an error.
-        large_last: Several workers gather the state for `keep_last` even if it is large.
+        most_last_bytes: The size of the largest state that `keep_last` gets.
     """
 
     keep_last: Callable[[World, Mapping[str, Tensor]], None] | None = None
     forgets: bool = False
     interval: float = 0.0
     optional: bool = False
-    large_last: bool = True
+    most_last_bytes: float = float("inf")

@@ -31,18 +31,25 @@ SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own s
 NUMERICS = 1
 
 
-def key(run: Run) -> str:
+def key(run: Run, script: bool = True) -> str:
     """Return the digest that identifies a run's result.
 
     It covers the run's description, its data and files, the user's own objects and sources, and `NUMERICS`. Fields with
     default values are left out, so that a later release can add a field. So is the network, unless it decides
-    what is trained.
+    what is trained. Without `script` the text of the main script is left out too, but not the modules it imports.
     """
     run = without_network(run)
-    parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *own_sources(run), *corrections(run)]
+    ignored = [] if script else [digest for _, digest in _sources_of("__main__")[:1]]
+    sources = [digest for digest in own_sources(run) if digest not in ignored]
+    parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *sources, *corrections(run)]
     parts += [_digest_of_file(path) for path in run.files()]
     parts += undescribed(run)
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()
+
+
+def uses_script(run: Run) -> bool:
+    """Return True if the main script defines a component of the run, other than a graph: only its name is digested."""
+    return "__main__" in _modules(run) and "__main__" not in _modules(run.topology)
 
 
 def without_network(run: Run) -> Run:

@@ -1,0 +1,206 @@
+"""Train a group of runs in this process or in another one, while their callbacks and folders stay with the driver.
+
+A worker gets a `RemoteGroup` in place of the driver's `Group`. It sends every call to `answer` and waits for the reply.
+So a checkpoint is on disk before the next step, and a callback stops a run at the same step as in one process.
+"""
+
+from __future__ import annotations
+
+import pickle
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol
+
+from dsgd.backends.processes import pickled
+from dsgd.backends.supervisor import BackendError
+from dsgd.declarations import declared
+from dsgd.ensemble.state import State, World, mapped
+from dsgd.ensemble.transfers import to_host
+from dsgd.storage.run_folder import describe_error
+from dsgd.storage.snapshots import own_leaves
+from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, ObserverTraits, Result, complete
+from dsgd.training.engine.observers import asks_to_stop, stop_hooks
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+SECONDS_BETWEEN_REPORTS = 0.5
+
+Outcome = Result | Exception
+Environment = Mapping[str, Any] | None  # the machine that trains, if it is not the driver's
+
+
+@dataclass(frozen=True)
+class Start:
+    """The arguments of `LocalBackend.train_pack` for each run of a group. Without checkpoints two of them are empty."""
+
+    observers: Sequence[Sequence[Observer]]
+    worlds: Sequence[World] = ()
+    keepers: Sequence[Keeper | None] = ()
+
+
+class Group(Protocol):
+    """Runs that are trained together. Those that continue from different steps take one pass for each step."""
+
+    @property
+    def runs(self) -> Sequence[Run]: ...
+
+    def begin(self, environment: Environment) -> Start | None:
+        """Prepare the next pass; return None if there is none. After a lost worker it is called without an `end`."""
+
+    def end(self, outcomes: Sequence[Outcome]) -> None:
+        """Take the result or the error of each run of the pass."""
+
+
+def train_group(backend: Any, group: Group, environment: Environment = None) -> None:
+    """Train all passes of a group."""
+    runs = group.runs
+    while start := group.begin(environment):
+        try:
+            if len(runs) > 1:
+                saved = (start.worlds, start.keepers) if start.keepers else ()
+                outcomes = backend.train_pack(runs, start.observers, *saved)
+            else:
+                own = (next(iter(start.worlds), None), *start.keepers) if start.keepers else ()
+                outcomes = [backend.train(runs[0], start.observers[0], *own)]
+        except Exception as error:
+            outcomes = [error] * len(runs)
+        group.end(outcomes)
+
+
+def fail_group(group: Group, error: Exception) -> None:
+    """End the runs of a group that no worker has been able to train."""
+    while group.begin(None):
+        group.end([error] * len(group.runs))
+
+
+class Receiver:
+    """The driver's end of a `RemoteGroup`."""
+
+    def __init__(self, group: Group) -> None:
+        self.group, self.start = group, Start(())
+
+    def answer(self, message: bytes) -> bytes:
+        """Make the calls in a worker's message, and return the reply."""
+        method, argument = pickle.loads(message)
+        if method == "end":
+            self.group.end(argument)
+            return pickled(None)
+        if method == "report":
+            try:
+                answers = [self._call(*call) for call in argument]
+            except Exception as error:  # of a callback or a folder: it ends the runs, as in one process
+                return pickled(_portable(error))
+            return pickled((any(answers), any(keeper and keeper.stopping() for keeper in self.start.keepers)))
+        if (start := self.group.begin(argument)) is None:
+            return pickled(None)
+        self.start = Start([complete(own) for own in start.observers], (), start.keepers)
+        keepers = [one and (one.every, replace(declared(KeeperTraits, one), keep_last=None)) for one in start.keepers]
+        asks = [bool(stop_hooks(own)) for own in start.observers]
+        return pickled((asks, [*map(_copied, start.worlds)], keepers))
+
+    def _call(self, index: int, method: str, arguments: Sequence[Any], details: Mapping[str, Any]) -> bool:
+        observers = self.start.observers[index]
+        if method == "stop_training":
+            return asks_to_stop(observers, *arguments)
+        for target in [self.start.keepers[index]] if method in ("keep", "keep_last") else observers:
+            getattr(target, method)(*arguments, **details)
+        return False
+
+
+class RemoteGroup:
+    """A worker's end of a group. `send` returns the reply of the group's `Receiver`."""
+
+    def __init__(self, runs: Sequence[Run], send: Callable[[bytes], bytes]) -> None:
+        self.runs, self._send = runs, send
+        self._calls: list[tuple[int, str, Sequence[Any], Mapping[str, Any]]] = []
+        self._reported, self._stopping = time.monotonic(), False
+
+    def begin(self, environment: Environment) -> Start | None:
+        if (reply := self._ask("begin", environment)) is None:
+            return None
+        asks, worlds, keepers = reply
+        observers = [(self._observer(index, may_stop),) for index, may_stop in enumerate(asks)]
+        return Start(observers, worlds, [one and _RemoteKeeper(self, index, *one) for index, one in enumerate(keepers)])
+
+    def end(self, outcomes: Sequence[Outcome]) -> None:
+        try:
+            self._report()
+        except Exception as error:
+            outcomes = [error] * len(outcomes)
+        self._ask("end", [*map(_portable, outcomes)])
+
+    def call(self, index: int, method: str, /, *arguments: Any, **details: Any) -> bool:
+        """Pass on a call for a run's observers or keeper. Steps and rows are collected for a moment."""
+        # The steps of a stack alternate between its runs, and only the latest of each is needed.
+        earlier = len(self._calls) - len(self.runs)
+        if method == "stepped" and earlier >= 0 and self._calls[earlier][:2] == (index, method):
+            del self._calls[earlier]
+        self._calls.append((index, method, arguments, details))
+        return self._report() if method not in ("stepped", "measured") or self._due() else False
+
+    def stopping(self) -> bool:
+        """Return True if the driver has asked the runs to stop."""
+        if self._due():
+            self._report()
+        return self._stopping
+
+    def _observer(self, index: int, may_stop: bool) -> Observer:
+        hooks: dict[str, Any] = {name: partial(self.call, index, name) for name in ("stepped", "measured", "event")}
+        hooks["snapshotted"] = lambda step, params: self.call(index, "snapshotted", step, own_leaves(params))
+        return ObserverTraits(**hooks, stop_training=partial(self.call, index, "stop_training") if may_stop else None)
+
+    def _due(self) -> bool:
+        return time.monotonic() - self._reported >= SECONDS_BETWEEN_REPORTS
+
+    def _report(self) -> bool:
+        calls, self._calls = self._calls, []
+        stop_training, self._stopping = self._ask("report", calls)
+        self._reported = time.monotonic()
+        return bool(stop_training)
+
+    def _ask(self, method: str, argument: object) -> Any:
+        if isinstance(reply := pickle.loads(self._send(pickled((method, argument)))), Exception):
+            raise reply
+        return reply
+
+
+class _RemoteKeeper:
+    """Sends a run's checkpoints to its keeper in the driver."""
+
+    forgets = True
+
+    def __init__(self, group: RemoteGroup, index: int, every: int, traits: KeeperTraits) -> None:
+        self.call, self.stopping, self.every = partial(group.call, index), group.stopping, every
+        self.interval, self.optional, self.most_last_bytes = traits.interval, traits.optional, traits.most_last_bytes
+
+    def keep(self, world: World) -> None:
+        self.call("keep", _copied(world))
+
+    def keep_last(self, world: World, params: Mapping[str, Tensor]) -> None:
+        self.call("keep_last", _copied(world), own_leaves(params))
+
+
+def _copied(world: World) -> World:
+    """Copy a state to the CPU. The pickle of a view would hold the rows of all stacked runs, or a whole mapped file."""
+
+    def copy(state: State) -> State:
+        return mapped(state, lambda tensor: to_host(tensor.detach()) if tensor.is_cuda else tensor.detach().clone())
+
+    return replace(world, ensemble=copy(world.ensemble), twins={name: copy(one) for name, one in world.twins.items()})
+
+
+def _portable(outcome: Outcome) -> Outcome:
+    """Return a result or an error that another process can unpickle, also without a GPU."""
+    if isinstance(outcome, Result):
+        return replace(outcome, params=own_leaves(outcome.params), run=None)
+    if isinstance(trained := vars(outcome).get("result"), Result):
+        vars(outcome)["result"] = _portable(trained)
+    try:
+        pickle.loads(pickle.dumps(outcome))
+    except Exception:
+        return BackendError(describe_error(outcome))
+    return outcome

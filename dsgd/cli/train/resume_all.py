@@ -1,0 +1,121 @@
+"""`dsgd resume` for a folder of many runs: continue those that are unfinished, or give all of them more steps."""
+
+from __future__ import annotations
+
+import shlex
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from dsgd.cli import output
+from dsgd.cli.results.next_commands import BEGUN_BY, programs_in, stored_command
+from dsgd.cli.results.sweep_tables import summary_of
+from dsgd.cli.train.resume import CHANGEABLE, refuse_other_settings
+from dsgd.cli.train.run import as_options, check_machine
+from dsgd.cli.train.sweep import ending_sweep, show_table, train_placed, trainer_for
+from dsgd.config import Config, ConfigError, load
+from dsgd.config.program_parts import program_parts
+from dsgd.config.sweeps import file_name_of, key_of
+from dsgd.recording.recorded import resume_command
+from dsgd.storage import host
+from dsgd.storage.files import json_in
+from dsgd.storage.locks import refuse_busy
+from dsgd.storage.run_folder import jsonable, unit_of
+from dsgd.storage.run_index import refuse_reserved
+from dsgd.study.analysis.keys import Key
+from dsgd.study.discovery import study_files
+from dsgd.study.run_store import LENGTHS, RESULTS, StoredRun, is_sweep, read_store
+from dsgd.study.sweeps import StudyError
+from dsgd.study.sweeps.placement import digest_of, place
+from dsgd.training.provenance.plugins import named
+
+
+@as_options()
+def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Sequence[str]) -> list[str]:
+    """Train the runs from the configurations in the folder's index, and print the table of a sweep.
+
+    Returns:
+        The arguments of the dsgd command that has to do this instead: it writes the report of an equivalence or a
+        study, and it alone knows the runs of a sweep of dsgd 0.3. Empty if all is done.
+    """
+    began, sweep, longer = time.perf_counter(), is_sweep(folder), any(key_of(word) in LENGTHS for word in overrides)
+    refuse_other_settings(overrides, [key for key in CHANGEABLE if key != "network" and (sweep or key not in LENGTHS)])
+    with ending_sweep(folder, shlex.join([*shlex.split(resume_command(folder)), *overrides])):
+        refuse_busy(folder)
+        refuse_reserved(folder)
+        runs = [run for run in read_store(folder).runs if run.state not in ("replaced", "unsupported")]
+        indexed = any(run.entry.digest for run in runs)
+        if not (sweep and indexed) and (words := _command(folder)):
+            return [*words, *overrides, *(f"--track={name}" for name in track), *["--json"] * as_json]
+        if not indexed:
+            raise ConfigError(f"{folder}: got no list of its runs; repeat the Python call that has started them")
+
+        requests: dict[int, list[StoredRun]] = {}
+        for run in sorted(runs, key=lambda run: run.request.order):
+            requests.setdefault(id(run.request), []).append(run)
+        wanted = [some for some in requests.values() if longer or track or any(r.state not in RESULTS for r in some)]
+        # All are checked before the first is trained.
+        configs = [{run.entry.label: _config(run, overrides) for run in some} for some in wanted]
+        outcomes = []
+        for some, by_label in zip(wanted, configs, strict=True):
+            request, first = some[0].request, next(iter(by_label.values()))
+            check_machine(first)
+            keys = {run.entry.label: Key(**run.entry.key) for run in some}
+            prefixes = {run.entry.label: file_name_of(run.entry.key) for run in some} if request.command else None
+            command = request.command and " ".join([request.command, *map(shlex.quote, overrides)])
+            own = {label: config.run for label, config in by_label.items()}
+            placed = place(folder, own, keys, prefixes, fixed=request.fixed, command=command)
+            trainer = trainer_for(folder, first, 0, track or request.options.get("track", ()))
+            outcomes.append(train_placed(trainer, placed))
+
+        error = next((error for _, error in outcomes if error), "")
+        if sweep:
+            trained = None if error else sum(count or 0 for count, _ in outcomes)
+            told: dict[str, Any] = {"command": resume_command(folder), "versions": host.versions(), "trained": trained}
+            told["seconds"] = time.perf_counter() - began
+            show_table(folder, jsonable(summary_of(folder) | told), error, as_json)
+        elif error:
+            raise StudyError(error)
+        else:
+            done = f"the runs of {folder} are finished; for the report, repeat the Python call that has started them"
+            output.show({"folder": str(folder), "note": done}, done, as_json)
+    return []
+
+
+def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
+    """Return the configuration of a stored run. Raise ConfigError if it does not give the same run here."""
+    entry, request = run.entry, run.request
+    again = f"repeat {request.command or 'the Python call that has started it'}"
+    if own := [*program_parts(entry.config), *["callbacks"] * request.callbacks]:
+        raise ConfigError(f"{run.path}: got a run whose {' and '.join(own)} only your program has; {again}")
+    given = entry.config | {name: value for name, value in request.options.items() if name != "track"}
+    stored = load(given)
+    if entry.digest and digest_of(stored.run) != entry.digest:
+        raise ConfigError(
+            f"{run.path}: got other data, files or plug-ins than it has begun with; restore them, or {again}"
+        )
+    config, unit = load(given, overrides) if overrides else stored, unit_of(entry.config)
+    for word in (word for word in overrides if key_of(word) in LENGTHS):
+        if key_of(word) != unit or unit in entry.key or config.run.steps < stored.run.steps:
+            wanted = "a new dsgd run, since they are swept" if unit in entry.key else f"at least {entry.config[unit]}"
+            raise ConfigError(f"{word}: got runs with {unit}={entry.config[unit]}; expected {unit}: {wanted}")
+    return config
+
+
+def _command(folder: Path) -> list[str]:
+    """Return the arguments of the command that has filled a folder; none if a program has.
+
+    Raises:
+        ConfigError: The command runs Python files that the user has not named. A folder never runs code by itself.
+    """
+    kind = next((kind for kind in BEGUN_BY if (folder / f"{kind}.json").is_file()), None)
+    if not kind or not (command := stored_command(json_in(folder / f"{kind}.json").get("command"), kind)):
+        return []
+    words = [*shlex.split(command), f"--out={folder}"]
+    # A study that is not one of dsgd's own is a Python file, whatever its name.
+    programs = {*programs_in([command]), *({*words[2:3]} - {*study_files()} if kind == "study" else ())}
+    if programs := programs - {*named()[1::2]}:
+        runs = f"a command that runs {', '.join(sorted(programs))}"
+        raise ConfigError(f"{folder}: got {runs}; if you trust that code, continue by: {shlex.join(words)}")
+    return words[1:]

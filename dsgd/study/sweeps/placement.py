@@ -1,0 +1,191 @@
+"""Choose the folders of requested runs, so that a run is found again whichever command or call has trained it."""
+
+from __future__ import annotations
+
+import shutil
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from numbers import Real
+from pathlib import Path
+from typing import Any
+
+from dsgd.declarations import declared
+from dsgd.gradients.gradient import GradientTraits
+from dsgd.introspection.object_contents import ADDRESS
+from dsgd.recording.checkpoints import generations, step_of
+from dsgd.recording.same_run import distinct_folders
+from dsgd.recording.trackers import IDS
+from dsgd.storage.locks import LOCK
+from dsgd.storage.run_folder import TRAFFIC, jsonable, unit_of
+from dsgd.storage.run_index import Entry, Request
+from dsgd.storage.run_record import is_running
+from dsgd.storage.snapshots import BEST, ENSEMBLE
+from dsgd.study.analysis.keys import Key
+from dsgd.study.run_store import LENGTHS, read_requests, settings_text
+from dsgd.study.sweeps.network_copies import folder_name
+from dsgd.training.provenance import fingerprint, plugins
+from dsgd.training.provenance.own_parts import described
+from dsgd.training.run import Run
+from dsgd.training.settings.twins import gradient_of
+
+SHORT = 8  # characters of the digest in a folder's name that begins with the run's settings
+OWN_FILES = ("summary.json", ENSEMBLE, BEST, TRAFFIC, LOCK, IDS, "tensorboard", "wandb")  # that a longer run makes anew
+
+
+@dataclass(frozen=True)
+class Placed:
+    """Requested runs with their folders, both by label, and the folder's `earlier` requests."""
+
+    runs: Mapping[str, Run]
+    folders: Mapping[str, Path]
+    request: Request
+    earlier: Sequence[Request]
+    key: Callable[[Run], str]
+
+    def with_unsupported(self, reasons: Mapping[str, str], keys: Mapping[str, object]) -> Placed:
+        """Add the combinations that were skipped, with their reasons and keys by label."""
+        skipped = (Entry("", label, _plain(keys[label]), excluded=reason) for label, reason in reasons.items())
+        return replace(self, request=replace(self.request, entries=[*self.request.entries, *skipped]))
+
+
+def place(
+    folder: Path,
+    runs: Mapping[str, Run],
+    keys: Mapping[str, object] | None = None,
+    prefixes: Mapping[str, str] | None = None,
+    key: Callable[[Run], str] = fingerprint.key,
+    **request: Any,
+) -> Placed:
+    """Return the runs with their folders; equal runs share one. This writes nothing.
+
+    Args:
+        folder: The folder of all runs.
+        runs: The runs by their labels.
+        keys: The `Key` or the name of each run, by which it replaces an earlier one.
+        prefixes: The readable beginning of each new folder's name.
+        key: Returns the digest of all that decides a run's result.
+        request: Further fields of the `Request`.
+
+    Raises:
+        FileNotFoundError: A run's data are missing.
+    """
+    names = {label: _names(run, key) for label, run in runs.items()}
+    own = {label: f"{prefixes[label]}-{name[:SHORT]}" if prefixes else name for label, (name, _) in names.items()}
+    earlier, _ = read_requests(folder)
+    by_seed = defaultdict(list)
+    for entry in _latest(earlier):
+        by_seed[str(entry.config.get("seed"))].append(entry)
+    for label, run in runs.items():
+        same = [entry.name for entry in by_seed[str(run.seed)] if _is_same(entry, run, *names[label])]
+        if same and own[label] not in same:
+            own[label] = min(same, key=len)
+    folders = distinct_folders(runs, {label: folder / "runs" / name for label, name in own.items()})
+    entries = []
+    for label, run in runs.items():
+        config = jsonable(described(run) | plugins.recorded())
+        entries.append(Entry(folders[label].name, label, _plain(keys[label]) if keys else {}, names[label][1], config))
+    return Placed(runs, folders, Request(entries, **request), earlier, key)
+
+
+def digest_of(run: Run) -> str:
+    """Return the digest by which the index finds a run."""
+    return _names(run, fingerprint.key)[1]
+
+
+def _names(run: Run, key: Callable[[Run], str]) -> tuple[str, str]:
+    """Return the name that all releases give to a run's folder, and its digest in the index.
+
+    The digest leaves out the text of the main script, which changes whenever the user adds a seed there. As in a
+    notebook, the code and the variables that the run takes from the script still count.
+    """
+    name = folder_name(run, key(run))
+    if key is fingerprint.key and fingerprint.uses_script(run):
+        return name, folder_name(run, fingerprint.key(run, script=False))
+    return name, name
+
+
+def _latest(requests: Sequence[Request]) -> Iterable[Entry]:
+    return {entry.name: entry for request in requests for entry in request.entries if entry.name}.values()
+
+
+def _is_same(entry: Entry, run: Run, name: str, digest: str) -> bool:
+    if entry.digest:
+        return entry.digest == digest
+    # The short names of dsgd 0.3 do not cover the network.
+    short = entry.name.endswith(f"-{name[:SHORT]}") and entry.config.get("network") == jsonable(
+        described(run)["network"]
+    )
+    return short or entry.name == name
+
+
+def _plain(key: object) -> dict[str, Any]:
+    """Return the settings of a key as values that are the same in every process."""
+
+    def plain(value: Any) -> Any:
+        if isinstance(value, dict):
+            return {str(name): plain(item) for name, item in value.items()}
+        if isinstance(value, list | tuple):
+            return [*map(plain, value)]
+        if value is None or (isinstance(value, str | Real) and isinstance(jsonable(value), str | int | float)):
+            return jsonable(value)
+        return ADDRESS.sub("", str(value))
+
+    return dict(plain(dict(key.settings) if isinstance(key, Key) else {"label": key}))
+
+
+def start_from_shorter(placed: Placed, labels: Iterable[str]) -> list[str]:
+    """Give new runs a copy of the log and the checkpoints of a shorter run, where that has taken the same steps.
+
+    Returns:
+        Sentences that say how many runs continue so, and why others cannot.
+    """
+    new = {label for label in labels if not placed.folders[label].exists()}
+    shorter = defaultdict(list)
+    for entry in _latest(placed.earlier) if new else ():
+        shorter[settings_text(entry.config, LENGTHS)].append(entry)
+    outcomes: Counter[str] = Counter()
+    for entry in (entry for entry in placed.request.entries if shorter and entry.label in new):
+        run, path, unit = placed.runs[entry.label], placed.folders[entry.label], unit_of(entry.config)
+        alike = [one for one in shorter[settings_text(entry.config, LENGTHS)] if path.with_name(one.name).is_dir()]
+        alike = [one for one in alike if 0 < (one.config.get(unit) or 0) < entry.config[unit]]
+        reasons = []
+        for one in sorted(alike, key=lambda one: -one.config[unit]):
+            source = path.with_name(one.name)
+            reasons.append(_obstacle(run, {unit: one.config[unit]}, one, source, placed.key))
+            if not reasons[-1]:
+                _copy(source, path)
+                break
+        if reasons:
+            anew = f"from step 0, although a shorter run exists: {reasons[0]}"
+            outcomes[anew if reasons[-1] else "from the saved state of a shorter run"] += 1
+    return [f"{count} run{'s start' if count > 1 else ' starts'} {how}" for how, count in outcomes.items()]
+
+
+def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path, key: Callable[[Run], str]) -> str:
+    """Return the reason why a run cannot continue a stored one of this length; empty if it can."""
+    try:
+        short = replace(run, **length)
+        same = _is_same(entry, short, *_names(short, key)) and distinct_folders({"": short}, {"": source})[""] == source
+    except ValueError:
+        same = False
+    if not same:
+        return "its code or its data differ"
+    methods = (run.gradient, *(gradient_of(twin) for twin in run.twins))
+    saved = generations(source)
+    # A row that was written before a checkpoint has the learning rate of the next step.
+    steps = range(min(short.steps, step_of(saved[-1]) + 1) if saved else short.steps)
+    follows = any(declared(GradientTraits, method).follows_lr for method in methods)
+    if any(run.when(t).lr != short.when(t).lr for t in steps) or (follows and run.when(0) != short.when(0)):
+        return "the learning rate schedule depends on the length of the run"
+    if is_running(source):
+        return "it is still running"
+    return "" if saved else "it has kept no training state (see final_state_mb)"
+
+
+def _copy(source: Path, path: Path) -> None:
+    draft = path.with_name(f".{path.name}")
+    shutil.rmtree(draft, ignore_errors=True)
+    own = [*OWN_FILES, *(page.name for page in source.glob("*.html"))]
+    shutil.copytree(source, draft, ignore=lambda inside, names: own if Path(inside) == source else ())
+    draft.rename(path)

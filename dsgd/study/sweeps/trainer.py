@@ -1,0 +1,286 @@
+"""Train the runs that a folder of many runs lacks: for sweeps, tuning, the equivalence and studies."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
+from inspect import signature
+from pathlib import Path
+from typing import Any
+
+from dsgd.backends import Backend, BackendTraits, LocalBackend
+from dsgd.backends.devices import gpus_of
+from dsgd.backends.groups import train_group
+from dsgd.backends.pool import train_in_pool
+from dsgd.backends.recording import replay
+from dsgd.backends.supervisor import PlaceLost
+from dsgd.data.changes import files_of
+from dsgd.declarations import declared
+from dsgd.ensemble.threads import usable_cores
+from dsgd.recording.checkpointing import Keeping
+from dsgd.recording.checkpoints import generations
+from dsgd.recording.display.console import say
+from dsgd.recording.display.progress import Together, in_words
+from dsgd.recording.job import Config, beside_run
+from dsgd.recording.recorded import Listeners
+from dsgd.recording.signals import Wish, wishing
+from dsgd.recording.stacks import Member, RecordedStack, stack_of
+from dsgd.recording.tracking import check_trackers, track_afterwards
+from dsgd.storage.locks import Busy, locked, refuse_busy
+from dsgd.storage.run_folder import describe_error, name_like
+from dsgd.storage.run_index import live_requests
+from dsgd.study.run_store import RESULTS, Contents, read_contents, replacements
+from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
+from dsgd.study.sweeps.network_copies import Sources, copy_run, retime
+from dsgd.study.sweeps.placement import Placed, start_from_shorter
+from dsgd.study.sweeps.time_left import Remaining
+from dsgd.training.engine.loop import BY_CALLBACK, NOT_KEPT, Observer, ObserverTraits
+from dsgd.training.engine.observers import stop_hooks, warn_of_hookless
+
+ONE_WORKER = "try one worker: --workers 1, in Python workers=1"
+MOST_TRACKED = 16  # runs of a stack; each has threads and open files at its experiment logger
+BY_TIME = Keeping(checkpoint_every=0)
+
+
+@dataclass(frozen=True)
+class KeptRuns:
+    """A folder of many runs, with the backend and the processes that train the missing ones.
+
+    Args:
+        folder: The folder.
+        backend: Trains the runs.
+        workers: The most processes that train at the same time.
+        runs_a_worker: The fewest missing runs for which a process is started.
+        keeping: The checkpoint settings of each run.
+        observers: Returns the callbacks of the run with a label. They are called in this process.
+        track: The names of experiment loggers.
+        progress: Is called when a run ends; a `Together` also while the runs train.
+        accepts_divergence: A diverged run is no error.
+        temporary: The folder is removed afterwards, so a signal need not wait for checkpoints.
+    """
+
+    folder: Path
+    backend: Backend
+    workers: int = 1
+    runs_a_worker: int = RUNS_A_WORKER
+    keeping: Keeping = BY_TIME
+    observers: Callable[[str], Sequence[Observer]] = lambda label: ()
+    track: Sequence[str] = ()
+    progress: Progress = lambda done, total, label, left: None
+    accepts_divergence: bool = False
+    temporary: bool = False
+
+    def __post_init__(self) -> None:
+        check_trackers(self.track)
+        if check_system := declared(BackendTraits, self.backend).check_system:
+            check_system()
+
+    def train_missing(self, placed: Placed) -> int:
+        """Record the request, train the runs that have no result yet, and return their number.
+
+        A run that differs from another one in a network that decides nothing is not trained, but copied.
+
+        Raises:
+            Busy: Another process is training some of these runs.
+            KeyboardInterrupt: A signal has stopped the runs, after their checkpoints.
+            StudyError: Some runs failed; the others are finished first.
+            OSError: A folder cannot be written. This stops at once, because the other runs would fail too.
+        """
+        folders = {label: path for path, label in {path: label for label, path in placed.folders.items()}.items()}
+        runs = {label: placed.runs[label] for label in folders}
+        observers = {label: tuple(self.observers(label)) for label in runs}
+        warn_of_hookless({type(one): one for own in observers.values() for one in own}.values())
+        # A folder is named by the data as they were at the start, and a file may change before a later run reads it.
+        hashes = {label: run.task.data.load().sha256 for label, run in runs.items() if files_of(run.task.data)}
+
+        def other_data(found: Contents, label: str) -> bool:
+            return label in hashes and found.summary.get("data_sha256", hashes[label]) != hashes[label]
+
+        def is_done(path: Path, label: str) -> bool:
+            found = read_contents(path)
+            if found.state == "damaged" and path == folders[label]:
+                damaged[label] = f"warning: {found.reason}; {label} is trained again"
+            cut_short = found.reason == BY_CALLBACK and not stop_hooks(observers[label])
+            return found.state in RESULTS and not cut_short and not other_data(found, label)
+
+        damaged: dict[str, str] = {}
+        missing = {label: path for label, path in folders.items() if not is_done(path, label)}
+        with self._reserved(placed, [*missing.values()], callbacks=any(map(stop_hooks, observers.values()))):
+            for label in runs.keys() - missing.keys():
+                retime(folders[label], runs[label])
+            # A callback may stop a run by its simulated seconds.
+            plain = {label: run for label, run in runs.items() if not stop_hooks(observers[label])}
+            copied = Sources(plain, folders, placed.key, is_done).of(missing)
+            trained = {label: observers[label] for label in missing if label not in copied}
+            say(*damaged.values(), *(start_from_shorter(placed, trained) if _saves(self.backend) else ()))
+            errors = self._train(placed, [label for label in runs if label not in copied], trained)
+            for label, source in copied.items():
+                if (source / "summary.json").is_file():
+                    copy_run(source, folders[label], runs[label], label)
+
+            failures, diverged = {}, False
+            for label, path in folders.items():
+                found = read_contents(path)
+                if self.track and found.state in RESULTS and label not in trained:
+                    track_afterwards(self.track, self._config(placed, label), path, self._names(label), found.rows)
+                if other_data(found, label):
+                    files = ", ".join(files_of(runs[label].task.data))
+                    failures[label] = f"task: got other examples in {files} than at the start; expected the same"
+                elif found.state == "diverged" and not self.accepts_divergence:
+                    failures[label], diverged = found.reason, True
+                elif found.state not in RESULTS:
+                    failures[label] = errors.get(label, found.reason)
+        if failed := [label for label in failures if label not in copied] or [*failures]:
+            many = f"{len(failed)} of {len(runs) - len(copied)} runs failed, first " if len(failed) > 1 else "run "
+            error = StudyError(f"{many}{failed[0]!r}: {failures[failed[0]]}")
+            error.diverged = diverged
+            raise error
+        return len(trained)
+
+    @contextmanager
+    def _reserved(self, placed: Placed, missing: Sequence[Path], callbacks: bool) -> Iterator[None]:
+        """Write the request into the index, and keep other processes from the missing runs during the block."""
+        names, order = [path.name for path in missing], 1 + max((one.order for one in placed.earlier), default=0)
+        options = beside_run(self.backend, self.keeping) | {"track": [*self.track]}
+        request = replace(placed.request, callbacks=callbacks, order=order, trains=names, options=options)
+        own = request.place_in(self.folder)
+
+        def refuse_overlap() -> None:
+            for other, busy in live_requests(self.folder, but=own):
+                if {*names} & {*other.trains}:
+                    raise Busy(self.folder, busy.holder, "it trains some of these runs; wait until it ends, or stop it")
+
+        with ExitStack() as stack:
+            try:
+                stack.enter_context(locked(own))
+            except Busy as busy:
+                raise Busy(self.folder, busy.holder) from None
+            for path in missing:
+                refuse_busy(path)
+            # The first check keeps a refused request out of the index. The second sees a job that has started with it.
+            refuse_overlap()
+            for one in (*(one for one in placed.earlier if not one.order), request):
+                one.write(self.folder)
+            refuse_overlap()
+            gone = replacements([*placed.earlier, request]).keys() - replacements(placed.earlier).keys()
+            if count := len(gone & {path.name for path in (self.folder / "runs").glob("*")}):
+                earlier = f"{count} earlier run{'s' * (count > 1)} with the same keys"
+                say(f"these runs replace {earlier} in tables and means; nothing is deleted from {self.folder}")
+            yield
+
+    def _train(
+        self, placed: Placed, labels: Sequence[str], missing: Mapping[str, Sequence[Observer]]
+    ) -> dict[str, str]:
+        """Train the `missing` runs among these, each with its callbacks; return the errors by label."""
+        traits, saves = declared(BackendTraits, self.backend), _saves(self.backend)
+        left, done = Remaining({label: placed.runs[label] for label in missing}), len(labels) - len(missing)
+        errors, latest, warned = dict[str, str](), dict[str, str](), set[object]()
+
+        def stepped(label: str, step: int) -> None:
+            left.stepped(label, step)
+            if isinstance(self.progress, Together) and self.progress.is_due():
+                self.progress.advanced(left.share(), left.seconds(), label + latest.get(label, ""))
+
+        def measured(label: str, row: Mapping[str, Any]) -> None:
+            latest[label] = in_words(dict(row)) or latest.get(label, "")
+
+        def event(name: str, sentence: object = "", **details: object) -> None:
+            if name in (NOT_KEPT, "place_lost", "scaling") and sentence not in warned:
+                warned.add(sentence)
+                say(str(sentence))
+
+        def listeners(label: str, step: int) -> Listeners:
+            left.starts(label, step)
+            meter = ObserverTraits(partial(stepped, label), partial(measured, label), event=event)
+            return Listeners(self.track, (*missing[label], meter), progress=False, names=self._names(label))
+
+        def ended(outcomes: Mapping[str, tuple[int, BaseException | None]]) -> None:
+            nonlocal done
+            left.took({label: steps for label, (steps, _) in outcomes.items()})
+            for label, (_, error) in outcomes.items():
+                done += 1
+                errors.update({label: describe_error(error)} if error else {})
+                self.progress(done, len(labels), label, left.seconds())
+
+        def member(label: str) -> Member:
+            told = partial(listeners, label) if label in missing else None
+            return Member(label, self._config(placed, label), placed.folders[label], told)
+
+        self.progress(done, len(labels), next(iter(missing), ""), None)
+        if not missing:
+            return {}
+        if not saves and self.keeping.checkpoint_every:
+            say("warning: no checkpoint is saved: the backend's methods take no states and keepers")
+        packs = self._packs(placed, labels, [*missing])
+        gpus = _gpus(self.backend) if self.workers > 1 else []
+        workers = min(self.workers, max(len(missing) // self.runs_a_worker, min(len(gpus), len(packs))))
+        with wishing("within a few steps") if saves and not self.temporary else nullcontext(Wish()) as wish:
+            stacks = [RecordedStack([*map(member, pack)], wish, ended, saves) for pack in packs]
+            try:
+                if traits.spreads and traits.train_groups:
+                    traits.train_groups(stacks, wish.stated)
+                elif traits.spreads and traits.spread:
+                    for index, recordings in traits.spread([stack.runs for stack in stacks]):
+                        replay(recordings, stacks[index])
+                elif workers > 1:
+                    train_in_pool(stacks, wish.stated, self.backend, traits.device, gpus, workers)
+                else:
+                    for stack in stacks:
+                        train_group(self.backend, stack)
+            except PlaceLost as lost:
+                if not wish.stated():
+                    raise StudyError(f"{lost}, likely out of memory; {ONE_WORKER}") from None
+            finally:
+                for stack in stacks:
+                    stack.abort()
+        if wish.stated():
+            raise wish.error()
+        return errors
+
+    def _packs(self, placed: Placed, labels: Sequence[str], missing: Sequence[str]) -> list[list[str]]:
+        """Group the runs that are trained together. A stack with checkpoints stays as it was, with its ended runs."""
+        saved = [label for label in missing if generations(placed.folders[label])] if _saves(self.backend) else []
+        stacks = {label: stack_of(placed.folders[label]) for label in labels} if saved else {}
+        begun, wanted, kinds = {stacks[label] for label in saved}, {*missing}, defaultdict(list)
+        for label in labels:
+            if (kind := stacks[label] if stacks.get(label) in begun else "") or label in wanted:
+                kinds[kind].append(label)
+        packs, found = declared(BackendTraits, self.backend).packs, []
+        for kind, some in sorted(kinds.items(), key=lambda pair: not pair[0]):
+            most = MOST_TRACKED if self.track and not kind else len(some)
+            for pack in packs([placed.runs[label] for label in some]) if packs else ([k] for k in range(len(some))):
+                found += [[some[k] for k in pack[first : first + most]] for first in range(0, len(pack), most)]
+        return [pack for pack in found if wanted.intersection(pack)]
+
+    def _config(self, placed: Placed, label: str) -> Config:
+        keeping = replace(self.keeping, final_state_mb=0) if self.temporary else self.keeping
+        return Config(name_like(self.folder.name), placed.runs[label], self.backend, keeping, names_checkpoints=False)
+
+    def _names(self, label: str) -> tuple[str, str]:
+        return self.folder.resolve().name, label
+
+
+def _saves(backend: Backend) -> bool:
+    """Return True if a backend takes checkpoints. One that was written for the sweeps of dsgd 0.3 need not."""
+    traits = declared(BackendTraits, backend)
+    if traits.spreads:
+        return traits.train_groups is not None
+    try:
+        signature(backend.train).bind("run", "observers", "world", "keeper")
+        if traits.train_pack:
+            signature(traits.train_pack).bind("runs", "observers", "worlds", "keepers")
+    except TypeError:
+        return False
+    return True
+
+
+def default_workers(backend: Backend) -> int:
+    """Return one process a GPU, or else a core, for single-process runs; one in total if runs have several."""
+    return (len(_gpus(backend)) or usable_cores()) if isinstance(backend, LocalBackend) else 1
+
+
+def _gpus(backend: Backend) -> list[int]:
+    return gpus_of(backend.device) if isinstance(backend, LocalBackend) else []

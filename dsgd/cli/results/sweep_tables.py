@@ -10,7 +10,10 @@ from dsgd.quantities import SWEEP_COLUMNS
 from dsgd.reports.export import csv_text
 from dsgd.reports.formatting import written
 from dsgd.reports.settings import as_typed
-from dsgd.storage.run_folder import read_history, read_summary
+from dsgd.storage.run_record import Record
+from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.loading import results_of
+from dsgd.study.run_store import RESULTS, Contents, RunStore, StoredRun, read_contents, read_store
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -25,15 +28,52 @@ Row = dict[str, Any]
 
 def run_row(label: str, values: Mapping[str, Any], folder: Path) -> Row:
     """Return the row of one run: its swept values, outcome (ok, diverged, failed or missing) and last measurements."""
-    row = {"label": label, "values": dict(values), "folder": str(folder)}
-    try:
-        summary, measured = read_summary(folder), read_history(folder)
-    except (OSError, ValueError):
-        return row | {"status": "missing", "metrics": {}}
-    status = "diverged" if "diverged_after" in summary else summary.get("status", "failed")
-    said = {name: summary[name] for name in ("steps", "seconds", "diverged_after", "error") if name in summary}
-    last = next((one for one in reversed(measured) if "diverged" not in one), {})
-    return row | {"status": status} | said | {"metrics": last}
+    return _row(label, values, str(folder), read_contents(folder))
+
+
+def _row(label: str, values: Mapping[str, Any], folder: str, contents: Contents) -> Row:
+    state, summary = contents.state, contents.summary
+    status = state if state in ("diverged", "unsupported") else summary.get("status", "missing")
+    row = {"label": label, "values": dict(values), "folder": folder, "status": status, "state": state}
+    names = ("steps", "seconds", "diverged_after", "stopped_early", "error")
+    row |= {name: summary[name] for name in names if name in summary}
+    if state in ("damaged", "unsupported"):
+        row["error"] = contents.reason
+    measured = contents.rows if state in (*RESULTS, "failed") else []
+    return row | {"metrics": next((one for one in reversed(measured) if "diverged" not in one), {})}
+
+
+def summary_of(folder: Path, store: RunStore | None = None) -> Row:
+    """Return the summary of all runs that count in a folder, whichever command requested them. It never warns."""
+    runs = [run for run in (store or read_store(folder)).runs if not run.replaced]
+    rows = [
+        _row(str(Key(**values)) or run.entry.label, values, str(run.path) if run.entry.name else "", run.contents)
+        | ({"label": run.entry.label} if values and values == run.entry.key else {})
+        for run, values in zip(runs, _swept_values(runs), strict=True)
+    ]
+    if not any(run.request.order or run.entry.key for run in runs):  # nothing has recorded their order
+        rows.sort(key=lambda row: [(0, v) if _is_number(v) else (1, str(v)) for v in row["values"].values()])
+    finished = bool(runs) and all(run.state in (*RESULTS, "unsupported") for run in runs)
+    return {"folder": str(folder), "finished": finished, "table": table_of(rows), "runs": rows}
+
+
+def _swept_values(runs: Sequence[StoredRun]) -> list[Row]:
+    """Return each run's values as the command lines name them, or else the settings in which the runs differ."""
+    given = [run.request.fixed | run.entry.key for run in runs]
+    names = [name for run in runs for name in run.entry.key]
+    names += [name for one in given for name in (*given[0], *one) if one.get(name) != given[0].get(name)]
+    names = [*dict.fromkeys(names)]
+    typed = [{name: one.get(name) for name in names} for one in given]
+    by_command = all(run.request.command if run.request.order else run.entry.key for run in runs)
+    if by_command and all(run.request is runs[0].request for run in runs):
+        return typed
+    records = {i: Record(r.path, r.entry.config, [], [], {}, {}, False) for i, r in enumerate(runs) if r.entry.config}
+    shown = {i: dict(key.shown) for i, key in zip(records, results_of([*records.values()]), strict=True)}
+    # Two commands can differ in what their values do not name, such as the length. A mean must not mix such runs.
+    pairs = {tuple(repr(_setting({"values": one})) for one in (typed[i], shown[i])) for i in shown}
+    if by_command and len(pairs) == len({pair[0] for pair in pairs}) == len({pair[1] for pair in pairs}):
+        return typed
+    return [shown.get(i, run.entry.key) for i, run in enumerate(runs)]
 
 
 def table_of(rows: Sequence[Row]) -> list[Row]:
@@ -77,12 +117,21 @@ def _is_number(value: Any) -> bool:
 def in_print(summary: Mapping[str, Any]) -> str:
     """Format a sweep's table, the runs that did not finish, and the paths of the files."""
     table, names = summary["table"], _shown(summary["table"])
-    keys = list(table[0]["values"]) if table else []
+    skipped = [_setting(row) for row in summary["runs"] if row["status"] == "unsupported"]
+    keys = next(([*row["values"]] for row in table if row["values"] not in skipped), [])
     heads = [*keys, "runs", *names]
     lines = [
-        [*map(_value, row["values"].values()), _count(row), *(_cell(row, name) for name in names)] for row in table
+        [
+            *(_value(row["values"].get(key)) for key in keys),
+            "unsupported" if row["values"] in skipped and not row["ok"] else _count(row),
+            *(_cell(row, name) for name in names),
+        ]
+        for row in table
+        if row["values"].keys() <= {*keys}  # a skipped combination has only the names of its program's grid
     ]
     ill = [(row["label"], _ending(row)) for row in summary["runs"] if row["status"] != "ok"]
+    if stopped := sum("stopped_early" in row for row in summary["runs"]):
+        ill.append((f"{stopped} of {len(summary['runs'])} runs", "stopped early; their last measurements count"))
     parts = [columns([heads, *lines]), *([columns(ill)] if ill else []), f"sweep: {summary['folder']}"]
     return "\n\n".join(parts)
 
@@ -116,7 +165,8 @@ def _cell(row: Row, name: str) -> str:
 def _ending(row: Row) -> str:
     if row["status"] == "diverged":
         return f"diverged after {row['diverged_after']} step{'s' * (row['diverged_after'] != 1)}"
-    return f"{row['status']}: {row['error']}" if "error" in row else str(row["status"])
+    word = row.get("state", "missing") if row["status"] == "missing" else row["status"]
+    return f"{word}: {row['error']}" if "error" in row else str(word)
 
 
 def csv_of_runs(rows: Sequence[Row]) -> str:

@@ -15,7 +15,7 @@ from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dsgd.errors import InputError
+from dsgd.errors import InputError, UserError
 from dsgd.reports.figures import Figure
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import USUAL_WIDTH, drawn, save
@@ -41,11 +41,13 @@ if TYPE_CHECKING:
 Made = TypeVar("Made")
 
 
-def grid(make: Callable[..., Made], **values: Sequence[Any]) -> dict[Key, Made]:
+def grid(make: Callable[..., Made], *, skip_unsupported: bool = False, **values: Sequence[Any]) -> dict[Key, Made]:
     """Call a function with every combination of values, for example to describe the runs of a sweep.
 
     Args:
         make: A function whose arguments have the names of the `values`, such as one that returns a `dsgd.Run`.
+        skip_unsupported: If dsgd refuses a combination, keep the error as its value. `dsgd.sweep` skips such
+            combinations, and tables mark them. If dsgd refuses all, the first error is raised.
         values: The values of each argument.
 
     Returns:
@@ -57,7 +59,17 @@ def grid(make: Callable[..., Made], **values: Sequence[Any]) -> dict[Key, Made]:
     n=8 seed=0, n=8 seed=1, n=16 seed=0, n=16 seed=1
     """
     keys = [Key(**dict(zip(values, combination, strict=True))) for combination in product(*values.values())]
-    return {key: make(**dict(key.settings)) for key in keys}
+    found: dict[Key, Any] = {}
+    for key in keys:
+        try:
+            found[key] = make(**dict(key.settings))
+        except UserError as error:
+            if not skip_unsupported:
+                raise
+            found[key] = error
+    if skip_unsupported and keys and all(isinstance(value, UserError) for value in found.values()):
+        raise found[keys[0]]
+    return found
 
 
 def parts(**grids: Mapping[Key, Made]) -> dict[Key, Made]:
@@ -76,6 +88,7 @@ class Results(Mapping[Key, History]):
         histories: The histories by their keys.
         recorded: The folder of each run, for `result`, with the run itself if the folder does not describe it.
         networks: The names of the networks that `on` has put runs on.
+        unsupported: The combinations that were skipped, each with the reason. Tables mark them.
     """
 
     def __init__(
@@ -83,15 +96,17 @@ class Results(Mapping[Key, History]):
         histories: Mapping[Key, History],
         recorded: Mapping[Key, tuple[Path, Run | None]] | None = None,
         networks: Mapping[Key, str] | None = None,
+        *,
+        unsupported: Mapping[Key, str] | None = None,
     ) -> None:
         self._histories, self._recorded = dict(histories), recorded or {}
-        self._networks = networks or {}
+        self._networks, self._unsupported = networks or {}, unsupported or {}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update({"_networks": {}} | state)  # a pickle of 0.2.0 has none
+        vars(self).update({"_networks": {}, "_unsupported": {}} | state)  # a pickle of 0.2.0 has none
 
     def _with(self, histories: Mapping[Key, History]) -> Results:
-        return Results(histories, self._recorded, self._networks)
+        return Results(histories, self._recorded, self._networks, unsupported=self._unsupported)
 
     def __getitem__(self, key: Key) -> History:
         return self._histories[key]

@@ -279,7 +279,9 @@ def _flatness_tells(found: Results, names: Sequence[str]) -> Sample:
     """The rank correlation of lambda_max and accuracy over the methods that did not diverge, one a seed."""
     seeds = []
     for runs in found.groups("seed").values():
-        pairs = [(_points(runs, method=name).mean, runs.final("lambda_max", method=name).mean) for name in names]
+        pairs = [
+            (_points(runs, method=name).mean, runs.final_or(None, "lambda_max", method=name).mean) for name in names
+        ]
         seeds.append(rank_correlation(*zip(*pairs, strict=True)))
     return one_a_seed(seeds)
 
@@ -304,7 +306,7 @@ def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
         yield at_least(f"{setting}: the same order on the ring", order, 0.5, criterion)
     for setting, place in product(SETTINGS, PLACES):
         runs, at = found.select(setting=setting, place=place), f"{WORDS[setting]}, {WORDS[place]}"
-        sam, sgd = (runs.final("lambda_max", method=name) for name in ("SAM", "SGD"))
+        sam, sgd = (runs.final_or(None, "lambda_max", method=name) for name in ("SAM", "SGD"))
         flatter = sam.over(sgd).map(lambda ratio: log(ratio) if ratio > 0 else None)
         yield at_most(f"{setting}, {place}: SAM flatter", flatter, 0.0, f"{at}: log of SAM's λ_max over SGD's: below 0")
         criterion = f"{at}: rank correlation of λ_max and accuracy over methods: below 0"
@@ -332,7 +334,7 @@ def _table(settings: Settings, found: Results, tuned: Tuned, setting: str, place
         replicas = _points(runs, "replicas_mean", method=name).sample.cell() if place == RING else None
         rank = cell(placed[name], 1) if name in placed else None
         diverged = len(runs.final("diverged", method=name).available)
-        scores = (runs.final(score, method=name).sample.cell(digits) for score, digits in SCORES.items())
+        scores = (runs.final_or(None, score, method=name).sample.cell(digits) for score, digits in SCORES.items())
         cost = f"{ALL[name].cost:.3g}"
         rows.append((name, cost, settings.steps(name), *knobs, points, replicas, rank, diverged, *scores))
     columns = ("method", "cost", "steps", "lr", "rho", "accuracy, %", "replicas', %", "rank", "diverged", "ECE", "NLL")

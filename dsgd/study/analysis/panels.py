@@ -224,6 +224,8 @@ def _over_column(arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: Out
             (_mean([row[x.column] for row in rows]), [number_in(row[y.column]) for row in rows])
             for rows in _aligned(measured)
         ]
+        if len({rows[-1]["step"] for rows in measured if rows}) > 1 and len(found[name]) < max(map(len, measured)):
+            warnings.warn("the runs of a curve differ in length; their mean has only the common steps", stacklevel=2)
     return found
 
 

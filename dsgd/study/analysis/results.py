@@ -8,9 +8,10 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -21,9 +22,12 @@ from dsgd.reports.pages import Table
 from dsgd.reports.paper import USUAL_WIDTH, drawn, save
 from dsgd.reports.plots import Series, curves
 from dsgd.statistics import mean_interval
+from dsgd.storage.run_folder import read_summary
+from dsgd.study.analysis.arms import Names, listed
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
 from dsgd.study.analysis.measured import Measured as Measured
+from dsgd.study.analysis.outcomes import diverged as has_diverged
 from dsgd.study.analysis.outcomes import names_epochs
 from dsgd.targets import target_of
 
@@ -32,7 +36,6 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure as Drawing
 
     from dsgd.reports.paper_table import PaperTable
-    from dsgd.study.analysis.arms import Names
     from dsgd.study.analysis.costs import Targets
     from dsgd.study.analysis.to_target import Arrivals
     from dsgd.training.engine.loop import Result
@@ -41,7 +44,10 @@ if TYPE_CHECKING:
 Made = TypeVar("Made")
 
 
-def grid(make: Callable[..., Made], *, skip_unsupported: bool = False, **values: Sequence[Any]) -> dict[Key, Made]:
+# With `skip_unsupported: bool`, type checkers would refuse `grid(make, **values)`.
+def grid(
+    make: Callable[..., Made], *, skip_unsupported: bool | Any = False, **values: Sequence[Any]
+) -> dict[Key, Made]:
     """Call a function with every combination of values, for example to describe the runs of a sweep.
 
     Args:
@@ -63,6 +69,8 @@ def grid(make: Callable[..., Made], *, skip_unsupported: bool = False, **values:
     for key in keys:
         try:
             found[key] = make(**dict(key.settings))
+            if skip_unsupported:
+                _check_combination(found[key])
         except UserError as error:
             if not skip_unsupported:
                 raise
@@ -70,6 +78,15 @@ def grid(make: Callable[..., Made], *, skip_unsupported: bool = False, **values:
     if skip_unsupported and keys and all(isinstance(value, UserError) for value in found.values()):
         raise found[keys[0]]
     return found
+
+
+def _check_combination(made: object) -> None:
+    """Raise for a run whose algorithm does not fit its graph or links, which `Run` leaves until training starts."""
+    from dsgd.training.run import Run
+    from dsgd.training.validation.fit import check_mixing
+
+    if isinstance(made, Run):
+        check_mixing(made)
 
 
 def parts(**grids: Mapping[Key, Made]) -> dict[Key, Made]:
@@ -101,12 +118,47 @@ class Results(Mapping[Key, History]):
     ) -> None:
         self._histories, self._recorded = dict(histories), recorded or {}
         self._networks, self._unsupported = networks or {}, unsupported or {}
+        self._fallback: Results | None = None  # these runs together with replaced ones, from `load_runs`
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update({"_networks": {}, "_unsupported": {}} | state)  # a pickle of 0.2.0 has none
+        vars(self).update(
+            {"_networks": {}, "_unsupported": {}, "_fallback": None} | state
+        )  # a pickle of 0.2.0 has none
 
-    def _with(self, histories: Mapping[Key, History]) -> Results:
-        return Results(histories, self._recorded, self._networks, unsupported=self._unsupported)
+    def _with(self, histories: Mapping[Key, History], fallback: Results | None = None) -> Results:
+        found = Results(histories, self._recorded, self._networks, unsupported=self._unsupported)
+        found._fallback = fallback
+        return found
+
+    def _fitting(self, settings: Mapping[str, Any]) -> Results:
+        histories = {key: history for key, history in self.items() if key.fits(settings)}
+        found = self._with(histories, self._fallback and self._fallback._fitting(settings))
+        found._unsupported = {
+            key: why
+            for key, why in self._unsupported.items()
+            if key.fits(settings) or Key(**dict(key.shown)).fits(settings)
+        }
+        return found
+
+    def _differing_in(self, *options: Names) -> Results:
+        """Return the runs, together with the replaced ones if only these differ in a setting that an option names."""
+        own, wider = ({name for key in runs for name, _ in key.settings} for runs in (self, self._fallback or ()))
+        if self._fallback and (names := (wider - own) & {name for option in options for name in listed(option)}):
+            warnings.warn(f"using replaced runs too, since only they differ in {min(names)}", stacklevel=3)
+            return self._fallback
+        return self
+
+    def _stopped_early(self) -> set[Key]:
+        found = set()
+        for key in self.keys() & self._recorded.keys():
+            with suppress(OSError, ValueError):  # the folder may be gone
+                found |= {key} if read_summary(self._recorded[key][0]).get("stopped_early") else set()
+        return found
+
+    def _warn_of_divergence(self) -> None:
+        if lost := [key for key, rows in self.items() if has_diverged(rows)]:
+            first = f", first {lost[0]}" if str(lost[0]) else ""
+            warnings.warn(f"{len(lost)} of {len(self)} runs diverged and are left out{first}", stacklevel=3)
 
     def __getitem__(self, key: Key) -> History:
         return self._histories[key]
@@ -127,14 +179,22 @@ class Results(Mapping[Key, History]):
         Raises:
             InputError: There are none.
         """
-        found = {key: history for key, history in self.items() if key.fits(settings)}
+        found = self._fitting(settings)
+        if not found and found._fallback:
+            warnings.warn(f"using replaced runs too, to select {Key(**settings)}", stacklevel=2)
+            return found._fallback
+        if not found and found._unsupported:
+            raise InputError(
+                f"got no run with {Key(**settings)}, which is not supported: {min(found._unsupported.values())}"
+            )
         if not found:
             raise InputError(f"got no run with {Key(**settings)}; expected settings of one of {len(self)} runs")
-        return self._with(found)
+        return found
 
     def after_start(self) -> Results:
         """Return the runs without their measurements at step 0, where nothing is trained yet."""
-        return self._with({key: [row for row in rows if row["step"] > 0] for key, rows in self.items()})
+        histories = {key: [row for row in rows if row["step"] > 0] for key, rows in self.items()}
+        return self._with(histories, self._fallback and self._fallback.after_start())
 
     def result(self, **settings: Any) -> Result:
         """Return the result of the run with these settings, as `dsgd.train` returns it.
@@ -146,24 +206,24 @@ class Results(Mapping[Key, History]):
         """
         from dsgd.recording.into_folder import result_in
 
-        first, *others = self.select(**settings)
+        first, *others = runs = self.select(**settings)
         if others:
             raise InputError(f"got settings of {1 + len(others)} runs; expected those of one, such as {first}")
-        if first not in self._recorded:
+        if first not in runs._recorded:
             raise InputError("got runs without folders; expected those of dsgd.sweep or dsgd.load_runs")
-        found = result_in(*self._recorded[first])
+        found = result_in(*runs._recorded[first])
         return replace(found, history=[*map(dict, self[first])]) if first in self._networks else found
 
     def values_of(self, name: str) -> list[Any]:
         """Return the values that a setting has, in the order of the runs."""
-        return list(dict.fromkeys(key[name] for key in self))
+        return list(dict.fromkeys(key[name] for key in self._differing_in(name)))
 
     def groups(self, *names: str) -> dict[tuple[Any, ...], Results]:
         """Return the runs by the values of these settings, in the order of the runs."""
         found: dict[tuple[Any, ...], dict[Key, History]] = {}
-        for key, history in self.items():
+        for key, history in (every := self._differing_in(names)).items():
             found.setdefault(tuple(key[name] for name in names), {})[key] = history
-        return {values: self._with(runs) for values, runs in found.items()}
+        return {values: every._with(runs) for values, runs in found.items()}
 
     def measure(self, of: Callable[[History], float | None], **settings: Any) -> Measured:
         """Reduce each run to one value.
@@ -175,12 +235,21 @@ class Results(Mapping[Key, History]):
         return Measured({key.without([*settings]): of(rows) for key, rows in self.select(**settings).items()})
 
     def final(self, column: str, **settings: Any) -> Measured:
-        """Return the last value of a column in each run, of those with these settings."""
-        return self.measure(partial(_last, column), **settings)
+        """Return the last value of a column in each run, of those with these settings.
 
-    def final_or(self, diverged: float, column: str, **settings: Any) -> Measured:
-        """Return the same as `final`, but a fixed value for runs that diverged, such as the accuracy of chance."""
-        return self.measure(lambda rows: diverged if "diverged" in rows[-1] else _last(column, rows), **settings)
+        A diverged run has None, with a warning, so means and pairs leave it out. It keeps `diverged` and `step`.
+        """
+        if column in ("diverged", "step"):
+            return self.measure(lambda rows: _last(column, rows), **settings)
+        (runs := self.select(**settings))._warn_of_divergence()
+        return runs.final_or(None, column, **settings)
+
+    def final_or(self, diverged: float | None, column: str, **settings: Any) -> Measured:
+        """Return the same as `final`, but a fixed value for runs that diverged, such as the accuracy of chance.
+
+        With None they are left out without a warning.
+        """
+        return self.measure(lambda rows: diverged if has_diverged(rows) else _last(column, rows), **settings)
 
     def means(self, *columns: str) -> list[float | None]:
         """Return the mean of each column's last values, for a row of a table; None if no run has one."""
@@ -202,6 +271,7 @@ class Results(Mapping[Key, History]):
         """Return the last measurements as a pandas table, one run a row, with its settings."""
         import pandas as pd
 
+        self._warn_of_divergence()  # their last rows have no measurements
         return pd.DataFrame([{**dict(key.settings), **rows[-1]} for key, rows in self.items()])
 
     def summary(self, title: str, by: str, columns: Sequence[str], digits: int = 3) -> Table:
@@ -217,12 +287,18 @@ class Results(Mapping[Key, History]):
             (str(value), *(cell(list(self.final(name, **{by: value}).values.values()), digits) for name in columns))
             for value in self.values_of(by)
         ]
-        return Table(title, (by, *columns), rows, "Means over seeds, with 95 % intervals.")
+        return Table(title, (by, *columns), rows, self._caption("their last measurements count"))
 
     def curves(self, title: str, by: str, column: str, xlabel: str = "step") -> Figure:
         """Return a figure of a column over the steps: the mean with its 95 % interval for each value of `by`."""
         series = [_mean_curve(str(value), self.select(**{by: value}), column) for value in self.values_of(by)]
-        return curves(title, series, xlabel, column, "Means over seeds, with 95 % intervals.")
+        self._warn_of_divergence()
+        return curves(title, series, xlabel, column, self._caption("a mean ends with its shortest run"))
+
+    def _caption(self, consequence: str) -> str:
+        stopped = len(self._stopped_early())
+        note = f" {stopped} of {len(self)} runs stopped early; {consequence}."
+        return "Means over seeds, with 95 % intervals." + note * bool(stopped)
 
     def with_epochs(self) -> Results:
         """Return the runs with the column `epoch`, also those that were given in steps. This may load their data.
@@ -250,7 +326,8 @@ class Results(Mapping[Key, History]):
         """
         from dsgd.study.analysis.networks import networks_by_name, on_networks
 
-        return Results(*on_networks(self, self._recorded, networks_by_name(networks, named)))
+        timed = on_networks(self, self._recorded, networks_by_name(networks, named))
+        return Results(*timed, unsupported=self._unsupported)
 
     def networks(self) -> dict[Key, str]:
         """Return the name of the network on which each run's seconds are simulated; empty for a run without one."""
@@ -318,9 +395,10 @@ class Results(Mapping[Key, History]):
         """
         from dsgd.study.analysis.panels import Look, panels
 
-        found = self.with_epochs() if names_epochs(*columns, x) else self
+        found = self._differing_in(hue, style, over, x)
+        found = found.with_epochs() if names_epochs(*columns, x) else found
         look = Look(hue, style, band, percent, log, over)
-        drawing = drawn(panels(found, columns, x, look, self.networks), width, height, labels)
+        drawing = drawn(panels(found, columns, x, look, found.networks), width, height, labels)
         if out is not None:
             save(drawing, Path(out))
         return drawing
@@ -372,7 +450,9 @@ class Results(Mapping[Key, History]):
         from dsgd.study.analysis.tabulation import Layout, table
 
         layout = Layout(rows, columns, percent, spread, bold, maximize, minimize, show, over, labels or {}, target)
-        return table(self.with_epochs() if names_epochs(*measured) else self, measured, layout, self.networks)
+        found = self._differing_in(rows, columns, over)
+        found = found.with_epochs() if names_epochs(*measured) else found
+        return table(found, measured, layout, found.networks, found._stopped_early(), found._unsupported)
 
     def latex(self, *columns: str, **layout: Any) -> str:
         """Return the table of `tabulate`, which has the same arguments, for LaTeX's package booktabs."""
@@ -389,9 +469,14 @@ def _last(column: str, rows: History) -> float | None:
 
 def _mean_curve(label: str, runs: Results, column: str) -> Series:
     points: dict[int, list[float]] = {}
-    for row in (row for rows in runs.values() for row in rows):
+    ended = [rows for rows in runs.values() if not has_diverged(rows)]
+    # Beyond the end of a run that stopped early, the mean would jump to that of the remaining runs.
+    common = set.intersection(*({row["step"] for row in rows} for rows in ended)) if runs._stopped_early() else None
+    for row in (row for rows in ended for row in rows if common is None or row["step"] in common):
         if (value := row.get(column)) is not None:
             points.setdefault(row["step"], []).append(value)
+    if common is None and len({max(row["step"] for row in rows) for rows in ended if rows}) > 1:
+        warnings.warn(f"the runs of {label} end at different steps, so later means have fewer runs", stacklevel=3)
     means = {step: mean_interval(values) for step, values in sorted(points.items())}
     y, lo, hi = ([getattr(one, part) for one in means.values()] for part in ("estimate", "lo", "hi"))
     return Series(label, list(means), y, lo, hi)

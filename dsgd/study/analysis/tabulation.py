@@ -37,7 +37,7 @@ from dsgd.targets import SECONDS
 from dsgd.training.recipe.learning_rates import Constant
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Collection, Mapping, Sequence
 
     from dsgd.study.analysis.histories import History
     from dsgd.study.analysis.keys import Key
@@ -121,7 +121,12 @@ class _Grid:
 
 
 def table(
-    results: Mapping[Key, History], measured: Sequence[str], layout: Layout | None = None, networks: Networks = dict
+    results: Mapping[Key, History],
+    measured: Sequence[str],
+    layout: Layout | None = None,
+    networks: Networks = dict,
+    stopped: Collection[Key] = (),
+    unsupported: Mapping[Key, str] | None = None,
 ) -> PaperTable:
     """Return the last values as means with their spread; `Results.tabulate` explains the options."""
     layout = layout or Layout()
@@ -142,12 +147,23 @@ def table(
     blocks += _cost_blocks(grid, costs, among, layout)
     marked = any(entry.best for _, entries in blocks for entry in entries.values())
 
+    empty = {(line, column) for line in grid.lines for column in arms.ordered(grid.columns)} - grid.cells.keys()
+    places = (
+        tuple(tuple(map(dict(key.shown).get, names)) for names in (grid.rows, grid.columns))
+        for key in unsupported or ()
+    )
+    skipped = dict.fromkeys(empty.intersection(places), Entry("unsupported"))
+    blocks = [(head, {**entries, **skipped}) for head, entries in blocks]
     heads, body = _arranged(grid, blocks, layout, counts_runs=layout.is_list and bool(last))
-    gaps = len(grid.cells) < len(grid.lines) * len(arms.ordered(grid.columns))
+    gaps = len(skipped) < len(empty)
     notes = _notes(grid, layout, last, numbers, gaps) if last else [NO_NUMBER] * gaps
     notes += notes_on(grid.histories, costs, bool(layout.spread)) if costs else []
     if any(one.column == SECONDS for one in outcomes) and len(names := {*arms.networks(networks)} - {""}) == 1:
         notes.append(f"The seconds are simulated on the network {names.pop()}.")
+    if early := sum(key in stopped for key in arms.keys):
+        notes.append(f"{early} of {len(arms.keys)} runs stopped early; their last measurements count.")
+    if unsupported:
+        notes.append(f"Not supported: {'; '.join(dict.fromkeys(str(key.without([SEED])) for key in unsupported))}.")
     compared = compared.removeprefix("mean ") if costs else compared
     spread = SPREADS.get(layout.spread or "", "")
     return PaperTable(heads, body, notes, spread, compared * marked, _texts(grid, outcomes), _costs(grid, costs))

@@ -55,7 +55,9 @@ class Comparison:
     @cached_property
     def tables(self) -> list[Table]:
         """Return tables of the differing settings and the last measurements: one row a quantity, one column a run."""
-        ends = [f"{record.status}, step {record.steps}" for record in self.records]
+        ends = [
+            f"{'stopped early' if r.summary.get('stopped_early') else r.status}, step {r.steps}" for r in self.records
+        ]
         settings = [("run", [record.name for record in self.records]), ("ended", ends), *self.settings.items()]
         numbers = {name: values for name, values in self.metrics.items() if any(map(_scalar, values))}
         return [
@@ -105,6 +107,8 @@ class Comparison:
         whose = column.whose if averaged else column.label
         title = ", ".join(part for part in (measurements.title(column.quantity), whose) if part)
         said = "Means over seeds, with their 95 % intervals." if averaged else ""
+        if any(len({record.steps for record in some}) > 1 for some in self.curves.values()):
+            said += " Their runs differ in length; a mean ends with the shortest."
         return measurements.trace(title, column.quantity, curves, said, self.axis)
 
 
@@ -120,14 +124,15 @@ def comparison(records: Sequence[Record], networks: Sequence[str] = ()) -> Compa
 def _curves(
     records: Sequence[Record], labels: Sequence[str], differing: Mapping[str, Sequence[Any]]
 ) -> dict[str, list[Record]]:
-    """Group runs that differ only in the seed into one curve, if there are at least SEEDS.
+    """Group finished runs that differ only in the seed into one curve, if there are at least SEEDS.
 
     Every other run has its own curve.
     """
     telling = {name: values for name, values in differing.items() if name != "seed"}
     groups: dict[str, list[int]] = {}
     for i in range(len(records)):
-        groups.setdefault(repr([values[i] for values in telling.values()]), []).append(i)
+        group = [values[i] for values in telling.values()] if records[i].status == "ok" else i
+        groups.setdefault(repr(group), []).append(i)
     curves: dict[str, list[Record]] = {}
     for indices in groups.values():
         if len({records[i].config.get("seed") for i in indices}) == len(indices) >= SEEDS:
@@ -146,6 +151,15 @@ def render(found: Comparison) -> str:
         headline=[_headline(found)],
         boards=sections(found.figures, found.constant),
         tables=found.tables,
+    )
+    return without_controls(page)
+
+
+def render_sweep(name: str, headline: Sequence[str], states: Table, found: Comparison | None, refresh: int) -> str:
+    """Return the HTML page of a sweep: the states of its runs, and the comparison of those that have measurements."""
+    boards, tables = (sections(found.figures, found.constant), found.tables) if found else ([], [])
+    page = template("compare.html.j2").render(
+        name=name, kicker="dsgd report", headline=headline, boards=boards, tables=[states, *tables], refresh=refresh
     )
     return without_controls(page)
 

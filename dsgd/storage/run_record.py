@@ -14,6 +14,7 @@ from dsgd.storage.locks import Busy, refuse_busy
 from dsgd.storage.run_folder import (
     Row,
     check_format,
+    check_log,
     planned_steps,
     read_environment,
     read_events,
@@ -102,14 +103,19 @@ def read_record(path: Path) -> Record:
     if lacking := [name for name in (CONFIG, "metrics.jsonl") if not (path / name).is_file()]:
         raise FileNotFoundError(f"{path}: got a folder without {' and '.join(lacking)}; expected that of a run")
     check_format(path)
+    summary = _summary(path)  # before the log, which is then complete even if the run ends meanwhile
     config, rows = read_file(path / CONFIG), read_history(path)
     if not isinstance(config, dict):
         raise InputError(f"{path / CONFIG}: got no configuration; expected that of a run")
     for number, row in enumerate(rows, start=1):
         if type(row.get("step")) is not int:
             raise InputError(f"{path / 'metrics.jsonl'}, line {number}, has no step that is a whole number")
+    try:
+        check_log(path, summary, rows)
+    except InputError as error:
+        summary = {"status": "damaged", "error": str(error)}
     events, environment = (_or_nothing(read, path) for read in (read_events, read_environment))
-    return Record(path, config, rows, events or [], environment or {}, _summary(path), is_running(path))
+    return Record(path, config, rows, events or [], environment or {}, summary, is_running(path))
 
 
 def _summary(path: Path) -> dict[str, Any]:

@@ -194,4 +194,4 @@ def test_runs_of_a_sweep_are_drawn_as_means_over_seeds(dsgd_command, runs):
     )
     assert [*comparison(records[2:]).curves] == ["graph=complete, seed=2", "graph=ring (3 seeds)"]
     status, _, err = dsgd_command("report", "sweep")
-    assert (status, "dsgd compare sweep --out FILE.html" in err) == (2, True)
+    assert (status, " finished." in err) == (0, True)

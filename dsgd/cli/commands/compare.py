@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from dsgd.cli import output
+from dsgd.cli.commands.plot import Replaced
 from dsgd.cli.options import (
     Json,
 )
@@ -21,6 +22,7 @@ def compare(
     network: Annotated[
         str | None, typer.Option("--network", metavar="NETWORK", help="Simulate seconds on this network, such as wan.")
     ] = None,
+    replaced: Replaced = False,
     as_json: Json = False,
 ) -> None:
     """Compare runs.
@@ -30,5 +32,5 @@ def compare(
     """
     from dsgd.cli.results.compare import compared
 
-    found, table = compared(runs, out, csv, svg, network)
+    found, table = compared(runs, out, csv, svg, network, replaced)
     output.show(found, table, as_json)

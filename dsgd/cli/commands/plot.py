@@ -23,6 +23,7 @@ Networks = Annotated[
     list[str] | None,
     typer.Option("--network", metavar="NETWORK", help="Simulate seconds on this network, such as wan; or on several."),
 ]
+Replaced = Annotated[bool, typer.Option("--replaced", help="Include the runs that later runs have replaced.")]
 Labels = Annotated[list[str] | None, typer.Option("--label", metavar="TEXT=NEW", help="Replace a text.")]
 
 
@@ -57,6 +58,7 @@ def plot(
     ] = None,
     over: Over = None,
     network: Networks = None,
+    replaced: Replaced = False,
     as_json: Json = False,
 ) -> None:
     """Draw a figure for a paper.
@@ -68,5 +70,5 @@ def plot(
 
     look = {"hue": hue, "style": style, "band": band, "percent": percent, "log": log, "over": over}
     along = x or ("seconds" if network else "step")
-    written = plotted(runs, y or [], along, out, (width, height), label or [], look, network or [])
+    written = plotted(runs, y or [], along, out, (width, height), label or [], look, network or [], replaced)
     output.show(written, output.pairs(written), as_json)

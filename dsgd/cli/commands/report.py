@@ -13,7 +13,7 @@ from dsgd.cli.options import (
 
 
 def report(
-    folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Folder of a run or a study.")],
+    folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Folder of a run, a sweep or a study.")],
     out: Annotated[
         Path | None, typer.Option(metavar="FILE.html", help="File for the page; by default in the folder.")
     ] = None,
@@ -36,7 +36,7 @@ def report(
     """Write the HTML report of a run.
 
     One self-contained file shows the main numbers, the curves, the network and the configuration. For a study, print
-    the path of its report.
+    the path of its report. For a sweep, the page has the state of each run and compares the runs so far.
     """
     from dsgd.cli.results.report import Outputs, reported
 

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from dsgd.cli import output
-from dsgd.cli.commands.plot import Columns, Labels, Networks, Over, Percent, Runs
+from dsgd.cli.commands.plot import Columns, Labels, Networks, Over, Percent, Replaced, Runs
 from dsgd.cli.options import Json
 
 
@@ -49,6 +49,7 @@ def table(
         typer.Option("--target", metavar="VALUE", help="Steps, bytes and seconds to 80%, or to 'COLUMN <= 0.5'."),
     ] = None,
     network: Networks = None,
+    replaced: Replaced = False,
     as_json: Json = False,
 ) -> None:
     """Print a table for a paper.
@@ -60,5 +61,5 @@ def table(
 
     layout = {"rows": rows, "columns": columns, "percent": percent, "spread": spread, "bold": bold}
     layout |= {"maximize": maximize, "minimize": minimize, "show": show, "over": over, "target": target}
-    found, text = tabulated(runs, y or [], out, label or [], layout, network or [])
+    found, text = tabulated(runs, y or [], out, label or [], layout, network or [], replaced)
     output.show(found, text, as_json)

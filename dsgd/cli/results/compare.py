@@ -8,7 +8,8 @@ from dsgd.cli import output
 from dsgd.cli.results.report import Outputs, export, network_in, record_of, write_page
 from dsgd.config import ConfigError
 from dsgd.quantities import SUMMARY_COLUMNS
-from dsgd.study.analysis.loading import all_comparable, runs_in
+from dsgd.study.analysis.loading import Reading, all_comparable
+from dsgd.study.run_store import State, holds_runs
 from dsgd.targets import SECONDS
 
 if TYPE_CHECKING:
@@ -22,7 +23,12 @@ MOST_COLUMNS = 5  # with more runs, each run is a row instead of a column
 
 
 def compared(
-    folders: Sequence[Path], out: Path | None, csv: Path | None, svg: Path | None, network: str | None = None
+    folders: Sequence[Path],
+    out: Path | None,
+    csv: Path | None,
+    svg: Path | None,
+    network: str | None = None,
+    replaced: bool = False,
 ) -> tuple[dict[str, Any], str]:
     """Compare the runs in the folders; return the differences as values and as text, and write the files asked for.
 
@@ -31,7 +37,7 @@ def compared(
     """
     from dsgd.reports.comparison import comparison, render
 
-    folders = [run for folder in folders for run in runs_in(folder)]
+    folders = [run for folder in folders for run in _runs_in(folder, replaced)]
     _check_folders(folders)
     outputs = Outputs(out, csv, svg)
     outputs.check()
@@ -42,6 +48,15 @@ def compared(
     figures = [figure for _, figures in found.figures for figure in figures] if svg else []
     written = ({} if out is None else {"report": str(out)}) | export(figures, found.tables, outputs, out)
     return _values(found) | written, _text(found, written)
+
+
+def _runs_in(folder: Path, replaced: bool) -> list[Path]:
+    """Return the folder of a single run in any state, or the finished runs in a folder of many."""
+    if not holds_runs(folder):
+        return [folder]
+    states: list[State] = ["finished", "stopped early"]
+    (reading := Reading([folder], replaced)).check(states)
+    return [run.path for run in reading.used(states)]
 
 
 def _check_folders(folders: Sequence[Path]) -> None:

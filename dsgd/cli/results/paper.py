@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
+import warnings
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.drawing import check_folder
 from dsgd.cli.results.report import naming_network, told_as
 from dsgd.errors import InputError, KnobError
-from dsgd.study.analysis.loading import load_runs
+from dsgd.study.analysis.loading import UNFINISHED, Reading, load_runs
 from dsgd.study.analysis.outcomes import main_column, names_epochs
+from dsgd.study.run_store import RESULTS
 from dsgd.training.settings.problems import refuse
 
 if TYPE_CHECKING:
@@ -33,6 +35,7 @@ def plotted(
     labels: Sequence[str],
     options: Mapping[str, Any],
     networks: Sequence[str] = (),
+    replaced: bool = False,
 ) -> dict[str, Any]:
     """Draw the columns of the runs, one panel each, into a file. Return its path and what it shows.
 
@@ -48,20 +51,28 @@ def plotted(
     for option, inches in zip(("--width", "--height"), size, strict=True):
         if inches is not None and not NARROWEST <= inches <= WIDEST:
             refuse(option, f"got {inches:g}; expected inches from {NARROWEST:g} to {WIDEST:g}")
-    found = _loaded(runs, networks)
+    reading, look = Reading(runs, replaced), _in_python(options)
+    named = [x, *(name for option in ("hue", "style", "over") for name in look.get(option, ()))]
+    found = reading.results(states := (*RESULTS, *UNFINISHED))._differing_in(named)
+    # An unfinished run has no final value to plot against a setting, and no record of its traffic for a network.
+    if networks or any(x in dict(key.settings + key.shown) for key in found):
+        found = reading.results(states := RESULTS)._differing_in(named)
+    elif unfinished := len(reading.used(UNFINISHED)):
+        warnings.warn(f"{unfinished} of {len(found)} runs are unfinished; the figure shows them so far", stacklevel=1)
+    reading.check(states)
+    found = _on_networks(found, networks)
     shown = columns or [main_column(found.values())]
     with _naming("--y or --x"):
         found = found.with_epochs() if names_epochs(*shown, x) else found
-        parts = panels(found, shown, x, Look(**_in_python(options)), found.networks)
+        parts = panels(found, shown, x, Look(**look), found.networks)
     drawing = drawn(parts, *size, _labels(labels, [text for one in parts for text in one.texts]))
     with told_as("out", out):
         save(drawing, out)
     return {"runs": len(found), "y": [*shown], "x": x, "figure": str(out)}
 
 
-def _loaded(runs: Sequence[Path], networks: Sequence[str]) -> Results:
-    """Return the runs of the folders, on the networks if any are given."""
-    found = load_runs(*runs)
+def _on_networks(found: Results, networks: Sequence[str]) -> Results:
+    """Return the runs, on the networks if any are given."""
     with naming_network():
         return found.on(*networks) if networks else found
 
@@ -84,6 +95,7 @@ def tabulated(
     labels: Sequence[str],
     options: Mapping[str, Any],
     networks: Sequence[str] = (),
+    replaced: bool = False,
 ) -> tuple[dict[str, Any], str]:
     """Make a table of the runs' last measurements. Return it as values and as text, and write the file asked for.
 
@@ -100,7 +112,7 @@ def tabulated(
         with _naming("--out"):
             check_ending(out, ENDINGS)
         check_folder(out, "--out")
-    found, layout = _loaded(runs, networks), _in_python(options)
+    found, layout = _on_networks(load_runs(*runs, replaced=replaced), networks), _in_python(options)
     with _naming("--y"):
         made = found.tabulate(*columns, **layout)
         if labels:

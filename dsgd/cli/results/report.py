@@ -18,6 +18,8 @@ from dsgd.config.program_parts import program_parts
 from dsgd.config.spelling import words
 from dsgd.storage.run_folder import refuse_occupied
 from dsgd.storage.run_record import Record, is_running, read_record
+from dsgd.study.analysis.loading import UNFINISHED, Reading, all_comparable, count_states
+from dsgd.study.run_store import RESULTS, holds_runs
 from dsgd.training.provenance.plugins import named
 from dsgd.training.settings.named_topology import read_topology
 from dsgd.training.settings.problems import REFUSALS, one_line, refuse
@@ -73,6 +75,8 @@ def reported(folder: Path, outputs: Outputs, watch: bool, network: str | None = 
         return _of_study(folder, outputs, f"dsgd {kind}")
     outputs.check()
     page = outputs.page or folder / PAGE
+    if holds_runs(folder) and (kind == "sweep" or is_program_sweep(folder)):
+        return _of_sweep(folder, outputs, page, watch, network)
     found = _watched(folder, page, network) if watch else record_of(folder, network)
     report = made(found)
     _write(report, page)
@@ -134,6 +138,8 @@ def record_of(folder: Path, network: str | None = None) -> Record:
         record = read_record(folder)
     except (OSError, ValueError) as error:
         raise ConfigError(str(error)) from None
+    if record.status == "damaged":
+        say(f"warning: the run is damaged: {one_line(str(record.summary.get('error')))}")
     if network is None:
         return record
     from dsgd.study.analysis.networks import record_on
@@ -227,6 +233,37 @@ def _sleep_while_running(folder: Path) -> None:
     for _ in range(SECONDS_BETWEEN_PAGES):
         if is_running(folder):
             time.sleep(1)
+
+
+def _of_sweep(folder: Path, outputs: Outputs, page: Path, watch: bool, network: str | None) -> dict[str, Any]:
+    """Write the page of a sweep; with `watch` again and again, until no process trains its runs."""
+    from dsgd.reports.comparison import comparison, render_sweep
+    from dsgd.reports.pages import Table
+
+    if watch:
+        say(f"watching {folder} until the sweep ends; the page: {page}")
+    render: Callable[[int], str] | None = None
+    try:
+        while True:
+            running, reading = is_running(folder), Reading([folder])
+            runs = reading.used(RESULTS if network else (*RESULTS, *UNFINISHED))
+            records = all_comparable([record_of(r.path, network) if network else reading.records[r.path] for r in runs])
+            found = comparison(records, [*map(network_in, records)]) if records else None
+            rows = [(run.entry.label, run.state, run.replaced or run.contents.reason) for run in reading.runs]
+            states = Table("Runs", ("run", "state", "reason"), rows, names=True)
+            headline = [f"Runs: {count_states(reading.runs) or 'none'}.", *reading.warnings]
+            render = partial(render_sweep, folder.resolve().name, headline, states, found)
+            if not (watch and running):
+                break
+            write_page(render(SECONDS_BETWEEN_PAGES), page)
+            _sleep_while_running(folder)
+    finally:  # also after Ctrl-C, the last page must not reload
+        if render:
+            write_page(render(0), page)
+    say(*map(one_line, headline))
+    figures = [figure for _, some in found.figures for figure in some] if found else []
+    written = {"sweep_dir": str(folder), "report": str(page)}
+    return written | export(figures, [states, *(found.tables if found else ())], outputs, page)
 
 
 def _of_study(folder: Path, outputs: Outputs, command: str) -> dict[str, Any]:

@@ -9,22 +9,26 @@ import os
 import re
 import shlex
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
+from dsgd.cli.output import say
 from dsgd.cli.results.next_commands import argument, stored_command
 from dsgd.config.program_parts import program_parts
 from dsgd.recording.display.advice import resume_call
 from dsgd.storage.files import json_in
-from dsgd.storage.run_folder import METRICS, read_history, read_summary, steps_of
-from dsgd.storage.run_record import is_running
+from dsgd.storage.run_folder import METRICS, check_log, read_history, read_summary, steps_of
+from dsgd.storage.run_index import INDEX
+from dsgd.storage.run_record import is_locked, is_running
 from dsgd.storage.safe_yaml import read_file
-from dsgd.study.analysis.loading import EQUIVALENCE, SWEEP
+from dsgd.study.analysis.loading import EQUIVALENCE, SWEEP, left_out
+from dsgd.study.run_store import RESULTS, read_requests, read_store
 from dsgd.study.runner import MARK as STUDY
 from dsgd.study.runner import command_of, how_begun
-from dsgd.training.settings.problems import ConfigError
+from dsgd.training.settings.problems import ConfigError, one_line
 
 MARKS = {"study": STUDY, "sweep": SWEEP, "equivalence": EQUIVALENCE, "run": "config.yaml"}
 OF_MANY = ("study", "sweep", "equivalence")  # the kinds that hold runs
@@ -49,9 +53,22 @@ def listed(root: Path) -> list[Facts]:
     if not root.is_dir():
         raise ConfigError(f"{root}: no such folder; expected one that holds runs (dsgd run writes into runs/)")
     start = root / "runs" if kind_of(root) in OF_MANY else root
-    busy = start != root and is_running(root)
+    busy = start != root and is_locked(root)
     now = time.time()  # one for all, or a pause between two folders would change their order
-    found = [facts(folder, busy, now) for folder in _folders(start, DEEPEST)] if start.is_dir() else []
+    of_whole = cache(facts)  # each unfinished run asks for the command of its sweep
+    found = [facts(folder, busy, now, of_whole) for folder in _folders(start, DEEPEST)] if start.is_dir() else []
+    # Only the store knows which runs were replaced, and which have no folder yet.
+    by_path = {Path(one["folder"]): one for one in found}
+    for whole in {root, *(path.parent.parent for path in by_path)}:
+        if kind_of(whole) in OF_MANY or is_program_sweep(whole):
+            store = read_store(whole)
+            for run in (run for run in store.runs if run.path in by_path):
+                by_path[run.path]["state"] = run.state
+            if whole == root:
+                absent = [run for run in store.runs if run.path not in by_path and not run.replaced]
+                say(
+                    *(f"warning: {one_line(text)}" for text in store.warnings + left_out(root, absent, len(store.runs)))
+                )
     return sorted(found, key=lambda one: -one["age_seconds"])
 
 
@@ -65,10 +82,12 @@ def _folders(folder: Path, depth: int) -> Iterator[Path]:
                 yield from _folders(Path(folder, inside.name), depth - 1)
 
 
-def facts(folder: Path, busy: bool = False, now: float | None = None) -> Facts:
+def facts(
+    folder: Path, busy: bool = False, now: float | None = None, of_whole: Callable[[Path], Facts] | None = None
+) -> Facts:
     """Return the status of a folder, and its age at the time `now`.
 
-    Set `busy` if a process that trains its runs has locked a parent folder.
+    Set `busy` if a process that trains its runs has locked a parent folder. `of_whole` returns that folder's facts.
     """
     kind = kind_of(folder) or ("sweep" if is_program_sweep(folder) else None)
     known = {"run": _of_run, "sweep": _of_sweep, "study": _of_study, "equivalence": _of_equivalence}
@@ -83,7 +102,7 @@ def facts(folder: Path, busy: bool = False, now: float | None = None) -> Facts:
         found |= {"status": "damaged", "error": str(error), "metrics": {}}
     if found["status"] == "unfinished" and (busy or is_running(folder)):
         found["status"] = "running"
-    commands, calls = _next(folder, found)
+    commands, calls = _next(folder, found, of_whole or facts)
     # A line break inside quotes would show the rest of the word as a command of its own.
     found["next"] = [command for command in commands if not BREAKS.search(command)]
     found["next_in_python"] = calls
@@ -93,28 +112,36 @@ def facts(folder: Path, busy: bool = False, now: float | None = None) -> Facts:
 
 
 def _of_run(folder: Path) -> Facts:
+    ended = (folder / "summary.json").is_file()  # before the log, since the run may end meanwhile
     asked, rows = read_file(folder / "config.yaml"), read_history(folder)
     measured = [row for row in rows if "diverged" not in row]
     total = asked["steps"] or steps_of(folder)
     found: Facts = {"config": asked, "of_steps": total, "metrics": measured[-1] if measured else {}}
-    if is_running(folder) or not (folder / "summary.json").is_file():
+    if is_running(folder) or not ended:
         return {"status": "unfinished", "steps": rows[-1]["step"] if rows else 0} | found
-    summary = read_summary(folder)
+    check_log(folder, summary := read_summary(folder), rows)
     told = ("seconds", "replica_steps_per_second", "error", "diverged_after", "resumed_at", "bytes_crossed", "dropped")
-    found |= {name: summary[name] for name in (*told, "data") if name in summary}
+    found |= {name: summary[name] for name in (*told, "data", "stopped_early") if name in summary}
     done = summary.get("steps", summary.get("diverged_after", rows[-1]["step"] if rows else 0))
     return {"status": "diverged" if "diverged_after" in summary else str(summary["status"]), "steps": done} | found
 
 
 def _of_sweep(folder: Path) -> Facts:
-    summary = json_in(folder / SWEEP) if (folder / SWEEP).is_file() else _summary_of(folder)
-    runs = len(summary["runs"]) if "runs" in summary else _count(folder)
-    return {"status": "ok" if summary["finished"] else "unfinished", "runs": runs, "metrics": {}, "summary": summary}
+    from dsgd.cli.results.sweep_tables import summary_of
+
+    last, store = json_in(folder / SWEEP) if (folder / SWEEP).is_file() else {"finished": True}, read_store(folder)
+    summary: Facts = last | summary_of(folder, store)
+    if not (folder / INDEX).is_dir():  # then only the command knows of runs that have not started
+        summary["finished"] = summary["finished"] and last["finished"]
+    found: Facts = {"status": "ok" if summary["finished"] else "unfinished", "runs": len(summary["runs"])}
+    left = [run for run in store.runs if run.state not in RESULTS]
+    said = store.warnings + left_out(folder, left, len(store.runs))
+    return found | {"metrics": {}, "summary": summary} | ({"warnings": said} if said else {})
 
 
 def is_program_sweep(folder: Path) -> bool:
-    """True for a folder of `dsgd.sweep`, which has no file of its own: its runs are named by digests."""
-    return not kind_of(folder) and any(map(_is_digest, (folder / "runs").glob("*")))
+    """True for a folder of `dsgd.sweep`, which has no file of its own: an index, or runs that are named by digests."""
+    return not kind_of(folder) and ((folder / INDEX).is_dir() or any(map(_is_digest, (folder / "runs").glob("*"))))
 
 
 def _is_digest(run: Path) -> bool:
@@ -129,25 +156,6 @@ def call_for_all(folder: Path) -> str | None:
         if kind_of(folder) == "equivalence" and json_in(folder / EQUIVALENCE)["command"] is None:
             return f"dsgd.equivalence(run, out={str(folder)!r})  # with the same other arguments"
     return None
-
-
-def _summary_of(folder: Path) -> Facts:
-    """Return the summary of a folder of `dsgd.sweep`, like the one that `dsgd run` writes."""
-    from dsgd.cli.results.sweep_tables import run_row, table_of
-    from dsgd.study.analysis.loading import load_runs, runs_in
-
-    runs = [run for run in (folder / "runs").glob("*") if (run / "summary.json").is_file()]
-    if not runs:
-        return {"finished": False}
-    keyed = zip(load_runs(folder), runs_in(folder), strict=True)
-    rows = sorted((run_row(str(key), dict(key.shown), run) for key, run in keyed), key=_in_order)
-    return {"folder": str(folder), "finished": len(runs) == _count(folder), "table": table_of(rows), "runs": rows}
-
-
-def _in_order(row: Facts) -> list[tuple[bool, Any]]:
-    """Return a key that sorts runs by their values, numbers before texts."""
-    numbers = [(isinstance(value, int | float), value) for value in row["values"].values()]
-    return [(not number, value if number else str(value)) for number, value in numbers]
 
 
 def _of_study(folder: Path) -> Facts:
@@ -168,13 +176,20 @@ def _count(folder: Path) -> int:
     return sum(kind_of(inside) == "run" for inside in (folder / "runs").glob("*"))
 
 
-def _next(folder: Path, found: Facts) -> tuple[list[str], list[str]]:
+def _next(folder: Path, found: Facts, of_whole: Callable[[Path], Facts]) -> tuple[list[str], list[str]]:
     """Return the commands that continue or show it, and the Python calls that do so where no command can."""
     if found["status"] == "running":
         return [], []
     if found["kind"] != "run":
         begun = command_of(folder) if found["kind"] == "study" else None
         command = begun or stored_command(found.get("summary", {}).get("command"), found["kind"])
+        if found["kind"] == "sweep" and found["status"] == "unfinished":
+            requests = read_requests(folder)[0]
+            needs_program = any(r.callbacks or any(program_parts(e.config) for e in r.entries) for r in requests)
+            # The last command continues only its own runs.
+            if any(r.order for r in requests) and not needs_program and (len(requests) > 1 or not command):
+                config = next((entry.config for entry in requests[-1].entries if entry.config), {})
+                command = f"dsgd resume {argument(folder)}{_plugins({'config': config})}"
         call = None if command or found["status"] == "ok" else call_for_all(folder)
         return [command] if command else [], [call] if call else []
     if found["status"] == "ok":
@@ -182,7 +197,8 @@ def _next(folder: Path, found: Facts) -> tuple[list[str], list[str]]:
     if found["status"] not in ("interrupted", "unfinished", "failed"):
         return [], []
     if kind_of(whole := folder.parent.parent) in OF_MANY or (folder.parent.name == "runs" and _is_digest(folder)):
-        return _next(whole, facts(whole))
+        outer = of_whole(whole)
+        return outer["next"], outer["next_in_python"]
     if program_parts(found["config"]):
         return [], [resume_call(folder)]
     return [f"dsgd resume {argument(folder)}{_plugins(found)}"], []

@@ -10,7 +10,7 @@ from dsgd.cli.results.next_commands import programs_in
 from dsgd.cli.results.run_status import Facts, facts, listed
 from dsgd.quantities import LISTING_COLUMNS
 from dsgd.reports.part_names import named_in
-from dsgd.training.settings.problems import ConfigError
+from dsgd.training.settings.problems import ConfigError, one_line
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -31,6 +31,7 @@ def show_folder(folder: Path, as_json: bool) -> None:
     if not folder.is_dir():
         raise ConfigError(f"{folder}: no such folder; expected one that dsgd runs lists")
     found = facts(folder)
+    output.say(*(f"warning: {one_line(text)}" for text in found.get("warnings", ())))
     text = "\n\n".join(part for part in (_shown(found), *_onward(found)) if part)
     output.show(found, text, as_json)
 
@@ -44,7 +45,11 @@ def in_lines(found: Sequence[Facts], root: Path) -> str:
     lines = [
         [
             _inside(one["folder"], root),
-            one["status"],
+            "replaced"
+            if one.get("state") == "replaced"
+            else "stopped early"
+            if "stopped_early" in one
+            else one["status"],
             _extent(one),
             *(output.cell(one["metrics"].get(name)) for name in names),
             age(one["age_seconds"]),
@@ -85,7 +90,8 @@ def _shown(found: Facts) -> str:
     if found["kind"] == "sweep" and "table" in found.get("summary", {}):
         from dsgd.cli.results.sweep_tables import in_print
 
-        return in_print(found["summary"])
+        head = {name: found[name] for name in ("folder", "status", "runs")}
+        return f"{output.pairs(head)}\n\n" * (found["status"] != "ok") + in_print(found["summary"])
     if found["kind"] != "run":
         names = ("folder", "status", "study", "runs", "error", "note")
         return output.pairs({name: found[name] for name in names if name in found})
@@ -99,7 +105,7 @@ def _of_run(found: Facts) -> str:
         head["epochs"] = epochs
     if seconds := found.get("config", {}).get("seconds"):
         head["budget"] = f"{output.cell(seconds)} simulated seconds"
-    told = ("error", "data", "seconds", "replica_steps_per_second", "bytes_crossed", "dropped")
+    told = ("error", "stopped_early", "data", "seconds", "replica_steps_per_second", "bytes_crossed", "dropped")
     head |= {name: found[name] for name in told if name in found}
     asked = {name: _spelled(found["config"][name]) for name in ASKED if name in found.get("config", {})}
     asked |= _surroundings(found.get("config", {}))

@@ -2,35 +2,41 @@
 
 from __future__ import annotations
 
+import warnings
+from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd._compat.later_settings import LATER_SETTINGS
+from dsgd.errors import one_line
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
 from dsgd.reports.settings import differences, of_the_run, short, with_whole_lists
-from dsgd.storage.files import json_in
-from dsgd.storage.run_record import CONFIG, read_record
+from dsgd.storage.run_index import Entry, Request
+from dsgd.storage.run_record import Record, flat, read_record
 from dsgd.study.analysis.arms import RATE, rate_in
 from dsgd.study.analysis.results import Key, Results
+from dsgd.study.run_store import RESULTS, Contents, State, StoredRun, holds_runs, read_contents, read_store
+from dsgd.study.run_store import SWEEP as SWEEP
 from dsgd.training.settings.problems import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from dsgd.storage.run_record import Record
-
-SWEEP = "sweep.json"  # the file that marks the folder of `dsgd run` with several values
+UNFINISHED: tuple[State, ...] = ("running", "waiting")
 EQUIVALENCE = "equivalence.json"  # marks that of `dsgd equivalence`, and holds its findings at the end
 
 
-def load_runs(*folders: str | Path) -> Results:
+def load_runs(*folders: str | Path, replaced: bool = False) -> Results:
     """Return the measurements of recorded runs, by the settings in which they differ.
 
     With `found = load_runs("runs/graphs")`, `found.final("consensus_distance", graph="ring")` has the last value of
-    each run on a ring.
+    each run on a ring. A warning counts the runs that are left out, such as unfinished or damaged ones.
 
     Args:
         folders: Folders of runs, of sweeps (of `dsgd run` or `dsgd.sweep`) or of studies.
+        replaced: Include the runs that later ones have replaced, such as the shorter runs of an extended sweep.
+            Otherwise they are used only for a selection that no other run matches.
 
     Returns:
         The history of each run, under a key of its settings.
@@ -38,53 +44,123 @@ def load_runs(*folders: str | Path) -> Results:
     Raises:
         ConfigError: A folder holds no run, or no finished one.
     """
-    return results_of([_ended(run) for folder in folders for run in runs_in(Path(folder), ("ok", "diverged"))])
+    reading = Reading([*map(Path, folders)], replaced)
+    reading.check(RESULTS)
+    return reading.results(RESULTS)
 
 
-def runs_in(folder: Path, ended: Sequence[str] = ("ok",)) -> list[Path]:
-    """Return the folder of a run itself, or those of the finished runs of a sweep or a study.
+class Reading:
+    """The runs in folders at one moment, of which a reader uses those in some states.
 
     Args:
-        folder: The folder.
-        ended: How the runs of a sweep may have ended.
+        folders: Folders of single runs, or of many.
+        replaced: Replaced runs count like the others.
 
     Raises:
-        ConfigError: There is no run, or no finished one.
+        ConfigError: A folder holds no run.
     """
-    if (folder / CONFIG).is_file() or not (folder / "runs").is_dir():
-        return [folder]
-    runs = _listed(folder / SWEEP, ended) if (folder / SWEEP).is_file() else sorted((folder / "runs").iterdir())
-    if finished := [run for run in runs if (run / "summary.json").is_file()]:
-        return finished
-    raise ConfigError(f"{folder}: got no finished run; expected at least one: continue the runs first")
+
+    def __init__(self, folders: Sequence[Path], replaced: bool = False) -> None:
+        self.folders, self.warnings = list[tuple[Path, list[StoredRun]]](), list[str]()
+        self.records: dict[Path, Record] = {}
+        for folder in folders:
+            if holds_runs(folder):
+                store = read_store(folder)
+                runs = [replace(run, replaced="") if replaced else run for run in store.runs]
+                self.warnings += store.warnings
+            else:
+                runs = [StoredRun(folder, Entry(folder.name, folder.name), Request(), read_contents(folder))]
+            for i, run in enumerate(runs):
+                try:
+                    if run.contents.rows or run.path == folder:
+                        self.records[run.path] = read_record(run.path)
+                except (OSError, ValueError) as error:
+                    if run.path == folder:
+                        raise ConfigError(str(error)) from None
+                    runs[i] = replace(run, contents=Contents("damaged", str(error)))
+            self.folders.append((folder, runs))
+        self.runs = [run for _, runs in self.folders for run in runs]
+
+    def used(self, states: Sequence[State]) -> list[StoredRun]:
+        """Return the runs in these states that have measurements."""
+        return [run for run in self.runs if run.state in states and run.contents.rows]
+
+    def check(self, states: Sequence[State]) -> None:
+        """Warn about the runs in other states. Raise ConfigError for a folder that has only such runs."""
+        used, said = {*map(id, self.used(states))}, [*self.warnings]
+        for folder, runs in self.folders:
+            left = [run for run in runs if id(run) not in used]
+            if left and left[0].path == folder:
+                remedy = left[0].contents.reason if left[0].state == "damaged" else "continue it first"
+                status = self.records[folder].status
+                raise ConfigError(f"{folder}: got a run that is {status}; expected a finished one: {remedy}")
+            if len(left) == len(runs):
+                found = f". It has {count_states(left)}" if left else ""
+                raise ConfigError(
+                    f"{folder}: got no finished run; expected at least one: continue the runs first{found}"
+                )
+            said += left_out(folder, left, len(runs))
+        for sentence in said:
+            warnings.warn(one_line(sentence), stacklevel=3)
+
+    def results(self, states: Sequence[State]) -> Results:
+        """Return the runs in these states. If some are unfinished, the setting `state` keeps them out of the means."""
+        runs = self.used(states)
+        found = self._results(runs)
+        # Programs that filled one folder in a loop select their earlier runs. Of equal settings the newest counts.
+        if any(run.replaced for run in self.runs):
+            by_age = sorted(self.runs, key=lambda run: (not run.replaced, run.request.order))
+            newest = {_visible_settings(run.entry.config): run for run in by_age}.values()
+            earlier = [run for run in newest if run.replaced and run.contents.state in RESULTS and run.contents.rows]
+            found._fallback = self._results([*earlier, *runs])
+        return found
+
+    def _results(self, runs: Sequence[StoredRun]) -> Results:
+        records = [replace(self.records[run.path], rows=run.contents.rows) for run in runs]
+        if any(run.state in UNFINISHED for run in runs):
+            states = ({"state": "unfinished" if run.state in UNFINISHED else "finished"} for run in runs)
+            records = [replace(one, config=one.config | state) for one, state in zip(records, states, strict=True)]
+        found, swept = results_of(records), {run.path: run.entry.key for run in runs}
+        known = [(swept[path], dict(key.shown)) for key, (path, _) in found._recorded.items()]
+        skipped = (run for run in self.runs if run.state == "unsupported")
+        found._unsupported = {_unsupported_key(run.entry.key, known): run.contents.reason for run in skipped}
+        return found
 
 
-def _listed(file: Path, ended: Sequence[str]) -> list[Path]:
-    """Return the finished runs of a sweep's last command. The folder may have been moved since."""
-    try:
-        return [
-            file.parent / "runs" / Path(row["folder"]).name for row in json_in(file)["runs"] if row["status"] in ended
-        ]
-    except (OSError, ValueError) as error:
-        raise ConfigError(str(error)) from None
-    except (KeyError, TypeError):
-        raise ConfigError(
-            f"{file}: got a file that lists no runs; expected the folder of a run or of a sweep"
-        ) from None
+def _visible_settings(config: Mapping[str, Any]) -> str:
+    """Return a run's settings as a text, without the digests of the user's own code."""
+    from dsgd._compat.stored_configs import completed
+
+    settings = of_the_run(flat(completed({**LATER_SETTINGS, **config})))
+    return repr(sorted(item for item in settings.items() if not item[0].endswith("sha256")))
 
 
-def _ended(folder: Path) -> Record:
-    """Return the record of a run that is finished, or ends with a row that says when it diverged."""
-    try:
-        record = read_record(folder)
-    except (OSError, ValueError) as error:
-        raise ConfigError(str(error)) from None
-    if (after := record.summary.get("diverged_after")) is not None:
-        if not record.rows or "diverged" not in record.rows[-1]:
-            record.rows.append({"step": after, "diverged": 1.0})
-    elif record.status != "ok":
-        raise ConfigError(f"{folder}: got a run that is {record.status}; expected a finished one: continue it first")
-    return record
+def count_states(runs: Sequence[StoredRun]) -> str:
+    """Count runs by their states, and name the first damaged file: "2 waiting, 1 damaged (FILE: ...)"."""
+    damage = next((f" ({run.contents.reason})" for run in runs if run.state == "damaged"), "")
+    counts = Counter(run.state for run in runs)
+    return ", ".join(f"{count} {state}{damage * (state == 'damaged')}" for state, count in counts.items())
+
+
+def left_out(folder: Path, left: Sequence[StoredRun], total: int) -> list[str]:
+    """Return the warning about the runs that a reader has left out, if there are any."""
+    remedy = "; to include replaced runs: --replaced (table, plot, compare) or load_runs(..., replaced=True)"
+    remedy *= any(run.replaced for run in left)
+    return [f"{folder}: left out {len(left)} of {total} runs: {count_states(left)}{remedy}"] if left else []
+
+
+def _unsupported_key(swept: Mapping[str, Any], known: Sequence[tuple[dict[str, Any], dict[str, Any]]]) -> Key:
+    """Return the key of a skipped combination, with the settings by which tables name the other runs.
+
+    It has no configuration, so these follow from the `known` swept values and shown settings of the others.
+    """
+    shown = {}
+    for name, value in swept.items():
+        for setting in known[0][1] if known else ():
+            pairs = {(repr(values.get(name)), settings[setting]) for values, settings in known}
+            if len(pairs) == len(spelled := dict(pairs)) and repr(value) in spelled:
+                shown[setting] = spelled[repr(value)]
+    return Key(**{name: _value(value) for name, value in swept.items()}).shown_as(Key(**shown))
 
 
 def comparable(record: Record) -> Record:

@@ -45,6 +45,8 @@ def _recorded(record: Record) -> Epoch | None:
     # Only these settings count, so the folder's other parts may be the user's own.
     settings: dict[str, Any] = {name: record.config.get(name) for name in ("task", "batch_size", "seed")} | {"n": n}
     run = Run(**settings)
+    if record.status in ("running", "unfinished", "interrupted"):  # no summary has the digest of its data yet
+        return run.epoch
     return run.epoch if run.task.data.load().sha256 == record.summary.get("data_sha256") else None
 
 

@@ -14,7 +14,7 @@ from numbers import Real
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dsgd.errors import bad_value
-from dsgd.recording.checkpoints import FOLDER, TENSORS, NotKept, generations, make_way, save, step_of
+from dsgd.recording.checkpoints import FOLDER, KEPT, TENSORS, NotKept, generations, make_way, save, step_of
 from dsgd.storage.files import ASIDE, FULL, flush_folder, remedy, room
 from dsgd.storage.manifest import remove
 from dsgd.storage.snapshots import ENSEMBLE, write_leaves
@@ -165,9 +165,9 @@ class FolderKeeper:
 
     def _remove(self, most: float) -> None:
         """Remove the final state if it has more than `most` bytes, and the other checkpoints of a run among many."""
-        for found in generations(self.folder.path):
+        for age, found in enumerate(reversed(generations(self.folder.path))):
             if step_of(found) not in (self.last, self.steps):
-                if self.in_stack_of:
+                if self.in_stack_of or age > KEPT:
                     remove(found)
             elif found in self.damaged or (found / TENSORS).stat().st_size > most:
                 remove(found)

@@ -18,10 +18,9 @@ from dsgd.recording.resumed import resume as resume_run
 from dsgd.recording.same_run import in_unit_of, refuse_another_model, refuse_another_run, run_in
 from dsgd.recording.timing import with_network
 from dsgd.recording.tracking import check_trackers
+from dsgd.storage.log_check import check_log, has_whole_log
 from dsgd.storage.run_folder import (
     check_format,
-    check_log,
-    has_whole_log,
     is_finished,
     name_like,
     read_ensemble,

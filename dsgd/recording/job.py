@@ -16,9 +16,9 @@ BESIDE_RUN = (
     "name",
     "checkpoint_every",
     "on_full_disk",
+    "backend",
     "checkpoint_minutes",
     "final_state_mb",
-    "backend",
     "plugins",
 )  # keys of a configuration that do not affect the results
 

@@ -75,6 +75,17 @@ def refuse_busy(folder: Path) -> None:
             os.close(lock)
 
 
+def is_locked(path: Path) -> bool:
+    """True if a process has the folder's own lock."""
+    try:
+        refuse_busy(path)
+    except Busy:
+        return True
+    except OSError:
+        return False
+    return False
+
+
 def can_lock(folder: Path) -> bool:
     """True if the file system of the folder, or of its nearest existing parent, has locks. Leave nothing behind.
 

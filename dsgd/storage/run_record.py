@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.state import numbered
 from dsgd.errors import InputError
 from dsgd.quantities import BESIDE_METRICS, number_in
-from dsgd.storage.locks import Busy, refuse_busy
+from dsgd.storage.locks import Busy, is_locked
+from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import (
     Row,
     check_format,
-    check_log,
     planned_steps,
     read_environment,
     read_events,
@@ -135,17 +135,6 @@ def is_running(path: Path) -> bool:
     except Busy:
         return True
     return is_locked(path)
-
-
-def is_locked(path: Path) -> bool:
-    """True if a process has the folder's own lock."""
-    try:
-        refuse_busy(path)
-    except Busy:
-        return True
-    except OSError:
-        return False
-    return False
 
 
 def _or_nothing(read: Any, path: Path) -> Any:

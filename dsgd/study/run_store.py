@@ -16,18 +16,11 @@ from typing import Any, Literal
 
 from dsgd.errors import ConfigError
 from dsgd.storage.files import json_in, writable
-from dsgd.storage.locks import refuse_busy
-from dsgd.storage.run_folder import (
-    Row,
-    check_format,
-    check_log,
-    read_events,
-    read_history,
-    read_summary,
-    refuse_occupied,
-)
+from dsgd.storage.locks import is_locked, refuse_busy
+from dsgd.storage.log_check import check_log
+from dsgd.storage.run_folder import Row, check_format, read_events, read_history, read_summary, refuse_occupied
 from dsgd.storage.run_index import INDEX, REQUEST, Entry, Request, live_requests, read_request
-from dsgd.storage.run_record import CONFIG, is_locked
+from dsgd.storage.run_record import CONFIG
 from dsgd.storage.safe_yaml import read_file
 
 State = Literal[
@@ -101,14 +94,19 @@ def is_sweep(folder: Path) -> bool:
     return (folder / INDEX).is_dir() or (folder / SWEEP).is_file() or any(folder.glob(f"runs/{'[0-9a-f]' * 20}"))
 
 
-def read_contents(path: Path, running: bool = False) -> Contents:
-    """Read the summary and the log of a run. An interrupted run is waiting, unless a process is `running` it."""
+def read_contents(path: Path, running: bool = False, checks_config: bool = False) -> Contents:
+    """Read the summary and the log of a run. An interrupted run is waiting, unless a process is `running` it.
+
+    Parsing the configuration takes longer than all the rest, so that is done only if it `checks_config`.
+    """
     try:
         # The summary is written last and read first, so the log of a run that ends meanwhile is complete.
         summary = read_summary(path) if (path / "summary.json").exists() else {}
         if not summary and not (path / CONFIG).is_file():
             return Contents("waiting", "not started")
         check_format(path)
+        if checks_config and not isinstance(read_file(path / CONFIG), dict):
+            return Contents("damaged", f"{path / CONFIG}: got no configuration; expected that of a run")
         check_log(path, summary, rows := read_history(path))
     except (OSError, ValueError) as error:
         return Contents("damaged", str(error))
@@ -136,9 +134,8 @@ def read_store(folder: Path) -> RunStore:
     found = []
     for name, run in runs.items():
         if run.entry.name:
-            found.append(
-                replace(run, contents=read_contents(run.path, name in reserved), replaced=replaced.get(name, ""))
-            )
+            contents = read_contents(run.path, name in reserved, checks_config=True)
+            found.append(replace(run, contents=contents, replaced=replaced.get(name, "")))
         elif name not in replaced:
             found.append(replace(run, contents=Contents("unsupported", run.entry.excluded)))
     return RunStore(folder, found, [*warnings, *_ambiguities(folder, found)])

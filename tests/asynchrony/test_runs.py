@@ -12,7 +12,7 @@ from dsgd.cli.train.resume import config_of
 from dsgd.config import with_overrides
 from dsgd.errors import UserError
 from dsgd.gossip import Local
-from dsgd.recording.recorded import Tally
+from dsgd.recording.recorded import Recorder
 from dsgd.training.engine.gathering import gather_state
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
@@ -86,7 +86,7 @@ def test_the_network_belongs_to_the_run(tmp_path, monkeypatch):
     assert all(dsgd.clock(one).seconds[1:].tolist() == ends for one in (run, result, result.folder))
 
     with monkeypatch.context() as patched:
-        patched.setattr(Tally, "stepped", lambda _, step: 1 / (step - 5))
+        patched.setattr(Recorder, "stepped", lambda _, step: 1 / (step - 5))
         with pytest.raises(ZeroDivisionError):
             dsgd.train(run, out=tmp_path / "cut", checkpoint_every=3)
     with pytest.raises(UserError, match=r"holds another run .network"):

@@ -3,16 +3,17 @@
 import json
 import os
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import torch
 
-from dsgd.backends import LocalBackend, ProcessesBackend, RayBackend, devices
+from dsgd.backends import LocalBackend, ProcessesBackend, RayBackend, devices, pool
 from dsgd.backends.worker import device_of
 from dsgd.cli.train.run import on_all_gpus
 from dsgd.config import load
 from dsgd.gossip.distributed import nccl
-from dsgd.study.sweeps import store as runs
+from dsgd.study.sweeps import trainer as runs
 
 
 @pytest.fixture
@@ -79,11 +80,18 @@ def test_each_process_of_a_sweep_takes_another_gpu_and_none_an_old_one(machine, 
     machine(6, 9, 13)
     assert [runs.default_workers(LocalBackend(device)) for device in ("auto", "cuda:1")] == [2, 1]
     assert LocalBackend().torch_device().index == 1
-    taken, turns = [], runs._turns(devices.gpus_of("auto"), 3)
+    taken, closed = [], Mock(**{"send_bytes.side_effect": OSError})
+
+    def process(target, args):
+        with pytest.raises(SystemExit):
+            target(*args)
+        return Mock()
+
     monkeypatch.setattr(torch.cuda, "set_device", taken.append)
-    monkeypatch.setattr("dsgd.backends.signals.leave_signals_to_parent", lambda: None)  # later tests need them
-    for _ in range(3):
-        runs._begin_worker(torch.get_num_threads(), (), turns)
+    monkeypatch.setattr(torch, "set_num_threads", Mock())
+    monkeypatch.setattr(pool, "leave_signals_to_parent", Mock())  # later tests need them
+    monkeypatch.setattr(pool, "get_context", lambda _: Mock(Pipe=lambda: (Mock(), closed), Process=process))
+    pool.train_in_pool([None] * 3, lambda: True, LocalBackend(), "auto", devices.gpus_of("auto"), 3)
     assert taken == [1, 2, 1]
 
 

@@ -6,15 +6,16 @@ from dataclasses import dataclass
 import pytest
 import torch
 
-from dsgd.backends import LocalBackend, ray_tasks
-from dsgd.backends.worker import hello
+from dsgd.backends import LocalBackend
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.storage.run_folder import read_history
+from dsgd.study.sweeps.placement import place
 from dsgd.study.sweeps.trainer import KeptRuns
 from tests.helpers.fleets import in_processes
 from tests.helpers.forks import forking
 from tests.helpers.post import everywhere
+from tests.helpers.tasks import in_task
 from topologies import Topology
 
 SET = {"cudnn_deterministic": 1, "cudnn_tf32": 0, "high": 1}
@@ -57,17 +58,17 @@ def test_the_workers_of_a_run_have_the_flags_for_that_run_alone(fleet, small):
 @pytest.mark.slow
 def test_the_workers_of_a_sweep_have_the_flags(small, tmp_path):
     runs = {str(n): small(n=n, steps=1, metrics=(Flags(),)) for n in (3, 4)}
-    kept = KeptRuns(tmp_path, LocalBackend("cpu"), (), lambda *_: None, str, workers=2, runs_a_worker=1)
+    kept = KeptRuns(tmp_path, LocalBackend("cpu"), workers=2, runs_a_worker=1)
     with users_flags(), forking():
-        kept.train_missing(runs, {label: tmp_path / label for label in runs})
-    assert [flags_in(read_history(tmp_path / label)) for label in runs] == [SET, SET]
+        kept.train_missing(placed := place(tmp_path, runs))
+    assert [flags_in(read_history(placed.folders[label])) for label in runs] == [SET, SET]
 
 
 def test_a_task_trains_under_the_flags_that_it_is_sent(small):
     with users_flags():
         flags = TorchFlags.current()
     run = small(steps=1, metrics=(Flags(),))
-    (recording,) = ray_tasks._recorded(((), [run]), "cpu", torch.get_num_threads(), hello(), flags)
+    (recording,), _ = in_task([run], flags=flags)
     assert flags_in(recording.outcome.history) == SET
 
 

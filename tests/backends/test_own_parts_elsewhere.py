@@ -8,7 +8,7 @@ import pytest
 from dsgd.backends.local import LocalBackend
 from dsgd.storage.run_folder import read_history
 from dsgd.study.runner import conduct, find_study
-from dsgd.study.sweeps import store as runs
+from dsgd.study.sweeps import trainer as runs
 from tests.helpers.commands import SMALL
 from tests.helpers.forks import forking
 from tests.helpers.rows import near
@@ -81,7 +81,7 @@ def test_a_plug_in_that_cannot_be_run_there_is_said_in_a_sentence(dsgd_command, 
 
 def test_the_workers_of_a_study_know_the_parts_in_its_file(own_files, tmp_path, monkeypatch, dsgd_command):
     with monkeypatch.context() as patch, forking():
-        patch.setattr(runs.KeptRuns, "_in_turn", lambda *_: pytest.fail("--workers 2 was not obeyed"))
+        patch.setattr(runs, "train_group", lambda *_: pytest.fail("--workers 2 was not obeyed"))
         words = ["--workers", "2", "--device", "cpu", "--out", str(tmp_path / "out"), "--json"]
         summary = json.loads(dsgd_command("study", str(own_files / "study.py"), *words)[1])
     assert (summary["runs"], summary["trained"]) == (2, 2)

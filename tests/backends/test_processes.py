@@ -1,7 +1,6 @@
 """Every backend gives the local one's numbers: for each algorithm, schedule and gradient, in one to four places."""
 
 import itertools
-import pickle
 import random
 import subprocess
 import sys
@@ -11,8 +10,6 @@ import pytest
 import torch
 
 from dsgd.backends.processes import ProcessesBackend
-from dsgd.backends.recording import recorded
-from dsgd.backends.worker import hello
 from dsgd.gossip.strategies import Adaptive, Repeated, Until
 from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
@@ -26,6 +23,7 @@ from dsgd.training.recipe.optimizers import AdamW, Lamb
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.fleets import CPU, FAILING, SCHEDULES, Keeping, Seen, close, combined, compared, in_processes
 from tests.helpers.own_algorithms import Median, Weighed
+from tests.helpers.tasks import in_task
 from tests.helpers.tiers import combinations, crossed
 from tests.helpers.waiting import DEADLINE
 from topologies import BaseK, EpidemicLocal, Static, Topology
@@ -179,9 +177,9 @@ def test_more_places_than_replicas_are_refused_before_any_starts(small):
 def test_what_travels_is_no_larger_than_what_it_holds(small):
     """Leaves are views of one matrix, of a pack's even: a view pickled is all of it."""
     runs = [small(seed=seed, model=Mlp((64, 32)), snapshot_every=20) for seed in range(6)]
-    recordings = recorded(runs, "cpu", 1, hello())
+    recordings, sent = in_task(runs)
     sizes = [leaf.nbytes for one in recordings for leaf in one.outcome.params.values()]  # type: ignore[union-attr]
-    assert len(pickle.dumps(recordings)) < 3.5 * sum(sizes)  # the end, and snapshots at steps 0 and 20
+    assert sent < 3.5 * sum(sizes)  # the end, and snapshots at steps 0 and 20
 
 
 @pytest.mark.slow

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from dsgd.backends.recording import recorded
 from dsgd.backends.supervisor import Attempt, Audience, BackendError, PlaceLost, Terms, supervise
 from dsgd.backends.worker import Hello, VersionError, hello
 from dsgd.ensemble.threads import in_thread
@@ -16,6 +15,7 @@ from dsgd.training.engine.loop import Stopped
 from dsgd.training.provenance.fingerprint import data_digest
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import FAILING, Forked, Keeping, Kept, Seen, patient_terms, undisturbed
+from tests.helpers.tasks import in_task
 from tests.helpers.waiting import DEADLINE, MOMENT
 from topologies import Static, Topology
 
@@ -54,7 +54,7 @@ def test_nodes_with_other_versions_than_the_owner_are_refused_and_named(small, w
 def test_a_task_for_another_version_is_not_computed(small):
     other = Hello(1, "elsewhere", {**hello().versions, "torch": "1.0"})
     with pytest.raises(VersionError, match=r"torch differ: 1.0 on elsewhere"):
-        recorded([small()], "cpu", 1, other)
+        in_task([small()], other)
 
 
 @pytest.mark.events

@@ -13,7 +13,9 @@ import pytest
 
 from dsgd.backends.supervisor import supervise
 from dsgd.config import load
+from dsgd.ensemble.threads import in_thread
 from dsgd.recording.checkpoints import generations, step_of
+from dsgd.study.sweeps.placement import place
 from dsgd.training.engine.loop import Stopped
 from tests.docs.test_document_examples import blocks
 from tests.helpers.doomed import Doomed, by_signal, gated
@@ -111,18 +113,20 @@ def test_the_workers_of_a_sweep_leave_sigterm_to_their_parent_which_ends_them(sm
     others, workers = set(multiprocessing.active_children()), []
 
     def progress(done, total, label, left):
-        if done == 1:
-            until(lambda: len(list(tmp_path.glob("runs/*"))) == 3)  # both workers are at work
-            workers.extend(child.pid for child in set(multiprocessing.active_children()) - others)
-            for pid in workers:
-                os.kill(pid, signal.SIGTERM)
-            runs["4"].learning_rate.open(1)
         if done == 3:
             raise Terminated
 
-    kept = KeptRuns(tmp_path, LocalBackend("cpu"), (), progress, str, workers=2, runs_a_worker=1)
+    def terminate_workers():
+        until(lambda: len(list(tmp_path.glob("runs/*"))) == 3)  # both workers are at work
+        workers.extend(child.pid for child in set(multiprocessing.active_children()) - others)
+        for pid in workers:
+            os.kill(pid, signal.SIGTERM)
+        runs["4"].learning_rate.open(1)
+
+    in_thread(terminate_workers)
+    kept = KeptRuns(tmp_path, LocalBackend("cpu"), progress=progress, workers=2, runs_a_worker=1)
     with forking(), pytest.raises(Terminated) as _kept_as_in_a_notebook:
-        kept.train_missing(runs, {label: tmp_path / "runs" / label for label in runs})
+        kept.train_missing(place(tmp_path, runs))
     assert len(workers) == 2
     assert not any(map(alive, workers))
 

@@ -93,7 +93,7 @@ def test_runs_trained_together_say_how_many_of_their_examples_are_done():
     for step in range(1, 21):
         now[0] = float(step)
         for taken in (2 * step - 1, 2 * step):
-            meter.advanced(taken / 40, step / taken * (40 - taken))
+            meter.advanced(taken / 40, step / taken * (40 - taken), "seed=0")
     meter(2, 2, "seed=1", 0.0)
     assert said == [
         "run 0/2  seed=0",

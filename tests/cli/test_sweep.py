@@ -61,7 +61,11 @@ def test_what_is_finished_is_reused_also_by_a_larger_sweep(dsgd_command):
     assert {path: path.stat().st_mtime_ns for path in before} == before
     assert len(list(folder.glob("runs/*"))) == 3
     status, out, err = dsgd_command("run", *SMALL, "seed=0,1")
-    assert (status, out, err.splitlines()[1:]) == (0, first, ["run 2/2"])
+    assert (status, out, err.splitlines()[1:]) == (
+        0,
+        first,
+        ["run 2/2", f"the folder has 1 more run; to see all: dsgd table {folder}"],
+    )
 
 
 def test_a_run_that_diverges_stops_no_other_and_is_told(dsgd_command):

@@ -1,11 +1,13 @@
 """`--track`: trackers beside the folder, refused where they are not there, and told how a run ended."""
 
+from types import SimpleNamespace
+from unittest.mock import Mock
+
 import pytest
 
-from dsgd.config import read
+import dsgd
 from dsgd.recording import trackers
-from dsgd.recording.tracking import tracked
-from dsgd.training.engine.loop import Stopped
+from dsgd.recording.signals import Terminated
 from tests.helpers.commands import SMALL
 
 
@@ -67,11 +69,12 @@ def test_a_run_that_is_ended_from_outside_is_interrupted_there(tmp_path, heard):
         """Of a user's own, which only has the name."""
 
     Another.__name__ = "Stopped"
-    ends = {"interrupted": (Stopped(2), KeyboardInterrupt()), "failed": (ValueError(), Another())}
+    ends = {"interrupted": (Terminated(), KeyboardInterrupt()), "failed": (ValueError(), Another())}
     for status, errors in ends.items():
         for error in errors:
-            with pytest.raises(type(error)), tracked(["numpy"], read({"task": "digits"}), tmp_path, None):
-                raise error
+            observers = [SimpleNamespace(stepped=Mock(side_effect=error))]
+            with pytest.raises(type(error)):
+                dsgd.train(n=2, steps=2, out=tmp_path / type(error).__qualname__, track=["numpy"], observers=observers)
             assert heard.told[-1] == ("end", status)
 
 
@@ -95,3 +98,21 @@ def test_a_tracker_follows_one_run(dsgd_command):
     said = "Invalid value for --track: got a tracker for a sweep; expected a single run: trackers cannot follow several"
     words = ("seed=0,1", "--track", "wandb")
     assert dsgd_command("run", *SMALL, *words) == (2, "", f"dsgd: {said} (see dsgd --help)\n")
+
+
+def test_each_run_of_a_sweep_is_one_run_there_with_all_its_rows(dsgd_command, monkeypatch):
+    logs = []
+
+    class Own(Heard):
+        def __init__(self, start):
+            self.told = [(start.group, start.name)]
+            logs.append(self.told)
+
+    monkeypatch.setattr(trackers, "TRACKERS", {"numpy": Own})
+    words = ["run", "task=digits", "model=linear", "n=2", "measure_every=2", "--out", "all"]
+    assert dsgd_command(*words, "steps=2", "seed=0", "--sweep")[0] == 0
+    for steps, rows in ((2, [0, 2]), (2, []), (4, [0, 2, 4])):  # one run is logged afterwards, none twice
+        logs.clear()
+        assert dsgd_command(*words, f"steps={steps}", "seed=0,1,2", "--track", "numpy")[0] == 0
+        told = [*(("row", step) for step in rows), ("end", "ok")]
+        assert sorted(logs) == [[("all", f"seed={seed}"), *told] for seed in range(3) if rows]

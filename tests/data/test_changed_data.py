@@ -72,14 +72,14 @@ def test_commands_on_a_finished_run_notice_other_data(dsgd_command):
 
 @pytest.mark.slow
 def test_a_sweep_never_keeps_a_run_of_other_data(dsgd_command, monkeypatch):
-    from dsgd.study.sweeps import store as runs
+    from dsgd.study.sweeps import trainer as runs
 
     words = ["run", "task=table", "task.file=d.csv", "model=linear", "topology.n=2", "batch_size=4", "steps=1,2"]
     words += ["--out", "s", "--json"]
-    trained_into = runs.trained_into
+    train_group = runs.train_group
     write(1)
     with monkeypatch.context() as patched:
-        patched.setattr(runs, "trained_into", lambda *given: (trained_into(*given), write(2))[0])
+        patched.setattr(runs, "train_group", lambda *given: (train_group(*given), write(2))[0])
         status, _, err = dsgd_command(*words)
     assert status == 1
     assert err.count("data: 16 training and 4 test rows") == 1

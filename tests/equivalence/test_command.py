@@ -55,7 +55,7 @@ def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     assert "(answer.svg)" in Path("runs/mine/report.md").read_text("utf-8")
     assert found["answer"] in " ".join(dsgd_command("show", "runs/mine")[1].split())
     assert dsgd_command("resume", str(first.parent))[0] == 0
-    assert "To continue all: dsgd equivalence " in dsgd_command("resume", "runs/mine")[2]
+    assert "all 2 runs are finished" in dsgd_command("resume", "runs/mine")[2]
     assert "equivalence of 2 runs" in dsgd_command("runs")[1]
     assert "runs/mine/report.html" in dsgd_command("report", "runs/mine")[1]
 

@@ -38,7 +38,7 @@ LONG = [*SMALL[:4], "steps=200", "measure_every=10", "snapshot_every=70", "check
 
 def at_step(step):
     """Return the `hold` of a command that waits after this step."""
-    return "dsgd.recording.recorded:Tally.stepped", step
+    return "dsgd.recording.recorded:Recorder.stepped", step
 
 
 def rows_in(folder):

@@ -31,7 +31,7 @@ def command(*words, status=0):
 
 
 def train_stop_and_resume():
-    from dsgd.recording.recorded import Tally
+    from dsgd.recording.recorded import Recorder
 
     def stepped(self, step):
         if step == 2:
@@ -45,7 +45,7 @@ def train_stop_and_resume():
     run = ["run", *SMALL, "steps=6", "checkpoint_every=1", f"topology.graph={Path('é.edgelist').absolute()}"]
     assert "time" in command(*run, "--dry-run")
     command(*run, "--out", "runs/whole")
-    with patch.object(Tally, "stepped", stepped):
+    with patch.object(Recorder, "stepped", stepped):
         command(*run, "--out", "runs/λ", status=130)
     Path("é.edgelist").unlink()
     Path("runs/λ/.summary.json.tmp-1").touch()

@@ -161,7 +161,8 @@ def test_a_loader_that_lost_examples_to_drop_last_gives_its_model_with_a_warning
         dsgd.train(run_on(90), out="old", resume=True)
 
 
-def test_the_last_step_keeps_no_checkpoint_and_the_refusal_says_so():
+def test_without_its_final_state_a_run_gets_no_more_steps_and_the_refusal_says_why():
     run = stored(dsgd.Run(task=TABLE, **SMALL), every=2)
-    with pytest.raises(ConfigError, match="the last step keeps none"):
+    shutil.rmtree("old/checkpoints")
+    with pytest.raises(ConfigError, match="see final_state_mb"):
         dsgd.train(replace(run, steps=3), out="old", resume=True)

@@ -19,7 +19,7 @@ def signalled(monkeypatch):
             if done == step:
                 signal.raise_signal(number)
 
-        monkeypatch.setattr(recorded.Tally, "stepped", stepped)
+        monkeypatch.setattr(recorded.Recorder, "stepped", stepped)
 
     return at
 

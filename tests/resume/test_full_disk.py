@@ -76,6 +76,7 @@ def test_the_oldest_checkpoints_make_way_for_the_next_one_and_for_the_result(dsg
 
     monkeypatch.setattr(checkpoints, "save_tensors", fitting(checkpoints.save_tensors, 1))
     monkeypatch.setattr(run_folder, "write_leaves", fitting(run_folder.write_leaves, 1))
+    monkeypatch.setattr("dsgd.recording.checkpointing.write_leaves", run_folder.write_leaves)
     status, _, err = dsgd_command("run", *SMALL, "snapshot_every=0", "--out", "here")
     assert (status, "could not be written" in err) == (0, False)
     assert [step_of(path) for path in generations(Path("here"))] == [32]
@@ -89,6 +90,7 @@ def test_a_run_whose_result_finds_no_room_keeps_the_checkpoint_to_go_on_from(dsg
 
     with monkeypatch.context() as patched:
         patched.setattr(run_folder, "write_leaves", full)
+        patched.setattr("dsgd.recording.checkpointing.write_leaves", run_folder.write_leaves)
         status, out, err = dsgd_command("run", *SMALL, "snapshot_every=0", "--out", "here", "--json")
     assert (status, json.loads(out)["status"], json.loads(out)["steps"]) == (1, "failed", 40)
     assert "No space left on device" in err.splitlines()[-1]

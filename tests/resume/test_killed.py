@@ -42,15 +42,15 @@ def test_a_killed_run_goes_on(tmp_path, whole):
 
 def die_at_file_operation(number):
     """Kill this process as it is about to open, make, rename or remove a file, the `number`-th time after a step."""
-    from dsgd.recording.recorded import Tally
+    from dsgd.recording.recorded import Recorder
 
-    stepped, done, begun = Tally.stepped, itertools.count(1), []
+    stepped, done, begun = Recorder.stepped, itertools.count(1), []
 
     def listen(event, _):
         if begun and event in ("open", "os.mkdir", "os.rename", "os.remove", "os.rmdir") and next(done) == number:
             os.kill(os.getpid(), signal.SIGKILL)
 
-    Tally.stepped = lambda self, step: (begun.append(step), stepped(self, step))
+    Recorder.stepped = lambda self, step: (begun.append(step), stepped(self, step))
     sys.addaudithook(listen)
 
 
@@ -87,6 +87,7 @@ def test_a_terminated_study_continues_by_the_command_that_it_says(tmp_path, dsgd
         status, _, err = dsgd_command(*words)
         assert (status, f"in use by process {first.pid}:" in err) == (2, True)
         first.signal(signal.SIGTERM)
+        first.release()
         assert first.status() == 143, first.err
         said = first.err.splitlines()[-1].partition(": dsgd ")[2]
     status, out, err = dsgd_command(*shlex.split(said), "--json")

@@ -54,12 +54,12 @@ def test_a_run_that_is_signalled_stops_after_its_step_and_resumes(dsgd_command, 
         ("resumed", 30),
         ("finished", None),
     ]
-    assert [step_of(path) for path in generations(Path("a run"))] == [24, 30, 32]
+    assert [step_of(path) for path in generations(Path("a run"))] == [24, 30, 32, 40]
 
 
 def test_a_finished_run_is_shown_again_and_left_as_it_is(dsgd_command):
     assert dsgd_command("run", *SMALL, "steps=8", "--out", "here")[0] == 0
-    assert not Path("here/checkpoints").exists()  # a small run keeps none
+    assert [step_of(path) for path in generations(Path("here"))] == [8]  # its final state
     before = {path: path.stat().st_mtime_ns for path in Path("here").rglob("*")}
     status, out, err = dsgd_command("resume", "here", "--json")
     assert (status, err) == (0, "here is finished; nothing is left to do\n")
@@ -122,7 +122,7 @@ def test_a_damaged_checkpoint_is_gone_back_from_or_with_strict_refused(dsgd_comm
     assert err.splitlines()[0].startswith(f"warning: {newest} has ")
     assert err.splitlines()[0].endswith("; ckpt-000008 is taken instead")
     assert_same_run(stopped, small_whole)
-    assert [step_of(path) for path in generations(stopped)] == [8, 25]  # what was damaged is gone
+    assert [step_of(path) for path in generations(stopped)] == [8, 25, 40]  # what was damaged is gone
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_a_changed_configuration_is_refused_and_what_decides_no_number_is_not(ds
     (stopped / "config.yaml").write_text(config)
     overrides = ["checkpoint_every=1", "on_full_disk=stop", "backend.device=auto", "backend=local"]
     assert dsgd_command("resume", "here", *overrides)[0] == 0
-    assert [step_of(path) for path in generations(stopped)] == [37, 38, 39]
+    assert [step_of(path) for path in generations(stopped)] == [37, 38, 39, 40]
 
 
 def test_changed_data_are_refused_and_changed_sources_unless_accepted(dsgd_command, stopped, monkeypatch):
@@ -273,7 +273,7 @@ def test_more_steps_go_on_from_the_newest_checkpoint(dsgd_command, signalled, sm
 
 
 def test_fewer_steps_and_runs_without_a_checkpoint_are_refused(dsgd_command):
-    assert dsgd_command("run", *SMALL, "steps=8", "--out", "here")[0] == 0
+    assert dsgd_command("run", *SMALL, "steps=8", "final_state_mb=0", "--out", "here")[0] == 0
     assert "steps: got 6; expected at least 8" in dsgd_command("resume", "here", "steps=6")[2]
     status, _, err = dsgd_command("resume", "here", "steps=16")
     assert (status, "has no checkpoint to continue from" in err) == (2, True)

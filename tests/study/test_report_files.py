@@ -59,10 +59,14 @@ def test_figures_of_an_earlier_look_are_removed_and_others_files_are_left(run_st
 
 def test_a_figure_that_does_more_than_draw_leaves_the_report_as_it_was(run_study, tmp_path):
     run_study(with_figures("Loss"))
-    before = {name: (tmp_path / "out" / name).read_bytes() for name in files(tmp_path / "out")}
+    before = {
+        name: (tmp_path / "out" / name).read_bytes() for name in files(tmp_path / "out") if "run_index" not in name
+    }
     with pytest.raises(StudyError, match="the report of fake cannot be made: InputError:"):
         run_study(with_figures("New", svg="<svg><script>alert(1)</script></svg>"))
-    assert {name: (tmp_path / "out" / name).read_bytes() for name in files(tmp_path / "out")} == before
+    assert {
+        name: (tmp_path / "out" / name).read_bytes() for name in files(tmp_path / "out") if "run_index" not in name
+    } == before
 
 
 def test_the_report_names_the_pilot_beside_the_study_but_not_in_the_pilot_itself(run_study, tmp_path):

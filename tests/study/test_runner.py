@@ -203,14 +203,15 @@ def test_workers_end_with_the_process_that_started_them(tmp_path):
     """Also when it is killed and can tell nobody."""
     program = """
 import os, signal, time
-from concurrent.futures import ProcessPoolExecutor
-from multiprocessing import get_context
-from dsgd.study.sweeps.trainer import _begin_worker
+from dsgd.backends.pool import train_in_pool
+from dsgd.backends.recording import RecordedGroup
+class Busy:
+    def train(self, run, observers):
+        print(os.getpid(), flush=True)
+        os.kill(os.getppid(), signal.SIGKILL)
+        time.sleep(600)
 if __name__ == "__main__":
-    pool = ProcessPoolExecutor(1, get_context("spawn"), _begin_worker, (1,))
-    print(pool.submit(os.getpid).result(), flush=True)
-    pool.submit(time.sleep, 600)
-    os.kill(os.getpid(), signal.SIGKILL)
+    train_in_pool([RecordedGroup([None])], lambda: False, Busy(), "cpu", [], 1)
 """
     (tmp_path / "parent.py").write_text(program)
     told = subprocess.run([sys.executable, "parent.py"], cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)

@@ -120,10 +120,10 @@ def test_results_are_put_on_networks_afterwards(swept):
 
 @pytest.mark.slow
 def test_runs_that_differ_in_the_network_alone_are_trained_once(tmp_path, monkeypatch):
-    from dsgd.study.sweeps import store as runs
+    from dsgd.study.sweeps import trainer as runs
 
-    trained, train = [], runs.trained_into
-    monkeypatch.setattr(runs, "trained_into", lambda part, *more: trained.extend(part) or train(part, *more))
+    trained, train = [], runs.train_group
+    monkeypatch.setattr(runs, "train_group", lambda where, some: trained.extend(some.runs) or train(where, some))
     networks = {"none": None, "quick": QUICK, "slow": SLOW}
     dsgd.sweep(grid(lambda network: make(networks[network]), network=["quick", "none"]), tmp_path)
     found = dsgd.sweep(grid(lambda network: make(networks[network]), network=["none", "slow"]), tmp_path)

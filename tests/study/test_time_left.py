@@ -2,15 +2,19 @@
 
 import re
 from dataclasses import replace
+from itertools import count
 from types import SimpleNamespace
 
 import pytest
 import torch
 
+from dsgd import Result
 from dsgd.errors import diverged
 from dsgd.gradients import GRADIENTS
-from dsgd.study.sweeps.trainer import KeptRuns
+from dsgd.recording.display.progress import Together
+from dsgd.study.sweeps.placement import place
 from dsgd.study.sweeps.time_left import examples_a_step, gradients_a_step
+from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.training import Run
 from tests.helpers.waiting import Clock
 
@@ -33,24 +37,23 @@ def time_left(monkeypatch, tmp_path):
 
     def estimates(runs, examples, reports_steps=True, diverges=None):
         def train(run, observers):
+            clock.sleep(1000 * (reports_steps and run is runs[0]))  # the start-up
             for step in range(1, run.steps + 1):
                 clock.sleep(examples[runs.index(run)])
                 for observer in observers if reports_steps else ():
                     observer.stepped(step)
                 if run is runs[0] and step == diverges:
                     raise diverged("a replica is", step)
-            return SimpleNamespace(
-                params={"w": torch.ones(4, 3)}, data_sha256="0" * 64, data="", best_step=None, traffic=None
-            )
+            return Result({"w": torch.ones(4, 3)}, [], 1.0, "0" * 64)
 
         told = []
 
         def tell(*given):
             told.append((given[-1], clock.now))
 
-        kept = KeptRuns(tmp_path, SimpleNamespace(train=train), (), tell, str, accepts_divergence=True, advanced=tell)
+        how = {"progress": Together(tell, count().__next__), "accepts_divergence": True}
         labels = {str(k): run for k, run in enumerate(runs)}
-        kept.train_missing(labels, {label: tmp_path / label for label in labels})
+        KeptRuns(tmp_path, SimpleNamespace(train=train), **how).train_missing(place(tmp_path, labels))
         return [left for left, _ in told[1:]], [clock.now - then for _, then in told[1:]]
 
     return estimates
@@ -62,7 +65,8 @@ def test_the_time_left_is_right_after_every_step_and_run(name, time_left):
     other = Run(**{"n": 4, "batch_size": 2, "steps": 3} | settings)
     found, true = time_left([FIRST, other], [8, examples])
     assert len(found) == 5 + 1 + 3 + 1
-    assert found == pytest.approx(true)
+    assert found[0] is None
+    assert found[1:] == pytest.approx(true[1:])
 
 
 def test_it_is_right_for_runs_whose_steps_nobody_sees_although_one_diverges(time_left):

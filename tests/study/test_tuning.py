@@ -96,7 +96,7 @@ def test_each_arm_gets_the_rate_that_its_own_edge_allows(tmp_path, monkeypatch):
     assert len(dsgd.load_runs(tmp_path)) == 4
 
     monkeypatch.setattr(
-        "dsgd.study.sweeps.trainer.trained_into", lambda *_: pytest.fail("a finished run was trained again")
+        "dsgd.study.sweeps.trainer.train_group", lambda *_: pytest.fail("a finished run was trained again")
     )
     assert dict(dsgd.tune(least_squares, **asked, out=tmp_path, **arms)) == dict(tuned)
 

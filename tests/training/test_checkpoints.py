@@ -240,10 +240,10 @@ def test_one_of_the_same_step_is_replaced(small, tmp_path):
 
 
 @pytest.mark.parametrize(("every", "expected"), [(5, [5, 10, 15]), (0, []), (20, []), (200, [])])
-def test_checkpoints_come_every_so_many_steps_and_the_last_goes_with_the_result(small, tmp_path, every, expected):
+def test_checkpoints_come_every_so_many_steps_and_a_large_last_goes_with_the_result(small, tmp_path, every, expected):
     run = small()
     folder = RunFolder.create(tmp_path / "run", run.describe(), device="cpu")
-    keeper = FolderKeeper(folder, Keeping(every), run.steps, origin(run), lambda: False, print)
+    keeper = FolderKeeper(folder, Keeping(every, final_state_mb=1e-3), run.steps, origin(run), lambda: False, print)
     result = simulate(Simulation(run, Local(4), CPU), (folder,), keeper=keeper)
     assert [checkpoints.step_of(path) for path in generations(folder.path)] == [*expected, 20]
     keeper.finish(result.params)

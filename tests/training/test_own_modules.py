@@ -253,7 +253,7 @@ def test_a_sweep_trains_again_and_a_run_says_what_was_edited(dsgd_command, tmp_p
         assert dsgd_command("run", *words, "seed=0,1", "--out", "swept")[2].splitlines()[1].startswith(expected)
     (run, _) = sorted((tmp_path / "swept" / "runs").iterdir())
     (tmp_path / "sizes.py").write_text("WIDTH = 3\n")
-    assert dsgd_command("run", *words, "seed=0,1", "--out", "swept")[2].splitlines()[1].startswith("run 0/2")
+    assert dsgd_command("run", *words, "seed=0,1", "--out", "swept")[2].splitlines()[2].startswith("run 0/2")
     err = dsgd_command("run", str(run / "config.yaml"), "--plugin", "own.py", "--dry-run")[2]
     assert err.startswith("warning: the module sizes of own.py has changed: sha256 ")
 

@@ -203,7 +203,7 @@ def test_after_a_failure_in_the_last_measurement_a_resume_only_measures(small, t
     CALLS.clear()
     monkeypatch.delattr(Simulation, "advance")
     assert dsgd.train(run, out=out, resume=True).history == whole.history
-    assert [step_of(path) for path in generations(out)] == [1, 2, 3]
+    assert [step_of(path) for path in generations(out)] == [1, 2, 3, 4]
 
 
 ALL = [kind() for name, kind in METRICS.items() if name not in ("drift", "features")]

@@ -20,9 +20,11 @@ from dsgd.cli.results.next_commands import argument, stored_command
 from dsgd.config.program_parts import program_parts
 from dsgd.recording.display.advice import resume_call
 from dsgd.storage.files import json_in
-from dsgd.storage.run_folder import METRICS, check_log, read_history, read_summary, steps_of
+from dsgd.storage.locks import is_locked
+from dsgd.storage.log_check import check_log
+from dsgd.storage.run_folder import METRICS, read_history, read_summary, steps_of
 from dsgd.storage.run_index import INDEX
-from dsgd.storage.run_record import is_locked, is_running
+from dsgd.storage.run_record import is_running
 from dsgd.storage.safe_yaml import read_file
 from dsgd.study.analysis.loading import EQUIVALENCE, SWEEP, left_out
 from dsgd.study.run_store import RESULTS, read_requests, read_store

@@ -51,7 +51,7 @@ def summary_of(folder: Path, store: RunStore | None = None) -> Row:
         | ({"label": run.entry.label} if values and values == run.entry.key else {})
         for run, values in zip(runs, _swept_values(runs), strict=True)
     ]
-    if not any(run.request.order or run.entry.key for run in runs):  # nothing has recorded their order
+    if not any(run.request.command if run.request.order else run.entry.key for run in runs):  # no order was typed
         rows.sort(key=lambda row: [(0, v) if _is_number(v) else (1, str(v)) for v in row["values"].values()])
     finished = bool(runs) and all(run.state in (*RESULTS, "unsupported") for run in runs)
     return {"folder": str(folder), "finished": finished, "table": table_of(rows), "runs": rows}

@@ -9,7 +9,8 @@ from dsgd.cli.plugins import known_parts
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
 from dsgd.recording.display.advice import resume_call
 from dsgd.recording.same_run import in_unit_of, length_given
-from dsgd.storage.run_folder import check_format, has_whole_log, is_finished, read_summary, steps_of
+from dsgd.storage.log_check import has_whole_log
+from dsgd.storage.run_folder import check_format, is_finished, read_summary, steps_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -170,10 +170,10 @@ def conduct(asked: Asked, as_json: bool) -> None:
     config = points[0].config
     folder = asked.folder(config.name)
     refuse_foreign(folder, MARK, "a sweep")
-    trainer = trainer_for(folder, config, asked.workers, asked.track)
     differing = {repr(replace(point.config.run, seed=0)): point.config for point in points}
     for one in differing.values():
         check_machine(one)
+    trainer = trainer_for(folder, config, asked.workers, asked.track)
     warn_of_gpu(points[0].config.backend)
     warn_of_large_files([*differing.values()], folder)
     runs = [point.config.run for point in points]
@@ -236,8 +236,9 @@ def ending_sweep(folder: Path, command: str) -> Iterator[None]:
 
 def show_table(folder: Path, summary: dict[str, Any], error: str, as_json: bool) -> None:
     """Write and print a command's table; the CSV files have all runs that count. Raise StudyError if some failed."""
-    others = sum(run.state != "replaced" for run in read_store(folder).runs) - len(summary["runs"])
-    whole = summary_of(folder) if others > 0 else summary
+    store = read_store(folder)
+    others = sum(run.state != "replaced" for run in store.runs) - len(summary["runs"])
+    whole = summary_of(folder, store) if others > 0 else summary
     write_atomically(folder / "runs.csv", csv_of_runs(whole["runs"]))
     write_atomically(folder / "table.csv", csv_of_table(whole["table"]))
     write_atomically(folder / MARK, run_folder.to_json(summary, indent=2) + "\n")

@@ -100,7 +100,7 @@ class KeptRuns:
             return label in hashes and found.summary.get("data_sha256", hashes[label]) != hashes[label]
 
         def is_done(path: Path, label: str) -> bool:
-            found = read_contents(path)
+            found = read_contents(path, checks_config=True)
             if found.state == "damaged" and path == folders[label]:
                 damaged[label] = f"warning: {found.reason}; {label} is trained again"
             cut_short = found.reason == BY_CALLBACK and not stop_hooks(observers[label])

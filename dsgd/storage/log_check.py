@@ -1,0 +1,28 @@
+"""Notice a log that has lost its end, as in an incomplete copy, by comparing it with the run's summary."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from dsgd.errors import InputError
+from dsgd.storage.run_folder import METRICS, Row, _step, read_history, read_summary
+
+
+def check_log(path: Path, summary: Mapping[str, Any], rows: Sequence[Row]) -> None:
+    """Raise ValueError if the log of a run that has ended lacks the last row that its summary names."""
+    steps = [_step(path / METRICS, *row) for row in enumerate(rows, start=1)]
+    last = summary.get("metrics") if summary.get("status") == "ok" or "diverged_after" in summary else None
+    if isinstance(last, dict) and "step" in last and last["step"] not in steps:
+        got = f"a log that ends at step {steps[-1]}" if steps else "an empty log"
+        raise InputError(f"{path / METRICS}: got {got}; expected step {last['step']}, as in summary.json")
+
+
+def has_whole_log(path: Path) -> bool:
+    """Return False if the log of a run that has ended is damaged, or has lost its end."""
+    try:
+        check_log(path, read_summary(path), read_history(path))
+    except (OSError, ValueError):
+        return False
+    return True

@@ -1,0 +1,56 @@
+"""`dsgd equivalence` loses at most one checkpoint interval to SIGKILL, and ends with the same numbers."""
+
+import json
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from dsgd.storage.run_folder import read_events
+from tests.helpers.forks import Command, ended
+from tests.helpers.sweeps import WORDS, assert_same_bits, current, resumed_at
+from tests.helpers.waiting import DEADLINE
+
+# The process that takes step 50 first writes its PID, and waits until it may go on.
+PLUGIN = """
+import os, time
+from pathlib import Path
+from dsgd.training.engine.simulation import Simulation
+
+advance = Simulation.advance
+
+def held(self, world, spend=False):
+    folder = Path({folder!r})
+    while world.step == 50 and not (folder / "go").exists():
+        (folder / f"pid-{{os.getpid()}}").touch()
+        time.sleep(0.05)
+    return advance(self, world, spend)
+
+Simulation.advance = held
+"""
+RAY = ["backend=ray", f"backend.timeout={DEADLINE}", f"backend.wait={DEADLINE}"]
+CASES = [
+    pytest.param([], id="the driver", marks=pytest.mark.slow),
+    pytest.param([*RAY, "backend.actors=2"], id="an actor", marks=[pytest.mark.cluster, pytest.mark.thorough]),
+    pytest.param(RAY, id="a task", marks=pytest.mark.cluster),
+]
+
+
+@pytest.mark.parametrize("where", CASES)
+def test_at_most_one_interval_is_repeated(where, tmp_path):
+    Path("held.py").write_text(PLUGIN.format(folder=str(tmp_path)))
+    options = ["--plugin", "held.py", "--json"]
+    words = ["equivalence", *WORDS, "n=4", "steps=80", "checkpoint_every=20", *where, "--seeds", "2", *options]
+    with Command(*words, "--out", "cut") as command:
+        command.until(lambda: any(tmp_path.glob("pid-*")) and any(tmp_path.glob("cut/runs/*/checkpoints/ckpt-000040")))
+        os.kill(int(max(tmp_path.glob("pid-*")).name.removeprefix("pid-")), signal.SIGKILL)
+        Path("go").touch()
+        assert command.status() == (0 if where else -signal.SIGKILL), command.err
+        out = command.out if where else ended("resume", "cut", *options)[1]
+    restarts = (one for run in current("cut") for one in read_events(run.path) if "restarts_left" in one)
+    assert [*(one["step"] for one in restarts), *(step for steps in resumed_at("cut") for step in steps)] == [40]
+    status, whole, err = ended(*words, "--out", "whole")
+    assert status == 0, err
+    assert json.loads(out.replace('"cut', '"whole')) == json.loads(whole)
+    assert_same_bits("cut", "whole")

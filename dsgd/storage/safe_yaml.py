@@ -200,7 +200,7 @@ def _number(text: str, where: str) -> float:
     return number
 
 
-class _Dumper(yaml.SafeDumper):
+class _Dumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[misc]  # libyaml is optional
     """Quote every string that this module, or a YAML 1.1 reader, would read as another type."""
 
     def ignore_aliases(self, data: Any) -> bool:

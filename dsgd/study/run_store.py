@@ -188,31 +188,36 @@ def _unindexed(folder: Path, names: Collection[str], has_index: bool) -> Request
 def replacements(requests: Sequence[Request]) -> dict[str, str]:
     """Return the runs that no longer count, by name, each with the reason.
 
-    A later request replaces a run by one with the same key and seed. It also replaces a run by one with the same
-    settings apart from the length and the user's own code, unless their keys tell the two apart. The second rule
-    covers lists of runs, and a folder that both Python and the command line fill.
+    A later request replaces a run by one with the same key and seed; two command lines must also agree in the other
+    settings that they name. It also replaces a run by one with the same settings apart from the length and the user's
+    own code, unless their keys tell the two apart. This second rule covers lists of runs, and keys that are renamed.
     """
-    later: dict[str, list[Entry]] = defaultdict(list)  # by each of the texts under which a run matches
+    later: dict[str, list[Entry]] = defaultdict(list)  # under each text by which they can replace a run
     seen, replaced = set[str](), dict[str, str]()
     for request in reversed(requests):
         added = []
         for entry in request.entries:
-            name, seed = _id(request, entry), entry.config.get("seed")
-            by_key = _text([request.fixed | entry.key, seed]) if entry.key else ""
-            # Earlier releases have stored the label alone. An unsupported combination has no configuration.
-            by_label, without_seed = _text([entry.label, seed]), _text(request.fixed | entry.key)
+            name, seed, typed = _id(request, entry), entry.config.get("seed"), request.fixed | entry.key
+            by_key, by_label = _text([entry.key, seed]), _text([entry.label, seed])
+            by_command, by_call = f"command {_text([typed, seed])}", f"call {by_key}"
             by_settings = settings_text(entry.config, LENGTHS) if entry.config and len(requests) > 1 else ""
-            added += [(text, entry) for text in (by_key, by_key and by_label, without_seed, by_settings) if text]
+            texts = [by_key, by_label, _text(typed), by_command if request.command else by_call] if entry.key else []
+            added += [(text, entry) for text in (*texts, by_settings) if text and entry.name and request.order]
             if name in seen:
                 continue
-            same = later[without_seed if not entry.name else by_key if request.order else by_label]
+            if not entry.name:  # an unsupported combination has no configuration, and so no seed
+                same = later[_text(typed)]
+            elif not request.order:  # earlier releases have stored the label alone
+                same = later[by_label]
+            else:
+                same = later[by_command] + later[by_call] if request.command else later[by_key]
             same = same or [new for new in later[by_settings] if not _told_apart(entry, new)]
             if entry.name and entry.excluded:
                 replaced[name] = entry.excluded
             elif same:
                 replaced[name] = f"replaced by {same[0].name}"
         seen |= {_id(request, entry) for entry in request.entries}
-        for text, entry in added if request.order else ():
+        for text, entry in added:
             later[text].append(entry)
     return replaced
 
@@ -262,6 +267,15 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
             f"{folder} has several runs with one label, and no record of which replaces which. Of those with the same "
             "settings the newest counts; repeat the sweep to settle it"
         )
+
+    first: dict[str, dict[str, Any]] = {}
+    differing = set[str]()
+    for run in (run for run in runs if run.state in RESULTS):
+        own = run.request.fixed
+        other = first.setdefault(_text([run.entry.key, run.entry.config.get("seed")]), own)
+        differing |= {name for name in own | other if own.get(name) != other.get(name)}
+    if differing:
+        yield f"{folder}: its commands also differ in {', '.join(sorted(differing))}; the runs of all of them count"
 
     def group(run: StoredRun) -> str:
         return _text([run.request.order, {name: value for name, value in run.entry.key.items() if name != "seed"}])

@@ -24,7 +24,7 @@ KINDS = {
     "twins": {"twins": ["centralized", "rotated"], "snapshot_every": 5},
     "tracking on a network": {"algorithm": "gradient_tracking", "network": "wan"},
     "churn": {"links": "on_off", "metrics": ["consensus", "running_loss"]},
-    "varying rounds": {"gossip": "until", "optimizer": "adamw", "lr": 0.01},
+    "varying rounds": {"gossip": {"name": "until", "trace_xi": 1e-3}, "n": 8, "optimizer": "adamw", "lr": 0.01},
     "local steps": {"algorithm": "slowmo", "local_steps": 4},
     "batch norm": {"model": lambda shape, classes: nn.Sequential(nn.Flatten(), nn.BatchNorm1d(64), nn.Linear(64, 10))},
 }

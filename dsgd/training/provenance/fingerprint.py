@@ -18,10 +18,11 @@ from dsgd._compat.moved import digest_name
 from dsgd.data.groups import column_digest, column_of
 from dsgd.introspection.object_contents import ADDRESS
 from dsgd.training.provenance.own_modules import modules_of
-from dsgd.training.provenance.own_parts import OURS, described, undescribed
+from dsgd.training.provenance.own_parts import OURS, described, own_parts, undescribed
 from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run
 from dsgd.training.task import Task
+from topologies import ALL_GRAPHS, ALL_WEIGHTS, Topology
 from topologies.arguments import about
 
 SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own sources
@@ -36,20 +37,20 @@ def key(run: Run, script: bool = True) -> str:
 
     It covers the run's description, its data and files, the user's own objects and sources, and `NUMERICS`. Fields with
     default values are left out, so that a later release can add a field. So is the network, unless it decides
-    what is trained. Without `script` the text of the main script is left out too, but not the modules it imports.
+    what is trained. Without `script` only that code of the main script counts which the run's components reach.
     """
     run = without_network(run)
     ignored = [] if script else [digest for _, digest in _sources_of("__main__")[:1]]
     sources = [digest for digest in own_sources(run) if digest not in ignored]
     parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *sources, *corrections(run)]
     parts += [_digest_of_file(path) for path in run.files()]
-    parts += undescribed(run)
+    parts += undescribed(run) if script else (part.sha256 or part.read().sha256 for part in own_parts(run))
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()
 
 
 def uses_script(run: Run) -> bool:
-    """Return True if the main script defines a component of the run, other than a graph: only its name is digested."""
-    return "__main__" in _modules(run) and "__main__" not in _modules(run.topology)
+    """Return True if the main script defines a component of the run."""
+    return "__main__" in _modules(run)
 
 
 def without_network(run: Run) -> Run:
@@ -83,7 +84,7 @@ def _default(f: Field[Any]) -> str:
 def origin(run: Run) -> dict[str, str]:
     """Return the digests that a checkpoint stores: of the run's description, its data and files, and dsgd's sources."""
     run = without_network(run)
-    own = hashlib.sha256("\n".join(own_sources(run)).encode()).hexdigest()[:12] if own_sources(run) else ""
+    own = hashlib.sha256("\n".join(sources).encode()).hexdigest()[:12] if (sources := own_sources(run)) else ""
     return {
         "run": digest_of({name: value for name, value in described(run).items() if name != "network" or value}),
         "data": data_digest(run),
@@ -127,8 +128,6 @@ def _sources_of(name: str) -> list[tuple[str, str]]:
 
 def _modules(value: Any) -> Iterator[str]:
     """Yield the modules, other than dsgd's, of all parts in a run and of the functions in a topology."""
-    from topologies import ALL_GRAPHS, ALL_WEIGHTS, Topology
-
     if isinstance(value, tuple):
         for item in value:
             yield from _modules(item)

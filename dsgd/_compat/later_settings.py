@@ -26,6 +26,7 @@ LATER_SETTINGS: dict[str, Any] = {
     "attack": {"name": "none"},
     "aggregation": {"name": "weighted_mean"},
     "seconds": None,
+    "early_stopping": None,
 }
 
 

@@ -62,7 +62,7 @@ def cell(value: Any) -> str:
 def of_run(summary: Mapping[str, Any]) -> str:
     """Format a run's folder, speed, number of workers, main metrics, a dozen others, and the step of an early end."""
     row = summary["metrics"]
-    told = ("status", "run_dir", "steps", "seconds", "replica_steps_per_second")  # a sweep's runs lack the last
+    told = ("status", "stopped_early", "run_dir", "steps", "planned_steps", "seconds", "replica_steps_per_second")
     pace = {name: summary[name] for name in told if name in summary}
     early = {"metrics_as_of_step": row["step"]} if row and summary["status"] != "ok" else {}
     names = dict.fromkeys([*SUMMARY_COLUMNS, *(name for name in row if name.endswith(OF_TWINS))])

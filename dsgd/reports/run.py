@@ -189,6 +189,8 @@ def headline(record: Record) -> list[str]:
     total, seconds = record.planned_steps, record.summary.get("seconds")
     took = f" in {duration(seconds)}" if isinstance(seconds, int | float) and not record.running else ""
     said = [symbols(f"{ENDED.get(record.status, record.status)}: {record.steps} of {total} steps{took}.")]
+    if (reason := record.summary.get("stopped_early")) and not record.running:
+        said += [f"Stopped early: {reason}."]
     if error := record.summary.get("error"):
         said += [str(error)] * (not record.running)
     return said

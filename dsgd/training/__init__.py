@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from dsgd.training.recipe.torch_scheduler import TorchScheduler as TorchScheduler
     from dsgd.training.run import FULL as FULL
     from dsgd.training.run import Run as Run
+    from dsgd.training.settings.early_stopping import EarlyStopping as EarlyStopping
     from dsgd.training.settings.registry import register as register
     from dsgd.training.settings.traits import FileTraits as FileTraits
     from dsgd.training.settings.traits import NameTraits as NameTraits
@@ -47,6 +48,7 @@ __all__ = [
     "Best",
     "Constant",
     "Cosine",
+    "EarlyStopping",
     "FileTraits",
     "Grouped",
     "LabelSmoothing",
@@ -93,6 +95,7 @@ __getattr__ = lazy(
         "recipe.torch_optim": "TorchOptimizer",
         "recipe.torch_scheduler": "TorchScheduler",
         "run": "FULL Run",
+        "settings.early_stopping": "EarlyStopping",
         "settings.registry": "register",
         "settings.traits": "FileTraits NameTraits",
         "task": "Task",

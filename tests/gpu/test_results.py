@@ -72,6 +72,14 @@ def test_a_probe_fits_the_orders():
     assert result.probe(examples=8, orders=True)["slopes"]
 
 
+def test_a_run_that_stops_early(out):
+    rule = {"monitor": LOSS, "target": 100}
+    run = run_of(ODD["running maximum"][0], steps=9, measure_every=2, early_stopping=rule)
+    result = dsgd.train(run, device="cuda", out=out)
+    assert result.history[-1]["step"] == 2
+    assert loss_of(result.model()) == pytest.approx(result.history[-1][LOSS], rel=1e-5)
+
+
 def test_the_model_has_its_state_in_python(out):
     result = dsgd.train(run_of(ODD["running maximum"][0], steps=2), device="cuda", out=out)
     assert device_of(result.model()) == ("cpu" if out else "cuda")

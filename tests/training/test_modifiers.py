@@ -34,7 +34,7 @@ NO_MODIFIERS = {
     "the problem": "task model loss augment batch_size gradient_noise seed starts pretraining",
     "a part of the plain step": "topology algorithm local_steps gossip gradient optimizer learning_rate",
     "read by no training pass": "running_statistics",
-    "the length": "steps epochs seconds",
+    "the length": "steps epochs seconds early_stopping",
     "the arithmetic": "dtype micro_batch_size precision compile plain deterministic",
     "the twins": "twins fair_twins borrow_preconditioner",
     "the measurements": "metrics measure_every snapshot_every own_tests keep_best all_reduce network",

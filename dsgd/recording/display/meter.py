@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from dsgd.recording.display.console import say
-from dsgd.training.engine.loop import metrics_due
+from dsgd.training.engine.loop import STOPPED_EARLY, metrics_due
 from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
@@ -35,6 +35,7 @@ class Meter:
         self.step, self.at, self.began = 0, clock(), clock()
         self.first: tuple[int, float] | None = None
         self.measuring: tuple[str, ...] = () if rows else _names(run, 0)
+        self._stopped_early = False
         self._took: dict[tuple[str, ...], float] = {}
 
     def stepped(self, step: int) -> None:
@@ -52,14 +53,15 @@ class Meter:
         """Ignore snapshots."""
 
     def event(self, event: str, **details: object) -> None:
-        """Print an event that has a message."""
+        """Print an event that has a message, and note an early stop."""
+        self._stopped_early |= event == STOPPED_EARLY
         if sentence := details.get("sentence"):
             say(str(sentence))
 
     @property
     def done(self) -> bool:
         """True if all steps and the measurements after them are done."""
-        return self.step == self.run.steps and not self.measuring
+        return (self._stopped_early or self.step == self.run.steps) and not self.measuring
 
     @property
     def waiting(self) -> bool:

@@ -9,6 +9,7 @@ from dsgd.models.own import Own
 from dsgd.study.equivalence.findings import DSGD, SOME, Arm, History, change_of
 from dsgd.study.equivalence.plan import LANCZOS_STEPS, Plan
 from dsgd.training.run import FULL
+from dsgd.training.settings.run_fields import stopping_rule
 
 UNSETTLED = 0.1  # a Lanczos residual above this share of the eigenvalue
 FEW_SEEDS = 5
@@ -17,6 +18,8 @@ FEW_SEEDS = 5
 def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> Iterator[str]:
     """Yield the notes that apply to these runs."""
     run, rows = plan.run, [row for history in histories for row in history]
+    if stopping_rule(run):
+        yield f"Early stopping is off: the comparison needs all {run.steps} steps of every run."
     for arm in arms:
         if arm.diverged:
             yield (

@@ -15,6 +15,7 @@ from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics import Accuracy, Consensus, Equivalence, Explained, Metric, StabilityEdge
 from dsgd.training.recipe.learning_rates import LearningRate
 from dsgd.training.run import FULL, Run
+from dsgd.training.settings.run_fields import stopping_rule
 
 Rate = Literal["fixed", "scaled"]
 Total = int | str  # a total batch in examples, or "full"
@@ -97,6 +98,7 @@ class Plan:
         sam = "rotated" if self.run.n > 2 else "average_direction_sam"
         changes: dict[str, Any] = {"twins": [CENTRALIZED, sam], "fair_twins": True, "snapshot_every": 0}
         changes |= {"keep_best": ""}  # the run's metrics give way to these
+        changes |= {"early_stopping": None} if stopping_rule(self.run) else {}  # all seeds need the same steps
         changes |= {"steps": self.run.steps, "learning_rate": self.run.rates}  # epochs would differ with the batch
         changes |= {"borrow_preconditioner": self.borrow_preconditioner or self.run.borrow_preconditioner}
         ours = replace(self.run, metrics=tuple(metrics), **changes)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from html import escape
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from dsgd.data.changes import files_of
 from dsgd.ensemble.ledger import Ledger
@@ -118,7 +118,7 @@ class Result:
         Args:
             replica: The number of a replica, from 0 on; by default the mean of all honest replicas.
         """
-        return trained_module(self._known_run(), self.params, replica)
+        return trained_module(self._known_run(), self.params, replica, self._steps())
 
     def measure(self, metric: str | Metric, /, **parameters: Any) -> Values:
         """Measure the trained replicas on their device, and return the metric's columns. A result has no twins.
@@ -135,7 +135,7 @@ class Result:
         >>> result.measure("curvature", examples=32, probes=0)["lambda_max"] > 0
         True
         """
-        return measure_saved(self._on_its_data(), self.params, metric, parameters)
+        return measure_saved(self._on_its_data(), self.params, self._steps(), metric, parameters)
 
     def probe(
         self,
@@ -170,7 +170,7 @@ class Result:
         """
         run, metric = self._on_its_data(), Explained(examples, draws, own_shards, smooth=smooth)
         scaled = Equivalence(examples, pairs, own_shards) if orders else None
-        return probe_saved(run, finished_snapshot(run, self.params), metric, scaled, progress)
+        return probe_saved(run, finished_snapshot(run, self.params, self._steps()), metric, scaled, progress)
 
     def to_target(self, column: str, value: float | str) -> Arrival:
         """Return the steps, bytes and simulated seconds at the first measurement that reaches a target.
@@ -205,10 +205,17 @@ class Result:
         """Return a small table for notebooks."""
         rows = "".join(f"<tr><th>{escape(name)}</th><td>{value:.4g}</td></tr>" for name, value in self._last().items())
         data = f"<p>Data: {escape(self.data)}</p>" if self.data else ""
-        return f"<table><caption>{self._length()}</caption>{rows}</table>{data}"
+        return f"<table><caption>{escape(self._length())}</caption>{rows}</table>{data}"
 
     def _known_run(self) -> Run:
         return _known(self.run)
+
+    def _steps(self) -> int:
+        """Return the number of steps that were taken."""
+        if not self.stopped_early:
+            return self._known_run().steps
+        # The history lacks the last row if its evaluation has failed.
+        return self.traffic.steps if self.traffic else cast("int", self.history[-1]["step"])
 
     def _on_its_data(self) -> Run:
         """Return the run. Raise InputError if its files hold other examples than it was trained on."""
@@ -222,7 +229,8 @@ class Result:
         """Return the steps with the time that they took here, and on the run's network if it has one."""
         row = self.history[-1] if self.history else {}
         simulated = f", {row[SECONDS]:,.5g} simulated seconds" if row.get(SECONDS) is not None else ""
-        return f"{row.get('step', 0)} steps in {self.seconds:.1f} s{simulated}"
+        early = self.stopped_early and f", stopped early ({self.stopped_early})"
+        return f"{row.get('step', 0)} steps in {self.seconds:.1f} s{simulated}{early}"
 
     def _last(self) -> dict[str, float]:
         """Return the main numbers of the last measurement; all of them where none is a main one."""

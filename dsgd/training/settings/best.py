@@ -17,16 +17,16 @@ class Criterion(NamedTuple):
     better: int
 
 
-def criterion_of(keep_best: object) -> Criterion | None:
+def criterion_of(given: object, key: str = "keep_best") -> Criterion | None:
     """Return the criterion of COLUMN, max:COLUMN or min:COLUMN; None for "". Raise KnobError without a direction."""
-    if not isinstance(keep_best, str):
-        raise bad_value("keep_best", keep_best, "the name of a column, such as validation_loss_mean_model")
-    if not keep_best:
+    if not isinstance(given, str):
+        raise bad_value(key, given, "the name of a column, such as validation_loss_mean_model")
+    if not given:
         return None
-    word, _, column = keep_best.partition(":")
+    word, _, column = given.partition(":")
     if word in DIRECTIONS and column:
         return Criterion(column, DIRECTIONS[word])
-    if better := quantity_of(keep_best).better:
-        return Criterion(keep_best, better)
-    wanted = f"max:{keep_best} or min:{keep_best}, since the name does not tell which values are better"
-    raise bad_value("keep_best", keep_best, wanted)
+    if better := quantity_of(given).better:
+        return Criterion(given, better)
+    wanted = f"max:{given} or min:{given}, since the name does not tell which values are better"
+    raise bad_value(key, given, wanted)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import fields, is_dataclass
+from dataclasses import asdict, fields, is_dataclass
 from pathlib import Path
 from typing import Any
 
 from dsgd.declarations import declared
+from dsgd.training.settings.early_stopping import EarlyStopping
 from dsgd.training.settings.length import COPIED
 from dsgd.training.settings.registry import PARTS
 from dsgd.training.settings.traits import FileTraits
@@ -35,6 +36,8 @@ def describe(value: Any) -> Any:
         return [describe(item) for item in value]
     if isinstance(value, Mapping):
         return {name: describe(item) for name, item in value.items()}
+    if isinstance(value, EarlyStopping):  # the only one of its kind, so it has no name
+        return asdict(value)
     if not is_dataclass(value):
         return value
     shown = (f.name for f in fields(value) if f.repr)  # a user's arrays are identified by their hash

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from dsgd.training.recipe.losses import Loss
     from dsgd.training.recipe.optimizers import Optimizer
     from dsgd.training.recipe.pretraining import Pretraining
+    from dsgd.training.settings.early_stopping import EarlyStopping
     from dsgd.training.settings.twins import Twin
     from dsgd.training.task import Task
     from topologies import NetworkProfile, Schedule, Topology
@@ -81,6 +82,7 @@ class RunArguments:
             attack: Attack | Named | None = ...,
             aggregation: Aggregation | Named | None = ...,
             seconds: float | None = ...,
+            early_stopping: EarlyStopping | Mapping[str, Any] | None = ...,
             *,
             n: int | None = None,
             lr: float | None = None,

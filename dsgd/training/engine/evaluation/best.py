@@ -66,7 +66,7 @@ class BestSoFar:
         return replace(state, memory={owner: memory for owner, memory in state.memory.items() if owner != OWNER})
 
 
-def check_column(criterion: Criterion, row: Values) -> None:
+def check_column(criterion: Criterion, row: Values, key: str = "keep_best") -> None:
     """Raise KnobError unless the first measurement has the column as a number, or as one that is not known yet."""
     column = criterion.column
     # An accuracy that is None has no labels, and stays so.
@@ -81,6 +81,4 @@ def check_column(criterion: Criterion, row: Values) -> None:
     words = column.split("_")
     lacks = [remedy for word, remedy in remedies.items() if word in words and not any(word in name for name in row)]
     remedy = f"; it needs {' and '.join(lacks)}" if lacks else ""
-    raise bad_value(
-        "keep_best", column, f"a number that is measured from step 0 on: {', '.join(numbers) or 'none is'}{remedy}"
-    )
+    raise bad_value(key, column, f"a number that is measured from step 0 on: {', '.join(numbers) or 'none is'}{remedy}")

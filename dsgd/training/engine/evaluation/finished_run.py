@@ -30,7 +30,9 @@ if TYPE_CHECKING:
 Progress = Callable[[int, int], None]  # the gradients that are taken, and those that are expected in all
 
 
-def measure_saved(run: Run, leaves: Mapping[str, Tensor], given: str | Metric, parameters: Mapping[str, Any]) -> Values:
+def measure_saved(
+    run: Run, leaves: Mapping[str, Tensor], step: int, given: str | Metric, parameters: Mapping[str, Any]
+) -> Values:
     """Return the columns of a metric, or of the one with this name and these parameters, at the final replicas."""
     metric: Metric
     if isinstance(given, str):
@@ -52,7 +54,7 @@ def measure_saved(run: Run, leaves: Mapping[str, Tensor], given: str | Metric, p
             f"metric: got {name_of(metric)}, which needs {lacking}; expected one that needs only the replicas, which "
             "are all that a result keeps: add it to the run's metrics, and train again"
         )
-    snapshot = finished_snapshot(run, leaves)
+    snapshot = finished_snapshot(run, leaves, step)
     if traits.check:
         traits.check(run.task.data.load(), snapshot.network.module)
     if traits.reads_rule:

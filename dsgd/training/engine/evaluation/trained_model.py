@@ -79,9 +79,9 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
     )
 
 
-def finished_snapshot(run: Run, leaves: Mapping[str, Tensor]) -> Snapshot:
+def finished_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapshot:
     """Return the final replicas as the run's last measurement saw them, but without twins."""
-    return without_lost(run, recalibrated(saved_snapshot(run, leaves, run.steps))[0])
+    return without_lost(run, recalibrated(saved_snapshot(run, leaves, step))[0])
 
 
 def _device_of(leaves: Mapping[str, Tensor]) -> torch.device:

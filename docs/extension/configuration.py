@@ -12,6 +12,7 @@ from dsgd.cli.info.list import NOT_KNOBS, entries
 from dsgd.cli.info.list import TABLES as LISTED
 from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
 from dsgd.training.run import TWINS, Run
+from dsgd.training.settings.early_stopping import EarlyStopping
 from dsgd.training.settings.parts import TABLES
 from topologies import ALL_SCHEDULES, Topology
 
@@ -31,6 +32,12 @@ def keys() -> str:
         "task": Knob("task", "a [task](#task), with its `partition`", "required", "see `dsgd list tasks`"),
         "topology": Knob("topology", "a graph, or a [mapping](#topology)", "`ring`", "see below"),
         "twins": Knob("twins", f"list of {names(TWINS)}, or of gradient methods", "`[]`", "any number"),
+        "early_stopping": Knob(
+            "early_stopping",
+            f"a mapping of {names([f.name for f in fields(EarlyStopping)])}",
+            "`null`",
+            "see [early stopping](callbacks.md)",
+        ),
         "batch_size": Knob("batch_size", "integer or `full`", "`32`", "at least 1, or full"),
     }
     of_run = [special.get(knob.name, knob) for knob in knobs(Run)]

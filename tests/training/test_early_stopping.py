@@ -151,11 +151,9 @@ def test_a_resume_keeps_the_count_of_the_patience(tmp_path, hook, at):
 
 
 def test_the_runs_of_a_sweep_stop_early(tmp_path):
-    def make(seed):
-        return run_of(seed=seed, early_stopping=THIRD)
-
+    runs = [run_of(seed=seed, early_stopping=THIRD) for seed in (0, 1)]
     for observers, step in (([StopAt(2)], 2), ([], 6)):  # without the callback, its runs train on
-        found = dsgd.sweep(make, {"seed": [0, 1]}, out=tmp_path, observers=observers)
+        found = dsgd.sweep(runs, out=tmp_path, observers=observers)
         assert [rows[-1]["step"] for rows in found.values()] == [step, step]
 
 

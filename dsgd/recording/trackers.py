@@ -236,6 +236,8 @@ class Tracker:
         """Ignore snapshots, which stay in the run's folder."""
 
     def event(self, event: str, **details: object) -> None:
+        if event == "stopped_early" and isinstance(step := details.get("step"), int):
+            self.steps = step
         said = str(details.get("sentence") or to_json(details))
         self._ask(lambda logger: logger.note(self._step, event, said))
 

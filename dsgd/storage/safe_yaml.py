@@ -65,9 +65,12 @@ def read_text(text: str, name: str, prefix: str = "") -> Any:
 
 def to_text(value: Any) -> str:
     """Write YAML that `read_text` reads back to an equal value."""
-    text: str = yaml.dump(
-        value, Dumper=_Dumper, sort_keys=False, allow_unicode=False, default_flow_style=None, width=120
-    )
+    try:
+        text: str = yaml.dump(
+            value, Dumper=_Dumper, sort_keys=False, allow_unicode=False, default_flow_style=None, width=120
+        )
+    except UnicodeEncodeError as error:
+        raise InputError(f"got {error.object[:60]!r}; expected UTF-8 text: rename the file") from None
     return text
 
 

@@ -27,6 +27,7 @@ from dsgd.study.sweeps.sweep import train_runs
 from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.study.sweeps.tuning import Choice
 from dsgd.training.run import Run
+from dsgd.training.settings.run_fields import stopping_rule
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend
@@ -199,6 +200,7 @@ class _Trials:
         listed = isinstance(run.task.partition, IndexLists) and not isinstance(train, Rows)
         data = HeldOutRows(run.task.data, size) if listed else HeldOut(run.task.data, size)
         changes: dict[str, Any] = {"task": replace(run.task, data=data), "snapshot_every": 0, "keep_best": ""}
+        changes |= {"early_stopping": None} if stopping_rule(run) else {}  # other data and metrics may lack its column
         if self.maximize or self.minimize:
             return replace(run, **changes)
         # Tuning reads the first row and the last one of the mean model.

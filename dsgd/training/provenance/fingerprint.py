@@ -86,7 +86,13 @@ def origin(run: Run) -> dict[str, str]:
     run = without_network(run)
     own = hashlib.sha256("\n".join(sources).encode()).hexdigest()[:12] if (sources := own_sources(run)) else ""
     return {
-        "run": digest_of({name: value for name, value in described(run).items() if name != "network" or value}),
+        "run": digest_of(
+            {
+                name: value
+                for name, value in described(run).items()
+                if name not in ("network", "early_stopping") or value
+            }
+        ),
         "data": data_digest(run),
         "sources": f"{source_digest()} with torch {torch_series()}{f' and own parts {own}' if own else ''}",
     }

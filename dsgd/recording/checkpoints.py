@@ -192,7 +192,7 @@ def load(
 def _refuse_other(path: Path, state: Mapping[str, Any], origin: Mapping[str, str], layout: Layout) -> None:
     # Another version describes the run by other parameters and may name its files otherwise: then compare the file
     # itself.
-    known = {state["origin"]["run"], state["origin"].get("config", "")}
+    known = {state["origin"]["run"], *state["origin"].get("config", "").split()[:1]}
     written = bool(known & {*origin.get("config", "").split()})
     for part, given in (("run", "config.yaml describes"), ("data", "the data and files here are")):
         kept, now = state["origin"][part], origin[part]

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal
 
+from dsgd._compat.later_settings import LATER_SETTINGS
 from dsgd.errors import ConfigError
 from dsgd.storage.files import json_in, writable
 from dsgd.storage.locks import is_locked, refuse_busy
@@ -21,13 +22,14 @@ from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import Row, check_format, read_events, read_history, read_summary, refuse_occupied
 from dsgd.storage.run_index import INDEX, REQUEST, Entry, Request, live_requests, read_request
 from dsgd.storage.run_record import CONFIG
-from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.safe_yaml import flat, read_file
 
 State = Literal[
     "waiting", "running", "finished", "stopped early", "diverged", "failed", "damaged", "replaced", "unsupported"
 ]
 RESULTS: tuple[State, ...] = ("finished", "stopped early", "diverged")  # the states that need no more training
 LENGTHS = ("steps", "epochs", "seconds")
+EXTENT = (*LENGTHS, "metrics", "measure_every", "snapshot_every")  # runs that differ in these alone are one run
 SWEEP = "sweep.json"  # the table of the last `dsgd run` with several values
 NOT_LISTED = "the last command of an earlier release did not list it"
 
@@ -94,10 +96,10 @@ def is_sweep(folder: Path) -> bool:
     return (folder / INDEX).is_dir() or (folder / SWEEP).is_file() or any(folder.glob(f"runs/{'[0-9a-f]' * 20}"))
 
 
-def read_contents(path: Path, running: bool = False, checks_config: bool = False) -> Contents:
+def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] | None = None) -> Contents:
     """Read the summary and the log of a run. An interrupted run is waiting, unless a process is `running` it.
 
-    Parsing the configuration takes longer than all the rest, so that is done only if it `checks_config`.
+    Parsing config.yaml takes longer than all the rest, so it is checked only against a given `config`.
     """
     try:
         # The summary is written last and read first, so the log of a run that ends meanwhile is complete.
@@ -105,8 +107,16 @@ def read_contents(path: Path, running: bool = False, checks_config: bool = False
         if not summary and not (path / CONFIG).is_file():
             return Contents("waiting", "not started")
         check_format(path)
-        if checks_config and not isinstance(read_file(path / CONFIG), dict):
-            return Contents("damaged", f"{path / CONFIG}: got no configuration; expected that of a run")
+        if config is not None:
+            # An earlier release has not written the settings that came later, nor the plug-ins of another command.
+            needed = {name for name, value in config.items() if value != LATER_SETTINGS.get(name)} - {
+                "plugins",
+                "network",
+            }
+            if not isinstance(written := read_file(path / CONFIG), dict) or needed - {*written}:
+                return Contents(
+                    "damaged", f"{path / CONFIG}: got an incomplete configuration; expected that of the run"
+                )
         check_log(path, summary, rows := read_history(path))
     except (OSError, ValueError) as error:
         return Contents("damaged", str(error))
@@ -134,7 +144,7 @@ def read_store(folder: Path) -> RunStore:
     found = []
     for name, run in runs.items():
         if run.entry.name:
-            contents = read_contents(run.path, name in reserved, checks_config=True)
+            contents = read_contents(run.path, name in reserved, run.entry.config)
             found.append(replace(run, contents=contents, replaced=replaced.get(name, "")))
         elif name not in replaced:
             found.append(replace(run, contents=Contents("unsupported", run.entry.excluded)))
@@ -189,7 +199,7 @@ def replacements(requests: Sequence[Request]) -> dict[str, str]:
     """Return the runs that no longer count, by name, each with the reason.
 
     A later request replaces a run by one with the same key and seed; two command lines must also agree in the other
-    settings that they name. It also replaces a run by one with the same settings apart from the length and the user's
+    settings that they name. It also replaces a run by one with the same settings apart from `EXTENT` and the user's
     own code, unless their keys tell the two apart. This second rule covers lists of runs, and keys that are renamed.
     """
     later: dict[str, list[Entry]] = defaultdict(list)  # under each text by which they can replace a run
@@ -200,7 +210,7 @@ def replacements(requests: Sequence[Request]) -> dict[str, str]:
             name, seed, typed = _id(request, entry), entry.config.get("seed"), request.fixed | entry.key
             by_key, by_label = _text([entry.key, seed]), _text([entry.label, seed])
             by_command, by_call = f"command {_text([typed, seed])}", f"call {by_key}"
-            by_settings = settings_text(entry.config, LENGTHS) if entry.config and len(requests) > 1 else ""
+            by_settings = settings_text(entry.config, EXTENT) if entry.config and len(requests) > 1 else ""
             texts = [by_key, by_label, _text(typed), by_command if request.command else by_call] if entry.key else []
             added += [(text, entry) for text in (*texts, by_settings) if text and entry.name and request.order]
             if name in seen:
@@ -233,23 +243,26 @@ def _told_apart(old: Entry, new: Entry) -> bool:
     key = old.key or {name: value for name, _, value in spelled}
     if any(key[name] not in (new.key[name], str(new.key[name])) for name in key.keys() & new.key.keys()):
         return True
-    return any(old.config.get(unit) != new.config.get(unit) for unit in {*LENGTHS} & {*key, *new.key})
+    return any(old.config.get(unit) != new.config.get(unit) for unit in {*EXTENT} & {*key, *new.key})
 
 
 def settings_text(config: Mapping[str, Any], ignored: Sequence[str] = ()) -> str:
     """Return the settings of a run as a text, the same in all releases, without the digests of the user's own code."""
-    # The registry loads networkx and scipy, which `import dsgd.study` must not.
-    from dsgd._compat.later_settings import LATER_SETTINGS
-    from dsgd._compat.stored_configs import completed
-    from dsgd.recording.job import BESIDE_RUN
 
     def visible(value: Any) -> Any:
         if isinstance(value, dict):
             return {name: visible(item) for name, item in value.items() if name != "sha256"}
         return [*map(visible, value)] if isinstance(value, list) else value
 
-    settings = {name: value for name, value in config.items() if name not in (*BESIDE_RUN, *ignored)}
-    return _text(visible(completed(LATER_SETTINGS | settings)))
+    return _text(visible({name: value for name, value in _completed(config).items() if name not in ignored}))
+
+
+def _completed(config: Mapping[str, Any]) -> dict[str, Any]:
+    # The registry loads networkx and scipy, which `import dsgd.study` must not.
+    from dsgd._compat.stored_configs import completed
+    from dsgd.recording.job import BESIDE_RUN
+
+    return completed(LATER_SETTINGS | {name: value for name, value in config.items() if name not in BESIDE_RUN})
 
 
 def _text(value: Any) -> str:
@@ -268,21 +281,32 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
             "settings the newest counts; repeat the sweep to settle it"
         )
 
-    first: dict[str, dict[str, Any]] = {}
+    # Requests with the same key, apart from the seed, should agree in all settings that do not vary with the seed.
+    counted = [run for run in runs if run.state in RESULTS and run.entry.key]
+    groups: dict[str, dict[int, list[dict[str, Any]]]] = defaultdict(dict)
+    for run in counted if len({id(run.request) for run in counted}) > 1 else ():
+        settings = flat(_completed(run.entry.config)) | {"plug-ins": run.entry.config.get("plugins")}
+        groups[_without_seed(run)].setdefault(id(run.request), []).append(settings)
     differing = set[str]()
-    for run in (run for run in runs if run.state in RESULTS):
-        own = run.request.fixed
-        other = first.setdefault(_text([run.entry.key, run.entry.config.get("seed")]), own)
-        differing |= {name for name in own | other if own.get(name) != other.get(name)}
-    if differing:
-        yield f"{folder}: its commands also differ in {', '.join(sorted(differing))}; the runs of all of them count"
-
-    def group(run: StoredRun) -> str:
-        return _text([run.request.order, {name: value for name, value in run.entry.key.items() if name != "seed"}])
-
-    outdated = {group(run) for run in runs if run.replaced and run.request.order}
-    if stale := [run for run in runs if run.state in RESULTS and group(run) in outdated]:
+    for by_request in groups.values():
+        within = (name for some in by_request.values() for name in _differing(some))
+        differing |= _differing([some[0] for some in by_request.values()]) - {*within}
+    outdated = {(id(run.request), _without_seed(run)) for run in runs if run.replaced and run.request.order}
+    if stale := [run for run in runs if run.state in RESULTS and (id(run.request), _without_seed(run)) in outdated]:
         yield (
             f"{folder}: {len(stale)} of the runs still count although other seeds of their sweep were replaced, first "
             f"{stale[0].entry.label}; repeat the sweep with all seeds, or means may mix old and new runs"
         )
+    elif names := sorted({name.partition(".")[0] for name in differing if not name.endswith("seed")}):
+        yield (
+            f"{folder}: its commands or calls also differ in {', '.join(names)}. The runs of all of them count, so "
+            "select some before you take a mean"
+        )
+
+
+def _without_seed(run: StoredRun) -> str:
+    return _text({name: value for name, value in run.entry.key.items() if name != "seed"})
+
+
+def _differing(configs: Sequence[Mapping[str, Any]]) -> set[str]:
+    return {name for config in configs for name in {**config, **configs[0]} if config.get(name) != configs[0].get(name)}

@@ -25,7 +25,7 @@ def unfinished(kind, command):
         ("dsgd {} 'a\necho b\n'", None),
         (["dsgd"], None),
         ("dsgd {} seed=0,1; echo $(b)", "dsgd {} 'seed=0,1;' echo '$(b)'"),
-        ("dsgd {} 'model.widths=[8],[9]' --out 'a b'", "dsgd {} 'model.widths=[8],[9]' --out 'a b'"),
+        ("dsgd {} 'model.widths=[8],[9]' --out 'a b'", "dsgd {} 'model.widths=[8],[9]' --out theirs"),
     ],
 )
 def test_a_stored_command_is_shown_only_as_the_words_of_its_kind(dsgd_command, kind, verb, stored, shown):

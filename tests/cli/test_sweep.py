@@ -147,7 +147,7 @@ def test_an_interrupted_sweep_says_how_to_go_on(tmp_path):
         assert (running.status(), running.out) == (130, "")
         err = running.err
     last = err.splitlines()[-1]
-    assert re.match(r"interrupted; \d of 2 runs are finished; to train the others: dsgd run task=digits ", last)
+    assert re.match(r"interrupted; \d of 2 runs are finished; to continue: dsgd run task=digits ", last)
     assert last.endswith("steps=1000000 learning_rate.lr=0.1,0.2 --out here")
     assert "Traceback" not in err
     assert json.loads((tmp_path / "here/sweep.json").read_text())["finished"] is False

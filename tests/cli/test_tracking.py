@@ -94,12 +94,6 @@ def test_a_tracker_that_is_not_there_is_refused_before_anything_is_made(
     assert not list(tmp_path.iterdir())
 
 
-def test_a_tracker_follows_one_run(dsgd_command):
-    said = "Invalid value for --track: got a tracker for a sweep; expected a single run: trackers cannot follow several"
-    words = ("seed=0,1", "--track", "wandb")
-    assert dsgd_command("run", *SMALL, *words) == (2, "", f"dsgd: {said} (see dsgd --help)\n")
-
-
 def test_each_run_of_a_sweep_is_one_run_there_with_all_its_rows(dsgd_command, monkeypatch):
     logs = []
 

@@ -9,6 +9,7 @@ from torch.nn import functional as F
 
 import dsgd
 from tests.helpers.own_modules import ODD, TEST, around, run_of
+from tests.helpers.sweeps import Signals, resumed_at, seeded
 
 pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore:keep_best")]
 
@@ -92,3 +93,15 @@ def test_a_module_that_holds_a_tensor_on_the_gpu(out):
     expected = pytest.approx(result.history[-1][LOSS], rel=1e-5)
     assert loss_of(result.model()) == expected
     assert result.measure("accuracy")[LOSS] == expected
+
+
+def test_stacked_runs_continue_after_a_signal_and_for_more_steps(tmp_path):
+    on_gpu, settings = {"name": "local", "device": "cuda"}, {"optimizer": {"momentum": 0.9}, "keep_best": LOSS}
+    with pytest.raises(KeyboardInterrupt):
+        dsgd.sweep(seeded(**settings, steps=4), tmp_path / "cut", backend=on_gpu, observers=[Signals(2)])
+    for steps in (4, 6):
+        found = dsgd.sweep(runs := seeded(**settings, steps=steps), tmp_path / "cut", backend=on_gpu)
+    assert resumed_at(tmp_path / "cut") == [[2, 4]] * 2
+    assert found.final(LOSS).available == pytest.approx(
+        dsgd.sweep(runs, tmp_path, backend=on_gpu).final(LOSS).available
+    )

@@ -186,7 +186,11 @@ def test_a_run_goes_on_that_a_version_of_fewer_knobs_began(dsgd_command, signall
     from dsgd.recording import recorded
 
     def fewer(run):
-        return {name: value for name, value in described(run).items() if name not in ("pretraining", "loss")}
+        return {
+            name: value
+            for name, value in described(run).items()
+            if name not in ("pretraining", "loss", "early_stopping")
+        }
 
     described = Run.describe
     with monkeypatch.context() as older:

@@ -6,11 +6,13 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from torch import nn
 
 import dsgd
+from dsgd.study import Results
 from dsgd.study.runner import StudyError
 from tests.helpers.forks import Command
 from tests.helpers.sweeps import LOSS, TINY, WORDS, Signals, Steps, current, resumed_at, seeded, states
@@ -120,6 +122,45 @@ def test_two_jobs_fill_one_folder_but_never_train_one_run(dsgd_command):
         assert first.status() == 0, first.err
     assert states("out") == ["finished"] * 4
     assert len(Path("out/runs.csv").read_text().splitlines()) == 1 + 4
+
+
+@pytest.mark.slow
+def test_other_metrics_replace_runs_and_another_model_for_one_seed_warns(dsgd_command):
+    for every in (1, 2):
+        assert dsgd_command("run", *WORDS, "steps=2", f"measure_every={every}", "seed=0,1", "--out", "out")[0] == 0
+    assert states("out") == ["replaced"] * 2 + ["finished"] * 2
+    for seed in (0, 1):
+        dsgd.sweep(seeded([seed], model=model(1 + seed), steps=1), "mixed")
+    with pytest.warns(UserWarning, match="also differ in model"):
+        dsgd.load_runs("mixed")
+
+
+def test_a_mean_says_that_it_lacks_a_loss_which_has_overflowed():
+    found = Results(dsgd.grid(lambda seed: [{"step": 1, LOSS: seed or None}], seed=[0, 1]))
+    with pytest.warns(UserWarning, match="left out 1 of 2 runs"):
+        assert found.final(LOSS).mean == 1
+
+
+@pytest.mark.parametrize("lines", [0, 12])
+def test_a_run_with_a_cut_configuration_is_trained_again(lines):
+    dsgd.sweep(runs := seeded([0], steps=1), "out")
+    whole = (file := current("out")[0].path / "config.yaml").read_text()
+    file.write_text("\n".join(whole.splitlines()[:lines]))
+    assert states("out") == ["damaged"]
+    dsgd.sweep(runs, "out")
+    assert file.read_text() == whole
+    file.with_name("env.json").write_text('{"format": 99}')
+    with pytest.raises(ValueError, match="got format 99"):
+        dsgd.sweep(runs, "out")
+
+
+def test_an_interrupted_resume_has_given_more_steps_to_the_runs_of_all_jobs(dsgd_command):
+    for seed in (0, 1):
+        dsgd.sweep(seeded([seed], steps=1), "out")
+    with patch("dsgd.recording.recorded.Recorder.stepped", side_effect=KeyboardInterrupt):
+        assert "0 of 2 runs are finished" in dsgd_command("resume", "out", "steps=3")[2]
+    assert dsgd_command("resume", "out")[0] == 0
+    assert [run.contents.summary["steps"] for run in current("out")] == [3, 3]
 
 
 SCRIPT = """

@@ -261,6 +261,25 @@ def test_the_real_wandb_needs_no_network(small, tmp_path, monkeypatch, mode, fil
     assert len(list(tmp_path.glob("wandb/offline-run-*/*.wandb"))) == files
 
 
+def test_the_real_ones_log_the_stacked_runs_of_a_sweep_apart(small, tmp_path, monkeypatch, capsys):
+    _, mlflow, wandb = map(pytest.importorskip, names := ["tensorboard", "mlflow", "wandb"])
+    wandb.teardown()
+    monkeypatch.setenv("WANDB_MODE", "offline")
+    monkeypatch.setenv("MLFLOW_TRACKING_URI", f"sqlite:///{tmp_path / 'mlflow.db'}")
+    runs = dsgd.grid(lambda seed: small(steps=4, measure_every=2, seed=seed), seed=[0, 1])
+    found = dsgd.sweep(runs, tmp_path / "my-sweep", track=names)
+    assert "tracking by" not in capsys.readouterr().err
+    wandb.teardown()
+    for key, rows in found.items():
+        folder = found.result(seed=key["seed"]).folder
+        expected = pytest.approx({row["step"]: row["consensus_distance"] for row in rows}, rel=1e-6)
+        assert [of_tensorboard(folder), of_mlflow(folder)] == [expected] * 2
+        tags = mlflow.MlflowClient().get_run(known_ids(folder)["mlflow"]).data.tags
+        assert (tags["sweep"], tags["mlflow.runName"]) == ("my-sweep", str(key))
+        (log,) = (file.read_bytes() for file in folder.glob("wandb/offline-run-*/*.wandb"))
+        assert [str(other).encode() in log for other in found] == [other == key for other in found]
+
+
 def test_the_real_wandb_leaves_the_users_own_run_open(small, tmp_path, monkeypatch):
     wandb = pytest.importorskip("wandb")
     wandb.teardown()

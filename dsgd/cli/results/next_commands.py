@@ -18,12 +18,14 @@ def argument(path: Path) -> str:
     return shlex.quote(f"./{path}" if str(path).startswith("-") else str(path))
 
 
-def stored_command(text: object, kind: str) -> str | None:
+def stored_command(text: object, kind: str, folder: Path) -> str | None:
     """Return a folder's command with each word quoted; None unless it is the dsgd command that makes such a folder."""
     try:
         words = shlex.split(text) if isinstance(text, str) else []
     except ValueError:
         return None
+    # The folder may have been moved.
+    words = [str(folder) if before == "--out" else word for before, word in pairwise(["", *words])]
     return shlex.join(words) if words[:2] == ["dsgd", BEGUN_BY[kind]] else None
 
 

@@ -184,7 +184,7 @@ def _next(folder: Path, found: Facts, of_whole: Callable[[Path], Facts]) -> tupl
         return [], []
     if found["kind"] != "run":
         begun = command_of(folder) if found["kind"] == "study" else None
-        command = begun or stored_command(found.get("summary", {}).get("command"), found["kind"])
+        command = begun or stored_command(found.get("summary", {}).get("command"), found["kind"], folder)
         if found["kind"] == "sweep" and found["status"] == "unfinished":
             requests = read_requests(folder)[0]
             needs_program = any(r.callbacks or any(program_parts(e.config) for e in r.entries) for r in requests)

@@ -156,10 +156,11 @@ def _cell(row: Row, name: str) -> str:
     found = row["metrics"].get(name)
     if found is None:
         return "-"
+    fewer = f" ({found['n']} of {row['runs']})" if found["n"] < row["ok"] else ""
     if found["lo"] is None:
-        return cell(found["mean"])
+        return cell(found["mean"]) + fewer
     text = written({"estimate": found["mean"], "ci": [found["lo"], found["hi"]]})
-    return f"{text['estimate']} {text['interval']}"
+    return f"{text['estimate']} {text['interval']}{fewer}"
 
 
 def _ending(row: Row) -> str:

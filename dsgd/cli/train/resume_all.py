@@ -57,7 +57,7 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
         wanted = [some for some in requests.values() if longer or track or any(r.state not in RESULTS for r in some)]
         # All are checked before the first is trained.
         configs = [{run.entry.label: _config(run, overrides) for run in some} for some in wanted]
-        outcomes = []
+        jobs = []
         for some, by_label in zip(wanted, configs, strict=True):
             request, first = some[0].request, next(iter(by_label.values()))
             check_machine(first)
@@ -66,8 +66,12 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
             command = request.command and " ".join([request.command, *map(shlex.quote, overrides)])
             own = {label: config.run for label, config in by_label.items()}
             placed = place(folder, own, keys, prefixes, fixed=request.fixed, command=command)
-            trainer = trainer_for(folder, first, 0, track or request.options.get("track", ()))
-            outcomes.append(train_placed(trainer, placed))
+            trainer = trainer_for(
+                folder, first, request.options.get("workers", 0), track or request.options.get("track", ())
+            )
+            trainer.request_of(placed).write(folder)  # after an interruption, all runs must have the new length
+            jobs.append((trainer, placed))
+        outcomes = [train_placed(*job) for job in jobs]
 
         error = next((error for _, error in outcomes if error), "")
         if sweep:
@@ -86,10 +90,11 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
 def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
     """Return the configuration of a stored run. Raise ConfigError if it does not give the same run here."""
     entry, request = run.entry, run.request
-    again = f"repeat {request.command or 'the Python call that has started it'}"
+    command = stored_command(request.command, "sweep", run.path.parents[1])
+    again = f"repeat {command or 'the Python call that has started it'}"
     if own := [*program_parts(entry.config), *["callbacks"] * request.callbacks]:
         raise ConfigError(f"{run.path}: got a run whose {' and '.join(own)} only your program has; {again}")
-    given = entry.config | {name: value for name, value in request.options.items() if name != "track"}
+    given = entry.config | {name: value for name, value in request.options.items() if name not in ("track", "workers")}
     stored = load(given)
     if entry.digest and digest_of(stored.run) != entry.digest:
         raise ConfigError(
@@ -98,8 +103,12 @@ def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
     config, unit = load(given, overrides) if overrides else stored, unit_of(entry.config)
     for word in (word for word in overrides if key_of(word) in LENGTHS):
         if key_of(word) != unit or unit in entry.key or config.run.steps < stored.run.steps:
-            wanted = "a new dsgd run, since they are swept" if unit in entry.key else f"at least {entry.config[unit]}"
-            raise ConfigError(f"{word}: got runs with {unit}={entry.config[unit]}; expected {unit}: {wanted}")
+            wanted = (
+                f"a sweep that does not vary the {unit}"
+                if unit in entry.key
+                else f"at least {entry.config[unit]} {unit}"
+            )
+            raise ConfigError(f"{word}: got runs with {unit}={entry.config[unit]}; expected {wanted}")
     return config
 
 
@@ -110,7 +119,7 @@ def _command(folder: Path) -> list[str]:
         ConfigError: The command runs Python files that the user has not named. A folder never runs code by itself.
     """
     kind = next((kind for kind in BEGUN_BY if (folder / f"{kind}.json").is_file()), None)
-    if not kind or not (command := stored_command(json_in(folder / f"{kind}.json").get("command"), kind)):
+    if not kind or not (command := stored_command(json_in(folder / f"{kind}.json").get("command"), kind, folder)):
         return []
     words = [*shlex.split(command), f"--out={folder}"]
     # A study that is not one of dsgd's own is a Python file, whatever its name.

@@ -73,6 +73,7 @@ class Asked:
         """Return the command that continues the sweep."""
         words = [*([str(self.path)] if self.path else []), *self.sweep.words]
         words += ["--sweep"] * (not self.sweep.swept) + ["--skip-unsupported"] * self.skip_unsupported
+        words += ["--workers", str(self.workers)] if self.workers else []
         words += [word for name in self.track for word in ("--track", name)]
         return shlex.join(["dsgd", "run", *words, *(["--out", str(self.out)] if self.out else []), *named()])
 
@@ -180,6 +181,10 @@ def conduct(asked: Asked, as_json: bool) -> None:
     output.say(*data_lines(runs), *same_graphs_lines(runs), *workloads(runs))
     with ending_sweep(folder, asked.command()):
         began, placed = time.perf_counter(), place_points(asked, points, folder)
+        (folder / INDEX).mkdir(parents=True, exist_ok=True)  # first, so that other jobs know the folder for a sweep's
+        for request in (request for request in placed.earlier if not request.order):
+            request.write(folder)  # the file below was the only list of an earlier release's runs
+        write_atomically(folder / MARK, run_folder.to_json({"command": asked.command(), "finished": False}) + "\n")
         keys = {row["label"]: Key(**row["values"]) for row in skipped}
         trained, error = train_placed(
             trainer, placed.with_unsupported({row["label"]: row["error"] for row in skipped}, keys)

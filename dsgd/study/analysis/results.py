@@ -242,6 +242,10 @@ class Results(Mapping[Key, History]):
         if column in ("diverged", "step"):
             return self.measure(lambda rows: _last(column, rows), **settings)
         (runs := self.select(**settings))._warn_of_divergence()
+        # A loss can overflow while the parameters are still finite.
+        values = [_last(column, rows) for rows in runs.values() if not has_diverged(rows)]
+        if 0 < (lacking := values.count(None)) < len(values):
+            warnings.warn(f"{column}: left out {lacking} of {len(runs)} runs, which have no finite value", stacklevel=2)
         return runs.final_or(None, column, **settings)
 
     def final_or(self, diverged: float | None, column: str, **settings: Any) -> Measured:

@@ -22,6 +22,7 @@ from dsgd.study.run_store import read_contents
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.placement import place
 from dsgd.study.sweeps.trainer import KeptRuns
+from dsgd.training.engine.observers import as_observers
 from dsgd.training.provenance.own_parts import own_parts
 from dsgd.training.validation.same_graphs import same_graphs_lines
 
@@ -72,7 +73,7 @@ def sweep(
     """
     named = dict(runs) if isinstance(runs, Mapping) else {Key(run=i): run for i, run in enumerate(runs)}
     keys = {str(key): key for key in named}
-    shared = () if callable(observers) else tuple(observers)
+    shared = () if callable(observers) else as_observers(observers)
     how: dict[str, Any] = {
         "keeping": Keeping(checkpoint_every, checkpoint_minutes=checkpoint_minutes, final_state_mb=final_state_mb),
         "observers": lambda label: observers(keys[label]) if callable(observers) else shared,

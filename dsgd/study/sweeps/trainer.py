@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
@@ -20,6 +21,7 @@ from dsgd.backends.supervisor import PlaceLost
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.ensemble.threads import usable_cores
+from dsgd.errors import ConfigError
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.checkpoints import generations
 from dsgd.recording.display.console import say
@@ -31,14 +33,15 @@ from dsgd.recording.stacks import Member, RecordedStack, stack_of
 from dsgd.recording.tracking import check_trackers, track_afterwards
 from dsgd.storage.locks import Busy, locked, refuse_busy
 from dsgd.storage.run_folder import describe_error, name_like
-from dsgd.storage.run_index import live_requests
+from dsgd.storage.run_index import Request, live_requests
+from dsgd.storage.run_record import CONFIG
 from dsgd.study.run_store import RESULTS, Contents, read_contents, replacements
 from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
 from dsgd.study.sweeps.network_copies import Sources, copy_run, retime
 from dsgd.study.sweeps.placement import Placed, start_from_shorter
 from dsgd.study.sweeps.time_left import Remaining
 from dsgd.training.engine.loop import BY_CALLBACK, NOT_KEPT, Observer, ObserverTraits
-from dsgd.training.engine.observers import stop_hooks, warn_of_hookless
+from dsgd.training.engine.observers import as_observers, stop_hooks, warn_of_hookless
 
 ONE_WORKER = "try one worker: --workers 1, in Python workers=1"
 MOST_TRACKED = 16  # runs of a stack; each has threads and open files at its experiment logger
@@ -91,7 +94,7 @@ class KeptRuns:
         """
         folders = {label: path for path, label in {path: label for label, path in placed.folders.items()}.items()}
         runs = {label: placed.runs[label] for label in folders}
-        observers = {label: tuple(self.observers(label)) for label in runs}
+        observers = {label: as_observers(self.observers(label)) for label in runs}
         warn_of_hookless({type(one): one for own in observers.values() for one in own}.values())
         # A folder is named by the data as they were at the start, and a file may change before a later run reads it.
         hashes = {label: run.task.data.load().sha256 for label, run in runs.items() if files_of(run.task.data)}
@@ -100,13 +103,19 @@ class KeptRuns:
             return label in hashes and found.summary.get("data_sha256", hashes[label]) != hashes[label]
 
         def is_done(path: Path, label: str) -> bool:
-            found = read_contents(path, checks_config=True)
+            found = read_contents(path, config=configs[label])
             if found.state == "damaged" and path == folders[label]:
-                damaged[label] = f"warning: {found.reason}; {label} is trained again"
-            cut_short = found.reason == BY_CALLBACK and not stop_hooks(observers[label])
-            return found.state in RESULTS and not cut_short and not other_data(found, label)
+                if found.reason.startswith(f"{path}: got format"):  # of a later release, and not ours to replace
+                    raise ConfigError(found.reason)
+                damaged[label] = found.reason
+            if found.reason == BY_CALLBACK:
+                if not stop_hooks(observers[label]):
+                    return False
+                stopped.append(label)
+            return found.state in RESULTS and not other_data(found, label)
 
-        damaged: dict[str, str] = {}
+        damaged, stopped = dict[str, str](), list[str]()
+        configs = {entry.label: entry.config for entry in placed.request.entries}
         missing = {label: path for label, path in folders.items() if not is_done(path, label)}
         with self._reserved(placed, [*missing.values()], callbacks=any(map(stop_hooks, observers.values()))):
             for label in runs.keys() - missing.keys():
@@ -115,7 +124,15 @@ class KeptRuns:
             plain = {label: run for label, run in runs.items() if not stop_hooks(observers[label])}
             copied = Sources(plain, folders, placed.key, is_done).of(missing)
             trained = {label: observers[label] for label in missing if label not in copied}
-            say(*damaged.values(), *(start_from_shorter(placed, trained) if _saves(self.backend) else ()))
+            for label, reason in damaged.items():
+                say(f"warning: {reason}; {label} is trained again")
+                if CONFIG in reason:  # a resume would keep that file
+                    shutil.rmtree(folders[label])
+            if stopped:
+                say(
+                    f"a callback has stopped {len(stopped)} of the runs earlier; for another callback, use a new folder"
+                )
+            say(*(start_from_shorter(placed, trained) if _saves(self.backend) else ()))
             errors = self._train(placed, [label for label in runs if label not in copied], trained)
             for label, source in copied.items():
                 if (source / "summary.json").is_file():
@@ -140,12 +157,17 @@ class KeptRuns:
             raise error
         return len(trained)
 
+    def request_of(self, placed: Placed) -> Request:
+        """Return the request as the folder's latest, with the options that `dsgd resume` needs."""
+        options = beside_run(self.backend, self.keeping) | {"track": [*self.track]}
+        options["workers"] = int(self.workers) if self.runs_a_worker == 1 or self.workers == 1 else 0
+        return replace(placed.request, order=1 + max((one.order for one in placed.earlier), default=0), options=options)
+
     @contextmanager
     def _reserved(self, placed: Placed, missing: Sequence[Path], callbacks: bool) -> Iterator[None]:
         """Write the request into the index, and keep other processes from the missing runs during the block."""
-        names, order = [path.name for path in missing], 1 + max((one.order for one in placed.earlier), default=0)
-        options = beside_run(self.backend, self.keeping) | {"track": [*self.track]}
-        request = replace(placed.request, callbacks=callbacks, order=order, trains=names, options=options)
+        names = [path.name for path in missing]
+        request = replace(self.request_of(placed), callbacks=callbacks, trains=names)
         own = request.place_in(self.folder)
 
         def refuse_overlap() -> None:

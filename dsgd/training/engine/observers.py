@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from dsgd.declarations import declared
 from dsgd.ensemble.state import World
+from dsgd.errors import KnobError
 from dsgd.metrics import Values
 
 if TYPE_CHECKING:
@@ -60,6 +61,13 @@ def asks_to_stop(observers: Iterable[Observer], row: Values) -> bool:
     """Return True if an observer ends the run at this evaluation. Each of them is asked."""
     answers = [hook(row) for hook in stop_hooks(observers)]
     return any(answers)
+
+
+def as_observers(given: Iterable[Observer]) -> tuple[Observer, ...]:
+    """Return the user's callbacks. Raise KnobError for one that is not in a list."""
+    if not isinstance(given, Iterable):
+        raise KnobError("observers", f"got a {type(given).__name__}; expected a list of callbacks")
+    return tuple(given)
 
 
 def warn_of_hookless(observers: Iterable[Observer]) -> None:

@@ -7,6 +7,7 @@ that continue from another step, fill their rows without being recorded.
 from __future__ import annotations
 
 import shutil
+import warnings
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from dsgd.recording.signals import Wish
 from dsgd.storage.files import is_unwritten
 from dsgd.storage.run_folder import read_events
 from dsgd.training.provenance.fingerprint import digest_of
+from dsgd.training.provenance.own_parts import mutable_parts
 
 STACKED = "stacked"  # the event that names a run's stack
 
@@ -133,6 +135,8 @@ class RecordedStack:
         member = self.members[index]
         if not self.checkpoints or not generations(member.path):
             return None
+        for place in mutable_parts(member.config.run):
+            warnings.warn(f"{place}: got no frozen dataclass; state in its attributes is lost on resume", stacklevel=1)
         try:
             return usable_checkpoint(member.config, member.path, notes.append, until=until, same_code=True)
         except (ValueError, FileNotFoundError) as error:

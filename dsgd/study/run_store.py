@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from errno import ENOENT
 from pathlib import Path
 from typing import Any, Literal
 
@@ -42,6 +43,7 @@ class Contents:
     reason: str = ""
     summary: dict[str, Any] = field(default_factory=dict)
     rows: list[Row] = field(default_factory=list)
+    may_be_intact: bool = False  # it counts as damaged because the system or this release cannot read it
 
 
 @dataclass(frozen=True)
@@ -119,7 +121,8 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
                 )
         check_log(path, summary, rows := read_history(path))
     except (OSError, ValueError) as error:
-        return Contents("damaged", str(error))
+        unread = any(isinstance(one, OSError) and one.errno not in (None, ENOENT) for one in (error, error.__context__))
+        return Contents("damaged", str(error), may_be_intact=unread or str(error).startswith(f"{path}: got format"))
     if (step := summary.get("diverged_after")) is not None:
         marked = rows if rows and "diverged" in rows[-1] else [*rows, {"step": step, "diverged": 1.0}]
         return Contents("diverged", str(summary.get("error", "")), summary, marked)

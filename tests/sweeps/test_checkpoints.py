@@ -2,6 +2,7 @@
 
 import shutil
 import signal
+from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -10,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 import torch
 from torch import nn
+from torch.optim.lr_scheduler import LinearLR
 
 import dsgd
 from dsgd.recording.checkpoints import generations, step_of
@@ -44,6 +46,12 @@ class Crashes:
             raise KeyboardInterrupt
 
 
+@dataclass
+class Mutable:
+    def at(self, step, steps):
+        return 0.1
+
+
 def saved(folder):
     return [[*map(step_of, generations(run.path))] for run in current(folder)]
 
@@ -73,7 +81,16 @@ def test_more_steps_continue_from_the_final_state(kind):
 
 @pytest.mark.parametrize(
     ("settings", "options", "reason"),
-    [({"learning_rate": "cosine"}, {}, "depends on the length"), ({}, {"final_state_mb": 1e-3}, "no training state")],
+    [
+        (
+            {"gossip": "adaptive", "lr": 0.1, "learning_rate": partial(LinearLR, total_iters=20)},
+            {},
+            "depends on the length",
+        ),
+        ({"learning_rate": Mutable()}, {}, "no frozen dataclass"),
+        ({"learning_rate": "cosine"}, {}, "depends on the length"),
+        ({}, {"final_state_mb": 1e-3}, "no training state"),
+    ],
 )
 def test_a_longer_run_that_cannot_continue_says_why(settings, options, reason, capsys):
     dsgd.sweep(seeded([0], **settings, steps=6), "out", **options)

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from torch import nn
@@ -163,6 +163,21 @@ def test_an_interrupted_resume_has_given_more_steps_to_the_runs_of_all_jobs(dsgd
     assert [run.contents.summary["steps"] for run in current("out")] == [3, 3]
 
 
+def test_a_run_that_the_system_cannot_read_is_not_trained_again():
+    dsgd.sweep(runs := seeded([0], steps=1), "out")
+    with (
+        patch("dsgd.study.run_store.read_history", side_effect=OSError(5, "I/O")),
+        pytest.raises(ValueError, match="I/O"),
+    ):
+        dsgd.sweep(runs, "out")
+
+
+def test_equal_runs_cannot_have_different_stopping_callbacks():
+    runs = dsgd.grid(lambda limit: dsgd.Run(**TINY), limit=[4, 8])
+    with pytest.raises(ValueError, match="other stopping callbacks"):
+        dsgd.sweep(runs, "out", observers=lambda key: [Mock(stop_training=lambda row: row["step"] == key["limit"])])
+
+
 SCRIPT = """
 from dataclasses import dataclass
 import dsgd
@@ -176,7 +191,7 @@ class Falling:
     def at(self, step, steps):
         return {rate} / (1 + step)
 
-make = lambda seed: dsgd.Run(model=net, learning_rate=Falling(), n=2, steps={steps}, seed=seed)
+make = lambda seed: dsgd.Run(model=net, learning_rate={schedule}, n=2, steps={steps}, seed=seed)
 dsgd.sweep(dsgd.grid(make, seed=range({seeds})), "out")
 """
 
@@ -184,9 +199,9 @@ dsgd.sweep(dsgd.grid(make, seed=range({seeds})), "out")
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_an_edit_of_the_script_trains_again_only_if_it_changes_the_runs():
-    settings = {"activation": "Tanh", "rate": 0.1, "steps": 2, "seeds": 1}
-    edits = [({}, 1, []), ({"seeds": 2}, 2, []), ({"steps": 3}, 4, [2]), ({"rate": 0.2}, 6, [])]
-    for edit, runs, resumed in [*edits, ({"activation": "ReLU"}, 8, [])]:
+    settings = {"activation": "Tanh", "schedule": 0.1, "rate": 0.1, "steps": 2, "seeds": 1}
+    edits = [({}, 1, []), ({"seeds": 2}, 2, []), ({"steps": 3}, 4, [2]), ({"activation": "ReLU"}, 6, [])]
+    for edit, runs, resumed in [*edits, ({"schedule": "Falling()"}, 8, []), ({"rate": 0.2}, 10, [])]:
         settings |= edit
         Path("script.py").write_text(SCRIPT.format(**settings))
         subprocess.run([sys.executable, "script.py"], check=True)

@@ -241,9 +241,9 @@ def ending_sweep(folder: Path, command: str) -> Iterator[None]:
 
 def show_table(folder: Path, summary: dict[str, Any], error: str, as_json: bool) -> None:
     """Write and print a command's table; the CSV files have all runs that count. Raise StudyError if some failed."""
-    store = read_store(folder)
-    others = sum(run.state != "replaced" for run in store.runs) - len(summary["runs"])
-    whole = summary_of(folder, store) if others > 0 else summary
+    whole = summary_of(folder) if len(read_requests(folder)[0]) > 1 else summary
+    others = len(whole["runs"]) - len(summary["runs"])
+    whole = whole if others > 0 else summary
     write_atomically(folder / "runs.csv", csv_of_runs(whole["runs"]))
     write_atomically(folder / "table.csv", csv_of_table(whole["table"]))
     write_atomically(folder / MARK, run_folder.to_json(summary, indent=2) + "\n")

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 UNFINISHED: tuple[State, ...] = ("running", "waiting")
+INCLUDE_REPLACED = "; to include replaced runs: --replaced (table, plot, compare) or load_runs(..., replaced=True)"
 EQUIVALENCE = "equivalence.json"  # marks that of `dsgd equivalence`, and holds its findings at the end
 
 
@@ -96,6 +97,7 @@ class Reading:
                 raise ConfigError(f"{folder}: got a run that is {status}; expected a finished one: {remedy}")
             if len(left) == len(runs):
                 found = f". It has {count_states(left)}" if left else ""
+                found += INCLUDE_REPLACED * any(run.replaced for run in left)
                 raise ConfigError(
                     f"{folder}: got no finished run; expected at least one: continue the runs first{found}"
                 )
@@ -144,8 +146,7 @@ def count_states(runs: Sequence[StoredRun]) -> str:
 
 def left_out(folder: Path, left: Sequence[StoredRun], total: int) -> list[str]:
     """Return the warning about the runs that a reader has left out, if there are any."""
-    remedy = "; to include replaced runs: --replaced (table, plot, compare) or load_runs(..., replaced=True)"
-    remedy *= any(run.replaced for run in left)
+    remedy = INCLUDE_REPLACED * any(run.replaced for run in left)
     return [f"{folder}: left out {len(left)} of {total} runs: {count_states(left)}{remedy}"] if left else []
 
 

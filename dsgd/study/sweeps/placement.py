@@ -25,7 +25,7 @@ from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import LENGTHS, read_requests, settings_text
 from dsgd.study.sweeps.network_copies import folder_name
 from dsgd.training.provenance import fingerprint, plugins
-from dsgd.training.provenance.own_parts import described
+from dsgd.training.provenance.own_parts import described, mutable_parts, own_parts
 from dsgd.training.run import Run
 from dsgd.training.settings.twins import gradient_of
 
@@ -96,11 +96,11 @@ def digest_of(run: Run) -> str:
 def _names(run: Run, key: Callable[[Run], str]) -> tuple[str, str]:
     """Return the name that all releases give to a run's folder, and its digest in the index.
 
-    The digest leaves out the text of the main script, which changes whenever the user adds a seed there. As in a
-    notebook, the code and the variables that the run takes from the script still count.
+    Where it can, the digest leaves out the text of the main script, which changes whenever the user adds a seed there.
+    As in a notebook, the code and the variables that the run takes from the script still count.
     """
     name = folder_name(run, key(run))
-    if key is fingerprint.key and fingerprint.uses_script(run):
+    if key is fingerprint.key and fingerprint.digests_script(run):
         return name, folder_name(run, fingerprint.key(run, script=False))
     return name, name
 
@@ -175,9 +175,14 @@ def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path, k
     saved = generations(source)
     # A row that was written before a checkpoint has the learning rate of the next step.
     steps = range(min(short.steps, step_of(saved[-1]) + 1) if saved else short.steps)
-    follows = any(declared(GradientTraits, method).follows_lr for method in methods)
-    if any(run.when(t).lr != short.when(t).lr for t in steps) or (follows and run.when(0) != short.when(0)):
+    # Some components scale by the run's largest learning rate, and a few by its last one. A custom one may do either.
+    reads_last = any(declared(GradientTraits, method).follows_lr for method in methods)
+    reads_last |= any(part.sha256 is None for part in own_parts(run))
+    span, shorter_span = ((at.lr_max, at.lr_last * reads_last) for at in (run.when(0), short.when(0)))
+    if span != shorter_span or any(run.when(t).lr != short.when(t).lr for t in steps):
         return "the learning rate schedule depends on the length of the run"
+    if mutable := mutable_parts(run):
+        return f"its {mutable[0]} is no frozen dataclass, and may have state that no checkpoint holds"
     if is_running(source):
         return "it is still running"
     return "" if saved else "it has kept no training state (see final_state_mb)"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from inspect import signature
@@ -28,6 +28,7 @@ from dsgd.recording.display.console import say
 from dsgd.recording.display.progress import Together, in_words
 from dsgd.recording.job import Config, beside_run
 from dsgd.recording.recorded import Listeners
+from dsgd.recording.same_run import edited_sources
 from dsgd.recording.signals import Wish, wishing
 from dsgd.recording.stacks import Member, RecordedStack, stack_of
 from dsgd.recording.tracking import check_trackers, track_afterwards
@@ -94,7 +95,11 @@ class KeptRuns:
         """
         folders = {label: path for path, label in {path: label for label, path in placed.folders.items()}.items()}
         runs = {label: placed.runs[label] for label in folders}
-        observers = {label: as_observers(self.observers(label)) for label in runs}
+        observers = {label: as_observers(self.observers(label)) for label in placed.runs}
+        hooks = {path: stop_hooks(observers[label]) for label, path in folders.items()}
+        if twice := [label for label, path in placed.folders.items() if stop_hooks(observers[label]) != hooks[path]]:
+            got = f"other stopping callbacks for {twice[0]} than for an equal run"
+            raise ConfigError(f"observers: got {got}; expected the same, or runs that differ in early_stopping")
         warn_of_hookless({type(one): one for own in observers.values() for one in own}.values())
         # A folder is named by the data as they were at the start, and a file may change before a later run reads it.
         hashes = {label: run.task.data.load().sha256 for label, run in runs.items() if files_of(run.task.data)}
@@ -105,7 +110,7 @@ class KeptRuns:
         def is_done(path: Path, label: str) -> bool:
             found = read_contents(path, config=configs[label])
             if found.state == "damaged" and path == folders[label]:
-                if found.reason.startswith(f"{path}: got format"):  # of a later release, and not ours to replace
+                if found.may_be_intact:
                     raise ConfigError(found.reason)
                 damaged[label] = found.reason
             if found.reason == BY_CALLBACK:
@@ -128,6 +133,10 @@ class KeptRuns:
                 say(f"warning: {reason}; {label} is trained again")
                 if CONFIG in reason:  # a resume would keep that file
                     shutil.rmtree(folders[label])
+            for label in [label for label in runs if label not in missing][:1]:
+                with suppress(ValueError):  # a damaged identity.json
+                    for name in edited_sources(folders[label], runs[label]):
+                        say(f"{name} was edited; finished runs with the same modules and functions are reused")
             if stopped:
                 say(
                     f"a callback has stopped {len(stopped)} of the runs earlier; for another callback, use a new folder"

@@ -37,20 +37,25 @@ def key(run: Run, script: bool = True) -> str:
 
     It covers the run's description, its data and files, the user's own objects and sources, and `NUMERICS`. Fields with
     default values are left out, so that a later release can add a field. So is the network, unless it decides
-    what is trained. Without `script` only that code of the main script counts which the run's components reach.
+    what is trained. Without `script` the text of the main script is left out too; see `digests_script`.
     """
     run = without_network(run)
     ignored = [] if script else [digest for _, digest in _sources_of("__main__")[:1]]
     sources = [digest for digest in own_sources(run) if digest not in ignored]
     parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *sources, *corrections(run)]
     parts += [_digest_of_file(path) for path in run.files()]
-    parts += undescribed(run) if script else (part.sha256 or part.read().sha256 for part in own_parts(run))
+    parts += undescribed(run)
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()
 
 
-def uses_script(run: Run) -> bool:
-    """Return True if the main script defines a component of the run."""
-    return "__main__" in _modules(run)
+def digests_script(run: Run) -> bool:
+    """Return True if the run takes modules or functions from the main script, and has digests of all that it takes.
+
+    Custom components, such as an algorithm, have no digest from before the run. Only their file identifies them.
+    """
+    parts = own_parts(run)
+    undigested = tuple(part.value for part in parts if part.sha256 is None)
+    return bool(parts) and "__main__" in _modules(run) and "__main__" not in _modules(undigested)
 
 
 def without_network(run: Run) -> Run:
@@ -134,6 +139,8 @@ def _sources_of(name: str) -> list[tuple[str, str]]:
 
 def _modules(value: Any) -> Iterator[str]:
     """Yield the modules, other than dsgd's, of all parts in a run and of the functions in a topology."""
+    if value is None or type(value) in (bool, int, float, str):  # most are, and a sweep asks several times per run
+        return
     if isinstance(value, tuple):
         for item in value:
             yield from _modules(item)
@@ -180,6 +187,7 @@ def source_digest() -> str:
     return digest.hexdigest()
 
 
+@cache
 def torch_series() -> str:
     """Return torch's major.minor version."""
     return ".".join(version("torch").split(".")[:2])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass
+from inspect import isroutine
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from dsgd.training.run import Run
 
 OURS = ("dsgd", "topologies")
+LIBRARIES = ("builtins", "functools", "networkx", "numpy", "torch")  # whose objects a run holds as plain values
 SPELLED = (int, float, str, type(None), PurePath, np.number, np.bool_)  # their repr says all
 
 
@@ -43,6 +45,17 @@ class OwnPart:
 def own_parts(run: Run) -> list[OwnPart]:
     """List the user's modules, functions and parts in a run. Data sets in memory have a hash of their own."""
     return [part for name, value in run.settings().items() for part in _within(name, value)]
+
+
+def mutable_parts(run: Run) -> list[str]:
+    """List the places of custom components that may keep state in their attributes, which no checkpoint holds."""
+    objects = (part for part in own_parts(run) if part.sha256 is None and not isroutine(part.value))
+    custom = (part for part in objects if type(part.value).__module__.partition(".")[0] not in LIBRARIES)
+    return [part.place for part in custom if not (is_dataclass(part.value) and _is_frozen(part.value))]
+
+
+def _is_frozen(value: Any) -> bool:
+    return bool(value.__dataclass_params__.frozen)
 
 
 def _within(place: str, value: Any) -> Iterator[OwnPart]:

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import torch
@@ -14,6 +15,7 @@ from torch import nn
 from torch.optim.lr_scheduler import LinearLR
 
 import dsgd
+from dsgd.ensemble.state import State, World
 from dsgd.recording.checkpoints import generations, step_of
 from dsgd.recording.signals import Terminated
 from dsgd.study.sweeps.trainer import KeptRuns
@@ -133,6 +135,19 @@ def test_by_default_runs_save_every_ten_minutes(monkeypatch):
     with pytest.raises(KeyboardInterrupt):
         dsgd.train(**TINY, out="one", observers=[Crashes(8)])
     assert [*saved("many"), [*map(step_of, generations(Path("one")))]] == [[3, 6]] * 3
+
+
+@pytest.mark.parametrize(
+    ("holds_all", "numbers", "saves"), [(False, 2**25, True), (False, 2**26, False), (True, 2**26, True)]
+)
+def test_several_workers_save_only_small_states_by_time(holds_all, numbers, saves, monkeypatch):
+    monkeypatch.setattr(checkpoint_schedule, "time", SimpleNamespace(monotonic=count(0, 600).__next__))
+    monkeypatch.setattr(checkpoint_schedule, "in_any_worker", lambda _, *flags: flags)
+    simulation = Mock(holds_all=holds_all, **{"network.verdict": None, "run.n": 2, "communicator.rows": [0]})
+    keeper, said = SimpleNamespace(every=0, interval=600, stopping=bool), []
+    world = World(8, State(Mock(matrix=torch.empty(1, numbers, device="meta"))))
+    assert checkpoint_schedule.CheckpointSchedule(simulation, keeper, said.append).after_step(world) == (saves, False)
+    assert ["set checkpoint_every" in sentence for sentence in said] == ([] if saves else [True])
 
 
 class Warming(nn.Module):

@@ -178,6 +178,13 @@ def test_equal_runs_cannot_have_different_stopping_callbacks():
         dsgd.sweep(runs, "out", observers=lambda key: [Mock(stop_training=lambda row: row["step"] == key["limit"])])
 
 
+def test_the_progress_names_the_current_run_and_its_latest_loss(monkeypatch, capsys):
+    for pause in ("SECONDS_BETWEEN_LINES", "SECONDS_BETWEEN_LOOKS"):
+        monkeypatch.setattr(f"dsgd.recording.display.progress.{pause}", 0)
+    (rows,) = dsgd.sweep(seeded([7], steps=6), "out", progress=True).values()
+    assert re.search(f"seed=7 .*train loss {rows[1][LOSS]:.4g}", capsys.readouterr().err)
+
+
 SCRIPT = """
 from dataclasses import dataclass
 import dsgd

@@ -19,7 +19,7 @@ from dsgd.config.spelling import words
 from dsgd.storage.run_folder import refuse_occupied
 from dsgd.storage.run_record import Record, is_running, read_record
 from dsgd.study.analysis.loading import UNFINISHED, Reading, all_comparable, count_states
-from dsgd.study.run_store import RESULTS, holds_runs
+from dsgd.study.run_store import RESULTS, holds_runs, is_sweep
 from dsgd.training.provenance.plugins import named
 from dsgd.training.settings.named_topology import read_topology
 from dsgd.training.settings.problems import REFUSALS, one_line, refuse
@@ -75,7 +75,7 @@ def reported(folder: Path, outputs: Outputs, watch: bool, network: str | None = 
         return _of_study(folder, outputs, f"dsgd {kind}")
     outputs.check()
     page = outputs.page or folder / PAGE
-    if holds_runs(folder) and (kind == "sweep" or is_program_sweep(folder)):
+    if holds_runs(folder) and is_sweep(folder):
         return _of_sweep(folder, outputs, page, watch, network)
     found = _watched(folder, page, network) if watch else record_of(folder, network)
     report = made(found)

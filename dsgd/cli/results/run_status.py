@@ -27,7 +27,7 @@ from dsgd.storage.run_index import INDEX
 from dsgd.storage.run_record import is_running
 from dsgd.storage.safe_yaml import read_file
 from dsgd.study.analysis.loading import EQUIVALENCE, SWEEP, left_out
-from dsgd.study.run_store import RESULTS, read_requests, read_store
+from dsgd.study.run_store import RESULTS, is_sweep, read_requests, read_store
 from dsgd.study.runner import MARK as STUDY
 from dsgd.study.runner import command_of, how_begun
 from dsgd.training.settings.problems import ConfigError, one_line
@@ -143,7 +143,7 @@ def _of_sweep(folder: Path) -> Facts:
 
 def is_program_sweep(folder: Path) -> bool:
     """True for a folder of `dsgd.sweep`, which has no file of its own: an index, or runs that are named by digests."""
-    return not kind_of(folder) and ((folder / INDEX).is_dir() or any(map(_is_digest, (folder / "runs").glob("*"))))
+    return not kind_of(folder) and is_sweep(folder)
 
 
 def _is_digest(run: Path) -> bool:

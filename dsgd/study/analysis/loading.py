@@ -8,15 +8,23 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd._compat.later_settings import LATER_SETTINGS
 from dsgd.errors import one_line
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
-from dsgd.reports.settings import differences, of_the_run, short, with_whole_lists
+from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, with_whole_lists
 from dsgd.storage.run_index import Entry, Request
-from dsgd.storage.run_record import Record, flat, read_record
+from dsgd.storage.run_record import Record, read_record
 from dsgd.study.analysis.arms import RATE, rate_in
 from dsgd.study.analysis.results import Key, Results
-from dsgd.study.run_store import RESULTS, Contents, State, StoredRun, holds_runs, read_contents, read_store
+from dsgd.study.run_store import (
+    RESULTS,
+    Contents,
+    State,
+    StoredRun,
+    holds_runs,
+    read_contents,
+    read_store,
+    settings_text,
+)
 from dsgd.study.run_store import SWEEP as SWEEP
 from dsgd.training.settings.problems import ConfigError
 
@@ -112,7 +120,7 @@ class Reading:
         # Programs that filled one folder in a loop select their earlier runs. Of equal settings the newest counts.
         if any(run.replaced for run in self.runs):
             by_age = sorted(self.runs, key=lambda run: (not run.replaced, run.request.order))
-            newest = {_visible_settings(run.entry.config): run for run in by_age}.values()
+            newest = {settings_text(run.entry.config, [*NOT_THE_RUN]): run for run in by_age}.values()
             earlier = [run for run in newest if run.replaced and run.contents.state in RESULTS and run.contents.rows]
             found._fallback = self._results([*earlier, *runs])
         return found
@@ -127,14 +135,6 @@ class Reading:
         skipped = (run for run in self.runs if run.state == "unsupported")
         found._unsupported = {_unsupported_key(run.entry.key, known): run.contents.reason for run in skipped}
         return found
-
-
-def _visible_settings(config: Mapping[str, Any]) -> str:
-    """Return a run's settings as a text, without the digests of the user's own code."""
-    from dsgd._compat.stored_configs import completed
-
-    settings = of_the_run(flat(completed({**LATER_SETTINGS, **config})))
-    return repr(sorted(item for item in settings.items() if not item[0].endswith("sha256")))
 
 
 def count_states(runs: Sequence[StoredRun]) -> str:

@@ -131,7 +131,7 @@ class KeptRuns:
             trained = {label: observers[label] for label in missing if label not in copied}
             for label, reason in damaged.items():
                 say(f"warning: {reason}; {label} is trained again")
-                if CONFIG in reason:  # a resume would keep that file
+                if str(folders[label] / CONFIG) in reason:  # a resume would keep that file
                     shutil.rmtree(folders[label])
             for label in [label for label in runs if label not in missing][:1]:
                 with suppress(ValueError):  # a damaged identity.json

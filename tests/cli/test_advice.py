@@ -89,9 +89,9 @@ def test_the_advice_continues_a_run_and_a_sweep(dsgd_command, run):
         (cut / "summary.json").unlink()
         assert follow(dsgd_command, shown, run=run, runs=runs) == (0, 1)
         assert (cut / "summary.json").is_file()
+    (inner / "summary.json").unlink()
     assert eval(remedy(dsgd_command, "resume", "many"), {"dsgd": dsgd, "runs": runs})
-    compare = dsgd_command("report", "many")[2].partition("To compare its runs: dsgd ")[2]
-    assert dsgd_command(*shlex.split(compare))[0] == 0
+    assert dsgd_command("report", "many")[::2] == (0, "Runs: 2 finished.\n")
 
 
 @pytest.mark.parametrize("settings", [{"n": 1}, {"algorithm": "centralized"}])

@@ -65,7 +65,7 @@ def test_a_folder_is_read_elsewhere_after_its_files_are_gone(dsgd_command, data,
     assert Path("again/config.yaml").read_text() == (Path(moved) / "config.yaml").read_text()
     (Path(moved) / "summary.json").unlink()
     status, out, _ = dsgd_command("resume", str(moved), *plugin, "--json")
-    assert (status, json.loads(out)["resumed_at"]) == (0, 16)
+    assert (status, json.loads(out)["resumed_at"]) == (0, 20)  # the final state
     assert [(Path(moved) / name).read_bytes() for name in names] == before
 
 

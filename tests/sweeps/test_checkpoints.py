@@ -78,7 +78,8 @@ def test_more_steps_continue_from_the_final_state(kind):
     assert sorted(steps) == [9, 9, 10, 10]
     dsgd.sweep(seeded(**KINDS[kind]), "whole")
     assert_same_bits("grown", "whole")
-    assert [*dsgd.load_runs("grown", replaced=True).select(steps=8).values()] == [*short.values()]
+    stored = dsgd.load_runs("grown", replaced=True).select(steps=8)
+    assert {key.without(["steps"]): rows for key, rows in stored.items()} == dict(short)
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ from typing import Any
 
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import BEGUN_BY, programs_in, stored_command
+from dsgd.cli.results.run_status import call_for_all
 from dsgd.cli.results.sweep_tables import summary_of
 from dsgd.cli.train.resume import CHANGEABLE, refuse_other_settings
 from dsgd.cli.train.run import as_options, check_machine
@@ -49,7 +50,7 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
         if not (sweep and indexed) and (words := _command(folder)):
             return [*words, *overrides, *(f"--track={name}" for name in track), *["--json"] * as_json]
         if not indexed:
-            raise ConfigError(f"{folder}: got no list of its runs; repeat the Python call that has started them")
+            raise ConfigError(f"{folder}: got no list of its runs; {_repeat_call(folder)}")
 
         requests: dict[int, list[StoredRun]] = {}
         for run in sorted(runs, key=lambda run: run.request.order):
@@ -82,16 +83,21 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
         elif error:
             raise StudyError(error)
         else:
-            done = f"the runs of {folder} are finished; for the report, repeat the Python call that has started them"
+            done = f"the runs of {folder} are finished; for the report, {_repeat_call(folder)}"
             output.show({"folder": str(folder), "note": done}, done, as_json)
     return []
+
+
+def _repeat_call(folder: Path) -> str:
+    call = call_for_all(folder)
+    return f"repeat the call in Python{f': {call}' if call else ''}"
 
 
 def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
     """Return the configuration of a stored run. Raise ConfigError if it does not give the same run here."""
     entry, request = run.entry, run.request
     command = stored_command(request.command, "sweep", run.path.parents[1])
-    again = f"repeat {command or 'the Python call that has started it'}"
+    again = f"repeat {command}" if command else _repeat_call(run.path.parents[1])
     if own := [*program_parts(entry.config), *["callbacks"] * request.callbacks]:
         raise ConfigError(f"{run.path}: got a run whose {' and '.join(own)} only your program has; {again}")
     given = entry.config | {name: value for name, value in request.options.items() if name not in ("track", "workers")}

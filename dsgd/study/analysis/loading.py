@@ -76,6 +76,8 @@ class Reading:
             if holds_runs(folder):
                 store = read_store(folder)
                 runs = [replace(run, replaced="") if replaced else run for run in store.runs]
+                if not (folder / SWEEP).is_file():  # the order of all releases, on which rows and colours depend
+                    runs.sort(key=lambda run: run.path)
                 self.warnings += store.warnings
             else:
                 runs = [StoredRun(folder, Entry(folder.name, folder.name), Request(), read_contents(folder))]

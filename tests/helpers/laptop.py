@@ -51,7 +51,8 @@ def train_stop_and_resume():
     Path("runs/λ/.summary.json.tmp-1").touch()
     command("resume", "runs/λ")
     assert_same_run(Path("runs/whole"), Path("runs/λ"))
-    assert sorted(path.name for path in Path("runs/λ/checkpoints").iterdir()) == [f"ckpt-00000{k}" for k in (3, 4, 5)]
+    kept = sorted(path.name for path in Path("runs/λ/checkpoints").iterdir())
+    assert kept == [f"ckpt-00000{k}" for k in (3, 4, 5, 6)], kept  # the newest three, and the final training state
     assert not Path("runs/λ/.lock").exists()
     command("run", *SMALL, "gradient=plain,{name: sam, rho: 0.1}")
 

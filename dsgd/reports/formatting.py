@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 LEAST_DECIMALS, MOST_DECIMALS, MOST_DIGITS = 2, 6, 4
+HUGE = 1e12  # such as the loss of a run that is about to diverge
 RAISED = str.maketrans("-0123456789", "⁻⁰¹²³⁴⁵⁶⁷⁸⁹")
 GREEK = {"Xi": "Ξ", "sigma": "σ", "delta": "δ", "eta": "η"}
 BOUND = "\u00a0"  # a non-breaking space
@@ -86,8 +87,8 @@ def decimals(values: list[float], half_width: float | None) -> int:
 
 
 def fixed(value: float, shown: int) -> str:
-    """Format `value` with `shown` decimals, or in powers of ten if there are too many; never as a negative zero."""
-    text = f"{value:.{shown}f}" if shown <= MOST_DECIMALS else f"{value:.{MOST_DIGITS - 1}g}"
+    """Format `value` with `shown` decimals, or in powers of ten if that is too long; never as a negative zero."""
+    text = f"{value:.{shown}f}" if shown <= MOST_DECIMALS and abs(value) < HUGE else f"{value:.{MOST_DIGITS - 1}g}"
     return text.removeprefix("-") if not float(text) else text
 
 

@@ -70,3 +70,8 @@ def test_a_sentence_without_end_is_cut_in_its_middle():
     assert len(long) == 500
     assert long.startswith("begin")
     assert long.endswith("end")
+
+
+def test_a_huge_mean_is_written_in_powers_of_ten():
+    text = written({"estimate": 1.2344e30, "ci": [-2e30, 4.4688e30]})
+    assert (text["estimate"], text["interval"]) == ("1.23e+30", "[-2e+30, 4.47e+30]")

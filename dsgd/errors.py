@@ -74,6 +74,11 @@ def dotted(path: str, key: str) -> str:
     return f"{path}.{key}" if path else key
 
 
+def describe_error(error: BaseException) -> str:
+    """Return the name of the error's class, and its message."""
+    return f"{type(error).__name__}: {error}"
+
+
 def one_line(text: str) -> str:
     """Escape unprintable characters, so that the text stays on one line and cannot control a terminal."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

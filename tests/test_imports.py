@@ -23,7 +23,7 @@ LIGHT = {  # code -> what it must not load
     "import dsgd.cli": HEAVY | {"networkx", "numpy"},
     "import dsgd.config": HEAVY,
     "import dsgd.training.engine.loop": HEAVY,
-    "import dsgd.backends": HEAVY,
+    "import dsgd.backends": HEAVY | {"yaml"},
     "import dsgd.study, dsgd.storage.run_folder, dsgd.reports.plots, dsgd.study.report, dsgd.statistics": HEAVY
     | {"scipy", "networkx"},
     ROOMS: HEAVY | {"pydantic"},

@@ -18,7 +18,7 @@ from dsgd.backends.supervisor import BackendError
 from dsgd.declarations import declared
 from dsgd.ensemble.state import State, World, mapped
 from dsgd.ensemble.transfers import to_host
-from dsgd.storage.run_folder import describe_error
+from dsgd.errors import describe_error
 from dsgd.storage.snapshots import own_leaves
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, ObserverTraits, Result, complete
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import Diverged, InputError
+from dsgd.errors import describe_error as describe_error
 from dsgd.storage.files import append_line, flush_file, json_in, json_of, rows_of, write_atomically
 
 # Releases offered these names here.
@@ -359,10 +360,6 @@ def jsonable(value: Any) -> Any:
     if hasattr(value, "item"):
         return jsonable(value.item())
     return None if isinstance(value, float) and not math.isfinite(value) else value
-
-
-def describe_error(error: BaseException) -> str:
-    return f"{type(error).__name__}: {error}"
 
 
 def _rows(file: Path) -> list[Row]:

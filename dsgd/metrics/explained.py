@@ -1,15 +1,11 @@
 """The share of the difference between D-SGD's mean gradient and SGD's that average-direction SAM explains.
 
 Theorem 1 of Zhu et al. 2023 (arXiv 2306.02913), at the replicas' own spread; `gradient_comparison` defines g, G_D and
-G_A. With r = n - 1 orthonormal directions e_i of N(0, Xi) and radii rho_i,
+G_A. The theorem assumes one loss L for all replicas. If replica j has the loss L_j of its shard, L is the mean of the
+L_j, and G_C = mean_j grad L(w_j) splits the difference exactly:
 
-    G_A - g ~ sum_i (grad L(w + rho_i e_i) + grad L(w - rho_i e_i) - 2 g) / (2 rho_i^2).
-
-For rho_i^2 = r this is the cubature of degree 3. For a random rotation and rho_i^2 ~ chi^2(r + 2) it is still exact up
-to degree 3, and unbiased for every loss: the stochastic rule of Genz & Monahan 1998, here with a radius for each pair.
-
-Few replicas take the cubature of degree 5 instead. The points of degree 3 would lie too much like the replicas
-themselves: for n = 2 they are the replicas, and every share would be 1.
+    G_D - g  =  (G_A - g)  +  (G_D - G_C)  +  (G_C - G_A)
+                SAM's term    heterogeneity   remainder
 """
 
 from __future__ import annotations
@@ -19,25 +15,27 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from dsgd.ensemble.perturbations import degree5
-from dsgd.ensemble.rng import Key, generator
+import numpy as np
+
+from dsgd.ensemble.rng import generator
 from dsgd.errors import check_least, check_most
-from dsgd.metrics.consensus import equal_up_to_rounding, trace_xi
+from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.metric import Snapshot, Split, Values, check_every
-from dsgd.metrics.numerics.explained_share import Terms, columns_of
-from dsgd.metrics.numerics.spread import Spread, directions
-from dsgd.metrics.numerics.training_loss import Tick, TrainingLoss, silent
+from dsgd.metrics.numerics.explained_share import Rounding, Terms, columns_of
+from dsgd.metrics.numerics.gaussian_rules import cubature, cubature_points, pairs_of_a_draw, random_rule
+from dsgd.metrics.numerics.gradient_differences import GRADIENTS_OF_ROUNDING, Differences
+from dsgd.metrics.numerics.spread import Spread
+from dsgd.metrics.numerics.training_loss import Tick, TrainingLoss, norm_modes, silent
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 MOST_EXACT = 128  # directions of the cubature; with more replicas a smooth loss is sampled too
-MOST_OF_DEGREE_5 = 4  # directions; up to here it has no negative weight, and at most 32 points
-MOST_DRAWN = 32  # directions of one draw
-LEAST_DRAWN = 6  # with fewer the draws are too skewed for an interval, so a draw then has several rotations
 MOST_GROUPS = 8  # of draws, each with a vector of d numbers in memory
 WHOLE_SHARDS = 8  # times `examples`: shards that have no more examples in all are taken whole
-CLEARANCE = 100.0  # how far above its rounding error a difference of gradients must lie
+CLEAR_IN_FLOAT32 = 1000.0  # rounding errors; a shorter difference of gradients is computed again in float64
+CUBATURE_TOLERANCE = 0.05  # in the fraction explained
+DIVISORS = (2, 4, 16)  # of the deviations, at the step `shrink_at`
 
 
 @dataclass(frozen=True)
@@ -53,11 +51,18 @@ class Explained:
     `share_hi`. `gradients` counts those taken, `kinks` names the operations with kinks, `statistics` says how batch
     normalisation and dropout were treated, and `own_shards` is 1 if the replicas' own data were used.
 
+    On shards, G_D - g is the sum of SAM's term G_A - g and two terms with the lengths `heterogeneity` and `remainder`.
+    `cosine` is that of SAM's term with the heterogeneity term. `common_drift` and `common_share` are `drift` and
+    `share` on the common loss. `rounding` and `cubature_error` are the lengths of measured errors, and `unresolved`
+    says why `share` is None: "zero", "rounding" or "sampling".
+
     - `examples`: the number of training examples in the loss
     - `draws`: the number of independent estimates where the loss has kinks, or the replicas' own data are sampled
     - `own_shards`: where replicas have data of their own, take each replica's gradient on its own examples
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     - `smooth`: True or False says if the loss is C^4. By default it is, if the model says so or one pass has no kinks.
+    - `shrink_at`: a measured step that also gets `shrunk_1`, `shrunk_2`, `shrunk_4` and `shrunk_16`: the fraction
+      explained on the common loss, with the deviations divided by that number
     """
 
     examples: int = 256
@@ -65,19 +70,20 @@ class Explained:
     own_shards: bool = True
     every: int | None = 0
     smooth: bool | None = None
+    shrink_at: int | None = None
 
     def __post_init__(self) -> None:
         check_every(self.every)
         check_least(self, examples=1, draws=3)
         check_most(self, draws=100_000)
+        if self.shrink_at is not None:
+            check_least(self, shrink_at=0)
 
     def __call__(self, snapshot: Snapshot) -> Values:
         return self.compare(snapshot)
 
     def compare(self, snapshot: Snapshot, tick: Tick = silent) -> Values:
         """Return the columns, and tell `tick` of the gradients as they are taken."""
-        import torch
-
         if equal_up_to_rounding(snapshot.params.matrix):
             return {}
         taken: list[float] = []
@@ -87,10 +93,13 @@ class Explained:
             tick(gradients)
 
         loss, smooth, kinks = self.loss_of(snapshot)
-        terms = self._terms(loss := replace(loss, tick=counted), smooth)
-        if loss.dtype != torch.float64 and not terms.drift_is_clear:
-            terms = self._terms(loss := replace(loss, dtype=torch.float64), smooth)
-        found = columns_of(terms) | {
+        scales = map(columns_of, self._terms(replace(loss, tick=counted), smooth))
+        found = next(scales)
+        if snapshot.step == self.shrink_at:
+            for divisor, columns in zip((1, *DIVISORS), (found, *scales), strict=True):
+                name = "common_share" if "common_share" in columns else "share"
+                found |= {f"shrunk_{divisor}{limit}": columns[name + limit] for limit in ("", "_lo", "_hi")}
+        found |= {
             "gradients": float(round(sum(taken))),
             "kinks": ", ".join(kinks),
             "statistics": loss.statistics(),
@@ -99,11 +108,9 @@ class Explained:
         return {f"explained_{name}": value for name, value in found.items()}
 
     def try_out(self, snapshot: Snapshot) -> Values:
-        """Trace one pass, and take a gradient in float64."""
-        import torch
-
+        """Trace one pass, and take a gradient."""
         loss, _, _ = self.loss_of(snapshot)
-        replace(loss, dtype=torch.float64).at(snapshot.params.matrix[:1])
+        loss.at(snapshot.params.matrix[:1])
         return {}
 
     def loss_of(self, snapshot: Snapshot) -> tuple[TrainingLoss, bool, list[str]]:
@@ -111,20 +118,18 @@ class Explained:
 
         If the replicas' own data are sampled, its sets are the first draw's.
         """
-        import torch
-
         shards = self._shards(snapshot)
         if shards is None:
             sets = [snapshot.train.head(self.examples)]
         elif self._too_many(len(shard) for shard in shards):
-            sets = [self._drawn(snapshot, replica, 0) for replica in range(len(shards))]
+            sets = self._common_sample(snapshot, 0)
         else:
             sets = [Split(snapshot.train.x[shard], snapshot.train.y[shard]) for shard in shards]
         loss = TrainingLoss(snapshot, sets, snapshot.params.matrix.dtype)
         kinks = loss.kinks()
         smooth = (snapshot.smooth or not kinks) if self.smooth is None else self.smooth
         # The differences of a smooth loss are of second order, and those at kinks mostly far above float32's rounding.
-        return replace(loss, dtype=torch.float64) if smooth else loss, smooth, kinks
+        return loss.widened() if smooth or snapshot.step == self.shrink_at else loss, smooth, kinks
 
     def _shards(self, snapshot: Snapshot) -> Sequence[Tensor] | None:
         return snapshot.shards if self.own_shards else None
@@ -135,7 +140,7 @@ class Explained:
 
     @property
     def _samples_of_shards(self) -> int:
-        """Return their number. More and smaller samples cost the same, and give a narrower interval."""
+        """Return the number of independent samples of large shards."""
         return 2 * self.draws
 
     def _drawn(self, snapshot: Snapshot, replica: int, draw: int) -> Split:
@@ -148,75 +153,104 @@ class Explained:
         ]
         return Split(snapshot.train.x[chosen], snapshot.train.y[chosen])
 
-    def _terms(self, loss: TrainingLoss, smooth: bool) -> Terms:
-        shards = self._shards(loss.snapshot)
-        if shards is not None and self._too_many(len(shard) for shard in shards):
-            return self._on_sampled_shards(loss)
-        return self._on_fixed_examples(loss, smooth)
+    def _common_sample(self, snapshot: Snapshot, draw: int) -> list[Split]:
+        """Return sets of at most about `examples` examples in all, whose mean loss estimates the common loss."""
+        import torch
 
-    def _on_fixed_examples(self, loss: TrainingLoss, smooth: bool) -> Terms:
-        """Compute G_D - g, and G_A - g by the cubature or by independent draws."""
-        matrix, seed = loss.snapshot.params.matrix, loss.snapshot.seed
-        n, spread = len(matrix), Spread(matrix)
-        (at_mean,), (g,) = loss.at(spread.centre[None])
+        assert snapshot.shards is not None
+        shards, network, count = snapshot.shards, snapshot.network, self._samples_of_shards
+        stream = generator(snapshot.seed, "explained", "common", draw)
+        order = stream.permutation(len(shards))
+        # Batch statistics and the weights of tokens belong to one shard, so a set must not mix shards.
+        coupled = (
+            any(norm_modes(network.module)) or network.statistics_layout.d or network.by_token or network.model_loss
+        )
+        if coupled or len(shards) <= count:
+            return [self._drawn(snapshot, int(replica), draw) for replica in sorted(order[:count])]
+        # Otherwise a few examples of every shard vary less than many examples of a few non-IID shards.
+        owners, counts = np.unique(np.resize(order, self.examples), return_counts=True)
+        chosen = torch.cat(
+            [shards[j][stream.integers(len(shards[j]), size=k)] for j, k in zip(owners, counts, strict=True)]
+        )
+        return [Split(snapshot.train.x[chosen], snapshot.train.y[chosen])]
 
-        if self._shards(loss.snapshot) is None:
-            of_replicas = (loss.at(rows)[1] for rows in matrix.split(loss.block))
-        else:
-            of_replicas = (loss.on(own, j, 1).at(matrix[j : j + 1])[1] for j, own in enumerate(loss.sets))
-        drift, size = -g, 0.0
-        for gradients in of_replicas:
-            drift.add_(gradients.sum(dim=0), alpha=1 / n)
-            size += float(gradients.norm()) ** 2 / n
-        terms = Terms(drift[None], g.new_zeros(1, len(g)), 0.0, _rounding(loss, size))
-        if loss.dtype.itemsize < 8 and not terms.drift_is_clear:
-            return terms
+    def _terms(self, loss: TrainingLoss, smooth: bool) -> Iterator[Terms]:
+        """Yield the terms at the replicas, and then on demand those of the common loss for each of `DIVISORS`."""
+        matrix, seed, shards = loss.snapshot.params.matrix, loss.snapshot.seed, self._shards(loss.snapshot)
+        n, around = len(matrix), Differences(loss, Spread(matrix))
+        common, rounding = around.over_replicas(), around.measure_rounding()
+        if float(common.norm()) < CLEAR_IN_FLOAT32 * rounding.error and (wide := loss.widened()) is not loss:
+            yield from self._terms(wide, smooth)
+            return
 
-        exact = smooth and n - 1 <= MOST_EXACT
-        draws, count = (1, n - 1) if exact else (self.draws, pairs_of_a_draw(n))
-        corrections, rise = g.new_zeros(min(draws, MOST_GROUPS), len(g)), 0.0
-        for draw, (group, weight) in enumerate(_groups(draws)):
-            coefficients, weights = _rule(n, count, exact, seed, draw)
-            for some, shares in zip(coefficients.split(loss.block), weights.to(g).split(loss.block), strict=True):
-                losses, gradients = loss.at(spread.points(some))
-                corrections[group].addmv_(gradients.sub_(g).T, shares, alpha=weight)
-                rise += float(shares @ (losses - at_mean)) / draws
-        return replace(terms, corrections=corrections, regulariser=rise)
+        use_cubature = check_cubature = smooth and n - 1 <= MOST_EXACT
+        for divisor in (1, *DIVISORS):
+            drift = common = common if divisor == 1 else around.over_replicas(divisor)
+            if shards is not None and self._too_many(len(shard) for shard in shards):
+                yield self._on_sampled_shards(around, common, rounding, divisor)
+                continue
+            commons = error = None
+            if shards is not None and divisor == 1:
+                commons, drift = common[None], -around.at_centre[1]
+                for j, own in enumerate(loss.sets):  # together they pass the examples of one gradient
+                    drift.add_(loss.on([own], j, 1 / n).at(matrix[j : j + 1])[1][0], alpha=1 / n)
 
-    def _on_sampled_shards(self, loss: TrainingLoss) -> Terms:
-        """Estimate both differences from independent draws of examples and of directions.
+            if use_cubature:
+                correction, rise = around.over_gaussian(cubature(n, seed), divisor)
+                # The relative error falls with the deviations, so one passed check holds for the smaller scales.
+                if check_cubature:
+                    control, _ = around.over_gaussian(cubature(n, seed, control=True), divisor)
+                    error = float((correction - control).norm())
+                    check_cubature = any(_rules_disagree(one, correction, control, rounding) for one in (drift, common))
+                if not check_cubature:
+                    yield Terms(drift[None], correction[None], rise, rounding, commons, error)
+                    continue
 
-        A sample's Hessian differs from the shard's, which adds a term of first order to G_D - g. Its mean is 0, so it
-        leaves the products of two draws. In a draw each replica's examples serve one pair of points of the rule.
+            corrections, rise = drift.new_zeros(min(self.draws, MOST_GROUPS), len(drift)), 0.0
+            for draw, (group, weight) in enumerate(_groups(self.draws)):
+                correction, own_rise = around.over_gaussian(random_rule(n, seed, draw), divisor)
+                corrections[group].add_(correction, alpha=weight)
+                rise += own_rise / self.draws
+            yield Terms(drift[None], corrections, rise, rounding, commons, error)
+
+    def _on_sampled_shards(self, around: Differences, common: Tensor, rounding: Rounding, divisor: int) -> Terms:
+        """Estimate the terms from independent draws of examples and directions, given the first draw's G_C - g.
+
+        In a draw, all points of G_C and G_A share one sample, so their terms of first order cancel exactly. G_D needs
+        a sample of each shard, whose Hessian differs from the shard's. That adds noise of first order, but with the
+        mean 0, so it leaves the products of two draws.
         """
         import torch
 
-        snapshot = loss.snapshot
-        n, spread = snapshot.params.rows, Spread(snapshot.params.matrix)
-        draws, count, rise, size = self._samples_of_shards, pairs_of_a_draw(n), 0.0, 0.0
+        loss, spread, snapshot = around.loss, around.spread, around.loss.snapshot
+        n, draws, rise = len(spread.matrix), self._samples_of_shards, 0.0
         # The differences are taken in float64. Kept in float32, they lose far less than their sampling does.
-        groups = spread.centre.new_zeros(2, min(draws, MOST_GROUPS), len(spread.centre), dtype=torch.float32)
+        drifts, corrections, commons = common.new_zeros(3, min(draws, MOST_GROUPS), len(common), dtype=torch.float32)
         for draw, (group, weight) in enumerate(_groups(draws)):
-            differences = spread.centre.new_zeros(2, len(spread.centre))
-            for replica in range(n):
-                if not (pair := replica % count):
-                    coefficients, weights = _rule(n, count, False, snapshot.seed, draw, replica)
-                own = loss.on(self._drawn(snapshot, replica, draw), draw * n + replica, 1 / draws)
-                # The points w, w_j and w +- rho e, and their weights in G_D - g and in G_A - g
-                places, share = coefficients.new_zeros(4, n), float(weights[pair]) * count
-                places[1, replica], places[2:] = 1.0, coefficients[pair::count]
-                factors = differences.new_tensor([[-1, 1, 0, 0], [-2 * share, 0, share, share]]) / n
-                for some, parts in zip(places.split(own.block), factors.split(own.block, 1), strict=True):
-                    losses, gradients = own.at(spread.points(some))
-                    differences.addmm_(parts, gradients)
-                    rise += float(parts[1] @ losses) / draws
-                    size += float(parts[0].clamp(min=0) @ gradients.norm(dim=1).square()) / draws
-            groups[:, group].add_(differences, alpha=weight)
-        return Terms(groups[0], groups[1], rise, _rounding(loss, size))
+            if draw:
+                around = Differences(loss.on(self._common_sample(snapshot, draw), draw * n), spread)
+                common = around.over_replicas(divisor)
+            correction, own_rise = around.over_gaussian(random_rule(n, snapshot.seed, draw), divisor)
+            commons[group].add_(common, alpha=weight)
+            corrections[group].add_(correction, alpha=weight)
+            rise += own_rise / draws
+            if divisor == 1:
+                drift = torch.zeros_like(common)
+                for j in range(n):
+                    own = loss.on([self._drawn(snapshot, j, draw)], draw * n + j, 1 / draws)
+                    drift += own.at(spread.matrix[j : j + 1])[1][0] - own.at(spread.centre[None])[1][0]
+                drifts[group].add_(drift, alpha=weight / n)
+        if divisor == 1:
+            return Terms(drifts, corrections, rise, rounding, commons)
+        return Terms(commons, corrections, rise, rounding)
 
 
-def gradients_needed(n: int, smooth: bool, metric: Explained, shard_sizes: Sequence[int] | None = None) -> int:
+def gradients_needed(
+    n: int, smooth: bool, metric: Explained, shard_sizes: Sequence[int] | None = None, step: int | None = None
+) -> int:
     """Return the number of gradients in one measurement, each on about `metric.examples` examples.
+
+    A measurement takes more if it finds that float32 or the cubature is too inaccurate.
 
     Args:
         n: The number of replicas.
@@ -224,52 +258,32 @@ def gradients_needed(n: int, smooth: bool, metric: Explained, shard_sizes: Seque
         metric: The metric.
         shard_sizes: The number of each replica's own examples, if it has some. Shards that are taken whole have up to
             8 times `metric.examples` in all.
+        step: The step of the measurement. The step `metric.shrink_at` has three more comparisons.
 
     >>> gradients_needed(16, True, Explained()), gradients_needed(16, False, Explained())
-    (47, 137)
+    (81, 141)
     """
-    if metric.own_shards and shard_sizes is not None and metric._too_many(shard_sizes):
-        return 4 * n
-    exact = (smooth if metric.smooth is None else metric.smooth) and n - 1 <= MOST_EXACT
-    pairs = (n - 1) ** 2 if n - 1 <= MOST_OF_DEGREE_5 else n - 1
-    return 1 + n + 2 * (pairs if exact else metric.draws * pairs_of_a_draw(n))
+    scales = 1 + len(DIVISORS) * (step is not None and step == metric.shrink_at)
+    once, of_draw = 1 + GRADIENTS_OF_ROUNDING, 2 * pairs_of_a_draw(n)
+    if metric.own_shards and shard_sizes is not None:
+        if metric._too_many(shard_sizes):
+            return once + 2 * n + scales * (metric._samples_of_shards * (1 + n + of_draw) - 1)
+        once += 1
+    if (smooth if metric.smooth is None else metric.smooth) and n - 1 <= MOST_EXACT:
+        return once + cubature_points(n, control=True) + scales * (n + cubature_points(n))
+    return once + scales * (n + metric.draws * of_draw)
 
 
-def pairs_of_a_draw(n: int) -> int:
-    """Return the number of pairs of points in one draw for n replicas."""
-    r = max(1, n - 1)
-    return min(MOST_DRAWN, r * math.ceil(LEAST_DRAWN / r))
-
-
-def _rule(n: int, count: int, exact: bool, seed: int, *draw: Key) -> tuple[Tensor, Tensor]:
-    """Return the coefficients (points, n) of a cubature or of `count` drawn pairs, and the points' weights."""
-    import torch
-
-    r = n - 1
-    if exact and r <= MOST_OF_DEGREE_5:
-        axes = directions(n, r, seed, "explained", "axes", 0, *draw)
-        rule = degree5(r, axes)
-        return rule.points[1:] @ axes / math.sqrt(n), rule.weights[1:]  # the first point is w, which adds nothing to g
-    drawn = generator(seed, "explained", "radii", *draw).chisquare(r + 2, count)
-    squares = torch.full((count,), r, dtype=torch.float64) if exact else torch.from_numpy(drawn)
-    rotations = [directions(n, min(r, count), seed, "explained", "axes", k, *draw) for k in range(math.ceil(count / r))]
-    coefficients = torch.cat(rotations) * (squares / n).sqrt()[:, None]
-    return torch.cat([coefficients, -coefficients]), (r / count / (2 * squares)).repeat(2)
+def _rules_disagree(drift: Tensor, correction: Tensor, control: Tensor, rounding: Rounding) -> bool:
+    """True if the control rule changes the fraction of `drift` that the cubature's `correction` explains too much."""
+    length, residual, other = float(drift.norm()), drift - correction, drift - control
+    # Errors of equal size in different directions lengthen both residuals alike, but drop out of their product.
+    others = float(other.norm()), math.sqrt(max(0.0, float(residual @ other)))
+    change = max(abs(float(residual.norm()) - one) for one in others)
+    return not rounding.hides(length) and change > CUBATURE_TOLERANCE * length
 
 
 def _groups(draws: int) -> Iterator[tuple[int, float]]:
     """Yield each draw's group, and its weight in the group's mean."""
     for draw in range(draws):
         yield (group := draw % MOST_GROUPS), 1 / len(range(group, draws, MOST_GROUPS))
-
-
-def _rounding(loss: TrainingLoss, mean_square: float) -> float:
-    """Return a length below which a difference of gradients may be rounding, for the replicas' mean |gradient|^2.
-
-    The arithmetic loses about one digit. The points are rounded too: by eps |w|, where they differ by the spread.
-    """
-    import torch
-
-    matrix = loss.snapshot.params.matrix
-    lost = 10 + float(matrix[0].norm()) / math.sqrt(trace_xi(matrix))
-    return CLEARANCE * torch.finfo(loss.dtype).eps * lost * math.sqrt(mean_square)

@@ -14,7 +14,7 @@ from torch.utils.checkpoint import checkpoint
 
 from dsgd.data import Digits, Dirichlet, Shards
 from dsgd.metrics import Equivalence, Explained, gradients_needed
-from dsgd.metrics.numerics.explained_share import Terms, columns_of
+from dsgd.metrics.numerics.explained_share import Rounding, Terms, columns_of
 from dsgd.metrics.numerics.kinks import noting_kinks
 from dsgd.metrics.numerics.spread import Spread
 from dsgd.metrics.numerics.training_loss import TrainingLoss
@@ -94,7 +94,7 @@ def test_the_columns_are_those_of_plain_pytorch_in_training_mode(small, snapshot
     assert found["share"] == pytest.approx(1 - expected["residual"] / expected["drift"], abs=1e-3)
     assert found["ratio"] == pytest.approx(expected["residual"] / expected["correction"], rel=0.02)
     assert (found["share_lo"], found["kinks"], found["own_shards"]) == (None, "", float(bool(partition)))
-    assert found["gradients"] == gradients_needed(3, True, Explained()) == 1 + 3 + 8
+    assert found["gradients"] == 1 + 4 + 3 + 8 + 16 + bool(partition)
     assert found["statistics"].startswith("batch statistics of") == (make is cnn)
 
 
@@ -169,13 +169,14 @@ def test_a_drift_near_the_rounding_of_float32_is_taken_in_float64(small, snapsho
     near = narrowed(snapshot, 0.003)
     found, exact = measured(near, smooth=False), measured(near)
     assert found["drift"] == pytest.approx(exact["drift"], rel=1e-9)
-    assert found["gradients"] == gradients_needed(4, False, Explained()) + 1 + 4
+    assert found["gradients"] == gradients_needed(4, False, Explained()) + 1 + 4 + 4
     assert measured(narrowed(snapshot, 0.0)) == {}
 
 
 def test_a_quadratic_loss_has_no_share(small, snapshot_of):
     found = measured(snapshot_of(small(task="regression", model="linear")))
     assert (found["share"], found["ratio"], found["regulariser"] > 0) == (None, None, True)
+    assert found["unresolved"] == "zero"
 
 
 @pytest.mark.slow
@@ -187,7 +188,7 @@ def test_samples_of_own_data_add_no_term_of_first_order(small, snapshot_of):
     assert measured(sampled)["drift"] ** 2 > 6 * whole["drift"] ** 2  # the square of one sample of that size
     assert 0 < fmean(one["drift"] ** 2 for one in found) < 2 * whole["drift"] ** 2
     assert fmean(one["regulariser"] for one in found) == pytest.approx(whole["regulariser"], rel=0.15)
-    assert found[0]["gradients"] == gradients_needed(4, True, Explained(96), [200] * 4) == 16
+    assert found[0]["gradients"] == gradients_needed(4, True, Explained(96), [200] * 4)
     assert measured(snapshot, own_shards=False)["own_shards"] == 0
 
 
@@ -202,8 +203,9 @@ def test_the_interval_covers_the_share_of_the_whole_shards(small, snapshot_of):
 
 def test_a_drift_that_may_be_noise_has_no_share():
     noise = torch.randn(2, 8, 500, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
-    assert columns_of(Terms(noise[0] + 0.03, noise[1], 0.0, 0.0))["share"] is None
-    found = columns_of(Terms(noise[0] + 2, noise[1] + 1, 0.0, 0.0))
+    lost = columns_of(Terms(noise[0] + 0.03, noise[1], 0.0, Rounding(0.0, 1.0), noise[1]))
+    assert (lost["share"], lost["cosine"], lost["unresolved"], lost["drift_lo"]) == (None, None, "sampling", 0)
+    found = columns_of(Terms(noise[0] + 2, noise[1] + 1, 0.0, Rounding(0.0, 1.0)))
     assert 0.4 < found["share_lo"] < 0.5 < found["share_hi"] < 0.6
 
 
@@ -211,7 +213,7 @@ def test_a_drift_that_may_be_noise_has_no_share():
 def test_many_replicas_are_sampled_at_a_bounded_cost(small, snapshot_of):
     snapshot = snapshot_of(small(n=160, steps=5, batch_size=1, task=Task(Digits(train_size=320))))
     found = measured(snapshot, examples=32)
-    assert found["gradients"] == gradients_needed(160, True, Explained()) == 1 + 160 + 256
+    assert found["gradients"] == gradients_needed(160, True, Explained()) == 1 + 4 + 160 + 256
     assert found["share_lo"] <= measured(snapshot, examples=32, draws=40)["share"] <= found["share_hi"] + 0.02
 
 

@@ -13,7 +13,7 @@ from dsgd.metrics import METRICS
 from dsgd.training.recipe.learning_rates import Constant
 
 SAMPLED = r"sharpness_xi|_(xi|xi_scaled)$|smoothing"  # draws are keyed by place: another order is another draw
-SAMPLED += r"|explained_(ratio|residual)"  # the error of its cubature is of the order after theirs
+SAMPLED += r"|explained_(ratio|residual|cubature_error)"  # the error of its cubature is of the order after theirs
 CUBATURE = ("equivalence", "explained")  # whose axes turn with the order of the replicas
 
 

@@ -27,6 +27,10 @@ def probe(
     own_shards: Annotated[
         bool, typer.Option("--own-shards", help="Take each replica's gradient on its own data, if it has some.")
     ] = False,
+    shrink: Annotated[
+        bool,
+        typer.Option("--shrink", help="Also divide the deviations by 2, 4 and 16. Implies --no-orders."),
+    ] = False,
     plugin: Plugin = None,
     as_json: Json = False,
 ) -> None:
@@ -36,6 +40,7 @@ def probe(
     """
     from dsgd.cli.results.probe import probe_folder
 
-    found = probe_folder(run_dir, probe_size, step, orders, pairs, own_shards)
+    found = probe_folder(run_dir, probe_size, step, orders, pairs, own_shards, shrink)
     brief = {name: value for name, value in found.items() if name not in ("scales", "curves") and value != ""}
+    brief = {name: value for name, value in brief.items() if value is not None or not name.endswith(("_lo", "_hi"))}
     output.show(found, output.pairs(brief), as_json)

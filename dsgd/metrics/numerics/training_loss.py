@@ -54,11 +54,25 @@ class TrainingLoss:
     first: int = 0
     tick: Tick = silent
 
-    def on(self, examples: Split, number: int, share: float) -> TrainingLoss:
-        """Return the loss on one set with this number, whose gradients count as `share` of one."""
-        other = replace(self, sets=(examples,), first=number, tick=lambda count: self.tick(count * share))
+    def on(self, sets: Sequence[Split], first: int, share: float = 1.0) -> TrainingLoss:
+        """Return the loss on other sets, numbered from `first`, whose gradients count as `share` of one."""
+        other = replace(self, sets=sets, first=first, tick=lambda count: self.tick(count * share))
         vars(other)["network"] = self.network  # with its copies of the module
         return other
+
+    def widened(self) -> TrainingLoss:
+        """Return the loss in float64, or this loss if the module cannot compute in float64."""
+        import torch
+
+        if self.dtype == torch.float64:
+            return self
+        wide = replace(self, dtype=torch.float64)
+        try:
+            part, _ = next(wide._passes())
+            wide.on([Split(part.x[:TRACED], part.y[:TRACED])], 0, 0.0).at(self.snapshot.params.matrix[:1])
+        except Exception:  # a module may raise anything; an error with another cause recurs in the run's dtype
+            return self
+        return wide
 
     @cached_property
     def network(self) -> Network:
@@ -74,15 +88,18 @@ class TrainingLoss:
         most = min(EXAMPLES_AT_ONCE // labels, NUMBERS_AT_ONCE // self.network.layout.d)
         return max(1, texts_at_once(self.network, self.sets[0].y, most * examples) // examples)
 
-    def at(self, points: Tensor) -> tuple[Tensor, Tensor]:
-        """Return the losses (k,) and gradients (k, d) at points (k, d), in float64."""
+    def at(self, points: Tensor, factor: float = 1.0) -> tuple[Tensor, Tensor]:
+        """Return the losses (k,) and gradients (k, d) of `factor` times the loss at points (k, d), in float64."""
         import torch
 
         p = Params(points.to(self.dtype), self.network.layout)
         losses, gradients = (points.new_zeros(shape, dtype=torch.float64) for shape in (len(points), points.shape))
         with tensor_float(allowed=False, cuda=points.device.type == "cuda"):
             for part, weight in self._passes():
-                loss, gradient = replace(part, x=part.x.to(self.dtype)).loss_and_grad(p)
+                scale = part.scale
+                if factor != 1:
+                    scale = factor * (losses.new_ones(part.size) if scale is None else scale)
+                loss, gradient = replace(part, x=part.x.to(self.dtype), scale=scale).loss_and_grad(p)
                 losses.add_(loss, alpha=weight)
                 gradients.add_(gradient.matrix, alpha=weight)
                 self.tick(len(points) * weight)

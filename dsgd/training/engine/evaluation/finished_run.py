@@ -93,7 +93,7 @@ def orders_of(snapshot: Snapshot, metric: Equivalence, smooth: bool, tick: Tick)
 def gradients_of(snapshot: Snapshot, metric: Explained, smooth: bool) -> int:
     """Return the number of gradients that the metric takes on this snapshot."""
     sizes = None if snapshot.shards is None else [len(shard) for shard in snapshot.shards]
-    return gradients_needed(snapshot.params.rows, smooth, metric, sizes)
+    return gradients_needed(snapshot.params.rows, smooth, metric, sizes, snapshot.step)
 
 
 def left_out(run: Run, snapshot: Snapshot, own_shards: bool) -> list[str]:

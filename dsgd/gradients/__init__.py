@@ -16,6 +16,7 @@ from dsgd.gradients.plain import Plain
 from dsgd.gradients.random_direction import RandomDirection
 from dsgd.gradients.rsgs import Rsgs
 from dsgd.gradients.sam import Sam
+from dsgd.gradients.spectral_sam import SpectralSam
 from dsgd.gradients.ssam import Ssam
 from dsgd.gradients.training import Training
 from dsgd.gradients.tram import Tram
@@ -30,6 +31,7 @@ GRADIENTS: dict[str, type[Gradient]] = {
     "average_direction": AverageDirection,
     "weight_diversity": WeightDiversity,
     "average_direction_sam": AverageDirectionSam,
+    "spectral_sam": SpectralSam,
     "sam": Sam,
     "usam": Usam,
     "unified_sam": UnifiedSam,
@@ -69,6 +71,7 @@ __all__ = [
     "Rsgs",
     "Sam",
     "Source",
+    "SpectralSam",
     "Ssam",
     "Stationary",
     "Training",

@@ -24,6 +24,7 @@ from dsgd.storage.snapshots import BEST, ENSEMBLE
 from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import LENGTHS, read_requests, settings_text
 from dsgd.study.sweeps.network_copies import folder_name
+from dsgd.training.constraints.baseline import uses_baseline
 from dsgd.training.provenance import fingerprint, plugins
 from dsgd.training.provenance.own_parts import described, mutable_parts, own_parts
 from dsgd.training.run import Run
@@ -45,7 +46,7 @@ class Placed:
 
     def with_unsupported(self, reasons: Mapping[str, str], keys: Mapping[str, object]) -> Placed:
         """Add the combinations that were skipped, with their reasons and keys by label."""
-        skipped = (Entry("", label, _plain(keys[label]), excluded=reason) for label, reason in reasons.items())
+        skipped = (Entry("", label, plain_settings(keys[label]), excluded=reason) for label, reason in reasons.items())
         return replace(self, request=replace(self.request, entries=[*self.request.entries, *skipped]))
 
 
@@ -84,7 +85,9 @@ def place(
     entries = []
     for label, run in runs.items():
         config = jsonable(described(run) | plugins.recorded())
-        entries.append(Entry(folders[label].name, label, _plain(keys[label]) if keys else {}, names[label][1], config))
+        entries.append(
+            Entry(folders[label].name, label, plain_settings(keys[label]) if keys else {}, names[label][1], config)
+        )
     return Placed(runs, folders, Request(entries, **request), earlier, key)
 
 
@@ -119,7 +122,7 @@ def _is_same(entry: Entry, run: Run, name: str, digest: str) -> bool:
     return short or entry.name == name
 
 
-def _plain(key: object) -> dict[str, Any]:
+def plain_settings(key: object) -> dict[str, Any]:
     """Return the settings of a key as values that are the same in every process."""
 
     def plain(value: Any) -> Any:
@@ -181,6 +184,8 @@ def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path, k
     span, shorter_span = ((at.lr_max, at.lr_last * reads_last) for at in (run.when(0), short.when(0)))
     if span != shorter_span or any(run.when(t).lr != short.when(t).lr for t in steps):
         return "the learning rate schedule depends on the length of the run"
+    if uses_baseline(run):
+        return "the bands of spectral_sam depend on the length of the run"
     if mutable := mutable_parts(run):
         return f"its {mutable[0]} is no frozen dataclass, and may have state that no checkpoint holds"
     if is_running(source):

@@ -20,6 +20,7 @@ from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import UserError
 from dsgd.gossip.neighbourhoods import neighbourhoods
 from dsgd.models.own import sharing
+from dsgd.training.constraints.baseline import uses_baseline
 from dsgd.training.memory.allocations import harmless
 from dsgd.training.memory.miniature import Course, Stage, course_of
 from dsgd.training.memory.passes import Passes, passes_of
@@ -183,6 +184,7 @@ def mini_batch_numbers(run: Run, data: DataSet, replicas: int) -> int:
         shared = isinstance(run.task.partition, Iid) and data.train.owners is None
         copies = replicas if shared and declared(InputTraits, data.train.x).drawn else 1  # each has its own draws
         return 0 if data.train.in_memory else copies * data.train.x.size
+    replicas = run.topology.n if uses_baseline(run) else replicas  # it reads the mini-batches of all nodes
     return replicas * int(run.batch_size) * math.prod(data.train.shape) * (2 if run.augment else 1)
 
 

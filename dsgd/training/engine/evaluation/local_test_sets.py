@@ -13,6 +13,7 @@ from dsgd.data.own_tests import like_shares
 from dsgd.data.partition import Indices, by_owner
 from dsgd.errors import KnobError
 from dsgd.training.run import Run
+from dsgd.training.spec import is_baseline
 
 
 def own_examples(
@@ -26,7 +27,7 @@ def own_examples(
         KnobError: The run asks for `own_tests`, but nothing tells what its shares are like.
     """
     partition = run.task.partition
-    if judged is None:
+    if judged is None or is_baseline(run):
         return None
     if judged.owners is not None and isinstance(partition, Iid):
         return by_owner(judged.owners, run.n)

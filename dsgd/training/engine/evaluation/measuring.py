@@ -18,11 +18,13 @@ from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.peers import Peers
 from dsgd.metrics.running_loss import LOSSES
 from dsgd.training import modifiers
+from dsgd.training.engine.baseline import divisors_of
 from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.gathering import collected
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.optimizers import OptimizerTraits
 from dsgd.training.settings.registry import name_of
+from dsgd.training.spec import is_baseline
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -68,10 +70,10 @@ def whole_snapshot(simulation: Simulation, world: World) -> Snapshot | None:
     scales = {}
     scaled = world.step and any(metric.reads_scales for metric in metrics)
     if scaled and (scale := declared(OptimizerTraits, run.optimizer).divisor):
-        scales = {name: scale(twin.memory["optimizer"]) for name, twin in world.twins.items()}
+        scales = {name: divisors_of(twin, scale) for name, twin in world.twins.items()}
         fair = run.twin_methods
         scales = {name: (of_all(rows) if name in fair else rows).mean(dim=0) for name, rows in scales.items()}
-        scales[""] = counted(scale(state.memory["optimizer"])).mean(dim=0)
+        scales[""] = counted(divisors_of(state, scale)).mean(dim=0)
     if not communicator.leads:
         return None
     snapshot = snapshot_here(simulation, world, range(run.n) if counts is None else counts.nonzero().flatten().tolist())
@@ -98,7 +100,7 @@ def snapshot_here(simulation: Simulation, world: World, replicas: Sequence[int])
         run.smooth,
         run.seed,
         twins={name: twin.params.row(0) for name, twin in world.twins.items()},
-        shards=on_device(simulation.feed.sampler.shards),
+        shards=None if is_baseline(run) else on_device(simulation.feed.sampler.shards),
         gauges=state.memory.get("gauges", {}),
         statistics=state.buffers.get(STATISTICS),
         twin_statistics=simulation.twins.statistics(world.twins, simulation.data.train),

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     from dsgd.data import DataSet
     from dsgd.training.run import Run
+from dsgd.training.spec import is_baseline
 
 
 def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapshot:
@@ -56,7 +57,7 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
         statistics = start_row(network, dtype)[1].repeat(len(leaves[layout.names[0]]), 1)
         for name in buffers.spans.keys() & leaves.keys():
             buffers.leaf(statistics, name).copy_(leaves[name])
-    shares = sampler_of(run, data).shards
+    shares = None if is_baseline(run) else sampler_of(run, data).shards
     owned = shares, own_examples(run, data, shares, data.test), own_examples(run, data, shares, data.validation)
     shards, test_shards, validation_shards = (
         None if own is None else tuple(torch.from_numpy(shard).to(device) for shard in own) for own in owned

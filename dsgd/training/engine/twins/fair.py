@@ -22,7 +22,7 @@ from dsgd.training.engine.twins.beside import Beside
 from dsgd.training.engine.twins.points import Around, Offsets, gaussian_offsets, rotated_deviations
 from dsgd.training.modifiers.optimizer_state import with_moments
 from dsgd.training.run import Run
-from dsgd.training.settings.twins import OwnSpread, Rotated, Twin
+from dsgd.training.settings.twins import Antithetic, OwnSpread, Rotated, Twin
 from dsgd.training.stepping.step import channel_of, take_step, updated
 from topologies import Mean
 
@@ -93,6 +93,11 @@ class _Learner:
         # An algorithm may take several gradients in a step. Each of the twin's has the spread of its counterpart.
         replicas = beside.points[min(self.taken, len(beside.points) - 1)]
         self.taken += 1
+        if isinstance(kind, Antithetic):
+            # Both signs start from the same state, and only the buffers and memory of w + Q delta are kept.
+            mirrored = self._rotated(state, replicas * -1.0, f"{name} mirrored")[1]
+            state, grads = self._rotated(state, replicas, name)
+            return state, (grads + mirrored) * 0.5
         if isinstance(kind, Rotated):
             return self._rotated(state, replicas, name)
         if isinstance(kind, OwnSpread):

@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING
 from dsgd.ensemble.objective import Batch, Network, Objective
 from dsgd.ensemble.state import State, World, mapped
 from dsgd.gossip import Communicator, Distributed
+from dsgd.gradients import SpectralSam
 from dsgd.metrics import Split
 from dsgd.metrics.metric import RECALIBRATION
+from dsgd.training.engine.baseline import Baseline
 from dsgd.training.engine.twins.beside import Beside
 from dsgd.training.engine.twins.fair import FairTwin
 from dsgd.training.engine.twins.single import SingleTwin, joins_batches
@@ -40,7 +42,7 @@ class Twins:
         objective: Callable[[Feed, int], Objective],
     ) -> None:
         self.run, self.communicator, self.network = run, communicator, network
-        self.each: dict[str, FairTwin | SingleTwin] = {}
+        self.each: dict[str, FairTwin | SingleTwin | Baseline] = {}
         if not run.twins:
             return
         everyone = feed if len(feed.rows) == run.n else feed.of(range(run.n))
@@ -48,6 +50,8 @@ class Twins:
         for name, kind in zip(twin_names(run.twins), run.twins, strict=True):
             if name in run.twin_methods:
                 self.each[name] = FairTwin(name, kind, run, communicator, network.statistics_layout)
+            elif isinstance(kind, SpectralSam):
+                self.each[name] = Baseline(run, communicator, everyone, name)
             else:
                 self.each[name] = SingleTwin(name, kind, run, network, joins, joint)
 
@@ -71,7 +75,7 @@ class Twins:
         def of(name: str) -> Tensor:
             twin, p = self.each[name], states[name].params.row(0)
             own = twin.statistics(states[name])
-            if isinstance(twin, FairTwin) and self.run.running_statistics == "recalibrate":
+            if not isinstance(twin, SingleTwin) and self.run.running_statistics == "recalibrate":
                 return self.network.statistics(p, train.head(RECALIBRATION).x, shared=True, before=own)
             return own
 

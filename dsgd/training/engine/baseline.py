@@ -1,0 +1,210 @@
+"""The step of `spectral_sam`, the centralized baseline, as a run of its own or as a twin.
+
+The state has one row: the model w. Its memory holds the deviations z (1, bands, d), and the optimizer's state at each
+of the four points w + S z, (1, 4, ...). S has columns of a Hadamard matrix, so the points have the mean w and the
+covariance Xi = z^T z.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from dsgd.ensemble.kernels.arithmetic import unrounded_products
+from dsgd.ensemble.kernels.draws import Pass
+from dsgd.ensemble.objective import Batch
+from dsgd.ensemble.params import Params
+from dsgd.ensemble.perturbations import Noise
+from dsgd.ensemble.rng import generator, normal_rows
+from dsgd.ensemble.state import STATISTICS, Memory, State, When, World
+from dsgd.ensemble.transfers import to_device
+from dsgd.gossip import Communicator, Distributed
+from dsgd.gradients import Plain
+from dsgd.gradients.spectral_sam import POINTS
+from dsgd.metrics.running_loss import LOSSES, with_loss
+from dsgd.models.model import is_users
+from dsgd.training.clock.messages import ledger_after
+from dsgd.training.constraints.baseline import order_of
+from dsgd.training.engine.replicas import Replicas
+from dsgd.training.engine.twins.beside import Beside
+from dsgd.training.engine.twins.single import BY_EXAMPLE
+from dsgd.training.feed import Feed
+from dsgd.training.modifiers.clipping import clipped
+from dsgd.training.run import Run
+from dsgd.training.stepping.step import estimate_gradients
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+SPECTRAL = "spectral"  # the owner of the deviations in a state's memory
+SIGNS = np.array([[1.0, 1, 1], [-1, 1, -1], [1, -1, -1], [-1, -1, 1]])
+PASS_SIZE = 256  # examples per point in one forward pass, unless a node's mini-batch has more
+
+
+class Baseline:
+    """Takes the baseline's steps on the mini-batches of all nodes, which `feed` has. A twin has a `name`."""
+
+    def __init__(self, run: Run, communicator: Communicator, feed: Feed, name: str = "") -> None:
+        import torch
+
+        self.run, self.feed, self.name = run, feed, name
+        self.workers = communicator if isinstance(communicator, Distributed) else None
+        sampler, network = feed.sampler, feed.network
+        self.total = sum(map(sampler.size_of, feed.rows))
+        assert run.baseline_bands
+        mu, modes = run.baseline_bands
+
+        # Each point gets two parts of the batch, whose difference is pure noise. Up to four nodes need no such noise.
+        self.halves = 2 if sampler.n > POINTS else 1
+        part = self.total // (self.halves * POINTS)
+        # Where examples may affect each other, as by batch normalisation, a forward pass has a node's batch size.
+        independent = network.way in BY_EXAMPLE or not (is_users(run.model) or run.least_batch_size > 1)
+        joins = independent and isinstance(network.criterion, str) and network.targets != "positions"
+        self.passes = max(1, round(part / max(feed.size, PASS_SIZE if joins else 0)))
+        self.size = part // self.passes
+        self.used = self.halves * POINTS * self.passes * self.size
+
+        # The points' own examples give a band the noise of total / used modes. `boost` adds that of its others.
+        signs, lacking = SIGNS[:, : len(mu)], np.sqrt((modes * self.used / self.total - 1).clip(min=0))
+        boost = (signs * lacking) @ signs.T / POINTS
+        # Maps the gradients a and b of the two parts to (a + b) / 2 + boost (a - b) / 2
+        combine = np.hstack([np.eye(POINTS) + boost, np.eye(POINTS) - boost]) / 2 if self.halves > 1 else np.eye(POINTS)
+        self.mu, self.signs, self.combine = (
+            to_device(array, feed.y.device).to(getattr(torch, run.dtype)) for array in (mu[:, None], signs, combine)
+        )
+
+    def start(self, replicas: State) -> State:
+        """Return the baseline at the initial weights, which all replicas have."""
+        w = replicas.params.like(replicas.params.matrix[:1].clone())
+        optimizer = self.run.optimizer.init(w.like(w.matrix.repeat(POINTS, 1)))
+        memory = {SPECTRAL: {"deviations": w.matrix.new_zeros(1, len(self.mu), w.layout.d)}}
+        buffers = {name: rows[:1].clone() for name, rows in replicas.buffers.items()}
+        return State(w, buffers, memory | {"optimizer": {name: rows[None] for name, rows in optimizer.items()}})
+
+    def step(self, state: State, at: When) -> tuple[State, Tensor]:
+        """Return the state after one step, and the mean loss (1,) at the points."""
+        run, w, z, S = self.run, state.params, state.memory[SPECTRAL]["deviations"][0], self.signs
+        with unrounded_products():
+            points = w.like(w.matrix.addmm(S, z))
+        loss, parts, buffers, rewritten = self._gradients(points, state.buffers, at)
+        if run.gradient_noise:  # a part stands for a fraction of the nodes, and gets the mean of their noise
+            nodes = run.topology.n * self.used / (self.total * len(parts))
+            noise = normal_rows(parts, [(run.seed, k) for k in range(len(parts))], "gradient_noise", at.step)
+            parts.add_(noise, alpha=run.gradient_noise / (w.layout.d * nodes) ** 0.5)
+        with unrounded_products():
+            grads = clipped(w.like(self.combine @ parts), run.clip_norm)
+        del parts
+        if rewritten is not None:  # by a module that changes its own weights
+            points = points.like(points.matrix + rewritten)
+            w, z = w.like(w.matrix + rewritten.mean(dim=0)), z + S.T @ rewritten / POINTS
+
+        update, optimizer = run.optimizer.update(grads, optimizer_rows(state), points, at.lr)
+        u = update.params.matrix * update.factor
+        with unrounded_products():
+            push = S.T @ u / POINTS
+        w = w.like(w.matrix + u.mean(dim=0))
+        # The points of combine_then_adapt follow the recursion of adapt_then_combine.
+        z = self.mu * z + push if order_of(run) == "consensus" else self.mu * (z + push)
+        memory = {SPECTRAL: {"deviations": z[None]}, "optimizer": {name: t[None] for name, t in optimizer.items()}}
+        return State(w, buffers, memory), loss
+
+    def _gradients(self, points: Params, buffers: Memory, at: When) -> tuple[Tensor, Tensor, Memory, Tensor | None]:
+        """Evaluate the step's examples at the four points. Workers share the forward passes.
+
+        Returns:
+            The mean loss (1,), the gradient of each part (halves * 4, d), the new buffers, and what the module has
+            added to its own weights (4, d), if it may do that.
+        """
+        network, rounds = self.feed.network, self.halves * self.passes
+        x, y = (one[: self.used].unflatten(0, (POINTS, rounds, self.size)) for one in self._examples(at.step))
+        loss, parts = points.matrix.new_zeros(1), points.matrix.new_zeros(self.halves, *points.matrix.shape)
+        moved = {name: row.new_zeros(row.shape) for name, row in buffers.items()}
+        rewritten = points.matrix.new_zeros(points.matrix.shape) if network.way == "plain" else None
+
+        me, workers = (self.workers.transport.me, self.workers.transport.size) if self.workers else (0, 1)
+        # Round 0 comes last: it alone changes the module's state, and the others must see that from before the step.
+        for k in reversed(range(rounds)):
+            here = slice((me - k * POINTS) % workers, None, workers)  # the workers take the passes in turn
+            if not (rows := tuple((self.run.seed, point) for point in range(POINTS)[here])):
+                continue
+            p = points.like(points.matrix[here].contiguous())
+            before = {name: row.repeat(len(rows), 1) for name, row in buffers.items()}
+            batch = Batch(network, x[here, k], y[here, k])
+            if k:
+                during = Pass(rows, at.step, p.matrix, before.get(STATISTICS), False, k * self.size, twin=self.name)
+                losses, grads = batch.in_step(during).loss_and_grad(p)
+            else:
+                start, noise = State(p, before, {"gradient": {}}), Noise(at.step, rows)
+                after, found = estimate_gradients(Plain(), [([], batch)], noise, at, start, self.name)
+                losses, grads = found.loss, found.grads
+                moved = {name: own.sum(dim=0, keepdim=True) / POINTS for name, own in after.buffers.items()}
+                if rewritten is not None:
+                    rewritten[here] = after.params.matrix - p.matrix
+            parts[k // self.passes, here].add_(grads.matrix, alpha=1 / self.passes)
+            loss += losses.sum() / (rounds * POINTS)
+
+        def total(own: Tensor) -> Tensor:
+            return self.workers.total(own) if self.workers else own
+
+        moved = {name: total(row) for name, row in moved.items()}
+        return total(loss), total(parts.flatten(0, 1)), moved, None if rewritten is None else total(rewritten)
+
+    def _examples(self, step: int) -> tuple[Tensor, Tensor]:
+        """Return the inputs and labels of all nodes in a step, (total, ...)."""
+        import torch
+
+        sampler, feeds = self.feed.sampler, [feed for _, feed in self.feed.by_size] or [self.feed]
+        x, y = (
+            torch.cat([one.flatten(0, 1) for one in sizes]) if len(feeds) > 1 else sizes[0].flatten(0, 1)
+            for sizes in zip(*(feed.examples(step) for feed in feeds), strict=True)
+        )
+        # The parts must differ by sampling noise alone. In the nodes' order they would differ by their shards too, and
+        # a part that spans a whole epoch would have no noise.
+        if sampler.shards is not None or self.total > sampler.examples:
+            order = to_device(generator(self.run.seed, SPECTRAL, step).permutation(self.total), x.device)
+            return x.index_select(0, order), y.index_select(0, order)
+        return x, y
+
+    def advance(self, state: State, beside: Beside) -> State:
+        """Return the twin after a step. It takes nothing from the replicas."""
+        return self.step(state, beside.at)[0]
+
+    def statistics(self, state: State) -> Tensor:
+        """Return the twin's running statistics, (1, numbers)."""
+        return state.buffers[STATISTICS]
+
+
+class BaselineRun:
+    """Advances a run whose gradient method is `spectral_sam`. Its only replica is the baseline's model."""
+
+    def __init__(self, replicas: Replicas) -> None:
+        self.replicas, self.baseline = replicas, Baseline(replicas.run, replicas.communicator, replicas.feed)
+
+    def advance(self, world: World, spend: bool) -> World:
+        """Return the training state after one step."""
+        run, step = self.replicas.run, world.step
+        state, loss = self.baseline.step(world.ensemble, run.when(step))
+        self.replicas.check(loss, step)
+        if run.loss_readers:
+            read = any(run.is_due(metric, step) for metric in run.loss_readers)
+            state = state.remember(LOSSES, with_loss({} if read else world.ensemble.memory.get(LOSSES, {}), loss))
+        state = state.remember("gauges", {"trace_xi": state.memory[SPECTRAL]["deviations"].square().sum().view(1, 1)})
+        return replace(world, step=step + 1, ensemble=state, traffic=ledger_after(run, world, ()))
+
+    def share(self) -> None:
+        """Do nothing: no step overwrites an earlier state."""
+
+
+def optimizer_rows(state: State) -> Memory:
+    """Return the optimizer's state with one row for each replica, or for each point of a baseline."""
+    memory = state.memory["optimizer"]
+    return {name: rows[0] for name, rows in memory.items()} if SPECTRAL in state.memory else memory
+
+
+def divisors_of(state: State, divisor: Callable[[Memory], Tensor]) -> Tensor:
+    """Return what the optimizer divided each row's step by, (rows, d); for a baseline the mean over its points."""
+    rows = divisor(optimizer_rows(state))
+    return rows.mean(dim=0, keepdim=True) if SPECTRAL in state.memory else rows

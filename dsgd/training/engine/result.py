@@ -147,6 +147,7 @@ class Result:
         orders: bool = False,
         pairs: int = 256,
         progress: Callable[[int, int], None] | None = None,
+        shrink: bool = False,
     ) -> dict[str, Any]:
         """Compare D-SGD's mean gradient at the trained replicas with that of average-direction SAM.
 
@@ -159,6 +160,7 @@ class Result:
             orders: Also scale the spread down, and fit the orders. That takes about a hundred times the gradients.
             pairs: The number of antithetic draws at each scale of the orders, for a loss that is not smooth.
             progress: Is called with the number of gradients that are taken, and of those that are expected in all.
+            shrink: Also report the fraction explained with the deviations divided by 2, 4 and 16.
 
         Returns:
             The columns of the metric `explained` without their prefix: `share`, `ratio` and others. `left_out` names
@@ -168,7 +170,8 @@ class Result:
         Raises:
             ValueError: There is one replica, or all are equal up to rounding.
         """
-        run, metric = self._on_its_data(), Explained(examples, draws, own_shards, smooth=smooth)
+        run, at = self._on_its_data(), self._steps() if shrink else None
+        metric = Explained(examples, draws, own_shards, smooth=smooth, shrink_at=at)
         scaled = Equivalence(examples, pairs, own_shards) if orders else None
         return probe_saved(run, finished_snapshot(run, self.params, self._steps()), metric, scaled, progress)
 

@@ -31,7 +31,7 @@ def order_of(run: RunSpec) -> str:
 
 
 def check_settings(run: RunSpec) -> None:
-    """Raise KnobError unless the run is D-SGD with one mixing matrix. This builds no graph and loads no data."""
+    """Raise KnobError unless the run is plain D-SGD. This builds no graph and loads no data."""
 
     def require(holds: object, knob: str, got: object, expected: str) -> None:
         if not holds:
@@ -40,7 +40,6 @@ def check_settings(run: RunSpec) -> None:
     n, fixed = run.topology.n, "the baseline needs the same spectrum in every step"
     require(1 < n <= MOST_NODES, "topology.n", n, f"2 to {MOST_NODES} nodes, whose spectrum the baseline computes")
     require(order_of(run) in ORDERS, "algorithm", order_of(run), f"one of {', '.join(ORDERS)}")
-    require(run.topology.period == 1, "topology.schedule", "a time-varying topology", f"a static one: {fixed}")
     require(run.local_steps == 1, "local_steps", run.local_steps, f"1: {fixed}")
     planned = type(run.gossip) in (Once, Partial, Repeated)
     require(planned, "gossip", name_of(run.gossip), f"once, partial or repeated: {fixed}")
@@ -56,7 +55,10 @@ def check_settings(run: RunSpec) -> None:
 
 
 def check_graph_and_batches(run: RunSpec) -> None:
-    """Raise KnobError unless W is symmetric, and a step has enough examples."""
+    """Raise KnobError unless W is fixed and symmetric, and a step has enough examples."""
+    if run.topology.period != 1:
+        wanted = "a static one, whose spectrum is the same in every step"
+        raise KnobError("topology.schedule", f"got a time-varying topology with spectral_sam; expected {wanted}")
     if not is_symmetric(run.topology(0).sparse()):
         wanted = "an undirected graph with symmetric weights, such as exponential_undirected: its spectrum is real"
         raise KnobError("topology", f"got a mixing matrix that is not symmetric with spectral_sam; expected {wanted}")

@@ -8,6 +8,7 @@ from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from dsgd.ensemble.kernels.float64 import keeping_float64
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Layout, Params, stack
 from dsgd.errors import InputError, bad_value, check_least
@@ -71,10 +72,17 @@ def probe(
     fixed = {name: leaf.double().mean(dim=0) for name, leaf in stacked.items() if name.endswith(STATISTICS)}
     p = stack({name: leaf for name, leaf in stacked.items() if name not in fixed}, torch.float64)
     layout = p.layout
+    loss = partial(_in_float64, loss)
+    local_losses = local_losses and [partial(_in_float64, own) for own in local_losses]
     _check_loss(loss, layout.leaves(p.matrix[0]) | fixed)
     local = None if local_losses is None else _own_gradients(local_losses, layout, fixed)
     instrument = Probe(p.matrix, lambda row: loss(layout.leaves(row) | fixed), block=block, pairs=pairs, seed=seed)
     return measure(replace(instrument, some_local_grads=local), smooth)
+
+
+def _in_float64(loss: Loss, leaves: Mapping[str, Tensor]) -> Tensor:
+    with keeping_float64():
+        return loss(leaves)
 
 
 def _check_stacked(stacked: Mapping[str, Tensor], local_losses: Sequence[Loss] | None) -> None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -12,6 +13,8 @@ from dsgd.data.examples import InputTraits
 from dsgd.data.representatives import in_blocks, representatives
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC
+from dsgd.ensemble.kernels.check import EXAMPLES, works_in_float64
+from dsgd.ensemble.kernels.module_copies import is_standard
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import bad_value
@@ -167,6 +170,27 @@ class Snapshot:
             network.judging, beside(params, self.statistics, replicas), beside(mean, own, replicas[:1]), twins
         )
 
+    def for_float64(self, network: Network) -> Network:
+        """Return the run's network, or its form for evaluation, for a measurement on float64 rows and inputs.
+
+        Module and loss then compute in float64 even where they ask for float32. If they cannot, which the run's first
+        such measurement tries, they compute as in training, with a warning.
+        """
+        own, row = self.network, self.params.matrix[0]
+        if isinstance(own.criterion, str) and is_standard(own.module):
+            return network
+        if own.free.take_float64 is None:
+            count = own.verdict.examples if own.verdict else EXAMPLES
+            own.free.take_float64 = works_in_float64(own, row, self.train.x[:count], self.train.y[:count])
+        if own.free.take_float64 is not False:
+            return network.widening
+        warnings.warn(
+            "model: the module or its loss cannot run entirely in float64, so metrics compute in the precision of "
+            "training; small differences of gradients may be lost in rounding",
+            stacklevel=1,
+        )
+        return network if row.dtype.itemsize == 8 else replace(network, way="plain", narrows=True)
+
     @cached_property
     def differentiable(self) -> Network:
         """Return the network for derivatives in float64 around the mean model.
@@ -176,9 +200,9 @@ class Snapshot:
         network = self.network
         ours = network.way in ("in_turn", "vmapped") and type(network.module).__module__.startswith("dsgd.")
         if ours or network.way in DETERMINISTIC:
-            return network
+            return self.for_float64(network)
         judged = self.judged()
-        return judged.network.around(network.layout, judged.mean.matrix[0].double())
+        return self.for_float64(judged.network).around(network.layout, judged.mean.matrix[0].double())
 
 
 @dataclass(frozen=True)

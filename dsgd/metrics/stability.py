@@ -15,8 +15,9 @@ from dsgd.ensemble.rng import generator
 from dsgd.errors import check_least
 from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.numerics.hessian import largest_ritz_value
+from dsgd.metrics.numerics.hessian import Hessian, NoHessian, largest_ritz_value
 from dsgd.metrics.numerics.probe_loss import ProbeLoss, probe_losses, replica_losses
+from dsgd.metrics.numerics.training_hessian import training_hessian
 from dsgd.metrics.step_rule import StepRule
 
 if TYPE_CHECKING:
@@ -32,6 +33,12 @@ class StabilityEdge:
     shortened. `edge_predicted` is the stable limit, from these, the step's learning rate, rho, momentum, weight decay
     and, in the order `consensus`, the smallest eigenvalue of W. `edge_ratio` is `edge_lambda_max` / `edge_predicted`.
     Values are None if no edge is known.
+
+    Those are values of evaluation mode. With batch normalisation or dropout, stability depends on the loss in training
+    mode: compare `edge_training_lambda_max` (residual `edge_training_residual`) with `edge_training_predicted`, or read
+    their quotient `edge_training_ratio`. That loss has fixed dropout masks and the batch statistics of one replica's
+    mini-batches. Where the modes do not differ, the values are the same. An eigenvalue that neither autograd nor
+    differences of gradients give is None, and the column `edge_missing` then has the reason.
 
     `_replicas` are means over replicas of the same values, each with the loss on its own training examples.
     `edge_ensemble`, for plain gradients without momentum, is the largest eigenvalue of lr A H A - W on the replicas'
@@ -60,39 +67,57 @@ class StabilityEdge:
 
     def __call__(self, snapshot: Snapshot) -> Values:
         around, rule = probe_losses(snapshot, self.examples), snapshot.rule
-        mean = self._of(around.pop(""), rule, snapshot.seed)
+        averaged, missing = around.pop(""), list[str]()
+        training = training_hessian(snapshot, averaged)
+        mean = self._of(averaged, rule, snapshot.seed, missing)
+        del averaged  # with the graph of its gradient
+        trained = mean if training is None else self._of(training, rule, snapshot.seed, missing)
         values: Values = {f"edge_{name}": value for name, value in mean.items()}
-        for twin, loss in around.items() if self.twins else ():
+        values |= {f"edge_training_{name}": trained[name] for name in ("lambda_max", "residual", "predicted", "ratio")}
+        for twin in [*around] if self.twins else ():
+            loss = around.pop(twin)
             # Every twin begins at the mean model.
             at_start = not snapshot.step and equal_up_to_rounding(snapshot.params.matrix)
-            own = mean if at_start else self._largest(loss, snapshot.seed)
+            own = mean if at_start else self._largest(loss.hessian, snapshot.seed, missing)
             values |= {f"{twin}_edge_{name}": own[name] for name in ("lambda_max", "residual")}
-        if not self.replicas:
-            return values
-        each, alike = [mean], snapshot.shards is None and equal_up_to_rounding(snapshot.params.matrix)
-        losses = replica_losses(snapshot, self.examples)
-        if not alike:
-            each = [self._of(loss, rule, snapshot.seed) for loss in losses]
-        values |= {f"edge_{name}_replicas": _mean([one[name] for one in each]) for name in mean}
-        return values | {"edge_ensemble": self._of_ensemble(losses, rule, snapshot.seed)}
+        if self.replicas:
+            each, alike = [mean], snapshot.shards is None and equal_up_to_rounding(snapshot.params.matrix)
+            losses = replica_losses(snapshot, self.examples)
+            if not alike:
+                each = [self._of(loss, rule, snapshot.seed, missing) for loss in losses]
+            values |= {f"edge_{name}_replicas": _mean([one[name] for one in each]) for name in mean}
+            try:
+                values["edge_ensemble"] = self._of_ensemble(losses, rule, snapshot.seed)
+            except NoHessian as error:
+                values["edge_ensemble"] = None
+                missing.append(str(error))
+        return values | ({"edge_missing": missing[0]} if missing else {})
 
     def try_out(self, snapshot: Snapshot) -> Values:
         """Take the fewest Lanczos steps, for the mean model alone."""
         return replace(self, products=2, replicas=False)(snapshot)
 
-    def _largest(self, loss: ProbeLoss, seed: int) -> dict[str, float]:
-        start = _start(loss.point, seed)
-        value, residual = largest_ritz_value(lambda v: loss.hessian.products(v[None])[0], start, self.products)
+    def _largest(self, hessian: Hessian, seed: int, missing: list[str]) -> dict[str, float | None]:
+        """Return the largest eigenvalue and its residual; or None for both, and add the reason to `missing`."""
+        start = _start(hessian.point, seed)
+        try:
+            value, residual = largest_ritz_value(lambda v: hessian.products(v[None])[0], start, self.products)
+        except NoHessian as error:
+            missing.append(str(error))
+            return {"lambda_max": None, "residual": None}
         return {"lambda_max": value, "residual": residual}
 
-    def _of(self, loss: ProbeLoss, rule: StepRule | None, seed: int) -> dict[str, float | None]:
-        found, g = self._largest(loss, seed), loss.gradients(loss.point[None])[0]
+    def _of(
+        self, loss: ProbeLoss | Hessian, rule: StepRule | None, seed: int, missing: list[str]
+    ) -> dict[str, float | None]:
+        found = self._largest(loss if isinstance(loss, Hessian) else loss.hessian, seed, missing)
+        g = loss.gradients(loss.point[None])[0]
         length = float(g.norm())
         if rule is None or not rule.lr:
             return found | {"gradient": length, "gamma": None, "predicted": None, "ratio": None}
         gamma = _gamma(loss, g, rule)
         edge = rule.edge(length, gamma)
-        ratio = found["lambda_max"] / edge if edge else None
+        ratio = found["lambda_max"] / edge if edge and found["lambda_max"] is not None else None
         return found | {"gradient": length, "gamma": gamma, "predicted": edge, "ratio": ratio}
 
     def _of_ensemble(self, losses: Sequence[ProbeLoss], rule: StepRule | None, seed: int) -> float | None:
@@ -111,7 +136,7 @@ class StabilityEdge:
         return largest_ritz_value(product, _start(like.new_empty(len(losses) * len(like)), seed), self.products)[0]
 
 
-def _gamma(loss: ProbeLoss, g: Tensor, rule: StepRule) -> float:
+def _gamma(loss: ProbeLoss | Hessian, g: Tensor, rule: StepRule) -> float:
     """Return |g| over the length of the gradient uphill, if the rule rescales by it."""
     length = float(g.norm())
     if not rule.rescaled or not length:

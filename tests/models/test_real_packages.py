@@ -94,3 +94,45 @@ def test_curvature_works_with_default_attention_and_adapters(name):
     assert gpt2().config._attn_implementation == "sdpa"
     result = dsgd.train(run_of(make, metrics=[METRICS["curvature"](examples=6)], steps=2))
     assert 0 < result.history[-1]["lambda_max"] < float("inf")
+
+
+def llama(variant):
+    transformers = pytest.importorskip("transformers")
+    sizes = {"hidden_size": 16, "intermediate_size": 32, "num_hidden_layers": 2, "num_attention_heads": 2}
+    attention = "eager" if variant == "eager" else "sdpa"  # the eager one takes its softmax in float32
+    torch.manual_seed(0)
+    config = transformers.LlamaConfig(vocab_size=32, use_cache=False, attn_implementation=attention, **sizes)
+    model = transformers.LlamaForCausalLM(config)
+    if variant == "checkpoint":
+        model.gradient_checkpointing_enable(gradient_checkpointing_kwargs={"use_reentrant": False})
+    if variant == "lora":
+        peft = pytest.importorskip("peft")
+        model = peft.get_peft_model(model, peft.LoraConfig(r=2, target_modules=["q_proj", "v_proj"]))
+    return model.train()
+
+
+@pytest.mark.parametrize("variant", ["whole", "eager", "checkpoint", "lora", "of_model"])
+def test_the_float32_norm_of_a_llama_does_not_round_the_equivalence(variant):
+    tokens = torch.randint(32, (8, 10), generator=torch.Generator().manual_seed(0))
+    task = dsgd.data.from_torch(list(tokens), list(tokens), labels="next_token")
+    loss = {"loss": "of_model"} if variant == "of_model" else {}
+    run = dsgd.Run(task=task, model=llama(variant), n=3, batch_size=2, optimizer="adamw", lr=2e-5, steps=4, **loss)
+    (arm,) = dsgd.equivalence(run, seeds=1, points=1, examples=8, progress=False).arms.values()
+    assert arm.values["share"].estimate > 0.98
+    assert arm.values["sharpness_dsgd"].estimate > 0
+
+    # G_D - g in plain PyTorch, with norms that do not cast
+    result, model = dsgd.train(run), llama("lora" if variant == "lora" else "whole").double()
+    for layer in model.modules():
+        if type(layer).__name__ == "LlamaRMSNorm":
+            layer.forward = partial(F.rms_norm, normalized_shape=(16,), weight=layer.weight, eps=layer.variance_epsilon)
+    leaves = {name: leaf for name, leaf in model.named_parameters() if leaf.requires_grad}
+    rows = torch.cat([result.params[name].flatten(1) for name in leaves], dim=1).double()
+
+    def gradient(row):
+        nn.utils.vector_to_parameters(row, leaves.values())
+        value = F.cross_entropy(model(input_ids=tokens).logits[:, :-1].transpose(1, 2), tokens[:, 1:])
+        return nn.utils.parameters_to_vector(torch.autograd.grad(value, [*leaves.values()]))
+
+    drift = (sum(map(gradient, rows)) / 3 - gradient(rows.mean(dim=0))).norm()
+    assert result.probe()["drift"] == pytest.approx(float(drift), rel=1e-5, abs=0)

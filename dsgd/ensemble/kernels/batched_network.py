@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Self
@@ -24,6 +24,7 @@ from dsgd.ensemble.kernels.criteria import (
 from dsgd.ensemble.kernels.cuda_graphs import Captured, cuda_graph
 from dsgd.ensemble.kernels.derivatives import differentiable, twice_differentiable
 from dsgd.ensemble.kernels.draws import Pass
+from dsgd.ensemble.kernels.float64 import keeping_float64
 from dsgd.ensemble.kernels.interface import Copies, Kernels, queues
 from dsgd.ensemble.kernels.linear_layers import Stacked
 from dsgd.ensemble.kernels.model_loss import ModelLoss
@@ -90,6 +91,10 @@ class Network:
 
     With `by_token` the loss of several examples is the mean over their counted labels. The kernels know nothing of
     that: they are given the `weights_of` the examples. A module with a `model_loss` returns its own loss.
+
+    `pass_size` examples pass through the module together in a training step; 0 stands for all. For measurements in
+    float64, a network that `widens` overrides the casts of module and loss, and one that `narrows` runs both in
+    float32 and converts the results (`Snapshot.for_float64` chooses).
     """
 
     module: nn.Module
@@ -111,6 +116,9 @@ class Network:
     constants: Mapping[str, Tensor] = field(default_factory=dict, repr=False, hash=False)
     by_token: bool = False
     model_loss: ModelLoss | None = None
+    pass_size: int = 0
+    widens: bool = False
+    narrows: bool = False
 
     @property
     def kernels(self) -> Kernels:
@@ -205,6 +213,11 @@ class Network:
         # torch.func cannot take shapes that depend on the inputs.
         call = replace(self.call, trims=False) if self.derives and self.call.trims else self.call
         passed = partial(self.model_loss, call) if self.model_loss else call
+        if self.narrows:
+            return passed(module, x.float()).to(x.dtype)
+        if self.widens:
+            with keeping_float64():
+                return passed(module, x)
         if self.arithmetic.precision != "bf16":
             return passed(module, x)
         import torch
@@ -213,10 +226,19 @@ class Network:
         with torch.autocast(x.device.type, torch.bfloat16, cache_enabled=False):
             return passed(module, x).to(x.dtype)
 
+    def casts(self) -> AbstractContextManager[object]:
+        """Return the context for a backward pass, in which a checkpoint must repeat the casts of the forward pass."""
+        return keeping_float64() if self.widens else nullcontext()
+
+    @cached_property
+    def widening(self) -> Network:
+        """Return the network whose module and loss stay in float64, whatever they cast to."""
+        return replace(self, widens=True, free=queues())
+
     @cached_property
     def exact(self) -> Network:
         """Return the network with its frozen weights and buffers in float64, for derivatives in it."""
-        if self.verdict and not self.verdict.functional:
+        if self.narrows or (self.verdict and not self.verdict.functional):
             return replace(self, way="plain", derives=True)
         return replace(self, module=widen(self.copy()), free=queues(), derives=True)
 
@@ -274,6 +296,11 @@ class Network:
 
     def criterion_of(self, outputs: Tensor, y: Tensor) -> Tensor:
         """Return per-example losses (..., B) of outputs (..., B, classes), or (..., B) if these are the losses."""
+        if self.narrows and callable(self.criterion):
+            return losses_of(self.criterion, self.targets, outputs.float(), y).to(outputs.dtype)
+        if self.widens and callable(self.criterion):
+            with keeping_float64():
+                return losses_of(self.criterion, self.targets, outputs, y)
         return losses_of(self.criterion, self.targets, outputs, y)
 
     @property

@@ -5,6 +5,7 @@ The fast way takes each step from the very numbers that the plain loop had there
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import median
@@ -15,6 +16,7 @@ from dsgd.ensemble.kernels.batched_network import DETERMINISTIC, Network
 from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, ordinary_calls
 from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.kernels.interface import Kernels, queues
+from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.sequential import InTurn
 from dsgd.ensemble.kernels.trial import ROWS, Examples, Replica, ShapesChange, Trial, rows_of
 from dsgd.ensemble.kernels.worker import Worker
@@ -84,6 +86,26 @@ def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor
         with trial.real.lent(), drawing(0, row.device):
             trial.real.enter(trial.real.start, {})
             return _compared(replace(network, buffers=habits.buffers), trial, count)
+
+
+def works_in_float64(network: Network, row: Tensor, x: Tensor, y: Tensor) -> bool | None:
+    """Try a pass of module and loss in float64 at a row (d,). Return None if it fails in the row's own type too."""
+
+    def loss_of(tried: Network, row: Tensor) -> float:
+        try:
+            return float(Plain(tried).once(row, tried.inputs(x.to(row.dtype), y), y, backward=tried.widens)[0])
+        except Exception as error:
+            if ran_out(error):
+                raise
+            return math.nan
+
+    if not math.isfinite(wanted := loss_of(network, row)):
+        return None
+    found = loss_of(network.widening, row.double())
+    if network.verdict and (network.verdict.habits.random or not network.verdict.habits.repeats):
+        return math.isfinite(found)  # random numbers may depend on their type
+    # Code that reads the bits of a float32 gives other numbers without an error. Half precision rounds by a percent.
+    return math.isclose(found, wanted, rel_tol=0.1, abs_tol=1e-3)
 
 
 def _beyond_fast_ways(network: Network, habits: Habits) -> str:

@@ -29,12 +29,28 @@ def differentiable(graph: Graph, row: Tensor, x: Tensor) -> Tensor:
     return outputs
 
 
+def check_differentiable(gradient: Tensor) -> None:
+    """Raise NotImplementedError if a gradient has passed a function that is marked `once_differentiable`.
+
+    torch cuts the graph there, and only `backward()` reports it. `autograd.grad` would silently drop those terms.
+    """
+    waiting, seen = [gradient.grad_fn], set[object]()
+    while waiting:
+        if (node := waiting.pop()) is not None and node not in seen:
+            if node.name() == "torch::autograd::Error":
+                raise NotImplementedError("a custom function is marked once_differentiable")
+            seen.add(node)
+            waiting += [earlier for earlier, _ in node.next_functions]
+
+
 @contextmanager
 def _pulled_back(graph: Graph, count: int, row: Tensor, x: Tensor, *vectors: Tensor) -> Iterator[Computed]:
     """The graph of another one's derivatives, by the row and by its `count` vectors; the others are its cotangents."""
     import torch
 
     with graph(row, x, *vectors[:count]) as (leaves, outputs):
+        if count:
+            check_differentiable(outputs[0])
         inputs = [*leaves, *vectors[:count]]
         # Through the cotangents this sum has a graph, even where all outputs are constant.
         total = sum((one * vector).sum() for one, vector in zip(outputs, vectors[count:], strict=True))

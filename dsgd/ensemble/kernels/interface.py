@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from functools import cached_property
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol, Self
@@ -37,9 +38,11 @@ class Copies(defaultdict["torch.dtype", SimpleQueue[Any]]):
     """The copies of a module that no thread uses, by the type of their numbers, and the CUDA `graphs` of others.
 
     They are `spoiled` for threads once a pass has needed the process's generators of random numbers.
+    `take_float64` says if module and loss work in float64; it is None until a measurement has tried that.
     """
 
     spoiled = False
+    take_float64: bool | None = None
 
     @cached_property
     def graphs(self) -> list[Any]:
@@ -89,6 +92,9 @@ class RowFunction(Protocol):
     def derives(self) -> bool: ...
     @property
     def constants(self) -> Mapping[str, Tensor]: ...
+    @property
+    def narrows(self) -> bool: ...
+    def casts(self) -> AbstractContextManager[object]: ...
     def copy(self) -> nn.Module: ...
     def outputs(self, module: Callable[..., Any], x: Tensor) -> Tensor: ...
     def logits(self, row: Tensor, x: Tensor) -> Tensor: ...

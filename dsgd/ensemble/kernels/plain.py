@@ -72,7 +72,7 @@ class Plain:
             each = self.network.criterion_of(self.outputs(x), y)
             loss = each.mean() if weights is None else (each * weights).sum()
             if loss.requires_grad or not self.network.evaluates:  # an evaluation may read frozen weights alone
-                with naming_failures(self.real.module, x):
+                with naming_failures(self.real.module, x), self.network.casts():
                     loss.backward()
         found = self.real.gradients()
         for name, place in self.network.layout.leaves(into).items():
@@ -102,7 +102,7 @@ class Plain:
             numbers |= network.statistics_layout.leaves(buffers)
         owner = numbers.pop(OWNER.names[0], None)
         state = state or real.numbered(0 if owner is None else round(float(owner)))
-        real.enter(state, numbers, wide=row.dtype == torch.float64)
+        real.enter(state, numbers, wide=row.dtype == torch.float64 and not network.narrows)
         if network.derives and real.habits.modes:
             for layer, mode in zip(real.module.modules(), real.habits.modes, strict=False):
                 layer.training = mode
@@ -197,9 +197,11 @@ class Plain:
         return module
 
     @contextmanager
-    def graph(self, row: Tensor, x: Tensor) -> Iterator[Computed]:
-        """Yield the module's parameters with the numbers of a row, and its outputs, for `differentiable`."""
-        with self.real.lent(), drawing(0, x.device), twice_differentiable():
+    def graph(self, row: Tensor, *inputs: Tensor) -> Iterator[Computed]:
+        """Yield the module's parameters with the numbers of a row, and each batch's outputs, for `differentiable`."""
+        with self.real.lent(), drawing(0, row.device), twice_differentiable():
             self.enter(row)
             leaves: Mapping[str, Tensor] = self.real.leaves
-            yield [*leaves.values()], (self.outputs(x),)
+            outputs = tuple(map(self.outputs, inputs))
+            with self.network.casts():
+                yield [*leaves.values()], outputs

@@ -38,7 +38,8 @@ class Worker:
         import torch
 
         self.layout, self.statistics_layout = network.layout, network.statistics_layout
-        self.read, self.module = network.detached().outputs, keeping(network.copy())
+        detached = network.detached()
+        self.read, self.casts, self.module = detached.outputs, detached.casts, keeping(network.copy())
         if row.dtype == torch.float64:  # metrics compute in it; in float32 a module keeps the types that it has
             widen(self.module)
         self.for_gradients: Callable[..., Any] = self.module
@@ -135,7 +136,8 @@ class Worker:
                 for leaf, place in zip(self.parameters, places, strict=False):
                     if leaf.numel() >= LARGE_GRADIENT and leaf.requires_grad and not leaf.is_cuda:
                         hooks.enter_context(leaf.register_hook(partial(_moved_to, place)))
-                found = torch.autograd.grad(loss, self.parameters, allow_unused=True)
+                with self.casts():
+                    found = torch.autograd.grad(loss, self.parameters, allow_unused=True)
         for place, grad in zip_longest(places, found):  # buffers have no gradient
             if grad is None:
                 place.zero_()

@@ -14,7 +14,10 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.ensemble.kernels.derivatives import check_differentiable
+from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.rng import generator
+from dsgd.errors import InputError
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -26,6 +29,14 @@ DENSE = 32  # parameters up to which computing the whole matrix is as fast
 TOLERANCE = 1e-6  # of an eigenvalue, relative
 EXHAUSTED = 1e-12  # the remaining part of a direction, relative, if the whole space has been searched
 MOST_ITERATIONS = 300  # restarts of ARPACK
+# Steps of a finite difference, relative to the parameters, in the order in which they are tried. The short ones rarely
+# cross a point where the loss is not smooth. The long one rises above the rounding of a module that stays in float32.
+STEPS = (1e-7, 1e-9, 1e-3, 1e-11)
+AGREEMENT = 0.02  # of the forward and the backward difference, relative
+
+
+class NoHessian(InputError):
+    """Neither autograd nor differences of gradients give the second derivative of a loss."""
 
 
 @dataclass(frozen=True)
@@ -38,6 +49,8 @@ class Hessian:
         point: The parameters (d,) at which H is taken.
 
     For a single loss the gradient is stored with its graph, and each product is one more backward pass.
+    If autograd lacks a second derivative, as for Hardsigmoid, EmbeddingBag or CTC, products are central differences of
+    gradients, which have about 7 digits in float64.
     """
 
     losses: Sequence[Loss]
@@ -49,6 +62,60 @@ class Hessian:
 
     def products(self, directions: Tensor) -> Tensor:
         """Return H v for each row v of `directions` (k, d), shape (k, d)."""
+        if not self._failures:
+            try:
+                return self._by_autograd(directions)
+            except RuntimeError as error:  # one that the first derivative has too is raised again below
+                if ran_out(error):
+                    raise
+                self._failures.append(str(error).partition("\n")[0])
+                vars(self).pop("_only", None)
+        out = directions.new_zeros(directions.shape)
+        for total, v in zip(out, directions, strict=True):
+            if length := float(v.norm()):
+                total += length * self._by_differences(v / length)
+        return out
+
+    @cached_property
+    def _failures(self) -> list[str]:
+        """Return the list that holds autograd's error, once it has failed."""
+        return []
+
+    def _by_differences(self, v: Tensor) -> Tensor:
+        """Return H v for a unit vector (d,), from the first step at which the differences on both sides agree."""
+        g, scale, constant = self._at_point, float(self.point.norm()) or 1.0, True
+        for step in STEPS:
+            h = v.new_tensor([[step * scale], [-step * scale]])
+            ahead, behind = (self.gradients(self.point + h * v) - g) / h
+            if not (ahead.any() or behind.any()):  # rounding may have swallowed the step
+                continue
+            product, constant = (ahead + behind) / 2, False
+            # Along a flat direction both differences are rounding errors, which need only be small.
+            if (ahead - behind).norm() <= AGREEMENT * (product.norm() + g.norm() / scale):
+                return product
+        if constant:
+            return v * 0
+        raise NoHessian(
+            f"the loss has no second derivative in PyTorch ({self._failures[0]}), and its gradient is too noisy or "
+            "discontinuous for finite differences"
+        )
+
+    @cached_property
+    def _at_point(self) -> Tensor:
+        return self.gradients(self.point[None])[0]
+
+    def gradients(self, rows: Tensor) -> Tensor:
+        """Return the gradient of the loss at each of `rows` (k, d), shape (k, d)."""
+        import torch
+
+        out = torch.zeros_like(rows)
+        for total, row in zip(out, rows, strict=True):
+            at = row.detach().clone().requires_grad_()
+            for loss in self.losses:
+                total += torch.autograd.grad(loss(at), at, materialize_grads=True)[0]
+        return out
+
+    def _by_autograd(self, directions: Tensor) -> Tensor:
         import torch
 
         out = torch.zeros_like(directions)
@@ -68,7 +135,11 @@ class Hessian:
         import torch
 
         at = self.point.detach().clone().requires_grad_()
-        (gradient,) = torch.autograd.grad(loss(at), at, create_graph=True, materialize_grads=True)
+        value = loss(at)
+        # `once_differentiable` leaves its mark only if the incoming gradient has a graph.
+        one = torch.ones_like(value, requires_grad=True)
+        (gradient,) = torch.autograd.grad(value, at, one, create_graph=True, materialize_grads=True)
+        check_differentiable(gradient)
         return at, gradient
 
     def forms(self, directions: Tensor) -> Tensor:

@@ -152,11 +152,11 @@ def probe_losses(snapshot: Snapshot, examples: int) -> dict[str, ProbeLoss]:
     """Return the loss on the first `examples` training examples around the mean model, named "", and each twin."""
     judged, d = snapshot.judged(), snapshot.network.layout.d
     head = snapshot.train.head(examples)
-    split = Split(head.x.double(), head.y)
+    network, split = snapshot.for_float64(judged.network).exact, Split(head.x.double(), head.y)
 
     def around(p: Params) -> ProbeLoss:
         row = p.matrix[0].double()
-        return ProbeLoss(judged.network.exact, snapshot.network.layout, split, row[:d], row[d:])
+        return ProbeLoss(network, snapshot.network.layout, split, row[:d], row[d:])
 
     return {"": around(judged.mean)} | {name: around(twin) for name, twin in judged.twins.items()}
 
@@ -171,9 +171,10 @@ def replica_losses(snapshot: Snapshot, examples: int) -> list[ProbeLoss]:
         own = snapshot.train.head_of(snapshot.shards[replica], examples)
         return Split(snapshot.train.x[own], snapshot.train.y[own])
 
+    network = snapshot.for_float64(judged.network).exact
     splits = [split_of(replica) for replica in range(judged.replicas.rows)]
     return [
-        ProbeLoss(judged.network.exact, snapshot.network.layout, Split(split.x.double(), split.y), row[:d], row[d:])
+        ProbeLoss(network, snapshot.network.layout, Split(split.x.double(), split.y), row[:d], row[d:])
         for split, row in zip(splits, judged.replicas.matrix.double(), strict=True)
     ]
 

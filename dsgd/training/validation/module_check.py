@@ -61,6 +61,8 @@ def proposed_for(run: Run, data: DataSet, module: nn.Module, real: RealModule | 
 
     criterion, x = losses.criterion(run.loss, data), torch.empty(0, *data.train.shape)
     network = replace(proposed(module, criterion, x, data.call(module), data.targets), real=real)
+    sizes = [size for size in (run.batch_size, run.micro_batch_size) if isinstance(size, int) and size]
+    network = replace(network, pass_size=min(sizes, default=0))
     own = model_loss_of(data) if criterion == OF_MODEL else None
     return replace(network, model_loss=own, by_token=data.targets == "positions" and (data.by_token or bool(own)))
 

@@ -2,14 +2,17 @@
 
 import math
 import re
+from dataclasses import replace
 
 import pytest
 
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.answer import answer_of, digits, hundredths, percent, table_of
+from dsgd.study.equivalence.answer import answer_of
+from dsgd.study.equivalence.figure import figure_of
 from dsgd.study.equivalence.findings import arm_of, power_of
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
+from dsgd.study.equivalence.tables import digits, hundredths, percent, table_of
 
 TWINS = ("centralized", "rotated")
 WOBBLE = (-0.02, 0.0, 0.01, 0.02, -0.01)
@@ -37,38 +40,80 @@ def arm(seeds=5, batch=64, **planted):
     return arm_of(batch, [history(seed, **planted) for seed in range(seeds)], TWINS)
 
 
+def changed(twins=TWINS, **columns):
+    """The arm of five seeds with these columns in every row after the start."""
+    return arm_of(64, [[row | columns if row["step"] else row for row in history(seed)] for seed in range(5)], twins)
+
+
+def rows_of(*arms):
+    return {row[0]: row[1:] for row in table_of(arms)[0].rows}
+
+
+GRADIENT = "in the gradient only"
+
+
 @pytest.mark.parametrize(
     ("planted", "verdict", "said"),
     [
-        (
-            {},
-            "yes",
-            "^Yes: .* explains 90 % .* 0.50 .* times as sharp .* SAM 0.50 .* times: it repeats most of this change.$",
-        ),
-        ({"sharp": 2.0, "twin": 2.0}, "yes", "ends 2.00 .* repeats most"),
-        ({"sharp": 1.0, "twin": 1.0, "apart": 0.1}, "yes", "explains 90 % .* of the distance between the two"),
-        ({"twin": 0.8}, "partly", "^Partly: .* SAM 0.80 .* repeats a part of this change"),
-        ({"twin": 1.0, "apart": 0.1}, "partly", "does not clearly repeat this change, but explains 90 %"),
-        ({"share": 0.0}, "partly", "^Partly: .* explains nothing of .* repeats most"),
-        ({"twin": 1.0}, "in the gradient only", "^In the gradient only: .* SAM 1.00 .* does not clearly repeat"),
-        ({"twin": 2.0}, "in the gradient only", "it does the opposite"),
-        ({"twin": 0.1}, "in the gradient only", "does not clearly repeat"),
-        ({"sharp": 1.0, "twin": 1.0}, "in the gradient only", "no clear change, and .* not clearly follow its path"),
-        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, "in the gradient only", "no clear change"),
-        ({"sharp": 1.0, "twin": 1.0, "losses": (1.2, 1.2)}, "in the gradient only", "no clear change"),
-        ({"sharp": 0.0}, "in the gradient only", "The sharpness cannot be compared"),
-        ({"share": -0.5, "twin": 1.0}, "no", r"^No: .* explains nothing of .* \(its share is -50 %"),
+        ({}, "yes", "^Yes: .* explains 90 % .* 0.50 .* as sharp .* 0.50 .* reproduces most of the change.$"),
+        ({"sharp": 2.0, "twin": 2.0}, "yes", "^Yes: .* ends 2.00 .* reproduces most"),
+        ({"sharp": 1.0, "twin": 1.0, "apart": 0.1}, "yes", "explains 90 % .* of D-SGD's distance"),
+        ({"twin": 0.8}, "partly", "^Partly: .* 0.80 .* reproduces part of the change.$"),
+        ({"sharp": 0.94, "twin": 0.94}, "partly", "^At least partly: .* at least 37 % of the change. More seeds"),
+        ({"share": 0.51}, "partly", "^At least partly: .* reproduces most .* More seeds"),
+        ({"twin": 1.0, "apart": 0.1}, "partly", "^Partly: .* does not match. SAM explains 90 %"),
+        ({"share": -0.01}, "partly", "^Partly: .* almost none of .* reproduces most"),
+        ({"twin": 1.0}, GRADIENT, "^In the gradient only: .* 1.00 .* does not match.$"),
+        ({"twin": 2.0}, GRADIENT, "^In the gradient only: .* the opposite change"),
+        ({"twin": 0.1}, GRADIENT, "does not match"),
+        ({"sharp": 0.96, "twin": 0.96}, GRADIENT, "^At least in the gradient: .* is unclear. More seeds"),
+        ({"sharp": 1.0, "twin": 1.0}, GRADIENT, "^At least in the gradient: .* neither shown nor excluded"),
+        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, GRADIENT, "^In the gradient only: .* does not change"),
+        ({"sharp": 1.0, "twin": 1.0, "losses": (1.2, 1.2)}, GRADIENT, "neither shown nor excluded"),
+        ({"sharp": 0.0}, GRADIENT, "^At least in the gradient: .* The sharpness cannot be compared"),
+        ({"share": -0.5, "twin": 1.0}, "no", r"^No: .* almost none of .* \(fraction explained: -50 %"),
+        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "no", "^At most partly: .* an uncertain part"),
         ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "^Unclear: "),
         ({"seeds": 1}, "unclear", "^One seed cannot decide: .* 88 % of"),
         ({"spread": False}, "no spread", "^There is nothing to explain"),
     ],
 )
-def test_the_answer_is_two_sentences_that_follow_from_the_numbers(planted, verdict, said):
+def test_the_answer_follows_from_both_confidence_limits(planted, verdict, said):
     found = arm(**planted)
-    answer = answer_of([found], None, "fixed")
+    answer = answer_of([found], "fixed")
     assert found.verdict == verdict
     assert re.search(said, answer), answer
-    assert len(re.findall(r"\.(?: |$)", answer)) == 2
+
+
+@pytest.mark.usefixtures("undrawn")
+@pytest.mark.parametrize(
+    ("columns", "said"),
+    [
+        ({"explained_share": None, "explained_unresolved": "rounding"}, "lost in rounding error"),
+        ({"explained_share": None, "explained_unresolved": "sampling"}, "lost in sampling error"),
+        ({"edge_lambda_max": None, "edge_residual": None, "edge_missing": "no Hessian"}, ": no Hessian."),
+    ],
+)
+def test_a_missing_number_gets_its_reason(small, columns, said):
+    histories = [[row | columns for row in history(seed)] for seed in range(2)]
+    found = arm_of(16, histories, TWINS)
+    assert said in answer_of([found], "fixed")
+    assert any(said in note for note in notes_of(Plan(small()), [found], histories))
+    assert ("sharpness" in figure_of([found]).caption) == ("edge_missing" not in columns)
+
+
+def test_the_threshold_is_compared_with_the_sharpness_of_the_training_loss():
+    found = changed(edge_lambda_max=8.0, edge_training_lambda_max=0.4)
+    assert (found.values["lr_sharpness"].estimate, found.threshold) == (4.0, "below")
+    assert rows_of(found)["training sharpness / stability threshold, halfway"] == ["0.30"]
+    assert changed(edge_lambda_max=8.0, explained_statistics="batch statistics").threshold == "unknown"
+
+
+def test_the_noise_of_the_rotated_twin_is_not_shown_as_a_negative_fraction():
+    own = {f"antithetic_{name}": 1.0 for name in ("distance", "train_loss", "test_loss", "test_accuracy")}
+    found = changed((*TWINS, "antithetic"), rotated_distance=math.sqrt(2), **own)
+    assert percent(found.values["path_share"]) == "-41 %"
+    assert [cells for label, cells in rows_of(found).items() if "distance explained" in label] == [["0 %"]]
 
 
 def test_a_closed_spread_at_the_end_does_not_raise_the_share():
@@ -85,8 +130,8 @@ def test_one_seed_shows_the_interval_of_its_draws():
     assert arm_of(64, [rows], TWINS).course["share"][10] == Interval(0.9, 0.7, 0.95, 1)
 
 
-@pytest.mark.parametrize(("power", "trend"), [(-1, "falls"), (0, "shows no clear change"), (1, "grows")])
-def test_the_power_in_the_batch_is_the_planted_one(power, trend):
+@pytest.mark.parametrize("power", [-1, 0, 1])
+def test_the_power_in_the_batch_is_the_planted_one(power):
     histories = {
         batch: {seed: history((seed + k) % 5, regulariser=0.1 * batch**power) for seed in range(5)}
         for k, batch in enumerate((16, 64, 256))
@@ -94,9 +139,8 @@ def test_the_power_in_the_batch_is_the_planted_one(power, trend):
     found = power_of(histories)
     assert found.lo < power < found.hi < found.lo + 0.05
     arms = [arm_of(batch, [*by_seed.values()], TWINS) for batch, by_seed in histories.items()]
-    assert f"At a fixed learning rate, the regulariser that SAM adds to the loss {trend} as" in answer_of(
-        arms, found, "fixed"
-    )
+    answer = answer_of([replace(one, values=one.values | {"power": found}, lr=0.5) for one in arms], "fixed")
+    assert re.search(f"At a fixed learning rate of 0.5, .* exponent {power:.2f} ", answer)
 
 
 def test_the_power_takes_only_seeds_with_a_positive_regulariser_at_every_batch():
@@ -108,14 +152,17 @@ def test_the_power_takes_only_seeds_with_a_positive_regulariser_at_every_batch()
 
 def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
     ended = arm_of(256, [], TWINS, ["seed 0: the twin centralized is not finite"])
-    arms = [arm(batch=16), arm(twin=1.0), ended]
-    missing = Interval(None, None, None, 0)
-    assert answer_of(arms, missing, "scaled").startswith("Yes at a batch of 16, in the gradient only at 64: ")
-    rows = {row[0]: row[1:] for row in table_of(arms, missing, TWINS, [10, 20]).rows}
+    arms = [arm(batch=16), arm(sharp=0.66, twin=1.2), ended]
+    arms = [replace(one, values=one.values | {"power": Interval(None, None, None, 0)}) for one in arms]
+    answer, rows = answer_of(arms, "scaled"), rows_of(*arms)
+    assert re.match("Average-direction SAM explains most .* size 16; .* but not .* size 64; .* diverged.* 256", answer)
+    assert (
+        "below its stability threshold at total batch size 16, and at the threshold at total batch size 64." in answer
+    )
     assert rows["answer"] == ["yes", "in the gradient only", "diverged"]
     assert rows["seeds that diverged"] == ["0", "0", "1"]
-    assert rows["the largest that is stable (the edge)"] == ["0.667", "0.667", "not known"]
-    assert answer_of([ended], None, "fixed").startswith("No answer: the runs diverged (seed 0: the twin centralized")
+    assert rows["its stability threshold"] == ["0.667", "0.667", "-"]
+    assert answer_of([ended], "fixed").startswith("No answer: the runs diverged (seed 0: the twin centralized")
 
 
 @pytest.mark.parametrize(("early", "advised"), [(0.2, True), (2.0, False)])
@@ -124,7 +171,7 @@ def test_a_larger_rate_is_advised_only_if_no_point_was_near_the_edge(small, earl
     for rows in histories:
         rows[1]["edge_lambda_max"], rows[2]["centralized_edge_lambda_max"] = early, 0.2
     notes = notes_of(Plan(small()), [arm_of(16, histories, TWINS)], histories)
-    assert any("A larger rate" in note for note in notes) == advised
+    assert any("a larger learning rate" in note for note in notes) == advised
 
 
 def test_numbers_are_short():

@@ -39,8 +39,8 @@ def realistic(shape, classes):
 def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     command = ("equivalence", *RUN, *QUICK, "--out", "runs/mine", "--seeds")
     status, out, err = dsgd_command(*command, "1")
-    assert (status, out.startswith("One seed cannot decide"), "- kinks: " in out) == (0, True, True)
-    assert err.startswith("1 run of 4 steps for D-SGD and 2 twins")
+    assert (status, out.startswith("One seed cannot decide"), "- non-smooth loss: " in out) == (0, True, True)
+    assert err.startswith("1 run of 4 steps for D-SGD and 4 twins")
     (first,) = Path("runs/mine/runs").glob("*/summary.json")
     written = first.stat().st_mtime_ns
 
@@ -167,6 +167,7 @@ def test_the_demo_gives_the_answer_of_the_readme(dsgd_command):
     (line,) = re.findall(r"\ndemo:.*\n\t\$\(BIN\)/dsgd (.*)", (ROOT / "Makefile").read_text("utf-8"))
     shutil.copytree(ROOT / "docs" / "examples", "docs/examples")
     status, out, _ = dsgd_command(*line.split())
+    assert ("SAM baseline" in out, len(out.splitlines()) <= 22, max(map(len, out.splitlines())) <= 100) == (True,) * 3
     (promised,) = re.findall(r"```text\n(Yes: .*?)\n```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL)
     # At the edge of stability rounding decides a path, so the numbers vary between machines.
     assert (status, re.sub(r"[\d.\s]", "", out).startswith(re.sub(r"[\d.\s]", "", promised))) == (0, True)

@@ -4,6 +4,7 @@ import random
 import sys
 from collections import ChainMap
 from functools import cache
+from pathlib import Path
 from unittest.mock import patch
 
 import numpy as np
@@ -60,7 +61,8 @@ def undrawn(monkeypatch):
     """Figures are put together but come out empty: their layout takes most of a report's time."""
 
     def blank(drawing, file, **_):
-        file.write('<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 1 1"></svg>')
+        write = file.write_text if isinstance(file, Path) else file.write
+        write('<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 1 1"></svg>')
 
     monkeypatch.setattr("matplotlib.layout_engine.ConstrainedLayoutEngine.execute", lambda engine, drawing: None)
     monkeypatch.setattr("matplotlib.figure.Figure.savefig", blank)

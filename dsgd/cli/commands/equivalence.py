@@ -15,13 +15,13 @@ def equivalence(
         list[str],
         typer.Argument(
             metavar="[CONFIG] [a.b=c]...",
-            help="YAML configuration file, then overrides, as for dsgd run.",
+            help="YAML configuration file, then overrides, as for dsgd run. Several values make a sweep.",
             autocompletion=completion.configurations,
         ),
     ],
     seeds: Annotated[int, typer.Option(help="Number of seeds, from the run's seed on.")] = 5,
     batches: Annotated[
-        str | None, typer.Option(metavar="B1,B2,...", help="Total batches over all replicas, in place of the run's.")
+        str | None, typer.Option(metavar="B1,B2,...", help="Total batch sizes over all replicas, to compare.")
     ] = None,
     rate: Annotated[
         str, typer.Option(metavar="fixed|scaled", help="Keep the learning rate, or scale it with the batch.")
@@ -33,6 +33,9 @@ def equivalence(
     ] = False,
     borrow_preconditioner: Annotated[
         bool, typer.Option("--borrow-preconditioner", help="Let the twins divide by the replicas' second moments.")
+    ] = False,
+    no_baseline: Annotated[
+        bool, typer.Option("--no-baseline", help="Do not train the centralized SAM baseline, spectral_sam.")
     ] = False,
     out: Annotated[
         Path | None, typer.Option(metavar="DIR", help="Folder for the results. Finished runs in it are reused.")
@@ -47,12 +50,13 @@ def equivalence(
 ) -> None:
     """Measure how much of a run SAM explains.
 
-    Train any run over several seeds, beside a centralized twin and an average-direction SAM twin: dsgd equivalence
-    my.yaml --batches 512,2048,8192. The same command continues after an interruption.
+    Train any run over several seeds, beside centralized SGD and average-direction SAM: dsgd equivalence my.yaml
+    --batches 512,2048,8192. Sweep any setting: dsgd equivalence my.yaml topology=ring,exponential n=8,16. The folder
+    gets a report, the figure as PDF and the table as LaTeX. The same command continues after an interruption.
     """
     from dsgd.cli.train.equivalence import Asked, answer
 
     path, overrides = config_and_overrides(arguments)
     words = (*overrides, *overrides_of(device, insecure_cluster))
     asked = Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers, borrow_preconditioner)
-    answer(replace(asked, track=tuple(track or ())), dry_run, as_json)
+    answer(replace(asked, track=tuple(track or ()), baseline=not no_baseline), dry_run, as_json)

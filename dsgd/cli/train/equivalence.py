@@ -13,18 +13,19 @@ import typer
 from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.plugins import known_parts, warn_of_changes
+from dsgd.cli.train import sweep
 from dsgd.cli.train.run import check_machine
-from dsgd.cli.train.sweep import trainer_for
-from dsgd.config import Config, ConfigError, load
+from dsgd.config import Config, ConfigError
 from dsgd.config.sweeps import read_sweep
 from dsgd.recording.same_run import changed_data
 from dsgd.recording.signals import status_of, terminable
 from dsgd.storage.files import disk_error, is_unwritten
 from dsgd.storage.locks import Busy
 from dsgd.storage.run_folder import RUNS, valid_name
+from dsgd.study.analysis.keys import Key
 from dsgd.study.equivalence.found import in_text
 from dsgd.study.equivalence.measure import conduct, estimate
-from dsgd.study.equivalence.plan import Plan
+from dsgd.study.equivalence.plan import plans_of
 from dsgd.study.sweeps import StudyError
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named
@@ -49,6 +50,7 @@ class Asked:
     workers: int
     borrow_preconditioner: bool = False
     track: tuple[str, ...] = ()
+    baseline: bool = True
 
     def command(self, folder: Path) -> str:
         """Return the command that continues this one."""
@@ -57,6 +59,7 @@ class Asked:
         spelled = [word for name, value in options.items() for word in (f"--{name}", str(value))]
         given = [*([str(self.path)] if self.path else []), *self.words]
         flags = ["--orders"] * self.orders + ["--borrow-preconditioner"] * self.borrow_preconditioner
+        flags += ["--no-baseline"] * (not self.baseline)
         flags += [word for name in self.track for word in ("--track", name)]
         return shlex.join(["dsgd", "equivalence", *given, *spelled, *flags, *named()])
 
@@ -76,22 +79,27 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
         typer.Exit: A signal ended the command, or all runs diverged.
         StudyError: A run failed, or the folder cannot be written.
     """
-    config = _config(asked)
-    folder = asked.out or RUNS / valid_name(f"equivalence-{config.name[:70]}-{key(config.run)[:8]}")
+    configs = _configs(asked)
+    swept, config = next(iter(configs.items()))
+    # A sweep's folder is named by its first run, so that it stays the same if values are appended.
+    name = "-".join([config.name, *(re.sub(r"\W", "_", one) for one, _ in swept.settings)])
+    folder = asked.out or RUNS / valid_name(f"equivalence-{name[:70]}-{key(config.run)[:8]}")
     command, backend = asked.command(folder), config.backend
     try:
-        measured = asked.points, asked.examples, asked.orders
-        plan = Plan(config.run, asked.seeds, asked.totals(), asked.rate, *measured, asked.borrow_preconditioner)
+        names = ("seeds", "rate", "points", "examples", "orders", "borrow_preconditioner", "baseline")
+        runs = {setting: one.run for setting, one in configs.items()}
+        plans = plans_of(runs, batches=asked.totals(), **{option: vars(asked)[option] for option in names})
         # The twins need memory too. The smallest batch stands for all: one that is too large gets a message of its own.
-        check_machine(Config(config.name, next(iter(plan.runs.values()))[0], backend, config.keeping))
+        for plan in plans.values():
+            check_machine(Config(config.name, plan.first, backend, config.keeping))
         warn_of_gpu(backend)
         if dry_run:
-            cost = estimate(plan, folder, backend)
-            output.say(*data_lines([config.run]))
+            cost = estimate(plans, folder, backend)
+            output.say(*data_lines(runs.values()))
             output.show(asdict(cost) | {"folder": str(folder)}, str(cost), as_json)
             return
         with terminable():
-            found = conduct(plan, trainer_for(folder, config, asked.workers, asked.track), command=command)
+            found = conduct(plans, sweep.trainer_for(folder, config, asked.workers, asked.track), command=command)
     except KeyboardInterrupt as error:
         output.say(f"interrupted; finished runs and checkpoints are kept; to continue: {command}")
         raise typer.Exit(status_of(error)) from None
@@ -109,10 +117,9 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
         raise typer.Exit(1)
 
 
-def _config(asked: Asked) -> Config:
-    """Read the configuration; the folder of a run stands for its own."""
-    if swept := read_sweep(asked.words).swept:
-        raise ConfigError(f"{next(iter(swept))}: got several values; expected one: --seeds and --batches vary the run")
+def _configs(asked: Asked) -> dict[Key, Config]:
+    """Read the configuration of each setting of a sweep, or the only one. The folder of a run stands for its own."""
+    swept = read_sweep(asked.words)
     if asked.path and asked.path.suffix == ".py":
         raise ConfigError(
             f"{asked.path}: got a program; expected a YAML file. Call dsgd.equivalence(run) in it, or register its "
@@ -120,7 +127,8 @@ def _config(asked: Asked) -> Config:
         )
     path = asked.path / "config.yaml" if asked.path and (asked.path / "config.yaml").is_file() else asked.path
     with known_parts(path, "dsgd.equivalence(run)", asked.words):
-        config = load(path, asked.words)
+        points, _ = sweep.points_of(sweep.Asked(swept, path), can_skip=False)
+    config = points[0].config
     if path:
         warn_of_changes(path)
     # The answer would pass for one about the folder's run. Who overrides the task asks for other data.
@@ -130,4 +138,9 @@ def _config(asked: Asked) -> Config:
             f"{asked.path}: got other data than the run was trained with ({changed[0]}); expected the same: put them "
             f"back, or give {path} to train on the present ones"
         )
-    return config
+    configs = {}
+    for point, choice in zip(points, swept.choices(), strict=True):
+        # A key must be hashable, so lists and mappings stay as they were typed.
+        values = {name: one for name, one in swept.values(choice).items() if not isinstance(one, list | dict)}
+        configs[Key(**choice | values)] = point.config
+    return configs

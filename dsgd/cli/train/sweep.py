@@ -112,8 +112,8 @@ class Point:
         return label_of(self.choice)
 
 
-def points_of(asked: Asked) -> tuple[list[Point], list[dict[str, Any]]]:
-    """Return the combinations to train, and the table's rows for those that are skipped.
+def points_of(asked: Asked, can_skip: bool = True) -> tuple[list[Point], list[dict[str, Any]]]:
+    """Return the combinations to train, and the table's rows for those that are skipped, if the command can.
 
     Raises:
         ConfigError: A combination is invalid and cannot be skipped, or two are the same run.
@@ -133,7 +133,7 @@ def points_of(asked: Asked) -> tuple[list[Point], list[dict[str, Any]]]:
         lines = [
             f"{one}{label and f' (at {label})'}{_for_one_part(one, asked.sweep)}" for one, label in problems.items()
         ]
-        lines[-1] += "; --skip-unsupported trains the other runs" if points else ""
+        lines[-1] += "; --skip-unsupported trains the other runs" if points and can_skip else ""
         raise ConfigError(*lines)
     _refuse_equal(points)
     output.say(*(f"skipped {row['label']}: {row['error']}" for row in skipped))

@@ -1,172 +1,168 @@
-"""Put the findings into two sentences and one table."""
+"""Put the findings into a few sentences."""
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Sequence
 
-from dsgd.reports.pages import Table
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.findings import DSGD, MISSING, MOST, SOME, Arm, change_of, excludes
-from dsgd.study.equivalence.plan import CENTRALIZED, Rate
+from dsgd.study.equivalence.findings import DSGD, MOST, NOTHING, SOME, Arm, change_of, is_unchanged, path_of, value_of
+from dsgd.study.equivalence.plan import BASELINE, Rate
+from dsgd.study.equivalence.tables import has_batches, hundredths, name_of, percent, setting_of
 
 QUESTION = "Does average-direction SAM explain how this run of D-SGD differs from centralized training?"
 DIFFERENCE = "the difference between D-SGD's mean gradient and SGD's"
-CAPTION = (
-    "The twins are single models that see the replicas' mini-batches. The SAM twin takes its gradients at random "
-    "points with the replicas' covariance. Sharpness is the Hessian's largest eigenvalue, and the regulariser is the "
-    "rise of the loss that the spread causes. Values without a step are those at the end. Brackets are 95 % intervals "
-    "over seeds."
-)
+UNRESOLVED = {
+    "zero": "is zero, as for a quadratic loss",
+    "rounding": "is lost in rounding error",
+    "sampling": "is lost in sampling error (raise --examples)",
+}
+UNDECIDED = ("at least partly", "at least in the gradient", "at most partly", "unclear")
+CLAIMS = {  # each has SAM as its subject
+    "yes": "explains most of D-SGD's effect on both the gradient and the trained model",
+    "at least partly": "explains at least part of D-SGD's effect on the trained model",
+    "partly": "explains part of D-SGD's effect on the trained model",
+    "at least in the gradient": "accounts for D-SGD's gradient at least in part, with the trained model undecided,",
+    "in the gradient only": "accounts for D-SGD's gradient at least in part, but not for the trained model,",
+    "at most partly": "explains at most part of D-SGD's effect",
+    "no": "does not explain D-SGD's effect",
+    "unclear": "is neither confirmed nor ruled out",
+    NOTHING: "has nothing to explain",
+    "diverged": "cannot be tested, since training diverged,",
+}
+SIDES = {"below": "below", "at": "at", "above": "above", "unclear": "on an undecided side of"}
+MOST_NAMED = 3  # settings in one clause; the table names all
 
 
-def percent(found: Interval, decimals: int = 0) -> str:
-    """Format a share: 87 % [82, 91]."""
-
-    def text(value: float) -> str:
-        return f"{round(100 * value, decimals) or 0.0:.{decimals}f}"
-
-    return _formatted(found, text, " %")
-
-
-def digits(found: Interval) -> str:
-    """Format a number with three significant digits: 0.552 [0.510, 0.598]."""
-
-    def text(value: float) -> str:
-        if not 1e-3 <= abs(value) < 1e5:
-            return f"{value:.2e}" if value else "0"
-        return f"{value:.{max(0, 2 - math.floor(math.log10(abs(value))))}f}"
-
-    return _formatted(found, text)
-
-
-def hundredths(found: Interval) -> str:
-    """Format a ratio or a power: 0.55 [0.51, 0.60]."""
-    return _formatted(found, lambda value: f"{round(value, 2) or 0.0:.2f}" if abs(value) < 1e4 else f"{value:.1e}")
-
-
-def _formatted(found: Interval, text: Callable[[float], str], unit: str = "") -> str:
-    if found.estimate is None:
-        return "not known"
-    if found.lo is None or found.hi is None or found.lo == found.hi:
-        return f"{text(found.estimate)}{unit}"
-    return f"{text(found.estimate)}{unit} [{text(found.lo)}, {text(found.hi)}]"
-
-
-def answer_of(arms: Sequence[Arm], power: Interval | None, rate: Rate) -> str:
-    """Return the answer in two sentences."""
-    measured = [arm for arm in arms if arm.verdict not in ("diverged", "no spread")]
-    if not measured and (ended := [arm for arm in arms if arm.verdict == "diverged"]):
-        return f"No answer: the runs diverged ({ended[0].diverged[0]}). Lower the learning rate."
-    if not measured:
+def answer_of(arms: Sequence[Arm], rate: Rate) -> str:
+    """Return the answer, which begins with the conclusion."""
+    if all(arm.verdict == "diverged" for arm in arms):
+        return f"No answer: the runs diverged ({arms[0].diverged[0]}). Lower the learning rate."
+    if all(arm.verdict == "no spread" for arm in arms):
         return (
             "There is nothing to explain: the replicas were equal at every measurement. "
-            "Take a graph or an algorithm that leaves them apart."
+            "Use a topology or an algorithm that does not reach consensus in each step."
         )
-    if power is None:
-        return f"{_of_gradient(arms[0])} {_of_training(arms[0])}"
-    return f"{_of_batches(measured)} {_of_power(power, rate)}"
+    if all(arm.conclusion == NOTHING for arm in arms):
+        return f"There is nothing to explain: {DIFFERENCE} {UNRESOLVED['zero']}."
+    if len(arms) == 1:
+        sentences = [_of_gradient(arms[0]), _of_shards(arms[0]), _of_training(arms[0])]
+    else:
+        sentences = [*_of_sweep(arms), *(_of_batches(arms, rate) if has_batches(arms) else ())]
+    if any(arm.conclusion in UNDECIDED and arm.seeds > 1 and not arm.missing for arm in arms):
+        sentences.append("More seeds are needed to narrow the answer.")
+    return " ".join(filter(None, sentences))
 
 
 def _of_gradient(arm: Arm) -> str:
     share = arm.values["share"]
-    opening = "One seed cannot decide" if arm.seeds == 1 else arm.verdict.capitalize()
+    opening = "One seed cannot decide" if arm.seeds == 1 else arm.conclusion.capitalize()
     if share.estimate is None:
-        return f"{opening}: {DIFFERENCE} is too small to measure."
-    if share.estimate <= 0:
-        return f"{opening}: average-direction SAM explains nothing of {DIFFERENCE} (its share is {percent(share)})."
-    return f"{opening}: average-direction SAM explains {percent(share)} of {DIFFERENCE}."
+        return f"Unclear: {DIFFERENCE} {UNRESOLVED[arm.missing['share']]}."
+    if share.estimate > 0:
+        return f"{opening}: average-direction SAM explains {percent(share)} of {DIFFERENCE}."
+    amount = "almost none" if share.hi is not None and share.hi < SOME else "an uncertain part"
+    return f"{opening}: average-direction SAM explains {amount} of {DIFFERENCE} (fraction explained: {percent(share)})."
+
+
+def _of_shards(arm: Arm) -> str:
+    """Say what else is in the gradient difference where each replica has its own shard."""
+    sam, own, cosine, common = (
+        value_of(arm, name) for name in ("sam_term", "heterogeneity_term", "cosine", "common_share")
+    )
+    sentences = []
+    if sam.n and own.n:
+        opposed = f"; the two work against each other (cosine {hundredths(cosine)})" * ((cosine.hi or 0.0) < 0)
+        sentences.append(
+            f"The replicas' shards differ, which adds a heterogeneity term {hundredths(own)} times as long as that "
+            f"difference, where SAM's term has {hundredths(sam)}{opposed}."
+        )
+    if common.n:
+        sentences.append(f"On the common loss, which has no heterogeneity term, SAM explains {percent(common)}.")
+    return " ".join(sentences)
 
 
 def _of_training(arm: Arm) -> str:
-    """Say how sharp D-SGD ends, and what of its training the SAM twin repeats."""
-    values, twin = arm.values, "a twin that trains by SAM"
-    own, sam = (values[f"sharpness_ratio_{model}"] for model in (DSGD, arm.twins[1]))
+    """Say how sharp D-SGD ends, how much of that the SAM twin reproduces, and what the baseline predicts."""
+    own, sam, baseline = (value_of(arm, f"sharpness_ratio_{model}") for model in (DSGD, arm.twins[1], BASELINE))
+    path, share = path_of(arm.values), arm.values["sharpness_share"]
+    distance = f" SAM explains {percent(path)} of D-SGD's distance from centralized training."
+    distance *= (path.lo or 0.0) >= SOME
     if own.estimate is None or sam.estimate is None:
-        return "The sharpness cannot be compared, since a model ends without a positive one."
-    path, least = values["path_share"], values["sharpness_share"].lo or 0.0
-    sharp = f"D-SGD ends {hundredths(own)} times as sharp as centralized training"
-    both = f"{sharp}, and {twin} {hundredths(sam)} times"
-    distance = f"explains {percent(path)} of the distance between the two" if (path.lo or 0.0) >= SOME else ""
-    if arm.seeds == 1:
-        return f"{both}."
-    if not change_of(own):
-        return f"{sharp}, which is no clear change, and {twin} {distance or 'does not clearly follow its path'}."
-    if least >= SOME:
-        return f"{both}: it repeats {'most' if least >= MOST else 'a part'} of this change."
-    failing = "does the opposite" if change_of(sam) == -change_of(own) else "does not clearly repeat this change"
-    return f"{both}: it {failing}{f', but {distance}' if distance else ''}."
-
-
-def _of_batches(arms: Sequence[Arm]) -> str:
-    batches = {one.verdict: [str(arm.batch) for arm in arms if arm.verdict == one.verdict] for one in arms}
-    each = ", ".join(f"{verdict} at {' and '.join(totals)}" for verdict, totals in batches.items())
-    opening = (arms[0].verdict if len(batches) == 1 else each.replace(" at ", " at a batch of ", 1)).capitalize()
-    if max(arm.seeds for arm in arms) == 1:
-        opening = "One seed cannot decide"
-    first, last = (percent(arm.values["share"]) for arm in (arms[0], arms[-1]))
-    where = f"at a total batch of {arms[0].batch}" + (f", and {last} at {arms[-1].batch}" if len(arms) > 1 else "")
-    return f"{opening}: average-direction SAM explains {first} of {DIFFERENCE} {where}."
-
-
-def _of_power(power: Interval, rate: Rate) -> str:
-    opening = "At a fixed learning rate" if rate == "fixed" else "With a learning rate that grows with the batch"
-    if power.estimate is None:
-        return "The regulariser has no power in the batch, since no seed has a positive one at every batch."
-    trend = "shows no clear change"
-    if excludes(power, 0.0):
-        trend = "falls" if power.estimate < 0 else "grows"
-    scaling = f"it goes as the batch to the power {hundredths(power)}"
-    return f"{opening}, the regulariser that SAM adds to the loss {trend} as the batch grows: {scaling}."
-
-
-def table_of(arms: Sequence[Arm], power: Interval | None, twins: Sequence[str], steps: Sequence[int]) -> Table:
-    """Return a row for each quantity, and a column for each batch."""
-    rows = [["answer", *(arm.verdict for arm in arms)]]
-    for step in steps:
-        shares = (arm.course.get("share", {}).get(step, MISSING) for arm in arms)
-        rows.append([f"difference in gradient explained, step {step}", *map(percent, shares)])
-    for label, name, text in _quantities(arms, twins, steps):
-        rows.append([label, *(text(arm.values.get(name, MISSING)) for arm in arms)])
-    if power is not None:
-        rows.append(["power of the regulariser in the batch", hundredths(power), *[""] * (len(arms) - 1)])
-    if any(arm.diverged for arm in arms):
-        rows.append(["seeds that diverged", *(str(len(arm.diverged)) for arm in arms)])
-    return Table("The numbers", ["", *(f"total batch {arm.batch}" for arm in arms)], rows, CAPTION)
-
-
-def _quantities(
-    arms: Sequence[Arm], twins: Sequence[str], steps: Sequence[int]
-) -> Iterator[tuple[str, str, Callable[[Interval], str]]]:
-    """Yield label, name and format of each row."""
-
-    def known(name: str) -> bool:
-        return any(arm.values.get(name, MISSING).n for arm in arms)
-
-    models = labels_of(twins)
-    yield "difference in gradient explained, in all", "share", percent
-    yield from ((f"sharpness: {label}", f"sharpness_{model}", digits) for model, label in models.items())
-    if any(change_of(arm.values.get(f"sharpness_ratio_{DSGD}", MISSING)) for arm in arms):
-        yield "change of sharpness explained", "sharpness_share", percent
-    yield from ((f"training loss: {label}", f"train_loss_{model}", digits) for model, label in models.items())
-    if known(f"test_accuracy_{DSGD}"):
-        tenths = partial(percent, decimals=1)
-        yield from ((f"test accuracy: {label}", f"test_accuracy_{model}", tenths) for model, label in models.items())
+        why = arm.missing.get("sharpness", "a model ends without a positive Hessian eigenvalue")
+        return f"The sharpness cannot be compared: {why.rstrip('.')}.{distance}"
+    if share.lo is None or share.hi is None or not change_of(own):
+        reading = ": the sharpness does not change" if is_unchanged(own) else ": a change is neither shown nor excluded"
+    elif share.lo >= SOME:
+        amount = "most" if share.lo >= MOST else "part" if share.hi < MOST else f"at least {100 * share.lo:.0f} %"
+        reading, distance = f", which reproduces {amount} of the change", ""
+    elif change_of(sam) == -change_of(own):
+        reading = ", which is the opposite change"
     else:
-        yield from ((f"test loss: {label}", f"test_loss_{model}", digits) for model, label in models.items())
-    yield from ((f"distance of D-SGD from the {models[twin]}", f"distance_{twin}", digits) for twin in twins)
-    yield "distance explained", "path_share", percent
-    yield "regulariser, mean over the training", "regulariser", digits
-    middle = min(steps, key=lambda step: abs(2 * step - steps[-1]))
-    yield f"lr times D-SGD's sharpness, step {middle}", "lr_sharpness", digits
-    yield "the largest that is stable (the edge)", "lr_edge", digits
-    if any("order_residual" in arm.values for arm in arms):
-        yield "order of SAM's correction (theory: 2)", "order_correction", hundredths
-        yield "order of what SAM leaves (theory: 3)", "order_residual", hundredths
+        reading = ", which does not match" if share.hi < SOME else ": how well they match is unclear"
+    predicted = f" The centralized SAM baseline predicts {hundredths(baseline)} from the graph's spectrum."
+    return (
+        f"D-SGD ends {hundredths(own)} times as sharp as centralized training, and SAM with D-SGD's covariance "
+        f"{hundredths(sam)} times{reading * (arm.seeds > 1)}.{predicted * bool(baseline.n)}{distance}"
+    )
 
 
-def labels_of(twins: Sequence[str]) -> dict[str, str]:
-    """Return the labels of D-SGD and of the twins in tables and figures, by their names."""
-    ours = {DSGD: "D-SGD", CENTRALIZED: "centralized twin", twins[1]: "SAM twin"}
-    return ours | {name: f"twin {name}" for name in twins[2:]}
+def _of_sweep(arms: Sequence[Arm]) -> list[str]:
+    """Say where each conclusion holds, and the range of the fraction explained."""
+    groups = {claim: some for name, claim in CLAIMS.items() if (some := [a for a in arms if a.conclusion == name])}
+    claims = "; it ".join(f"{claim} {_where(some, arms)}" for claim, some in groups.items())
+    sentences = [f"Average-direction SAM {claims}."]
+    if max(arm.seeds for arm in arms) == 1:
+        sentences = ["One seed cannot decide whether average-direction SAM explains D-SGD."]
+    if shares := _range(arms, "share", percent):
+        sentences.append(f"SAM explains {shares} of {DIFFERENCE}.")
+    if lengths := _range(arms, "heterogeneity_term", hundredths):
+        sentences.append(f"Sharded data add a heterogeneity term {lengths} times as long as that difference.")
+    if common := _range(arms, "common_share", percent):
+        sentences.append(f"On the common loss of the shards, SAM explains {common}.")
+    return sentences
+
+
+def _of_batches(arms: Sequence[Arm], rate: Rate) -> list[str]:
+    """Say on which side of the stability threshold each batch size lies, and how the regulariser scales."""
+    sides = {words: some for side, words in SIDES.items() if (some := [arm for arm in arms if arm.threshold == side])}
+    clauses = [
+        f"{words} {'the threshold' if place else 'its stability threshold'} {_where(some, arms)}"
+        for place, (words, some) in enumerate(sides.items())
+    ]
+    threshold = f"Halfway through training, D-SGD is {', and '.join(clauses)}."
+    sentences = [threshold if sides else "The side of the stability threshold is not known for these runs."]
+
+    first = [*{setting_of(arm): arm for arm in arms}.values()]  # one arm of each setting
+    if not (powers := _range(first, "power", hundredths)):
+        return [
+            *sentences,
+            "SAM's regulariser has no scaling exponent: no seed has a positive one at every batch size.",
+        ]
+    opening = "With a learning rate proportional to the batch size"
+    if rate == "fixed":
+        opening = "At a fixed learning rate" + f" of {arms[0].lr:g}" * (len({arm.lr for arm in arms}) == 1)
+    theory = f"linear theory gives {'-1' if rate == 'fixed' else '+1'}, but only far below the threshold"
+    return [*sentences, f"{opening}, SAM's regulariser scales with the batch size with exponent {powers}; {theory}."]
+
+
+def _where(some: Sequence[Arm], arms: Sequence[Arm]) -> str:
+    """Name some of the arms: by their batch sizes, by one setting that selects them, or one by one."""
+    if len({*map(setting_of, arms)}) == 1:
+        return f"at total batch size{'s' * (len(some) > 1)} {_listed([str(arm.batch) for arm in some])}"
+    if len(some) == len(arms):
+        return "in both settings" if len(arms) == 2 else f"in all {len(arms)} settings"
+    for name, value in some[0].settings.items():
+        if [arm for arm in arms if arm.settings.get(name) == value] == some:
+            return f"for {name}={value}"
+    if len(some) > MOST_NAMED:
+        return f"in {len(some)} of the {len(arms)} settings"
+    return f"for {_listed([f'({name_of(arm)})' for arm in some])}"
+
+
+def _range(arms: Sequence[Arm], name: str, text: Callable[[Interval], str]) -> str:
+    found = sorted((one for arm in arms if (one := value_of(arm, name)).n), key=lambda one: one.estimate or 0.0)
+    return f"between {text(found[0])} and {text(found[-1])}" if len(found) > 1 else "".join(map(text, found))
+
+
+def _listed(texts: Sequence[str]) -> str:
+    return " and ".join(filter(None, (", ".join(texts[:-1]), texts[-1])))

@@ -15,7 +15,9 @@ from dsgd.gossip import Local
 from dsgd.metrics import Accuracy, Equivalence, Explained, Snapshot
 from dsgd.metrics.accuracy import evaluate
 from dsgd.metrics.numerics.gradient_comparison import gradients_of_orders
+from dsgd.metrics.numerics.hessian import Hessian, NoHessian
 from dsgd.metrics.numerics.probe_loss import probe_losses
+from dsgd.metrics.numerics.training_hessian import training_hessian
 from dsgd.reports.formatting import duration
 from dsgd.study.equivalence.plan import LANCZOS_STEPS, Plan
 from dsgd.training.engine.evaluation.finished_run import gradients_of
@@ -36,10 +38,11 @@ class Cost:
     Args:
         runs: The number of runs in all.
         missing: The number of those that are not finished.
-        steps: The steps of a run.
-        models: D-SGD and its twins, which each cost a step of all replicas.
+        steps: The steps of a run. In a sweep, this and the next two are the largest numbers.
+        models: D-SGD and its twins.
         measurements: The measurements of a run.
         seconds: The estimated time in one process on this machine; None for other backends.
+        uniform: All runs have the same steps, models and measurements.
     """
 
     runs: int
@@ -48,6 +51,7 @@ class Cost:
     models: int
     measurements: int
     seconds: float | None
+    uniform: bool = True
 
     def __str__(self) -> str:
         if not self.missing:
@@ -58,19 +62,19 @@ class Cost:
         often = "once" if self.measurements == 1 else f"{self.measurements} times"
         work = f"{self.steps} steps for D-SGD and {self.models - 1} twins, measured {often}"
         took = "only backend=local is timed" if self.seconds is None else f"about {duration(self.seconds)} here"
-        return f"{left} of {work}: {took}"
+        return f"{left} of {'' if self.uniform else 'up to '}{work}: {took}"
 
 
-def cost_of(plan: Plan, missing: Sequence[Run], backend: Backend) -> Cost:
+def cost_of(plans: Sequence[Plan], missing: Sequence[Run], backend: Backend) -> Cost:
     """Count the work; on the local backend also time a few steps, gradients and products with the Hessian."""
-    first = next(iter(plan.runs.values()))[0]
-    seconds = None
+    arms = [(plan, seeded) for plan in plans for seeded in plan.runs.values()]
+    seconds, wanted = None, {*map(id, missing)}
     if isinstance(backend, LocalBackend):
-        one_of = {run.batch_size: run for run in missing}
-        each = {size: _seconds(plan, run, backend) for size, run in one_of.items()}
-        seconds = sum(each[run.batch_size] for run in missing)
-    runs = sum(map(len, plan.runs.values()))
-    return Cost(runs, len(missing), first.steps, 1 + len(first.twins), len(plan.steps), seconds)
+        left = ((plan, [run for run in seeded if id(run) in wanted]) for plan, seeded in arms)
+        seconds = sum(len(runs) * _seconds(plan, runs[0], backend) for plan, runs in left if runs)
+    sizes = {(run.steps, 1 + len(run.twins), len(plan.steps)) for plan, (run, *_) in arms}
+    steps, models, points = map(max, zip(*sizes, strict=True))
+    return Cost(sum(len(seeded) for _, seeded in arms), len(missing), steps, models, points, seconds, len(sizes) == 1)
 
 
 def _seconds(plan: Plan, run: Run, backend: LocalBackend) -> float:
@@ -99,24 +103,32 @@ def _seconds(plan: Plan, run: Run, backend: LocalBackend) -> float:
 def _seconds_of_measuring(plan: Plan, snapshot: Snapshot) -> float:
     """Estimate the seconds of all measurements of one run, from one piece of each kind of work."""
     points, models = len(plan.steps), 1 + len(snapshot.twins)
-    metric = Explained(plan.examples)
+    metric = next(one for one in plan.first.metrics if isinstance(one, Explained))
     loss, smooth, _ = metric.loss_of(snapshot)
     rows = snapshot.params.matrix[: loss.block]
     gradient = _timed(lambda: loss.at(rows)[1].sum().item()) / len(rows)
-    comparing = points * gradients_of(snapshot, metric, smooth) * gradient
+    comparing = sum(gradients_of(replace(snapshot, step=step), metric, smooth) for step in plan.steps) * gradient
     if plan.orders:
         probe = Equivalence(plan.examples).instrument(snapshot)
         exact = _timed(lambda: probe.grads(rows.double()).sum().item()) / len(rows)
         comparing += points * gradients_of_orders(probe, smooth) * exact
 
     around = probe_losses(snapshot, plan.examples)[""]
-    product = _timed(lambda: around.hessian.products(around.point[None]).sum().item())
-    sharpness = (1 + points * models) * (LANCZOS_STEPS + 1) * product
+    sharpness = (1 + points * models) * _seconds_of_sharpness(around.hessian)
+    if (training := training_hessian(snapshot, around)) is not None:
+        sharpness += (1 + points) * _seconds_of_sharpness(training)
 
     judged, some = snapshot.judged(), snapshot.test.head(plan.examples)
     example = _timed(lambda: evaluate(judged.network, judged.mean, some)[0].item()) / len(some.y)
     judging = models * (len(snapshot.test.y) + min(len(snapshot.train.y), Accuracy().train_examples)) * example
     return comparing + sharpness + judging
+
+
+def _seconds_of_sharpness(hessian: Hessian) -> float:
+    try:
+        return (LANCZOS_STEPS + 1) * _timed(lambda: hessian.products(hessian.point[None]).sum().item())
+    except NoHessian:
+        return 0.0  # the metric gives up as soon, and records the reason
 
 
 def _timed(work: Callable[[], object]) -> float:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from statistics import fmean
 from typing import Any, Literal
 
 from dsgd.statistics import Interval, log_slope, mean_interval
-from dsgd.study.equivalence.plan import CENTRALIZED, Total
+from dsgd.study.equivalence.plan import ANTITHETIC, CENTRALIZED, Total, halfway
 
 Row = Mapping[str, Any]
 History = Sequence[Row]
@@ -19,19 +19,27 @@ MISSING = Interval(None, None, None, 0)
 MOST, SOME = 0.5, 0.1  # the shares above which SAM explains most of a difference, and some of it
 LEAST_CHANGE = 1.01  # a smaller factor between two models' sharpness counts as none, however narrow its interval
 DSGD = "dsgd"  # stands for the mean of the replicas, beside the names of the twins
+NOTHING = "nothing to explain"
+DIVISORS = (1, 2, 4, 16)  # of the deviations, in the columns `explained_shrunk_*`
+TERMS = {"sam_term": "correction", "heterogeneity_term": "heterogeneity", "remainder_term": "remainder"}
 
 
 @dataclass(frozen=True)
 class Arm:
-    """The findings at one total batch. Intervals are 95 % intervals over the seeds that did not diverge.
+    """The findings at one setting and total batch size, with 95 % confidence intervals over seeds.
 
     Args:
-        batch: The total batch, or "full".
-        verdict: The answer in a word or two; docs/equivalence.md gives the rule.
+        batch: The total batch size, or "full".
+        verdict: The least that the confidence intervals establish. `conclusion` also uses their upper limits.
         values: Intervals by name, such as `share`, `regulariser` and `sharpness_dsgd`; docs/equivalence.md lists them.
         course: Intervals by name and step, for what is measured at several points of the training.
-        twins: The names of the twins: the centralized one, the SAM twin, and those of the run.
-        diverged: A sentence for each seed that diverged.
+        twins: The names of the twins: the centralized one, the SAM twin, those of the run, and the added ones.
+        diverged: A sentence for each seed that diverged. These seeds are left out.
+        conclusion: The answer as it is printed, such as "yes" or "at least partly"; docs/equivalence.md gives the rule.
+        threshold: D-SGD's side of its stability threshold, halfway: "below", "at", "above", "unclear" or "unknown".
+        missing: The reason why the `share` or the `sharpness` has no value, by these names.
+        settings: The values of the swept settings.
+        lr: The largest learning rate of the schedule.
     """
 
     batch: Total
@@ -40,6 +48,11 @@ class Arm:
     course: dict[str, dict[int, Interval]]
     twins: tuple[str, ...]
     diverged: tuple[str, ...] = ()
+    conclusion: str = ""
+    threshold: str = "unknown"
+    missing: dict[str, str] = field(default_factory=dict)
+    settings: dict[str, Any] = field(default_factory=dict)
+    lr: float | None = None
 
     @property
     def seeds(self) -> int:
@@ -50,35 +63,114 @@ class Arm:
 def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], diverged: Sequence[str] = ()) -> Arm:
     """Return the findings of one batch's finished runs, one history for each seed."""
     if not histories:
-        return Arm(batch, "diverged", {}, {}, tuple(twins), tuple(diverged))
+        return Arm(batch, "diverged", {}, {}, tuple(twins), tuple(diverged), "diverged")
     # The rows of one step, one for each seed.
     at: dict[int, Sequence[Row]] = {rows[0]["step"]: rows for rows in zip(*histories, strict=True)}
     ends, later = at[max(at)], [step for step in at if step]
-    middle = min(later, key=lambda step: abs(2 * step - max(at)))
+    middle = halfway(later)
+    compared = [row for history in histories for row in history if "explained_drift" in row]
+    # Runs of dsgd 0.3 have the sharpness in evaluation mode alone, which will do if training has no other mode.
+    training = "edge_training_lambda_max"
+    if training not in _columns(histories) and not any(row.get("explained_statistics") for row in compared):
+        training = "edge_lambda_max"
     course = {
         "share": {step: _share_at(at[step]) for step in later},
         "regulariser": {step: interval(row.get("explained_regulariser") for row in at[step]) for step in later},
         "edge": {step: interval(row["edge_predicted"] for row in at[step]) for step in at},
+        "threshold": {step: interval(map(_threshold, at[step])) for step in at},
+        "training_sharpness": {step: of_positive(row.get(training) for row in at[step]) for step in at},
     }
     values = {
-        "share": _at_most_one(interval(map(_share_over_training, histories))),
+        "share": _at_most_one(interval(_over_training(history, "share") for history in histories)),
         "regulariser": interval(map(regulariser_of, histories)),
         "lr_sharpness": interval(_product(row["lr"], row["edge_lambda_max"]) for row in at[middle]),
         "lr_edge": interval(_product(row["lr"], row["edge_predicted"]) for row in at[middle]),
+        "lr_training_sharpness": interval(_product(row["lr"], row.get(training)) for row in at[middle]),
+        "lr_threshold": interval(_product(row["lr"], _threshold(row)) for row in at[middle]),
+        "threshold_ratio": of_positive(_ratio(row.get(training), _threshold(row)) for row in at[middle]),
         "consensus_distance": of_positive(row["consensus_distance"] for row in at[middle]),
     }
     for model in (DSGD, *twins):
         column = _column("sharpness", model)
-        course[f"sharpness_{model}"] = {step: of_positive(row[column] for row in at[step]) for step in at}
+        course[f"sharpness_{model}"] = {step: of_positive(row.get(column) for row in at[step]) for step in at}
         values[f"sharpness_{model}"] = course[f"sharpness_{model}"][max(at)]
         values |= _of_model(model, ends)
     for order in ("correction", "residual"):
         slopes = [_mean(row.get(f"equivalence_slope_{order}") for row in rows) for rows in histories]
         values |= {f"order_{order}": interval(slopes)} if "equivalence_slope_residual" in _columns(histories) else {}
     values |= _of_sam_twin(ends, twins[1])
-    has_spread = "explained_drift" in _columns(histories)
-    verdict = verdict_of(values) if has_spread else "no spread"
-    return Arm(batch, verdict, values, course, tuple(twins), tuple(diverged))
+    if ANTITHETIC in twins:
+        values["antithetic_path_share"] = _of_sam_twin(ends, ANTITHETIC)["path_share"]
+    if "explained_shrunk_1" in _columns(histories):
+        values |= {f"shrunk_{by}": _share_at(at[middle], f"shrunk_{by}") for by in DIVISORS}
+    if "explained_heterogeneity" in _columns(histories):
+        for name, column in TERMS.items():
+            course[name] = {step: of_positive(_length([row], column) for row in at[step]) for step in later}
+            values[name] = of_positive(_length(history, column) for history in histories)
+        cosine = interval(_over_training(history, "cosine") for history in histories)
+        values["cosine"] = _mapped(cosine, lambda value: min(1.0, max(-1.0, value)))
+        common = interval(_over_training(history, "common_share", "common_drift") for history in histories)
+        values["common_share"] = _at_most_one(common)
+        course["common_share"] = {step: _share_at(at[step], "common_share") for step in later}
+
+    reasons = [row["edge_missing"] for row in ends if row.get("edge_missing")]
+    missing = {"sharpness": reasons[0]} if reasons else {}
+    if compared and not values["share"].n:
+        missing["share"] = min({*map(why_unresolved, compared)} - {"zero"}, default="zero")
+    verdict = verdict_of(values) if compared else "no spread"
+    conclusion = conclusion_of(values) if compared and missing.get("share") != "zero" else NOTHING
+    side = side_of(values["threshold_ratio"])
+    return Arm(batch, verdict, values, course, tuple(twins), tuple(diverged), conclusion, side, missing)
+
+
+def value_of(arm: Arm, name: str) -> Interval:
+    """Return a value of an arm, or the empty interval if the arm has none of that name."""
+    return arm.values.get(name, MISSING)
+
+
+def why_unresolved(row: Row) -> str:
+    """Return why a point has no fraction explained. Runs of dsgd 0.3 have not recorded the reason."""
+    return str(row.get("explained_unresolved") or ("sampling" if row.get("explained_own_shards") else "rounding"))
+
+
+def path_of(values: Mapping[str, Interval]) -> Interval:
+    """Return the fraction of the distance that SAM explains, by the twin without first-order noise if it has run."""
+    return values.get("antithetic_path_share", values["path_share"])
+
+
+def conclusion_of(values: Mapping[str, Interval]) -> str:
+    """Apply the rule to the lower and to the upper confidence limits, and give a bound where the two disagree."""
+    gradient, path, ratio = values["share"], path_of(values), values[f"sharpness_ratio_{DSGD}"]
+    if gradient.hi is None or gradient.n < 2:
+        return "unclear"
+    least = verdict_of({**values, "path_share": path})
+    # A change of sharpness that the seeds neither show nor exclude may be there, and SAM may explain all of it.
+    sharpness = values["sharpness_share"].hi if change_of(ratio) else path.hi if is_unchanged(ratio) else None
+    sharpness, distance = (1.0 if limit is None else limit for limit in (sharpness, path.hi))
+    may_be_yes, may_be_partly = min(gradient.hi, sharpness) >= MOST, max(distance, sharpness) >= SOME
+    if least == "yes":
+        return least
+    if least == "partly":
+        return "at least partly" if may_be_yes else least
+    if least == "in the gradient only":
+        return "at least in the gradient" if may_be_partly else least
+    if may_be_yes:
+        return "unclear"
+    return "at most partly" if may_be_partly or gradient.hi >= SOME else "no"
+
+
+def is_unchanged(ratio: Interval) -> bool:
+    """True if the confidence interval of a ratio excludes every change that counts."""
+    return ratio.lo is not None and ratio.hi is not None and 1 / LEAST_CHANGE <= ratio.lo <= ratio.hi <= LEAST_CHANGE
+
+
+def side_of(ratio: Interval) -> str:
+    """Place a sharpness by its ratio to the stability threshold. A run at the threshold oscillates around it."""
+    if ratio.lo is None or ratio.hi is None:
+        return "unclear" if ratio.n else "unknown"
+    if ratio.hi < 0.9 or ratio.lo > 1.1:
+        return "below" if ratio.hi < 1 else "above"
+    return "at" if ratio.lo > 2 / 3 and ratio.hi < 3 / 2 else "unclear"
 
 
 def verdict_of(values: Mapping[str, Interval]) -> Verdict:
@@ -139,20 +231,36 @@ def of_positive(values: Iterable[float | None]) -> Interval:
     return _mapped(interval(map(math.log, there)), lambda value: math.exp(min(value, 700.0)))
 
 
-def _share_at(rows: Sequence[Row]) -> Interval:
+def _share_at(rows: Sequence[Row], name: str = "share") -> Interval:
     """Return the share at one point; for a single seed with the interval of its draws, if the probe has sampled."""
-    found = interval(row.get("explained_share") for row in rows)
+    found = interval(row.get(f"explained_{name}") for row in rows)
     if len(rows) == 1 and found.n:
-        found = replace(found, lo=rows[0].get("explained_share_lo"), hi=rows[0].get("explained_share_hi"))
+        found = replace(found, lo=rows[0].get(f"explained_{name}_lo"), hi=rows[0].get(f"explained_{name}_hi"))
     return _at_most_one(found)
 
 
-def _share_over_training(history: History) -> float | None:
+def _over_training(history: History, name: str, by: str = "drift") -> float | None:
     """Weigh the points by |G_D - g|: where a falling rate has closed the spread, a share near 1 says little."""
-    rows = [row for row in history if row.get("explained_share") is not None and row.get("explained_drift")]
-    if not rows:
-        return None
-    return fmean([row["explained_share"] for row in rows], [row["explained_drift"] for row in rows])
+    column, weight = f"explained_{name}", f"explained_{by}"
+    rows = [row for row in history if row.get(column) is not None and row.get(weight)]
+    return fmean([row[column] for row in rows], [row[weight] for row in rows]) if rows else None
+
+
+def _length(history: History, term: str) -> float | None:
+    """Return a term's length over |G_D - g|, both summed over the points at which that difference is resolved."""
+    column = f"explained_{term}"
+    rows = [row for row in history if row.get(column) is not None and row.get("explained_share") is not None]
+    return _ratio(sum(row[column] for row in rows), sum(row["explained_drift"] for row in rows))
+
+
+def _threshold(row: Row) -> float | None:
+    """Return the stability threshold of the training loss. That of a SAM step depends on the loss's gradient."""
+    found: float | None = row.get("edge_training_predicted", row["edge_predicted"])
+    return found
+
+
+def _ratio(one: float | None, other: float | None) -> float | None:
+    return one / other if one is not None and other else None
 
 
 def _of_model(model: str, ends: Sequence[Row]) -> dict[str, Interval]:
@@ -200,7 +308,7 @@ def _column(name: str, model: str) -> str:
 
 def _sharpness_ratio(row: Row, model: str) -> float | None:
     """Return a model's sharpness over the centralized twin's; None unless both are positive."""
-    own, centralized = (row[_column("sharpness", one)] or 0.0 for one in (model, CENTRALIZED))
+    own, centralized = (row.get(_column("sharpness", one)) or 0.0 for one in (model, CENTRALIZED))
     return own / centralized if min(own, centralized) > 0 else None
 
 

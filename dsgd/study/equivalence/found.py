@@ -12,11 +12,16 @@ from typing import Any
 from dsgd.reports.figures import Figure
 from dsgd.reports.formatting import plain, without_controls
 from dsgd.reports.pages import Table, inline, template
+from dsgd.reports.paper import ENDINGS, check_ending
 from dsgd.statistics import Interval
 from dsgd.storage.run_folder import jsonable
+from dsgd.study.analysis.keys import Key
 from dsgd.study.equivalence.answer import QUESTION
+from dsgd.study.equivalence.assumptions import TITLES
+from dsgd.study.equivalence.figure import figure_of
 from dsgd.study.equivalence.findings import Arm
 from dsgd.study.equivalence.plan import Total
+from dsgd.study.equivalence.tables import overview_of
 from dsgd.study.report import prose
 
 FIGURE = "answer.svg"
@@ -30,11 +35,13 @@ class Found:
     """How much of a run average-direction SAM explains. Printed, it shows answer, table and broken assumptions.
 
     Args:
-        answer: The answer in two sentences.
+        answer: The answer in a few sentences.
         setting: A line of data, model, graph, n and steps.
         assumptions: The theorem's assumptions that the run breaks, by name, each with what it means.
-        arms: The findings at each total batch: `found.arms[512].values["share"]`.
-        power: The regulariser's power in the batch; None without several batches.
+        arms: The findings at each total batch size: `found.arms[512].values["share"]`. In a sweep the keys are those
+            of `dsgd.grid`, followed by `batch` if there are several batch sizes.
+        power: The regulariser's scaling exponent in the batch size; None without several batch sizes. In a sweep,
+            each arm has that of its setting as `values["power"]`.
         table: All numbers with their intervals.
         figure: The figure of the answer, as SVG.
         notes: What else a reader must know of these numbers.
@@ -44,7 +51,7 @@ class Found:
     answer: str
     setting: str
     assumptions: dict[str, str]
-    arms: dict[Total, Arm]
+    arms: dict[Total | Key, Arm]
     power: Interval | None
     table: Table
     figure: Figure
@@ -61,11 +68,20 @@ class Found:
                 "arms": [asdict(arm) for arm in self.arms.values()],
                 "power": None if self.power is None else asdict(self.power),
                 "table": [self.table.columns, *self.table.rows],
+                "overview": str(overview_of([*self.arms.values()])).rpartition("\n\n")[0].replace("−", "-"),
                 "notes": self.notes,
                 "folder": self.folder,
             }
         )
         return found
+
+    def save(self, path: str | Path) -> None:
+        """Write the figure as a .pdf, .svg or .png file, or the table of the main numbers as a .tex or .md file."""
+        check_ending(file := Path(path), (*ENDINGS, ".tex", ".md"))
+        if file.suffix.lower() in ENDINGS:
+            figure_of([*self.arms.values()], file)
+        else:
+            overview_of([*self.arms.values()]).save(file)
 
     def __repr__(self) -> str:
         return in_text(self.summary())
@@ -77,7 +93,7 @@ class Found:
 
     def page(self) -> str:
         """Return the report as one HTML page."""
-        words = {"question": QUESTION, "breaks": BREAKS, "breaks_none": BREAKS_NONE}
+        words = {"question": QUESTION, "breaks": BREAKS, "breaks_none": BREAKS_NONE, "titles": TITLES}
         return without_controls(
             template("equivalence.html.j2").render(found=self, drawn=inline([self.figure]), **words)
         )
@@ -85,7 +101,7 @@ class Found:
     def markdown(self) -> str:
         """Return the report as Markdown, which shows the figure from a file beside it."""
         lines = [self.table.columns, ["---"] * len(self.table.columns), *self.table.rows]
-        broken = [f"- **{plain(name)}**: {plain(why)}" for name, why in self.assumptions.items()]
+        broken = [f"- **{plain(TITLES.get(name, name))}**: {plain(why)}" for name, why in self.assumptions.items()]
         parts = [
             f"# {QUESTION}",
             f"**{prose(self.answer)}**",
@@ -106,11 +122,11 @@ def in_text(summary: Mapping[str, Any]) -> str:
     def listed(title: str, items: list[str]) -> str:
         return "\n".join([f"{title}:", *(fill(f"- {item}", WIDTH, subsequent_indent="  ") for item in items)])
 
-    rows = summary["table"]
+    rows = summary["table"]  # a folder of dsgd 0.3 has no overview
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     table = "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
-    broken = [f"{name}: {why}" for name, why in summary["assumptions"].items()]
-    parts = [fill(summary["answer"], WIDTH), fill(summary["setting"], WIDTH), table]
+    broken = [f"{TITLES.get(name, name)}: {why}" for name, why in summary["assumptions"].items()]
+    parts = [fill(summary["answer"], WIDTH), fill(summary["setting"], WIDTH), summary.get("overview", table)]
     parts.append(listed(BREAKS, broken) if broken else BREAKS_NONE)
     parts += [listed("Notes", summary["notes"])] if summary["notes"] else []
     parts += [f"report: {Path(summary['folder'], 'report.html')}"] if summary["folder"] else []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
@@ -21,17 +22,18 @@ from dsgd.storage.files import write_atomically
 from dsgd.storage.locks import locked
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import EQUIVALENCE
-from dsgd.study.equivalence.answer import answer_of, table_of
+from dsgd.study.equivalence.answer import answer_of
 from dsgd.study.equivalence.assumptions import broken
 from dsgd.study.equivalence.cost import Cost, cost_of
 from dsgd.study.equivalence.figure import figure_of
-from dsgd.study.equivalence.findings import History, arm_of, power_of
+from dsgd.study.equivalence.findings import Arm, History, arm_of, power_of
 from dsgd.study.equivalence.found import FIGURE, Found
 from dsgd.study.equivalence.notes import notes_of
-from dsgd.study.equivalence.plan import Plan, Rate, Total
+from dsgd.study.equivalence.plan import Plan, Rate, Total, naming, plans_of
+from dsgd.study.equivalence.tables import setting_of, table_of
 from dsgd.study.run_store import RESULTS, read_contents, refuse_foreign
 from dsgd.study.setting import setting_line
-from dsgd.study.sweeps.placement import Placed, place
+from dsgd.study.sweeps.placement import Placed, place, plain_settings
 from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.training.run import Run, twin_names
 from dsgd.training.validation.data_line import data_lines
@@ -41,10 +43,13 @@ if TYPE_CHECKING:
     from dsgd.backends import Backend
 
 REPORTS = ("report.html", "report.md", FIGURE)
+PDF, LATEX = "answer.pdf", "answer.tex"
+
+Plans = Mapping[Key, Plan]  # by the swept settings
 
 
 def equivalence(
-    run: Run,
+    run: Run | Mapping[Key, Run],
     *,
     seeds: int = 5,
     batches: Iterable[int] = (),
@@ -53,6 +58,7 @@ def equivalence(
     examples: int = 256,
     orders: bool = False,
     borrow_preconditioner: bool = False,
+    baseline: bool = True,
     out: str | Path | None = None,
     backend: Backend | Mapping[str, Any] | str | None = None,
     workers: int = 1,
@@ -62,11 +68,11 @@ def equivalence(
 ) -> Found:
     """Measure how much of a run's difference from centralized training average-direction SAM explains.
 
-    Each seed trains D-SGD, a centralized twin and a SAM twin on the same mini-batches. The run's own twins join them;
-    its metrics are replaced.
+    Each seed trains D-SGD, a centralized twin, SAM twins and the SAM baseline on the same mini-batches. The run's own
+    twins join them; its metrics are replaced.
 
     Args:
-        run: Any run of two or more replicas.
+        run: Any run of two or more replicas. For a sweep, the runs of `dsgd.grid`, without a setting for the seed.
         seeds: The number of seeds, from the run's seed on. Intervals need two or more.
         batches: Total batches, each a multiple of n; all take the run's steps. Without them, the run's own batch.
         rate: The learning rate is "fixed", or "scaled" by a batch over the run's own total batch.
@@ -74,7 +80,8 @@ def equivalence(
         examples: The training examples on which gradients and sharpness are measured.
         orders: Also measure the orders in the spread that the theorem states. It takes a hundred times the gradients.
         borrow_preconditioner: Let the twins divide by the replicas' second moments, under an adaptive optimizer.
-        out: The folder for the runs and report.html. Finished runs in it are reused, so the same call continues.
+        baseline: Also train the centralized SAM baseline, the twin `spectral_sam`, wherever it applies.
+        out: The folder for the runs, report.html, answer.pdf and answer.tex. Finished runs in it are reused.
         backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
         workers: The processes that train at the same time, as for `dsgd.sweep`.
         progress: Say the cost first, and show the progress.
@@ -90,103 +97,144 @@ def equivalence(
     """
     if isinstance(batches, str) or not isinstance(batches, Iterable):
         raise KnobError("batches", f"got {batches!r}; expected a list of totals, such as [512, 2048]")
-    plan = Plan(run, seeds, tuple(batches), rate, points, examples, orders, borrow_preconditioner)
+    measured = {"points": points, "examples": examples, "orders": orders}
+    twins = {"borrow_preconditioner": borrow_preconditioner, "baseline": baseline}
+    plans = plans_of(run, seeds=seeds, batches=tuple(batches), rate=rate, **measured, **twins)
     if track and out is None:
         raise ConfigError("out: missing; track needs the folder of the runs")
     with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(out) as folder:
         how: dict[str, Any] = {"keeping": Keeping(checkpoint_every), "track": track, "temporary": out is None}
-        return conduct(plan, KeptRuns(Path(folder), named_backend(backend), workers, **how), progress=progress)
+        return conduct(plans, KeptRuns(Path(folder), named_backend(backend), workers, **how), progress=progress)
 
 
-def conduct(plan: Plan, store: KeptRuns, *, progress: bool = True, command: str | None = None) -> Found:
-    """Train the missing runs of a plan, and write the report unless the folder is temporary; `command` continues it."""
+def conduct(plans: Plans, store: KeptRuns, *, progress: bool = True, command: str | None = None) -> Found:
+    """Train the missing runs, and write the report unless the folder is temporary; `command` continues it."""
     folder, backend, kept = store.folder, store.backend, not store.temporary
-    placed = _placed(plan, folder)
+    plans, placed = _prepared(plans, folder)
     runs, folders, missing = placed.runs, placed.folders, _missing(placed)
     if progress:
-        say(*_of_others(plan, folders), str(cost_of(plan, missing, backend)), *data_lines(runs.values()))
+        say(*_of_others(placed), str(cost_of([*plans.values()], missing, backend)), *data_lines(runs.values()))
     with locked(folder):
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
         write_atomically(folder / EQUIVALENCE, run_folder.to_json({"command": command, "finished": False}) + "\n")
-        for name in REPORTS:
+        for name in (*REPORTS, PDF, LATEX):
             (folder / name).unlink(missing_ok=True)
         with study_progress() if progress and missing else nullcontext(store.progress) as count:
             replace(store, progress=count, accepts_divergence=True).train_missing(placed)
-        found = _found(plan, folders, folder if kept else None)
+        found = _found(plans, folders, folder if kept else None)
         if kept:
             for name, text in zip(REPORTS, (found.page(), found.markdown(), standalone(found.figure)), strict=True):
                 write_atomically(folder / name, text)
+            found.save(folder / LATEX)
             facts = {"command": command, "finished": True, "runs": len(runs), "versions": host.versions()}
             write_atomically(folder / EQUIVALENCE, run_folder.to_json(facts | found.summary(), indent=2) + "\n")
     return found
 
 
-def estimate(plan: Plan, folder: Path, backend: Backend) -> Cost:
+def estimate(plans: Plans, folder: Path, backend: Backend) -> Cost:
     """Return the cost of the runs that the folder lacks, and write nothing."""
-    return cost_of(plan, _missing(_placed(plan, folder)), backend)
+    plans, placed = _prepared(plans, folder)
+    return cost_of([*plans.values()], _missing(placed), backend)
 
 
 def _missing(placed: Placed) -> list[Run]:
     return [run for label, run in placed.runs.items() if read_contents(placed.folders[label]).state not in RESULTS]
 
 
-def _placed(plan: Plan, folder: Path) -> Placed:
-    """Return the runs with their folders. Raise ValueError if they cannot start, or cannot go there."""
+def _prepared(plans: Plans, folder: Path) -> tuple[Plans, Placed]:
+    """Return the plans to follow in a folder, and their runs. Raise ValueError if they cannot start, or go there."""
     refuse_foreign(folder, EQUIVALENCE, "an earlier dsgd equivalence")
-    for total, seeded in plan.runs.items():
-        try:
-            rehearse(seeded[0])
-            for run in seeded[1:]:  # shares are drawn by the seed
-                check(run)
-        except KnobError as error:
-            if not plan.batches or error.knob != "batch_size":
-                raise
-            raise KnobError("batches", f"got {total}, which gives each replica a {error}") from None
-    runs = {_label(total, run): run for total, seeded in plan.runs.items() for run in seeded}
-    keys = {_label(total, run): Key(batch=total, seed=run.seed) for total, some in plan.runs.items() for run in some}
-    return place(folder, runs, keys, {label: label for label in runs})
+    for key, plan in plans.items():
+        for total, seeded in plan.runs.items():
+            with naming(key):
+                try:
+                    rehearse(seeded[0])
+                    for run in seeded[1:]:  # shards are drawn by the seed
+                        check(run)
+                except KnobError as error:
+                    if not plan.batches or error.knob != "batch_size":
+                        raise
+                    raise KnobError("batches", f"got {total}, which gives each replica a {error}") from None
+    placed = _placed(plans, folder)
+    # Runs of dsgd 0.3 have fewer twins. Their folder goes on with those, so that no finished run is trained again.
+    if Key() in plans and (folder / "runs").is_dir() and not any(map(Path.exists, placed.folders.values())):
+        earlier = {Key(): replace(plans[Key()], baseline=False, extended=False)}
+        if any(map(Path.exists, (stored := _placed(earlier, folder)).folders.values())):
+            return earlier, stored
+    return plans, placed
 
 
-def _of_others(plan: Plan, folders: Mapping[str, Path]) -> list[str]:
-    """Say why runs start anew, if the folder holds others with their batch and seed."""
-    if not any(any(path.parent.glob(f"{label}-*")) for label, path in folders.items() if not path.exists()):
+def _placed(plans: Plans, folder: Path) -> Placed:
+    runs, keys, prefixes = {}, {}, {}
+    for key, plan in plans.items():
+        for total, seeded in plan.runs.items():
+            for run in seeded:
+                label, settings = _label(key, total, run), {"batch": total, **plain_settings(key), "seed": run.seed}
+                runs[label], keys[label] = run, Key(**settings)
+                prefixes[label] = re.sub(r"[^A-Za-z0-9._]+", "-", label.replace(" ", "_"))[-80:].strip("-._")
+    return place(folder, runs, keys, prefixes)
+
+
+def _of_others(placed: Placed) -> list[str]:
+    """Say why runs start anew, if the folder holds others with their settings and seed."""
+    new = {path: placed.runs[label].seed for label, path in placed.folders.items() if not path.exists()}
+    if not any(
+        any(path.parent.glob(f"{path.name.partition('_seed-')[0]}_seed-{seed}-*")) for path, seed in new.items()
+    ):
         return []
     sentence = "the folder holds runs with these seeds but another model, data or setting; they are kept, and not used"
-    if isinstance(plan.run.model, Own) and plan.run.model.module is not None:
+    if any(isinstance(run.model, Own) and run.model.module is not None for run in placed.runs.values()):
         sentence += ". A module has new weights in each process: pass its class, or call torch.manual_seed before it"
     return [sentence]
 
 
-def _label(total: Total, run: Run) -> str:
-    return f"batch-{total}_seed-{run.seed}"
+def _label(key: Key, total: Total, run: Run) -> str:
+    return f"{Key(**plain_settings(key))} batch-{total}_seed-{run.seed}".lstrip()
 
 
-def _found(plan: Plan, folders: Mapping[str, Path], folder: Path | None) -> Found:
+def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Found:
     """Read the finished runs, and draw the conclusions."""
-    first = next(iter(plan.runs.values()))[0]
-    twins, arms = twin_names(first.twins), []
-    histories: dict[Total, dict[int, History]] = {total: {} for total in plan.runs}
-    for total, seeded in plan.runs.items():
-        diverged = []
-        for run in seeded:
-            path = folders[_label(total, run)]
-            if "diverged_after" in (summary := run_folder.read_summary(path)):
-                diverged.append(f"seed {run.seed}: {summary['error'].partition(';')[0]}")
-            else:
-                histories[total][run.seed] = run_folder.read_history(path)
-        arms.append(arm_of(total, list(histories[total].values()), twins, diverged))
-    power = power_of(histories) if len(arms) > 1 else None
-    finished = [history for by_seed in histories.values() for history in by_seed.values()]
-    kinks = next((row["explained_kinks"] for rows in finished for row in rows if row.get("explained_kinks")), "")
+    arms: dict[Total | Key, Arm] = {}
+    # The settings for which each sentence holds. An assumption has a name beside its sentence, and a note has none.
+    said: dict[tuple[str, str], list[str]] = {}
+    for key, plan in plans.items():
+        histories: dict[Total, dict[int, History]] = {total: {} for total in plan.runs}
+        own = []
+        for total, seeded in plan.runs.items():
+            diverged = []
+            for run in seeded:
+                path = folders[_label(key, total, run)]
+                if "diverged_after" in (summary := run_folder.read_summary(path)):
+                    diverged.append(f"seed {run.seed}: {summary['error'].partition(';')[0]}")
+                else:
+                    histories[total][run.seed] = run_folder.read_history(path)
+            arm = arm_of(total, [*histories[total].values()], twin_names(seeded[0].twins), diverged)
+            own.append(replace(arm, settings=plain_settings(key), lr=seeded[0].when(0).lr_max))
+        power = {"power": power_of(histories)} if len(own) > 1 else {}
+        for arm in own:
+            swept = key.extended("batch", arm.batch) if power else key
+            arms[swept if key.settings else arm.batch] = replace(arm, values=arm.values | power)
+        finished = [history for by_seed in histories.values() for history in by_seed.values()]
+        kinks = next((row["explained_kinks"] for rows in finished for row in rows if row.get("explained_kinks")), "")
+        notes = [("", note) for note in dict.fromkeys(notes_of(plan, own, finished))]
+        for sentence in (*broken(plan.first, kinks).items(), *notes):
+            said.setdefault(sentence, []).append(setting_of(own[0]))
+
+    texts: dict[str, list[str]] = {}
+    for (name, text), where in said.items():
+        texts.setdefault(name, []).append(text if len(where) == len(plans) else f"{text} (For {'; '.join(where)}.)")
+    every, first = [*arms.values()], next(iter(plans.values()))
+    rates = {arm.lr for arm in every}
+    rate = f" Learning rate: {every[0].lr:g}." * (len(rates) == 1)
     return Found(
-        answer_of(arms, power, plan.rate),
-        f"{setting_line([first])} {_seeds(plan)}",
-        broken(first, kinks),
-        {arm.batch: arm for arm in arms},
-        power,
-        table_of(arms, power, twins, plan.steps),
-        figure_of(arms, power, twins),
-        list(notes_of(plan, arms, finished)),
+        answer_of(every, first.rate),
+        f"{setting_line(plan.first for plan in plans.values())}{rate} {_seeds(first)}",
+        {name: " ".join(sentences) for name, sentences in texts.items() if name},
+        arms,
+        every[0].values.get("power") if len(plans) == 1 else None,
+        table_of(every)[0],
+        figure_of(every, folder and folder / PDF),
+        texts.get("", []),
         folder,
     )
 

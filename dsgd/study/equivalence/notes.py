@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from dsgd.algorithms import CombineThenAdapt
 from dsgd.models.own import Own
-from dsgd.study.equivalence.findings import DSGD, SOME, Arm, History, change_of
-from dsgd.study.equivalence.plan import LANCZOS_STEPS, Plan
+from dsgd.study.equivalence.answer import UNRESOLVED
+from dsgd.study.equivalence.findings import (
+    DIVISORS,
+    DSGD,
+    NOTHING,
+    SOME,
+    Arm,
+    History,
+    change_of,
+    path_of,
+    why_unresolved,
+)
+from dsgd.study.equivalence.plan import BASELINE, LANCZOS_STEPS, Plan
+from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.run import FULL
 from dsgd.training.settings.run_fields import stopping_rule
 
 UNSETTLED = 0.1  # a Lanczos residual above this share of the eigenvalue
-FEW_SEEDS = 5
 
 
 def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> Iterator[str]:
@@ -20,53 +32,60 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     run, rows = plan.run, [row for history in histories for row in history]
     if stopping_rule(run):
         yield f"Early stopping is off: the comparison needs all {run.steps} steps of every run."
+    if not plan.extended:
+        yield (
+            "This folder continues runs of dsgd 0.3, which lack the SAM baseline and several measurements. "
+            "To get them, use a new folder."
+        )
     for arm in arms:
+        at = f" at total batch size {arm.batch}" * (len(arms) > 1)
         if arm.diverged:
-            yield (
-                f"At batch {arm.batch}, {len(arm.diverged)} of {plan.seeds} seeds diverged and are left out, "
-                f"first {arm.diverged[0]}."
-            )
-    measured = [arm for arm in arms if arm.verdict not in ("diverged", "no spread")]
+            yield f"{len(arm.diverged)} of {plan.seeds} seeds diverged{at} and are left out, first {arm.diverged[0]}."
+        if any(BASELINE in sentence for sentence in arm.diverged):
+            yield "The SAM baseline diverged. --no-baseline (in Python, baseline=False) trains without it."
+        if plan.baseline and BASELINE not in arm.twins:
+            yield f"The SAM baseline does not apply to this run ({why_no_baseline(plan.runs[arm.batch][0])})."
+    measured = [arm for arm in arms if arm.conclusion not in ("diverged", NOTHING)]
     if not measured:
         return
-    if plan.seeds < FEW_SEEDS and any(arm.verdict != "yes" for arm in measured):
-        yield "Few seeds give wide intervals, and the answer rests on their limits. More seeds reuse these runs."
-    if run.batch_size != FULL and any((arm.values["path_share"].estimate or 0.0) < SOME for arm in measured):
-        yield (
-            "On mini-batches one path of D-SGD also strays at random, which no twin can follow. "
-            "So the distances say less than the sharpness."
-        )
+    if any(BASELINE in arm.twins for arm in measured) and any(row.get("explained_own_shards") for row in rows):
+        yield "The SAM baseline assumes IID data. On non-IID shards it can predict the wrong change of sharpness."
+    if run.batch_size != FULL and any((path_of(arm.values).estimate or 0.0) < SOME for arm in measured):
+        yield "No twin can follow D-SGD's mini-batch noise, so distances say less than the sharpness."
     if any(map(_is_below_edge, measured)):
-        yield "Far below its edge of stability, D-SGD hardly changes the sharpness. A larger rate nears the edge."
+        yield "Far below its stability threshold, D-SGD has little effect on the sharpness. Try a larger learning rate."
     if statistics := next((row["explained_statistics"] for row in rows if row.get("explained_statistics")), ""):
         yield (
-            f"The compared gradients use {statistics}. The sharpness is that of the model in evaluation mode, "
-            "which may lie above the edge of stability of its training."
+            f"The compared gradients use {statistics}. The models' sharpness is measured in evaluation mode; only "
+            "the training sharpness is comparable with the stability threshold."
         )
+    for reason in dict.fromkeys(row["edge_missing"] for row in rows if row.get("edge_missing")):
+        yield f"Values of the sharpness are missing: {reason.rstrip('.')}."
     compared = [row for row in rows if "explained_drift" in row]
-    if unresolved := [row for row in compared if row["explained_share"] is None]:
-        why = "0 up to rounding, as for a quadratic loss"
-        if unresolved[0]["explained_own_shards"]:
-            why = "too small for so few examples"
-        yield f"The share leaves out {len(unresolved)} of {len(compared)} points, where the difference is {why}."
+    for why, count in Counter(why_unresolved(row) for row in compared if row["explained_share"] is None).items():
+        yield f"{count} of {len(compared)} points are left out, where the gradient difference {UNRESOLVED[why]}."
+    for why in sorted({row.get("explained_common_unresolved") or "" for row in compared} - {""}):
+        yield f"On the common loss, points are left out where the gradient difference {UNRESOLVED[why]}."
+    if lost := [str(by) for by in DIVISORS if any(row.get(f"explained_shrunk_{by}", 0) is None for row in rows)]:
+        yield f"With deviations divided by {', '.join(lost)}, fractions that are lost in numerical error are left out."
     if isinstance(run.model, Own) and run.model.module is not None and plan.seeds > 1:
         yield "All seeds begin with the weights of your module. To vary those too, pass its class or a function."
     if run.augment:
         yield "Gradients and sharpness are measured on examples without augmentation."
     if isinstance(run.scheme, CombineThenAdapt):
         yield (
-            "The share is that of the replicas before they mix, but combine_then_adapt takes its gradients afterwards. "
-            "adapt_then_combine has the same mean model, and shows those points."
+            "The fraction explained is measured before the replicas mix, but combine_then_adapt takes its gradients "
+            "afterwards. Use adapt_then_combine, which has the same averaged model, to measure at those points."
         )
-    ends = [history[-1] for history in histories]
+    ends = [history[-1] for history in histories if history[-1]["edge_lambda_max"] is not None]
     if any(row["edge_residual"] > UNSETTLED * abs(row["edge_lambda_max"]) for row in ends):
-        yield f"The sharpness has not settled in {LANCZOS_STEPS} Lanczos steps in some runs, and may be too low."
+        yield f"The sharpness has not converged in {LANCZOS_STEPS} Lanczos steps in some runs, and may be too low."
     if len(arms) > 1:
-        yield f"Every batch takes the same {run.steps} steps, so a larger one sees more examples."
+        yield f"Every batch size gets the same {run.steps} steps, so a larger one sees more examples."
 
 
 def _is_below_edge(arm: Arm) -> bool:
     """True if D-SGD's sharpness was below half of the edge at every point, and has not clearly changed."""
-    pairs = zip(arm.course[f"sharpness_{DSGD}"].values(), arm.course["edge"].values(), strict=True)
+    pairs = zip(arm.course["training_sharpness"].values(), arm.course["threshold"].values(), strict=True)
     below = all(0 < (reached.estimate or 0.0) < (edge.estimate or 0.0) / 2 for reached, edge in pairs)
     return below and not change_of(arm.values[f"sharpness_ratio_{DSGD}"])

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, fields, is_dataclass, replace
 from functools import cached_property
 from numbers import Integral
@@ -13,21 +15,27 @@ from dsgd.declarations import declared
 from dsgd.errors import KnobError, bad_value
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics import Accuracy, Consensus, Equivalence, Explained, Metric, StabilityEdge
+from dsgd.study.analysis.keys import Key
+from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.recipe.learning_rates import LearningRate
-from dsgd.training.run import FULL, Run
+from dsgd.training.run import FULL, Run, twin_names
 from dsgd.training.settings.run_fields import stopping_rule
 
 Rate = Literal["fixed", "scaled"]
 Total = int | str  # a total batch in examples, or "full"
 
-CENTRALIZED = "centralized"
+CENTRALIZED, ANTITHETIC, BASELINE = "centralized", "antithetic", "spectral_sam"
 LANCZOS_STEPS = 16
 MOST_SEEDS = 1000
 
 
 @dataclass(frozen=True)
 class Plan:
-    """A run and the measurements that are asked of it; `dsgd.equivalence` describes the arguments."""
+    """A run and the measurements that are asked of it; `dsgd.equivalence` describes the arguments.
+
+    `extended` adds the antithetic twin and the shrinking deviations. Without it and `baseline`, the runs are those
+    that folders of dsgd 0.3 and the study `flatness` hold.
+    """
 
     run: Run
     seeds: int = 5
@@ -37,6 +45,8 @@ class Plan:
     examples: int = 256
     orders: bool = False
     borrow_preconditioner: bool = False
+    baseline: bool = False
+    extended: bool = False
 
     def __post_init__(self) -> None:
         if not isinstance(self.run, Run):
@@ -49,7 +59,7 @@ class Plan:
         if self.rate not in get_args(Rate):
             raise bad_value("rate", self.rate, "fixed or scaled")
         if self.run.n < 2:
-            raise bad_value("topology.n", self.run.n, "at least 2: one replica has no spread")
+            raise bad_value("topology.n", self.run.n, "at least 2: a single replica is centralized training")
         if isinstance(self.run.scheme, Centralized):
             knob = "gradient" if declared(GradientTraits, self.run.gradient).centralized else "algorithm"
             raise KnobError(knob, "got centralized training; expected replicas that gossip: dsgd adds the twins")
@@ -90,7 +100,7 @@ class Plan:
         metrics: list[Metric] = [
             Consensus(every=self.every),
             Accuracy(every=0, replicas=False),
-            Explained(examples=self.examples, every=self.every),
+            Explained(self.examples, every=self.every, shrink_at=halfway(self.steps) if self.extended else None),
             StabilityEdge(self.examples, LANCZOS_STEPS, replicas=False, every=self.every, twins=True),
             *([Equivalence(probe_size=self.examples, every=self.every, trace_kinks=True)] if self.orders else []),
         ]
@@ -106,13 +116,58 @@ class Plan:
         arms = {int(total): self._with_batch(run, int(total)) for total in sorted(self.batches)}
         seeds = range(run.seed, run.seed + self.seeds)
         by_total: dict[Any, Run] = arms or {self.own_total: run}
+        for total, arm in by_total.items():
+            more = [ANTITHETIC] * (self.extended and sam == "rotated")
+            more += [BASELINE] * (self.baseline and not why_no_baseline(arm))
+            twins: Any = (*arm.twins, *(name for name in more if name not in twin_names(arm.twins)))
+            by_total[total] = replace(arm, twins=twins)
         return {total: [replace(arm, seed=seed) for seed in seeds] for total, arm in by_total.items()}
+
+    @property
+    def first(self) -> Run:
+        """Return the run of the first seed at the smallest batch size."""
+        return next(iter(self.runs.values()))[0]
 
     def _with_batch(self, run: Run, total: int) -> Run:
         run = replace(run, batch_size=total // run.n)
         if self.rate == "fixed":
             return run
         return replace(run, learning_rate=_scaled(run.learning_rate, total / int(self.own_total), run.steps))
+
+
+def plans_of(runs: Run | Mapping[Key, Run], **options: Any) -> dict[Key, Plan]:
+    """Return a plan for each setting of a sweep. A single run has the empty key."""
+    if not isinstance(runs, Mapping):
+        runs = {Key(): runs}
+    if not runs or not all(isinstance(key, Key) for key in runs):
+        raise KnobError("run", f"got a mapping with the keys {[*runs]}; expected a dsgd.Run, or the runs of dsgd.grid")
+    swept = {name for key in runs for name, _ in key.settings}
+    if "seed" in swept:
+        raise KnobError("seed", "got several values; expected the first seed: --seeds (seeds=) sets their number")
+    if options["batches"] and swept & {"batch", "batch_size"}:
+        raise KnobError("batches", "got total batch sizes and a sweep over the batch size; expected one of the two")
+    plans = {}
+    for key, run in runs.items():
+        with naming(key):
+            plans[key] = Plan(run, extended=True, **options)
+            _ = plans[key].runs  # a setting may refuse twins
+    return plans
+
+
+@contextmanager
+def naming(key: Key) -> Iterator[None]:
+    """Add to a refusal which setting of the sweep has caused it."""
+    try:
+        yield
+    except KnobError as error:
+        if not key.settings:
+            raise
+        raise KnobError(error.knob, f"{str(error).removeprefix(f'{error.knob}: ')} (at {key})") from error
+
+
+def halfway(steps: Sequence[int]) -> int:
+    """Return the one of these ascending steps that is nearest to the middle of the training."""
+    return min(steps, key=lambda step: abs(2 * step - steps[-1]))
 
 
 def _is_whole(value: object) -> bool:

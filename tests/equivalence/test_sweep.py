@@ -1,0 +1,77 @@
+"""`dsgd equivalence` over several settings, and on runs where the answer needs a reason."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+import dsgd
+from dsgd.errors import KnobError
+from dsgd.study import Key
+
+RUN = ("task={name: digits, train_size: 64}", "model.widths=[2]", "n=4", "batch_size=4", "steps=2")
+QUICK = {"seeds": 1, "points": 1, "examples": 16, "progress": False}
+
+
+@pytest.mark.slow
+def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command):
+    options = ("--seeds", "1", "--points", "1", "--examples", "16", "--out", "swept", "--json")
+    status, out, err = dsgd_command("equivalence", *RUN, "topology=ring,exponential", *options)
+    assert status == 0, err
+    found = json.loads(out)
+    assert [(arm["settings"], "spectral_sam" in arm["twins"]) for arm in found["arms"]] == [
+        ({"topology": "ring"}, True),
+        ({"topology": "exponential"}, False),
+    ]
+    (note,) = (note for note in found["notes"] if "baseline" in note)
+    assert ("not symmetric" in note, note.endswith("(For topology=exponential.)")) == (True, True)
+    assert Path("swept/answer.pdf").read_bytes().startswith(b"%PDF")
+    for arm in found["arms"]:
+        cells = f"{arm['settings']['topology']} & unclear & {100 * arm['values']['share']['estimate']:.0f} \\%"
+        assert cells in Path("swept/answer.tex").read_text("utf-8")
+    assert "exponential" in dsgd_command("table", "swept")[1]
+
+    min(Path("swept/runs").glob("*/summary.json")).unlink()
+    _, out, err = dsgd_command("resume", "swept", "--json")
+    assert ("1 of 2 runs left" in err, json.loads(out)) == (True, found)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_an_arm_of_a_sweep_has_the_numbers_of_its_run_with_or_without_the_baseline(small):
+    runs = dsgd.grid(lambda n: small(n=n, steps=2), n=[2, 4])
+    swept = dsgd.equivalence(runs, batches=[16, 32], **QUICK)
+    alone = dsgd.equivalence(runs[Key(n=4)], batches=[16, 32], baseline=False, **QUICK)
+    assert [*swept.arms] == [Key(n=n, batch=batch) for n in (2, 4) for batch in (16, 32)]
+    values = swept.arms[Key(n=4, batch=32)].values
+    assert alone.arms[32].values == {name: one for name, one in values.items() if "spectral_sam" not in name} != values
+    assert (swept.power, alone.power) == (None, values["power"])
+
+
+def test_a_refusal_names_the_setting(small):
+    with pytest.raises(KnobError, match=r"^batches: got 8; .* \(at n=3\)$"):
+        dsgd.equivalence(dsgd.grid(small, n=[4, 3]), batches=[8])
+    with pytest.raises(KnobError, match=r"^batches: "):
+        dsgd.equivalence(dsgd.grid(small, batch_size=[2, 4]), batches=[8])
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+@pytest.mark.filterwarnings("error")
+def test_non_iid_data_get_a_reason_and_one_note_in_place_of_warnings(small, tmp_path):
+    run = small(task={"name": "digits", "train_size": 64, "partition": "dirichlet"}, steps=2)
+    found = dsgd.equivalence(run, **QUICK, out=tmp_path)
+    ((*_, row),) = dsgd.load_runs(tmp_path).values()
+    assert f"heterogeneity term {row['explained_heterogeneity'] / row['explained_drift']:.2f} times" in found.answer
+    assert f"SAM explains {100 * row['explained_common_share']:.0f} %." in found.answer
+    assert found.arms[16].values["shrunk_16"].estimate == row["explained_shrunk_16"]
+    assert sum("non-IID" in note for note in found.notes) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_a_quadratic_loss_has_nothing_to_explain(small):
+    found = dsgd.equivalence(small(task="regression", model="linear", lr=0.01), **QUICK)
+    assert found.answer.startswith("There is nothing to explain")
+    assert found.arms[16].values["antithetic_path_share"].estimate == pytest.approx(0, abs=1e-3)
+    assert not any("explained" in row[0] for row in found.table.rows)

@@ -108,9 +108,11 @@ class Explained:
         return {f"explained_{name}": value for name, value in found.items()}
 
     def try_out(self, snapshot: Snapshot) -> Values:
-        """Trace one pass, and take a gradient."""
+        """Trace one pass, and take a gradient in float64."""
+        import torch
+
         loss, _, _ = self.loss_of(snapshot)
-        loss.at(snapshot.params.matrix[:1])
+        replace(loss, dtype=torch.float64).at(snapshot.params.matrix[:1])
         return {}
 
     def loss_of(self, snapshot: Snapshot) -> tuple[TrainingLoss, bool, list[str]]:
@@ -118,6 +120,8 @@ class Explained:
 
         If the replicas' own data are sampled, its sets are the first draw's.
         """
+        import torch
+
         shards = self._shards(snapshot)
         if shards is None:
             sets = [snapshot.train.head(self.examples)]
@@ -129,7 +133,8 @@ class Explained:
         kinks = loss.kinks()
         smooth = (snapshot.smooth or not kinks) if self.smooth is None else self.smooth
         # The differences of a smooth loss are of second order, and those at kinks mostly far above float32's rounding.
-        return loss.widened() if smooth or snapshot.step == self.shrink_at else loss, smooth, kinks
+        wide = smooth or snapshot.step == self.shrink_at
+        return replace(loss, dtype=torch.float64) if wide else loss, smooth, kinks
 
     def _shards(self, snapshot: Snapshot) -> Sequence[Tensor] | None:
         return snapshot.shards if self.own_shards else None
@@ -176,11 +181,13 @@ class Explained:
 
     def _terms(self, loss: TrainingLoss, smooth: bool) -> Iterator[Terms]:
         """Yield the terms at the replicas, and then on demand those of the common loss for each of `DIVISORS`."""
+        import torch
+
         matrix, seed, shards = loss.snapshot.params.matrix, loss.snapshot.seed, self._shards(loss.snapshot)
         n, around = len(matrix), Differences(loss, Spread(matrix))
         common, rounding = around.over_replicas(), around.measure_rounding()
-        if float(common.norm()) < CLEAR_IN_FLOAT32 * rounding.error and (wide := loss.widened()) is not loss:
-            yield from self._terms(wide, smooth)
+        if float(common.norm()) < CLEAR_IN_FLOAT32 * rounding.error and loss.dtype != torch.float64:
+            yield from self._terms(replace(loss, dtype=torch.float64), smooth)
             return
 
         use_cubature = check_cubature = smooth and n - 1 <= MOST_EXACT

@@ -62,6 +62,6 @@ def test_replicas_in_quarantine_do_not_count_and_equal_ones_are_refused(small):
     result = dsgd.train(small(steps=2, not_finite="quarantine", task=Task(Digits(train_size=64), Shards())))
     for leaf in result.params.values():
         leaf[1] = torch.nan
-    assert result.probe()["gradients"] == 1 + 4 + 3 + 8 + 16
+    assert result.probe()["gradients"] == 1 + 4 + 3 + 8 + 16 + 1
     with pytest.raises(UserError, match=r"^run: got replicas that are equal"):
         dsgd.train(small(steps=2, algorithm="centralized")).probe()

@@ -71,10 +71,11 @@ class Differences:
         # The forward pass rounds differently only at another point. Step just far enough for that, so that curvature
         # and kinks add next to nothing: what a second difference then leaves is rounding.
         first_order = float(change(1.0).norm())
-        of_points = torch.finfo(loss.dtype).eps * float(centre.norm() / deviation.norm())
+        eps = torch.finfo(torch.float32 if loss.network.narrows else loss.dtype).eps
+        of_points = eps * float(centre.norm() / deviation.norm())
         step = min(LONGEST_STEP, STEP_IN_ROUNDINGS * max(of_points, backward / first_order if first_order else 0.0))
         second = IRRATIONAL * change(step) + change(-IRRATIONAL * step)
         both = float(second.norm()) / math.hypot(IRRATIONAL, 1, 1 + IRRATIONAL)
         # With few parameters both samples can be 0 by chance.
-        least = (torch.finfo(loss.dtype).eps * float(g.norm()) + of_points * first_order) / 8
+        least = (eps * float(g.norm()) + of_points * first_order) / 8
         return Rounding(max(backward, both, least), first_order)

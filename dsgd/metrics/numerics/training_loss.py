@@ -60,25 +60,13 @@ class TrainingLoss:
         vars(other)["network"] = self.network  # with its copies of the module
         return other
 
-    def widened(self) -> TrainingLoss:
-        """Return the loss in float64, or this loss if the module cannot compute in float64."""
-        import torch
-
-        if self.dtype == torch.float64:
-            return self
-        wide = replace(self, dtype=torch.float64)
-        try:
-            part, _ = next(wide._passes())
-            wide.on([Split(part.x[:TRACED], part.y[:TRACED])], 0, 0.0).at(self.snapshot.params.matrix[:1])
-        except Exception:  # a module may raise anything; an error with another cause recurs in the run's dtype
-            return self
-        return wide
-
     @cached_property
     def network(self) -> Network:
         """Return the network of training. Its copies of the module are its own, and are freed with it."""
-        network = self.snapshot.network.detached()
-        return network.exact if network.way == "vmapped" and self.dtype.itemsize == 8 else network
+        if self.dtype.itemsize < 8:
+            return self.snapshot.network.detached()
+        network = self.snapshot.for_float64(self.snapshot.network).detached()
+        return network.exact if network.way == "vmapped" else network
 
     @property
     def block(self) -> int:

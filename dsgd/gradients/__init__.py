@@ -1,5 +1,7 @@
 """Gradient methods: SGD, SAM (sharpness-aware minimization) and its variants, one method a file."""
 
+from collections import ChainMap
+
 from dsgd._imports import lazy as _lazy
 from dsgd.gradients.asam import Asam
 from dsgd.gradients.average_direction import AverageDirection
@@ -31,7 +33,6 @@ GRADIENTS: dict[str, type[Gradient]] = {
     "average_direction": AverageDirection,
     "weight_diversity": WeightDiversity,
     "average_direction_sam": AverageDirectionSam,
-    "spectral_sam": SpectralSam,
     "sam": Sam,
     "usam": Usam,
     "unified_sam": UnifiedSam,
@@ -47,8 +48,11 @@ GRADIENTS: dict[str, type[Gradient]] = {
     "tram": Tram,
     "rsgs": Rsgs,
 }
+# Programs loop over `GRADIENTS`, and expect methods that work for each replica and in `dsgd.wrap`.
+ALL_GRADIENTS = ChainMap(GRADIENTS, {**GRADIENTS, "spectral_sam": SpectralSam})
 
 __all__ = [
+    "ALL_GRADIENTS",
     "GRADIENTS",
     "SOURCES",
     "Asam",

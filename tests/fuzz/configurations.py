@@ -15,7 +15,7 @@ from dsgd.algorithms import ALL_ALGORITHMS
 from dsgd.backends import BACKENDS
 from dsgd.data import AUGMENTATIONS, PARTITIONS
 from dsgd.gossip.strategies import GOSSIPS
-from dsgd.gradients import GRADIENTS
+from dsgd.gradients import ALL_GRADIENTS
 from dsgd.metrics import METRICS
 from dsgd.models import MODELS
 from dsgd.training.recipe.learning_rates import LEARNING_RATES
@@ -30,7 +30,7 @@ from topologies import ALL_GRAPHS, ALL_SCHEDULES, ALL_WEIGHTS, knobs_of
 
 SIZES = (1, 2, 3, 4, 4, 4, 5, 8, 8, 9, 12, 16)
 SHARES = (0, 0.01, 0.05, 0.1, 0.1, 0.3, 0.5, 0.9, 1, 1.0, 2.0)
-TABLES = (TASKS, PARTITIONS, MODELS, GRADIENTS, OPTIMIZERS, LEARNING_RATES, METRICS, GOSSIPS, LOSSES, PRETRAININGS)
+TABLES = (TASKS, PARTITIONS, MODELS, ALL_GRADIENTS, OPTIMIZERS, LEARNING_RATES, METRICS, GOSSIPS, LOSSES, PRETRAININGS)
 WORDS = sorted(
     {
         name
@@ -150,7 +150,7 @@ class Maker:
         makers = {
             "topology": (0.9, self.topology),
             "algorithm": (0.3, lambda: self.random.choice(list(ALL_ALGORITHMS))),
-            "gradient": (0.5, lambda: self.part(GRADIENTS)),
+            "gradient": (0.5, lambda: self.part(ALL_GRADIENTS)),
             "optimizer": (0.3, lambda: self.part(OPTIMIZERS)),
             "learning_rate": (0.35, lambda: self.part(LEARNING_RATES)),
             "gossip": (0.2, lambda: self.part(GOSSIPS)),

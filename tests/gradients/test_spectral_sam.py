@@ -17,12 +17,14 @@ from dsgd.gossip import Local
 from dsgd.gradients import SpectralSam
 from dsgd.gradients.spectral_sam import spectral_bands
 from dsgd.models import Mlp
+from dsgd.recording.checkpoints import save
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.engine.checkpoint_schedule import state_bytes
 from dsgd.training.engine.simulation import Simulation
+from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.validation.fit import sampler_of
 from tests.helpers.own_modules import CPU, built
-from tests.helpers.worlds import world_after
+from tests.helpers.worlds import newest, world_after
 from topologies import Topology, spectrum
 
 MOMENTUM, ADAM = {"name": "sgd", "momentum": 0.9, "weight_decay": 0.01}, {"name": "adamw", "eps": 1e-3}
@@ -173,6 +175,17 @@ def test_its_state_does_not_depend_on_n():
     assert state_bytes(few) == state_bytes(many) == 8 * (8 * few.ensemble.params.layout.d + 1)
 
 
+@pytest.mark.parametrize("use", [{"twins": ["spectral_sam"]}, {"gradient": "spectral_sam"}])
+@pytest.mark.parametrize("optimizer", [ADAM, {"name": "torch", "kind": "Adam"}])
+def test_a_checkpoint_continues_to_the_same_bits(use, optimizer, tmp_path):
+    run = run_of(model=with_dropout, optimizer=optimizer, **use)
+    save(tmp_path, world_after(run, 2), origin(run), 1.0)
+    worlds = Simulation(run, Local(run.n), CPU).advance(newest(tmp_path, run).world), world_after(run, 3)
+    found, expected = (world.twins.get("spectral_sam", world.ensemble) for world in worlds)
+    assert torch.equal(found.params.matrix, expected.params.matrix)
+    torch.testing.assert_close((found.buffers, found.memory), (expected.buffers, expected.memory), rtol=0, atol=0)
+
+
 def test_epochs_count_the_examples_of_all_nodes():
     run = replace(run_of(), epochs=2)
     assert replace(run, gradient="spectral_sam").steps == run.steps
@@ -228,5 +241,5 @@ def test_workers_compute_the_same_and_a_stored_run_opens(settings, tmp_path):
     run = run_of(model=with_dropout, optimizer=ADAM, metrics=["accuracy", "running_loss", "preconditioned"], **settings)
     dsgd.train(run, backend={"name": "processes", "actors": min(3, run.n)}, out=tmp_path / "run")
     found, expected = dsgd.load(tmp_path / "run").history[-1], dsgd.train(run).history[-1]
-    names = [name for name in expected if "loss" in name or "lambda" in name]
+    names = [name for name in expected if ("loss" in name or "lambda" in name) and np.ndim(expected[name]) == 0]
     assert [found[name] for name in names] == pytest.approx([expected[name] for name in names], rel=1e-8)

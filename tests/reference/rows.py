@@ -231,6 +231,8 @@ def missing(rows=ROWS):
     sentences, where = [], "tests/reference/rows.py"
     for setting in (setting for setting in rows if setting in KINDS):
         for name, part in KINDS[setting].table.items():
+            if name == "spectral_sam":  # it has no replicas; test_spectral_sam.py has its reference
+                continue
             own = [one for one in rows[setting] if one.part == name]
             knobs = [knob for knob in fields(part) if knob.init and knob.name not in ("topology", "n")]
             if not own:

@@ -10,7 +10,7 @@ from typing import Any
 from dsgd.algorithms import ALL_ALGORITHMS, AdPsgd
 from dsgd.declarations import declared
 from dsgd.errors import KnobError
-from dsgd.gradients import GRADIENTS
+from dsgd.gradients import ALL_GRADIENTS
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.training.settings.parts import PLAIN, built, named
 from dsgd.training.settings.registry import name_of
@@ -45,7 +45,7 @@ def network_decides(config: Mapping[str, Any]) -> bool:
     """Return `Run.network_decides` for a folder's configuration, without loading what it names."""
     names = "algorithm", "gradient"
     algorithm, gradient = (one.get("name") if isinstance(one, dict) else one for one in map(config.get, names))
-    one_model = declared(GradientTraits, GRADIENTS.get(str(gradient))).centralized
+    one_model = declared(GradientTraits, ALL_GRADIENTS.get(str(gradient))).centralized
     asynchronous = ALL_ALGORITHMS.get(str(algorithm)) is AdPsgd and not one_model
     return asynchronous or config.get("seconds") is not None
 

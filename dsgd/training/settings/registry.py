@@ -16,7 +16,7 @@ from dsgd.gossip.attacks import ATTACKS, Attack
 from dsgd.gossip.compression import COMPRESSORS, Compressor
 from dsgd.gossip.links import LINKS, Links
 from dsgd.gossip.strategies import GOSSIPS, Gossip
-from dsgd.gradients import GRADIENTS, SOURCES, Gradient, Source
+from dsgd.gradients import ALL_GRADIENTS, SOURCES, Gradient, Source
 from dsgd.metrics import METRICS, Metric
 from dsgd.models import MODELS, Model
 from dsgd.training.recipe.learning_rates import LEARNING_RATES, LearningRate
@@ -49,7 +49,7 @@ KINDS: dict[str, Kind] = {
     "graph": Kind(ALL_GRAPHS),
     "weights": Kind(ALL_WEIGHTS, plural="weights"),
     "schedule": Kind(ALL_SCHEDULES, Schedule, ("__call__", "n", "period")),
-    "gradient": Kind(GRADIENTS, Gradient, ("init", "estimate")),
+    "gradient": Kind(ALL_GRADIENTS, Gradient, ("init", "estimate")),
     "source": Kind(SOURCES, Source, ("gaussian",)),
     "algorithm": Kind(ALL_ALGORITHMS, Algorithm, ("init", "advance")),
     "gossip": Kind(GOSSIPS, Gossip, ("plan",)),

@@ -25,6 +25,7 @@ from topologies.schedules import gossips
 GOSSIP_ROUNDED, INDEX_LISTS = "gossip is not rounded", "index lists mean a table's rows"
 LABELS_SHIFTED, MASK_GIVEN = "labels that are the input tokens are shifted", "a column of tokens has its mask"
 LOCAL_STABILITY = "local parameters have no stability prediction"
+FLOAT64_DATA = "float64 runs keep float64 data"
 FAULTS = {  # what earlier releases did, for the user, by the row of `corrections`
     "own algorithms are trained alone": "an algorithm of your own could take shortcuts that do not hold for it",
     "bytes are those sent": "bytes_sent did not count what is sent",
@@ -37,9 +38,10 @@ FAULTS = {  # what earlier releases did, for the user, by the row of `correction
     LABELS_SHIFTED: "Hugging Face's labels of a language model were not shifted",
     MASK_GIVEN: "with x='input_ids' a model did not get the attention mask",
     LOCAL_STABILITY: "stability_edge predicted a limit as if local parameters were mixed",
+    FLOAT64_DATA: "dtype=float64 rounded the data to float32",
 }
 # The rows of `corrections` that each release lacks.
-LACKING = {"0.1": FAULTS.keys(), "0.2": FAULTS.keys(), "0.3": {LOCAL_STABILITY}}
+LACKING = {"0.1": FAULTS.keys(), "0.2": FAULTS.keys(), "0.3": {LOCAL_STABILITY, FLOAT64_DATA}}
 
 
 def faults(run: Run, release: str) -> dict[str, str]:
@@ -80,3 +82,5 @@ def corrections(run: Run) -> Iterator[str]:
             yield MASK_GIVEN
     if run.local_parameters and any(declared(MetricTraits, metric).reads_rule for metric in run.metrics):
         yield LOCAL_STABILITY
+    if run.dtype == "float64" and run.task.data.load().float64_digest:
+        yield FLOAT64_DATA

@@ -10,6 +10,8 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from dsgd.data.originals import Original, SetAside
+
 Array = npt.NDArray[Any]
 
 
@@ -20,10 +22,13 @@ class Columns(Mapping[str, Array]):
     Args:
         source: The columns of all rows that were read. Subsets share it, and a column is taken out on demand.
         rows: The row of each example in `source`.
+        originals: For "x" and "y", if they were rounded to float32: the name, the original, and each example's row in
+            it. They are no columns, but follow the examples into every subset as columns do.
     """
 
     source: Mapping[str, Array] = field(default_factory=dict)
     rows: Array = field(default_factory=lambda: np.zeros(0, np.int64))
+    originals: tuple[tuple[str, Original, Array], ...] = field(default=(), repr=False)
 
     __hash__ = object.__hash__
     __eq__ = object.__eq__
@@ -39,7 +44,10 @@ class Columns(Mapping[str, Array]):
 
     def subset(self, chosen: slice | Array, examples: int) -> Columns:
         """Return the columns of some of the `examples`; none if these are no longer the examples of the columns."""
-        return Columns(self.source, self.rows[chosen]) if len(self.rows) == examples else NO_COLUMNS
+        originals = tuple((name, one, rows[chosen]) for name, one, rows in self.originals if len(rows) == examples)
+        if len(self.rows) == examples:
+            return Columns(self.source, self.rows[chosen], originals)
+        return Columns(originals=originals) if originals else NO_COLUMNS
 
 
 NO_COLUMNS = Columns()
@@ -74,11 +82,12 @@ def plain_value(cell: Any) -> Any:
 
 
 def digest_of(*splits: Columns) -> str:
-    """Hash all columns of some splits; empty if there are none."""
+    """Hash all columns of some splits, and the float64 numbers that were set aside; empty if there are none."""
     found = hashlib.sha256()
     for columns in splits:
         for name in columns:
             values = columns[name]
             found.update(repr((name, values.tolist() if values.dtype == object else values.dtype)).encode())
             found.update(b"" if values.dtype == object else values.tobytes())
-    return found.hexdigest() if any(splits) else ""
+    aside = (one.sha256 for columns in splits for _, one, _ in columns.originals if isinstance(one.load, SetAside))
+    return (found.hexdigest() if any(splits) else "") + "".join(aside)

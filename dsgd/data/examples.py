@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import InitVar, dataclass, field
-from functools import cached_property
+from dataclasses import InitVar, dataclass, field, replace
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 import numpy as np
@@ -12,6 +12,7 @@ import numpy.typing as npt
 
 from dsgd.data.columns import NO_COLUMNS, Columns
 from dsgd.data.described import Description
+from dsgd.data.originals import Original
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import Argument, Call, pad_id_of, takes_texts
 from dsgd.ensemble.kernels.criteria import Targets
@@ -35,6 +36,7 @@ class InputTraits:
         softens: True if mini-batches come with a probability for each class, although an example has one class.
         drawn: True if a row differs from one mini-batch to the next, so that a copy in memory would be other data.
         large: True if `Examples.loaded` must leave the rows unread.
+        unrounded: The same rows, read as float64; None if their source is not float64.
     """
 
     subset: Callable[[slice | npt.NDArray[Any]], Inputs] | None = None
@@ -42,6 +44,7 @@ class InputTraits:
     softens: bool = False
     drawn: bool = False
     large: bool = False
+    unrounded: Inputs | None = None
 
 
 @dataclass(frozen=True, eq=False, init=False)
@@ -98,7 +101,35 @@ class Examples:
         """Return the examples with all inputs in memory, unless they are declared too `large` for that."""
         if self.in_memory or declared(InputTraits, self.x).large:
             return self
-        return Examples(self.x[:], self.y, self.owners, columns=self.columns)
+        return Examples(self.x, self.y, self.owners, columns=self.columns).mapped(np.asarray)
+
+    def mapped(self, change: Callable[[Inputs], Inputs]) -> Examples:
+        """Return the examples with the inputs `change(x)` in memory. A run in float64 applies it to the originals."""
+        changed = replace(self, x=change(self.x[:]))
+        rounded = any(name == "x" for name, _, _ in self.columns.originals)
+        if not rounded and declared(InputTraits, self.x).unrounded is None:
+            return changed
+        return changed.with_original("x", partial(_mapped_original, self, change))
+
+    def with_original(self, name: str, load: Callable[[], npt.NDArray[Any]]) -> Examples:
+        """Return the examples with a function that loads their "x" or "y" as it was before rounding to float32."""
+        others = (one for one in self.columns.originals if one[0] != name)
+        added = name, Original(getattr(self, name), load), np.arange(len(self))
+        return replace(self, columns=replace(self.columns, originals=(*others, added)))
+
+    def in_float64(self) -> Examples:
+        """Return the examples for a run in float64: inputs and labels that came in float64 are not rounded."""
+        unread = declared(InputTraits, self.x).unrounded
+        arrays = {"x": self.x if unread is None else unread, "y": self.y}
+        for name, original, rows in self.columns.originals:
+            # A data set around this one may have put other numbers in their place.
+            if isinstance(arrays[name], np.ndarray) and np.array_equal(arrays[name], original.rounded[rows]):
+                arrays[name] = original.load()[rows]
+        return Examples(arrays["x"], arrays["y"], self.owners, columns=self.columns)
+
+
+def _mapped_original(examples: Examples, change: Callable[[Inputs], Inputs]) -> Inputs:
+    return change(examples.in_float64().x[:])
 
 
 @dataclass(frozen=True, eq=False)
@@ -160,6 +191,13 @@ class DataSet:
         masks = self.pad_id is not None and takes_texts(module)
         pad_id = self.pad_id if masks else pad_id_of(module) if self.open_padding else None
         return Call(self.tokens and not embeds_tokens(module), self.arguments, pad_id=pad_id)
+
+    @property
+    def float64_digest(self) -> str:
+        """Return what identifies the data of a run in float64 beside `sha256`; empty if nothing was rounded."""
+        splits = [split for split in (self.train, self.test, self.validation) if split is not None]
+        unread = any(declared(InputTraits, split.x).unrounded is not None for split in splits)
+        return "unread" * unread + "".join(one.sha256 for split in splits for _, one, _ in split.columns.originals)
 
     @cached_property
     def black(self) -> list[float]:

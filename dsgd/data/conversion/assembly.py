@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -16,8 +17,10 @@ from dsgd.data.conversion.token_labels import NOT_SHIFTED
 from dsgd.data.conversion.values import spelt_plainly
 from dsgd.data.described import Column, Description
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
+from dsgd.data.originals import SetAside
 from dsgd.ensemble.kernels.arguments import Argument
 from dsgd.ensemble.kernels.criteria import IGNORED
+from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError, bad_value
 
 LISTED = 5  # labels in a warning
@@ -68,8 +71,8 @@ def assembled(
     """
     kind, like = kind_of(train.y, labels), train.y
     by_token, shifted = labels in ("tokens", "next_token"), labels == "next_token"
-    train = replace(train, y=converted(train.y, kind, "train, example", like, by_token))
-    test = replace(test, y=converted(test.y, kind, "test, example", like, by_token))
+    train = _rounded(train, converted(train.y, kind, "train, example", like, by_token))
+    test = _rounded(test, converted(test.y, kind, "test, example", like, by_token))
     if train.shape != test.shape:
         raise InputError(f"test: got examples of shape {test.shape}; expected {train.shape}, as those of train")
     seen = train.x if train.in_memory else train.x[:LOOKED_AT]
@@ -98,6 +101,29 @@ def assembled(
     open_classes = classes is None and kind in ("classes", "positions")
     data = replace(data, by_token=by_token, shifted=shifted, open_classes=open_classes, **form or {})
     return data if sha256 else replace(data, sha256=_digest(data))
+
+
+def _rounded(given: Examples, y: Labels) -> Examples:
+    """Return the examples with float32 inputs and the converted labels y. Set aside what rounding has changed."""
+    found = replace(given, y=y)
+    if given.in_memory and given.x.dtype != np.float32:
+        found = replace(found, x=given.x.astype(np.float32))
+        if not np.array_equal(found.x, given.x):
+            found = found.with_original("x", SetAside(given.x))
+    if y.dtype.kind == "f" and given.y.size == y.size and not np.array_equal(y.ravel(), given.y.ravel()):
+        found = found.with_original("y", SetAside(given.y.reshape(y.shape).astype(np.float64)))
+    return found
+
+
+def with_float64_inputs(data: DataSet, read: Callable[[], DataSet]) -> DataSet:
+    """Return a file's data set with the function that reads the file again in float64, for runs in that type."""
+    train = data.train.with_original("x", partial(_inputs_of, read, "train"))
+    return replace(data, train=train, test=data.test.with_original("x", partial(_inputs_of, read, "test")))
+
+
+def _inputs_of(read: Callable[[], DataSet], split: str) -> Inputs:
+    with filtered_warnings("ignore"):  # the first reading has shown them
+        return getattr(read(), split).in_float64().x[:]
 
 
 def _vocabulary(x: Inputs, y: Labels, test_x: Inputs, quiet: bool) -> int:

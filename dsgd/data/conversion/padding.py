@@ -303,5 +303,6 @@ def _read(split: TokenRows, inputs: Mapping[str, Array], y: Array, part: slice) 
         x, arguments = inputs[IDS][part].astype(np.float32), [replace(arguments[0], name="")]
     else:
         blocks = [whole[part].reshape(len(split.rows), -1) for whole in inputs.values()]
-        x = np.concatenate(blocks, axis=1, dtype=np.float32)
+        wide = any(block.dtype == np.float64 for block in blocks)
+        x = np.concatenate(blocks, axis=1, dtype=np.float64 if wide else np.float32)
     return Read(Examples(x, y[part].copy(), columns=columns), tuple(arguments))

@@ -22,7 +22,7 @@ FILL = "leave out rows with missing values, or fill them in"
 
 
 def read_input(given: Any, columns: Sequence[str] = ()) -> Inputs:
-    """Convert an input to float32; a single number is one feature.
+    """Convert an input to float32, unless it is float64; a single number is one feature.
 
     `columns` are the table's columns that the numbers come from, for error messages.
     """
@@ -42,6 +42,7 @@ def read_input(given: Any, columns: Sequence[str] = ()) -> Inputs:
         if x.ndim < 2:
             _numbers(given, x.ndim, columns)
         raise InputError("got an input with numbers that are not finite; expected finite ones")
+    x = array.copy() if array.dtype == np.float64 else x
     return np.ascontiguousarray(x if x.ndim else x[None])
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 
 import numpy as np
 
 from dsgd.data.changes import Versions, versions_of
-from dsgd.data.examples import DataSet, DataSource, Examples, InputTraits
+from dsgd.data.examples import DataSet, DataSource, Inputs, InputTraits
 from dsgd.declarations import declared
 from dsgd.ensemble.rng import generator
 from dsgd.errors import KnobError, bad_value
@@ -52,10 +52,12 @@ def _load(spec: InputNoise, versions: Versions) -> DataSet:
         raise KnobError("source", "got tokens; expected inputs that are numbers, to which noise can be added")
     if declared(InputTraits, whole.train.x).drawn:
         raise KnobError("source", "got data with lazy=True; expected data in memory, or the noise in their transform")
-    train, test = (_noisy(spec, name, part) for name, part in (("train", whole.train), ("test", whole.test)))
+    train, test = (
+        part.mapped(partial(_noisy, spec, name)) for name, part in (("train", whole.train), ("test", whole.test))
+    )
     return replace(whole, train=train, test=test)
 
 
-def _noisy(spec: InputNoise, name: str, part: Examples) -> Examples:
-    noise = generator(spec.draw, "input_noise", name).standard_normal(part.x.shape, dtype=np.float32)
-    return replace(part, x=part.x[:] + np.float32(spec.std) * noise)
+def _noisy(spec: InputNoise, name: str, x: Inputs) -> Inputs:
+    noise = generator(spec.draw, "input_noise", name).standard_normal(x.shape, dtype=np.float32)
+    return x + np.float32(spec.std) * noise

@@ -6,6 +6,7 @@ Agarwala & Dauphin 2023, arXiv 2302.08692, and Cohen et al. 2021, arXiv 2103.000
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import numpy as np
 
@@ -40,9 +41,10 @@ class Regression:
         whole = replace(whole, train=whole.train.loaded())
         mean = whole.train.x.mean(axis=0, dtype=np.float64).astype(np.float32)
         spread = (whole.train.x - mean).std(dtype=np.float64).astype(np.float32) or np.float32(1)
-
-        def inputs(x: Inputs) -> Inputs:
-            return (x - mean) / spread if self.standardise else x
-
-        train, test = (replace(part, x=inputs(part.x)) for part in (whole.train, whole.test))
+        inputs = partial(_standardised, mean, spread)
+        train, test = (part.mapped(inputs) if self.standardise else part for part in (whole.train, whole.test))
         return replace(whole, train=train, test=test, criterion="squared_error")
+
+
+def _standardised(mean: Inputs, spread: np.float32, x: Inputs) -> Inputs:
+    return (x - mean) / spread

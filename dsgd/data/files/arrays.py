@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import math
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -71,6 +71,11 @@ class FileRows:
     one: tuple[int, ...]
     rows: Indices
     tokens: bool
+    wide: bool = False
+
+    @property
+    def unrounded(self) -> FileRows | None:
+        return replace(self, wide=True) if _is_wide(self.stored) else None
 
     @property
     def shape(self) -> tuple[int, ...]:
@@ -100,7 +105,12 @@ class FileRows:
         finally:  # afterwards, so that no row of a file that was being written is used
             self.file.check()
         x = _finite(_converted(read, self.tokens), self.file.path, rows.ravel())
+        x = cast("Inputs", read.astype(np.float64, copy=False)) if self.wide else x
         return x.reshape(*rows.shape, *x.shape[1:])
+
+
+def _is_wide(stored: np.dtype[Any]) -> bool:
+    return stored.kind == "f" and stored.itemsize > 4
 
 
 def _converted(read: Array, tokens: bool) -> Inputs:
@@ -136,15 +146,20 @@ def _load(spec: Arrays, versions: Versions) -> DataSet:
     names = {}
     if spec.labels in ("auto", "classes") and y.ndim == test_y.ndim == 1 and {*np.union1d(y, test_y)} == {-1, 1}:
         y, test_y, names = (y > 0).astype(np.int64), (test_y > 0).astype(np.int64), {"-1": 0, "+1": 1}
-    train = Examples(_inputs("x", x, files[named["x"][0]], tokens), y)
-    test = Examples(_inputs("test_x", test_x, files[named["test_x"][0]], tokens), test_y).loaded()
+    train = _examples(spec, "x", x, y, files[named["x"][0]], tokens)
+    test = _examples(spec, "test_x", test_x, test_y, files[named["test_x"][0]], tokens).loaded()
     return assembled(train, test, spec.labels, names=names, tokens=tokens, sha256=digest.hexdigest(), remedies=REMEDIES)
 
 
-def _inputs(knob: str, array: Array, file: HashedFile, tokens: bool) -> Inputs:
-    """Return the inputs, unread if each row is one piece of the file."""
+def _examples(spec: Arrays, knob: str, array: Array, y: Array, file: HashedFile, tokens: bool) -> Examples:
+    """Return a split, with its inputs unread if each row is one piece of the file."""
     one, rows = array.shape[1:] or (1,), np.arange(len(array))
     if isinstance(array, np.memmap) and array.flags.c_contiguous:
-        return cast("Inputs", FileRows(file, array.offset, array.dtype, one, rows, tokens))
+        return Examples(cast("Inputs", FileRows(file, array.offset, array.dtype, one, rows, tokens)), y)
     check_room(knob, "an array in Fortran's order" if isinstance(array, np.memmap) else "an array", 4 * array.size)
-    return _finite(_converted(np.asarray(array).reshape(-1, *one), tokens), file.path, rows)
+    found = Examples(_finite(_converted(np.asarray(array).reshape(-1, *one), tokens), file.path, rows), y)
+    return found.with_original("x", partial(_in_float64, spec, knob, one)) if _is_wide(array.dtype) else found
+
+
+def _in_float64(spec: Arrays, knob: str, one: tuple[int, ...]) -> Array:
+    return np.ascontiguousarray(opened(knob, getattr(spec, knob)), np.float64).reshape(-1, *one)

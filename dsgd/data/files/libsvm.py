@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from functools import lru_cache
-from typing import Literal
+from functools import lru_cache, partial
+from typing import Any, Literal
 
 import numpy as np
 
 from dsgd.data.changes import Versions, versions_of
-from dsgd.data.conversion.assembly import Remedies, assembled
+from dsgd.data.conversion.assembly import Remedies, assembled, with_float64_inputs
 from dsgd.data.conversion.labels import Array, kind_of
 from dsgd.data.conversion.scales import scale_of, standardised_labels
 from dsgd.data.examples import DataSet, Inputs
@@ -61,9 +61,9 @@ class Libsvm:
 
 
 @lru_cache(maxsize=4)
-def _load(spec: Libsvm, versions: Versions) -> DataSet:
+def _load(spec: Libsvm, versions: Versions, wide: bool = False) -> DataSet:
     """Read the files; `versions` keeps a changed file from being taken out of the cache."""
-    x, y, count = _dense(spec)
+    x, y, count = _dense(spec, np.dtype(np.float64 if wide else np.float32))
     trained, tested = np.arange(count), np.arange(count, len(y))
     if not spec.test:
         tested = np.sort(generator(0, "libsvm").permutation(count)[: min(count - 1, round(spec.test_share * count))])
@@ -88,22 +88,23 @@ def _load(spec: Libsvm, versions: Versions) -> DataSet:
     whole = Rows(x, y, rows=np.arange(len(y)), in_file=count)  # so that index lists mean the rows of the file
     kind: Literal["classes", "numbers"] = "classes" if names else "numbers"
     remedies = Remedies("" if spec.standardise else "say task.standardise=true", "say task.standardise_labels=true")
-    return assembled(whole.subset(trained), whole.subset(tested), kind, names=names, notes=notes, remedies=remedies)
+    data = assembled(whole.subset(trained), whole.subset(tested), kind, names=names, notes=notes, remedies=remedies)
+    return data if wide else with_float64_inputs(data, partial(_load, spec, versions, wide=True))
 
 
-def _dense(spec: Libsvm) -> tuple[Inputs, Array, int]:
+def _dense(spec: Libsvm, dtype: np.dtype[Any]) -> tuple[Inputs, Array, int]:
     """Return the inputs and labels of both files, one below the other, and the number of rows of the first."""
     parts = [read_sparse(knob, file) for knob, file in (("file", spec.file), ("test", spec.test)) if file is not None]
     # A file names only the inputs that are not 0, so either one may lack the last ones. Most count from 1.
     first = min(1, *(int(sparse.indices.min()) for sparse, _ in parts))
     width, rows = max(sparse.shape[1] for sparse, _ in parts) - first, sum(len(y) for _, y in parts)
-    if (size := 4 * rows * width) > (room := (host_memory() or math.inf) / COPIES):
+    if (size := dtype.itemsize * rows * width) > (room := (host_memory() or math.inf) / COPIES):
         raise InputError(
             f"{spec.file}: got {rows:,} rows of {width:,} inputs, which take {size / 1e9:,.1f} GB as dense numbers; "
             f"expected at most {room / 1e9:,.1f} GB, a third of the free memory: dsgd has no sparse inputs, so take "
             "fewer rows or inputs"
         )
-    x, start = np.zeros((rows, width), np.float32), 0
+    x, start = np.zeros((rows, width), dtype), 0
     for sparse, y in parts:
         x[start + np.repeat(np.arange(len(y)), np.diff(sparse.indptr)), sparse.indices - first] = sparse.data
         start += len(y)

@@ -8,6 +8,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Literal, get_args, get_type_hints
 
+from dsgd.data.conversion.assembly import with_float64_inputs
 from dsgd.data.examples import DataSet
 from dsgd.data.files.table_advice import (
     Need,
@@ -96,19 +97,19 @@ class Table:
 
 
 @lru_cache(maxsize=4)
-def _load(spec: Table, versions: object) -> DataSet:
+def _load(spec: Table, versions: object, wide: bool = False) -> DataSet:
     """Read the tables; `versions` keeps a changed file from being taken out of the cache."""
     try:
         with held_warnings() as held:
-            data = _read(spec)
+            data = _read(spec, wide)
     except MemoryError:
         remedy = "fewer rows or columns, or the numbers in .npy files for task=arrays, which reads them step by step"
         raise InputError(f"{spec.file}: got a table that does not fit into memory; expected {remedy}") from None
     warn_at_caller(held)
-    return data
+    return data if wide else with_float64_inputs(data, partial(_load, spec, versions, wide=True))
 
 
-def _read(spec: Table) -> DataSet:
+def _read(spec: Table, wide: bool) -> DataSet:
     """Return the examples. If they need other settings, go on with these, to find all that the refusal must name."""
     given, tried = asdict(spec), spec
     needs: list[Need] = []
@@ -119,7 +120,7 @@ def _read(spec: Table) -> DataSet:
             tables = tables or _tables(tried)
             if tables[0].find(str(tried.y)) is None and not (needs and tried.y == UNKNOWN):
                 raise Unreadable(_label_needed(tables[0], str(tried.y)))
-            data, doubts = examples_of(tried, tables)
+            data, doubts = examples_of(tried, tables, wide)
             break
         except Unreadable as error:
             needs += error.needs

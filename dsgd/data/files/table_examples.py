@@ -121,10 +121,10 @@ class Rows(Examples):
         return lists
 
 
-def examples_of(spec: Settings, tables: Sequence[Cells]) -> tuple[DataSet | None, list[Need]]:
+def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> tuple[DataSet | None, list[Need]]:
     """Return the data set, and the settings that it probably needs besides.
 
-    Without a column `spec.y` there is no data set, but the inputs are still checked.
+    Without a column `spec.y` there is no data set, but the inputs are still checked. `wide` reads them in float64.
 
     Raises:
         Unreadable: The tables need other settings.
@@ -171,8 +171,9 @@ def examples_of(spec: Settings, tables: Sequence[Cells]) -> tuple[DataSet | None
     elif not names and (found := large_labels(y[trained])):
         doubts.append(Need(found, {"standardise_labels": True}))
 
-    columns, blocks = zip(*(_inputs(column, kept, trained, spec.standardise) for column in inputs), strict=True)
-    whole = Rows(np.concatenate(blocks, axis=1, dtype=np.float32), y, owners, rows=kept, in_file=len(first))
+    dtype = np.float64 if wide else np.float32
+    columns, blocks = zip(*(_inputs(column, kept, trained, spec.standardise, dtype) for column in inputs), strict=True)
+    whole = Rows(np.concatenate(blocks, axis=1, dtype=dtype), y, owners, rows=kept, in_file=len(first))
     whole = replace(whole, columns=Columns(FileColumns.of(tables), kept))
     del inputs, required, blocks  # each is as large as the examples, which are now copied
     data = assembled(
@@ -341,7 +342,7 @@ def _warn_of_totals(tables: Sequence[Cells], columns: Sequence[Values], complete
             warnings.warn(f"{in_file(table.file, found)}; delete the row if it is a total", stacklevel=2)
 
 
-def _inputs(column: Values, kept: Array, trained: Array, standardise: bool) -> tuple[Column, Array]:
+def _inputs(column: Values, kept: Array, trained: Array, standardise: bool, dtype: type) -> tuple[Column, Array]:
     """Return a column's description and its inputs (N, k). Only the training rows decide what is filled in."""
     cells = column.cells[kept]
     if (gaps := np.isnan(cells)).any():
@@ -349,7 +350,7 @@ def _inputs(column: Values, kept: Array, trained: Array, standardise: bool) -> t
         cells[gaps] = known.mean() if column.texts is None else np.bincount(known.astype(np.int64)).argmax()
     if column.texts is None:
         mean, deviation = scale_of(cells[trained]) if standardise else (0, 1)
-        return Column(column.name), ((cells - mean) / deviation).astype(np.float32)[:, None]
+        return Column(column.name), ((cells - mean) / deviation).astype(dtype)[:, None]
     warn_of_spellings(f"{column.name}: got values", column.texts)
     known = np.unique(cells[trained])
     return Column(column.name, len(known)), cells[:, None] == known

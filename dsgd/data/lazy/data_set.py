@@ -7,6 +7,7 @@ import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, cast
 
 import numpy as np
@@ -103,6 +104,8 @@ def lazy_data_set(train: Any, test: Any, wishes: Wishes, owned: tuple[bool, bool
     if not rows.large and splits[1].repeats:
         with rows.working() as working:
             tested = replace(tested, x=working[:])
+        if (unrounded := rows.unrounded) is not None:
+            tested = tested.with_original("x", partial(unrounded.__getitem__, slice(None)))
     digest = hashlib.sha256(f"lazy {data.classes} {data.targets} {data.tokens} {owned}".encode())
     for piece in (piece for split in splits for piece in _described(split)):
         digest.update(len(piece).to_bytes(8, "big") + piece)
@@ -153,10 +156,11 @@ def _with_form(reader: Reader, kind: Kind) -> Reader:
         reader = replace(reader, copies=2)
         x, y = reader.first_pair()
     try:
-        reader = replace(reader, arguments=row_of(x)[1])
+        row, arguments = row_of(x)
     except (ValueError, TypeError) as error:
         raise InputError(f"{reader.name_of(0)}: {error}") from None
     y = np.asarray(y)
+    reader = replace(reader, arguments=arguments, has_float64=np.float64 in (row.dtype, y.dtype))
     if reader.parts[0].collate and kind in ("auto", "classes") and y.ndim == 1 and y.size > 1:
         with suppress(InputError):  # only the collator may understand the items
             own = np.asarray(Reader((replace(reader.parts[0], collate=None),)).first_pair()[1])
@@ -222,7 +226,7 @@ def _examples(split: _Split, converted: Examples, data: DataSet, owned: bool) ->
         split.workers,
     )
     x = cast("Inputs", LazyRows(source, np.arange(len(y))))
-    columns = Columns(OfferedColumns(split.reader), np.arange(len(y)))
+    columns = Columns(OfferedColumns(split.reader), np.arange(len(y)), converted.columns.originals)
     if not owned:
         return Examples(x, y, columns=columns)
     owners = np.repeat(np.arange(len(parts)), np.diff(split.reader.starts))

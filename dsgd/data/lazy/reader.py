@@ -45,7 +45,7 @@ class Request(NamedTuple):
     key: int | None = None
 
 
-Read = tuple["Tensor", Array]  # the inputs in float32 and the labels as they came, of some requests in turn
+Read = tuple["Tensor", Array]  # the inputs and the labels as they came, of some requests in turn
 
 
 @dataclass(frozen=True, eq=False)
@@ -57,12 +57,16 @@ class Reader:
         arguments: The inputs that every example must have; empty while they are not known.
         copies: How often a measured example is put into its own batch: some collators need pairs.
         blended: The number of classes that a collator blends, or 0. A measured example then has the class of its own.
+        has_float64: True if the first example's inputs or label are float64.
+        dtype: The type of the inputs that it returns.
     """
 
     parts: tuple[Part, ...]
     arguments: tuple[Argument, ...] = ()
     copies: int = 1
     blended: int = 0
+    has_float64: bool = False
+    dtype: type = np.float32
 
     @cached_property
     def starts(self) -> Indices:
@@ -151,6 +155,7 @@ class Reader:
 
         first = self.arguments[0]
         if isinstance(given, torch.Tensor) and given.dtype == torch.float32 and given.shape == first.shape:
+            given = given if self.dtype is np.float32 else given.double()
             return given.as_subclass(torch.Tensor) if type(given) is not torch.Tensor else given
         try:
             x, arguments = row_of(given)
@@ -160,7 +165,7 @@ class Reader:
             remedy = "let the transform crop, resize or pad to one size, and convert images to one mode, such as RGB"
             wanted = f"{shown(self.arguments)}, as the first: {remedy}"
             raise InputError(f"{self.name_of(row)}: got the inputs {shown(arguments)}; expected {wanted}")
-        return torch.from_numpy(x)
+        return torch.from_numpy(x.astype(self.dtype, copy=False))
 
     def _labels(self, labels: Sequence[Any], rows: Sequence[int]) -> Array:
         if all(type(label) is int for label in labels):

@@ -103,6 +103,13 @@ class LazyRows:
     def large(self) -> bool:
         return 4 * self.size > KEPT_BYTES
 
+    @property
+    def unrounded(self) -> LazyRows | None:
+        if not self.source.reader.has_float64:
+            return None
+        reader = replace(self.source.reader, dtype=np.float64)
+        return LazyRows(replace(self.source, reader=reader, kept=_Kept()), self.rows)
+
     def __len__(self) -> int:
         return len(self.rows)
 
@@ -118,14 +125,14 @@ class LazyRows:
 
     def __getitem__(self, chosen: slice | Array) -> Inputs:
         source, shaped = self.source, np.asarray(self.rows[chosen])
-        rows, each = shaped.ravel(), 4 * math.prod(source.one)
+        rows, each = shaped.ravel(), np.dtype(source.reader.dtype).itemsize * math.prod(source.one)
         if len(rows) * each > KEPT_BYTES and len(rows) * each > (host_memory() or math.inf) / 2:
             raise InputError(
                 f"{source.reader.parts[0].name}: got a metric, model or setting that takes {len(rows)} examples at "
                 f"once, {len(rows) * each / 1e9:.3g} GB; expected what fits into half of the free memory: let it take "
                 "fewer, or leave it out"
             )
-        x = np.empty((len(rows), *source.one), np.float32)
+        x: Inputs = np.empty((len(rows), *source.one), source.reader.dtype)
         known = np.array([row in source.kept for row in rows.tolist()], bool)
         for place in np.flatnonzero(known):
             x[place] = source.kept[rows[place]]

@@ -42,7 +42,7 @@ class Steps:
 
     def __init__(self, inputs: LazyRows, y: Array, sampler: Sampler) -> None:
         self.source, self.rows, self.y, self.sampler = inputs.source, inputs.rows, y, sampler
-        self._relabelled = not np.array_equal(y, self.source.labels[self.rows])
+        self._relabelled = not np.array_equal(y.astype(self.source.labels.dtype), self.source.labels[self.rows])
         if self._relabelled and self.source.draws_labels:
             got = "other labels for a data set whose transform or collator draws them"
             raise KnobError("task", f"got {got}; expected one of the two: blend labels by the run's augment")
@@ -125,4 +125,5 @@ class Steps:
             raise InputError(
                 f"{source.reader.name_of(self.rows[places[first]])}: got the label {y[first]}; expected {wanted}"
             )
-        return y
+        wide = source.reader.dtype is np.float64 and y.dtype.kind == "f"
+        return read.reshape(y.shape).astype(np.float64) if wide else y

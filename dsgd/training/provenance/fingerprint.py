@@ -45,6 +45,8 @@ def key(run: Run, script: bool = True) -> str:
     parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *sources, *corrections(run)]
     parts += [_digest_of_file(path) for path in run.files()]
     parts += undescribed(run)
+    if run.dtype == "float64":
+        parts += filter(None, [run.task.data.load().float64_digest])
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()
 
 

@@ -1,0 +1,57 @@
+"""The float64 numbers behind a data set's float32 arrays, which only runs in float64 load.
+
+Data are read before a run's dtype is known, and their hashes are those of the float32 arrays. So the originals stay
+out of memory: a file is read again, and data from Python objects wait in a temporary file.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import tempfile
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+Array = npt.NDArray[Any]
+
+MOST_IN_MEMORY = 2**20  # bytes
+
+
+@dataclass(frozen=True, eq=False)
+class Original:
+    """A `rounded` array (N, ...), and the function that loads it in float64."""
+
+    rounded: Array
+    load: Callable[[], Array]
+
+    @cached_property
+    def sha256(self) -> str:
+        """Return the hash of the float64 numbers; empty if rounding has changed none."""
+        if isinstance(self.load, SetAside):
+            return self.load.sha256
+        exact = np.ascontiguousarray(self.load())
+        return "" if np.array_equal(exact, self.rounded) else hashlib.sha256(exact.data).hexdigest()
+
+
+class SetAside:
+    """An array that takes no memory until it is called for, unless it is small or no temporary file can be written."""
+
+    def __init__(self, array: Array) -> None:
+        self._array, self.sha256 = array, hashlib.sha256(np.ascontiguousarray(array).data).hexdigest()
+        if array.nbytes > MOST_IN_MEMORY:
+            # The file has no name, and lasts as long as its map.
+            with suppress(OSError), tempfile.TemporaryFile() as file:
+                array.tofile(file)
+                file.flush()
+                self._array = np.memmap(file, array.dtype, "r", shape=array.shape)
+
+    def __call__(self) -> Array:
+        return np.asarray(self._array)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return SetAside, (self(),)

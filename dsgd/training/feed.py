@@ -33,6 +33,7 @@ def split_on(examples: Examples, device: torch.device, dtype: torch.dtype) -> Sp
     """Move examples to the device. Inputs in a file stay there, and are read when they are indexed."""
     import torch
 
+    examples = examples.in_float64() if dtype == torch.float64 else examples
     x = _Unread(examples.x, device, dtype)
     return Split(x[:] if examples.in_memory else cast("Tensor", x), torch.from_numpy(examples.y).to(device))
 

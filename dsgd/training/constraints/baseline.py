@@ -11,6 +11,7 @@ from dsgd.errors import KnobError
 from dsgd.gossip.strategies import Once, Partial, Repeated
 from dsgd.gradients import Plain, SpectralSam
 from dsgd.gradients.spectral_sam import POINTS, Bands, spectral_bands
+from dsgd.metrics import Explained
 from dsgd.training import modifiers
 from dsgd.training.settings.registry import name_of
 from dsgd.training.spec import RunSpec, is_baseline
@@ -82,7 +83,9 @@ def why_no_baseline(run: RunSpec) -> str:
 def bands_of(run: RunSpec) -> Bands:
     """Return the bands of the run's gossip step. Raise KnobError if there are none, and warn of non-IID data."""
     check_graph_and_batches(run)
-    if run.task.data.load().train.owners is not None or not isinstance(run.task.partition, Iid):
+    sharded = run.task.data.load().train.owners is not None or not isinstance(run.task.partition, Iid)
+    # Beside the twin, the metric `explained` measures what the shards add. `dsgd equivalence` reports it with a note.
+    if sharded and (is_baseline(run) or not any(isinstance(metric, Explained) for metric in run.metrics)):
         warnings.warn(
             "task.partition: spectral_sam pools the shards, so it predicts D-SGD on IID data; on non-IID shards D-SGD "
             "can end sharper than centralized SGD while this baseline ends flatter",

@@ -1,6 +1,6 @@
-# The run of `make demo`: a small tanh network on the digits, at a rate where the ring reaches its edge of stability.
+# The run of `make demo`: a small tanh network on the digits, whose sharpness the ring drives down to its stability threshold.
 task: digits
 topology: {graph: ring, n: 16}
 learning_rate: {lr: 0.5}
 batch_size: 32
-steps: 300
+steps: 120

@@ -165,9 +165,9 @@ def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
     assert answer_of([ended], "fixed").startswith("No answer: the runs diverged (seed 0: the twin centralized")
 
 
-@pytest.mark.parametrize(("early", "advised"), [(0.2, True), (2.0, False)])
-def test_a_larger_rate_is_advised_only_if_no_point_was_near_the_edge(small, early, advised):
-    histories = [history(seed, sharp=0.1, twin=0.1) for seed in range(5)]
+@pytest.mark.parametrize(("early", "scatter", "advised"), [(0.2, 1, True), (2.0, 1, False), (0.2, 20, False)])
+def test_a_larger_rate_is_advised_only_if_no_point_was_near_the_edge(small, early, scatter, advised):
+    histories = [history(seed, sharp=0.1, twin=0.1, scatter=scatter) for seed in range(5)]
     for rows in histories:
         rows[1]["edge_lambda_max"], rows[2]["centralized_edge_lambda_max"] = early, 0.2
     notes = notes_of(Plan(small()), [arm_of(16, histories, TWINS)], histories)

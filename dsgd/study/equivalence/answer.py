@@ -74,7 +74,7 @@ def _of_shards(arm: Arm) -> str:
         opposed = f"; the two work against each other (cosine {hundredths(cosine)})" * ((cosine.hi or 0.0) < 0)
         sentences.append(
             f"The replicas' shards differ, which adds a heterogeneity term {hundredths(own)} times as long as that "
-            f"difference, where SAM's term has {hundredths(sam)}{opposed}."
+            f"difference. SAM's term is {hundredths(sam)} times as long{opposed}."
         )
     if common.n:
         sentences.append(f"On the common loss, which has no heterogeneity term, SAM explains {percent(common)}.")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
@@ -104,10 +105,13 @@ def _seconds_of_measuring(plan: Plan, snapshot: Snapshot) -> float:
     """Estimate the seconds of all measurements of one run, from one piece of each kind of work."""
     points, models = len(plan.steps), 1 + len(snapshot.twins)
     metric = next(one for one in plan.first.metrics if isinstance(one, Explained))
-    loss, smooth, _ = metric.loss_of(snapshot)
-    rows = snapshot.params.matrix[: loss.block]
-    gradient = _timed(lambda: loss.at(rows)[1].sum().item()) / len(rows)
-    comparing = sum(gradients_of(replace(snapshot, step=step), metric, smooth) for step in plan.steps) * gradient
+    comparing, gradient = 0.0, {}  # the seconds of one gradient, by dtype: shrinking deviations need float64
+    for step, count in Counter(step if step == metric.shrink_at else 0 for step in plan.steps).items():
+        loss, smooth, _ = metric.loss_of(then := replace(snapshot, step=step))
+        rows = snapshot.params.matrix[: loss.block]
+        if loss.dtype not in gradient:
+            gradient[loss.dtype] = _timed(lambda: loss.at(rows)[1].sum().item()) / len(rows)  # noqa: B023 (called here)
+        comparing += count * gradients_of(then, metric, smooth) * gradient[loss.dtype]
     if plan.orders:
         probe = Equivalence(plan.examples).instrument(snapshot)
         exact = _timed(lambda: probe.grads(rows.double()).sum().item()) / len(rows)

@@ -39,9 +39,9 @@ def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
     panels = [_shares, *(panel for panel, names in needs.items() if known.intersection(names))]
     across = 3 if len(panels) == 3 and len(arms) <= 4 else min(2, len(panels))
     down, captions = math.ceil(len(panels) / across), []
-    with canvas(down * (3.7 + 0.1 * len(arms)), WIDTH) as (drawing, whole):
+    with canvas(down * (3.5 + 0.1 * len(arms)) + 0.5 * (across == 3), WIDTH) as (drawing, whole):
         whole.remove()
-        grid = drawing.add_gridspec(2 * down, across, height_ratios=[1, 0.001] * down)
+        grid = drawing.add_gridspec(2 * down, across, height_ratios=[1, 0.001] * down, wspace=0.08)
         for place, (letter, panel) in enumerate(zip("abcde", panels, strict=False)):
             # The legend has an empty row of its own, so that it stays below tick labels of any height.
             axes, below = (drawing.add_subplot(grid[place // across * 2 + k, place % across]) for k in range(2))
@@ -80,17 +80,17 @@ def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
         beside = 0.4 * ((place + 0.5) / len(models) - 0.5)
         drawn += _quantity(axes, arms, [f"sharpness_{name}" for name in names], style, beside=beside)
     caption = "Where SAM explains D-SGD's sharpness, the SAM twin and the SAM baseline agree with D-SGD."
-    label = "D-SGD's stability threshold"
+    label = "D-SGD's threshold"
     if any(arm.course.get("training_sharpness") != arm.course.get(f"sharpness_{DSGD}") for arm in arms):
         style = look(0, "D-SGD, training mode") | {"markerfacecolor": "none", "linestyle": "-."}
         drawn += _quantity(axes, arms, "training_sharpness", style)
-        label = "threshold, training mode"
+        label = "its threshold"
         caption += " The models are compared in evaluation mode; the stability threshold applies to training mode."
     # Under a falling learning rate the threshold rises without bound, so the models set the axis.
     top = min(axes.get_ylim()[1], 1.5 * max(drawn))
     if any(0 < (one.estimate or 0.0) < top for one in _points(arms, "threshold").values()):
         _quantity(axes, arms, "threshold", DOTTED | {"label": label, "marker": "_" * (len(arms) > 1), "markersize": 24})
-    axes.set(title="Sharpness" + " at the end" * (len(arms) > 1), ylabel="largest Hessian eigenvalue")
+    axes.set(title="Sharpness" + " at the end" * (len(arms) > 1), ylabel="top Hessian eigenvalue")
     if top > 0:
         axes.set_ylim(0, top)
     return caption
@@ -114,7 +114,7 @@ def _terms(axes: Axes, arms: Sequence[Arm]) -> str:
     drawn = []
     for place, (name, label) in enumerate(TERM_LABELS.items()):
         drawn += _quantity(axes, arms, name, look(place, label), beside=0.1 * (place - 1))
-    axes.set(title="Terms of the gradient difference", ylabel="length over that of the difference")
+    axes.set(title="Terms of the gradient difference", ylabel="relative length")
     axes.set_ylim(0, min(axes.get_ylim()[1], 1.5 * max(1.0, *drawn)))
     return "On sharded data, the gradient difference is the sum of these three vectors."
 

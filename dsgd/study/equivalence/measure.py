@@ -170,6 +170,8 @@ def _placed(plans: Plans, folder: Path) -> Placed:
         for total, seeded in plan.runs.items():
             for run in seeded:
                 label, settings = _label(key, total, run), {"batch": total, **plain_settings(key), "seed": run.seed}
+                if label in runs:
+                    raise KnobError("run", f"got two settings that both print as {label}; expected distinct names")
                 runs[label], keys[label] = run, Key(**settings)
                 prefixes[label] = re.sub(r"[^A-Za-z0-9._]+", "-", label.replace(" ", "_"))[-80:].strip("-._")
     return place(folder, runs, keys, prefixes)

@@ -85,7 +85,8 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
 
 
 def _is_below_edge(arm: Arm) -> bool:
-    """True if D-SGD's sharpness was below half of the edge at every point, and has not clearly changed."""
+    """True if D-SGD's sharpness was below half of the edge at every point, and has changed by less than a tenth."""
     pairs = zip(arm.course["training_sharpness"].values(), arm.course["threshold"].values(), strict=True)
     below = all(0 < (reached.estimate or 0.0) < (edge.estimate or 0.0) / 2 for reached, edge in pairs)
-    return below and not change_of(arm.values[f"sharpness_ratio_{DSGD}"])
+    ratio = arm.values[f"sharpness_ratio_{DSGD}"]
+    return below and not change_of(ratio) and 0.9 < (ratio.lo or 0.0) <= (ratio.hi or 0.0) < 1.1

@@ -177,10 +177,11 @@ def test_what_is_not_an_ensemble_is_refused(stacked, message):
         dsgd.probe(polynomial(2), stacked)
 
 
-def test_a_loss_with_float32_data_is_refused_with_the_remedy():
+def test_a_loss_with_float32_data_is_computed_in_float64():
     a = torch.randn(3, D)
-    with pytest.raises(ValueError, match=r"\.double\(\)"):
-        dsgd.probe(lambda p: (a @ p["w"]).sum(), ensemble(3))
+    stacked = ensemble(3)
+    wanted = dsgd.probe(lambda p: (a.double() @ p["w"]).tanh().sum(), stacked)
+    assert dsgd.probe(lambda p: (a @ p["w"].float()).tanh().sum(), stacked)["residual"] == wanted["residual"]
 
 
 def test_a_loss_that_is_no_scalar_is_refused():

@@ -92,6 +92,12 @@ class Once(torch.autograd.Function):
         return outer.float() / ctx.saved_tensors[0].cosh().square()
 
 
+class ByNumpy(Once):
+    @staticmethod
+    def backward(ctx, outer):
+        return torch.from_numpy(outer.numpy() / ctx.saved_tensors[0].cosh().numpy() ** 2)
+
+
 TANH = {
     "float": cast,
     "to": lambda h: h.to(dtype=torch.float32).tanh(),
@@ -147,6 +153,7 @@ def test_a_module_without_float64_is_measured_in_float32(between):
         (functional.hardsigmoid, lambda h: (h / 6 + 0.5).clamp(0, 1)),
         (lambda h: functional.embedding_bag(torch.arange(len(h))[:, None], h.relu()), torch.relu),
         (lambda h: Once.apply(h), torch.tanh),
+        (lambda h: ByNumpy.apply(h), torch.tanh),
     ],
 )
 def test_operations_without_a_second_derivative_have_a_sharpness(between, equal):

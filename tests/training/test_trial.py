@@ -28,7 +28,7 @@ CALLS = []
 
 
 class Once(torch.autograd.Function):
-    """The identity, without a second derivative."""
+    """The identity, without a second derivative, and with a gradient that is too rough for finite differences."""
 
     @staticmethod
     def forward(ctx, x):
@@ -38,7 +38,7 @@ class Once(torch.autograd.Function):
     def backward(ctx, grad):
         if torch.is_grad_enabled():
             raise NotImplementedError("no second derivative")
-        return grad
+        return grad * (1e15 * grad).sin()
 
 
 class Rough(nn.Linear):
@@ -102,7 +102,7 @@ def _no_calls():
 @pytest.mark.parametrize("metric", [Curvature(), Curvature(every=5), Equivalence(every=5)], ids=repr)
 def test_a_metric_that_the_model_does_not_allow_ends_the_run_before_step_1(small, metric):
     seen = Seen()
-    with pytest.raises(KnobError, match=rf"^metrics\[1\]: got {type(metric).__name__.lower()}, .*Error.*leave it out"):
+    with pytest.raises(KnobError, match=rf"^metrics\[1\]: got {type(metric).__name__.lower()}, .*second.*leave it out"):
         dsgd.train(small(model=Rough(64, 10), metrics=(Consensus(), metric)), observers=[seen])
     assert seen.steps == [0]
 

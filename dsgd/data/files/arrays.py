@@ -7,7 +7,7 @@ import math
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, ClassVar, cast
 
 import numpy as np
 
@@ -71,11 +71,11 @@ class FileRows:
     one: tuple[int, ...]
     rows: Indices
     tokens: bool
-    wide: bool = False
+    wide: ClassVar[bool] = False
 
     @property
     def unrounded(self) -> FileRows | None:
-        return replace(self, wide=True) if _is_wide(self.stored) else None
+        return _WideRows(**vars(self)) if _is_wide(self.stored) else None
 
     @property
     def shape(self) -> tuple[int, ...]:
@@ -107,6 +107,12 @@ class FileRows:
         x = _finite(_converted(read, self.tokens), self.file.path, rows.ravel())
         x = cast("Inputs", read.astype(np.float64, copy=False)) if self.wide else x
         return x.reshape(*rows.shape, *x.shape[1:])
+
+
+class _WideRows(FileRows):
+    """Rows that are read as float64. A field for that would change the digests of stored runs."""
+
+    wide = True
 
 
 def _is_wide(stored: np.dtype[Any]) -> bool:

@@ -11,7 +11,7 @@ import pickle
 import random
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, fields
+from dataclasses import InitVar, dataclass, fields
 from functools import cached_property
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -65,8 +65,16 @@ class Reader:
     arguments: tuple[Argument, ...] = ()
     copies: int = 1
     blended: int = 0
-    has_float64: bool = False
-    dtype: type = np.float32
+    # No fields: those are part of the digest of a user's object that holds the data set, which stored runs compare.
+    if TYPE_CHECKING:
+        has_float64: bool = False
+        dtype: str = "float32"
+    else:
+        has_float64: InitVar[bool] = False
+        dtype: InitVar[str] = "float32"
+
+        def __post_init__(self, has_float64: bool, dtype: str) -> None:
+            vars(self).update(has_float64=has_float64, dtype=dtype)
 
     @cached_property
     def starts(self) -> Indices:
@@ -79,7 +87,7 @@ class Reader:
 
     def __reduce__(self) -> tuple[Callable[..., Reader], tuple[Any, ...]]:
         """Leave behind the data sets that were read from. Lambdas, which transforms often have, go by value."""
-        given = tuple(getattr(self, one.name) for one in fields(self))
+        given = *(getattr(self, one.name) for one in fields(self)), self.has_float64, self.dtype
         try:
             with open(os.devnull, "wb") as nowhere:
                 pickle.dump(given, nowhere)
@@ -155,7 +163,7 @@ class Reader:
 
         first = self.arguments[0]
         if isinstance(given, torch.Tensor) and given.dtype == torch.float32 and given.shape == first.shape:
-            given = given if self.dtype is np.float32 else given.double()
+            given = given if self.dtype == "float32" else given.double()
             return given.as_subclass(torch.Tensor) if type(given) is not torch.Tensor else given
         try:
             x, arguments = row_of(given)

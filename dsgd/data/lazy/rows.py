@@ -107,7 +107,7 @@ class LazyRows:
     def unrounded(self) -> LazyRows | None:
         if not self.source.reader.has_float64:
             return None
-        reader = replace(self.source.reader, dtype=np.float64)
+        reader = replace(self.source.reader, dtype="float64")
         return LazyRows(replace(self.source, reader=reader, kept=_Kept()), self.rows)
 
     def __len__(self) -> int:

@@ -125,5 +125,5 @@ class Steps:
             raise InputError(
                 f"{source.reader.name_of(self.rows[places[first]])}: got the label {y[first]}; expected {wanted}"
             )
-        wide = source.reader.dtype is np.float64 and y.dtype.kind == "f"
+        wide = source.reader.dtype == "float64" and y.dtype.kind == "f"
         return read.reshape(y.shape).astype(np.float64) if wide else y

@@ -44,17 +44,21 @@ def check_differentiable(gradient: Tensor) -> None:
 
 
 @contextmanager
-def _pulled_back(graph: Graph, count: int, row: Tensor, x: Tensor, *vectors: Tensor) -> Iterator[Computed]:
+def _pulled_back(
+    graph: Graph, count: int, row: Tensor, x: Tensor, *vectors: Tensor, create_graph: bool = False
+) -> Iterator[Computed]:
     """The graph of another one's derivatives, by the row and by its `count` vectors; the others are its cotangents."""
     import torch
 
+    # Only a derivative that is differentiated again gets a graph: a backward pass through NumPy could not make one.
+    graph = partial(graph, create_graph=True) if count else graph
     with graph(row, x, *vectors[:count]) as (leaves, outputs):
         if count:
             check_differentiable(outputs[0])
         inputs = [*leaves, *vectors[:count]]
         # Through the cotangents this sum has a graph, even where all outputs are constant.
         total = sum((one * vector).sum() for one, vector in zip(outputs, vectors[count:], strict=True))
-        found = torch.autograd.grad(total, inputs, create_graph=True, materialize_grads=True)  # type: ignore[arg-type]
+        found = torch.autograd.grad(total, inputs, create_graph=create_graph, materialize_grads=True)  # type: ignore[arg-type]
         by_row = torch.cat([as_real(one).reshape(-1).to(row.dtype) for one in found[: len(leaves)]])
         yield leaves, (by_row, *found[len(leaves) :])
 

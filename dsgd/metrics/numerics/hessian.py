@@ -17,7 +17,6 @@ import numpy as np
 from dsgd.ensemble.kernels.derivatives import check_differentiable
 from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.rng import generator
-from dsgd.errors import InputError
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -35,7 +34,7 @@ STEPS = (1e-7, 1e-9, 1e-3, 1e-11)
 AGREEMENT = 0.02  # of the forward and the backward difference, relative
 
 
-class NoHessian(InputError):
+class NoHessian(RuntimeError):
     """Neither autograd nor differences of gradients give the second derivative of a loss."""
 
 

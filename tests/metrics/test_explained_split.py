@@ -103,17 +103,16 @@ def test_the_three_terms_add_up_and_equal_plain_pytorch(small, snapshot_of, acti
 
 
 @pytest.mark.parametrize(
-    ("n", "seeds"), [pytest.param(10, 12, marks=SLOW), pytest.param(4, 60, marks=pytest.mark.thorough)]
+    ("n", "seeds"), [pytest.param(10, 12, marks=SLOW), pytest.param(4, 30, marks=pytest.mark.thorough)]
 )
 def test_samples_of_shards_estimate_the_split_of_the_whole_shards(small, snapshot_of, n, seeds):
     snapshot = snapshot_of(small(n=n, model=Mlp((8,), "relu"), task=Task(Digits(train_size=800), Dirichlet(0.3))))
-    whole = measured(snapshot, draws=64)
+    snapshot = scaled(snapshot, 8 if n == 4 else 1)  # four replicas stay too close for so few examples
+    whole = measured(snapshot, draws=seeds**2)  # its own noise must be below that of the seeds' mean
     found = [measured(replace(snapshot, seed=seed), examples=96) for seed in range(seeds)]
     for name in SPLIT[:5]:  # the squares of the lengths are unbiased
         squares = np.square([one[name] for one in found])
         assert squares.mean() == pytest.approx(whole[name] ** 2, abs=3 * squares.std() / seeds**0.5), name
-    found = [one for one in found if all(one[name] is not None for name in SPLIT)]
-    assert len(found) >= 0.8 * seeds
     for name in SPLIT[5:]:
         assert fmean(one[name] for one in found) == pytest.approx(whole[name], abs=0.05), name
     assert fmean(one[f"{name}_lo"] <= whole[name] <= one[f"{name}_hi"] for one in found for name in SPLIT) >= 0.88

@@ -30,7 +30,7 @@ CLAIMS = {  # each has SAM as its subject
     "diverged": "cannot be tested, since training diverged,",
 }
 SIDES = {"below": "below", "at": "at", "above": "above", "unclear": "on an undecided side of"}
-MOST_NAMED = 3  # settings in one clause; the table names all
+LONGEST_LIST = 80  # characters of the settings that one clause names; the table names all
 
 
 def answer_of(arms: Sequence[Arm], rate: Rate) -> str:
@@ -147,16 +147,16 @@ def _of_batches(arms: Sequence[Arm], rate: Rate) -> list[str]:
 
 def _where(some: Sequence[Arm], arms: Sequence[Arm]) -> str:
     """Name some of the arms: by their batch sizes, by one setting that selects them, or one by one."""
-    if len({*map(setting_of, arms)}) == 1:
-        return f"at total batch size{'s' * (len(some) > 1)} {_listed([str(arm.batch) for arm in some])}"
+    totals = dict.fromkeys(arm.batch for arm in some)
+    if has_batches(arms) and [arm for arm in arms if arm.batch in totals] == some:
+        return f"at total batch size{'s' * (len(totals) > 1)} {_listed([*map(str, totals)])}"
     if len(some) == len(arms):
         return "in both settings" if len(arms) == 2 else f"in all {len(arms)} settings"
     for name, value in some[0].settings.items():
         if [arm for arm in arms if arm.settings.get(name) == value] == some:
             return f"for {name}={value}"
-    if len(some) > MOST_NAMED:
-        return f"in {len(some)} of the {len(arms)} settings"
-    return f"for {_listed([f'({name_of(arm)})' for arm in some])}"
+    named = _listed([f"({name_of(arm)})" for arm in some])
+    return f"for {named}" if len(named) <= LONGEST_LIST else f"in {len(some)} of the {len(arms)} settings"
 
 
 def _range(arms: Sequence[Arm], name: str, text: Callable[[Interval], str]) -> str:

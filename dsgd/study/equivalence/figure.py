@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from itertools import groupby
-from textwrap import shorten
+from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -37,7 +37,7 @@ def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
     }
     known = {name for arm in arms for name, one in arm.values.items() if one.n}
     panels = [_shares, *(panel for panel, names in needs.items() if known.intersection(names))]
-    across = 3 if len(panels) == 3 and len(arms) <= 4 else min(2, len(panels))
+    across = 3 if len(panels) == 3 and len(arms) <= 4 and not _are_numbered(arms) else min(2, len(panels))
     down, captions = math.ceil(len(panels) / across), []
     with canvas(down * (3.5 + 0.1 * len(arms)) + 0.5 * (across == 3), WIDTH) as (drawing, whole):
         whole.remove()
@@ -51,7 +51,7 @@ def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
             room = LETTERS * 2 // across
             if len(arms) > 1 and panel in (_shares, _sharpness, _terms):
                 _name_arms(axes, arms, room)
-            if entries := legend_entries(axes):
+            if entries := [(handle, fill(text, room)) for handle, text in legend_entries(axes)]:
                 columns = 1 + (2 * max(len(text) for _, text in entries) <= room)
                 add_legend(below, entries, loc="upper left", borderaxespad=0, ncols=columns, fontsize=9)
         caption = f"{' '.join(captions)} Bands and bars are 95 % confidence intervals over seeds."
@@ -99,6 +99,7 @@ def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
 def _shrinking(axes: Axes, arms: Sequence[Arm]) -> str:
     for place, arm in enumerate(arms):
         label = ", ".join(_parts(arm).values()) if len(arms) > 1 else ""
+        label = f"{place + 1}: {label}" if _are_numbered(arms) else label
         points = {math.log2(by): value_of(arm, f"shrunk_{by}") for by in DIVISORS}
         _curve(axes, points, look(place, label), 100.0, band=len(arms) == 1)
     axes.set_xticks([*map(math.log2, DIVISORS)], [f"1/{by}" if by > 1 else "1" for by in DIVISORS])
@@ -144,7 +145,7 @@ def _in_percent(axes: Axes, title: str) -> None:
     lowest = np.nanmin(np.concatenate([[0.0], *(line.get_ydata() for line in axes.lines)]))
     axes.axhline(100, **DOTTED)
     axes.set(title=title, ylabel="fraction explained (%)")
-    axes.set_ylim(max(min(LOWEST, lowest - 10), min(0.0, axes.get_ylim()[0])), 105)
+    axes.set_ylim(max(4 * LOWEST, min(LOWEST, lowest - 10), min(0.0, axes.get_ylim()[0])), 105)
 
 
 def _parts(arm: Arm) -> dict[str, str]:
@@ -153,8 +154,18 @@ def _parts(arm: Arm) -> dict[str, str]:
     return {name: str(value) for name, value in arm.settings.items()} | batches
 
 
+def _are_numbered(arms: Sequence[Arm]) -> bool:
+    """True if the names of the arms are too many or too long for an axis."""
+    return len(arms) > 12 or (len(arms) > 1 and any(len(", ".join(_parts(arm).values())) > 24 for arm in arms))
+
+
 def _name_arms(axes: Axes, arms: Sequence[Arm], room: int) -> None:
-    texts = [[shorten(text, 32, placeholder="…") for text in _parts(arm).values()] for arm in arms]
+    if _are_numbered(arms):
+        places = range(0, len(arms), math.ceil(len(arms) / 12))
+        axes.set_xticks(places, [str(place + 1) for place in places])
+        axes.set(xlabel="setting, in the order of the table", xlim=(-0.5, len(arms) - 0.5))
+        return
+    texts = [[*_parts(arm).values()] for arm in arms]
     if len(arms) * (1 + max(len(text) for some in texts for text in some)) <= room + 8:
         axes.set_xticks(range(len(arms)), map("\n".join, texts), fontsize=9)
     else:

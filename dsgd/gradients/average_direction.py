@@ -21,7 +21,7 @@ class AverageDirection:
     """The mean gradient under isotropic Gaussian noise of length `rho`; not the SAM that D-SGD follows.
 
     g = mean of grad L_B(w + e), e ~ N(0, (rho^2 / d) I). This is not the baseline that D-SGD is equivalent to: its
-    noise lacks the shape of the replicas' covariance. That baseline is `average_direction_sam`.
+    noise lacks the shape of the replicas' covariance. That baseline is `spectral_sam`.
 
     - `rho`: the root mean square of |e|
     - `samples`: the number of draws of e, each of which costs a gradient

@@ -72,7 +72,7 @@ CASES |= {
     "twins": {"model": "cnn", "twins": ["centralized", "average_direction_sam"]},
     "fair twins": {"twins": ["centralized", "average_direction_sam", "rotated", "own_spread"], "fair_twins": True},
     "baseline, batch norm": BATCH_NORM | {"gradient": "spectral_sam", "n": 16, "optimizer": "adamw", "lr": 1e-3},
-    "baseline as a twin": {"twins": ["spectral_sam", "antithetic"], "n": 8},
+    "baseline as a twin": {"twins": ["spectral_sam", "antithetic_rotation"], "n": 8},
     "mixed moments": {"optimizer": "adamw", "optimizer_state": "mix", "twins": ["sam"], "borrow_preconditioner": True},
     "local parameters": {"local_parameters": ["3.*"], "algorithm": "gradient_tracking"},
     "batch norm, sam": BATCH_NORM | {"gradient": "sam"},

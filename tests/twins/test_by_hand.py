@@ -76,7 +76,7 @@ def rotated(points, name, step):
 @cache
 def by_hand():
     ring, single = Rows(N), Rows(1)
-    fair = {name: Rows(N) for name in ("centralized", "rotated", "own_spread", "antithetic")}
+    fair = {name: Rows(N) for name in ("centralized", "rotated", "own_spread", "antithetic_rotation")}
     for t in range(STEPS):
         centralized, turned, own, paired = fair.values()
         single.step(gradients(single.w.expand(N, -1), t).mean(dim=0, keepdim=True))
@@ -84,7 +84,7 @@ def by_hand():
         turned.step(gradients(turned.w + rotated(ring.w, "rotated", t), t))
         g, around = gradients(own.w, t), gradients(own.w.mean(dim=0) + rotated(own.w, "own_spread", t), t)
         own.step(g - g.mean(dim=0) + around.mean(dim=0), RING)
-        e = rotated(ring.w, "antithetic", t)
+        e = rotated(ring.w, "antithetic_rotation", t)
         paired.step((gradients(paired.w + e, t) + gradients(paired.w - e, t)) / 2)
         ring.step(gradients(ring.w, t), RING)
     return {"ring": ring.w, "single": single.w} | {name: rows.w.mean(dim=0) for name, rows in fair.items()}
@@ -92,7 +92,7 @@ def by_hand():
 
 @pytest.mark.parametrize("plain", [False, pytest.param(True, marks=pytest.mark.thorough)])
 def test_fair_twins(plain):
-    names = ["centralized", "rotated", "own_spread", "antithetic"]
+    names = ["centralized", "rotated", "own_spread", "antithetic_rotation"]
     world, expected = world_after(run_of(twins=names, fair_twins=True, plain=plain), STEPS), by_hand()
     torch.testing.assert_close(world.ensemble.params.matrix, expected["ring"], rtol=0, atol=1e-12)
     for name in names:

@@ -20,7 +20,7 @@ from tests.reference.rows import ROWS
 from tests.training.test_token_weights import Language, texts
 from topologies import Static, Topology
 
-TWINS = ("centralized", "average_direction_sam", "rotated", "own_spread")
+TWINS = ("centralized", "average_direction_sam", "rotated", "antithetic_rotation", "own_spread")
 ROUNDING = 1e-10
 EFFECT = 1e-5
 

@@ -99,7 +99,8 @@ def _of_training(arm: Arm) -> str:
         reading = ", which is the opposite change"
     else:
         reading = ", which does not match" if share.hi < SOME else ": how well they match is unclear"
-    predicted = f" The centralized SAM baseline predicts {hundredths(baseline)} from the graph's spectrum."
+    subject = "For IID data, the" if "heterogeneity_term" in arm.values else "The"
+    predicted = f" {subject} centralized SAM baseline predicts {hundredths(baseline)} from the graph's spectrum."
     return (
         f"D-SGD ends {hundredths(own)} times as sharp as centralized training, and SAM with D-SGD's covariance "
         f"{hundredths(sam)} times{reading * (arm.seeds > 1)}.{predicted * bool(baseline.n)}{distance}"

@@ -24,7 +24,7 @@ from dsgd.training.settings.run_fields import stopping_rule
 Rate = Literal["fixed", "scaled"]
 Total = int | str  # a total batch in examples, or "full"
 
-CENTRALIZED, ANTITHETIC, BASELINE = "centralized", "antithetic", "spectral_sam"
+CENTRALIZED, ANTITHETIC, BASELINE = "centralized", "antithetic_rotation", "spectral_sam"
 LANCZOS_STEPS = 16
 MOST_SEEDS = 1000
 
@@ -58,7 +58,7 @@ class Plan:
             raise bad_value("seeds", self.seeds, f"their number, at most {MOST_SEEDS}; the run's seed is the first")
         if self.rate not in get_args(Rate):
             raise bad_value("rate", self.rate, "fixed or scaled")
-        if self.run.n < 2:
+        if self.run.topology.n < 2:
             raise bad_value("topology.n", self.run.n, "at least 2: a single replica is centralized training")
         if isinstance(self.run.scheme, Centralized):
             knob = "gradient" if declared(GradientTraits, self.run.gradient).centralized else "algorithm"

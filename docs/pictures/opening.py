@@ -1,6 +1,6 @@
 """Draw the picture at the head of the documents: the figure of `make demo`.
 
-python docs/pictures/opening.py writes opening.svg beside itself, in half a minute.
+python docs/pictures/opening.py writes opening.svg beside itself, in under a minute.
 """
 
 from __future__ import annotations

@@ -110,7 +110,7 @@ def test_the_threshold_is_compared_with_the_sharpness_of_the_training_loss():
 
 
 def test_the_noise_of_the_rotated_twin_is_not_shown_as_a_negative_fraction():
-    own = {f"antithetic_{name}": 1.0 for name in ("distance", "train_loss", "test_loss", "test_accuracy")}
+    own = {f"antithetic_rotation_{name}": 1.0 for name in ("distance", "train_loss", "test_loss", "test_accuracy")}
     found = changed((*TWINS, "antithetic_rotation"), rotated_distance=math.sqrt(2), **own)
     assert percent(found.values["path_share"]) == "-41 %"
     assert [cells for label, cells in rows_of(found).items() if "distance explained" in label] == [["0 %"]]

@@ -124,7 +124,7 @@ class Examples:
         for name, original, rows in self.columns.originals:
             # A data set around this one may have put other numbers in their place.
             if isinstance(arrays[name], np.ndarray) and np.array_equal(arrays[name], original.rounded[rows]):
-                arrays[name] = original.load()[rows]
+                arrays[name] = original.exact()[rows]
         return Examples(arrays["x"], arrays["y"], self.owners, columns=self.columns)
 
 

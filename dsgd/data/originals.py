@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import tempfile
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,12 +30,22 @@ class Original:
     rounded: Array
     load: Callable[[], Array]
 
+    def exact(self) -> Array:
+        """Return the float64 numbers; with a warning the rounded ones, if their file has changed or is gone."""
+        with suppress(OSError, ValueError):
+            found = self.load()
+            # Derived data were computed in float32, so they need not be the rounded originals to the bit.
+            if found.shape == self.rounded.shape and np.allclose(found, self.rounded, rtol=1e-3, atol=1e-3):
+                return found
+        warnings.warn("task: a file has changed since it was read; its data stay rounded to float32", stacklevel=2)
+        return self.rounded
+
     @cached_property
     def sha256(self) -> str:
         """Return the hash of the float64 numbers; empty if rounding has changed none."""
         if isinstance(self.load, SetAside):
             return self.load.sha256
-        exact = np.ascontiguousarray(self.load())
+        exact = np.ascontiguousarray(self.exact())
         return "" if np.array_equal(exact, self.rounded) else hashlib.sha256(exact.data).hexdigest()
 
 

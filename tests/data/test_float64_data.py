@@ -118,6 +118,23 @@ def test_large_originals_stay_out_of_memory():
     assert (data.train.in_float64().x == x).all()
 
 
+@pytest.mark.parametrize("change", [lambda: np.savez("all.npz", x=X + 9, y=Y), Path("all.npz").unlink])
+def test_a_changed_file_does_not_replace_the_data_that_were_read(change, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    train = npz().load().train
+    change()
+    with pytest.warns(UserWarning, match="stay rounded"):
+        assert (train.in_float64().x == train.x).all()
+
+
+def test_data_that_fit_only_in_float32_are_rounded(monkeypatch):
+    x = np.random.default_rng(0).normal(size=(12, 2**12))
+    monkeypatch.setattr("dsgd.data.conversion.stacking.room_for_rows", lambda: 0.7 * x.nbytes)
+    pairs = [*zip(x, Y, strict=True)]
+    with pytest.warns(UserWarning, match="rounded to float32"):
+        assert (from_torch(pairs, pairs[:2]).load().train.in_float64().x == x.astype(np.float32)).all()
+
+
 def test_a_float64_folder_of_0_3_0_opens_and_resumes(tmp_path, capsys):
     """That release trained the first 2 steps of this run, on rounded data, with a checkpoint at step 1."""
     folder = shutil.copytree(Path(__file__).with_name("float64_run_0_3_0"), tmp_path / "run")

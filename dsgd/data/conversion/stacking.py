@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -42,7 +43,7 @@ def read_examples(
         ValueError: One does not fit the first. The message begins with `at`, the name of the split.
     """
     inputs, labels, values, first = list[Inputs](), list[Any](), list[Mapping[str, Any]](), tuple[Argument, ...]()
-    room = room_for_rows()
+    room, rounds = room_for_rows(), False
     for i, (x, y, beside) in enumerate(items):
         try:
             row, arguments = row_of(x, input_of)
@@ -58,6 +59,10 @@ def read_examples(
             raise InputError(f"{at} {i}: got an input of shape {row.shape}; expected {wanted}")
         if not row.size:
             raise InputError(f"{at} 0: got an input of shape {row.shape}; expected at least one number")
+        if row.dtype == np.float64 and not rounds and i * (row.nbytes + BYTES_BESIDE) > room:
+            warnings.warn(f"{at} {i}: float64 inputs do not fit into memory; they are rounded to float32", stacklevel=2)
+            inputs, rounds = [one.astype(np.float32) for one in inputs], True
+        row = row.astype(np.float32) if rounds else row
         if i * (row.nbytes + BYTES_BESIDE) > room:
             raise too_many(f"{at} {i}")
         inputs.append(row)

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 MOST_EXACT = 128  # directions of the cubature; with more replicas a smooth loss is sampled too
 MOST_GROUPS = 8  # of draws, each with a vector of d numbers in memory
 WHOLE_SHARDS = 8  # times `examples`: shards that have no more examples in all are taken whole
+LEAST_NORMALISED = 32  # examples of a shard's sample; the batch statistics of fewer would make another loss
 CLEAR_IN_FLOAT32 = 1000.0  # rounding errors; a shorter difference of gradients is computed again in float64
 CUBATURE_TOLERANCE = 0.05  # in the fraction explained
 DIVISORS = (2, 4, 16)  # of the deviations, at the step `shrink_at`
@@ -152,7 +153,8 @@ class Explained:
         """Return examples of a replica. Draws may share some: disjoint ones would not be independent."""
         assert snapshot.shards is not None
         shard = snapshot.shards[replica]
-        count = min(len(shard), max(2, self.examples // self._samples_of_shards))
+        least = LEAST_NORMALISED if any(norm_modes(snapshot.network.module)) else 2
+        count = min(len(shard), max(least, self.examples // self._samples_of_shards))
         chosen = shard[
             generator(snapshot.seed, "explained", "examples", draw, replica).choice(len(shard), count, False)
         ]

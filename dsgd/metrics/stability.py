@@ -68,10 +68,14 @@ class StabilityEdge:
     def __call__(self, snapshot: Snapshot) -> Values:
         around, rule = probe_losses(snapshot, self.examples), snapshot.rule
         averaged, missing = around.pop(""), list[str]()
-        training = training_hessian(snapshot, averaged)
         mean = self._of(averaged, rule, snapshot.seed, missing)
-        del averaged  # with the graph of its gradient
-        trained = mean if training is None else self._of(training, rule, snapshot.seed, missing)
+        averaged = replace(averaged)  # without the graph of its gradient
+        try:
+            training = training_hessian(snapshot, averaged)
+            trained = mean if training is None else self._of(training, rule, snapshot.seed, missing)
+        except (RuntimeError, ValueError) as error:  # the values of evaluation mode still hold
+            trained, reason = dict.fromkeys(mean), str(error).partition("\n")[0]
+            missing.append(f"the Hessian cannot be computed in training mode ({reason})")
         values: Values = {f"edge_{name}": value for name, value in mean.items()}
         values |= {f"edge_training_{name}": trained[name] for name in ("lambda_max", "residual", "predicted", "ratio")}
         for twin in [*around] if self.twins else ():

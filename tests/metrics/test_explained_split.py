@@ -134,6 +134,11 @@ def test_the_examples_of_sampled_shards_grow_linearly_with_n(small, snapshot_of,
     assert passed[1] < 2 * passed[0]
 
 
+def test_few_examples_do_not_shrink_the_batches_of_batch_norm(small, snapshot_of):
+    snapshot = snapshot_of(small(model=mlp(nn.BatchNorm1d(6)), steps=1, task=Task(Digits(train_size=320), Shards())))
+    assert {len(one.y) for one in Explained(8).loss_of(snapshot)[0].sets} == {32}
+
+
 def test_shrunk_deviations_of_a_float32_run_are_formed_in_float64(small, snapshot_of):
     task, module = Task(Digits(train_size=64), Dirichlet()), mlp(nn.Tanh())
     snapshot = scaled(snapshot_of(small(n=3, graph="path", model=module, task=task, dtype="float32", steps=3)), 0.01)

@@ -212,3 +212,22 @@ def test_dropout_masks_are_fixed_for_the_training_sharpness():
     assert row["edge_training_residual"] < 1e-8
     assert row["edge_training_lambda_max"] != pytest.approx(row["edge_lambda_max"], rel=0.01)
     assert result.measure(EDGE)["edge_training_lambda_max"] == pytest.approx(row["edge_training_lambda_max"])
+
+
+class Rescaled(nn.Linear):
+    """Training writes in place to a buffer that the backward pass needs."""
+
+    def __init__(self):
+        super().__init__(64, 10)
+        self.register_buffer("scale", torch.ones(()))
+
+    def forward(self, x):
+        if self.training:
+            self.scale.mul_(0.5)
+        return super().forward(x.flatten(1)) / self.scale / 1e3
+
+
+def test_a_module_that_writes_in_place_has_a_training_sharpness(small):
+    metric = {"name": "stability_edge", "examples": 16, "replicas": False, "every": 0}
+    last = dsgd.train(small(model=Rescaled, steps=1, metrics=[metric])).history[-1]
+    assert last["edge_training_lambda_max"] == pytest.approx(4 * last["edge_lambda_max"], rel=0.02)

@@ -79,5 +79,10 @@ def training_hessian(snapshot: Snapshot, evaluated: ProbeLoss) -> Hessian | None
         splits = [evaluated.split.some(generator(snapshot.seed, "edge", "batches").permutation(count))]
     batches = [batch for split in splits for batch in batches_of(split, 1 / len(splits))]
     together = max(1, examples_at_once(network, evaluated.split) // size)
+    if together > 1 and network.verdict and (network.verdict.habits.written or network.verdict.habits.rewrites):
+        try:
+            Hessian([partial(differentiable, partial(graph, batches[:2]), x=point[:0])], point).gradients(point[None])
+        except RuntimeError:  # the second forward pass has overwritten what the first one's backward pass needs
+            together = 1
     groups = (partial(graph, batches[start : start + together]) for start in range(0, len(batches), together))
     return Hessian([partial(differentiable, group, x=point[:0]) for group in groups], point)

@@ -9,7 +9,7 @@ import pytest
 from dsgd.statistics import Interval
 from dsgd.study.equivalence.answer import answer_of
 from dsgd.study.equivalence.figure import figure_of
-from dsgd.study.equivalence.findings import arm_of, power_of
+from dsgd.study.equivalence.findings import arm_of, power_of, side_of
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
 from dsgd.study.equivalence.tables import digits, hundredths, percent, table_of
@@ -57,7 +57,8 @@ GRADIENT = "in the gradient only"
     [
         ({}, "yes", "^Yes: .* explains 90 % .* 0.50 .* as sharp .* 0.50 .* reproduces most of the change.$"),
         ({"sharp": 2.0, "twin": 2.0}, "yes", "^Yes: .* ends 2.00 .* reproduces most"),
-        ({"sharp": 1.0, "twin": 1.0, "apart": 0.1}, "yes", "explains 90 % .* of D-SGD's distance"),
+        ({"sharp": 1.0, "twin": 1.0, "apart": 0.1}, "yes", "^At least partly: .* explains 90 % .* of D-SGD's distance"),
+        ({"sharp": 1.0, "twin": 1.0, "apart": 0.1, "scatter": 0.01}, "yes", "^Yes: .* does not change"),
         ({"twin": 0.8}, "partly", "^Partly: .* 0.80 .* reproduces part of the change.$"),
         ({"sharp": 0.94, "twin": 0.94}, "partly", "^At least partly: .* at least 37 % of the change. More seeds"),
         ({"share": 0.51}, "partly", "^At least partly: .* reproduces most .* More seeds"),
@@ -107,6 +108,20 @@ def test_the_threshold_is_compared_with_the_sharpness_of_the_training_loss():
     assert (found.values["lr_sharpness"].estimate, found.threshold) == (4.0, "below")
     assert rows_of(found)["training sharpness / stability threshold, halfway"] == ["0.30"]
     assert changed(edge_lambda_max=8.0, explained_statistics="batch statistics").threshold == "unknown"
+
+
+@pytest.mark.parametrize(
+    ("lo", "hi", "side"), [(0.7, 0.91, "below"), (1.09, 1.49, "above"), (1.02, 1.06, "at"), (0.4, 2, "unclear")]
+)
+def test_the_side_of_the_threshold(lo, hi, side):
+    assert side_of(Interval(math.sqrt(lo * hi), lo, hi, 5)) == side
+
+
+def test_a_residual_that_is_lost_in_sampling_error_gets_a_note(small):
+    histories = [history(seed) for seed in range(2)]
+    histories[0][1] |= {"explained_share": 1.0, "explained_share_lo": 0.4}
+    notes = " ".join(notes_of(Plan(small()), [arm_of(16, histories, TWINS)], histories))
+    assert re.search("At 1 of 4 points .* as low as 40 %", notes)
 
 
 def test_the_noise_of_the_rotated_twin_is_not_shown_as_a_negative_fraction():

@@ -148,8 +148,8 @@ def conclusion_of(values: Mapping[str, Interval]) -> str:
     sharpness = values["sharpness_share"].hi if change_of(ratio) else path.hi if is_unchanged(ratio) else None
     sharpness, distance = (1.0 if limit is None else limit for limit in (sharpness, path.hi))
     may_be_yes, may_be_partly = min(gradient.hi, sharpness) >= MOST, max(distance, sharpness) >= SOME
-    if least == "yes":
-        return least
+    if least == "yes":  # by the distance alone it is a bound, while the sharpness may change and SAM may miss that
+        return least if change_of(ratio) or is_unchanged(ratio) else "at least partly"
     if least == "partly":
         return "at least partly" if may_be_yes else least
     if least == "in the gradient only":
@@ -168,7 +168,7 @@ def side_of(ratio: Interval) -> str:
     """Place a sharpness by its ratio to the stability threshold. A run at the threshold oscillates around it."""
     if ratio.lo is None or ratio.hi is None:
         return "unclear" if ratio.n else "unknown"
-    if ratio.hi < 0.9 or ratio.lo > 1.1:
+    if excludes(ratio, 1.0) and not 0.9 <= (ratio.estimate or 0.0) <= 1.1:
         return "below" if ratio.hi < 1 else "above"
     return "at" if ratio.lo > 2 / 3 and ratio.hi < 3 / 2 else "unclear"
 

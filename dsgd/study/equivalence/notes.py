@@ -64,6 +64,13 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     compared = [row for row in rows if "explained_drift" in row]
     for why, count in Counter(why_unresolved(row) for row in compared if row["explained_share"] is None).items():
         yield f"{count} of {len(compared)} points are left out, where the gradient difference {UNRESOLVED[why]}."
+    # A sampled square of the residual can be negative, and then counts as 0.
+    limits = (row.get("explained_share_lo") for row in compared if row["explained_share"] == 1)
+    if clipped := [limit for limit in limits if limit is not None and limit < 0.95]:
+        yield (
+            f"At {len(clipped)} of {len(compared)} points the unexplained part is lost in sampling error. They count "
+            f"as 100 % explained, but may be as low as {100 * min(clipped):.0f} %; raise --examples."
+        )
     for why in sorted({row.get("explained_common_unresolved") or "" for row in compared} - {""}):
         yield f"On the common loss, points are left out where the gradient difference {UNRESOLVED[why]}."
     if lost := [str(by) for by in DIVISORS if any(row.get(f"explained_shrunk_{by}", 0) is None for row in rows)]:

@@ -49,9 +49,9 @@ ROWS: dict[str, dict[str, Any]] = {
 }
 
 
-def peak(workload: Any, gradient: str = "plain") -> dict[str, float]:
+def peak(workload: Any, **changes: Any) -> dict[str, float]:
     """Bytes of one ensemble, and the peak over them: the median of fresh processes, and the worst."""
-    found = [_of_process(WORKLOAD, json.dumps(asdict(workload)), gradient) for _ in range(PROCESSES)]
+    found = [_of_process(WORKLOAD, json.dumps(asdict(workload)), json.dumps(changes)) for _ in range(PROCESSES)]
     peaks = [each["peak_bytes"] / each["ensemble_bytes"] for each in found]
     return {
         "ensemble_bytes": found[0]["ensemble_bytes"],
@@ -67,7 +67,7 @@ def _of_process(function: str, *arguments: str) -> dict[str, int]:
     return found
 
 
-def report(workload: str, gradient: str) -> None:
+def report(workload: str, changes: str) -> None:
     """Runs the workload and prints the bytes of one ensemble and of the peak."""
     from dsgd.backends.local import keep_freed_memory
     from dsgd.ensemble.allocator import forget_freed
@@ -79,8 +79,8 @@ def report(workload: str, gradient: str) -> None:
     keep_freed_memory()
     asked = Workload(**json.loads(workload))
     with torch_threads(asked.threads):
-        advancing(simulation_of(asked, gradient=gradient))()  # whatever is loaded or compiled at first use
-        simulation = simulation_of(asked, gradient=gradient)
+        advancing(simulation_of(asked, **json.loads(changes)))()  # whatever is loaded or compiled at first use
+        simulation = simulation_of(asked, **json.loads(changes))
         ensemble = asked.n * simulation.network.layout.d * 4
         forget_freed()
         ctypes.CDLL(None).malloc_trim(0)

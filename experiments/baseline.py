@@ -70,9 +70,10 @@ DEFINITIONS = {
     "flatness": "log of a model's sharpness over C-SGD's, on the same mini-batches; negative is flatter",
     "error": "the baseline's log sharpness minus D-SGD's",
     "stability threshold": "the sharpness (1 + μ_min) / lr, with μ_min the smallest eigenvalue of W",
+    "below, at the threshold": "names of two peak learning rates; the sharpness is measured only after their decay",
     "SAM's term": "s = G_A − g: what average-direction SAM adds to the gradient at the averaged model",
     "heterogeneity term": "h = mean of ∇L_j(w_j) − ∇L(w_j): what the nodes' own losses L_j add to D-SGD's gradient",
-    "cancelled fraction": "−Σ h·s / Σ s·s over the points of a run; at 1 nothing is left along SAM's term",
+    "cancelled fraction": "−Σ h·s / Σ s·s over the points of a run; at 1, s + h has no component along s",
 }
 
 
@@ -162,6 +163,10 @@ class Cell:
 
         return self.runs.measure(of)
 
+    def resolved(self) -> str:
+        points = [row["explained_cosine"] for rows in self.runs.values() for row in rows if "explained_cosine" in row]
+        return f"{sum(cosine is not None for cosine in points)} of {len(points)}"
+
     def cancelled(self) -> Measured:
         return self.quotient(["cosine", "heterogeneity", "correction"], ["correction"] * 2).map(lambda value: -value)
 
@@ -239,11 +244,20 @@ def _tables(cells: Cells) -> Iterator[Table]:
         yield from [Table(part.capitalize(), columns, rows, caption)] if rows else []
     terms = ("correction", "heterogeneity", "remainder")
     lengths = [
-        (name, *(cell.quotient([term], ["drift"]).sample.cell() for term in terms), cell.cancelled().sample.cell())
+        (
+            name,
+            *(cell.quotient([term], ["drift"]).sample.cell() for term in terms),
+            cell.cancelled().sample.cell(),
+            cell.resolved(),
+        )
         for name, cell in cells[SHARDED].items()
     ]
-    names = ("partition", "SAM's term", "heterogeneity term", "remainder", "cancelled fraction")
-    yield Table("The terms of G_D − g", names, lengths, "Lengths over |G_D − g|, each summed over the points of a run.")
+    names = ("partition", "SAM's term", "heterogeneity term", "remainder", "cancelled fraction", "points with a cosine")
+    caption = (
+        "Lengths over |G_D − g|, each summed over the points of a run. A point has no cosine if sampling cannot tell a "
+        "term from 0. It then adds 0 to the cancelled fraction, which is unresolved where most points have none."
+    )
+    yield Table("The terms of G_D − g", names, lengths, caption)
 
 
 def _tenths(found: Measured) -> str:
@@ -278,7 +292,7 @@ def _figure(cells: Cells) -> Figure:
         caption = (
             "Flatness is the log of the sharpness over that of centralized SGD (C-SGD); negative is flatter. Left: one "
             f"point per setting, with a band of ±{MARGIN:g}. Middle and right: a ring at the stability threshold, with "
-            "95 % confidence intervals over seeds."
+            "95 % confidence intervals over seeds. A heterogeneity term that is lost in sampling error counts as 0."
         )
         return rendered(drawing, "Prediction and heterogeneity", caption)
 

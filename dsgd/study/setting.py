@@ -15,6 +15,7 @@ from dsgd.gossip.links import Together
 from dsgd.models.own import Own as OwnModel
 from dsgd.training import modifiers
 from dsgd.training.settings.registry import PARTS, name_of
+from dsgd.training.spec import is_baseline
 from topologies import Explicit, Periodic, PostLocal, Static
 from topologies.schedules import gossips, topology_of
 
@@ -44,12 +45,12 @@ def setting_line(runs: Iterable[Run]) -> str:
     runs = list(runs)
     if not runs:
         return ""
-    graphs = [_used_graph(run) for run in runs if run.n > 1]  # one replica has no neighbours
+    graphs = [_used_graph(run) for run in runs if run.topology.n > 1]  # one replica has no neighbours
     said = {
         "Data": _data(runs),
         "Model": _merged(_model(run.model) for run in runs),
         "Graph": _merged(graphs) or "none",
-        "n": _values([run.n for run in runs]),
+        "n": _values([run.topology.n for run in runs]),
         "Steps": _values([run.steps for run in runs]),
     }
     for one in modifiers.with_parts():
@@ -111,7 +112,8 @@ def _model(model: Any) -> Named:
 
 
 def _used_graph(run: Run) -> Named:
-    return _graph(run.schedule) if gossips(run.schedule, run.steps)[0] else ("no gossip", {})
+    schedule = run.topology if is_baseline(run) else run.schedule
+    return _graph(schedule) if gossips(schedule, run.steps)[0] else ("no gossip", {})
 
 
 def _graph(schedule: Any) -> Named:

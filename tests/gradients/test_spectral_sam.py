@@ -18,6 +18,7 @@ from dsgd.gradients import SpectralSam
 from dsgd.gradients.spectral_sam import spectral_bands
 from dsgd.models import Mlp
 from dsgd.recording.checkpoints import save
+from dsgd.study.setting import setting_line
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.engine.checkpoint_schedule import state_bytes
 from dsgd.training.engine.simulation import Simulation
@@ -184,6 +185,18 @@ def test_a_checkpoint_continues_to_the_same_bits(use, optimizer, tmp_path):
     found, expected = (world.twins.get("spectral_sam", world.ensemble) for world in worlds)
     assert torch.equal(found.params.matrix, expected.params.matrix)
     torch.testing.assert_close((found.buffers, found.memory), (expected.buffers, expected.memory), rtol=0, atol=0)
+
+
+@pytest.mark.parametrize(("n", "batch_size"), [(12, 2), (14, 2), (1020, 2), (1021, 3)])
+def test_batch_norm_gets_two_examples_and_hardly_any_is_dropped(n, batch_size):
+    run = run_of(model=normalised, n=n, batch_size=batch_size, gradient="spectral_sam")
+    found = Simulation(run, Local(1), CPU).engine.baseline
+    assert found.size >= 2
+    assert n * batch_size - found.used < 8 * batch_size
+
+
+def test_a_report_names_the_graph_that_it_predicts():
+    assert "Graph: ring. n: 16." in setting_line([run_of(gradient="spectral_sam")])
 
 
 def test_epochs_count_the_examples_of_all_nodes():

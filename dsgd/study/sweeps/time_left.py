@@ -71,7 +71,7 @@ def examples_a_step(run: Run) -> int:
     from dsgd.training.settings.twins import gradient_of, is_fair
     from dsgd.training.validation.fit import sampler_of
 
-    joint = run.n * run.batch_size if isinstance(run.batch_size, int) else run.n
+    joint = run.topology.n * run.batch_size if isinstance(run.batch_size, int) else run.n
     if not isinstance(run.batch_size, int):
         with suppress(OSError, ValueError):  # the run will fail, and say why
             joint = sum(map(sampler_of(run, run.task.data.load()).size_of, range(run.n)))

@@ -63,7 +63,7 @@ class Baseline:
         # Where examples may affect each other, as by batch normalisation, a forward pass has a node's batch size.
         independent = network.way in BY_EXAMPLE or not (is_users(run.model) or run.least_batch_size > 1)
         joins = independent and isinstance(network.criterion, str) and network.targets != "positions"
-        self.passes = max(1, round(part / max(feed.size, PASS_SIZE if joins else 0)))
+        self.passes = max(1, part // max(feed.size, PASS_SIZE if joins else 0))
         self.size = part // self.passes
         self.used = self.halves * POINTS * self.passes * self.size
 

@@ -23,13 +23,14 @@ def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command):
         ({"topology": "ring"}, True),
         ({"topology": "exponential"}, False),
     ]
-    (note,) = (note for note in found["notes"] if "baseline" in note)
+    (note,) = (note for note in found["notes"] if "does not apply" in note)
     assert ("not symmetric" in note, note.endswith("(For topology=exponential.)")) == (True, True)
     assert Path("swept/answer.pdf").read_bytes().startswith(b"%PDF")
     for arm in found["arms"]:
         cells = f"{arm['settings']['topology']} & unclear & {100 * arm['values']['share']['estimate']:.0f} \\%"
         assert cells in Path("swept/answer.tex").read_text("utf-8")
-    assert "exponential" in dsgd_command("table", "swept")[1]
+    table = dsgd_command("table", "swept")[1]
+    assert ("exponential" in table, "twins" in table) == (True, False)
 
     min(Path("swept/runs").glob("*/summary.json")).unlink()
     _, out, err = dsgd_command("resume", "swept", "--json")

@@ -187,6 +187,12 @@ def test_a_checkpoint_continues_to_the_same_bits(use, optimizer, tmp_path):
     torch.testing.assert_close((found.buffers, found.memory), (expected.buffers, expected.memory), rtol=0, atol=0)
 
 
+def test_it_warns_if_batch_norm_sees_fewer_examples_than_in_a_node():
+    with pytest.warns(UserWarning, match="over 2 examples and a node over 4"):
+        baseline(run_of(model=normalised, n=5, steps=1))
+
+
+@pytest.mark.filterwarnings("ignore:batch_size")
 @pytest.mark.parametrize(("n", "batch_size"), [(12, 2), (14, 2), (1020, 2), (1021, 3)])
 def test_batch_norm_gets_two_examples_and_hardly_any_is_dropped(n, batch_size):
     run = run_of(model=normalised, n=n, batch_size=batch_size, gradient="spectral_sam")

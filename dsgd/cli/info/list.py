@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.algorithms.traits import traits_of
 from dsgd.backends import BACKENDS
 from dsgd.declarations import declared
+from dsgd.gradients import SpectralSam
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics.landscape import KINDS as PLANES
 from dsgd.training.settings.registry import KINDS, PARTS
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 TABLES: dict[str, Mapping[str, Any]] = {
     **{kind.plural or f"{name}s": kind.table for name, kind in KINDS.items()},
     "landscapes": {name: kind.directions for name, kind in PLANES.items()},
-    "twins": TWINS,
+    "twins": {**TWINS, "spectral_sam": SpectralSam},
     "backends": BACKENDS,
 }
 AUTHORS = r"[A-Z]\w+(?:, [A-Z]\w+)*(?: & [A-Z]\w+)?(?: et al\.)?"

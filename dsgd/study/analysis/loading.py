@@ -195,6 +195,11 @@ def results_of(records: Sequence[Record]) -> Results:
     # Programs select runs by single parts, as in flip="flip". A reader wants one column for the list.
     whole, following = with_whole_lists(differing, configs), _following(differing, configs)
     named = _with_networks_in_full(with_named_parts(whole, configs), configs)
+    # `dsgd equivalence` adds the baseline only to the settings where it applies. Those settings name the runs.
+    if "spectral_sam" in repr(named.get("twins")):
+        others = {name: values for name, values in named.items() if name != "twins"}
+        arms = [repr([one[i] for name, one in others.items() if name != "seed"]) for i in range(len(records))]
+        named = others if len({*zip(arms, map(repr, named["twins"]), strict=True)}) == len({*arms}) else named
     found = {
         key.shown_as(shown)
         .followed_by({name: values[i] for name, values in following.items()})

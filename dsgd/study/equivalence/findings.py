@@ -106,7 +106,8 @@ def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], div
     if "explained_heterogeneity" in _columns(histories):
         for name, column in TERMS.items():
             course[name] = {step: of_positive(_length([row], column) for row in at[step]) for step in later}
-            values[name] = of_positive(_length(history, column) for history in histories)
+            lengths = of_positive(_length(history, column) for history in histories)
+            values[name] = _mapped(lengths, lambda value: max(0.0, value))  # a sampled length can be 0
         cosine = interval(_over_training(history, "cosine") for history in histories)
         values["cosine"] = _mapped(cosine, lambda value: min(1.0, max(-1.0, value)))
         common = interval(_over_training(history, "common_share", "common_drift") for history in histories)

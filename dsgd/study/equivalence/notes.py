@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from dsgd.algorithms import CombineThenAdapt
+from dsgd.gradients.spectral_sam import POINTS
 from dsgd.models.own import Own
 from dsgd.study.equivalence.answer import UNRESOLVED
 from dsgd.study.equivalence.findings import (
@@ -44,12 +45,14 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         if any(BASELINE in sentence for sentence in arm.diverged):
             yield "The SAM baseline diverged. --no-baseline (in Python, baseline=False) trains without it."
         if plan.baseline and BASELINE not in arm.twins:
-            yield f"The SAM baseline does not apply to this run ({why_no_baseline(plan.runs[arm.batch][0])})."
+            yield f"The SAM baseline does not apply to this run{at} ({why_no_baseline(plan.runs[arm.batch][0])})."
     measured = [arm for arm in arms if arm.conclusion not in ("diverged", NOTHING)]
     if not measured:
         return
     if any(BASELINE in arm.twins for arm in measured) and any(row.get("explained_own_shards") for row in rows):
         yield "The SAM baseline assumes IID data. On non-IID shards it can predict the wrong change of sharpness."
+    elif any(BASELINE in arm.twins for arm in measured) and run.n <= POINTS:
+        yield f"With up to {POINTS} nodes the SAM baseline has every mode of the graph, so it is all but D-SGD itself."
     if run.batch_size != FULL and any((path_of(arm.values).estimate or 0.0) < SOME for arm in measured):
         yield "No twin can follow D-SGD's mini-batch noise, so distances say less than the sharpness."
     if any(map(_is_below_edge, measured)):

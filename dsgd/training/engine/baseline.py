@@ -7,6 +7,7 @@ covariance Xi = z^T z.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
 
 SPECTRAL = "spectral"  # the owner of the deviations in a state's memory
 SIGNS = np.array([[1.0, 1, 1], [-1, 1, -1], [1, -1, -1], [-1, -1, 1]])
+SMALL_BATCH = 16  # examples, below which batch normalisation depends strongly on their number
 PASS_SIZE = 256  # examples per point in one forward pass, unless a node's mini-batch has more
 
 
@@ -66,6 +68,12 @@ class Baseline:
         self.passes = max(1, part // max(feed.size, PASS_SIZE if joins else 0))
         self.size = part // self.passes
         self.used = self.halves * POINTS * self.passes * self.size
+        if network.statistics_layout.d and self.size != feed.size and self.size < SMALL_BATCH:
+            warnings.warn(
+                f"batch_size: spectral_sam takes batch statistics over {self.size} examples and a node over "
+                f"{feed.size}, so its prediction may be off; use larger batches, or an n that is a multiple of 8",
+                stacklevel=2,
+            )
 
         # The points' own examples give a band the noise of total / used modes. `boost` adds that of its others.
         signs, lacking = SIGNS[:, : len(mu)], np.sqrt((modes * self.used / self.total - 1).clip(min=0))

@@ -11,7 +11,7 @@ from dsgd.config import ConfigError, load, parse, read, resolved
 from dsgd.config.overrides import with_overrides
 from dsgd.data import PARTITIONS, Digits, Dirichlet, EmergingClasses, HeldOut, InputNoise, LabelNoise, LongTail, Text
 from dsgd.gossip.strategies import GOSSIPS, Adaptive, Once, Partial, Phases, Repeated, Until
-from dsgd.gradients import GRADIENTS, SOURCES
+from dsgd.gradients import ALL_GRADIENTS, GRADIENTS, SOURCES
 from dsgd.gradients.covariance import Stationary
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import METRICS, Accuracy, Consensus, Drift, Equivalence, Perplexity, Uncertainty
@@ -121,7 +121,18 @@ def test_a_run_is_read_back_as_described(run):
 
 
 def test_every_type_of_part_has_its_table():
-    tables = (TASKS, PARTITIONS, MODELS, GRADIENTS, SOURCES, OPTIMIZERS, LEARNING_RATES, METRICS, GOSSIPS, PRETRAININGS)
+    tables = (
+        TASKS,
+        PARTITIONS,
+        MODELS,
+        ALL_GRADIENTS,
+        SOURCES,
+        OPTIMIZERS,
+        LEARNING_RATES,
+        METRICS,
+        GOSSIPS,
+        PRETRAININGS,
+    )
     assert all(any(table is known for known in TABLES.values()) for table in tables)
 
 

@@ -260,5 +260,5 @@ def test_workers_compute_the_same_and_a_stored_run_opens(settings, tmp_path):
     run = run_of(model=with_dropout, optimizer=ADAM, metrics=["accuracy", "running_loss", "preconditioned"], **settings)
     dsgd.train(run, backend={"name": "processes", "actors": min(3, run.n)}, out=tmp_path / "run")
     found, expected = dsgd.load(tmp_path / "run").history[-1], dsgd.train(run).history[-1]
-    names = [name for name in expected if ("loss" in name or "lambda" in name) and np.ndim(expected[name]) == 0]
+    names = [name for name in expected if ("loss" in name or "lambda" in name) and isinstance(expected[name], float)]
     assert [found[name] for name in names] == pytest.approx([expected[name] for name in names], rel=1e-8)

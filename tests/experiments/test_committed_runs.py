@@ -42,7 +42,7 @@ def test_a_result_and_its_runs_name_commits_that_this_repository_holds(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sorted(name for name in ALL if name.startswith("flatness")))
+@pytest.mark.parametrize("name", sorted(name for name in ALL if name.startswith(("flatness", "baseline"))))
 def test_the_committed_runs_give_the_committed_verdicts(name, monkeypatch):
     summary, histories = summary_of(name), portable.histories_in(RESULTS / name / portable.FILE)
     study = find_study(summary["study"])

@@ -198,7 +198,7 @@ class Explained:
             if shards is not None and self._too_many(len(shard) for shard in shards):
                 yield self._on_sampled_shards(around, common, rounding, divisor)
                 continue
-            commons = error = None
+            commons = error = by_rule = None
             if shards is not None and divisor == 1:
                 commons, drift = common[None], -around.at_centre[1]
                 for j, own in enumerate(loss.sets):  # together they pass the examples of one gradient
@@ -211,8 +211,9 @@ class Explained:
                     control, _ = around.over_gaussian(cubature(n, seed, control=True), divisor)
                     error = float((correction - control).norm())
                     check_cubature = any(_rules_disagree(one, correction, control, rounding) for one in (drift, common))
+                by_rule = Terms(drift[None], correction[None], rise, rounding, commons, error)
                 if not check_cubature:
-                    yield Terms(drift[None], correction[None], rise, rounding, commons, error)
+                    yield by_rule
                     continue
 
             corrections, rise = drift.new_zeros(min(self.draws, MOST_GROUPS), len(drift)), 0.0
@@ -220,7 +221,7 @@ class Explained:
                 correction, own_rise = around.over_gaussian(random_rule(n, seed, draw), divisor)
                 corrections[group].add_(correction, alpha=weight)
                 rise += own_rise / self.draws
-            yield Terms(drift[None], corrections, rise, rounding, commons, error)
+            yield Terms(drift[None], corrections, rise, rounding, commons, error, by_rule)
 
     def _on_sampled_shards(self, around: Differences, common: Tensor, rounding: Rounding, divisor: int) -> Terms:
         """Estimate the terms from independent draws of examples and directions, given the first draw's G_C - g.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import numpy.typing as npt
@@ -56,6 +56,7 @@ class Terms:
         rounding: The measured rounding error.
         commons: G_C - g, where G_C is the replicas' mean gradient on the common loss; None if that is G_D.
         cubature_error: The distance between the cubature and its control rule, if both were computed.
+        cubature: The terms by a doubtful cubature, which these samples test.
     """
 
     drifts: Tensor
@@ -64,6 +65,7 @@ class Terms:
     rounding: Rounding
     commons: Tensor | None = None
     cubature_error: float | None = None
+    cubature: Terms | None = None
 
     def vectors(self, part: slice = slice(None)) -> dict[str, Tensor]:
         """Return some columns of each vector in float64. `drift` = `correction` + `heterogeneity` + `remainder`."""
@@ -106,6 +108,13 @@ def columns_of(terms: Terms) -> Values:
         cosine = _cosine(products["cross"], products["correction"], products["heterogeneity"], rounding)
         found |= _with_limits("cosine", cosine) | _with_limits("common_share", common)
         found["common_unresolved"] = unresolved
+    if terms.cubature is not None:
+        # Few draws scatter more than most cubatures err. So the cubature stands unless their intervals exclude it.
+        rule = columns_of(terms.cubature)
+        names = [name for name in ("share", "common_share") if rule.get(name) is not None]
+        limits: dict[str, Any] = {name + end: found[name + end] for name in names for end in ("_lo", "_hi")}
+        if all(limits[f"{name}_lo"] <= rule[name] <= limits[f"{name}_hi"] for name in names):
+            return rule | limits
     return found | {
         "regulariser": terms.regulariser,
         "rounding": rounding.error,

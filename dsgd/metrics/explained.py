@@ -34,7 +34,7 @@ MOST_EXACT = 128  # directions of the cubature; with more replicas a smooth loss
 MOST_GROUPS = 8  # of draws, each with a vector of d numbers in memory
 WHOLE_SHARDS = 8  # times `examples`: shards that have no more examples in all are taken whole
 LEAST_NORMALISED = 32  # examples of a shard's sample; the batch statistics of fewer would make another loss
-CLEAR_IN_FLOAT32 = 1000.0  # rounding errors; a shorter difference of gradients is computed again in float64
+CLEAR_IN_FLOAT32 = 100.0  # rounding errors; a shorter difference of gradients is computed again in float64
 CUBATURE_TOLERANCE = 0.05  # in the fraction explained
 DIVISORS = (2, 4, 16)  # of the deviations, at the step `shrink_at`
 

@@ -12,7 +12,8 @@ from torch.nn import functional
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 from dsgd.data import Digits, Dirichlet, Shards
-from dsgd.metrics import Explained
+from dsgd.metrics import Explained, gradients_needed
+from dsgd.metrics.numerics.explained_share import Rounding, Terms, columns_of
 from dsgd.metrics.numerics.gaussian_rules import cubature, random_rule
 from dsgd.metrics.numerics.training_loss import TrainingLoss
 from dsgd.models import Mlp
@@ -115,7 +116,9 @@ def test_samples_of_shards_estimate_the_split_of_the_whole_shards(small, snapsho
         assert squares.mean() == pytest.approx(whole[name] ** 2, abs=3 * squares.std() / seeds**0.5), name
     for name in SPLIT[5:]:
         assert fmean(one[name] for one in found) == pytest.approx(whole[name], abs=0.05), name
-    assert fmean(one[f"{name}_lo"] <= whole[name] <= one[f"{name}_hi"] for one in found for name in SPLIT) >= 0.88
+    coverage = fmean(one[f"{name}_lo"] <= whole[name] <= one[f"{name}_hi"] for one in found for name in SPLIT)
+    print(f"n = {n}: {coverage:.0%} of the confidence intervals contain the whole-shard value")
+    assert coverage >= 0.88
 
 
 @pytest.mark.thorough
@@ -205,6 +208,16 @@ def test_kinks_are_not_taken_for_rounding_nor_rounding_for_zero(small, snapshot_
     assert [measured(scaled(snapshot, scale))["unresolved"] for scale in (1e-4, 1e-8, 1e-11)] == ["", *["rounding"] * 2]
 
 
+@pytest.mark.thorough
+def test_a_large_relu_network_stays_in_float32_and_agrees_with_float64(small, snapshot_of, monkeypatch):
+    model = {"name": "resnet8", "norm": "batch"}
+    run = small(task=Task(Digits()), model=model, dtype="float32", lr=0.1, batch_size=8, steps=3)
+    found = measured(snapshot := snapshot_of(run))
+    assert found["gradients"] == gradients_needed(run.n, False, Explained())
+    monkeypatch.setattr("dsgd.metrics.explained.CLEAR_IN_FLOAT32", np.inf)
+    assert found["share"] == pytest.approx(measured(snapshot)["share"], abs=0.01)
+
+
 @pytest.mark.parametrize("examples", [4, 1024])
 def test_a_quadratic_loss_on_shards_has_only_the_heterogeneity_term(small, snapshot_of, examples):
     run = small(task="regression", model="linear", dtype="float32")
@@ -224,6 +237,15 @@ def test_an_inaccurate_cubature_gives_way_to_sampling(small, snapshot_of, monkey
     assert measured(near)["share_lo"] is None
     monkeypatch.setattr("dsgd.metrics.explained.CUBATURE_TOLERANCE", np.inf)
     assert abs(measured(far)["share"] - expected) > 0.05
+
+
+@pytest.mark.parametrize(("by_rule", "reported"), [(0.65, 0.65), (0.1, 0.6)])
+def test_a_doubtful_cubature_stands_unless_the_sampled_interval_excludes_it(by_rule, reported):
+    drift, rounding = torch.ones(1, 1, dtype=torch.float64), Rounding(1e-12, 1.0)
+    draws = drift.new_tensor([[0.5], [0.55], [0.65], [0.7]])
+    found = columns_of(Terms(drift, draws, 0.0, rounding, cubature=Terms(drift, by_rule * drift, 0.0, rounding)))
+    assert found["share"] == pytest.approx(reported, abs=0.01)
+    assert 0.1 < found["share_lo"] < reported < found["share_hi"]
 
 
 @pytest.mark.parametrize(("n", "moments"), [(2, 4), (4, 4), (8, 2)])

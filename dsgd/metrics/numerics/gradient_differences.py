@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 GRADIENTS_OF_ROUNDING = 4
 IRRATIONAL = (math.sqrt(5) - 1) / 2  # a multiple by it rounds independently, unlike one by 2 or by -1
 STEP_IN_ROUNDINGS = 32
+STEP_IN_FLOAT32 = 4  # used for non-smooth losses only, where a longer step switches far more ReLUs than rounding does
 LONGEST_STEP = 1 / 8  # of a deviation, so that the true second difference stays near 1 % of G_D - g or below
 
 
@@ -73,7 +74,8 @@ class Differences:
         first_order = float(change(1.0).norm())
         eps = torch.finfo(torch.float32 if loss.network.narrows else loss.dtype).eps
         of_points = eps * float(centre.norm() / deviation.norm())
-        step = min(LONGEST_STEP, STEP_IN_ROUNDINGS * max(of_points, backward / first_order if first_order else 0.0))
+        roundings = STEP_IN_ROUNDINGS if loss.dtype == torch.float64 else STEP_IN_FLOAT32
+        step = min(LONGEST_STEP, roundings * max(of_points, backward / first_order if first_order else 0.0))
         second = IRRATIONAL * change(step) + change(-IRRATIONAL * step)
         both = float(second.norm()) / math.hypot(IRRATIONAL, 1, 1 + IRRATIONAL)
         # With few parameters both samples can be 0 by chance.

@@ -168,6 +168,7 @@ def kicker(record: Record) -> str:
     schedule = _named(topology.get("schedule"))
     graph = graph if schedule in ("", "static") else " on ".join(filter(None, (schedule, graph)))
     replicas = "" if n is None else "1 replica" if n == 1 else f"{n} replicas{graph and ', '}{graph}"
+    replicas = f"1 model that predicts {replicas}" if gradient == "spectral_sam" else replicas
     names = [" on ".join(filter(None, (model, _data(config.get("task"))))), replicas]
     names += ["D-SGD" if algorithm in ("consensus", "dsgd") else algorithm, "" if gradient == "plain" else gradient]
     names += [compressor_in(config), *(f"{key}: {name}" for key, name in named_in(config).items())]

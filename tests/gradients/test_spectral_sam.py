@@ -18,6 +18,8 @@ from dsgd.gradients import SpectralSam
 from dsgd.gradients.spectral_sam import spectral_bands
 from dsgd.models import Mlp
 from dsgd.recording.checkpoints import save
+from dsgd.reports.run import kicker
+from dsgd.storage.run_record import read_record
 from dsgd.study.setting import setting_line
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.engine.checkpoint_schedule import state_bytes
@@ -201,8 +203,11 @@ def test_batch_norm_gets_two_examples_and_hardly_any_is_dropped(n, batch_size):
     assert n * batch_size - found.used < 8 * batch_size
 
 
-def test_a_report_names_the_graph_that_it_predicts():
-    assert "Graph: ring. n: 16." in setting_line([run_of(gradient="spectral_sam")])
+def test_a_report_names_the_graph_that_it_predicts(tmp_path):
+    run = run_of(gradient="spectral_sam")
+    assert "Graph: ring. n: 16." in setting_line([run])
+    dsgd.train(run, out=tmp_path / "run")
+    assert "1 model that predicts 16 replicas, ring" in kicker(read_record(tmp_path / "run"))
 
 
 def test_epochs_count_the_examples_of_all_nodes():

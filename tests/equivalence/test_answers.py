@@ -117,6 +117,10 @@ def test_the_side_of_the_threshold(lo, hi, side):
     assert side_of(Interval(math.sqrt(lo * hi), lo, hi, 5)) == side
 
 
+def test_a_saturated_network_does_not_count_as_below_the_threshold():
+    assert side_of(Interval(0.0, 0.0, 0.0, 5)) == "unclear"
+
+
 def test_a_residual_that_is_lost_in_sampling_error_gets_a_note(small):
     histories = [history(seed) for seed in range(2)]
     histories[0][1] |= {"explained_share": 1.0, "explained_share_lo": 0.4}

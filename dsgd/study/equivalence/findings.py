@@ -167,7 +167,8 @@ def is_unchanged(ratio: Interval) -> bool:
 
 def side_of(ratio: Interval) -> str:
     """Place a sharpness by its ratio to the stability threshold. A run at the threshold oscillates around it."""
-    if ratio.lo is None or ratio.hi is None:
+    # A sharpness of 0 is no sign of stability: too large a learning rate can saturate every unit.
+    if ratio.lo is None or ratio.hi is None or ratio.lo <= 0:
         return "unclear" if ratio.n else "unknown"
     if excludes(ratio, 1.0) and not 0.9 <= (ratio.estimate or 0.0) <= 1.1:
         return "below" if ratio.hi < 1 else "above"

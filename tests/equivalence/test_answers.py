@@ -128,6 +128,20 @@ def test_a_residual_that_is_lost_in_sampling_error_gets_a_note(small):
     assert re.search("At 1 of 4 points .* as low as 40 %", notes)
 
 
+def test_a_note_counts_the_runs_without_a_shrunk_fraction(small):
+    histories = [history(seed) for seed in range(3)]
+    for rows, fraction in zip(histories, (0.93, None, None), strict=True):
+        rows[1]["explained_shrunk_16"] = fraction
+    assert "by 16, 2 of 3 runs" in " ".join(notes_of(Plan(small()), [arm_of(16, histories, TWINS)], histories))
+
+
+@pytest.mark.parametrize(("shards", "said"), [({}, "0.30 from"), ({"explained_heterogeneity": 1.0}, "0.600.")])
+def test_the_baseline_predicts_no_ratio_to_a_twin_that_was_trained_on_shards(shards, said):
+    names = "edge_lambda_max", "distance", "train_loss", "test_loss", "test_accuracy"
+    found = changed((*TWINS, "spectral_sam"), **{f"spectral_sam_{name}": 0.6 for name in names}, **shards)
+    assert f"baseline predicts {said}" in answer_of([found], "fixed")
+
+
 def test_the_noise_of_the_rotated_twin_is_not_shown_as_a_negative_fraction():
     own = {f"antithetic_rotation_{name}": 1.0 for name in ("distance", "train_loss", "test_loss", "test_accuracy")}
     found = changed((*TWINS, "antithetic_rotation"), rotated_distance=math.sqrt(2), **own)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dsgd.statistics import Interval
 from dsgd.study.equivalence.findings import DSGD, MOST, NOTHING, SOME, Arm, change_of, is_unchanged, path_of, value_of
 from dsgd.study.equivalence.plan import BASELINE, Rate
-from dsgd.study.equivalence.tables import has_batches, hundredths, name_of, percent, setting_of
+from dsgd.study.equivalence.tables import digits, has_batches, hundredths, name_of, percent, setting_of
 
 QUESTION = "Does average-direction SAM explain how this run of D-SGD differs from centralized training?"
 DIFFERENCE = "the difference between D-SGD's mean gradient and SGD's"
@@ -99,8 +99,10 @@ def _of_training(arm: Arm) -> str:
         reading = ", which is the opposite change"
     else:
         reading = ", which does not match" if share.hi < SOME else ": how well they match is unclear"
-    subject = "For IID data, the" if "heterogeneity_term" in arm.values else "The"
-    predicted = f" {subject} centralized SAM baseline predicts {hundredths(baseline)} from the graph's spectrum."
+    predicted = f" The centralized SAM baseline predicts {hundredths(baseline)} from the graph's spectrum."
+    if "heterogeneity_term" in arm.values:  # the shards change the centralized twin too, so the ratio predicts nothing
+        iid, here = (digits(value_of(arm, f"sharpness_{model}")) for model in (BASELINE, DSGD))
+        predicted = f" D-SGD's sharpness is {here}; for IID data, the centralized SAM baseline predicts {iid}."
     return (
         f"D-SGD ends {hundredths(own)} times as sharp as centralized training, and SAM with D-SGD's covariance "
         f"{hundredths(sam)} times{reading * (arm.seeds > 1)}.{predicted * bool(baseline.n)}{distance}"

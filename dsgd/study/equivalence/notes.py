@@ -50,7 +50,7 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     if not measured:
         return
     if any(BASELINE in arm.twins for arm in measured) and any(row.get("explained_own_shards") for row in rows):
-        yield "The SAM baseline assumes IID data. On non-IID shards it can predict the wrong change of sharpness."
+        yield "The SAM baseline assumes IID data. On non-IID shards, its ratio to the centralized twin is unreliable."
     elif any(BASELINE in arm.twins for arm in measured) and run.n <= POINTS:
         yield f"With up to {POINTS} nodes the SAM baseline has every mode of the graph, so it is all but D-SGD itself."
     if run.batch_size != FULL and any((path_of(arm.values).estimate or 0.0) < SOME for arm in measured):
@@ -76,8 +76,12 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         )
     for why in sorted({row.get("explained_common_unresolved") or "" for row in compared} - {""}):
         yield f"On the common loss, points are left out where the gradient difference {UNRESOLVED[why]}."
-    if lost := [str(by) for by in DIVISORS if any(row.get(f"explained_shrunk_{by}", 0) is None for row in rows)]:
-        yield f"With deviations divided by {', '.join(lost)}, fractions that are lost in numerical error are left out."
+    for by in DIVISORS:
+        if lost := sum(row.get(f"explained_shrunk_{by}", 0) is None for row in rows):
+            yield (
+                f"With deviations divided by {by}, {lost} of {len(histories)} runs are left out: their fraction is "
+                "lost in rounding or sampling error."
+            )
     if isinstance(run.model, Own) and run.model.module is not None and plan.seeds > 1:
         yield "All seeds begin with the weights of your module. To vary those too, pass its class or a function."
     if run.augment:

@@ -18,6 +18,7 @@ from dsgd.training.engine.evaluation.local_test_sets import own_examples
 from dsgd.training.engine.initialization import start_network, start_row
 from dsgd.training.feed import split_on
 from dsgd.training.recipe.pretraining import Pretrained, Scratch
+from dsgd.training.spec import is_baseline
 from dsgd.training.validation.fit import sampler_of
 from dsgd.training.validation.module_check import check_keeps_state
 
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
 
     from dsgd.data import DataSet
     from dsgd.training.run import Run
-from dsgd.training.spec import is_baseline
 
 
 def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapshot:

@@ -152,7 +152,8 @@ def test_one_replica_a_process_gives_the_same_numbers(small):
     asked = {"seeds": 1, "points": 2, "examples": 32, "progress": False}
     here, there = (dsgd.equivalence(run, **asked, backend=at) for at in (None, {"name": "processes", "actors": 4}))
     for name, value in here.arms[16].values.items():
-        assert there.arms[16].values[name].estimate == pytest.approx(value.estimate, rel=1e-6), name
+        expected = None if value.estimate is None else pytest.approx(value.estimate, rel=1e-6)
+        assert there.arms[16].values[name].estimate == expected, name
 
 
 @pytest.mark.thorough

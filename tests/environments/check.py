@@ -61,7 +61,7 @@ def assert_shown(printed, beginning, columns=None):
 
     def parse(text):
         rows = (line.split()[:columns] for line in text.splitlines())
-        return [[float(word) if re.fullmatch(r"\d[\d.]*", word) else word for word in row] for row in rows]
+        return [[float(word) if re.fullmatch(r"\d+(\.\d+)?", word) else word for word in row] for row in rows]
 
     (shown,) = (block for block in blocks("text") if block.startswith(beginning))
     for row in parse(shown):

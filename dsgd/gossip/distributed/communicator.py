@@ -5,7 +5,7 @@ While the messages are on their way, W is applied to the rows held here. Of comp
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -147,6 +147,42 @@ class Distributed:
         carried = tensor.to(self.transport.device, copy=True)
         self.transport.total(carried)
         return carried.to(tensor.device)
+
+    def to_columns(self, rows: Tensor) -> Tensor:
+        """Trade this worker's rows (rows, d) for its column slice of all replicas (n, width), in one all-to-all.
+
+        Worker k gets the k-th `width` = ceil(d / workers) columns, padded with zeros.
+        """
+        import torch
+
+        me, width = self.transport.me, -(-rows.shape[1] // self.transport.size)
+        pieces = {}
+        for k in range(self.transport.size):
+            piece = rows[:, k * width : (k + 1) * width]
+            pieces[k] = torch.nn.functional.pad(piece, (0, short)) if (short := width - piece.shape[1]) else piece
+        own = pieces.pop(me)
+        with self.aside():
+            received = self._swapped(pieces, {k: len(self.blocks[k]) for k in pieces}, own)
+        columns = torch.cat([received.pop(k, own) for k in range(self.transport.size)])
+        order = np.concatenate(self.blocks)
+        return columns if (np.diff(order) > 0).all() else columns[to_device(order.argsort(), rows.device)]
+
+    def to_rows(self, columns: Tensor, takers: Sequence[Sequence[int]], d: int) -> Tensor:
+        """Trade a column slice (k, width) of k vectors for the whole vectors `takers[me]`, (count, d).
+
+        A vector may go to several workers, and a worker may take none.
+        """
+        import torch
+
+        me, width, counts = self.transport.me, columns.shape[1], [len(own) for own in takers]
+        order = [index for own in takers for index in own]
+        if order != list(range(len(columns))):
+            columns = columns[to_device(order, columns.device, torch.int64)]
+        pieces, peers = columns.split(counts), [k for k in range(len(takers)) if k != me]
+        outgoing = {k: pieces[k] for k in peers if counts[k]}
+        with self.aside():
+            received = self._swapped(outgoing, dict.fromkeys(peers if counts[me] else (), counts[me]), columns)
+        return torch.cat([received.get(k, pieces[me])[:, : max(0, d - k * width)] for k in range(len(takers))], dim=1)
 
     @contextmanager
     def aside(self) -> Iterator[None]:

@@ -9,7 +9,9 @@ from dataclasses import dataclass, replace
 
 from dsgd.backends import Backend
 from dsgd.backends.devices import using
-from dsgd.backends.local import LocalBackend, keep_freed_memory, threads_for
+from dsgd.backends.local import LocalBackend, threads_for
+from dsgd.backends.processes import ProcessesBackend
+from dsgd.backends.ray_actors import RayBackend
 from dsgd.ensemble.threads import side_by_side
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
@@ -25,11 +27,14 @@ from dsgd.training.engine.evaluation.finished_run import gradients_of
 from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.loop import check_finite
 from dsgd.training.engine.simulation import Simulation
+from dsgd.training.memory import fits_gpu, footprint_of, given_memory
+from dsgd.training.memory.room import in_bytes
 from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
 
 ENOUGH = 0.3  # seconds of timing for each kind of work
 MOST_CALLS = 10
+ASSUMED_GPU = 16e9  # bytes
 
 
 @dataclass(frozen=True)
@@ -44,6 +49,8 @@ class Cost:
         measurements: The measurements of a run.
         seconds: The estimated time in one process on this machine; None for other backends.
         uniform: All runs have the same steps, models and measurements.
+        workers: The workers of the run that sends the most.
+        worker_bytes_a_step: The bytes that one of them sends in a step, twins included.
     """
 
     runs: int
@@ -53,6 +60,8 @@ class Cost:
     measurements: int
     seconds: float | None
     uniform: bool = True
+    workers: int = 1
+    worker_bytes_a_step: int = 0
 
     def __str__(self) -> str:
         if not self.missing:
@@ -63,6 +72,8 @@ class Cost:
         often = "once" if self.measurements == 1 else f"{self.measurements} times"
         work = f"{self.steps} steps for D-SGD and {self.models - 1} twins, measured {often}"
         took = "only backend=local is timed" if self.seconds is None else f"about {duration(self.seconds)} here"
+        if self.worker_bytes_a_step:
+            took = f"each of {self.workers} workers sends up to {in_bytes(self.worker_bytes_a_step)} per step; {took}"
         return f"{left} of {'' if self.uniform else 'up to '}{work}: {took}"
 
 
@@ -75,12 +86,29 @@ def cost_of(plans: Sequence[Plan], missing: Sequence[Run], backend: Backend) -> 
         seconds = sum(len(runs) * _seconds(plan, runs[0], backend) for plan, runs in left if runs)
     sizes = {(run.steps, 1 + len(run.twins), len(plan.steps)) for plan, (run, *_) in arms}
     steps, models, points = map(max, zip(*sizes, strict=True))
-    return Cost(sum(len(seeded) for _, seeded in arms), len(missing), steps, models, points, seconds, len(sizes) == 1)
+    sent, workers = 0, 1
+    for plan in plans if missing else ():
+        if (count := workers_of(plan.first, backend, in_study=True)) > 1:
+            steps_only = footprint_of(replace(plan.first, metrics=()), activations=False, workers=count)
+            sent, workers = max((sent, workers), (steps_only.sent, count))
+    total = sum(len(seeded) for _, seeded in arms)
+    return Cost(total, len(missing), steps, models, points, seconds, len(sizes) == 1, workers, sent)
+
+
+def workers_of(run: Run, backend: Backend, in_study: bool) -> int:
+    """Return the workers of a run without asking a cluster, which is assumed to have room for one per replica."""
+    if isinstance(backend, ProcessesBackend):
+        return backend.terms(run).count
+    if not isinstance(backend, RayBackend):
+        return 1
+    if backend.actors or not in_study:
+        return backend.actors or run.n
+    # A run of a sweep or study is one task if it fits one GPU.
+    return 1 if backend.device == "cpu" or fits_gpu(run, 1, 0.8 * (given_memory() or ASSUMED_GPU)) else run.n
 
 
 def _seconds(plan: Plan, run: Run, backend: LocalBackend) -> float:
     """Estimate the seconds of one run."""
-    keep_freed_memory()
     with using(device := backend.torch_device()):
         simulation = Simulation(replace(run, pretraining=Scratch()), Local(run.n), device)
         with side_by_side(threads_for(simulation.multiplications)):

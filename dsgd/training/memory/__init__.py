@@ -5,7 +5,17 @@ on a few examples. `footprint` scales both to the run's size. `room` compares th
 """
 
 from dsgd.training.memory.footprint import Footprint, footprint_of, needed
-from dsgd.training.memory.room import Room, check_room, given_memory
+from dsgd.training.memory.room import Room, check_room, fits_gpu, given_memory
 from dsgd.training.validation.weightless import layout_of, weightless
 
-__all__ = ["Footprint", "Room", "check_room", "footprint_of", "given_memory", "layout_of", "needed", "weightless"]
+__all__ = [
+    "Footprint",
+    "Room",
+    "check_room",
+    "fits_gpu",
+    "footprint_of",
+    "given_memory",
+    "layout_of",
+    "needed",
+    "weightless",
+]

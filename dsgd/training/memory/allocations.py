@@ -68,6 +68,10 @@ class Allocations:
         if self.count > MOST_TENSORS or self._written > MOST_WRITTEN + MOST_TURNOVER * self._peak:
             raise OverflowError("too many operations")
 
+    def renew(self) -> None:
+        """Allow as much work again."""
+        self.count = self._written = 0
+
     def close(self) -> None:
         """Ignore the tensors that are freed from now on."""
         self._alive.clear()

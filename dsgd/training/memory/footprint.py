@@ -18,7 +18,7 @@ from dsgd.ensemble.params import Layout
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import UserError
-from dsgd.gossip.neighbourhoods import neighbourhoods
+from dsgd.metrics import Explained, StabilityEdge
 from dsgd.models.own import sharing
 from dsgd.training.constraints.baseline import uses_baseline
 from dsgd.training.memory.allocations import harmless
@@ -26,10 +26,10 @@ from dsgd.training.memory.miniature import Course, Stage, course_of
 from dsgd.training.memory.passes import Passes, passes_of
 from dsgd.training.memory.stand_ins import untried
 from dsgd.training.run import FULL, Run
+from dsgd.training.spec import is_baseline
 from dsgd.training.task import module_for
 from dsgd.training.validation.module_check import proposed_for
 from dsgd.training.validation.weightless import weightless
-from topologies.schedules import gossips
 
 if TYPE_CHECKING:
     import torch
@@ -41,7 +41,7 @@ GUESSED = 3  # ensembles for a part that was not tried
 # The factors on temporaries and on activations, for the gaps between them and the memory inside operations. glibc puts
 # small objects into a freed block, and the next tensor behind it. `python -m benchmarks.estimate` shows the fit.
 GAPS = {"heap": (2.5, 2.0), "mapped": (1.1, 2.0), "gpu": (1.25, 1.25)}
-REORDERED = 1.4  # a further factor on those of convolutions, which copy their inputs and outputs into another order
+REORDERED = 1.4  # a further factor on those of convolutions on the CPU, which copy inputs and outputs to another order
 
 
 @dataclass(frozen=True)
@@ -53,12 +53,16 @@ class Footprint:
         certain: The tensors that exist together in any case: the training state and one gradient a replica.
         held: The part of the total that exists before the run starts: the data, and a user's module.
         guessed: What could not be tried, each with the reason.
+        sent: The most that a worker sends in a step, twins included. An all-reduce counts as a ring all-reduce.
+        checkpoint: The size of a checkpoint of the whole run. It is 0, like `sent`, if the step could not be tried.
     """
 
     parts: dict[str, int]
     certain: int
     held: int = 0
     guessed: tuple[str, ...] = ()
+    sent: int = 0
+    checkpoint: int = 0
 
     @property
     def total(self) -> int:
@@ -71,9 +75,14 @@ def needed(run: Run, replicas: int = 0, layout: Layout | None = None) -> int:
 
 
 def footprint_of(
-    run: Run, replicas: int = 0, device: torch.device | None = None, threads: int = 0, activations: bool = True
+    run: Run,
+    replicas: int = 0,
+    device: torch.device | None = None,
+    threads: int = 0,
+    activations: bool = True,
+    workers: int = 0,
 ) -> Footprint:
-    """Estimate the memory of a run. The trials take about a second on the CPU, and change no result.
+    """Estimate the memory of a run. The trials take a few seconds on the CPU, and change no result.
 
     Args:
         run: The run.
@@ -81,26 +90,31 @@ def footprint_of(
         device: The device, by default the CPU.
         threads: The threads that share the replicas; 0 means those of torch.
         activations: False leaves them out, which spares building the module.
+        workers: Estimate the busiest of so many workers; 0 means as many as hold `replicas` each.
 
     Raises:
         ValueError: The model cannot be built for the data.
     """
     import torch
 
-    n, cuda, data = replicas or run.n, device is not None and device.type == "cuda", run.task.data.load()
+    n = replicas or math.ceil(run.n / (workers or 1))
+    workers = workers or math.ceil(run.n / n)
+    cuda, data = device is not None and device.type == "cuda", run.task.data.load()
     network, item = _network_of(run, data, cuda), getattr(torch, run.dtype).itemsize
     ensemble, room = n * network.layout.d * item, host_memory() or math.inf
     size = item * sum(tensor.numel() for tensor in tensors_of(network.module).values())
     mapped = size >= WORTH_MAPPING and ensemble >= LEAST_MAPPED
     gaps, gaps_of_activations = GAPS["gpu" if cuda else "mapped" if mapped else "heap"]
-    gaps_of_activations *= REORDERED if any(len(shape) > 2 for shape in network.layout.shapes) else 1
-    course = course_of(run, network, n, min(MOST_FOR_MINIATURE, room / 2), gaps)
+    gaps_of_activations *= REORDERED if not cuda and any(len(shape) > 2 for shape in network.layout.shapes) else 1
+    course = course_of(run, network, n, workers, min(MOST_FOR_MINIATURE, room / 2), gaps, cuda)
     guessed = [f"{name} (a trial might change its state)" for name in untried(run)]
     guessed += [f"the step ({course.failure})"] if course.failure else []
     # A GPU mixes by a dense product into new memory, and takes no blocks of rows.
-    more = (GUESSED * len(guessed) + cuda) * ensemble + _rows_received(run, n) * network.layout.d * item
+    more = (GUESSED * len(guessed) + cuda) * ensemble
+    guessed += course.unmeasured
 
-    passes = _passes_of(run, network, size, room) if activations else None
+    hessian = any(work.order == 2 for stage in course.stages.values() for work in stage.beside)
+    passes = _passes_of(run, network, size, room, hessian) if activations else None
     if isinstance(passes, str):
         passes, guessed = None, [*guessed, f"activations ({passes})"]
 
@@ -110,21 +124,25 @@ def footprint_of(
     parts["gradients and temporaries"] = max(ensemble, parts["gradients and temporaries"]) + more
     parts |= {"best replicas": ensemble} if run.keep_best else {}
     parts["activations"] += mini_batch_numbers(run, data, n) * item
+    # The examples of a derivative are read at once, and copied to float64.
+    probed = max((one.examples for one in run.metrics if isinstance(one, Explained | StabilityEdge)), default=0)
+    parts["measurements"] += min(probed, len(data.train)) * math.prod(data.train.shape) * 8
     loaded, moved = data_bytes(run, data, cuda)
     parts["data"] = moved if cuda else loaded + moved
     parts["other"] = 0 if cuda else PYTHON
     if cuda:
         parts["module"] -= course.given
     certain, held = sum(state.values()) + ensemble, 0 if cuda else loaded + course.given
-    return Footprint({name: round(size) for name, size in parts.items()}, round(certain), round(held), tuple(guessed))
-
-
-def _rows_received(run: Run, replicas: int) -> int:
-    """Return the vectors that a worker holds for an attack or a rule: its inbox, and those that are just arriving."""
-    if not run.screened or replicas == run.n:
-        return 0
-    degree = int(neighbourhoods(gossips(run.schedule, run.steps)[1](0)).degrees.max())
-    return min(run.n, replicas * (degree + 1)) + replicas
+    # The miniature's inputs have one number. On shards, the baseline shuffles the real ones between the workers.
+    shuffles = (
+        course.sent and uses_baseline(run) and not (isinstance(run.task.partition, Iid) and data.train.owners is None)
+    )
+    sent = course.sent + (
+        n * int(run.batch_size) * math.prod(data.train.shape) * item * (1 - 1 / workers) if shuffles else 0
+    )
+    checkpoint = course.checkpoint + (run.n * ensemble / n if run.keep_best and course.checkpoint else 0)
+    rounded = {name: round(size) for name, size in parts.items()}
+    return Footprint(rounded, round(certain), round(held), tuple(guessed), round(sent), round(checkpoint))
 
 
 def _network_of(run: Run, data: DataSet, cuda: bool) -> Network:
@@ -145,14 +163,14 @@ def _network_of(run: Run, data: DataSet, cuda: bool) -> Network:
     return replace(network, way=way)
 
 
-def _passes_of(run: Run, network: Network, size: int, room: float) -> Passes | str:
+def _passes_of(run: Run, network: Network, size: int, room: float, hessian: bool) -> Passes | str:
     """Try the passes of a module of `size` bytes, or return the reason against it."""
     if size + ROWS_FOR_PASSES * network.layout.d * (8 if run.dtype == "float64" else 4) > room:
         return "the model is too large for a trial"
     if any(verdict.habits.outside or not verdict.habits.repeats for verdict in run.checks.verdicts.values()):
         return "the module has state outside itself"
     try:
-        return passes_of(run, network.way, room / 2)
+        return passes_of(run, network.way, room / 2, hessian)
     except Exception as error:  # the run itself will name the cause, if it has the same
         return type(error).__name__
 
@@ -184,7 +202,8 @@ def mini_batch_numbers(run: Run, data: DataSet, replicas: int) -> int:
         shared = isinstance(run.task.partition, Iid) and data.train.owners is None
         copies = replicas if shared and declared(InputTraits, data.train.x).drawn else 1  # each has its own draws
         return 0 if data.train.in_memory else copies * data.train.x.size
-    replicas = run.topology.n if uses_baseline(run) else replicas  # it reads the mini-batches of all nodes
+    if uses_baseline(run):  # it joins and sorts the mini-batches; as a run of its own, those of all nodes
+        replicas = 3 * (run.topology.n if is_baseline(run) else replicas)
     return replicas * int(run.batch_size) * math.prod(data.train.shape) * (2 if run.augment else 1)
 
 

@@ -1,7 +1,8 @@
 """Take a run's own steps on a small ensemble, and scale the memory that they take to the run's size.
 
 The miniature has all n replicas, but fewer parameters. It is large enough for the ways of large runs: compiled mixing,
-blocks of rows, and the allocator's reuse. So the estimate needs no table of parts, and follows their code.
+blocks of rows, and the allocator's reuse. So the estimate needs no table of parts, and follows their code. Of a run
+on several workers it is the busiest worker, with its real messages.
 """
 
 from __future__ import annotations
@@ -9,23 +10,31 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, fields, replace
-from typing import TYPE_CHECKING, get_args
+from itertools import product
+from typing import TYPE_CHECKING, Any, get_args
 
+from dsgd.ensemble.allocator import LARGE
 from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.modules.tensors import SMALL, tensors_of
 from dsgd.ensemble.params import NUMBERS_IN_CACHE, Layout
-from dsgd.ensemble.state import State, World
+from dsgd.ensemble.state import State, World, mapped
 from dsgd.gossip import Local
+from dsgd.gossip.distributed.messages import HEADER
 from dsgd.gossip.mixing import LARGE_MATRIX, SMALL_PRODUCT
 from dsgd.gossip.shared_part import shared_part
-from dsgd.metrics import Snapshot, Split
+from dsgd.gradients.spectral_sam import POINTS
+from dsgd.metrics import Explained, Metric, Snapshot, Split, StabilityEdge
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE
-from dsgd.training.engine.evaluation.measuring import whole_snapshot
+from dsgd.metrics.numerics.training_loss import norm_modes
+from dsgd.training.engine.checkpoint_schedule import state_bytes
 from dsgd.training.engine.initialization import start_network
 from dsgd.training.engine.simulation import Simulation
+from dsgd.training.engine.twins.together import by_replica
 from dsgd.training.memory.allocations import Allocations, Kind, harmless, recorded
-from dsgd.training.memory.stand_ins import IdleNetwork, Work, small_run
+from dsgd.training.memory.lone_worker import LoneWorker, snapshot_for
+from dsgd.training.memory.stand_ins import BUFFERS, IdleNetwork, Work, is_tried, small_run
 from dsgd.training.run import Run
+from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -55,6 +64,9 @@ class Course:
         modules: All copies of the module that outlast the start.
         state: The training state that a step begins with: "replicas", their "memories", and "twins".
         failure: The error that ended the trial early; empty if none did.
+        unmeasured: The metrics whose own memory is left out.
+        sent: The most bytes that the worker sends in a step.
+        checkpoint: The training state of all workers.
     """
 
     stages: dict[str, Stage] = field(default_factory=lambda: {name: Stage() for name in STAGES})
@@ -62,40 +74,47 @@ class Course:
     modules: float = 0
     state: dict[str, float] = field(default_factory=dict)
     failure: str = ""
+    unmeasured: list[str] = field(default_factory=list)
+    sent: float = 0
+    checkpoint: float = 0
 
 
-def course_of(run: Run, network: Network, replicas: int, most: float, gaps: float) -> Course:
+def course_of(run: Run, network: Network, replicas: int, workers: int, most: float, gaps: float, cuda: bool) -> Course:
     """Try a run in miniature.
 
     Args:
         run: The run.
         network: Its network, which needs no weights.
         replicas: The number of replicas that the result is for.
+        workers: The number of workers that share the run.
         most: The bytes that the trial may take.
         gaps: The factor on the tensors that each step takes from the heap anew.
+        cuda: The result is for a GPU, where dsgd keeps no freed matrices.
     """
     import torch
 
-    layout = _shrunk(network.layout, run.n)
+    held = math.ceil(run.n / workers)
+    layout = _shrunk(network.layout, run.n, held)
     buffers = math.ceil(network.statistics_layout.d * layout.d / network.layout.d)
     fixed = _fixed_numbers(network)
-    scale = _Scale(layout, network.layout, buffers, fixed, run.n, replicas, getattr(torch, run.dtype).itemsize)
+    scale = _Scale(layout, network.layout, buffers, fixed, held, replicas, getattr(torch, run.dtype).itemsize)
     if shared := shared_part(layout, run.local_parameters):
         scale.rows.append(shared.layout.d)
-    ledger = _Ledger(Allocations(most), scale, gaps)
+    scale.width = math.ceil(layout.d / workers) if workers > 1 else 0
+    ledger = _Ledger(Allocations(most), scale, gaps, cuda)
     try:
         with harmless(), recorded(ledger.allocations):
-            small = small_run(run, layout, min(fixed, FROZEN))
+            small = small_run(run, layout, min(fixed, FROZEN), buffers, any(norm_modes(network.module)))
             ledger.course.given = ledger.settle()
-            _train(small, network, buffers, run.task.data.load().classes, ledger)
+            _measure(run, *_train(small, network, buffers, workers, ledger), ledger)
     except Exception as error:  # the run itself will name the cause, if it has the same
         ledger.course.failure = ": ".join([type(error).__name__, *str(error).strip().splitlines()[:1]])
     ledger.settle()
     return ledger.course
 
 
-def _train(run: Run, real: Network, buffers: int, classes: int, ledger: _Ledger) -> None:
-    """Start the small run, take the steps that differ in their memory, and measure."""
+def _train(run: Run, real: Network, buffers: int, workers: int, ledger: _Ledger) -> tuple[Simulation, World]:
+    """Start the small run, and take the steps that differ in their memory."""
     import torch
 
     cpu, data = torch.device("cpu"), run.task.data.load()
@@ -103,11 +122,12 @@ def _train(run: Run, real: Network, buffers: int, classes: int, ledger: _Ledger)
     given = {one.name: getattr(started, one.name) for one in fields(started)}
     # The kernels are idle, but the engine still acts on the real way.
     given |= {"way": real.way, "random": real.random}
-    given |= {"buffers": Layout(("statistics",), ((buffers,),))} if buffers else {}
+    given |= {"buffers": Layout((BUFFERS,), ((buffers,),))} if buffers else {}
     given |= {"criterion": lambda outputs, y: outputs[..., 0]} if real.targets == "positions" else {}
-    network = IdleNetwork(**given, note=ledger.note, positions=data.train.y.shape[1:])
+    network = IdleNetwork(**given, note=ledger.note, positions=data.train.y.shape[1:], real_size=real.layout.d)
     ledger.course.modules = ledger.settle()
-    simulation = Simulation(run, Local(run.n), cpu, network=network)
+    worker = LoneWorker(run, workers, cpu) if workers > 1 else None
+    simulation = Simulation(run, worker or Local(run.n), cpu, network=network)
     ledger.allocations.changes.clear()  # the data are counted apart
     world = simulation.start()
     # An algorithm may remember and send parts of a row, which grow with the model too.
@@ -119,18 +139,56 @@ def _train(run: Run, real: Network, buffers: int, classes: int, ledger: _Ledger)
     for step in sorted(step for step in {0, 1, 2, every - 1, 2 * every - 1} if step < run.steps):
         ledger.course.state = _state_of(world, ledger.scale)
         world = replace(world, step=step)
+        if worker:
+            worker.transport.sent = 0
         world = simulation.advance(world, spend=True)
+        if worker:
+            ledger.course.sent = max(ledger.course.sent, worker.transport.sent * ledger.scale.ratio)
         ledger.allocations.repeating = True
+
+    def of_all(rows: Tensor) -> Tensor:
+        return rows[:1].expand(run.n, *rows.shape[1:])
+
+    whole = replace(world, ensemble=mapped(world.ensemble, of_all), twins=by_replica(run, world.twins, of_all))
+    ledger.course.checkpoint = state_bytes(whole) * ledger.scale.ratio
+    return simulation, world
+
+
+def _measure(run: Run, simulation: Simulation, world: World, ledger: _Ledger) -> None:
+    """Measure the miniature of a run. Of a metric that is not tried, only the gathered replicas count."""
+    import torch
+
     ledger.begin("measurements")
-    # Further examples would only repeat the largest batch.
-    examples = max(1, EXAMPLES_AT_ONCE // math.prod(network.positions))
-    for metric in run.metrics:
-        if snapshot := whole_snapshot(simulation, world):
-            snapshot = snapshot if run.n <= MOST_MEASURED else _first_replicas(snapshot)
+    world.ensemble.params.matrix[::2].mul_(1.01)  # metrics skip equal replicas
+    data: Any = run.task.data.load()
+    positions = simulation.data.train.y.shape[1:]
+    # Further examples would only repeat the largest batch of an evaluation, which depends on the real inputs.
+    at_once = max(Split(part.x, part.y).at_once(EXAMPLES_AT_ONCE) for part in (data.train, data.test))
+    examples = max(1, at_once // math.prod(positions))
+
+    def measure(metric: Metric) -> None:
+        snapshot = snapshot_for(metric, simulation, world)
+        if not isinstance(metric, Explained | StabilityEdge):
+            snapshot = snapshot if run.n <= MOST_MEASURED or not simulation.holds_all else _first_replicas(snapshot)
             train, test = snapshot.train.head(examples), snapshot.test.head(examples)
-            if network.positions:  # the labels tell a metric the size of the vocabulary
-                train, test = (Split(split.x, torch.full_like(split.y, classes - 1)) for split in (train, test))
-            metric(replace(snapshot, train=train, test=test, shards=None, test_shards=None, last=True))
+            if positions:  # the labels tell a metric the size of the vocabulary
+                train, test = (Split(split.x, torch.full_like(split.y, data.classes - 1)) for split in (train, test))
+            snapshot = replace(snapshot, train=train, test=test, shards=None, test_shards=None)
+        metric(replace(snapshot, last=True))
+
+    for metric in simulation.run.metrics:
+        ledger.allocations.renew()
+        try:
+            measure(metric)
+        except OverflowError:
+            pass  # the rest of a long measurement repeats its start
+        except Exception as error:
+            ledger.course.unmeasured.append(f"the metric {name_of(metric)} ({type(error).__name__})")
+    for metric in run.metrics:
+        if not is_tried(metric):
+            ledger.allocations.renew()
+            snapshot_for(metric, simulation, world)
+            ledger.course.unmeasured.append(f"the metric {name_of(metric)}")
 
 
 def _first_replicas(snapshot: Snapshot) -> Snapshot:
@@ -164,9 +222,10 @@ def _state_of(world: World, scale: Callable[[int], float]) -> dict[str, float]:
     return {"replicas": size(own(world.ensemble)), "memories": size(memories(world.ensemble)), "twins": size(of_twins)}
 
 
-def _shrunk(layout: Layout, n: int) -> Layout:
+def _shrunk(layout: Layout, n: int, held: int) -> Layout:
     """Return a layout with the same names and proportions, just large enough for the ways that n large rows take."""
     wanted = max(NUMBERS // n, SMALL_PRODUCT // n**2 + 1 if n > 1 else 0, LEAST_ROW)
+    wanted = max(wanted, LARGE // (4 * held) + 1)  # a worker has only `held` of them
     if layout.d <= 2 * wanted:
         return layout
 
@@ -193,32 +252,38 @@ class _Scale:
 
     def __init__(self, small: Layout, real: Layout, buffers: int, fixed: int, n: int, replicas: int, item: int) -> None:
         self.ratio, self.share, self.n, self.item = real.d / small.d, replicas / n, n, item
+        self.width = 0  # of a worker's column slice
         self.rows = [small.d, small.d + buffers, *([buffers] if buffers else [])]
         self.leaves = {own: size / own for own, size in zip(small.sizes, real.sizes, strict=True) if own >= LEAST_ROW}
         self.leaves |= {FROZEN: fixed / FROZEN} if fixed > FROZEN else {}
 
     def __call__(self, size: int) -> float:
-        for item in (self.item, 4, 8, 1):  # masks have one byte a number
-            numbers, rest = divmod(size, item)
-            if rest:
+        # Masks have one byte a number, and messages begin with a header.
+        for header, item in product((0, HEADER) if self.width else (0,), (self.item, 4, 8, 1)):
+            numbers, rest = divmod(size - header, item)
+            if rest or numbers <= 0:
                 continue
             if numbers in self.leaves:
                 return size * self.leaves[numbers]
             if numbers % self.n == 0 and numbers // self.n in self.leaves:
                 return size * self.leaves[numbers // self.n] * self.share
             if rows := next((numbers // row for row in self.rows if numbers % row == 0), 0):
-                if 1 < rows < self.n and numbers <= NUMBERS_IN_CACHE:  # a block of rows, or one long row
+                block = NUMBERS_IN_CACHE * rows // numbers
+                # A block of rows stays as large, or becomes one long row. A few other rows are a twin's or a metric's.
+                if 1 < rows < self.n and rows <= block and (rows > 2 * POINTS or rows in (block, self.n % block)):
                     return max(size, size / rows * self.ratio)
                 return size * self.ratio * (self.share if rows >= self.n else 1)
+            if self.width >= LEAST_ROW and numbers % self.width == 0:
+                return size * self.ratio
         return size
 
 
 class _Ledger:
     """Adds up the scaled changes of memory, stage by stage. Passing tensors count `gaps` times."""
 
-    def __init__(self, allocations: Allocations, scale: _Scale, gaps: float) -> None:
+    def __init__(self, allocations: Allocations, scale: _Scale, gaps: float, cuda: bool) -> None:
         self.allocations, self.scale, self.gaps, self.course = allocations, scale, gaps, Course()
-        self._stage = self.course.stages[STAGES[0]]
+        self._cuda, self._stage = cuda, self.course.stages[STAGES[0]]
         self._taken = dict.fromkeys(get_args(Kind), 0.0)
         self._kept = self._total = 0.0
 
@@ -227,7 +292,7 @@ class _Ledger:
         changes, self.allocations.changes, taken = self.allocations.changes, [], self._taken
         for size, kind in changes:
             taken[kind] += math.copysign(self.scale(abs(size)), size)
-            self._kept = max(self._kept, taken["allocator"])
+            self._kept = taken["allocator"] if self._cuda else max(self._kept, taken["allocator"])
             self._total = self._kept + taken["lasting"] + self.gaps * taken["passing"]
             self._stage.peak = max(self._stage.peak, self._total)
         return self._total

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import TYPE_CHECKING
@@ -12,6 +12,7 @@ import numpy as np
 from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.kernels.linear_layers import EXAMPLES_AT_ONCE
+from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.modules.modes import start_training
 from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
@@ -49,28 +50,32 @@ class Passes:
     """The memory of a module's passes in training and in evaluation.
 
     Args:
-        ways: The kernels' way for gradients (True) and without them.
-        growths: The growth of each of both.
+        ways: The kernels' way for each order of derivatives.
+        growths: The growth for each order.
         outputs: The bytes of one example's outputs.
+        item: The bytes of a number in these passes.
     """
 
-    ways: dict[bool, str]
-    growths: dict[bool, Growth]
+    ways: dict[int, str]
+    growths: dict[int, Growth]
     outputs: float
+    item: int
 
     def bytes_of(self, work: Work, threads: int) -> float:
         """Return the most that the kernels hold for this work, beside the gradients that they return."""
-        way, one = self.ways[work.gradients], self.growths[work.gradients].peak(work.examples)
+        way, one = self.ways[work.order], self.growths[work.order].peak(work.examples) * work.item / self.item
         if way in ONE_BY_ONE:
             # The outputs of all rows are stacked, and the loss takes as much again.
-            gathered = 0 if work.gradients else 2 * work.rows * work.examples * self.outputs
+            gathered = 0 if work.order else 2 * work.rows * work.examples * self.outputs
             return max(one * (1 if way == "plain" else min(threads, work.rows)) + gathered / 2, gathered)
         at_once = max(1, EXAMPLES_AT_ONCE // work.examples) * (1 if way == "vmapped" else threads)
-        return one * (min(work.rows, at_once) if work.gradients or way == "vmapped" else work.rows)
+        return one * (min(work.rows, at_once) if work.order or way == "vmapped" else work.rows)
 
 
-def passes_of(run: Run, way: str, most: float) -> Passes:
+def passes_of(run: Run, way: str, most: float, hessian: bool) -> Passes:
     """Build the run's module, and pass a few examples through the kernels of this way. It takes `most` bytes at most.
+
+    With `hessian` it also takes a Hessian product.
 
     Raises:
         Exception: Whatever the module raises.
@@ -91,14 +96,14 @@ def passes_of(run: Run, way: str, most: float) -> Passes:
             if real:
                 real.enter(real.start, {})
             try:
-                return _tried(run, network, x, y, most)
+                return _tried(run, network, x, y, most, hessian)
             except Exception:
                 if way in ONE_BY_ONE:
                     raise
-            return _tried(run, replace(network, way="in_turn"), x, y, most)  # as the check of a module decides
+            return _tried(run, replace(network, way="in_turn"), x, y, most, hessian)  # as the check of a module decides
 
 
-def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float) -> Passes:
+def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float, hessian: bool) -> Passes:
     import torch
 
     row, buffers = start_row(network, x.dtype)
@@ -109,10 +114,19 @@ def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float) -> Pas
     judged = Params(torch.cat([row, buffers], dim=1) if buffers.shape[1] else row, judging.layout)
     outputs = 0.0
 
-    def course(count: int, gradients: bool) -> list[int]:
+    def course(count: int, order: int) -> list[int]:
         nonlocal outputs
         with recorded(allocations := Allocations(most)):
-            if gradients:
+            if order == 2:
+                with Plain(replace(network, derives=True)).graph(row[0], network.inputs(x, y)[:count]) as (
+                    leaves,
+                    (found,),
+                ):
+                    loss = network.criterion_of(found, y[:count]).sum()
+                    grads = torch.autograd.grad(loss, leaves, create_graph=True, materialize_grads=True)
+                    along = torch.stack([one.sum() for one in grads]).sum()
+                    torch.autograd.grad(along, leaves, retain_graph=True, allow_unused=True)
+            elif order:
                 Batch(training, x[None, :count], y[None, :count]).loss_and_grad(Params(row, network.layout))
             else:
                 # Under any mode of functions, torch's transformer layers show the tensors of their fused evaluation.
@@ -123,7 +137,11 @@ def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float) -> Pas
         return [0, *accumulate(size for size, kind in allocations.changes if kind != "allocator")]
 
     growths = {}
-    for gradients in (True, False):
-        course(FEW[0], gradients)  # the first pass alone copies the module
-        growths[gradients] = Growth(*(course(count, gradients) for count in FEW))
-    return Passes({True: training.way, False: judging.way}, growths, outputs)
+    for order in (1, 0):
+        course(FEW[0], order)  # the first pass alone copies the module
+        growths[order] = Growth(*(course(count, order) for count in FEW))
+    growths[2] = growths[1]
+    if hessian:
+        with suppress(RuntimeError):  # without a second derivative, products are differences of gradients
+            growths[2] = Growth(*(course(count, 2) for count in FEW))
+    return Passes({0: judging.way, 1: training.way, 2: "plain"}, growths, outputs, x.element_size())

@@ -6,7 +6,7 @@ import math
 import os
 import warnings
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -17,6 +17,7 @@ from dsgd.ensemble.params import Layout
 from dsgd.ensemble.resources import free_swap, unused_heap
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import ConfigError
+from dsgd.metrics import Explained, StabilityEdge
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE, ROWS_AT_ONCE
 from dsgd.training.memory.footprint import Footprint, data_bytes, footprint_of, mini_batch_numbers
 from dsgd.training.run import FULL, Run
@@ -27,12 +28,13 @@ if TYPE_CHECKING:
 
 VARIABLE = "DSGD_MEMORY"
 MOST_ENSEMBLES = 24  # of any step that dsgd offers, for the replicas and for each twin
+MOST_VECTORS = 100  # of the size of a model, in a metric that takes derivatives
 TENSORS_A_LAYER = 8  # of the size of its outputs, that a layer and those behind it without weights keep
 PROCESS = 3 * 10**8  # bytes of a worker that has loaded torch
 UNITS = ("bytes", "KB", "MB", "GB", "TB", "PB")
 REMEDIES = {  # by the part of the estimate that the run could do without; any other asks for a smaller n or model
     "activations": "set micro_batch_size, or take a smaller batch_size",
-    "measurements": "measure fewer examples (train_examples and replica_examples of accuracy), or take a smaller n",
+    "measurements": "take fewer examples (a metric's examples, train_examples or replica_examples), or a smaller n",
     "memories": "take an optimizer or algorithm that remembers less, or a smaller n or model",
     "twins": "take fewer twins, or a smaller n or model",
 }
@@ -129,9 +131,9 @@ class Room:
             return footprint_of(run, n, self.device, activations=activations)
         threads = max(1, usable_cores() // self.workers)
         most = math.ceil(n / self.workers)
-        one = footprint_of(run, most, self.device, threads, activations)
+        one = footprint_of(run, most, self.device, threads, activations, self.workers)
         parts = {name: self.workers * size for name, size in one.parts.items()} | {"processes": self.workers * PROCESS}
-        return Footprint(parts, one.certain * n // most, self.workers * (one.held + PROCESS), one.guessed)
+        return replace(one, parts=parts, certain=one.certain * n // most, held=self.workers * (one.held + PROCESS))
 
     def check(self, run: Run, replicas: int = 0, layout: Layout | None = None) -> None:
         """Raise ConfigError or warn, as `judge` finds."""
@@ -146,6 +148,16 @@ def check_room(
     Room(device, there, given_memory()).check(run, replicas, layout)
 
 
+def fits_gpu(run: Run, workers: int, size: float) -> bool:
+    """False if the estimate for one of so many workers exceeds a GPU of `size` bytes. It needs no GPU."""
+    import torch
+
+    try:
+        return not Room(torch.device("cuda"), None, size).judge(run, math.ceil(run.n / workers))
+    except ConfigError:
+        return False
+
+
 def _crude_bound(run: Run, n: int, layout: Layout, cuda: bool) -> int:
     """Return more bytes than n replicas of an ordinary run need, from shapes alone."""
     import torch
@@ -154,6 +166,10 @@ def _crude_bound(run: Run, n: int, layout: Layout, cuda: bool) -> int:
     # A user's algorithm may keep an ensemble for each neighbour of the best connected replica.
     degree = 0 if is_built_in(type(run.scheme)) else int(np.diff(run.topology(0).sparse().indptr).max())
     numbers = (MOST_ENSEMBLES + 4 * degree) * (1 + len(run.twins)) * n * layout.d
+    # A worker may receive all replicas: from its neighbours, or for a metric.
+    numbers += 3 * run.n * layout.d * (n < run.n)
+    probed = max((one.examples for one in run.metrics if isinstance(one, Explained | StabilityEdge)), default=0)
+    numbers += MOST_VECTORS * layout.d * bool(probed)
     # A layer has at most an output for each of its longest side's numbers, at each pixel or token.
     weights = [shape for shape in layout.shapes if len(shape) > 1] or [*layout.shapes]
     inputs, widths = math.prod(data.train.shape), [max(shape[:2], default=1) for shape in weights]
@@ -167,7 +183,8 @@ def _crude_bound(run: Run, n: int, layout: Layout, cuda: bool) -> int:
     training = at_once * min(batch, run.micro_batch_size or batch) * sum(widths) * TENSORS_A_LAYER
     examples = min(EXAMPLES_AT_ONCE, max(len(data.train), len(data.test)))
     measuring = min(at_once, ROWS_AT_ONCE) * examples * max(widths, default=1) * TENSORS_A_LAYER // 2
-    numbers += positions * max(training, measuring) + mini_batch_numbers(run, data, n)
+    deriving = min(probed, len(data.train)) * sum(widths) * TENSORS_A_LAYER * 4  # twice, and in float64
+    numbers += positions * max(training, measuring, deriving) + mini_batch_numbers(run, data, n)
     return numbers * getattr(torch, run.dtype).itemsize + data_bytes(run, data, cuda)[1]
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 import numpy as np
 
@@ -21,6 +22,7 @@ from dsgd.gossip.links import LinksTraits, Table
 from dsgd.gossip.shared_part import is_local
 from dsgd.gradients import Plain
 from dsgd.introspection.purity import is_pure
+from dsgd.metrics import Explained, Metric, StabilityEdge
 from dsgd.metrics.peers import by_workers
 from dsgd.models.model import is_users
 from dsgd.models.own import Own, own_model
@@ -34,32 +36,37 @@ from dsgd.training.task import Task
 from dsgd.training.validation.fit import sampler_of
 
 if TYPE_CHECKING:
+    import torch
     from torch import Tensor, nn
 
 CLASSES = 2
 TRIED = ("gradient", "optimizer", "algorithm", "gossip")  # parts whose steps take memory, beside the modifiers'
-FROZEN = "frozen_numbers"
+FROZEN, BUFFERS = "frozen_numbers", "running_numbers"
 
 
 class Work(NamedTuple):
-    """A call of the kernels: so many examples pass through each of so many rows, with or without `gradients`."""
+    """A call of the kernels: so many examples pass through each of so many rows.
+
+    `order` is 0 for outputs, 1 for a gradient, 2 for a Hessian product. A number has `item` bytes.
+    """
 
     rows: int
     examples: int
-    gradients: bool
-    evaluates: bool
+    order: int
+    item: int
 
 
-def small_run(run: Run, layout: Layout, frozen: int) -> Run:
+def small_run(run: Run, layout: Layout, frozen: int, buffers: int, normalizes: bool) -> Run:
     """Return the run with a module of this layout and of so many frozen numbers, on inputs of one number.
 
+    The module has `buffers` numbers of running statistics, and a layer of batch normalisation if it `normalizes`.
     Users' parts that a trial might leave a trace in give way to the defaults.
     """
     data, default = run.task.data.load(), Run()
     positions = data.train.y.shape[1:] if data.targets == "positions" else ()
     shards = sampler_of(run, data).shards
     train, test = (_blank(len(part), positions) for part in (data.train, data.test))
-    build = partial(_module_class(), layout, frozen, positions)
+    build = partial(_module_class(), layout, frozen, positions, buffers, normalizes)
     model: Any = _Model(build, is_users(run.model))
     if isinstance(run.model, Own) and run.model.module is not None:  # with the copies that such a model has
         model = own_model(build())
@@ -68,7 +75,7 @@ def small_run(run: Run, layout: Layout, frozen: int) -> Run:
         task=Task(_Data(DataSet(train, test, CLASSES, "")), Iid() if shards is None else _Partition(shards)),
         model=model,
         twins=tuple(twin if leaves_no_trace(twin) else Plain() for twin in run.twins),
-        metrics=tuple(one for one in run.metrics if is_built_in(type(one)) and by_workers(one)),
+        metrics=tuple(_shortened(one, run) for one in run.metrics if is_tried(one)),
         learning_rate=Constant(1e-3),
         pretraining=Scratch(),
         loss=OfTask(),
@@ -86,6 +93,18 @@ def small_run(run: Run, layout: Layout, frozen: int) -> Run:
         fair_twins=run.fair_twins or run.borrow_preconditioner,  # also one that stands in must be able to borrow
         **{name: getattr(default, name) for name in untried(run)},
     )
+
+
+def is_tried(metric: Metric) -> bool:
+    """True for the metrics that the miniature measures: those that workers share, and those of the equivalence."""
+    return is_built_in(type(metric)) and (by_workers(metric) or isinstance(metric, Explained | StabilityEdge))
+
+
+def _shortened(metric: Metric, run: Run) -> Metric:
+    """Return the metric without repetitions that take no more memory."""
+    if isinstance(metric, Explained):  # idle gradients are equal, so it turns to float64, as any measurement may
+        return replace(metric, shrink_at=None, smooth=run.smooth if metric.smooth is None else metric.smooth)
+    return replace(metric, products=min(3, metric.products)) if isinstance(metric, StabilityEdge) else metric
 
 
 def untried(run: Run) -> list[str]:
@@ -144,7 +163,9 @@ def _module_class() -> Any:
     from torch import nn
 
     class Sketch(nn.Module):
-        def __init__(self, layout: Layout, frozen: int, positions: tuple[int, ...]) -> None:
+        def __init__(
+            self, layout: Layout, frozen: int, positions: tuple[int, ...], buffers: int, normalizes: bool
+        ) -> None:
             super().__init__()
             self.positions = positions
             for name, shape in zip(layout.names, layout.shapes, strict=True):
@@ -153,6 +174,10 @@ def _module_class() -> Any:
                 for step in path:
                     owner = owner._modules.setdefault(step, nn.Module())
                 owner._parameters[last] = nn.Parameter(torch.full(shape, 0.5))
+            if buffers:
+                self.register_buffer(BUFFERS, torch.ones(buffers))
+            if normalizes:  # metrics look for such a layer
+                self.unused_norm = nn.BatchNorm1d(1, affine=False, track_running_stats=False)
             if frozen:
                 self.register_parameter(FROZEN, nn.Parameter(torch.ones(frozen), requires_grad=False))
 
@@ -170,13 +195,34 @@ class IdleNetwork(Network):
 
     note: Callable[[Work], None] = field(default=print, repr=False)
     positions: tuple[int, ...] = ()
+    real_size: int = 0
+    graphs: WeakKeyDictionary[object, int] = field(default_factory=WeakKeyDictionary, repr=False)  # their examples
+
+    @property
+    def size(self) -> int:
+        return self.real_size
+
+    def dtype_of(self, name: str) -> torch.dtype:
+        return self.module.get_buffer(name).dtype
+
+    def outputs(self, module: Callable[..., Any], x: Tensor) -> Tensor:
+        """Run the module, as only Hessians do. Each backward pass notes the examples of all graphs that are alive."""
+        found, item = super().outputs(module, x), x.element_size()
+
+        def backward(gradient: Tensor) -> None:
+            self.note(Work(1, sum(self.graphs.values()), 2, item))
+
+        if found.grad_fn:
+            self.graphs[backward] = len(x)  # the hook lives as long as its graph
+            found.register_hook(backward)  # type: ignore[no-untyped-call]  # torch has no types here
+        return found
 
     @property
     def kernels(self) -> Kernels:
         return _IdleKernels(self)
 
     def statistics(self, p: Params, x: Tensor, shared: bool, before: Tensor | None = None) -> Tensor:
-        self.note(Work(1, x.shape[0 if shared else 1], gradients=False, evaluates=False))
+        self.note(Work(1, x.shape[0 if shared else 1], 0, p.matrix.element_size()))
         return p.matrix.new_zeros(p.rows, self.statistics_layout.d)
 
 
@@ -200,5 +246,5 @@ class _IdleKernels:
         during, examples = self.network.during, x.shape[0 if shared else 1]
         if during and during.buffers is not None and during.moves(p.matrix):
             during.moved.append(during.buffers.clone())
-        self.network.note(Work(p.rows, examples, gradients, self.network.evaluates))
+        self.network.note(Work(p.rows, examples, int(gradients), p.matrix.element_size()))
         return examples

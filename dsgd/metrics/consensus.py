@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, ClassVar
 from dsgd.ensemble import params as trees
 from dsgd.gossip.shared_part import shared_part
 from dsgd.metrics.metric import Snapshot, Values, check_every
+from dsgd.metrics.peers import ALONE, Peers
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -75,9 +76,12 @@ def squared_distances(matrix: Tensor, mean: Tensor | None = None) -> Tensor:
     return total
 
 
-def equal_up_to_rounding(matrix: Tensor) -> bool:
-    """True if the rows are equal within the rounding error of their dtype."""
+def equal_up_to_rounding(matrix: Tensor, peers: Peers = ALONE) -> bool:
+    """True if the rows, with those of the `peers`, are equal within the rounding error of their dtype."""
     import torch
 
-    length = float(matrix[0].double().norm())  # its square may be beyond float32
-    return trace_xi(matrix) ** 0.5 <= 4 * torch.finfo(matrix.dtype).eps * length
+    mean = peers.mean(matrix) if peers.communicator else None
+    trace = float(peers.joined(squared_distances(matrix, mean)).mean())
+    # Where the answer is close, every row is as long as the mean. The square may be beyond float32.
+    length = float(peers.agreed((matrix[0] if mean is None else mean).double().norm()))
+    return bool(trace**0.5 <= 4 * torch.finfo(matrix.dtype).eps * length)

@@ -141,6 +141,16 @@ class Snapshot:
     validation: Split | None = None
     validation_shards: tuple[Tensor, ...] | None = None
 
+    @property
+    def all_shards(self) -> tuple[Tensor, ...] | None:
+        """Return the `shards` of all n replicas, also in a snapshot of one worker's replicas."""
+        return self.peers.shards if self.peers.communicator else self.shards
+
+    @cached_property
+    def mean_statistics(self) -> Tensor | None:
+        """Return the mean (1, numbers) of all replicas' running statistics. Workers must first read it together."""
+        return None if self.statistics is None else self.peers.mean(self.statistics).to(self.statistics.dtype)
+
     def judged(self) -> Judged:
         """Return the models for an evaluation: the replicas, their mean and the twins.
 
@@ -161,7 +171,7 @@ class Snapshot:
                 parts.append(p.matrix.new_tensor([[network.real.number_of(owner)] for owner in owners]))
             return Params(torch.cat(parts, dim=1), network.judging.layout)
 
-        own = None if self.statistics is None else self.peers.mean(self.statistics).to(self.statistics.dtype)
+        own = self.mean_statistics
         if self.recalibrate and own is not None:
             own = network.statistics(mean, self.train.head(RECALIBRATION).x, shared=True, before=own)
         twins = {name: beside(twin, self.twin_statistics.get(name), [name]) for name, twin in self.twins.items()}
@@ -174,22 +184,27 @@ class Snapshot:
         """Return the run's network, or its form for evaluation, for a measurement on float64 rows and inputs.
 
         Module and loss then compute in float64 even where they ask for float32. If they cannot, which the run's first
-        such measurement tries, they compute as in training, with a warning.
+        such measurement tries, they compute as in training, with a warning. Workers must first call it together.
         """
-        own, row = self.network, self.params.matrix[0]
-        if isinstance(own.criterion, str) and is_standard(own.module):
+        if isinstance(self.network.criterion, str) and is_standard(self.network.module):
             return network
-        if own.free.take_float64 is None:
-            count = own.verdict.examples if own.verdict else EXAMPLES
-            own.free.take_float64 = works_in_float64(own, row, self.train.x[:count], self.train.y[:count])
-        if own.free.take_float64 is not False:
+        if self._takes_float64:
             return network.widening
         warnings.warn(
             "model: the module or its loss cannot run entirely in float64, so metrics compute in the precision of "
             "training; small differences of gradients may be lost in rounding",
             stacklevel=1,
         )
-        return network if row.dtype.itemsize == 8 else replace(network, way="plain", narrows=True)
+        return network if self.params.matrix.itemsize == 8 else replace(network, way="plain", narrows=True)
+
+    @cached_property
+    def _takes_float64(self) -> bool:
+        """False if the module or its loss fails in float64 in any worker."""
+        own, matrix = self.network, self.params.matrix
+        if own.free.take_float64 is None and (here := self.peers.here(len(matrix))):
+            count = own.verdict.examples if own.verdict else EXAMPLES
+            own.free.take_float64 = works_in_float64(own, matrix[here[0]], self.train.x[:count], self.train.y[:count])
+        return not self.peers.total(matrix.new_full((1,), own.free.take_float64 is False))
 
     @cached_property
     def differentiable(self) -> Network:
@@ -234,7 +249,7 @@ class MetricTraits:
 
     With the class attribute `by_workers = True`, every worker calls the metric on its own replicas, and
     `snapshot.peers` joins their numbers. Else the first worker gets all replicas. Unlike the attributes below it is not
-    inherited, since a subclass may read all replicas.
+    inherited, since a subclass may read all replicas. It may be a property, if some settings need all replicas.
 
     Args:
         check: A method `(data, module)` that raises ValueError if the metric does not fit them, before the run starts.

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.transfers import column_blocks
@@ -18,11 +18,30 @@ if TYPE_CHECKING:
 class Peers:
     """All workers call the same methods in the same order. Without a `communicator` all replicas are here.
 
-    `counted` are the numbers of all honest replicas that are neither in quarantine nor gone, ascending.
+    `counted` are the numbers of all honest replicas that are neither in quarantine nor gone, ascending. `shards`
+    are the indices of their training examples, if they have shards.
     """
 
     communicator: Distributed | None = None
     counted: tuple[int, ...] = ()
+    shards: tuple[Tensor, ...] | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def rank(self) -> int:
+        """Return the number of this worker."""
+        return self.communicator.transport.me if self.communicator else 0
+
+    @property
+    def size(self) -> int:
+        """Return the number of workers."""
+        return self.communicator.transport.size if self.communicator else 1
+
+    def here(self, rows: int) -> list[int]:
+        """Return which of this worker's `rows` rows are counted. The others may hold anything, also NaN."""
+        if self.communicator is None:
+            return list(range(rows))
+        counted = {*self.counted}
+        return [row for row, replica in enumerate(self.communicator.rows) if replica in counted]
 
     def joined(self, rows: Tensor) -> Tensor:
         """Return the values (n, ...) of all counted replicas, given those (rows, ...) of the replicas here."""
@@ -45,22 +64,30 @@ class Peers:
 
         if self.communicator is None:
             return rows.mean(dim=0, keepdim=True)
-        counted = {*self.counted}
-        here = [place for place, replica in enumerate(self.communicator.rows) if replica in counted]
-        sums = [rows[here, part].sum(0, keepdim=True, dtype=torch.float64) for part in column_blocks(len(rows), rows)]
-        return self.total(torch.cat(sums, dim=1)) / len(counted)
+        here, sums = self.here(len(rows)), rows.new_empty(1, rows.shape[1], dtype=torch.float64)
+        for part in column_blocks(len(rows), rows):
+            sums[0, part] = rows[here, part].sum(0, dtype=torch.float64)
+        return self.total(sums).div_(len(self.counted))
+
+    def first(self, rows: Tensor) -> Tensor:
+        """Return the row (1, d) of the first counted replica, given the rows here."""
+        if self.communicator is None:
+            return rows[:1]
+        own = [row for row, replica in enumerate(self.communicator.rows) if replica == self.counted[0]]
+        return self.total(rows[own].sum(dim=0, keepdim=True))
+
+    def agreed(self, tensor: Tensor) -> Tensor:
+        """Return the first worker's version of a tensor that all have computed, each with its own rounding."""
+        return self.total(tensor.new_zeros(tensor.shape) if self.rank else tensor)
 
     def share(self, parts: range) -> range:
         """Return this worker's share of a work that any of them could do."""
-        if self.communicator is None:
-            return parts
-        me, size = self.communicator.transport.me, self.communicator.transport.size
-        return parts[size - 1 - me :: size]  # the last workers have the fewest replicas
+        return parts[self.size - 1 - self.rank :: self.size]  # the last workers have the fewest replicas
 
 
 ALONE = Peers()
 
 
-def by_workers(metric: object) -> bool:
+def by_workers(metric: Any) -> bool:
     """True if all workers measure it together. A subclass does not inherit that: it may read all replicas."""
-    return bool(vars(type(metric)).get("by_workers"))
+    return "by_workers" in vars(type(metric)) and bool(metric.by_workers)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dsgd.data.partition import Indices
@@ -15,7 +16,7 @@ from dsgd.errors import InputError
 from dsgd.gossip import Distributed, Quarantine
 from dsgd.metrics import Metric, Snapshot, Values
 from dsgd.metrics.metric import MetricTraits
-from dsgd.metrics.peers import Peers
+from dsgd.metrics.peers import Peers, by_workers
 from dsgd.metrics.running_loss import LOSSES
 from dsgd.training import modifiers
 from dsgd.training.engine.baseline import divisors_of
@@ -23,6 +24,7 @@ from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.gathering import collected
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.optimizers import OptimizerTraits
+from dsgd.training.run import Run
 from dsgd.training.settings.registry import name_of
 from dsgd.training.spec import is_baseline
 
@@ -32,6 +34,8 @@ if TYPE_CHECKING:
 
 VALUES = "a number, a list of numbers, a string or None"
 
+Mean = Callable[["Tensor"], "Tensor"]  # of rows (rows, d) over the workers
+
 
 def own_snapshot(simulation: Simulation, world: World, counted: Sequence[int]) -> Snapshot | None:
     """Return the replicas of this worker with its peers; None if there are none."""
@@ -39,9 +43,15 @@ def own_snapshot(simulation: Simulation, world: World, counted: Sequence[int]) -
     communicator = outer.inner if isinstance(outer, Quarantine) else outer
     if simulation.holds_all or not isinstance(communicator, Distributed):
         return None
-    if (stay := modifiers.counted(simulation.run, world.step)) is not None:
+    simulation.audit()
+    run = simulation.run
+    if (stay := modifiers.counted(run, world.step)) is not None:
         counted = [replica for replica in counted if stay[replica]]
-    return replace(snapshot_here(simulation, world, communicator.rows), peers=Peers(communicator, tuple(counted)))
+    peers = Peers(communicator, tuple(counted), _on_device(simulation, simulation.feed.sampler.shards, counted))
+    metrics = [declared(MetricTraits, metric) for metric in run.metrics if by_workers(metric)]
+    scales = _scales(run, world, metrics, peers.mean, Peers(communicator, tuple(range(run.n))).mean)
+    rule = step_rule(run, world.step) if any(metric.reads_rule for metric in metrics) else None
+    return replace(snapshot_here(simulation, world, communicator.rows), peers=peers, rule=rule, scales=scales)
 
 
 def whole_snapshot(simulation: Simulation, world: World) -> Snapshot | None:
@@ -67,13 +77,7 @@ def whole_snapshot(simulation: Simulation, world: World) -> Snapshot | None:
     gauges = {name: counted(gauge) for name, gauge in noted.items()}
     statistics = counted(state.buffers[STATISTICS]) if state.buffers else None
     losses = counted(state.memory[LOSSES]["sums"]) if LOSSES in state.memory else None
-    scales = {}
-    scaled = world.step and any(metric.reads_scales for metric in metrics)
-    if scaled and (scale := declared(OptimizerTraits, run.optimizer).divisor):
-        scales = {name: divisors_of(twin, scale) for name, twin in world.twins.items()}
-        fair = run.twin_methods
-        scales = {name: (of_all(rows) if name in fair else rows).mean(dim=0) for name, rows in scales.items()}
-        scales[""] = counted(divisors_of(state, scale)).mean(dim=0)
+    scales = _scales(run, world, metrics, lambda rows: counted(rows).mean(0), lambda rows: of_all(rows).mean(0))
     if not communicator.leads:
         return None
     snapshot = snapshot_here(simulation, world, range(run.n) if counts is None else counts.nonzero().flatten().tolist())
@@ -83,14 +87,29 @@ def whole_snapshot(simulation: Simulation, world: World) -> Snapshot | None:
     )
 
 
+def _scales(run: Run, world: World, metrics: Sequence[MetricTraits], counted: Mean, of_all: Mean) -> dict[str, Tensor]:
+    """Return `Snapshot.scales` if a metric reads them, given the means over the counted replicas and over all."""
+    divisor = declared(OptimizerTraits, run.optimizer).divisor
+    if not (divisor and world.step and any(metric.reads_scales for metric in metrics)):
+        return {}
+    scales = {}
+    for name, state in {**world.twins, "": world.ensemble}.items():
+        rows = divisors_of(state, divisor)
+        mean = counted(rows) if not name else of_all(rows) if name in run.twin_methods else rows.mean(dim=0)
+        scales[name] = mean.flatten().to(rows.dtype)
+    return scales
+
+
+def _on_device(
+    simulation: Simulation, shards: Sequence[Indices] | None, replicas: Sequence[int]
+) -> tuple[Tensor, ...] | None:
+    """Return the shards of these replicas on the device of the data."""
+    return None if shards is None else tuple(to_device(shards[j], simulation.data.train.y.device) for j in replicas)
+
+
 def snapshot_here(simulation: Simulation, world: World, replicas: Sequence[int]) -> Snapshot:
     """Return the state in this worker, with the examples of these replicas."""
-    import torch
-
-    def on_device(shards: Sequence[Indices] | None) -> tuple[Tensor, ...] | None:
-        return None if shards is None else tuple(torch.from_numpy(shards[j]).to(device) for j in replicas)
-
-    run, state, device = simulation.run, world.ensemble, simulation.data.train.y.device
+    run, state, on_device = simulation.run, world.ensemble, partial(_on_device, simulation, replicas=replicas)
     return Snapshot(
         world.step,
         state.params,

@@ -18,7 +18,7 @@ from dsgd.ensemble.kernels.module_copies import is_standard
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import bad_value
-from dsgd.metrics.peers import ALONE, Peers
+from dsgd.metrics.peers import ALONE, Peers, collective_property
 from dsgd.metrics.step_rule import StepRule
 
 if TYPE_CHECKING:
@@ -146,7 +146,7 @@ class Snapshot:
         """Return the `shards` of all n replicas, also in a snapshot of one worker's replicas."""
         return self.peers.shards if self.peers.communicator else self.shards
 
-    @cached_property
+    @collective_property
     def mean_statistics(self) -> Tensor | None:
         """Return the mean (1, numbers) of all replicas' running statistics. Workers must first read it together."""
         return None if self.statistics is None else self.peers.mean(self.statistics).to(self.statistics.dtype)
@@ -197,7 +197,7 @@ class Snapshot:
         )
         return network if self.params.matrix.itemsize == 8 else replace(network, way="plain", narrows=True)
 
-    @cached_property
+    @collective_property
     def _takes_float64(self) -> bool:
         """False if the module or its loss fails in float64 in any worker."""
         own, matrix = self.network, self.params.matrix
@@ -206,7 +206,7 @@ class Snapshot:
             own.free.take_float64 = works_in_float64(own, matrix[here[0]], self.train.x[:count], self.train.y[:count])
         return not self.peers.total(matrix.new_full((1,), own.free.take_float64 is False))
 
-    @cached_property
+    @collective_property
     def differentiable(self) -> Network:
         """Return the network for derivatives in float64 around the mean model.
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.transfers import column_blocks
@@ -12,6 +13,24 @@ if TYPE_CHECKING:
     from torch import Tensor
 
     from dsgd.gossip import Distributed
+
+T = TypeVar("T")
+
+
+class collective_property(Generic[T]):  # noqa: N801 (a decorator)
+    """A cached property that communicates, so all workers must first read it together.
+
+    Python 3.11's `cached_property` holds one lock for all instances, which would deadlock workers that are threads.
+    """
+
+    def __init__(self, compute: Callable[[Any], T]) -> None:
+        self.compute, self.__doc__ = compute, compute.__doc__
+
+    def __get__(self, instance: object, owner: type | None = None) -> T:
+        if instance is None:
+            return self  # type: ignore[return-value]  # only introspection reads the class
+        vars(instance)[self.compute.__name__] = value = self.compute(instance)
+        return value
 
 
 @dataclass(frozen=True)

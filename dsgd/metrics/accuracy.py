@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import math
 import warnings
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import check_least
 from dsgd.metrics.metric import Judged, Snapshot, Split, Values, check_every
+from dsgd.metrics.numerics.training_loss import norm_modes
 from dsgd.metrics.peers import ALONE, Peers
 
 if TYPE_CHECKING:
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
     from dsgd.data import DataSet
 
 EXAMPLES_AT_ONCE, ROWS_AT_ONCE = 2048, 32  # limits for activations; each block of rows is read only a few times
+PIXELS_AT_ONCE, LEAST_IMAGES = 2**17, 256  # of a convolutional network, whose activations should stay in the cache
 OUTPUTS_AT_ONCE = 2**24  # of a language model; 2,048 positions of GPT-2 would take 0.4 GB, and their loss twice that
 MANY_PREDICTIONS = 10**8  # of one measurement; even a small model then takes many seconds
 
@@ -72,6 +75,8 @@ class Accuracy:
     def __call__(self, snapshot: Snapshot) -> Values:
         values: Values = {}
         judged, peers = snapshot.judged(), snapshot.peers
+        # On GPUs the workers' copies of a twin may drift apart. They share the examples, so all take the first's.
+        judged = replace(judged, twins={name: p.like(peers.agreed(p.matrix)) for name, p in judged.twins.items()})
         light = snapshot.by_epochs if self.light is None else self.light
         between = light and not snapshot.last
         splits = {} if between else {"train": snapshot.train.sample(self.train_examples)}
@@ -82,8 +87,8 @@ class Accuracy:
                 of_replicas = of_all(peers, *evaluate(judged.network, judged.replicas, theirs))
                 values |= _of_replicas(name, *of_replicas)
                 values |= {"replica_test_losses": of_replicas[0].tolist()} if name == "test" else {}
-            for twin, params in judged.twins.items():  # not shared: on GPUs the workers' copies may drift apart
-                values |= _of_one(f"{twin}_{name}_{{}}", *evaluate(judged.network, params, split))
+            for twin, params in judged.twins.items():
+                values |= _of_one(f"{twin}_{name}_{{}}", *evaluate(judged.network, params, split, peers))
         if self.replicas and light:
             sample = snapshot.test.sample(min(self.sample, self.replica_examples or self.sample))
             values |= _of_one("test_sample_{}_mean_model", *evaluate(judged.network, judged.mean, sample, peers))
@@ -104,7 +109,7 @@ class Accuracy:
             theirs = split.sample(self.replica_examples) if self.replica_examples else split
             values |= _of_replicas("validation", *of_all(peers, *evaluate(network, judged.replicas, theirs)))
         for twin, params in judged.twins.items():
-            values |= _of_one(f"{twin}_validation_{{}}", *evaluate(network, params, split))
+            values |= _of_one(f"{twin}_validation_{{}}", *evaluate(network, params, split, peers))
         if self.replicas and snapshot.validation_shards is not None:
             values |= _on_own("own_validation", judged, split, snapshot.validation_shards, peers)
         return values
@@ -126,6 +131,8 @@ def evaluate(
         on_gpu = split.y.is_cuda or not split.y.numel()
         words = network.widest // 8 + 1 if on_gpu else max(network.widest, int(split.y.max()) + 1)
         replicas, examples = 1, max(1, min(examples, OUTPUTS_AT_ONCE // words) // split.y.shape[1])
+    elif any(len(shape) > 3 for shape in network.layout.shapes) and not any(norm_modes(network.module, True)):
+        examples = min(examples, max(LEAST_IMAGES, PIXELS_AT_ONCE // math.prod(split.x.shape[1:])))
     own = network.weights_of(split.y)
     if network.model_loss:  # that is one number for a pass, so other weights than its own need a pass for each example
         examples = network.model_loss.together or (1 if own is None and weights is not None else examples)

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 EXAMPLES_AT_ONCE = 2**15  # examples and parameters in one block of points; a ResNet takes one point at a time,
 NUMBERS_AT_ONCE = 2**24  # because its activations need a hundred times the memory of its parameters
+INPUTS_AT_ONCE = 2**20  # numbers in a piece; a Hessian product of ResNet-50 in float64 takes 0.5 GB per image
 
 STATISTICS = ("running_mean", "running_var", "num_batches_tracked")  # of batch normalisation: buffers, no parameters
 
@@ -158,6 +159,7 @@ class Equivalence:
     trace_kinks: bool = False
 
     apart: ClassVar[tuple[str, ...]] = ("own_shards",)
+    by_workers: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_every(self.every)
@@ -168,7 +170,7 @@ class Equivalence:
             raise bad_value("scales", list(self.scales), "numbers above 0 that start with 1 and fall")
 
     def __call__(self, snapshot: Snapshot) -> Values:
-        if equal_up_to_rounding(snapshot.params.matrix):
+        if equal_up_to_rounding(snapshot.params.matrix, snapshot.peers):
             return {}
         instrument = self.instrument(snapshot)
         smooth = Explained(self.probe_size).loss_of(snapshot)[1] if self.trace_kinks else snapshot.smooth
@@ -212,6 +214,7 @@ class Equivalence:
             seed=snapshot.seed,
             parts=parts,
             some_local_grads=local,
+            peers=snapshot.peers,
         )
 
     def statistics(self, snapshot: Snapshot) -> str:
@@ -226,18 +229,22 @@ class Equivalence:
         import torch
 
         network, local = snapshot.differentiable, None
-        if not self.own_shards or snapshot.shards is None:
+        if not self.own_shards or (shards := snapshot.all_shards) is None:
             split = snapshot.train.head(self.probe_size)
             count, whole = len(split.y), Batch(network, split.x.double(), split.y, shared=True)
         else:
-            count = min(max(1, self.probe_size // len(snapshot.shards)), *(len(shard) for shard in snapshot.shards))
-            chosen = torch.stack([snapshot.train.head_of(shard, count) for shard in snapshot.shards])
+            count = min(max(1, self.probe_size // len(shards)), *(len(shard) for shard in shards))
+            chosen = torch.stack([snapshot.train.head_of(shard, count) for shard in shards])
             x, y = snapshot.train.x[chosen].double(), snapshot.train.y[chosen]
             # Where tokens weigh equally they do so within each replica: the loss is the mean of the replicas' own.
             whole, local = Batch(network, x, y).joint(), partial(_local_gradients, network, x, y)
             split = Split(whole.x, whole.y)
         # A layer without running statistics must see the batches of the replicas' own losses. Else pieces save memory.
-        size = count if any(norm_modes(snapshot.network.module, evaluating=True)) else examples_at_once(network, split)
+        size = examples_at_once(network, split)
+        if any(norm_modes(snapshot.network.module, evaluating=True)):
+            size = count
+        elif not network.model_loss:
+            size = max(1, min(size, INPUTS_AT_ONCE // max(1, split.x[0].numel())))
         stride = count if network.model_loss else whole.size  # a model's own mean must not span two replicas
         starts = [(low, at + stride) for at in range(0, whole.size, stride) for low in range(at, at + stride, size)]
         return [whole.part(low, min(low + size, end)) for low, end in starts], local

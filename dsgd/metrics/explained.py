@@ -13,7 +13,8 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
@@ -26,6 +27,7 @@ from dsgd.metrics.numerics.gaussian_rules import cubature, cubature_points, pair
 from dsgd.metrics.numerics.gradient_differences import GRADIENTS_OF_ROUNDING, Differences
 from dsgd.metrics.numerics.spread import Spread
 from dsgd.metrics.numerics.training_loss import Tick, TrainingLoss, norm_modes, silent
+from dsgd.metrics.peers import Peers
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -66,6 +68,8 @@ class Explained:
       explained on the common loss, with the deviations divided by that number
     """
 
+    by_workers: ClassVar[bool] = True
+
     examples: int = 256
     draws: int = 4
     own_shards: bool = True
@@ -85,7 +89,10 @@ class Explained:
 
     def compare(self, snapshot: Snapshot, tick: Tick = silent) -> Values:
         """Return the columns, and tell `tick` of the gradients as they are taken."""
-        if equal_up_to_rounding(snapshot.params.matrix):
+        import torch
+
+        matrix, peers = snapshot.params.matrix, snapshot.peers
+        if equal_up_to_rounding(matrix, peers):
             return {}
         taken: list[float] = []
 
@@ -94,14 +101,14 @@ class Explained:
             tick(gradients)
 
         loss, smooth, kinks = self.loss_of(snapshot)
-        scales = map(columns_of, self._terms(replace(loss, tick=counted), smooth))
+        scales = map(partial(columns_of, peers=peers), self._terms(replace(loss, tick=counted), smooth))
         found = next(scales)
         if snapshot.step == self.shrink_at:
             for divisor, columns in zip((1, *DIVISORS), (found, *scales), strict=True):
                 name = "common_share" if "common_share" in columns else "share"
                 found |= {f"shrunk_{divisor}{limit}": columns[name + limit] for limit in ("", "_lo", "_hi")}
         found |= {
-            "gradients": float(round(sum(taken))),
+            "gradients": float(peers.total(matrix.new_tensor(sum(taken), dtype=torch.float64)).round()),
             "kinks": ", ".join(kinks),
             "statistics": loss.statistics(),
             "own_shards": float(self._shards(snapshot) is not None),
@@ -133,12 +140,12 @@ class Explained:
         loss = TrainingLoss(snapshot, sets, snapshot.params.matrix.dtype)
         kinks = loss.kinks()
         smooth = (snapshot.smooth or not kinks) if self.smooth is None else self.smooth
+        smooth = bool(snapshot.peers.agreed(snapshot.params.matrix.new_tensor(smooth)))  # rounding may decide a clamp
         # The differences of a smooth loss are of second order, and those at kinks mostly far above float32's rounding.
-        wide = smooth or snapshot.step == self.shrink_at
-        return replace(loss, dtype=torch.float64) if wide else loss, smooth, kinks
+        return replace(loss, dtype=torch.float64) if smooth else loss, smooth, kinks
 
     def _shards(self, snapshot: Snapshot) -> Sequence[Tensor] | None:
-        return snapshot.shards if self.own_shards else None
+        return snapshot.all_shards if self.own_shards else None
 
     def _too_many(self, sizes: Iterable[int]) -> bool:
         """True if shards of these sizes are too large to be taken whole."""
@@ -151,8 +158,8 @@ class Explained:
 
     def _drawn(self, snapshot: Snapshot, replica: int, draw: int) -> Split:
         """Return examples of a replica. Draws may share some: disjoint ones would not be independent."""
-        assert snapshot.shards is not None
-        shard = snapshot.shards[replica]
+        assert snapshot.all_shards is not None
+        shard = snapshot.all_shards[replica]
         least = LEAST_NORMALISED if any(norm_modes(snapshot.network.module)) else 2
         count = min(len(shard), max(least, self.examples // self._samples_of_shards))
         chosen = shard[
@@ -164,8 +171,8 @@ class Explained:
         """Return sets of at most about `examples` examples in all, whose mean loss estimates the common loss."""
         import torch
 
-        assert snapshot.shards is not None
-        shards, network, count = snapshot.shards, snapshot.network, self._samples_of_shards
+        assert snapshot.all_shards is not None
+        shards, network, count = snapshot.all_shards, snapshot.network, self._samples_of_shards
         stream = generator(snapshot.seed, "explained", "common", draw)
         order = stream.permutation(len(shards))
         # Batch statistics and the weights of tokens belong to one shard, so a set must not mix shards.
@@ -185,32 +192,37 @@ class Explained:
         """Yield the terms at the replicas, and then on demand those of the common loss for each of `DIVISORS`."""
         import torch
 
-        matrix, seed, shards = loss.snapshot.params.matrix, loss.snapshot.seed, self._shards(loss.snapshot)
-        n, around = len(matrix), Differences(loss, Spread(matrix))
-        common, rounding = around.over_replicas(), around.measure_rounding()
-        if float(common.norm()) < CLEAR_IN_FLOAT32 * rounding.error and loss.dtype != torch.float64:
-            yield from self._terms(replace(loss, dtype=torch.float64), smooth)
-            return
+        peers, seed, shards = loss.snapshot.peers, loss.snapshot.seed, self._shards(loss.snapshot)
+        around = Differences(loss, Spread(loss.snapshot.params.matrix, peers))
+        n, rounding = around.spread.n, around.measure_rounding()
+
+        def on_shard(j: int) -> TrainingLoss:
+            return loss.on([loss.sets[j]], j, 1 / n)  # together they pass the examples of one gradient
 
         use_cubature = check_cubature = smooth and n - 1 <= MOST_EXACT
         for divisor in (1, *DIVISORS):
-            drift = common = common if divisor == 1 else around.over_replicas(divisor)
+            drift = common = around.over_replicas(divisor)
+            # The measured error includes that of rounding the points, whose deviations then do not sum to 0.
+            if loss.dtype != torch.float64 and peers.norm(common) < CLEAR_IN_FLOAT32 * rounding.error:
+                around = Differences(loss := replace(loss, dtype=torch.float64), around.spread)
+                rounding = around.measure_rounding()
+                drift = common = around.over_replicas(divisor)
             if shards is not None and self._too_many(len(shard) for shard in shards):
                 yield self._on_sampled_shards(around, common, rounding, divisor)
                 continue
             commons = error = by_rule = None
             if shards is not None and divisor == 1:
-                commons, drift = common[None], -around.at_centre[1]
-                for j, own in enumerate(loss.sets):  # together they pass the examples of one gradient
-                    drift.add_(loss.on([own], j, 1 / n).at(matrix[j : j + 1])[1][0], alpha=1 / n)
+                commons, drift = common[None], around.over_shards(on_shard, sampled=False)
 
             if use_cubature:
-                correction, rise = around.over_gaussian(cubature(n, seed), divisor)
+                correction, rise = around.over_rule(cubature(n, seed), divisor)
                 # The relative error falls with the deviations, so one passed check holds for the smaller scales.
                 if check_cubature:
-                    control, _ = around.over_gaussian(cubature(n, seed, control=True), divisor)
-                    error = float((correction - control).norm())
-                    check_cubature = any(_rules_disagree(one, correction, control, rounding) for one in (drift, common))
+                    control, _ = around.over_rule(cubature(n, seed, control=True), divisor)
+                    error = peers.norm(correction - control)
+                    check_cubature = any(
+                        _rules_disagree(one, correction, control, rounding, peers) for one in (drift, common)
+                    )
                 by_rule = Terms(drift[None], correction[None], rise, rounding, commons, error)
                 if not check_cubature:
                     yield by_rule
@@ -218,7 +230,7 @@ class Explained:
 
             corrections, rise = drift.new_zeros(min(self.draws, MOST_GROUPS), len(drift)), 0.0
             for draw, (group, weight) in enumerate(_groups(self.draws)):
-                correction, own_rise = around.over_gaussian(random_rule(n, seed, draw), divisor)
+                correction, own_rise = around.over_rule(random_rule(n, seed, draw), divisor)
                 corrections[group].add_(correction, alpha=weight)
                 rise += own_rise / self.draws
             yield Terms(drift[None], corrections, rise, rounding, commons, error, by_rule)
@@ -230,26 +242,24 @@ class Explained:
         a sample of each shard, whose Hessian differs from the shard's. That adds noise of first order, but with the
         mean 0, so it leaves the products of two draws.
         """
-        import torch
-
         loss, spread, snapshot = around.loss, around.spread, around.loss.snapshot
-        n, draws, rise = len(spread.matrix), self._samples_of_shards, 0.0
-        # The differences are taken in float64. Kept in float32, they lose far less than their sampling does.
-        drifts, corrections, commons = common.new_zeros(3, min(draws, MOST_GROUPS), len(common), dtype=torch.float32)
+        n, draws, rise = spread.n, self._samples_of_shards, 0.0
+
+        def on_shard(draw: int, j: int) -> TrainingLoss:
+            return loss.on([self._drawn(snapshot, j, draw)], draw * n + j, 1 / draws)
+
+        # The differences are taken in float64. Kept in the run's type, they lose far less than their sampling does.
+        drifts, corrections, commons = spread.matrix.new_zeros(3, min(draws, MOST_GROUPS), len(common))
         for draw, (group, weight) in enumerate(_groups(draws)):
             if draw:
                 around = Differences(loss.on(self._common_sample(snapshot, draw), draw * n), spread)
                 common = around.over_replicas(divisor)
-            correction, own_rise = around.over_gaussian(random_rule(n, snapshot.seed, draw), divisor)
+            correction, own_rise = around.over_rule(random_rule(n, snapshot.seed, draw), divisor)
             commons[group].add_(common, alpha=weight)
             corrections[group].add_(correction, alpha=weight)
             rise += own_rise / draws
             if divisor == 1:
-                drift = torch.zeros_like(common)
-                for j in range(n):
-                    own = loss.on([self._drawn(snapshot, j, draw)], draw * n + j, 1 / draws)
-                    drift += own.at(spread.matrix[j : j + 1])[1][0] - own.at(spread.centre[None])[1][0]
-                drifts[group].add_(drift, alpha=weight / n)
+                drifts[group].add_(around.over_shards(partial(on_shard, draw), sampled=True), alpha=weight)
         if divisor == 1:
             return Terms(drifts, corrections, rise, rounding, commons)
         return Terms(commons, corrections, rise, rounding)
@@ -284,12 +294,12 @@ def gradients_needed(
     return once + scales * (n + metric.draws * of_draw)
 
 
-def _rules_disagree(drift: Tensor, correction: Tensor, control: Tensor, rounding: Rounding) -> bool:
+def _rules_disagree(drift: Tensor, correction: Tensor, control: Tensor, rounding: Rounding, peers: Peers) -> bool:
     """True if the control rule changes the fraction of `drift` that the cubature's `correction` explains too much."""
-    length, residual, other = float(drift.norm()), drift - correction, drift - control
+    length, residual, other = peers.norm(drift), drift - correction, drift - control
     # Errors of equal size in different directions lengthen both residuals alike, but drop out of their product.
-    others = float(other.norm()), math.sqrt(max(0.0, float(residual @ other)))
-    change = max(abs(float(residual.norm()) - one) for one in others)
+    others = peers.norm(other), math.sqrt(max(0.0, float(peers.total(residual @ other))))
+    change = max(abs(peers.norm(residual) - one) for one in others)
     return not rounding.hides(length) and change > CUBATURE_TOLERANCE * length
 
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from dsgd.data.examples import DataSet, Labels
 
 RECALIBRATION = 10_000  # training examples at most, in one pass
-NUMBERS_READ = 2**25  # at once, of inputs that are too large to be loaded
+NUMBERS_READ = 2**25  # of inputs, in one part of an evaluation: 222 images of 224 x 224 pixels
 
 Value = float | list[float | None] | str | None
 Values = dict[str, Value]
@@ -61,10 +61,8 @@ class Split:
         return Split(unread if declared(InputTraits, unread).large else self.x[chosen], self.y[chosen])
 
     def at_once(self, most: int) -> int:
-        """Return the examples of one part of an evaluation: `most`, or fewer if so many are too large to be read."""
-        if not declared(InputTraits, self.x).large:
-            return most
-        return max(1, min(most, NUMBERS_READ // math.prod(self.x.shape[1:])))
+        """Return the examples of one part of an evaluation: `most`, or fewer if the inputs are large."""
+        return max(1, min(most, NUMBERS_READ // max(1, math.prod(self.x.shape[1:]))))
 
     def head_of(self, shard: Tensor, count: int) -> Tensor:
         """Return the indices of such examples among those in `shard`."""

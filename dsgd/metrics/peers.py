@@ -99,6 +99,20 @@ class Peers:
         """Return the first worker's version of a tensor that all have computed, each with its own rounding."""
         return self.total(tensor.new_zeros(tensor.shape) if self.rank else tensor)
 
+    def column_slice(self, vectors: Tensor) -> Tensor:
+        """Return this worker's columns (..., width) of vectors (..., d), as `Distributed.to_columns` divides them."""
+        import torch
+
+        if self.communicator is None:
+            return vectors
+        width = -(-vectors.shape[-1] // self.size)
+        own = vectors[..., self.rank * width : (self.rank + 1) * width]
+        return torch.nn.functional.pad(own, (0, width - own.shape[-1]))  # a copy, so the vectors can be freed
+
+    def norm(self, columns: Tensor) -> float:
+        """Return the length of the vector of which each worker has a column slice (width,)."""
+        return float(self.total(columns @ columns).sqrt())
+
     def share(self, parts: range) -> range:
         """Return this worker's share of a work that any of them could do."""
         return parts[self.size - 1 - self.rank :: self.size]  # the last workers have the fewest replicas

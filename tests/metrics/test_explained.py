@@ -240,4 +240,5 @@ def test_a_large_model_passes_one_point_and_few_examples_at_a_time(small, snapsh
 
 def test_points_have_the_precision_of_float64():
     matrix = 1 + 1e-6 * torch.randn(3, 5, generator=torch.Generator().manual_seed(0))
-    torch.testing.assert_close(Spread(matrix).points(torch.eye(3)), matrix.double(), rtol=1e-15, atol=0)
+    ((_, points),) = Spread(matrix).points(torch.eye(3), 3, torch.float64)
+    torch.testing.assert_close(points, matrix.double(), rtol=1e-15, atol=0)

@@ -13,6 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from dsgd.metrics.metric import Values
+from dsgd.metrics.peers import ALONE, Peers
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -47,7 +48,7 @@ class Rounding:
 class Terms:
     """Independent, unbiased estimates (k, d) of the differences from g. A single row (1, d) is not sampled.
 
-    Rows of different terms may depend on each other only if they have the same index.
+    Rows of different terms may depend on each other only if they have the same index. Each worker has a column slice.
 
     Args:
         drifts: G_D - g.
@@ -76,24 +77,24 @@ class Terms:
             found |= {"heterogeneity": drift - common, "remainder": common - correction, "common_drift": common}
         return found
 
-    def products(self) -> dict[str, Products]:
+    def products(self, peers: Peers) -> dict[str, Products]:
         """Return the inner products of each vector's estimates, and as `cross` those of SAM's with `heterogeneity`."""
         k, d = self.corrections.shape
         width = NUMBERS_AT_ONCE // k
-        found: dict[str, Products] = {}
+        found: dict[str, Tensor] = {}
         for start in range(0, d, width):
             vectors = self.vectors(slice(start, start + width))
             pairs = {name: (rows, rows) for name, rows in vectors.items()}
             if self.commons is not None:
                 pairs["cross"] = vectors["correction"], vectors["heterogeneity"].expand(k, -1)
             for name, (left, right) in pairs.items():
-                found[name] = found.get(name, 0.0) + (left @ right.T).cpu().numpy()
-        return found
+                found[name] = found.get(name, 0.0) + left @ right.T
+        return {name: peers.total(own).cpu().numpy() for name, own in found.items()}
 
 
-def columns_of(terms: Terms) -> Values:
+def columns_of(terms: Terms, peers: Peers = ALONE) -> Values:
     """Return the lengths and their quotients. A quotient is None if its divisor is lost in rounding or sampling."""
-    products, rounding = terms.products(), terms.rounding
+    products, rounding = terms.products(peers), terms.rounding
     share, unresolved = _fraction(products["residual"], products["drift"], rounding)
     residual, correction = (_root(_square(products[name])) for name in ("residual", "correction"))
     found = _with_limits("share", share) | {
@@ -110,7 +111,7 @@ def columns_of(terms: Terms) -> Values:
         found["common_unresolved"] = unresolved
     if terms.cubature is not None:
         # Few draws scatter more than most cubatures err. So the cubature stands unless their intervals exclude it.
-        rule = columns_of(terms.cubature)
+        rule = columns_of(terms.cubature, peers)
         names = [name for name in ("share", "common_share") if rule.get(name) is not None]
         limits: dict[str, Any] = {name + end: found[name + end] for name in names for end in ("_lo", "_hi")}
         if all(limits[f"{name}_lo"] <= rule[name] <= limits[f"{name}_hi"] for name in names):

@@ -47,7 +47,7 @@ Curves = dict[str, list[float | None]]
 
 def by_cubature(probe: Probe, s: float) -> dict[str, float | None]:
     """Return the quantities at scale s with G_A by the cubature of degree 5, or 3 above rank 40."""
-    rank = len(probe.root)
+    rank, loss_gap = len(probe.root), probe.loss_gap(s)  # its Hessian products need the memory of the vectors below
     rule = degree5(rank, probe.root) if rank <= DEGREE5_RANK else degree3(rank, probe.root)
     g_a = probe.weighted(rule, s) if rank else probe.g
     g_d = probe.g_d(s)
@@ -59,7 +59,7 @@ def by_cubature(probe: Probe, s: float) -> dict[str, float | None]:
         "symmetrised": symmetrised,
         "ratio": residual / correction if correction > 0 else None,
         "one_minus_cosine": _one_minus_cosine(g_d - probe.g, g_a - probe.g),
-        "loss_gap": probe.loss_gap(s),
+        "loss_gap": loss_gap,
     }
 
 
@@ -75,15 +75,15 @@ def by_monte_carlo(probe: Probe, s: float) -> dict[str, float | None]:
 
     Squared norms are inner products of two independent halves, so they are unbiased; None if one is negative.
     """
-    rank = len(probe.root)
+    rank, loss_gap = len(probe.root), probe.loss_gap(s)  # its Hessian products need the memory of the vectors below
     halves = []
     for half in range(2):
         draws = normal((max(1, probe.pairs // 2), rank), probe.seed, "equivalence", half)
         points = antithetic(draws.to(probe.root))
         rule = Cubature(points, points.new_full((len(points),), 1 / len(points)), 1)
         halves.append(probe.weighted(rule, s))
-    g_d, g_mean = probe.g_d(s), (halves[0] + halves[1]) / 2
-    g_sym = (g_d + probe.g_d(-s)) / 2
+    g_d = probe.g_d(s)
+    g_sym, g_mean = (g_d + probe.g_d(-s)) / 2, (halves[0] + halves[1]) / 2
     correction = _root((halves[0] - probe.g) @ (halves[1] - probe.g))
     residual = _root((g_d - halves[0]) @ (g_d - halves[1]))
     drift = float((g_d - probe.g).norm())
@@ -94,7 +94,7 @@ def by_monte_carlo(probe: Probe, s: float) -> dict[str, float | None]:
         "symmetrised": _root((g_sym - halves[0]) @ (g_sym - halves[1])),
         "ratio": residual / correction if residual is not None and correction else None,
         "one_minus_cosine": None if cosine is None else 1 - cosine,
-        "loss_gap": probe.loss_gap(s),
+        "loss_gap": loss_gap,
     }
 
 
@@ -110,10 +110,15 @@ def beside_isotropic(probe: Probe, pairs: int) -> dict[str, float | None]:
     halves = probe.centre.new_zeros(2, d)
     for half, total in enumerate(halves):
         stream = generator(probe.seed, "isotropic", half)
-        for start in range(0, count, probe.block):
-            draws = torch.from_numpy(stream.standard_normal((min(probe.block, count - start), d))).to(total)
+        starts = range(0, count, block := min(probe.block, math.ceil(count / probe.peers.size)))
+        for start in starts:
+            numbers = stream.standard_normal((min(block, count - start), d))  # in every worker, to advance the stream
+            if start not in probe.peers.share(starts):
+                continue
+            draws = torch.from_numpy(numbers).to(total)
             for sign in (1, -1):
                 total += probe.grads(probe.centre + sign * size * draws).sum(dim=0) / (2 * count)
+        total.copy_(probe.peers.total(total))
     g_d = probe.g_d(1.0)
     return {
         "drift": float((g_d - probe.g).norm()),
@@ -159,7 +164,7 @@ def measure(probe: Probe, smooth: bool) -> dict[str, Any]:
 
 def gradients_of_orders(probe: Probe, smooth: bool) -> int:
     """Return the least number of gradients that `measure` takes; an unstable slope adds up to half as many."""
-    n, rank = len(probe.rows), len(probe.root)
+    n, rank = probe.spread.n, len(probe.root)
     if not smooth:
         return (len(probe.sampled) + 1) * (4 * max(1, probe.pairs // 2) + 2 * n)
     return (len(OCTAVES) + 1) * (2 * rank**2 + 1 + 2 * n if rank <= DEGREE5_RANK else 2 * rank + n)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import cached_property
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.perturbations import RANK_TOLERANCE, ROUNDINGS, Cubature, rotation
 from dsgd.metrics.numerics.hessian import Grads, Hessian, Loss
 from dsgd.metrics.numerics.spread import Spread
 from dsgd.metrics.numerics.training_loss import Tick, silent
+from dsgd.metrics.peers import ALONE, Peers, collective_property
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -37,6 +37,7 @@ class Probe:
         parts: Functions whose sum is `loss`, if a product with the Hessian should take one at a time.
         some_local_grads: Takes the place of `local_grads`, for a few replicas at a time.
         tick: Is told of every gradient.
+        peers: The workers that divide the points among them. `rows` are then those of this worker.
     """
 
     rows: Tensor
@@ -50,10 +51,11 @@ class Probe:
     parts: Sequence[Loss] = ()
     some_local_grads: LocalGrads | None = None
     tick: Tick = silent
+    peers: Peers = ALONE
 
-    @cached_property
+    @collective_property
     def spread(self) -> Spread:
-        return Spread(self.rows)
+        return Spread(self.rows, self.peers)
 
     @property
     def centre(self) -> Tensor:
@@ -61,7 +63,7 @@ class Probe:
 
     @property
     def trace_xi(self) -> float:
-        return float(self.spread.gram.trace()) / len(self.rows)
+        return float(self.spread.gram.trace()) / self.spread.n
 
     @property
     def deviations(self) -> Tensor:
@@ -73,7 +75,7 @@ class Probe:
         """Return the square root of Xi as a new matrix (rank, d)."""
         return self.spread.offsets(self.root)
 
-    @cached_property
+    @collective_property
     def root(self) -> Tensor:
         """Return a square root of Xi as coefficients of the deviations, shape (rank, n).
 
@@ -81,8 +83,9 @@ class Probe:
         """
         import torch
 
-        n = len(self.rows)
-        values, vectors = torch.linalg.eigh(self.spread.gram / n)
+        n = self.spread.n
+        # The signs of eigenvectors may differ between machines, whose column slices would then not match.
+        values, vectors = map(self.peers.agreed, torch.linalg.eigh(self.spread.gram / n))
         rounding = max(RANK_TOLERANCE, ROUNDINGS * n * torch.finfo(values.dtype).eps)
         axes = vectors[:, values > rounding * values[-1].clamp(min=0)].T / math.sqrt(n)
         turned: Tensor = rotation(len(axes), self.seed, axes) @ axes
@@ -100,9 +103,11 @@ class Probe:
         self.tick(len(points))
         return found
 
-    @cached_property
+    @collective_property
     def g(self) -> Tensor:
-        return self.g_d(0.0) if self.local_grads or self.some_local_grads else self.grads(self.centre[None])[0]
+        if self.local_grads or self.some_local_grads:
+            return self.g_d(0.0)
+        return self.peers.agreed(self.grads(self.centre[None])[0])
 
     def g_d(self, s: float) -> Tensor:
         """Return D-SGD's mean gradient at scale s, shape (d,)."""
@@ -116,20 +121,21 @@ class Probe:
                 self.tick(len(points))
             else:
                 total += self.grads(points).sum(dim=0)
-        return total / len(self.rows)
+        return self.peers.total(total).div_(self.spread.n)
 
     def weighted(self, rule: Cubature, s: float) -> Tensor:
         """Return sum_i weight_i grad L(w + s point_i @ axes), shape (d,)."""
         total = self.centre.new_zeros(self.centre.shape)
-        for points, weights in zip(rule.points.split(self.block), rule.weights.split(self.block), strict=True):
-            total += weights @ self.grads(self.spread.points(s * (points @ self.root)))
-        return total
+        for some, points in self.spread.points(s * (rule.points @ self.root), self.block, total.dtype):
+            total += rule.weights[some] @ self.grads(points)
+            del points  # they make room for the next ones
+        return self.peers.total(total)
 
-    @cached_property
+    @collective_property
     def half_trace_h_xi(self) -> float:
         """Return tr(H Xi) / 2 at the mean, by n Hessian-vector products."""
         hessian = Hessian(self.parts or (self.loss,), self.centre)
-        return sum(float(hessian.forms(some).sum()) for _, some in self._deviations()) / len(self.rows) / 2
+        return self._mean(hessian.forms) / 2
 
     def loss_gap(self, s: float) -> float:
         """Return mean_j L(w + s delta_j) - L(w) - s^2 tr(H Xi) / 2, with its sign: terms of order 3 and 4 compete."""
@@ -137,11 +143,13 @@ class Probe:
 
         losses = vmap(self.loss, chunk_size=self.block)
         at_mean = losses(self.centre[None])
-        gaps = sum(float((losses(self.centre + s * some) - at_mean).sum()) for _, some in self._deviations())
-        return gaps / len(self.rows) - s**2 * self.half_trace_h_xi
+        return self._mean(lambda some: losses(some.mul_(s).add_(self.centre)) - at_mean) - s**2 * self.half_trace_h_xi
+
+    def _mean(self, function: Callable[[Tensor], Tensor]) -> float:
+        """Return the mean over all replicas of a function from deviations (k, d) to numbers (k,)."""
+        total = sum((function(some).detach().sum() for _, some in self._deviations()), self.centre.new_zeros(()))
+        return float(self.peers.total(total)) / self.spread.n
 
     def _deviations(self) -> Iterator[tuple[slice, Tensor]]:
-        """Yield each block of replicas with its deviations, a new tensor."""
-        for start in range(0, len(self.rows), self.block):
-            replicas = slice(start, start + self.block)
-            yield replicas, self.rows[replicas] - self.centre
+        """Yield each block of this worker's replicas with its deviations, a new tensor."""
+        return ((replicas, rows - self.centre) for replicas, rows in self.spread.own_rows(self.block))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.arithmetic import tensor_float
@@ -17,6 +16,7 @@ from dsgd.ensemble.params import Params
 from dsgd.metrics.metric import Snapshot, Split
 from dsgd.metrics.numerics.kinks import noting_kinks
 from dsgd.metrics.numerics.probe_loss import examples_at_once, texts_at_once
+from dsgd.metrics.peers import collective_property
 
 if TYPE_CHECKING:
     import torch
@@ -60,7 +60,7 @@ class TrainingLoss:
         vars(other)["network"] = self.network  # with its copies of the module
         return other
 
-    @cached_property
+    @collective_property
     def network(self) -> Network:
         """Return the network of training. Its copies of the module are its own, and are freed with it."""
         if self.dtype.itemsize < 8:
@@ -90,6 +90,7 @@ class TrainingLoss:
                 loss, gradient = replace(part, x=part.x.to(self.dtype), scale=scale).loss_and_grad(p)
                 losses.add_(loss, alpha=weight)
                 gradients.add_(gradient.matrix, alpha=weight)
+                del gradient  # it makes room for that of the next pass
                 self.tick(len(points) * weight)
         return losses, gradients
 
@@ -100,7 +101,7 @@ class TrainingLoss:
         part, _ = next(self._passes())
         network = part.network
         x, y = part.x[:TRACED].to(self.dtype), part.y[:TRACED]
-        row = self.snapshot.params.matrix[:1].to(self.dtype)
+        row = self.snapshot.peers.first(self.snapshot.params.matrix).to(self.dtype)
         with noting_kinks() as found, torch.enable_grad():
             if network.way in (*DETERMINISTIC, "vmapped"):  # their kernels hide the operations, or have closed forms
                 network.losses(row[0].detach().requires_grad_(), x, y)
@@ -119,8 +120,10 @@ class TrainingLoss:
 
     def _passes(self) -> Iterator[tuple[Batch, float]]:
         """Yield the examples with their masks, and their weight, for each pass through the module."""
-        snapshot, rows = self.snapshot, ((self.snapshot.seed, (*self.snapshot.replicas, 0)[0]),)
-        buffers = None if snapshot.statistics is None else snapshot.statistics.mean(dim=0, keepdim=True).to(self.dtype)
+        # Every worker must differentiate the same function: the first replica's masks, and the mean of all buffers.
+        snapshot = self.snapshot
+        rows = ((snapshot.seed, (*snapshot.peers.counted, *snapshot.replicas, 0)[0]),)
+        buffers = None if snapshot.mean_statistics is None else snapshot.mean_statistics.to(self.dtype)
         for number, examples in enumerate(self.sets, self.first):
             # Parts of equal size, since a small last one would have other batch statistics, or none
             count = math.ceil(len(examples.y) / examples_at_once(self.network, examples))

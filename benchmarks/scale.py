@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 import torch
@@ -53,6 +54,23 @@ class Wide(nn.Module):
         for layer in self.hidden:
             x = layer(x.flatten(1)).relu()
         return self.out.forward(x)
+
+
+class Convolutional(nn.Sequential):
+    """A custom module whose activations outweigh its parameters."""
+
+    def __init__(self) -> None:
+        layers = [(nn.Conv2d(into, 8, 3, padding=1), nn.BatchNorm2d(8), nn.ReLU()) for into in (1, 8, 8)]
+        head = nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(8, 10)
+        super().__init__(nn.Upsample(16), *chain(*layers), *head)
+
+
+VARIANTS: dict[str, dict[str, Any]] = {  # further runs on which the estimate is checked
+    "AdamW": {"optimizer": "adamw"},
+    "Dirichlet shards": {"task": {"name": "digits", "partition": "dirichlet"}},
+    "activations": {"model": Convolutional, "batch_size": 64, "examples": 256},
+    "activations, AdamW": {"model": Convolutional, "batch_size": 64, "examples": 256, "optimizer": "adamw"},
+}
 
 
 def equivalence_run(n: int, twins: str = "two", examples: int = 4, **settings: Any) -> Run:
@@ -123,6 +141,7 @@ def main() -> None:
     parser.add_argument("--n", type=int, nargs="*", default=[8, 64])
     parser.add_argument("--twins", nargs="+", choices=TWINS, default=[*TWINS])
     parser.add_argument("--metrics", nargs="*", help="count only the step and these, such as explained")
+    parser.add_argument("--variants", action="store_true", help="also check the estimate on other runs")
     asked = parser.parse_args()
     torch.set_num_threads(1)
     keep_freed_memory()
@@ -136,9 +155,11 @@ def main() -> None:
             line = ", ".join(f"{name} {size:.1f} M" for name, size in found.items())
             print(f"{twins}, n = {n}: {line}; peak over estimate {over_estimate(run, found):.2f}", flush=True)
         if asked.metrics is None:
-            model = {"name": "resnet8", "norm": "batch"}
-            steps, measuring = imbalance(equivalence_run(4, twins, 256, model=model, batch_size=32, steps=6))
+            steps, measuring = imbalance(equivalence_run(4, twins, 128, model=Convolutional, batch_size=32, steps=6))
             print(f"{twins}, busiest of 4 workers over their mean: steps {steps:.2f}, measurements {measuring:.2f}")
+    for name, settings in VARIANTS.items() if asked.variants else ():
+        run = equivalence_run(8, "baseline", **settings)
+        print(f"{name}, n = 8: peak over estimate {over_estimate(run, counts(run)):.2f}", flush=True)
 
 
 if __name__ == "__main__":

@@ -198,7 +198,7 @@ def test_a_stacked_and_a_continued_run_are_the_same_run(small, rule):
 def test_the_estimate_knows_the_inbox_of_a_worker(small):
     plain = small("hypercube", 16, model=Mlp((4000,)), algorithm="adapt_then_combine")
     row = 8 * 75 * 4000
-    for replicas, least, most in ((0, -1, 17), (2, 10, 16)):
+    for replicas, least, most in ((0, -1, 17), (2, 7.5, 8.5)):  # an inbox of 2 replicas and their 6 neighbours
         both = (footprint_of(run, replicas, activations=False) for run in (plain, replace(plain, aggregation=CsPlus())))
         before, after = (one.total for one in both)
         assert least * row < after - before < most * row

@@ -2,6 +2,7 @@
 
 import re
 import signal
+import sys
 import time
 
 import pytest
@@ -41,6 +42,25 @@ def test_the_cost_is_told_beside_the_configuration(dsgd_command, tmp_path):
     assert re.search(r"^sent +9\.92 KB a step, 496 KB in all$", err, re.M)
     assert re.search(r"^time +about .* s here \(.* steps/s\)$", err, re.M)
     assert not re.search(r"\bparameters", out)
+
+
+@pytest.mark.parametrize(
+    ("command", "sent", "saved"),
+    # In models. A ring sends 2; each of 3 twins takes an all-reduce, and 2 of them two all-to-alls, all of 1.5.
+    [(["run"], 2, 4), (["run", "seed=0,1"], 2, 4), (["equivalence", "--no-baseline", "--seeds", "1"], 9.5, 16)],
+    ids=["run", "sweep", "equivalence"],
+)
+def test_the_cost_on_a_cluster_is_told_without_ray_or_a_gpu(dsgd_command, monkeypatch, command, sent, saved):
+    monkeypatch.setitem(sys.modules, "ray", None)
+    cluster = "backend=ray", "backend.actors=4", "backend.device=cuda"
+    status, out, err = dsgd_command(*command, *SMALL, "model.widths=[1000]", *cluster, "--dry-run")
+    assert status == 0, err
+    assert re.search(r"^memory +about .* at the peak of a worker's GPU$", err, re.M)
+    assert "not tried" not in err
+    for line, models in ("messages +a worker sends up to", sent), ("checkpoint", saved):
+        number, unit = re.search(rf"^{line} +([\d.]+) (.)B", err, re.M).groups()
+        assert float(number) * {"K": 1e3, "M": 1e6}[unit] == pytest.approx(models * 4 * 75_010, rel=0.01)
+    assert ("each of 4 workers sends up to 2.85 MB per step" in out) == (command[0] == "equivalence")
 
 
 def test_bytes_a_step_are_those_that_a_run_sends(small):

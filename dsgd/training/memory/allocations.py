@@ -99,7 +99,7 @@ def harmless() -> Iterator[None]:
 
 @contextmanager
 def recorded(allocations: Allocations) -> Iterator[None]:
-    """Note the result of each operation in the block. Temporaries inside an operation stay unseen."""
+    """Note the result of each operation in the block. Temporaries inside one stay unseen; convolutions give 0."""
     try:
         with _recorder()(allocations.note):
             yield
@@ -135,7 +135,15 @@ def _recorder() -> Any:
             return False  # skipping it would import it, which takes seconds
 
         def __torch_dispatch__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-            result = func(*args, **(kwargs or {}))
+            # Convolutions would take most of the time of a trial, which needs only the shapes of their results.
+            if func is torch.ops.aten.convolution.default:
+                empty = func(args[0][:0], *args[1:])
+                result = empty.new_zeros(len(args[0]), *empty.shape[1:])
+            elif func is torch.ops.aten.convolution_backward.default:
+                wanted = zip((args[1].shape, args[2].shape, args[0].shape[1:2]), args[-1], strict=True)
+                result = tuple(args[0].new_zeros(shape) if needed else None for shape, needed in wanted)
+            else:
+                result = func(*args, **(kwargs or {}))
             # `from_numpy` shows its new tensor as the argument of this operation.
             lifted = func is torch.ops.aten.lift_fresh.default
             given = () if lifted else _tensors_in((args, [*(kwargs or {}).values()]))

@@ -121,6 +121,11 @@ class Network:
     narrows: bool = False
 
     @property
+    def size(self) -> int:
+        """Return the parameter count by which measurements size their passes. The memory estimate overrides it."""
+        return self.layout.d
+
+    @property
     def kernels(self) -> Kernels:
         # Kernels point back to their network. Kept here, they would hold a step's replicas until a collection.
         return self._lasting_kernels if self.way in DETERMINISTIC else KERNELS[self.way](self)

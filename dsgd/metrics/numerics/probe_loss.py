@@ -88,7 +88,7 @@ class ProbeLoss:
             found: Tensor = grad(loss)(self.point, x, y).square().sum()
             return found
 
-        at_once = max(1, min(self._part, NUMBERS_AT_ONCE // len(self.point)))
+        at_once = max(1, min(self._part, NUMBERS_AT_ONCE // self._of_parameters.size))
         norms: Tensor = vmap(norm, chunk_size=at_once)(self.split.x, self.split.y)
         weights = self.network.weights_of(self.split.y)
         return norms if weights is None else norms * weights.square()
@@ -114,13 +114,13 @@ class ProbeLoss:
     def _block(self) -> int:
         """Return the number of points that are evaluated together."""
         examples = min(self._part, len(self.split.y))
-        most = min(ACTIVATIONS_AT_ONCE // examples, NUMBERS_AT_ONCE // len(self.point))
+        most = min(ACTIVATIONS_AT_ONCE // examples, NUMBERS_AT_ONCE // self._of_parameters.size)
         return max(1, min(most, texts_at_once(self.network, self.split.y, most * examples) // examples))
 
     @property
     def _part(self) -> int:
         """Return the number of examples that are evaluated together."""
-        return examples_at_once(self.network, self.split, len(self.point))
+        return examples_at_once(self._of_parameters, self.split)
 
     def _shared(self) -> Iterator[Batch]:
         whole = Batch(self.network, self.split.x, self.split.y, True, scale=self.network.weights_of(self.split.y))
@@ -133,11 +133,11 @@ class ProbeLoss:
             yield Params(torch.cat([block, self.statistics.expand(len(block), -1)], dim=1), self.network.layout)
 
 
-def examples_at_once(network: Network, split: Split, d: int | None = None) -> int:
-    """Return the number of examples that pass together through a network of d parameters."""
+def examples_at_once(network: Network, split: Split) -> int:
+    """Return the number of examples that pass together through a network."""
     if network.model_loss and network.model_loss.together:
         return network.model_loss.together
-    labels = min(EXAMPLES_AT_ONCE, max(LEAST_EXAMPLES, EXAMPLES_TIMES_NUMBERS // (d or network.layout.d)))
+    labels = min(EXAMPLES_AT_ONCE, max(LEAST_EXAMPLES, EXAMPLES_TIMES_NUMBERS // network.size))
     return texts_at_once(network, split.y, labels // split.y.shape[1]) if network.targets == "positions" else labels
 
 

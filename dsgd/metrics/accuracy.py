@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from dsgd.data import DataSet
 
 EXAMPLES_AT_ONCE, ROWS_AT_ONCE = 2048, 32  # limits for activations; each block of rows is read only a few times
-PIXELS_AT_ONCE, LEAST_IMAGES = 2**17, 256  # of a convolutional network, whose activations should stay in the cache
+PIXELS_AT_ONCE, LEAST_IMAGES = 2**17, 256  # with convolutions: small activations, and parts for many workers
 OUTPUTS_AT_ONCE = 2**24  # of a language model; 2,048 positions of GPT-2 would take 0.4 GB, and their loss twice that
 MANY_PREDICTIONS = 10**8  # of one measurement; even a small model then takes many seconds
 

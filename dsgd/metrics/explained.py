@@ -203,7 +203,9 @@ class Explained:
         for divisor in (1, *DIVISORS):
             drift = common = around.over_replicas(divisor)
             # The measured error includes that of rounding the points, whose deviations then do not sum to 0.
-            if loss.dtype != torch.float64 and peers.norm(common) < CLEAR_IN_FLOAT32 * rounding.error:
+            # A shrunk fraction may move by 0.02 at worst, a small part of its sampling error.
+            clear = CLEAR_IN_FLOAT32 if divisor == 1 else CLEAR_IN_FLOAT32 / 2
+            if loss.dtype != torch.float64 and peers.norm(common) < clear * rounding.error:
                 around = Differences(loss := replace(loss, dtype=torch.float64), around.spread)
                 rounding = around.measure_rounding()
                 drift = common = around.over_replicas(divisor)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class collective_property(Generic[T]):  # noqa: N801 (a decorator)
+class collective_property(Generic[T]):
     """A cached property that communicates, so all workers must first read it together.
 
     Python 3.11's `cached_property` holds one lock for all instances, which would deadlock workers that are threads.

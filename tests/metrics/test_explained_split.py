@@ -153,6 +153,30 @@ def test_shrunk_deviations_of_a_float32_run_are_formed_in_float64(small, snapsho
         Explained(shrink_at=-1)
 
 
+@pytest.mark.parametrize(("scale", "retried"), [(4, False), (0.01, True)])
+def test_shrunk_deviations_at_kinks_take_float64_only_if_needed(small, snapshot_of, monkeypatch, scale, retried):
+    snapshot = scaled(snapshot_of(small(model=Mlp((8,), "relu"), dtype="float32", steps=3)), scale)
+    found = measured(snapshot, shrink_at=3)
+    assert found["rounding"] > 1e-10  # the first scale is in float32
+    assert (found["gradients"] > gradients_needed(4, False, Explained(shrink_at=3), step=3)) == retried
+    monkeypatch.setattr("dsgd.metrics.explained.CLEAR_IN_FLOAT32", np.inf)
+    expected = measured(snapshot, shrink_at=3)
+    for divisor in (1, 2, 4, 16):
+        assert found[f"shrunk_{divisor}"] == pytest.approx(expected[f"shrunk_{divisor}"], abs=0.01)
+
+
+@pytest.mark.parametrize("options", [{}, {"affine": False, "track_running_stats": False}])
+def test_batch_norm_over_many_pixels_has_an_accurate_gradient_in_float32(small, snapshot_of, options):
+    torch.manual_seed(0)
+    body = nn.Conv2d(1, 8, 3, bias=False), nn.BatchNorm2d(8, **options), nn.Tanh(), nn.AvgPool2d(10), nn.Flatten()
+    cnn = nn.Sequential(nn.Flatten(), nn.Unflatten(1, (1, 8, 8)), nn.Upsample(32), *body, nn.Linear(72, 10))
+    snapshot = snapshot_of(small(model=cnn, task=Task(Digits(train_size=256)), dtype="float32", steps=1))
+    row = snapshot.params.matrix[0]
+    (found,) = TrainingLoss(snapshot, [snapshot.train], torch.float32).at(row[None])[1]
+    expected = plain_gradient(cnn, snapshot)(row.double())
+    assert (found - expected).norm() < 3e-5 * expected.norm()
+
+
 @pytest.mark.parametrize(("examples", "own", "smooth"), [(8, True, True), (64, True, True), (64, False, False)])
 def test_the_announced_gradients_are_taken(small, snapshot_of, examples, own, smooth):
     snapshot = snapshot_of(small(steps=3, task=Task(Digits(train_size=128), Shards())))

@@ -14,6 +14,7 @@ from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Params
 from dsgd.metrics.metric import Snapshot, Split
+from dsgd.metrics.numerics.batch_statistics import with_accurate_statistics
 from dsgd.metrics.numerics.kinks import noting_kinks
 from dsgd.metrics.numerics.probe_loss import examples_at_once, texts_at_once
 from dsgd.metrics.peers import collective_property
@@ -64,7 +65,7 @@ class TrainingLoss:
     def network(self) -> Network:
         """Return the network of training. Its copies of the module are its own, and are freed with it."""
         if self.dtype.itemsize < 8:
-            return self.snapshot.network.detached()
+            return with_accurate_statistics(self.snapshot.network, self.snapshot.params.matrix).detached()
         network = self.snapshot.for_float64(self.snapshot.network).detached()
         return network.exact if network.way == "vmapped" else network
 

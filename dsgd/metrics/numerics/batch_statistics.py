@@ -1,0 +1,71 @@
+"""Batch normalisation with channels last on a CPU, as accurate as in the usual order.
+
+torch adds up all pixels of a channel one after another in float32. For 256 images of 28 x 28 pixels, the gradient then
+has a relative error of 3e-3 instead of 5e-5. Training does not mind, but differences of gradients would need float64.
+Here each sum runs over the examples alone, and the pixels are combined in float64, which takes no longer.
+"""
+
+from __future__ import annotations
+
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
+
+from dsgd.ensemble.kernels.batch_norm import norm_layers
+from dsgd.ensemble.kernels.channels_last import gains_by_channels_last
+from dsgd.ensemble.objective import Network
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+
+def with_accurate_statistics(network: Network, like: Tensor) -> Network:
+    """Return the network with a copy of its module that normalises in this way, if rows like `like` need it."""
+    on_cpu = network.way == "in_turn" and not like.is_cuda
+    if not (on_cpu and norm_layers(network.module) and gains_by_channels_last(network.module, like)):
+        return network
+    module = network.copy()
+    for layer in norm_layers(module).values():
+        vars(layer).setdefault("forward", partial(_forward, layer))
+    return network.with_module(module)
+
+
+def _forward(layer: nn.Module, *args: Any, **kwargs: Any) -> Any:
+    with _mode()():  # a mode holds for one thread, so it cannot enclose the kernels
+        return type(layer).forward(layer, *args, **kwargs)
+
+
+@cache
+def _mode() -> Any:
+    """Return the class of the mode that replaces `batch_norm`. Naming a metric must not import torch."""
+    import torch
+    from torch.nn.functional import batch_norm
+
+    class Normalise(torch.autograd.Function):
+        @staticmethod
+        def forward(ctx: Any, x: Tensor, weight: Tensor, bias: Tensor, mean: Tensor, var: Tensor, eps: float) -> Tensor:
+            ctx.eps = eps
+            ctx.save_for_backward(x, weight, mean, (var + eps).rsqrt())
+            return batch_norm(x, mean, var, weight, bias, eps=eps)
+
+        @staticmethod
+        def backward(ctx: Any, grad: Tensor) -> tuple[Tensor | None, ...]:
+            x, weight, mean, inverse_std = ctx.saved_tensors
+            arguments = grad, x, weight, None, None, mean, inverse_std, True, ctx.eps, ctx.needs_input_grad[:3]
+            return *torch.ops.aten.native_batch_norm_backward(*arguments), None, None, None
+
+    class Accurate(torch.overrides.TorchFunctionMode):
+        def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+            if func is not batch_norm or not kwargs["training"]:
+                return func(*args, **(kwargs or {}))
+            x, running_mean, running_var = args
+            if x.dtype != torch.float32 or len(x) < 2 or not x.is_contiguous(memory_format=torch.channels_last):
+                return func(*args, **kwargs)
+            of_pixels = torch.batch_norm_update_stats(x.detach().permute(0, 2, 3, 1).flatten(1), None, None, 0.0)
+            means, variances = (one.view(-1, x.shape[1]).double() for one in of_pixels)  # (pixels, channels)
+            mean, var = means.mean(dim=0).float(), (variances.mean(dim=0) + means.var(dim=0, correction=0)).float()
+            if running_mean is not None:  # the module may read them later in the pass
+                running_mean.data.lerp_(mean, kwargs["momentum"])
+                running_var.data.lerp_(var / (1 - x.shape[1] / x.numel()), kwargs["momentum"])
+            return Normalise.apply(x, kwargs["weight"], kwargs["bias"], mean, var, kwargs["eps"])
+
+    return Accurate

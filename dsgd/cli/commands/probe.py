@@ -7,6 +7,7 @@ import typer
 
 from dsgd.cli import output
 from dsgd.cli.options import (
+    Device,
     Json,
     Plugin,
     folder_argument,
@@ -31,6 +32,7 @@ def probe(
         bool,
         typer.Option("--shrink", help="Also divide the deviations by 2, 4 and 16. Implies --no-orders."),
     ] = False,
+    device: Device = None,
     plugin: Plugin = None,
     as_json: Json = False,
 ) -> None:
@@ -40,7 +42,7 @@ def probe(
     """
     from dsgd.cli.results.probe import probe_folder
 
-    found = probe_folder(run_dir, probe_size, step, orders, pairs, own_shards, shrink)
+    found = probe_folder(run_dir, probe_size, step, orders, pairs, own_shards, shrink, device)
     brief = {name: value for name, value in found.items() if name not in ("scales", "curves") and value != ""}
     brief = {name: value for name, value in brief.items() if value is not None or not name.endswith(("_lo", "_hi"))}
     output.show(found, output.pairs(brief), as_json)

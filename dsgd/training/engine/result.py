@@ -14,13 +14,14 @@ from dsgd.errors import InputError
 from dsgd.metrics import Equivalence, Explained, Metric, Values
 from dsgd.quantities import OWN_TEST_COLUMNS, RESULT_COLUMNS
 from dsgd.targets import SECONDS, Arrival, target_of
-from dsgd.training.engine.evaluation.finished_run import measure_saved, probe_saved
+from dsgd.training.engine.evaluation.finished_run import current_device, measure_saved, probe_saved
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot, trained_module
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
+    import torch
     from torch import Tensor, nn
 
 MAIN = RESULT_COLUMNS  # its name in 0.2.0
@@ -120,11 +121,14 @@ class Result:
         """
         return trained_module(self._known_run(), self.params, replica, self._steps())
 
-    def measure(self, metric: str | Metric, /, **parameters: Any) -> Values:
-        """Measure the trained replicas on their device, and return the metric's columns. A result has no twins.
+    def measure(
+        self, metric: str | Metric, /, *, device: str | torch.device | None = None, **parameters: Any
+    ) -> Values:
+        """Measure the trained replicas, and return the metric's columns. A result has no twins.
 
         Args:
             metric: The name of a metric, or a metric.
+            device: The torch device to compute on, such as "cuda"; by default that of `params`.
             parameters: The parameters of a metric that is given by name.
 
         Raises:
@@ -135,7 +139,7 @@ class Result:
         >>> result.measure("curvature", examples=32, probes=0)["lambda_max"] > 0
         True
         """
-        return measure_saved(self._on_its_data(), self.params, self._steps(), metric, parameters)
+        return measure_saved(self._on_its_data(), self.params, self._steps(), metric, parameters, device)
 
     def probe(
         self,
@@ -148,6 +152,7 @@ class Result:
         pairs: int = 256,
         progress: Callable[[int, int], None] | None = None,
         shrink: bool = False,
+        device: str | torch.device | None = None,
     ) -> dict[str, Any]:
         """Compare D-SGD's mean gradient at the trained replicas with that of average-direction SAM.
 
@@ -161,6 +166,7 @@ class Result:
             pairs: The number of antithetic draws at each scale of the orders, for a loss that is not smooth.
             progress: Is called with the number of gradients that are taken, and of those that are expected in all.
             shrink: Also report the fraction explained with the deviations divided by 2, 4 and 16.
+            device: The torch device to compute on, such as "cuda"; by default that of `params`.
 
         Returns:
             The columns of the metric `explained` without their prefix: `share`, `ratio` and others. `left_out` names
@@ -173,7 +179,9 @@ class Result:
         run, at = self._on_its_data(), self._steps() if shrink else None
         metric = Explained(examples, draws, own_shards, smooth=smooth, shrink_at=at)
         scaled = Equivalence(examples, pairs, own_shards) if orders else None
-        return probe_saved(run, finished_snapshot(run, self.params, self._steps()), metric, scaled, progress)
+        snapshot = finished_snapshot(run, self.params, self._steps(), device)
+        with current_device(snapshot):
+            return probe_saved(run, snapshot, metric, scaled, progress)
 
     def to_target(self, column: str, value: float | str) -> Arrival:
         """Return the steps, bytes and simulated seconds at the first measurement that reaches a target.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -25,17 +26,25 @@ from dsgd.training.settings.parts import part
 from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
+    import torch
     from torch import Tensor
 
 Progress = Callable[[int, int], None]  # the gradients that are taken, and those that are expected in all
 
 
 def measure_saved(
-    run: Run, leaves: Mapping[str, Tensor], step: int, given: str | Metric, parameters: Mapping[str, Any]
+    run: Run,
+    leaves: Mapping[str, Tensor],
+    step: int,
+    given: str | Metric,
+    parameters: Mapping[str, Any],
+    device: str | torch.device | None = None,
 ) -> Values:
     """Return the columns of a metric, or of the one with this name and these parameters, at the final replicas."""
     metric: Metric
     if isinstance(given, str):
+        if device is not None and "device" in getattr(METRICS.get(given), "__dataclass_fields__", ()):
+            parameters, device = {**parameters, "device": device}, None  # a custom metric's own parameter
         metric = part(METRICS, None, {**parameters, "name": given}, "metric")
     elif isinstance(given, type) or not callable(given):
         raise bad_value("metric", given, 'a name such as "curvature", or an object such as Curvature()')
@@ -54,12 +63,20 @@ def measure_saved(
             f"metric: got {name_of(metric)}, which needs {lacking}; expected one that needs only the replicas, which "
             "are all that a result keeps: add it to the run's metrics, and train again"
         )
-    snapshot = finished_snapshot(run, leaves, step)
+    snapshot = finished_snapshot(run, leaves, step, device)
     if traits.check:
         traits.check(run.task.data.load(), snapshot.network.module)
     if traits.reads_rule:
         snapshot = replace(snapshot, rule=step_rule(run, snapshot.step))
-    return columns_of(metric, metric(snapshot), ())
+    with current_device(snapshot):
+        return columns_of(metric, metric(snapshot), ())
+
+
+def current_device(snapshot: Snapshot) -> AbstractContextManager[Any]:
+    """Make the snapshot's GPU the current one during the block, as CUDA graphs need it."""
+    import torch
+
+    return torch.cuda.device(snapshot.params.matrix.device) if snapshot.params.matrix.is_cuda else nullcontext()
 
 
 def probe_saved(

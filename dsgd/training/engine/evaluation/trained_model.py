@@ -11,7 +11,7 @@ from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.ensemble.modules.state import ModuleState
 from dsgd.ensemble.params import Params, finite
 from dsgd.ensemble.transfers import to_device
-from dsgd.errors import InputError
+from dsgd.errors import InputError, bad_value
 from dsgd.metrics.metric import RECALIBRATION, Snapshot
 from dsgd.training import modifiers
 from dsgd.training.engine.evaluation.local_test_sets import own_examples
@@ -30,20 +30,29 @@ if TYPE_CHECKING:
     from dsgd.training.run import Run
 
 
-def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapshot:
+def saved_snapshot(
+    run: Run, leaves: Mapping[str, Tensor], step: int, device: str | torch.device | None = None
+) -> Snapshot:
     """Return the replicas whose parameters and buffers are `leaves` (n, ...), for metrics.
 
-    The snapshot is on the device of `leaves`, unless the module needs a GPU.
+    The snapshot is on `device`; by default on that of `leaves`, unless the module needs a GPU.
     Without buffers, as dsgd 0.1 saved them, the snapshot has no running statistics.
 
     Raises:
-        ValueError: A parameter of the run's model is missing, or has another shape.
+        ValueError: A parameter of the run's model is missing, or has another shape; or `device` cannot be used.
     """
     import torch
 
     dtype, data = getattr(torch, run.dtype), run.task.data.load()
-    network = _network(run, data, _device_of(leaves), step)
+    try:
+        asked = None if device is None else torch.zeros(1, dtype=torch.float64, device=device).device
+    except (AssertionError, ImportError, RuntimeError, TypeError) as error:  # torch has one for each kind of device
+        reason = str(error).partition("\n")[0]
+        raise bad_value("device", device, f"cpu, or a GPU that torch can use, such as cuda:0 ({reason})") from None
+    network = _network(run, data, asked or _device_of(leaves), step)
     device = next(network.module.parameters()).device
+    if asked not in (None, device):
+        raise bad_value("device", str(asked), f"{device}, where the module keeps tensors or state that cannot be moved")
     layout, buffers = network.layout, network.statistics_layout
     for name, shape in zip(layout.names, layout.shapes, strict=True):
         found = tuple(leaves[name].shape[1:]) if name in leaves else None
@@ -80,9 +89,11 @@ def saved_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapsho
     )
 
 
-def finished_snapshot(run: Run, leaves: Mapping[str, Tensor], step: int) -> Snapshot:
+def finished_snapshot(
+    run: Run, leaves: Mapping[str, Tensor], step: int, device: str | torch.device | None = None
+) -> Snapshot:
     """Return the final replicas as the run's last measurement saw them, but without twins."""
-    return without_lost(run, recalibrated(saved_snapshot(run, leaves, step))[0])
+    return without_lost(run, recalibrated(saved_snapshot(run, leaves, step, device))[0])
 
 
 def _device_of(leaves: Mapping[str, Tensor]) -> torch.device:

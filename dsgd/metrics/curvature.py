@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
-from dsgd.ensemble.perturbations import cloud
+from dsgd.ensemble.perturbations import RANK_TOLERANCE
 from dsgd.errors import bad_value, check_least, check_most
 from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.numerics.hessian import Spectrum, top_eigenvalues, trace_samples
+from dsgd.metrics.numerics.hessian import NUMBERS_AT_ONCE, Spectrum, top_eigenvalues, trace_samples
 from dsgd.metrics.numerics.probe_loss import ProbeLoss, named, probe_losses
+from dsgd.metrics.numerics.spread import Spread
 from dsgd.statistics import t_interval
 
 if TYPE_CHECKING:
@@ -44,6 +45,8 @@ class Curvature:
     - `probes`: the number of random vectors for the trace; 0 computes no trace
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """
+
+    by_workers: ClassVar[bool] = True
 
     examples: int = 1000
     eigenvalues: int = 1
@@ -91,22 +94,34 @@ def _of_spectrum(spectrum: Spectrum) -> Values:
 
 
 def _of_spread(loss: ProbeLoss, spectrum: Spectrum, replicas: Tensor, trace: float | None) -> Values:
-    spread = cloud(replicas.double())
-    trace_xi, trace_h_xi = float(spread.trace), loss.hessian.trace_h_xi(spread.deviations)
+    import torch
+
+    peers, d = loss.peers, loss.hessian.d
+    spread, trace_h_xi = Spread(replicas, peers), 0.0
+    for some in torch.eye(spread.n).split(max(1, NUMBERS_AT_ONCE // loss.network.size)):
+        deviations = spread.offsets(some)
+        if (
+            peers.communicator
+        ):  # each worker needs the whole direction for its examples; a sum of padded slices gives it
+            width = deviations.shape[1]
+            sides = peers.rank * width, (peers.size - 1 - peers.rank) * width
+            deviations = peers.total(torch.nn.functional.pad(deviations, sides))[:, :d]
+        trace_h_xi += float(loss.hessian.forms(deviations).sum()) / spread.n
     values: Values = {"half_trace_h_xi": trace_h_xi / 2}
-    if equal_up_to_rounding(replicas) or not len(spectrum.values):
+    if equal_up_to_rounding(replicas, peers) or not len(spectrum.values):
         names = ("alignment", "alignment_normalised", "effective_rank", "span_overlap", "xi_in_top")
         return values | dict.fromkeys(names)
+    # Xi has the nonzero eigenvalues of the Gram matrix over n, whose eigenvectors combine the deviations to its axes.
+    variances, combinations = torch.linalg.eigh(spread.gram / spread.n)
+    trace_xi, spanned = float(variances.sum()), variances > RANK_TOLERANCE * variances[-1]
     values["alignment"] = _quotient(trace_h_xi, trace_xi * float(spectrum.values[0]))
     if trace is not None:
-        values["alignment_normalised"] = _quotient(loss.hessian.d * trace_h_xi, trace_xi * trace)
-    axes = spread.axes
-    lengths = axes.norm(dim=1)  # principal: the rows of `axes` are orthogonal
-    along = (axes / lengths[:, None]) @ spectrum.vectors.T
+        values["alignment_normalised"] = _quotient(d * trace_h_xi, trace_xi * trace)
+    in_top = (combinations.T @ spread.along(spectrum.vectors)).square().sum(dim=1) / spread.n  # of each axis's variance
     return values | {
-        "effective_rank": trace_xi**2 / float(lengths.pow(4).sum()),
-        "span_overlap": float(along.square().sum() / len(spectrum.values)),
-        "xi_in_top": float((along * lengths[:, None]).square().sum()) / trace_xi,
+        "effective_rank": trace_xi**2 / float(variances.square().sum()),
+        "span_overlap": float((in_top / variances)[spanned].sum()) / len(spectrum.values),
+        "xi_in_top": float(in_top.sum()) / trace_xi,
     }
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.errors import check_least
 from dsgd.metrics.metric import Snapshot, Values, check_every
+from dsgd.metrics.numerics.hessian import failing_together
 from dsgd.metrics.numerics.probe_loss import NUMBERS_AT_ONCE, ProbeLoss, named, probe_losses
 
 if TYPE_CHECKING:
@@ -28,6 +29,8 @@ class GaussNewton:
     - `examples`: the number of training examples, the first ones
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """
+
+    by_workers: ClassVar[bool] = True
 
     examples: int = 1000
     every: int | None = 0
@@ -59,6 +62,9 @@ def _trace(loss: ProbeLoss) -> float | None:
         return (curved @ jacobian * jacobian).sum()
 
     outputs_of_one = loss.outputs_at(loss.point, loss.split.x[:1]).shape[-1]
-    at_once = max(1, NUMBERS_AT_ONCE // (outputs_of_one * len(loss.point)))
-    traces: Tensor = vmap(of_one, chunk_size=at_once)(loss.split.x, loss.split.y)
-    return float(traces.mean())
+    at_once = max(1, NUMBERS_AT_ONCE // (outputs_of_one * loss.network.size))
+    own, total = [*loss.peers.share(range(len(loss.split.y)))], loss.point.new_zeros(1)
+    with failing_together(loss.peers, total):
+        if own:
+            total += vmap(of_one, chunk_size=at_once)(loss.split.x[own], loss.split.y[own]).sum()
+    return float(loss.peers.total(total)) / len(loss.split.y)

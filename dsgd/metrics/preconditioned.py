@@ -28,10 +28,11 @@ class Preconditioned:
     batch normalisation: it makes the loss independent of some parameters, whose P is nearly 0.
 
     - `examples`: the number of training examples for the loss, the first ones
-    - `products`: the number of Lanczos steps, each a product with the Hessian
+    - `products`: the most Lanczos steps, each a product with the Hessian
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """
 
+    by_workers: ClassVar[bool] = True
     reads_scales: ClassVar[bool] = True
 
     examples: int = 1000
@@ -62,4 +63,6 @@ class Preconditioned:
             return None, None
         root = scale.to(loss.point).sqrt()
         start = torch.from_numpy(generator(seed, "preconditioned").standard_normal(loss.hessian.d)).to(loss.point)
-        return largest_ritz_value(lambda v: loss.hessian.products((v / root)[None])[0] / root, start, self.products)
+        return largest_ritz_value(
+            lambda v: loss.hessian.products((v / root)[None])[0] / root, start, self.products, reduce=loss.peers.agreed
+        )

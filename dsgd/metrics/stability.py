@@ -6,22 +6,32 @@ our own derivation.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from statistics import fmean
 from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble.rng import generator
-from dsgd.errors import check_least
+from dsgd.errors import bad_value, check_least
+from dsgd.gossip import PeerLost
 from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.numerics.hessian import Hessian, NoHessian, largest_ritz_value
+from dsgd.metrics.numerics.hessian import Hessian, NoHessian, failing_together, largest_ritz_value
 from dsgd.metrics.numerics.probe_loss import ProbeLoss, probe_losses, replica_losses
 from dsgd.metrics.numerics.training_hessian import training_hessian
 from dsgd.metrics.step_rule import StepRule
 
 if TYPE_CHECKING:
+    from numpy.random import Generator
     from torch import Tensor
+
+# Under a smaller loss, the probabilities of a softmax are too near to 1 for float32 to give their curvature.
+LEAST_LOSS_IN_FLOAT32 = 1e-3
+
+
+class _NeedsFloat64(Exception):
+    """Float32 cannot give an eigenvalue of this measurement."""
 
 
 @dataclass(frozen=True)
@@ -47,12 +57,16 @@ class StabilityEdge:
     other orders.
 
     - `examples`: the number of training examples for the loss, the first ones
-    - `products`: the number of Lanczos steps, each a product with the Hessian
+    - `products`: the most Lanczos steps, each a product with the Hessian
     - `replicas`: compute the values of the replicas too
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     - `twins`: add `TWIN_edge_lambda_max` and `TWIN_edge_residual`, the eigenvalue at each twin
+    - `tolerance`: stop once the residual is below this fraction of the eigenvalue. From 0.001 on, the averaged model
+      and the twins of a float32 run are measured in float32, unless the loss is nearly 0 or needs finite differences.
+    - `final_twins`: the names of twins whose eigenvalue is computed only at the end of the run
     """
 
+    by_workers: ClassVar[bool] = True
     reads_rule: ClassVar[bool] = True
 
     examples: int = 1000
@@ -60,38 +74,53 @@ class StabilityEdge:
     replicas: bool = True
     every: int | None = None
     twins: bool = False
+    tolerance: float = 0.0
+    final_twins: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         check_every(self.every)
         check_least(self, examples=1, products=2)
+        if not 0 <= self.tolerance < 1:
+            raise bad_value("tolerance", self.tolerance, "a fraction of the eigenvalue, at least 0 and below 1")
 
     def __call__(self, snapshot: Snapshot) -> Values:
-        around, rule = probe_losses(snapshot, self.examples), snapshot.rule
-        averaged, missing = around.pop(""), list[str]()
-        mean = self._of(averaged, rule, snapshot.seed, missing)
-        averaged = replace(averaged)  # without the graph of its gradient
+        matrix, leaves = snapshot.params.matrix, snapshot.network.module.parameters()
+        if self.tolerance >= 1e-3 and matrix.itemsize == 4 and all(leaf.itemsize >= 4 for leaf in leaves):
+            with suppress(_NeedsFloat64):
+                return self._measure(snapshot, float64=False)
+        return self._measure(snapshot, float64=True)
+
+    def _measure(self, snapshot: Snapshot, float64: bool) -> Values:
+        around, missing = probe_losses(snapshot, self.examples, float64), list[str]()
+        rule, seed, peers, matrix = snapshot.rule, snapshot.seed, snapshot.peers, snapshot.params.matrix
+        mean = self._of(around[""].hessian, rule, seed, missing)
         try:
-            training = training_hessian(snapshot, averaged)
-            trained = mean if training is None else self._of(training, rule, snapshot.seed, missing)
+            training = training_hessian(snapshot, around[""])
+            trained = mean if training is None else self._of(training, rule, seed, missing)
+        except PeerLost:
+            raise
         except (RuntimeError, ValueError) as error:  # the values of evaluation mode still hold
             trained, reason = dict.fromkeys(mean), str(error).partition("\n")[0]
             missing.append(f"the Hessian cannot be computed in training mode ({reason})")
+        training = None  # frees its graphs
         values: Values = {f"edge_{name}": value for name, value in mean.items()}
         values |= {f"edge_training_{name}": trained[name] for name in ("lambda_max", "residual", "predicted", "ratio")}
-        for twin in [*around] if self.twins else ():
-            loss = around.pop(twin)
-            # Every twin begins at the mean model.
-            at_start = not snapshot.step and equal_up_to_rounding(snapshot.params.matrix)
-            own = mean if at_start else self._largest(loss.hessian, snapshot.seed, missing)
-            values |= {f"{twin}_edge_{name}": own[name] for name in ("lambda_max", "residual")}
+
+        # Every twin begins at the mean model.
+        at_start = self.twins and not snapshot.step and equal_up_to_rounding(matrix, peers)
+        for twin in snapshot.twins if self.twins else ():
+            if snapshot.last or twin not in self.final_twins:
+                own = mean if at_start else self._largest(around[twin].hessian, seed, missing)
+                values |= {f"{twin}_edge_{name}": own[name] for name in ("lambda_max", "residual")}
+        del around
+
         if self.replicas:
-            each, alike = [mean], snapshot.shards is None and equal_up_to_rounding(snapshot.params.matrix)
             losses = replica_losses(snapshot, self.examples)
-            if not alike:
-                each = [self._of(loss, rule, snapshot.seed, missing) for loss in losses]
-            values |= {f"edge_{name}_replicas": _mean([one[name] for one in each]) for name in mean}
+            alike = snapshot.shards is None and equal_up_to_rounding(matrix, peers)
+            means = mean if alike else self._of_replicas(snapshot, losses, [*mean], missing)
+            values |= {f"edge_{name}_replicas": value for name, value in means.items()}
             try:
-                values["edge_ensemble"] = self._of_ensemble(losses, rule, snapshot.seed)
+                values["edge_ensemble"] = self._of_ensemble(snapshot, losses)
             except NoHessian as error:
                 values["edge_ensemble"] = None
                 missing.append(str(error))
@@ -103,19 +132,29 @@ class StabilityEdge:
 
     def _largest(self, hessian: Hessian, seed: int, missing: list[str]) -> dict[str, float | None]:
         """Return the largest eigenvalue and its residual; or None for both, and add the reason to `missing`."""
-        start = _start(hessian.point, seed)
+        point, narrow = hessian.point, hessian.point.itemsize < 8
+
+        def product(v: Tensor) -> Tensor:
+            found = hessian.products(v[None])[0]
+            if narrow and (hessian.by_differences or abs(hessian.loss) < LEAST_LOSS_IN_FLOAT32):
+                raise _NeedsFloat64
+            return found
+
         try:
-            value, residual = largest_ritz_value(lambda v: hessian.products(v[None])[0], start, self.products)
+            value, residual = largest_ritz_value(
+                product, _normal(generator(seed, "edge"), point), self.products, self.tolerance, hessian.peers.agreed
+            )
         except NoHessian as error:
+            if narrow:
+                raise _NeedsFloat64 from error
             missing.append(str(error))
             return {"lambda_max": None, "residual": None}
+        if narrow and math.isnan(value):  # an overflow
+            raise _NeedsFloat64
         return {"lambda_max": value, "residual": residual}
 
-    def _of(
-        self, loss: ProbeLoss | Hessian, rule: StepRule | None, seed: int, missing: list[str]
-    ) -> dict[str, float | None]:
-        found = self._largest(loss if isinstance(loss, Hessian) else loss.hessian, seed, missing)
-        g = loss.gradients(loss.point[None])[0]
+    def _of(self, loss: Hessian, rule: StepRule | None, seed: int, missing: list[str]) -> dict[str, float | None]:
+        found, g = self._largest(loss, seed, missing), loss.gradient
         length = float(g.norm())
         if rule is None or not rule.lr:
             return found | {"gradient": length, "gamma": None, "predicted": None, "ratio": None}
@@ -124,23 +163,49 @@ class StabilityEdge:
         ratio = found["lambda_max"] / edge if edge and found["lambda_max"] is not None else None
         return found | {"gradient": length, "gamma": gamma, "predicted": edge, "ratio": ratio}
 
-    def _of_ensemble(self, losses: Sequence[ProbeLoss], rule: StepRule | None, seed: int) -> float | None:
+    def _of_replicas(
+        self, snapshot: Snapshot, losses: Sequence[ProbeLoss], names: Sequence[str], missing: list[str]
+    ) -> dict[str, float | None]:
+        """Return the means over all replicas, None where any has no value. Each worker measures its own `losses`."""
         import torch
 
-        if rule is None or rule.mixing is None or rule.around is None or len(rule.mixing) != len(losses):
+        peers, like, reasons = snapshot.peers, snapshot.params.matrix, list[str]()
+        with failing_together(peers, like):
+            each = [self._of(replace(loss).hessian, snapshot.rule, snapshot.seed, reasons) for loss in losses]
+        try:  # tells the reason to all workers
+            with failing_together(peers, like):
+                if reasons:
+                    raise NoHessian(reasons[0])
+        except NoHessian as error:
+            missing.append(str(error))
+        own = [(sum(one[name] or 0.0 for one in each), sum(one[name] is None for one in each)) for name in names]
+        sums, n = peers.total(like.new_tensor(own, dtype=torch.float64)).tolist(), len(peers.counted or losses)
+        return {name: None if lacking else total / n for name, (total, lacking) in zip(names, sums, strict=True)}
+
+    def _of_ensemble(self, snapshot: Snapshot, losses: Sequence[ProbeLoss]) -> float | None:
+        """Return the largest eigenvalue of lr A H A - W. Each worker holds a column slice (n, width) of a vector."""
+        import torch
+
+        rule, peers, n = snapshot.rule, snapshot.peers, len(snapshot.peers.counted or losses)
+        if rule is None or rule.mixing is None or rule.around is None or len(rule.mixing) != n:
             return None  # the last case: some replicas are in quarantine
-        like, lr = losses[0].point, rule.lr
+        like, lr, workers = losses[0].point, rule.lr, peers.communicator
         W, A = (torch.from_numpy(matrix).to(like) for matrix in (rule.mixing, rule.around))
 
         def product(flat: Tensor) -> Tensor:
-            rows = flat.view(len(losses), -1)
-            curved = [loss.hessian.products(row[None]) for loss, row in zip(losses, A @ rows, strict=True)]
-            return (lr * A @ torch.cat(curved) - W @ rows).flatten()
+            columns = flat.view(n, -1)
+            rows = workers.to_rows(A @ columns, workers.blocks, len(like)) if workers else A @ columns
+            with failing_together(peers, like):
+                for loss, row in zip(losses, rows, strict=True):
+                    row.copy_(loss.hessian.products(row[None])[0])
+            return (lr * A @ (workers.to_columns(rows) if workers else rows)).sub_(W @ columns).flatten()
 
-        return largest_ritz_value(product, _start(like.new_empty(len(losses) * len(like)), seed), self.products)[0]
+        stream = generator(snapshot.seed, "edge")
+        start = (peers.column_slice(_normal(stream, like)) for _ in range(n))
+        return largest_ritz_value(product, torch.cat([*start]), self.products, self.tolerance, peers.total)[0]
 
 
-def _gamma(loss: ProbeLoss | Hessian, g: Tensor, rule: StepRule) -> float:
+def _gamma(loss: Hessian, g: Tensor, rule: StepRule) -> float:
     """Return |g| over the length of the gradient uphill, if the rule rescales by it."""
     length = float(g.norm())
     if not rule.rescaled or not length:
@@ -149,12 +214,7 @@ def _gamma(loss: ProbeLoss | Hessian, g: Tensor, rule: StepRule) -> float:
     return length / float(uphill.norm())
 
 
-def _start(like: Tensor, seed: int) -> Tensor:
+def _normal(stream: Generator, like: Tensor) -> Tensor:
     import torch
 
-    return torch.from_numpy(generator(seed, "edge").standard_normal(len(like))).to(like)
-
-
-def _mean(values: Sequence[float | None]) -> float | None:
-    found = [value for value in values if value is not None]
-    return fmean(found) if len(found) == len(values) else None
+    return torch.from_numpy(stream.standard_normal(len(like))).to(like)

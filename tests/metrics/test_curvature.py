@@ -124,10 +124,8 @@ def test_a_loss_in_parts_has_the_numbers_of_the_whole(trained, monkeypatch):
 def test_no_product_takes_more_examples_than_a_part(trained, monkeypatch):
     monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.EXAMPLES_AT_ONCE", 10)
     loss, seen = probe_losses(trained, 64)[""], []
-    found = type(loss)._losses_at
-    monkeypatch.setattr(
-        type(loss), "_losses_at", lambda self, row, x, y: (seen.append(len(x)), found(self, row, x, y))[1]
-    )
+    found = type(loss.network).losses
+    monkeypatch.setattr(type(loss.network), "losses", lambda self, row, x, y: (seen.append(len(x)), found(self, row, x, y))[1])
     loss.hessian.products(torch.randn(3, 610).double())
     assert max(seen) == 10
     assert sum(seen) == 64

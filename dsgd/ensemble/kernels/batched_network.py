@@ -243,9 +243,14 @@ class Network:
     @cached_property
     def exact(self) -> Network:
         """Return the network with its frozen weights and buffers in float64, for derivatives in it."""
+        found = self.deriving()
+        return found if found.way == "plain" else replace(found, module=widen(found.module))
+
+    def deriving(self) -> Network:
+        """Return the network for derivatives of any order, in the precision that the module has."""
         if self.narrows or (self.verdict and not self.verdict.functional):
             return replace(self, way="plain", derives=True)
-        return replace(self, module=widen(self.copy()), free=queues(), derives=True)
+        return replace(self, module=self.copy(), free=queues(), derives=True)
 
     def around(self, layout: Layout, row: Tensor) -> Network:
         """Return `exact` as a function of the parameters in `layout` alone; all else is that of a `row` in float64."""

@@ -42,13 +42,13 @@ def gains_by_channels_last(module: nn.Module, like: Tensor) -> bool:
     convolves = any(isinstance(layer, torch.nn.Conv2d) for layer in layers)
     if not like.is_cuda:
         filters = (one for one in layers if isinstance(one, torch.nn.Conv2d | torch.nn.ConvTranspose2d))
-        safe = all(_is_ordinary(_shape_of(one), one.stride, one.padding, one.dilation, one.groups) for one in filters)
+        safe = all(is_ordinary(_shape_of(one), one.stride, one.padding, one.dilation, one.groups) for one in filters)
         return convolves and safe and like.dtype != torch.float64 and (chosen is None or chosen)
     groups = any(type(layer).__name__ in ("GroupNorm", "EvoNorm") for layer in layers)
     return convolves and not groups if chosen is None else chosen
 
 
-def _is_ordinary(
+def is_ordinary(
     shape: Sequence[int], stride: Sides = 1, padding: Sides | str = 0, dilation: Sides = 1, groups: int = 1, **_: object
 ) -> bool:
     """False for a convolution of a shape at which oneDNN's kernels for channels last may write beyond their memory.
@@ -85,7 +85,7 @@ def ordinary_calls() -> AbstractContextManager[object]:
                 raise RuntimeError("noise has other numbers with channels last")
             if names := ARGUMENTS.get(name):
                 given = dict(zip(names, args, strict=False)) | (kwargs or {})
-                if not given["weight"].is_cuda and not _is_ordinary(given["weight"].shape, **given):
+                if not given["weight"].is_cuda and not is_ordinary(given["weight"].shape, **given):
                     raise RuntimeError("a convolution of this shape is not safe with channels last")
             return func(*args, **(kwargs or {}))
 

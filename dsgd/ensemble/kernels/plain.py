@@ -197,11 +197,11 @@ class Plain:
         return module
 
     @contextmanager
-    def graph(self, row: Tensor, *inputs: Tensor) -> Iterator[Computed]:
-        """Yield the module's parameters with the numbers of a row, and each batch's outputs, for `differentiable`."""
-        with self.real.lent(), drawing(0, row.device), twice_differentiable():
+    def graph(self, row: Tensor, x: Tensor, seed: int = 0) -> Iterator[Computed]:
+        """Yield the module's parameters with the numbers of a row, and its outputs, for `differentiable`."""
+        with self.real.lent(), drawing(seed, row.device), twice_differentiable():
             self.enter(row)
             leaves: Mapping[str, Tensor] = self.real.leaves
-            outputs = tuple(map(self.outputs, inputs))
+            outputs = (self.outputs(x),)
             with self.network.casts():
                 yield [*leaves.values()], outputs

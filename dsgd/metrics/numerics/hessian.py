@@ -7,16 +7,21 @@ Hutchinson's estimator (1989) on the complement of a few known directions, as in
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+import math
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.ensemble.kernels.arithmetic import tensor_float
 from dsgd.ensemble.kernels.derivatives import check_differentiable
 from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.rng import generator
+from dsgd.gossip import PeerLost
+from dsgd.metrics.peers import ALONE, Peers, collective_property
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -26,7 +31,9 @@ Grads = Callable[["Tensor"], "Tensor"]  # (k, d) -> (k, d)
 
 DENSE = 32  # parameters up to which computing the whole matrix is as fast
 TOLERANCE = 1e-6  # of an eigenvalue, relative
-EXHAUSTED = 1e-12  # the remaining part of a direction, relative, if the whole space has been searched
+CONVERGED = {4: 1e-6, 8: 1e-12}  # a relative Lanczos residual that is rounding, by the bytes of a number
+SAME_GRADIENT = {4: 1e-2, 8: 1e-9}  # relative; in float32, rounding switches a few ReLUs
+NUMBERS_AT_ONCE = 2**22  # in a block of directions
 MOST_ITERATIONS = 300  # restarts of ARPACK
 # Steps of a finite difference, relative to the parameters, in the order in which they are tried. The short ones rarely
 # cross a point where the loss is not smooth. The long one rises above the rounding of a module that stays in float32.
@@ -38,6 +45,41 @@ class NoHessian(RuntimeError):
     """Neither autograd nor differences of gradients give the second derivative of a loss."""
 
 
+@contextmanager
+def failing_together(peers: Peers, like: Tensor) -> Iterator[None]:
+    """Raise in every worker if the block, which must not communicate, raises in any. `like` gives the device."""
+    import torch
+
+    if peers.communicator is None:
+        yield
+        return
+    kinds, error = (NoHessian, RuntimeError, ValueError), None
+    try:
+        yield
+    except kinds as caught:
+        error = caught
+    text = str(error).encode()
+    lengths = [(1 + len(text)) * (error is not None and rank == peers.rank) for rank in range(peers.size)]
+    lengths = peers.total(like.new_tensor(lengths, dtype=torch.int64)).tolist()
+    if not any(lengths):
+        return
+    # The first worker that has failed sends the kind and the text of its error.
+    first = next(rank for rank, length in enumerate(lengths) if length)
+    own = [[isinstance(error, kind) for kind in kinds].index(True), *text] if peers.rank == first else None
+    kind, *message = peers.total(like.new_tensor(own or [0] * lengths[first], dtype=torch.int64)).tolist()
+    raise error if own and error else kinds[kind](bytes(message).decode())
+
+
+@dataclass
+class _Progress:
+    """The state that a Hessian keeps between its products."""
+
+    graphs: dict[int, tuple[Tensor, Tensor]] = field(default_factory=dict)  # by part: the leaf, and the gradient
+    values: dict[int, Tensor] = field(default_factory=dict)  # the loss of each part
+    rewrites: bool | None = None  # the rewritten layers are right; None before their check
+    failure: str | None = None  # the error of autograd
+
+
 @dataclass(frozen=True)
 class Hessian:
     """The Hessian H of a loss as an operator: its products with vectors need no matrix.
@@ -46,14 +88,21 @@ class Hessian:
         losses: Functions from parameters (d,) to a scalar, whose sum is the loss. With a mean over many examples in
             several parts, a product needs the memory of one part.
         point: The parameters (d,) at which H is taken.
+        peers: Workers that each hold some of the parts, possibly none, and make the same calls.
+        kept: The number of parts whose gradient is stored with its graph, so that a product is one backward pass.
+            A single part is always stored.
+        rewriting: Creates a context in which the losses have cheaper second derivatives. It is used only if it gives
+            the first part the same gradient.
 
-    For a single loss the gradient is stored with its graph, and each product is one more backward pass.
     If autograd lacks a second derivative, as for Hardsigmoid, EmbeddingBag or CTC, products are central differences of
     gradients, which have about 7 digits in float64.
     """
 
     losses: Sequence[Loss]
     point: Tensor
+    peers: Peers = ALONE
+    kept: int = 0
+    rewriting: Callable[[], AbstractContextManager[object]] | None = None
 
     @property
     def d(self) -> int:
@@ -61,28 +110,38 @@ class Hessian:
 
     def products(self, directions: Tensor) -> Tensor:
         """Return H v for each row v of `directions` (k, d), shape (k, d)."""
-        if not self._failures:
+        if not self.by_differences:
             try:
-                return self._by_autograd(directions)
+                with failing_together(self.peers, self.point), self._full_precision():
+                    own = self._by_autograd(directions)
             except RuntimeError as error:  # one that the first derivative has too is raised again below
-                if ran_out(error):
+                if ran_out(error) or isinstance(error, PeerLost):
                     raise
-                self._failures.append(str(error).partition("\n")[0])
-                vars(self).pop("_only", None)
+                self._progress.failure = str(error).partition("\n")[0]
+                self._progress.graphs.clear()
+            else:
+                return self.peers.total(own)
         out = directions.new_zeros(directions.shape)
         for total, v in zip(out, directions, strict=True):
             if length := float(v.norm()):
                 total += length * self._by_differences(v / length)
         return out
 
+    @property
+    def by_differences(self) -> bool:
+        """True once autograd has failed in any worker, so that products are differences of gradients."""
+        return self._progress.failure is not None
+
     @cached_property
-    def _failures(self) -> list[str]:
-        """Return the list that holds autograd's error, once it has failed."""
-        return []
+    def _progress(self) -> _Progress:
+        return _Progress()
+
+    def _full_precision(self) -> AbstractContextManager[object]:
+        return nullcontext() if self.point.itemsize == 8 else tensor_float(allowed=False, cuda=self.point.is_cuda)
 
     def _by_differences(self, v: Tensor) -> Tensor:
         """Return H v for a unit vector (d,), from the first step at which the differences on both sides agree."""
-        g, scale, constant = self._at_point, float(self.point.norm()) or 1.0, True
+        g, scale, constant = self.gradient, float(self.point.norm()) or 1.0, True
         for step in STEPS:
             h = v.new_tensor([[step * scale], [-step * scale]])
             ahead, behind = (self.gradients(self.point + h * v) - g) / h
@@ -90,51 +149,78 @@ class Hessian:
                 continue
             product, constant = (ahead + behind) / 2, False
             # Along a flat direction both differences are rounding errors, which need only be small.
-            if (ahead - behind).norm() <= AGREEMENT * (product.norm() + g.norm() / scale):
+            if self.peers.agreed((ahead - behind).norm() - AGREEMENT * (product.norm() + g.norm() / scale)) <= 0:
                 return product
         if constant:
             return v * 0
         raise NoHessian(
-            f"the loss has no second derivative in PyTorch ({self._failures[0]}), and its gradient is too noisy or "
-            "discontinuous for finite differences"
+            f"the loss has no second derivative in PyTorch ({self._progress.failure}), and its gradient is too noisy "
+            "or discontinuous for finite differences"
         )
 
-    @cached_property
-    def _at_point(self) -> Tensor:
-        return self.gradients(self.point[None])[0]
+    @collective_property
+    def loss(self) -> float:
+        """Return the loss at the point. After a product it needs no further pass."""
+        values, total = self._progress.values, self.point.new_zeros(1)
+        for part, loss in enumerate(self.losses):
+            total += values[part] if part in values else loss(self.point).detach()
+        return float(self.peers.total(total))
+
+    @collective_property
+    def gradient(self) -> Tensor:
+        """Return the gradient (d,) at the point. The stored parts of an earlier product need no further pass."""
+        graphs, total = self._progress.graphs, self.point.new_zeros(self.d)
+        with failing_together(self.peers, self.point), self._full_precision():
+            for part, loss in enumerate(self.losses):
+                total += graphs[part][1].detach() if part in graphs else _gradient_at(loss, self.point)
+        return self.peers.total(total)
 
     def gradients(self, rows: Tensor) -> Tensor:
         """Return the gradient of the loss at each of `rows` (k, d), shape (k, d)."""
-        import torch
-
-        out = torch.zeros_like(rows)
-        for total, row in zip(out, rows, strict=True):
-            at = row.detach().clone().requires_grad_()
-            for loss in self.losses:
-                total += torch.autograd.grad(loss(at), at, materialize_grads=True)[0]
-        return out
+        out = rows.new_zeros(rows.shape)
+        with failing_together(self.peers, self.point), self._full_precision():
+            for total, row in zip(out, rows, strict=True):
+                for loss in self.losses:
+                    total += _gradient_at(loss, row)
+        return self.peers.total(out)
 
     def _by_autograd(self, directions: Tensor) -> Tensor:
+        """Return the products with the Hessian of this worker's parts."""
         import torch
 
-        out = torch.zeros_like(directions)
-        for loss in self.losses:
-            at, gradient = self._only if len(self.losses) == 1 else self._gradient(loss)
-            if gradient.requires_grad:  # the gradient of a linear loss is constant
-                for total, v in zip(out, directions, strict=True):
-                    total += torch.autograd.grad(gradient, at, v, retain_graph=True, materialize_grads=True)[0]
-        return out
+        out, progress = torch.zeros_like(directions), self._progress
+        rewriting = self.rewriting if progress.rewrites is not False else None
+        try:
+            for part, loss in enumerate(self.losses):
+                wanted = _gradient_at(loss, self.point) if rewriting and progress.rewrites is None else None
+                at, gradient = progress.graphs.get(part) or self._graph(part, rewriting or nullcontext)
+                if wanted is not None:
+                    progress.rewrites = bool((gradient - wanted).norm() <= SAME_GRADIENT[at.itemsize] * wanted.norm())
+                    if not progress.rewrites:
+                        raise RuntimeError("the rewritten layers give another gradient")
+                if keep := part < self.kept or len(self.losses) == 1:
+                    progress.graphs[part] = at, gradient
+                for i, v in enumerate(directions if gradient.requires_grad else ()):  # else the loss is linear
+                    again = keep or i + 1 < len(directions)
+                    out[i] += torch.autograd.grad(gradient, at, v, retain_graph=again, materialize_grads=True)[0]
+                del at, gradient  # before the next part's activations
+        except (RuntimeError, ValueError) as error:
+            if not rewriting or ran_out(error):
+                raise
+        else:
+            return out
+        progress.rewrites = False
+        progress.graphs.clear()
+        return self._by_autograd(directions)
 
-    @cached_property
-    def _only(self) -> tuple[Tensor, Tensor]:
-        return self._gradient(self.losses[0])
-
-    def _gradient(self, loss: Loss) -> tuple[Tensor, Tensor]:
-        """Return a leaf tensor at the point, and the gradient there with its graph."""
+    def _graph(self, part: int, context: Callable[[], AbstractContextManager[object]]) -> tuple[Tensor, Tensor]:
+        """Return a leaf tensor at the point, and a part's gradient there with its graph."""
         import torch
 
         at = self.point.detach().clone().requires_grad_()
-        value = loss(at)
+        with context():
+            value = self.losses[part](at)
+        self._progress.values[part] = value.detach()
         # `once_differentiable` leaves its mark only if the incoming gradient has a graph.
         one = torch.ones_like(value, requires_grad=True)
         (gradient,) = torch.autograd.grad(value, at, one, create_graph=True, materialize_grads=True)
@@ -148,6 +234,13 @@ class Hessian:
     def trace_h_xi(self, deviations: Tensor) -> float:
         """Return tr(H Xi), Xi the covariance of replicas at these deviations (n, d) from their mean."""
         return float(self.forms(deviations).mean())
+
+
+def _gradient_at(loss: Loss, row: Tensor) -> Tensor:
+    import torch
+
+    at = row.detach().clone().requires_grad_()
+    return torch.autograd.grad(loss(at), at, materialize_grads=True)[0]
 
 
 @dataclass(frozen=True)
@@ -183,33 +276,56 @@ def top_eigenvalues(hessian: Hessian, count: int = 1, seed: int = 0) -> Spectrum
     count = min(count, hessian.d)
     vectors = _dense(hessian, count) if hessian.d <= max(DENSE, count + 1) else _lanczos(hessian, count, seed)
     products = hessian.products(vectors)
-    values = (vectors * products).sum(dim=1)
+    values = hessian.peers.agreed((vectors * products).sum(dim=1))
     order = torch.argsort(values, descending=True)
     values, vectors, products = values[order], vectors[order], products[order]
     return Spectrum(values, vectors, (products - values[:, None] * vectors).norm(dim=1))
 
 
-def largest_ritz_value(product: Callable[[Tensor], Tensor], start: Tensor, products: int) -> tuple[float, float]:
-    """Return the largest Ritz value of a symmetric operator on (d,) after so many Lanczos steps, and its residual.
+def largest_ritz_value(
+    product: Callable[[Tensor], Tensor],
+    start: Tensor,
+    products: int,
+    tolerance: float = 0.0,
+    reduce: Callable[[Tensor], Tensor] | None = None,
+) -> tuple[float, float]:
+    """Return the largest Ritz value of a symmetric operator and its residual, by Lanczos steps with three vectors.
 
-    It is at most the largest eigenvalue, and within the residual of one. All steps are kept orthogonal. The cost does
-    not depend on the spectrum: if eigenvalues are close together, the value converges before the vector.
+    The value is at most the largest eigenvalue, and within the residual of one. If eigenvalues are close together, the
+    value converges before the residual.
+
+    Args:
+        product: The operator, from (d,) to (d,).
+        start: The first direction (d,).
+        products: The most steps. The iteration ends earlier if the residual has fallen to the rounding error.
+        tolerance: End once the residual is below this fraction of the value.
+        reduce: For workers, a function that turns each one's inner product into the number that all of them use.
     """
-    import torch
+    from scipy.linalg import eigh_tridiagonal
 
-    basis, alphas, betas = [start / start.norm()], list[float](), list[float]()
+    def dot(a: Tensor, b: Tensor) -> float:
+        own = (a * b).sum()  # BLAS would add millions of float32 numbers one after another
+        return float(reduce(own) if reduce else own)
+
+    before = v = start / math.sqrt(dot(start, start))
+    del start
+    alphas, betas, value, residual = list[float](), [0.0], 0.0, math.inf
     while True:
-        away = product(basis[-1])
-        alphas.append(float(away @ basis[-1]))
-        for _ in range(2):  # a single pass leaves rounding errors
-            known = torch.stack(basis)
-            away = away - known.T @ (known @ away)
-        betas.append(float(away.norm()))
-        if len(alphas) == min(products, len(start)) or betas[-1] <= EXHAUSTED * max(map(abs, alphas)):
-            break
-        basis.append(away / betas[-1])
-    values, vectors = np.linalg.eigh(np.diag(alphas) + np.diag(betas[:-1], 1) + np.diag(betas[:-1], -1))
-    return float(values[-1]), abs(betas[-1] * float(vectors[-1, -1]))
+        away = product(v).sub(before, alpha=betas[-1])
+        alphas.append(dot(away, v))
+        away.sub_(v, alpha=alphas[-1])
+        betas.append(math.sqrt(dot(away, away)))
+        if not math.isfinite(betas[-1]):
+            return math.nan, math.nan
+        top = len(alphas) - 1
+        values, vectors = eigh_tridiagonal(alphas, betas[1:-1], select="i", select_range=(top, top))
+        # Without reorthogonalisation, a converged value gets a copy, and the estimate beta |s| rises again (Paige 1980).
+        # The bound of the step before still holds, widened by the change of the value.
+        residual = min(abs(betas[-1] * float(vectors[-1, 0])), residual + abs(float(values[0]) - value))
+        value, rounding = float(values[0]), CONVERGED.get(v.itemsize, 0.0) * max(*betas, *map(abs, alphas))
+        if len(alphas) >= products or residual <= max(rounding, tolerance * abs(value)):
+            return value, max(residual, rounding)
+        before, v = v, away.div_(betas[-1])
 
 
 def trace_samples(hessian: Hessian, probes: int, seed: int = 0, known: Tensor | None = None) -> Tensor:
@@ -225,17 +341,19 @@ def trace_samples(hessian: Hessian, probes: int, seed: int = 0, known: Tensor | 
     import torch
 
     signs = generator(seed, "trace").integers(0, 2, (probes, hessian.d), dtype=np.int8)
-    vectors = torch.from_numpy(2 * signs - 1).to(hessian.point)
-    if known is None or not len(known):
-        return hessian.forms(vectors)
-    return hessian.forms(known).sum() + hessian.forms(vectors - (vectors @ known.T) @ known)
+    known = hessian.point.new_zeros(0, hessian.d) if known is None else known
+    samples = []
+    for some in torch.from_numpy(signs).split(max(1, NUMBERS_AT_ONCE // hessian.d)):
+        vectors = (2 * some - 1).to(hessian.point)
+        samples.append(hessian.forms(vectors.sub_((vectors @ known.T) @ known)))
+    return torch.cat(samples) + (hessian.forms(known).sum() if len(known) else 0)
 
 
 def _dense(hessian: Hessian, count: int) -> Tensor:
     import torch
 
     matrix = hessian.products(torch.eye(hessian.d).to(hessian.point))
-    return torch.linalg.eigh((matrix + matrix.T) / 2)[1].T[-count:]
+    return hessian.peers.agreed(torch.linalg.eigh((matrix + matrix.T) / 2)[1].T[-count:].contiguous())
 
 
 def _lanczos(hessian: Hessian, count: int, seed: int) -> Tensor:
@@ -243,9 +361,24 @@ def _lanczos(hessian: Hessian, count: int, seed: int) -> Tensor:
     import torch
     from scipy.sparse.linalg import ArpackError, ArpackNoConvergence, LinearOperator, eigsh
 
+    # ARPACK runs on the first worker's host. Before each broadcast that worker announces what follows: a direction for
+    # a product, or so many eigenvectors.
+    peers, point, a_direction = hessian.peers, hessian.point, -1
+
+    def announce(what: int = 0) -> int:
+        return int(peers.agreed(point.new_full((1,), what, dtype=torch.int64))) if peers.communicator else what
+
     def product(v: np.ndarray) -> np.ndarray:
-        found: np.ndarray = hessian.products(torch.from_numpy(v.reshape(1, -1)).to(hessian.point))[0].cpu().numpy()
+        announce(a_direction)
+        found: np.ndarray = (
+            hessian.products(peers.agreed(torch.from_numpy(v.reshape(1, -1)).to(point)))[0].cpu().numpy()
+        )
         return found
+
+    if peers.rank:
+        while (coming := announce()) == a_direction:
+            hessian.products(peers.agreed(point[None]))
+        return peers.agreed(point.expand(coming, -1))
 
     start = generator(seed, "eigenvalues").standard_normal(hessian.d)
     operator = LinearOperator((hessian.d, hessian.d), matvec=product, dtype=np.float64)
@@ -258,4 +391,5 @@ def _lanczos(hessian: Hessian, count: int, seed: int) -> Tensor:
         if product(start).any():
             raise
         columns = np.eye(hessian.d, count)  # H is zero, for example if each output is saturated
-    return torch.from_numpy(np.ascontiguousarray(columns.T.real)).to(hessian.point)
+    announce(columns.shape[1])
+    return peers.agreed(torch.from_numpy(np.ascontiguousarray(columns.T.real)).to(point))

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
+from dsgd.ensemble.kernels.batched_network import DETERMINISTIC
+from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, prefers_channels_last
+from dsgd.ensemble.kernels.double_backward import cheap_double_backward
+from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Layout, Params
+from dsgd.ensemble.resources import ran_out
 from dsgd.metrics.metric import Snapshot, Split
 from dsgd.metrics.numerics.hessian import Hessian, Loss
+from dsgd.metrics.peers import ALONE, Peers, collective_property
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -21,6 +29,8 @@ LEAST_EXAMPLES = 32
 ACTIVATIONS_AT_ONCE = 2**15  # examples times points
 NUMBERS_AT_ONCE = 2**24  # in a block of points
 LOGITS_AT_ONCE = 2**24  # of a language model; a second derivative holds several tensors of this size
+INPUT_BYTES = 2**24  # of the examples whose second derivatives are in memory together: 27 images of 224 x 224 pixels
+INPUTS_IN_CACHE = 2**15  # numbers; a CPU convolves parts of this size faster than larger ones
 
 
 @dataclass(frozen=True)
@@ -29,7 +39,7 @@ class ProbeLoss:
 
     `network` is the one for evaluation, `own` the layout of its parameters. `statistics` (numbers,) are its running
     ones, held fixed; empty without batch normalisation. Work is linear in the number of examples, and memory does not
-    grow with it.
+    grow with it. The `peers` divide the examples of `hessian`; all else is computed by the worker that asks.
     """
 
     network: Network
@@ -37,21 +47,59 @@ class ProbeLoss:
     split: Split
     point: Tensor
     statistics: Tensor
+    peers: Peers = ALONE
 
     @cached_property
     def parts(self) -> tuple[Loss, ...]:
         """Return functions (d,) -> scalar whose sum is the mean loss."""
+        return tuple(self._loss_on(start, start + self._part) for start in range(0, len(self.split.y), self._part))
 
-        def part_of(batch: Batch) -> Loss:
-            weights = 1 if batch.scale is None else batch.scale
-            return lambda row: (self._losses_at(row, batch.x, batch.y) * weights).sum() / len(self.split.y)
-
-        return tuple(part_of(batch) for batch in self._shared())
-
-    @cached_property
+    @collective_property
     def hessian(self) -> Hessian:
         """Return the Hessian at the model."""
-        return Hessian(self.parts, self.point)
+        network, count, peers = self._of_parameters, len(self.split.y), self.peers
+        size = examples_of_part(network, self.split)
+        if (peers.size == 1 and size >= min(count, self._part)) or not self._is_separable():
+            parts = [self.parts[i] for i in peers.share(range(len(self.parts)))]
+            return hessian_of(self, network, parts, min(count, self._part))
+        # Equal parts, the same number for each worker. They have two examples or more, since a module may `squeeze()`.
+        number = min(peers.size * math.ceil(count / size / peers.size), max(1, count // min(2, size)))
+        bounds = [*pairwise(count * i // number for i in range(number + 1))]
+        parts = [self._loss_on(*bounds[i]) for i in peers.share(range(number))]
+        return hessian_of(self, network, parts, math.ceil(count / number))
+
+    def _loss_on(self, start: int, stop: int) -> Loss:
+        """Return some examples' part of the mean loss. It holds no reference to `self`, so graphs form no cycle."""
+        network, x, y = self._of_parameters, self.split.x[start:stop], self.split.y[start:stop]
+        every, count = network.weights_of(self.split.y), len(self.split.y)
+        weights = 1 if every is None else every[start:stop]
+        return lambda row: (network.losses(row, x, y) * weights).sum() / count
+
+    def _is_separable(self) -> bool:
+        """True if an example's loss does not depend on the others in its pass, as it does by batch statistics."""
+        import torch
+
+        network, count = self._of_parameters, min(8, len(self.split.y), self._part)
+        if network.way in DETERMINISTIC and isinstance(network.criterion, str):
+            return True
+        if count < 4 or (network.model_loss and network.model_loss.together):
+            return False
+
+        def losses(start: int, stop: int) -> Tensor:
+            with torch.no_grad(), drawing(0, self.point.device):
+                if network.model_loss:  # a module's own loss is that of its whole pass
+                    return self._loss_on(start, stop)(self.point)[None]
+                return network.losses(self.point, self.split.x[start:stop], self.split.y[start:stop])
+
+        try:
+            whole, pieces = losses(0, count), torch.cat([losses(0, 2), losses(2, count)])
+            gap = (whole - (pieces.sum() if network.model_loss else pieces)).norm()
+            same = bool(gap <= (1e-11 if self.point.itemsize == 8 else 1e-5) * whole.norm())
+        except (RuntimeError, ValueError) as error:  # the module may need more examples
+            if ran_out(error):
+                raise
+            same = False
+        return not self.peers.total(self.point.new_full((1,), not same))
 
     def losses(self, rows: Tensor) -> Tensor:
         """Return the mean loss at each of `rows` (k, d), shape (k,)."""
@@ -82,7 +130,7 @@ class ProbeLoss:
         from torch.func import grad, vmap
 
         def loss(row: Tensor, x: Tensor, y: Tensor) -> Tensor:
-            return self._losses_at(row, x[None], y[None])[0]
+            return self._of_parameters.losses(row, x[None], y[None])[0]
 
         def norm(x: Tensor, y: Tensor) -> Tensor:
             found: Tensor = grad(loss)(self.point, x, y).square().sum()
@@ -93,10 +141,6 @@ class ProbeLoss:
         weights = self.network.weights_of(self.split.y)
         return norms if weights is None else norms * weights.square()
 
-    def _losses_at(self, row: Tensor, x: Tensor, y: Tensor) -> Tensor:
-        """Return each example's loss at parameters `row` (d,)."""
-        return self._of_parameters.losses(row, x, y)
-
     def outputs_at(self, row: Tensor, x: Tensor) -> Tensor:
         """Return each example's outputs at parameters `row` (d,)."""
         return self._of_parameters.logits(row, x)
@@ -104,10 +148,9 @@ class ProbeLoss:
     @cached_property
     def _of_parameters(self) -> Network:
         """Return the network with its running statistics held fixed."""
-        import torch
-
-        leaves = self.network.layout.leaves(torch.cat([self.point, self.statistics]))
-        constants = {name: leaf for name, leaf in leaves.items() if name not in self.own.spans}
+        whole, first = self.network.layout, len(self.own.names)
+        rest = Layout(whole.names[first:], whole.shapes[first:])
+        constants = rest.leaves(self.statistics) if rest.names else {}
         return replace(self.network, layout=self.own, constants=constants)
 
     @property
@@ -148,21 +191,73 @@ def texts_at_once(network: Network, y: Tensor, most: int) -> int:
     return max(1, min(most, LOGITS_AT_ONCE // (network.widest * y.shape[1])))
 
 
-def probe_losses(snapshot: Snapshot, examples: int) -> dict[str, ProbeLoss]:
-    """Return the loss on the first `examples` training examples around the mean model, named "", and each twin."""
+def examples_of_part(network: Network, split: Split) -> int:
+    """Return the number of examples with which a Hessian product is fastest, within the limit of memory."""
+    in_cache = max(LEAST_EXAMPLES, INPUTS_IN_CACHE // max(1, math.prod(split.x.shape[1:])))
+    return min(_examples_in_graphs(network, split), in_cache if _convolves(network, split.x) else EXAMPLES_AT_ONCE)
+
+
+def hessian_of(around: ProbeLoss, network: Network, parts: Sequence[Loss], size: int) -> Hessian:
+    """Return the Hessian at a model of this worker's parts of a loss, each with `size` examples."""
+    room, rewriting = _examples_in_graphs(network, around.split) // size, None
+    if _convolves(network, around.point):
+        allowed = network.verdict.channels_last if network.verdict else prefers_channels_last(network.module)
+        rewriting = partial(cheap_double_backward, allowed and gains_by_channels_last(network.module, around.point))
+    # A part that is not stored needs room too, while it is computed.
+    return Hessian(parts, around.point, around.peers, room if len(parts) <= room else room - 1, rewriting)
+
+
+def _examples_in_graphs(network: Network, split: Split) -> int:
+    of_one = max(1, math.prod(split.x.shape[1:])) * split.x.itemsize
+    return min(examples_at_once(network, split), max(2, INPUT_BYTES // of_one))
+
+
+def _convolves(network: Network, like: Tensor) -> bool:
+    """True for a CNN on a CPU whose operations autograd sees, which the plain way hides."""
+    from torch import nn
+
+    visible = network.way != "plain" and not like.is_cuda
+    return visible and any(isinstance(layer, nn.Conv2d) for layer in network.module.modules())
+
+
+@dataclass(frozen=True)
+class _Losses(Mapping[str, ProbeLoss]):
+    """Creates a model's loss whenever it is read, so that its graphs and float64 parameters are freed after use."""
+
+    models: Mapping[str, Params]
+    around: Callable[[Params], ProbeLoss]
+
+    def __getitem__(self, name: str) -> ProbeLoss:
+        return self.around(self.models[name])
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.models)
+
+    def __len__(self) -> int:
+        return len(self.models)
+
+
+def probe_losses(snapshot: Snapshot, examples: int, float64: bool = True) -> Mapping[str, ProbeLoss]:
+    """Return the loss on the first `examples` training examples around the mean model, named "", and each twin.
+
+    Without `float64` it computes in the run's dtype.
+    """
+    import torch
+
     judged, d = snapshot.judged(), snapshot.network.layout.d
-    head = snapshot.train.head(examples)
-    network, split = snapshot.for_float64(judged.network).exact, Split(head.x.double(), head.y)
+    head, dtype = snapshot.train.head(examples), torch.float64 if float64 else snapshot.params.matrix.dtype
+    network = snapshot.for_float64(judged.network).exact if dtype == torch.float64 else judged.network.deriving()
+    split = Split(head.x.to(dtype), head.y)
 
     def around(p: Params) -> ProbeLoss:
-        row = p.matrix[0].double()
-        return ProbeLoss(network, snapshot.network.layout, split, row[:d], row[d:])
+        row = p.matrix[0].to(dtype)
+        return ProbeLoss(network, snapshot.network.layout, split, row[:d], row[d:], snapshot.peers)
 
-    return {"": around(judged.mean)} | {name: around(twin) for name, twin in judged.twins.items()}
+    return _Losses({"": judged.mean, **judged.twins}, around)
 
 
 def replica_losses(snapshot: Snapshot, examples: int) -> list[ProbeLoss]:
-    """Return the loss around each replica, on the first `examples` of its own or the shared training examples."""
+    """Return the loss around each counted replica here, on the first `examples` of its own training examples."""
     judged, d = snapshot.judged(), snapshot.network.layout.d
 
     def split_of(replica: int) -> Split:
@@ -172,10 +267,11 @@ def replica_losses(snapshot: Snapshot, examples: int) -> list[ProbeLoss]:
         return Split(snapshot.train.x[own], snapshot.train.y[own])
 
     network = snapshot.for_float64(judged.network).exact
-    splits = [split_of(replica) for replica in range(judged.replicas.rows)]
+    here = snapshot.peers.here(judged.replicas.rows)
+    splits = [split_of(replica) for replica in here]
     return [
         ProbeLoss(network, snapshot.network.layout, Split(split.x.double(), split.y), row[:d], row[d:])
-        for split, row in zip(splits, judged.replicas.matrix.double(), strict=True)
+        for split, row in zip(splits, judged.replicas.matrix[here].double(), strict=True)
     ]
 
 

@@ -20,7 +20,7 @@ from dsgd.study.equivalence.findings import (
     path_of,
     why_unresolved,
 )
-from dsgd.study.equivalence.plan import BASELINE, LANCZOS_STEPS, Plan
+from dsgd.study.equivalence.plan import BASELINE, Plan
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.run import FULL
 from dsgd.training.settings.run_fields import stopping_rule
@@ -93,7 +93,7 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         )
     ends = [history[-1] for history in histories if history[-1]["edge_lambda_max"] is not None]
     if any(row["edge_residual"] > UNSETTLED * abs(row["edge_lambda_max"]) for row in ends):
-        yield f"The sharpness has not converged in {LANCZOS_STEPS} Lanczos steps in some runs, and may be too low."
+        yield f"The sharpness has not converged in {plan.lanczos_steps} Lanczos steps in some runs, and may be too low."
     if len(arms) > 1:
         yield f"Every batch size gets the same {run.steps} steps, so a larger one sees more examples."
 

@@ -25,7 +25,11 @@ Rate = Literal["fixed", "scaled"]
 Total = int | str  # a total batch in examples, or "full"
 
 CENTRALIZED, ANTITHETIC, BASELINE = "centralized", "antithetic_rotation", "spectral_sam"
-LANCZOS_STEPS = 16
+LANCZOS_STEPS = 16  # of a plan without a tolerance
+MOST_LANCZOS_STEPS = 48
+# Of the sharpness's residual. The error is mostly far smaller, but a start vector that is nearly orthogonal to the top
+# eigenvector lets the iteration pause at the second eigenvalue.
+TOLERANCE = 0.005
 MOST_SEEDS = 1000
 
 
@@ -33,8 +37,8 @@ MOST_SEEDS = 1000
 class Plan:
     """A run and the measurements that are asked of it; `dsgd.equivalence` describes the arguments.
 
-    `extended` adds the antithetic twin and the shrinking deviations. Without it and `baseline`, the runs are those
-    that folders of dsgd 0.3 and the study `flatness` hold.
+    `extended` adds the antithetic twin and the shrinking deviations. With it or `adaptive`, Lanczos stops at
+    convergence. Without these and `baseline`, the runs are those that folders of dsgd 0.3 and the study `flatness` hold.
     """
 
     run: Run
@@ -47,6 +51,7 @@ class Plan:
     borrow_preconditioner: bool = False
     baseline: bool = False
     extended: bool = False
+    adaptive: bool = False
 
     def __post_init__(self) -> None:
         if not isinstance(self.run, Run):
@@ -94,14 +99,22 @@ class Plan:
         """Return the steps after which the gradients are compared."""
         return [*range(self.every, self.run.steps, self.every), self.run.steps]
 
+    @property
+    def lanczos_steps(self) -> int:
+        """Return the most Hessian products for one eigenvalue."""
+        return MOST_LANCZOS_STEPS if self.extended or self.adaptive else LANCZOS_STEPS
+
     @cached_property
     def runs(self) -> dict[Total, list[Run]]:
         """Return the runs of each total batch, ascending, one for each seed. The second twin is the SAM twin."""
+        sharpness = StabilityEdge(self.examples, self.lanczos_steps, replicas=False, every=self.every, twins=True)
+        if self.lanczos_steps != LANCZOS_STEPS:  # no figure draws the antithetic twin
+            sharpness = replace(sharpness, tolerance=TOLERANCE, final_twins=(ANTITHETIC,))
         metrics: list[Metric] = [
             Consensus(every=self.every),
             Accuracy(every=0, replicas=False),
             Explained(self.examples, every=self.every, shrink_at=halfway(self.steps) if self.extended else None),
-            StabilityEdge(self.examples, LANCZOS_STEPS, replicas=False, every=self.every, twins=True),
+            sharpness,
             *([Equivalence(probe_size=self.examples, every=self.every, trace_kinks=True)] if self.orders else []),
         ]
         # Two deviations can only be kept or swapped, so their rotated twin would be D-SGD itself.

@@ -203,7 +203,8 @@ class Equivalence:
             return found
 
         first = pieces[0]
-        examples = texts_at_once(first.network, first.y, points_at_once(Split(first.x, first.y), rows) * first.size)
+        points = points_at_once(Split(first.x, first.y), rows.new_empty(0, snapshot.network.size))
+        examples = texts_at_once(first.network, first.y, points * first.size)
         return Probe(
             rows,
             lambda row: sum((part(row) for part in parts[1:]), parts[0](row)),

@@ -74,7 +74,7 @@ class TrainingLoss:
         """Return the number of points that are differentiated together."""
         examples = min(examples_at_once(self.network, self.sets[0]), max(len(one.y) for one in self.sets))
         labels = examples * (self.sets[0].y.shape[1] if self.network.targets == "positions" else 1)
-        most = min(EXAMPLES_AT_ONCE // labels, NUMBERS_AT_ONCE // self.network.layout.d)
+        most = min(EXAMPLES_AT_ONCE // labels, NUMBERS_AT_ONCE // self.network.size)
         return max(1, texts_at_once(self.network, self.sets[0].y, most * examples) // examples)
 
     def at(self, points: Tensor, factor: float = 1.0) -> tuple[Tensor, Tensor]:

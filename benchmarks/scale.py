@@ -19,7 +19,7 @@ import torch
 from torch import Tensor, nn
 from torch._C._distributed_c10d import HashStore
 
-from dsgd.backends.local import keep_freed_memory
+from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.gossip import Distributed
 from dsgd.gossip.distributed.transport import Gloo
 from dsgd.study.equivalence.plan import Plan
@@ -35,7 +35,7 @@ from .simulated_gpu import Gpu, install
 
 CUDA, STEPS = torch.device("cuda"), 3
 TWINS: dict[str, dict[str, bool]] = {
-    "two": {},  # centralized and rotated
+    "two": {"adaptive": True},  # centralized and rotated
     "antithetic": {"extended": True},
     "baseline": {"extended": True, "baseline": True},  # the default of `dsgd equivalence`
 }
@@ -75,7 +75,12 @@ VARIANTS: dict[str, dict[str, Any]] = {  # further runs on which the estimate is
 
 def equivalence_run(n: int, twins: str = "two", examples: int = 4, **settings: Any) -> Run:
     """Return a run of `dsgd equivalence` on a ring; by default its parameters outweigh its activations."""
-    defaults = {"task": "digits", "model": Wide, "optimizer": {"name": "sgd", "momentum": 0.9}, "batch_size": 4}
+    defaults: dict[str, Any] = {
+        "task": "digits",
+        "model": Wide,
+        "optimizer": {"name": "sgd", "momentum": 0.9},
+        "batch_size": 4,
+    }
     run = Run(**defaults | {"topology": "ring", "n": n, "lr": 0.01, "steps": STEPS} | settings)
     return Plan(run, seeds=1, points=1, examples=examples, **TWINS[twins]).first  # type: ignore[arg-type]  # flags
 

@@ -11,18 +11,19 @@ from dsgd.backends import Backend
 from dsgd.backends.devices import using
 from dsgd.backends.local import LocalBackend, threads_for
 from dsgd.backends.processes import ProcessesBackend
-from dsgd.backends.ray_actors import RayBackend
+from dsgd.backends.ray_actors import USABLE_MEMORY, RayBackend
+from dsgd.ensemble.heap import keeping_freed_memory
 from dsgd.ensemble.threads import side_by_side
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
-from dsgd.metrics import Accuracy, Equivalence, Explained, Snapshot
+from dsgd.metrics import Accuracy, Equivalence, Explained, Snapshot, StabilityEdge
 from dsgd.metrics.accuracy import evaluate
 from dsgd.metrics.numerics.gradient_comparison import gradients_of_orders
 from dsgd.metrics.numerics.hessian import Hessian, NoHessian
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.metrics.numerics.training_hessian import training_hessian
 from dsgd.reports.formatting import duration
-from dsgd.study.equivalence.plan import LANCZOS_STEPS, Plan
+from dsgd.study.equivalence.plan import Plan
 from dsgd.training.engine.evaluation.finished_run import gradients_of
 from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.loop import check_finite
@@ -34,6 +35,7 @@ from dsgd.training.run import Run
 
 ENOUGH = 0.3  # seconds of timing for each kind of work
 MOST_CALLS = 10
+ADAPTIVE_PRODUCTS = 14  # typical of an eigenvalue with a tolerance, including its graph
 ASSUMED_GPU = 16e9  # bytes
 
 
@@ -104,12 +106,12 @@ def workers_of(run: Run, backend: Backend, in_study: bool) -> int:
     if backend.actors or not in_study:
         return backend.actors or run.n
     # A run of a sweep or study is one task if it fits one GPU.
-    return 1 if backend.device == "cpu" or fits_gpu(run, 1, 0.8 * (given_memory() or ASSUMED_GPU)) else run.n
+    return 1 if backend.device == "cpu" or fits_gpu(run, 1, USABLE_MEMORY * (given_memory() or ASSUMED_GPU)) else run.n
 
 
 def _seconds(plan: Plan, run: Run, backend: LocalBackend) -> float:
     """Estimate the seconds of one run."""
-    with using(device := backend.torch_device()):
+    with keeping_freed_memory(), using(device := backend.torch_device()):
         simulation = Simulation(replace(run, pretraining=Scratch()), Local(run.n), device)
         with side_by_side(threads_for(simulation.multiplications)):
             world = simulation.start()
@@ -145,10 +147,14 @@ def _seconds_of_measuring(plan: Plan, snapshot: Snapshot) -> float:
         exact = _timed(lambda: probe.grads(rows.double()).sum().item()) / len(rows)
         comparing += points * gradients_of_orders(probe, smooth) * exact
 
-    around = probe_losses(snapshot, plan.examples)[""]
-    sharpness = (1 + points * models) * _seconds_of_sharpness(around.hessian)
+    edge = next(one for one in plan.first.metrics if isinstance(one, StabilityEdge))
+    products = ADAPTIVE_PRODUCTS if edge.tolerance else edge.products + 1
+    eigenvalues = 1 + points * models - (points - 1) * len(snapshot.twins.keys() & edge.final_twins)
+    around = probe_losses(snapshot, plan.examples, float64=not edge.tolerance)[""]
+    sharpness = eigenvalues * products * _seconds_of_product(around.hessian)
+    around = replace(around)  # without its graphs
     if (training := training_hessian(snapshot, around)) is not None:
-        sharpness += (1 + points) * _seconds_of_sharpness(training)
+        sharpness += (1 + points) * products * _seconds_of_product(training)
 
     judged, some = snapshot.judged(), snapshot.test.head(plan.examples)
     example = _timed(lambda: evaluate(judged.network, judged.mean, some)[0].item()) / len(some.y)
@@ -156,9 +162,9 @@ def _seconds_of_measuring(plan: Plan, snapshot: Snapshot) -> float:
     return comparing + sharpness + judging
 
 
-def _seconds_of_sharpness(hessian: Hessian) -> float:
+def _seconds_of_product(hessian: Hessian) -> float:
     try:
-        return (LANCZOS_STEPS + 1) * _timed(lambda: hessian.products(hessian.point[None]).sum().item())
+        return _timed(lambda: hessian.products(hessian.point[None]).sum().item())
     except NoHessian:
         return 0.0  # the metric gives up as soon, and records the reason
 

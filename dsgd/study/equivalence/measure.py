@@ -133,6 +133,10 @@ def conduct(plans: Plans, store: KeptRuns, *, progress: bool = True, command: st
 
 def estimate(plans: Plans, folder: Path, backend: Backend) -> Cost:
     """Return the cost of the runs that the folder lacks, and write nothing."""
+    if not folder.exists():  # naming the runs' folders would take gradients of each seed's model
+        _check_start(plans, folder)
+        runs = [run for plan in plans.values() for seeded in plan.runs.values() for run in seeded]
+        return cost_of([*plans.values()], runs, backend)
     plans, placed = _prepared(plans, folder)
     return cost_of([*plans.values()], _missing(placed), backend)
 
@@ -141,8 +145,8 @@ def _missing(placed: Placed) -> list[Run]:
     return [run for label, run in placed.runs.items() if read_contents(placed.folders[label]).state not in RESULTS]
 
 
-def _prepared(plans: Plans, folder: Path) -> tuple[Plans, Placed]:
-    """Return the plans to follow in a folder, and their runs. Raise ValueError if they cannot start, or go there."""
+def _check_start(plans: Plans, folder: Path) -> None:
+    """Raise ValueError if a run cannot start, or the folder holds something else."""
     refuse_foreign(folder, EQUIVALENCE, "an earlier dsgd equivalence")
     for key, plan in plans.items():
         for total, seeded in plan.runs.items():
@@ -155,6 +159,11 @@ def _prepared(plans: Plans, folder: Path) -> tuple[Plans, Placed]:
                     if not plan.batches or error.knob != "batch_size":
                         raise
                     raise KnobError("batches", f"got {total}, which gives each replica a {error}") from None
+
+
+def _prepared(plans: Plans, folder: Path) -> tuple[Plans, Placed]:
+    """Return the plans to follow in a folder, and their runs. Raise ValueError if they cannot start, or go there."""
+    _check_start(plans, folder)
     placed = _placed(plans, folder)
     # Runs of dsgd 0.3 have fewer twins. Their folder goes on with those, so that no finished run is trained again.
     if Key() in plans and (folder / "runs").is_dir() and not any(map(Path.exists, placed.folders.values())):

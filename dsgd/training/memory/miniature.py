@@ -106,14 +106,17 @@ def course_of(run: Run, network: Network, replicas: int, workers: int, most: flo
         with harmless(), recorded(ledger.allocations):
             small = small_run(run, layout, min(fixed, FROZEN), buffers, any(norm_modes(network.module)))
             ledger.course.given = ledger.settle()
-            _measure(run, *_train(small, network, buffers, workers, ledger), ledger)
+            inputs = max(1, math.prod(run.task.data.load().train.shape))
+            _measure(run, *_train(small, network, inputs, buffers, workers, ledger), ledger)
     except Exception as error:  # the run itself will name the cause, if it has the same
         ledger.course.failure = ": ".join([type(error).__name__, *str(error).strip().splitlines()[:1]])
     ledger.settle()
     return ledger.course
 
 
-def _train(run: Run, real: Network, buffers: int, workers: int, ledger: _Ledger) -> tuple[Simulation, World]:
+def _train(
+    run: Run, real: Network, inputs: int, buffers: int, workers: int, ledger: _Ledger
+) -> tuple[Simulation, World]:
     """Start the small run, and take the steps that differ in their memory."""
     import torch
 
@@ -121,10 +124,10 @@ def _train(run: Run, real: Network, buffers: int, workers: int, ledger: _Ledger)
     started = start_network(run, data, getattr(torch, run.dtype), cpu)
     given = {one.name: getattr(started, one.name) for one in fields(started)}
     # The kernels are idle, but the engine still acts on the real way.
-    given |= {"way": real.way, "random": real.random}
+    given |= {"way": real.way, "random": real.random, "real_size": real.layout.d, "real_input_size": inputs}
     given |= {"buffers": Layout((BUFFERS,), ((buffers,),))} if buffers else {}
     given |= {"criterion": lambda outputs, y: outputs[..., 0]} if real.targets == "positions" else {}
-    network = IdleNetwork(**given, note=ledger.note, positions=data.train.y.shape[1:], real_size=real.layout.d)
+    network = IdleNetwork(**given, note=ledger.note, positions=data.train.y.shape[1:])
     ledger.course.modules = ledger.settle()
     worker = LoneWorker(run, workers, cpu) if workers > 1 else None
     simulation = Simulation(run, worker or Local(run.n), cpu, network=network)
@@ -178,6 +181,8 @@ def _measure(run: Run, simulation: Simulation, world: World, ledger: _Ledger) ->
 
     for metric in simulation.run.metrics:
         ledger.allocations.renew()
+        # Idle gradients are equal, which sends `explained` to float64. Real ones do so if the loss is smooth.
+        ledger.if_smooth = isinstance(metric, Explained) and not metric.smooth
         try:
             measure(metric)
         except OverflowError:
@@ -286,6 +291,7 @@ class _Ledger:
         self._cuda, self._stage = cuda, self.course.stages[STAGES[0]]
         self._taken = dict.fromkeys(get_args(Kind), 0.0)
         self._kept = self._total = 0.0
+        self.if_smooth = False
 
     def settle(self) -> float:
         """Take in the latest changes, and return the bytes that are taken now."""
@@ -303,4 +309,5 @@ class _Ledger:
         self._stage.peak = taken
 
     def note(self, work: Work) -> None:
+        work = work._replace(if_smooth=self.if_smooth)
         self._stage.beside[work] = max(self.settle(), self._stage.beside.get(work, 0))

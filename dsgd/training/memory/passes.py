@@ -16,6 +16,8 @@ from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.modules.modes import start_training
 from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
+from dsgd.metrics import Explained
+from dsgd.metrics.numerics.kinks import noting_kinks
 from dsgd.models.own import sharing
 from dsgd.training.engine.initialization import start_row
 from dsgd.training.memory.allocations import Allocations, harmless, recorded
@@ -54,16 +56,19 @@ class Passes:
         growths: The growth for each order.
         outputs: The bytes of one example's outputs.
         item: The bytes of a number in these passes.
+        smooth: The loss counts as smooth.
     """
 
     ways: dict[int, str]
     growths: dict[int, Growth]
     outputs: float
     item: int
+    smooth: bool
 
     def bytes_of(self, work: Work, threads: int) -> float:
         """Return the most that the kernels hold for this work, beside the gradients that they return."""
-        way, one = self.ways[work.order], self.growths[work.order].peak(work.examples) * work.item / self.item
+        way, one = self.ways[work.order], self.growths[work.order].peak(work.examples)
+        one *= work.item / self.item if self.smooth or not work.if_smooth else 1
         if way in ONE_BY_ONE:
             # The outputs of all rows are stacked, and the loss takes as much again.
             gathered = 0 if work.order else 2 * work.rows * work.examples * self.outputs
@@ -144,4 +149,9 @@ def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float, hessia
     if hessian:
         with suppress(RuntimeError):  # without a second derivative, products are differences of gradients
             growths[2] = Growth(*(course(count, 2) for count in FEW))
-    return Passes({0: judging.way, 1: training.way, 2: "plain"}, growths, outputs, x.element_size())
+    smooth = run.smooth
+    if not smooth and any(isinstance(metric, Explained) for metric in run.metrics):
+        with recorded(Allocations(most)), noting_kinks() as kinks:
+            Plain(network).once(row[0], network.inputs(x, y)[: FEW[0]], y[: FEW[0]])
+        smooth = not kinks
+    return Passes({0: judging.way, 1: training.way, 2: "plain"}, growths, outputs, x.element_size(), smooth)

@@ -48,12 +48,14 @@ class Work(NamedTuple):
     """A call of the kernels: so many examples pass through each of so many rows.
 
     `order` is 0 for outputs, 1 for a gradient, 2 for a Hessian product. A number has `item` bytes.
+    `if_smooth` means that it has them only for a smooth loss, and else those of the run's dtype.
     """
 
     rows: int
     examples: int
     order: int
     item: int
+    if_smooth: bool = False
 
 
 def small_run(run: Run, layout: Layout, frozen: int, buffers: int, normalizes: bool) -> Run:
@@ -102,7 +104,7 @@ def is_tried(metric: Metric) -> bool:
 
 def _shortened(metric: Metric, run: Run) -> Metric:
     """Return the metric without repetitions that take no more memory."""
-    if isinstance(metric, Explained):  # idle gradients are equal, so it turns to float64, as any measurement may
+    if isinstance(metric, Explained):
         return replace(metric, shrink_at=None, smooth=run.smooth if metric.smooth is None else metric.smooth)
     return replace(metric, products=min(3, metric.products)) if isinstance(metric, StabilityEdge) else metric
 
@@ -196,11 +198,15 @@ class IdleNetwork(Network):
     note: Callable[[Work], None] = field(default=print, repr=False)
     positions: tuple[int, ...] = ()
     real_size: int = 0
+    real_input_size: int = 1
     graphs: WeakKeyDictionary[object, int] = field(default_factory=WeakKeyDictionary, repr=False)  # their examples
 
     @property
     def size(self) -> int:
         return self.real_size
+
+    def input_size(self, x: Tensor) -> int:
+        return self.real_input_size
 
     def dtype_of(self, name: str) -> torch.dtype:
         return self.module.get_buffer(name).dtype

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import ctypes
-import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dsgd.backends.devices import check_device, torch_device, using
+from dsgd.ensemble.heap import keep_freed_memory as keep_freed_memory
+from dsgd.ensemble.heap import keeping_freed_memory
 from dsgd.ensemble.resources import available
 from dsgd.ensemble.threads import side_by_side, usable_cores
 from dsgd.errors import Diverged
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     import torch
 
 SMALL_STEP = 10**8  # multiplications; below, threads wait for each other longer than they compute
-M_TRIM_THRESHOLD, M_MMAP_MAX, M_ARENA_MAX = -1, -4, -8  # glibc's malloc.h
 
 
 @dataclass(frozen=True)
@@ -46,8 +45,7 @@ class LocalBackend:
         world: World | None = None,
         keeper: Keeper | None = None,
     ) -> Result:
-        keep_freed_memory()
-        with using(device := self.torch_device()):
+        with keeping_freed_memory(), using(device := self.torch_device()):
             room = _room_for(run, device)
             simulation = Simulation(run, Local(run.n), device)
             room.check(run, layout=simulation.network.layout)
@@ -70,8 +68,7 @@ class LocalBackend:
         `worlds` are the states of all runs after one step, to continue from. `keepers` save their checkpoints. A run
         whose keeper is None is not evaluated: it only keeps the stack at its size, on which the rounding depends.
         """
-        keep_freed_memory()
-        with using(device := self.torch_device()):
+        with keeping_freed_memory(), using(device := self.torch_device()):
             room = _room_for(runs[0], device)
             batch = BatchedRuns(runs, device)
             room.check(runs[0], sum(run.n for run in runs), batch.simulations[0].network.layout)
@@ -98,19 +95,3 @@ def threads_for(multiplications: int) -> int:
     import torch
 
     return 1 if multiplications < SMALL_STEP else min(torch.get_num_threads(), usable_cores())
-
-
-def keep_freed_memory() -> None:
-    """Ask glibc to reuse freed memory instead of returning it to the system, until the process ends.
-
-    A step allocates and frees matrices of the ensemble's size. The system clears each new page at first touch, which
-    takes longer than computing what is written there.
-    """
-    if sys.platform != "linux":
-        return
-    library = ctypes.CDLL(None)
-    if hasattr(library, "mallopt"):
-        library.mallopt(M_MMAP_MAX, 0)
-        # The heaps of other threads end at 64 MB, and larger tensors would be mapped anew each time.
-        library.mallopt(M_ARENA_MAX, 1)
-        library.mallopt(M_TRIM_THRESHOLD, -1)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.backends.groups import Group, Receiver, RemoteGroup, train_group
 from dsgd.backends.processes import pickled
 from dsgd.backends.supervisor import PlaceLost
+from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.threads import usable_cores
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.platforms import leave_signals_to_parent, on_windows
@@ -90,6 +91,7 @@ def _work(
 
     import torch
 
+    keep_freed_memory()
     torch.set_num_threads(threads)
     if gpu is not None:
         torch.cuda.set_device(gpu)

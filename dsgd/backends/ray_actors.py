@@ -5,34 +5,45 @@ from __future__ import annotations
 import math
 import time
 import warnings
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from functools import partial
+from types import SimpleNamespace
+from typing import Any
 
 from dsgd.backends.devices import DEVICES, cuda_versions
-from dsgd.backends.groups import Group
+from dsgd.backends.groups import Group, train_group
 from dsgd.backends.processes import CarrierChoice, carrier_of, check_count, check_messages, check_terms
 from dsgd.backends.ray_cluster import check_address, connected, is_own_cluster
 from dsgd.backends.ray_fleet import SHORTEST_WAIT, Actors, Needs, Placement
-from dsgd.backends.ray_tasks import gpus_have_cuda, spread
+from dsgd.backends.ray_tasks import gpus_have_cuda, smallest_gpu, spread
 from dsgd.backends.recording import Recorded, RecordedGroup
+from dsgd.backends.session import Session, session_of
 from dsgd.backends.supervisor import BackendError, Terms, supervise
 from dsgd.errors import bad_value, check_least
 from dsgd.platforms import needs_posix
 from dsgd.training.engine.batched_runs import packs
 from dsgd.training.engine.loop import Keeper, Observer, Result, complete
 from dsgd.training.engine.simulation import World
+from dsgd.training.memory import fits_gpu, given_memory
+from dsgd.training.memory.room import in_bytes
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import check
+
+USABLE_MEMORY = 0.8  # of a GPU: the estimate leaves out CUDA's context, cuDNN's workspaces and fragmentation
+ANY_GPU = 2e9  # bytes; for a run that needs less, the cluster is not asked for the size of its GPUs
 
 
 @dataclass(frozen=True)
 class RayBackend:
     """Train in Ray actors, on a cluster or on this machine.
 
-    - `actors`: the number of actors; 0 starts as many as fit
+    - `actors`: the number of actors; 0 starts as many as fit. In a sweep, 0 trains each run in a task, unless it does
+      not fit one GPU.
     - `address`: host:port of a running cluster, "auto" for the one on this machine, or "local", which starts a cluster
-      here for this run
+      here for this command or call
     - `device`: cpu, cuda, or auto, which uses GPUs if there are any that torch can use
     - `cpus`: the cores of each actor
     - `gpus`: the GPUs of each actor; 0 takes one if the cluster has that many, else an equal share
@@ -92,22 +103,35 @@ class RayBackend:
     ) -> Result:
         self.check(run)
         check(run)
-        with connected(self.address, self.insecure_cluster, self.actors * self.cpus):
+        with self._session() as session:
             gpus = self._gpus()
             observers = complete(observers)
             fleet = self._grown(gpus, partial(_tell_scaling, observers))
-            terms = Terms(
-                self.actors or max(1, min(run.n, fleet.room())),
-                device="cuda" if gpus else "cpu",
-                carrier=carrier_of(self, gpus >= 1),
-                threads=max(1, int(self.cpus)),
-                timeout=self.timeout,
-                restarts=self.restarts,
-                patience=self.straggler_timeout or None,
-                trial_timeout=self.timeout,
-                insists=self.carrier == "nccl",
-            )
-            return supervise(fleet, terms, run, observers, world, keeper)
+            count = self.actors or max(1, min(run.n, fleet.room() + len(session.workers)))
+            return supervise(fleet, self._terms(count, gpus), run, observers, world, keeper, session)
+
+    @contextmanager
+    def _session(self) -> Iterator[Session]:
+        """Yield the session, connected to the cluster."""
+        with session_of(self) as session:
+            # In later runs this finds the open connection, and only checks that the head answers.
+            cpus = max(1, self.actors) * self.cpus
+            session.connection.enter_context(connected(self.address, self.insecure_cluster, cpus))
+            yield session
+
+    def _terms(self, count: int, gpus: float, least: int = 0) -> Terms:
+        return Terms(
+            count,
+            device="cuda" if gpus else "cpu",
+            carrier=carrier_of(self, gpus >= 1),
+            threads=max(1, int(self.cpus)),
+            timeout=self.timeout,
+            restarts=self.restarts,
+            patience=self.straggler_timeout or None,
+            trial_timeout=self.timeout,
+            insists=self.carrier == "nccl",
+            least=least,
+        )
 
     @property
     def spreads(self) -> bool:
@@ -130,9 +154,52 @@ class RayBackend:
             pass
 
     def _tasks(self, groups: Sequence[Group], stopping: Callable[[], bool]) -> Iterator[int]:
-        with connected(self.address, self.insecure_cluster, self.cpus):
-            gpus = self._grown(self._gpus(), warnings.warn).needs.gpus
-            yield from spread(groups, stopping, self.cpus, gpus, self.restarts)
+        with self._session() as session:
+            fleet = self._grown(self._gpus(), warnings.warn)
+            large = self._too_large(groups, fleet, session)
+
+            def train(terms: Terms, run: Run, observers: Iterable[Observer], *saved: Any) -> Result:
+                self.check(run)
+                check(run)
+                observers, (world, keeper) = complete(observers), saved or (None, None)
+                _tell_scaling(
+                    observers,
+                    f"a run of {run.n} replicas does not fit one GPU of {in_bytes(session.gpu_bytes or 0)}, "
+                    f"so it is spread over up to {terms.count} actors (backend.actors sets their number)",
+                )
+                return supervise(fleet, terms, run, observers, world, keeper, session)
+
+            # The run with most actors comes first, so that the others find theirs started.
+            for index in sorted(large, key=lambda index: -large[index].count):
+                if not stopping():
+                    train_group(SimpleNamespace(train=partial(train, large[index])), groups[index])
+                    yield index
+            if (rest := [index for index in range(len(groups)) if index not in large]) and not stopping():
+                session.end_workers()  # the tasks need their GPUs
+                for k in spread([groups[k] for k in rest], stopping, self.cpus, fleet.needs.gpus, self.restarts):
+                    yield rest[k]
+
+    def _too_large(self, groups: Sequence[Group], fleet: Actors, session: Session) -> dict[int, Terms]:
+        """Return the actors for each run that does not fit one GPU, by the index of its group.
+
+        Such runs train one after another, so each takes all GPUs. A busy cluster must offer the fewest that it fits.
+        """
+        gpus, given = fleet.needs.gpus, given_memory()
+        capacity, share = fleet.capacity() if gpus else 0, min(1, gpus)
+        needed, large = dict[str, int](), {}
+        for index, (run, *stacked) in enumerate(group.runs for group in groups):
+            if stacked or (count := min(run.n, capacity)) < 2:  # only small runs are stacked
+                continue
+            if (kind := repr(replace(run, seed=0))) not in needed:
+                needed[kind] = 1
+                if given or not fits_gpu(run, 1, ANY_GPU * share):
+                    session.gpu_bytes = session.gpu_bytes or given or share * smallest_gpu(max(self.timeout, self.wait))
+                    fits = partial(fits_gpu, run, size=USABLE_MEMORY * session.gpu_bytes)
+                    # If no number fits, this gives `count`, and the actors' own check of their memory decides.
+                    needed[kind] = 1 if fits(1) else 2 + bisect_left(range(2, count), True, key=fits)
+            if needed[kind] > 1:
+                large[index] = self._terms(count, gpus, needed[kind])
+        return large
 
     def _grown(self, gpus: float, tell: Callable[[str], None]) -> Actors:
         """Return the source of actors, once a running cluster has the GPUs for them; `tell` announces a wait."""

@@ -80,6 +80,16 @@ class Actors:
         free = ray.available_resources()
         return int(min((free.get(name, 0) // amount for name, amount in self.bundle.items() if amount), default=1))
 
+    def capacity(self) -> int:
+        """Return how many actors fit into the cluster's nodes when nothing else runs there."""
+        import ray
+
+        nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
+        each = [int(min(node.get(name, 0) / amount for name, amount in self.bundle.items())) for node in nodes]
+        if self.needs.placement == "STRICT_SPREAD":
+            return sum(map(bool, each))
+        return max(each) if self.needs.placement == "STRICT_PACK" else sum(each)
+
     def _still_silent(self) -> list[str]:
         import ray
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -13,6 +14,7 @@ from dsgd.backends.groups import Group, Receiver, RemoteGroup, fail_group, train
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.supervisor import BackendError
 from dsgd.backends.worker import Hello, check_versions, hello
+from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.storage.host import environment
 from dsgd.training.provenance.plugins import Plugin, carried
@@ -131,6 +133,40 @@ def _sees_cuda() -> tuple[bool, str | None]:
     return torch.cuda.is_available(), unused_gpu()
 
 
+def smallest_gpu(seconds: float) -> float:
+    """Return the bytes of the cluster's smallest GPU, since the driver may have none. One task asks on each node.
+
+    Nodes whose GPUs stay busy for so many seconds are left out. If none answers, warn and return infinity.
+    """
+    import ray
+    from ray.exceptions import RayError
+    from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+    task, sizes = task_of(_gpu_bytes, cpus=0, gpus=SLIVER, restarts=0), []
+    nodes = [node["NodeID"] for node in ray.nodes() if node["Alive"] and node["Resources"].get("GPU")]
+    asked = [task.options(scheduling_strategy=NodeAffinitySchedulingStrategy(k, soft=False)).remote() for k in nodes]
+    try:
+        for reference in ray.wait(asked, num_returns=len(asked), timeout=seconds)[0]:
+            with suppress(RayError):
+                sizes.append(ray.get(reference))
+    finally:
+        for reference in asked:
+            ray.cancel(reference, force=True)
+    if not sizes:
+        warnings.warn(
+            f"no GPU of the cluster reported its memory within {seconds:g} s, so each run gets one GPU; "
+            "set backend.actors to spread the runs, or DSGD_MEMORY to the gigabytes of a GPU",
+            stacklevel=2,
+        )
+    return float(min(sizes, default=math.inf))
+
+
+def _gpu_bytes() -> int:
+    import torch
+
+    return torch.cuda.mem_get_info()[1]
+
+
 def _train(
     sent: tuple[tuple[Plugin, ...], list[Run]],
     index: int,
@@ -155,6 +191,7 @@ def _train(
         return bytes(asked.future().result())
 
     check_versions([owner, hello()])
+    keep_freed_memory()
     torch.set_num_threads(threads)
     with flags.applied():
         train_group(LocalBackend(device), RemoteGroup(sent[1], send), environment(device))

@@ -13,10 +13,10 @@ from __future__ import annotations
 import time
 import warnings
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
+from dsgd.backends.session import Session
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
 from dsgd.declarations import declared
 from dsgd.ensemble.torch_flags import TorchFlags
@@ -75,7 +75,8 @@ class Terms:
     Each of `count` workers has `threads` threads. A silent worker is lost after `timeout` seconds, or `start_timeout`
     while it starts. After more than `restarts` losses the run fails. With `patience`, a gossip step skips a worker that
     is late by so many seconds, and counts it. The trial of NCCL may take `trial_timeout` seconds. If it fails, the
-    run goes on with gloo, unless it `insists` on its carrier.
+    run goes on with gloo, unless it `insists` on its carrier. With `least`, a run starts on as few workers if there is
+    no room for more.
     """
 
     count: int
@@ -88,6 +89,7 @@ class Terms:
     patience: float | None = None
     trial_timeout: float = 30.0
     insists: bool = False
+    least: int = 0
 
 
 def supervise(
@@ -97,8 +99,12 @@ def supervise(
     observers: Iterable[Observer] = (),
     world: World | None = None,
     keeper: Keeper | None = None,
+    session: Session | None = None,
 ) -> Result:
     """Train a run on remote workers and return its result.
+
+    The run takes the workers of the `session` and leaves them to the next run. After any error they are ended, also
+    after a divergence: a worker may then still wait for a peer, and a GPU stays unusable after a CUDA error.
 
     Raises:
         BackendError: More workers were lost than the terms allow, or NCCL fails and they insist on it.
@@ -110,12 +116,23 @@ def supervise(
     audience = Audience(
         complete(observers), keeper, world, world is not None and (world.last or world.step == run.steps)
     )
-    left, nccl_passed = terms.restarts, False
+    session, left, least = session or Session(), terms.restarts, terms.least or terms.count
+    # cuBLAS reads the setting that makes it deterministic only once in a process.
+    deterministic = run.deterministic and terms.device != "cpu"
+    suitable = len(session.workers) >= least and session.deterministic == deterministic
+    if not (suitable and _all_answer(session.workers, "report", terms.timeout)):  # an idle worker's loss is no restart
+        session.end_workers()
+    session.deterministic = deterministic
     while True:
-        workers = fleet.places(terms.count, terms.count if left == terms.restarts else 1)
-        attempt = Attempt(workers, terms, run, audience, nccl_passed)
+        if session.nccl_works is False:
+            terms = replace(terms, carrier="gloo")
+        session.workers = session.workers or fleet.places(terms.count, least if left == terms.restarts else 1)
+        workers, reusable = session.workers[: terms.count], False
         try:
-            return attempt.result()
+            result = Attempt(workers, terms, run, audience, session).result()
+            shrunk = left < terms.restarts and len(workers) < terms.count  # the next run asks for all again
+            reusable = session.backend is not None and not shrunk and _all_answer(workers, "reset", terms.timeout)
+            return result
         except NcclFailed as failure:
             audience.stop_if_wished(str(failure))
             if terms.insists:
@@ -124,7 +141,7 @@ def supervise(
                     f"{NCCL_REMEDY}"
                 ) from None
             audience.without_nccl(str(failure))
-            terms = replace(terms, carrier="gloo")
+            session.nccl_works = False
         except PlaceLost as lost:
             audience.stop_if_wished(str(lost))
             audience.lost(str(lost), left)
@@ -133,10 +150,20 @@ def supervise(
                     f"{lost}; gave up after {terms.restarts} restart{'s' * (terms.restarts != 1)} "
                     "(raise backend.restarts to allow more)"
                 ) from None
-            left, nccl_passed = left - 1, attempt.nccl_passed
+            left -= 1
         finally:
-            with ThreadPoolExecutor(len(workers)) as together:  # those that do not answer are waited for once
-                list(together.map(lambda place: place.end(), workers))
+            if not reusable:
+                session.end_workers()
+
+
+def _all_answer(workers: Sequence[Place], method: str, timeout: float) -> bool:
+    """Call a method on all workers; return False if one fails or is lost."""
+    try:
+        for answer in [worker.ask(method) for worker in workers]:
+            answer(timeout)
+    except (PlaceLost, BackendError):
+        return False
+    return True
 
 
 class Audience:
@@ -229,13 +256,11 @@ class Audience:
 
 
 class Attempt:
-    """One attempt to finish a run on the given workers. `nccl_passed` says that a trial of this run has passed."""
+    """One attempt to finish a run on the given workers. The `session` notes that NCCL has passed a trial."""
 
-    def __init__(
-        self, places: Sequence[Place], terms: Terms, run: Run, audience: Audience, nccl_passed: bool = False
-    ) -> None:
+    def __init__(self, places: Sequence[Place], terms: Terms, run: Run, audience: Audience, session: Session) -> None:
         self.places, self.terms, self.audience = places, terms, audience
-        self.run, self.nccl_passed = run, nccl_passed
+        self.run, self.session = run, session
         self._stop_asked = False
 
     def result(self) -> Result:
@@ -283,7 +308,7 @@ class Attempt:
         )
         if terms.carrier == "nccl":
             self._try_nccl(job, (host, port))
-            self.nccl_passed = True
+            self.session.nccl_works = True
         world, answers = self.audience.world, []
         for k, (place, block) in enumerate(zip(self.places, job.blocks, strict=True)):
             own = world and share_of(self.run, world, block)
@@ -310,7 +335,7 @@ class Attempt:
                 time.sleep(LONGEST_PAUSE)
         except PlaceLost as lost:
             # A fault in NCCL can end its process, or freeze it whole. Where NCCL has worked, a preemption is likelier.
-            if self.nccl_passed:
+            if self.session.nccl_works:
                 raise
             raise NcclFailed(str(lost)) from None
 

@@ -6,6 +6,7 @@ snapshots and checkpoints travel to the supervisor with the next report.
 
 from __future__ import annotations
 
+import gc
 import os
 import socket
 import sys
@@ -17,6 +18,8 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.backends.devices import gpus_of, load_torch
 from dsgd.declarations import declared
+from dsgd.ensemble.heap import WORTH_RELEASING, keep_freed_memory, release_freed_memory
+from dsgd.ensemble.params import shared_mask
 from dsgd.ensemble.resources import available
 from dsgd.ensemble.state import mapped
 from dsgd.ensemble.torch_flags import TorchFlags
@@ -25,6 +28,7 @@ from dsgd.errors import Diverged
 from dsgd.gossip import Distributed, PeerLost
 from dsgd.gossip.distributed.exchange import Blocks
 from dsgd.gossip.links import LinksTraits
+from dsgd.gradients.covariance import _recorded
 from dsgd.metrics import Values
 from dsgd.storage.snapshots import own_leaves
 from dsgd.training.engine.checkpoint_schedule import state_bytes
@@ -147,6 +151,7 @@ class Rank:
     def __init__(self) -> None:
         self._sitting = Sitting()
         self._store: Store | None = None
+        self._training: Thread | None = None
 
     def hello(self) -> Hello:
         load_torch()  # now all workers do it at the same time
@@ -182,8 +187,24 @@ class Rank:
     def begin(self, job: Job, me: int, host: str, store: tuple[str, int], world: World | None) -> None:
         """Start training as worker number `me`, listening on `host`, from the beginning or from the state `world`."""
         self._sitting = Sitting(self._store, self._sitting.transport)
-        Thread(target=train, args=(self._sitting, job, me, host, self._store or store, world), daemon=True).start()
-        self._store = None
+        arguments = self._sitting, job, me, host, self._store or store, world
+        self._training, self._store = Thread(target=train, args=arguments, daemon=True), None
+        self._training.start()
+
+    def reset(self) -> None:
+        """Free the memory and the process group of a run that all workers have finished. All must call it."""
+        import torch
+
+        assert self._training
+        self._training.join()
+        if self._sitting.transport:
+            torch.distributed.destroy_process_group()
+        self._sitting = Sitting(self._sitting.store)  # NCCL polls the store until a peer has left the group too
+        for cached in (shared_mask, _recorded):  # they keep tensors of the model's size on the device
+            cached.cache_clear()
+        gc.collect()
+        release_freed_memory(WORTH_RELEASING)
+        torch.cuda.empty_cache()
 
     def report(self) -> Report:
         return self._sitting.report()
@@ -236,7 +257,7 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
 def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None) -> Result:
     import torch
 
-    from dsgd.backends.local import keep_freed_memory, threads_for
+    from dsgd.backends.local import threads_for
     from dsgd.ensemble.threads import side_by_side
 
     torch.set_num_threads(job.threads)
@@ -253,6 +274,7 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
     replicas = job.run.n if shared else len(job.blocks[me])
     if not (shared and me) and (tight := room.judge(job.run, replicas, simulation.network.layout)):
         sitting.tell("tight", tight)
+    transport.await_all()  # the estimate of a large model can take longer than the timeout
     with side_by_side(threads_for(simulation.multiplications)):
         keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job)
         return simulate(simulation, ((_Asker if job.asks_to_stop else _Teller)(sitting),), world, keeper)

@@ -17,6 +17,7 @@ from dsgd._version import __version__
 from dsgd.cli import output
 from dsgd.cli.commands import COMMANDS
 from dsgd.cli.failures import told
+from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
 from dsgd.training.provenance.plugins import place_of
@@ -92,6 +93,7 @@ def script() -> None:
     """
     _print_any_character()
     _show_warnings_once()
+    keep_freed_memory()
     status = main()
     if status in (INTERRUPTED, TERMINATED):
         sys.stdout.flush()

@@ -117,6 +117,7 @@ def conduct(
         StudyError: The report failed, or some runs did. The others are finished and stored, and the next call retries.
     """
     from dsgd.backends.local import LocalBackend
+    from dsgd.backends.session import reusing_workers
     from dsgd.recording.checkpointing import Keeping
     from dsgd.study.sweeps.trainer import KeptRuns
 
@@ -135,7 +136,7 @@ def conduct(
     backend, keeping = backend or LocalBackend(), Keeping(checkpoint_every)
     kept = KeptRuns(folder, backend, workers, runs_a_worker, keeping, lambda _: observers, track, progress, accepts)
     asked = Asked(study, preset, settings, tuple(words), began, tuple(where), bool(words) or not changes, key=key)
-    with locked(folder):
+    with locked(folder), reusing_workers():
         if portable.is_carried(folder):
             portable.unpack(folder)
         try:

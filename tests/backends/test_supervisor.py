@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 import torch
 
+from dsgd.backends.session import Session
 from dsgd.backends.supervisor import Attempt, Audience, BackendError, PlaceLost, Terms, supervise
 from dsgd.backends.worker import Hello, VersionError, hello
 from dsgd.ensemble.threads import in_thread
@@ -195,5 +196,5 @@ def test_the_workers_of_a_node_get_neighbouring_blocks(small):
 
         return SimpleNamespace(host=host, ask=ask)
 
-    Attempt([*map(place, "abab")], Terms(4), run, Audience((), None, None))._begin()
+    Attempt([*map(place, "abab")], Terms(4), run, Audience((), None, None), Session())._begin()
     assert held == {"a": [0, 1, 2, 3], "b": [4, 5, 6, 7]}

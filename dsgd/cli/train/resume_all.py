@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from dsgd.backends.session import reusing_workers
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import BEGUN_BY, programs_in, stored_command
 from dsgd.cli.results.run_status import call_for_all
@@ -72,7 +73,8 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
             )
             trainer.request_of(placed).write(folder)  # after an interruption, all runs must have the new length
             jobs.append((trainer, placed))
-        outcomes = [train_placed(*job) for job in jobs]
+        with reusing_workers():
+            outcomes = [train_placed(*job) for job in jobs]
 
         error = next((error for _, error in outcomes if error), "")
         if sweep:

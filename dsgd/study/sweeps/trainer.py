@@ -17,6 +17,7 @@ from dsgd.backends.devices import gpus_of
 from dsgd.backends.groups import train_group
 from dsgd.backends.pool import train_in_pool
 from dsgd.backends.recording import replay
+from dsgd.backends.session import reusing_workers
 from dsgd.backends.supervisor import PlaceLost
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
@@ -248,7 +249,8 @@ class KeptRuns:
         packs = self._packs(placed, labels, [*missing])
         gpus = _gpus(self.backend) if self.workers > 1 else []
         workers = min(self.workers, max(len(missing) // self.runs_a_worker, min(len(gpus), len(packs))))
-        with wishing("within a few steps") if saves and not self.temporary else nullcontext(Wish()) as wish:
+        signals = wishing("within a few steps") if saves and not self.temporary else nullcontext(Wish())
+        with signals as wish, reusing_workers():
             stacks = [RecordedStack([*map(member, pack)], wish, ended, saves) for pack in packs]
             try:
                 if traits.spreads and traits.train_groups:

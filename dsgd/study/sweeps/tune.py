@@ -13,6 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
+from dsgd.backends.session import reusing_workers
 from dsgd.data import HeldOut, IndexLists
 from dsgd.data.derived.held_out import HeldOutRows
 from dsgd.data.files.table_examples import Rows
@@ -128,7 +129,8 @@ def tune(
     with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(Path(out) / TUNING) as folder:
         how: dict[str, Any] = {"keeping": Keeping(checkpoint_every, final_state_mb=0), "temporary": out is None}
         kept = KeptRuns(Path(folder), named_backend(backend), workers, accepts_divergence=True, **how)
-        choices, criterion, found = trials.tuned(arms, rates, partial(train_runs, kept=kept, progress=progress))
+        with reusing_workers():
+            choices, criterion, found = trials.tuned(arms, rates, partial(train_runs, kept=kept, progress=progress))
     _check(choices)
     _warn_of_misses(choices, criterion, found)
     each: dict[Key, dict[str, Any]] = grid(dict, **values)

@@ -1,0 +1,82 @@
+"""Keep a backend's workers and its connection through all runs of a command or library call."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from dsgd.backends.supervisor import Place
+
+
+@dataclass
+class Session:
+    """The resources that the runs of one backend share, and what they have learned about its machines.
+
+    Args:
+        backend: The backend. None for a session of one run, whose workers end with it.
+        connection: Holds the connection to a cluster.
+        workers: The workers that are alive. Between runs they hold no training state.
+        deterministic: The workers were started for a deterministic run on GPUs.
+        nccl_works: The outcome of the last trial of NCCL; None before the first.
+        gpu_bytes: The memory of the cluster's smallest GPU; None until a run needs to know it.
+    """
+
+    backend: object = None
+    connection: ExitStack = field(default_factory=ExitStack)
+    workers: list[Place] = field(default_factory=list)
+    deterministic: bool = False
+    nccl_works: bool | None = None
+    gpu_bytes: float | None = None
+
+    def end_workers(self) -> None:
+        """End all workers at the same time, so that those that do not answer are waited for once."""
+        workers, self.workers = self.workers, []
+        with ThreadPoolExecutor(max(1, len(workers))) as together:
+            list(together.map(lambda worker: worker.end(), workers))
+
+    def close(self) -> None:
+        """End the workers, and then the connection."""
+        with self.connection:
+            self.end_workers()
+
+
+_IDLE: ContextVar[list[Session] | None] = ContextVar("idle", default=None)  # holds the session between two runs
+
+
+@contextmanager
+def reusing_workers() -> Iterator[None]:
+    """Let the runs of this thread share workers and connection, which end with the outermost such block."""
+    if _IDLE.get() is not None:
+        yield
+        return
+    token = _IDLE.set(idle := list[Session]())
+    try:
+        yield
+    finally:
+        _IDLE.reset(token)
+        for session in idle:
+            session.close()
+
+
+@contextmanager
+def session_of(backend: object) -> Iterator[Session]:
+    """Yield the session in which a backend trains: inside `reusing_workers` that of its previous run."""
+    idle = _IDLE.get()
+    if idle is None:
+        with closing(Session()) as session:
+            yield session
+        return
+    if idle and idle[0].backend != backend:  # the new backend may need the same GPUs, or another cluster
+        idle.pop().close()
+    session = idle.pop() if idle else Session(backend)
+    token = _IDLE.set(None)  # a run that a callback starts gets workers of its own
+    try:
+        yield session
+    finally:
+        idle.append(session)
+        _IDLE.reset(token)

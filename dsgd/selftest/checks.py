@@ -60,6 +60,7 @@ CHECKS = {
     "bf16": Check(training.bfloat16, "take precision=full or precision=tf32"),
     "compile": Check(training.compiled, "leave compile=false", seconds=600),
     "fused-optimizer": Check(training.fused_optimizer, "leave fused=True out, or take optimizer=adamw"),
+    "algorithms": Check(training.algorithms, f"for the setting that is off, {ON_CPU}"),
     "recurrent": Check(training.recurrent, "measure recurrent models after the run, by result.measure on the CPU"),
     "same-bits": Check(partial(training.repeats, False), ON_CPU),
     "deterministic": Check(partial(training.repeats, True), "expect runs on this card to agree up to rounding only"),

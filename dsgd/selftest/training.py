@@ -82,6 +82,19 @@ def fused_optimizer() -> Finding:
     return _against_cpu(FLOAT32, {"AdamW": small_run(optimizer=partial(torch.optim.AdamW, fused=True))})
 
 
+def algorithms() -> Finding:
+    """Train with a compressor, a robust rule, push-sum and asynchronous gossip, which have kernels of their own."""
+    # Which numbers top_k or sign send depends on the rounding. The indices of random_k must be the CPU's.
+    compressor = {"name": "random_k", "share": 0.5, "on_device": True}
+    runs = {
+        "random_k": small_run(algorithm={"name": "choco", "compressor": compressor}),
+        "median": small_run(n=5, topology="complete", aggregation="median"),
+        "push_sum": small_run(n=5, algorithm="push_sum", topology="exponential"),
+        "ad_psgd": small_run(n=4, algorithm="ad_psgd"),
+    }
+    return _against_cpu(FLOAT32, runs)
+
+
 def recurrent() -> Finding:
     """Measure an LSTM: cuDNN has neither second derivatives for it, nor first ones in evaluation mode."""
     metrics = [{"name": "curvature", "examples": 16, "probes": 0}]

@@ -13,7 +13,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.params import Layout, Params, as_rows
 from dsgd.ensemble.perturbations import Noise
-from dsgd.ensemble.rng import Row, generator
+from dsgd.ensemble.rng import Row, generator, stream_key
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import bad_value
 from dsgd.gossip.compression.blocks import blocks_of
@@ -25,6 +25,7 @@ from dsgd.gossip.compression.quantizers import Quantized
 from dsgd.gossip.compression.selection import largest
 
 if TYPE_CHECKING:
+    import torch
     from torch import Tensor
 
 
@@ -102,10 +103,13 @@ class RandomK:
     Of d numbers it keeps round(share d), at least one. Each replica draws its own in every step.
 
     - `values`: the compressor of the kept numbers, which it gets as one vector
+    - `on_device`: draw with torch on the run's device, so that a GPU does not wait for NumPy. It takes one number from
+      each of k equal stretches of the vector, which begin at a random offset. All devices draw the same indices.
     """
 
     share: float = 0.01
     values: Compressor = field(default_factory=Uncompressed)
+    on_device: bool = False
 
     def __post_init__(self) -> None:
         _check_share(self.share)
@@ -120,6 +124,9 @@ class RandomK:
         drawn: dict[Row, np.ndarray] = {}
 
         def columns(tensors: Sequence[Tensor], senders: Sequence[Row]) -> Tensor:
+            if self.on_device:
+                keys = [stream_key(seed, *noise.path, "random_k", noise.step, replica) for seed, replica in senders]
+                return _stratified_indices(keys, kept(self.share, d), d, device)
             for seed, replica in set(senders) - set(drawn):
                 stream = generator(seed, *noise.path, "random_k", noise.step, replica)
                 drawn[seed, replica] = np.sort(stream.choice(d, kept(self.share, d), replace=False, shuffle=False))
@@ -134,6 +141,25 @@ class RandomK:
 def kept(share: float, length: int) -> int:
     """Return how many of `length` numbers are sent."""
     return max(1, round(share * length))
+
+
+def _stratified_indices(keys: Sequence[int], k: int, d: int, device: torch.device) -> Tensor:
+    """Return k distinct indices below d for each key, (keys, k). Each index is chosen with probability k / d.
+
+    Torch's generators give other numbers on another model of GPU, and a receiver must repeat its sender's draw. So the
+    numbers are hashes of a counter, in exact integer arithmetic: SplitMix64 (Steele et al. 2014).
+    """
+    import torch
+
+    counter = torch.arange(k + 1, device=device)
+    # The constants are written as signed integers, whose products wrap around. The masks make the shifts unsigned.
+    z = to_device([key % 2**63 for key in keys], device)[:, None] + counter * (0x9E3779B97F4A7C15 - 2**64)
+    for shift, factor in ((30, 0xBF58476D1CE4E5B9), (27, 0x94D049BB133111EB)):
+        z = (z ^ ((z >> shift) & (2 ** (64 - shift) - 1))) * (factor - 2**64)
+    z = (z >> 16) & (2**48 - 1)  # the high bits are the well mixed ones
+    edges = counter * d // k
+    # The lengths of the stretches differ by one. The random offset gives all indices the same chance nevertheless.
+    return (edges[:-1] + z[:, 1:] % edges.diff() + z[:, :1]) % d
 
 
 def compress_values(values: Compressor, numbers: Tensor, noise: Noise) -> Compressed:

@@ -257,9 +257,7 @@ class Attendance:
                     so_far = old[name] if self.goes_on and name in old else self._blank(new, float("nan"))
                     merged[name] = self._among(new, so_far, True)
                 elif name in old and old[name].shape[1:] == new.shape[1:]:
-                    merged[name] = self._among(
-                        new, old[name].to(new.dtype), unshared or (spend and owner == "optimizer")
-                    )
+                    merged[name] = self._among(new, old[name].to(new), unshared or (spend and owner == "optimizer"))
                 else:
                     self._check_may_begin(owner, name)
                     merged[name] = self._among(new, self._blank(new, 0), True)
@@ -301,7 +299,7 @@ class _Welcoming:
         groups = [(np.flatnonzero(self.newcomers == new), new) for new in (True, False) if new in self.newcomers]
         for places, new in groups:
             index = to_device(places, device)
-            memory = {k: v[index] for k, v in state.memory["optimizer"].items() if not new or k in self.fresh}
+            memory = {k: rows_of(v, places) for k, v in state.memory["optimizer"].items() if not new or k in self.fresh}
             some = State(state.params.like(state.params.matrix[index]), {}, {"optimizer": memory})
             some, change = self.inner.update(some, grads.like(grads.matrix[index]))
             memories.append(some.memory["optimizer"])
@@ -310,10 +308,13 @@ class _Welcoming:
             knob, value, remedy = self.cause
             got = f"{value} with an optimizer whose state has other entries after its first step than later"
             raise KnobError(knob, f"got {got}; expected another optimizer, or {remedy}")
-        order = to_device(np.argsort(np.concatenate([places for places, _ in groups])), device)
-        joined = {name: torch.cat([memory[name] for memory in memories])[order] for name in memories[0]}
+        order = np.argsort(np.concatenate([places for places, _ in groups]))
+        # A torch optimizer's counters are on the host, at the latest after its second step.
+        joined = {
+            k: rows_of(torch.cat([own[k].to(v.device) for own in memories]), order) for k, v in memories[-1].items()
+        }
         self.newcomers = np.zeros_like(self.newcomers)  # an algorithm may update twice
-        return state.remember("optimizer", joined), Scaled(grads.like(torch.cat(changes)[order]), 1.0)
+        return state.remember("optimizer", joined), Scaled(grads.like(rows_of(torch.cat(changes), order)), 1.0)
 
 
 def is_seen(run: Run, step: int) -> bool:

@@ -86,8 +86,11 @@ def _holding() -> type[Any]:
             flat = (one for some in given for one in (some if isinstance(some, list | tuple) else (some,)))
             touched = [(*self.held[id(one)], one._version) for one in flat if id(one) in self.held]
             result = func(*args, **(kwargs or {}))
+            # Optimizers on a GPU write to lists of tensors, and under a dispatch mode that raises no version.
+            name = getattr(func, "__name__", "")
+            written = {*map(id, args[0])} if name.startswith("_foreach_") and name.endswith("_") else ()
             for own, value, version in touched:
-                if own._version != version:
+                if own._version != version or id(own) in written:
                     with torch.no_grad():
                         own.copy_(value)
             return result

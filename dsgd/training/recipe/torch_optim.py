@@ -150,7 +150,7 @@ def _stepped(
             group["lr"] = 0.0
         stores = [*(optimizer.state[leaf] for leaf in leaves), *optimizer.param_groups]
         before = {key: tensor[i] for key, tensor in states.before.items()}
-        _restore(stores, before, _counted_on_device(optimizer, leaves))
+        _restore(stores, before, _kept_on_host(optimizer, leaves))
         if moments:
             step_with(optimizer, stores, {key: tensor[i] for key, tensor in moments.items()})
         else:
@@ -177,7 +177,7 @@ class _States:
         self.before, self._rows, self._device = before, len(gradients), gradients.device
         self._gradients = storage_of(gradients)  # the update takes their place
         self._tensors: dict[str, Tensor] = {}
-        # Single numbers are stacked at the end: one transfer to a GPU serves all replicas.
+        # Single numbers are stacked at the end: counters and options on the host, where reading them costs no wait.
         self._numbers: list[dict[str, Tensor]] = [{} for _ in range(self._rows)]
         self._names: list[str] = []
         self._lock = Lock()
@@ -204,7 +204,7 @@ class _States:
         """Return the states after all replicas' steps."""
         import torch
 
-        numbers = {key: torch.stack([own[key] for own in self._numbers]).to(self._device) for key in self._numbers[0]}
+        numbers = {key: torch.stack([own[key] for own in self._numbers]) for key in self._numbers[0]}
         return {key: numbers[key] if key in numbers else self._tensors[key] for key in self._names}
 
     def _room(self, key: str, value: Tensor) -> Tensor:
@@ -252,14 +252,21 @@ def _counted_on_device(optimizer: Any, leaves: list[Tensor]) -> set[int]:
     return {place for place, leaf in enumerate(leaves) if id(leaf) in theirs}
 
 
-def _restore(stores: list[dict[str, Any]], saved: Mapping[str, Tensor], on_device: set[int]) -> None:
+def _kept_on_host(optimizer: Any, leaves: list[Tensor]) -> set[tuple[int, str]]:
+    """Return the places and keys of the counters that torch reads on the host. A resume has put them on the GPU."""
+    from torch.optim import NAdam
+
+    keys = ("step", "mu_product") if isinstance(optimizer, NAdam) else ("step",)
+    return {(place, key) for place in {*range(len(leaves))} - _counted_on_device(optimizer, leaves) for key in keys}
+
+
+def _restore(stores: list[dict[str, Any]], saved: Mapping[str, Tensor], on_host: set[tuple[int, str]]) -> None:
     for name, tensor in saved.items():
         place, kind, key = name.split(" ", 2)
         if kind in NUMBERS:
             stores[int(place)][key] = NUMBERS[kind](tensor.item())
         else:
-            on_cpu = key == "step" and int(place) not in on_device
-            stores[int(place)][key] = tensor.to("cpu" if on_cpu else tensor.device)
+            stores[int(place)][key] = tensor.cpu() if (int(place), key) in on_host else tensor
 
 
 def _check_parameters(optimizer: Any, given: list[Tensor], name: str) -> None:

@@ -1,0 +1,87 @@
+"""Torch's optimizers and `random_k` on a GPU: the CPU's numbers, and no waiting."""
+
+from functools import partial
+
+import pytest
+import torch
+
+import dsgd
+from benchmarks.simulated_gpu import Gpu, install
+from dsgd.backends import LocalBackend
+from dsgd.gossip import Local
+from dsgd.selftest.checks import CHECKS
+from dsgd.training.engine.gathering import local_state
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
+from tests.helpers.fleets import CPU, Keeping, close
+from tests.helpers.post import everywhere
+
+pytestmark = pytest.mark.gpu
+# ASGD, Rprop and Adafactor wait inside torch's own step.
+NAMES = "AdamW", "Adam", "Adamax", "NAdam", "RAdam", "Adagrad", "Adadelta", "RMSprop", "SGD"
+RANDOM_K = {"algorithm": {"name": "choco", "compressor": {"name": "random_k", "share": 0.3, "on_device": True}}}
+ADAMW = {"optimizer": torch.optim.AdamW}
+PARTS = {name: {"optimizer": getattr(torch.optim, name)} for name in NAMES} | {
+    "fused": {"optimizer": partial(torch.optim.AdamW, fused=True)},
+    "random_k": RANDOM_K,
+}
+UNEQUAL = {"task": {"name": "digits", "train_size": 64, "partition": "dirichlet"}, "batch_size": "full"}
+
+
+@pytest.mark.parametrize("name", PARTS)
+def test_no_step_waits_but_the_first_after_a_resume(small, name, no_waiting):
+    run, keeper = small(steps=4, lr=0.01, **PARTS[name]), Keeping(2)
+    expected = CPU.train(run, keeper=keeper).params
+    simulation = Simulation(run, Local(run.n), torch.device("cuda"))
+    worlds = [simulation.advance(world) for world in (simulation.start(), local_state(simulation, keeper.worlds[0]))]
+    no_waiting()
+    _, resumed = (simulation.advance(world, spend=True) for world in worlds)
+    torch.cuda.set_sync_debug_mode("default")
+    torch.testing.assert_close(dict(resumed.ensemble.params), dict(expected), check_device=False)
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        UNEQUAL,
+        {"links": "participation", "optimizer": torch.optim.ASGD},
+        {"algorithm": "ad_psgd"},
+        {"optimizer_state": "mix"},
+        {"not_finite": "quarantine"},
+        {"twins": ["centralized", "spectral_sam"], "fair_twins": True, "borrow_preconditioner": True},
+        {"gradient": "spectral_sam"},
+    ],
+    ids=lambda parts: next(iter(parts)),
+)
+def test_counters_on_the_host_go_with_all_that_selects_rows(small, parts):
+    run, keeper = small(steps=4, lr=0.01, **ADAMW | parts), Keeping(1)
+    expected = CPU.train(run, keeper=keeper)
+    for world in (None, keeper.worlds[0]):
+        found = LocalBackend("cuda").train(run, world=world)
+        torch.testing.assert_close(found.params, expected.params, check_device=False)
+
+
+@pytest.mark.usefixtures("gpu")
+@pytest.mark.parametrize("parts", [ADAMW, RANDOM_K], ids=["AdamW", "random_k"])
+def test_workers_on_gpus_agree_with_one_cpu_and_save_checkpoints(small, parts):
+    run, keeper = small(steps=4, lr=0.01, **parts), Keeping(2)
+
+    def work(place):
+        install()
+        place.transport.device = torch.device("cuda")
+        with Gpu():
+            return simulate(Simulation(run, place, place.transport.device), keeper=keeper)
+
+    close(everywhere(((0, 3), (1, 2)), work)[0], expected := dsgd.train(run, device="cpu"), 1e-7)
+    torch.testing.assert_close(CPU.train(run, world=keeper.worlds[0]).params, expected.params)
+
+
+def test_the_doctor_finds_a_gpu_that_draws_other_indices(monkeypatch):
+    from dsgd.gossip.compression import sparsifiers
+
+    assert (healthy := CHECKS["algorithms"].function()).status == "ok", healthy.found
+    draw = sparsifiers._stratified_indices
+    monkeypatch.setattr(
+        sparsifiers, "_stratified_indices", lambda keys, k, d, at: (draw(keys, k, d, at) + (at.type == "cuda")) % d
+    )
+    assert CHECKS["algorithms"].function().status == "failed"

@@ -64,9 +64,7 @@ def rows_of(run, blocks=BLOCKS, lost=(), scale=1.0):
     ("settings", "metric", "lost"),
     [
         pytest.param({"model": Net, "task": DIRICHLET}, Explained(16, 3), (0, 2), id="batch norm, dropout, quarantine"),
-        pytest.param(
-            {"model": Net, "task": DIRICHLET}, Explained(4, 3, shrink_at=2), (), id="the same, sampled", marks=THOROUGH
-        ),
+        pytest.param({"model": Net, "task": DIRICHLET}, Explained(4, 3), (), id="the same, sampled", marks=THOROUGH),
         pytest.param({"model": RELU, "task": DIRICHLET}, Explained(12, 3), (2,), id="sampled shards"),
         pytest.param({"task": DIRICHLET, "twins": ["centralized"]}, Explained(shrink_at=2), (), id="cubature"),
         pytest.param({"attack": {"name": "sign_flip", "attackers": [0]}}, Explained(16), (), id="a Byzantine node"),

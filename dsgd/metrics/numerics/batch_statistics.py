@@ -66,6 +66,7 @@ def _mode() -> Any:
             if running_mean is not None:  # the module may read them later in the pass
                 running_mean.data.lerp_(mean, kwargs["momentum"])
                 running_var.data.lerp_(var / (1 - x.shape[1] / x.numel()), kwargs["momentum"])
-            return Normalise.apply(x, kwargs["weight"], kwargs["bias"], mean, var, kwargs["eps"])
+            arguments = x, kwargs["weight"], kwargs["bias"], mean, var, kwargs["eps"]
+            return Normalise.apply(*arguments)  # type: ignore[no-untyped-call]  # torch has no types here
 
     return Accurate

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 # Under a smaller loss, the probabilities of a softmax are too near to 1 for float32 to give their curvature.
-LEAST_LOSS_IN_FLOAT32 = 1e-3
+LEAST_LOSS_IN_FLOAT32 = 1e-4
 
 
 class _NeedsFloat64(Exception):

@@ -125,6 +125,10 @@ class Network:
         """Return the parameter count by which measurements size their passes. The memory estimate overrides it."""
         return self.layout.d
 
+    def input_size(self, x: Tensor) -> int:
+        """Return the numbers in one of the inputs x (B, ...), for the same purpose."""
+        return max(1, x.shape[1:].numel())
+
     @property
     def kernels(self) -> Kernels:
         # Kernels point back to their network. Kept here, they would hold a step's replicas until a collection.

@@ -319,7 +319,7 @@ def largest_ritz_value(
             return math.nan, math.nan
         top = len(alphas) - 1
         values, vectors = eigh_tridiagonal(alphas, betas[1:-1], select="i", select_range=(top, top))
-        # Without reorthogonalisation, a converged value gets a copy, and the estimate beta |s| rises again (Paige 1980).
+        # Without reorthogonalisation, a converged value gets a copy, and the estimate beta |s| rises again.
         # The bound of the step before still holds, widened by the change of the value.
         residual = min(abs(betas[-1] * float(vectors[-1, 0])), residual + abs(float(values[0]) - value))
         value, rounding = float(values[0]), CONVERGED.get(v.itemsize, 0.0) * max(*betas, *map(abs, alphas))

@@ -193,7 +193,7 @@ def texts_at_once(network: Network, y: Tensor, most: int) -> int:
 
 def examples_of_part(network: Network, split: Split) -> int:
     """Return the number of examples with which a Hessian product is fastest, within the limit of memory."""
-    in_cache = max(LEAST_EXAMPLES, INPUTS_IN_CACHE // max(1, math.prod(split.x.shape[1:])))
+    in_cache = max(LEAST_EXAMPLES, INPUTS_IN_CACHE // network.input_size(split.x))
     return min(_examples_in_graphs(network, split), in_cache if _convolves(network, split.x) else EXAMPLES_AT_ONCE)
 
 
@@ -208,7 +208,7 @@ def hessian_of(around: ProbeLoss, network: Network, parts: Sequence[Loss], size:
 
 
 def _examples_in_graphs(network: Network, split: Split) -> int:
-    of_one = max(1, math.prod(split.x.shape[1:])) * split.x.itemsize
+    of_one = network.input_size(split.x) * split.x.itemsize
     return min(examples_at_once(network, split), max(2, INPUT_BYTES // of_one))
 
 

@@ -25,11 +25,11 @@ Rate = Literal["fixed", "scaled"]
 Total = int | str  # a total batch in examples, or "full"
 
 CENTRALIZED, ANTITHETIC, BASELINE = "centralized", "antithetic_rotation", "spectral_sam"
-LANCZOS_STEPS = 16  # of a plan without a tolerance
+LANCZOS_STEPS = 16  # of a plan that does not stop at convergence
 MOST_LANCZOS_STEPS = 48
 # Of the sharpness's residual. The error is mostly far smaller, but a start vector that is nearly orthogonal to the top
 # eigenvector lets the iteration pause at the second eigenvalue.
-TOLERANCE = 0.005
+TOLERANCE = 0.002
 MOST_SEEDS = 1000
 
 
@@ -38,7 +38,7 @@ class Plan:
     """A run and the measurements that are asked of it; `dsgd.equivalence` describes the arguments.
 
     `extended` adds the antithetic twin and the shrinking deviations. With it or `adaptive`, Lanczos stops at
-    convergence. Without these and `baseline`, the runs are those that folders of dsgd 0.3 and the study `flatness` hold.
+    convergence. Without these and `baseline`, the runs are those of dsgd 0.3 and of the study `flatness`.
     """
 
     run: Run

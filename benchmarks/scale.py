@@ -62,7 +62,7 @@ class Convolutional(nn.Sequential):
     def __init__(self) -> None:
         layers = [(nn.Conv2d(into, 8, 3, padding=1), nn.BatchNorm2d(8), nn.ReLU()) for into in (1, 8, 8)]
         head = nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(8, 10)
-        super().__init__(nn.Upsample(16), *chain(*layers), *head)
+        super().__init__(*chain(*layers), *head)
 
 
 VARIANTS: dict[str, dict[str, Any]] = {  # further runs on which the estimate is checked

@@ -34,7 +34,7 @@ def new_matrix(rows: int, like: Tensor) -> Tensor:
     import torch
 
     d = like.shape[-1]
-    if like.is_cuda:
+    if like.is_cuda or like.is_meta:
         return like.new_empty(rows, d)
     size = rows * d * like.element_size()
     most, row = _WHOLE.get()

@@ -29,7 +29,7 @@ def test_a_step_with_twins_costs_no_more_among_64_workers_than_among_8():
     assert 0.6 <= apart(over_estimate, runs[1], many) <= 1.2
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_measurements_among_64_workers_take_at_most_50_models():
     found = apart(counts, run := equivalence_run(64))
     assert max(found.values()) <= 50

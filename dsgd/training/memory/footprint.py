@@ -12,6 +12,8 @@ from dsgd.data.lazy.rows import KEPT_BYTES
 from dsgd.declarations import declared
 from dsgd.ensemble.heap import LEAST_MAPPED, WORTH_MAPPING
 from dsgd.ensemble.kernels import Network
+from dsgd.ensemble.kernels.module_copies import is_capturable
+from dsgd.ensemble.kernels.sequential import MOST_EXAMPLES, MOST_INPUTS
 from dsgd.ensemble.modules.modes import start_training
 from dsgd.ensemble.modules.tensors import tensors_of
 from dsgd.ensemble.params import Layout
@@ -24,7 +26,7 @@ from dsgd.training.constraints.baseline import uses_baseline
 from dsgd.training.memory.allocations import harmless
 from dsgd.training.memory.miniature import Course, Stage, course_of
 from dsgd.training.memory.passes import Passes, passes_of
-from dsgd.training.memory.stand_ins import untried
+from dsgd.training.memory.stand_ins import Work, untried
 from dsgd.training.run import FULL, Run
 from dsgd.training.spec import is_baseline
 from dsgd.training.task import module_for
@@ -120,7 +122,9 @@ def footprint_of(
 
     state = course.state or {"replicas": ensemble}
     threads = 1 if cuda else threads or min(torch.get_num_threads(), usable_cores())
-    parts = state | _beside_state(course, sum(state.values()), passes, threads, gaps_of_activations)
+    graphs = cuda and network.way == "in_turn" and not (network.random or run.compile) and is_capturable(network.module)
+    captured = min(MOST_EXAMPLES, MOST_INPUTS // max(1, math.prod(data.train.shape))) if graphs else 0
+    parts = state | _beside_state(course, sum(state.values()), passes, threads, gaps_of_activations, captured)
     parts["gradients and temporaries"] = max(ensemble, parts["gradients and temporaries"]) + more
     parts |= {"best replicas": ensemble} if run.keep_best else {}
     parts["activations"] += mini_batch_numbers(run, data, n) * item
@@ -175,18 +179,25 @@ def _passes_of(run: Run, network: Network, size: int, room: float, hessian: bool
         return type(error).__name__
 
 
-def _beside_state(course: Course, state: float, passes: Passes | None, threads: int, gaps: float) -> dict[str, float]:
-    """Return the parts of the peak beside the training state."""
+def _beside_state(
+    course: Course, state: float, passes: Passes | None, threads: int, gaps: float, captured: int
+) -> dict[str, float]:
+    """Return the parts of the peak beside the training state. Passes of up to `captured` examples are CUDA graphs."""
 
-    def peak(stage: Stage) -> float:
-        if passes is None:
-            return stage.peak
-        return max(
-            [stage.peak, *(taken + gaps * passes.bytes_of(work, threads) for work, taken in stage.beside.items())]
-        )
+    def is_graph(work: Work) -> bool:
+        return work.order == 1 and work.examples <= captured
 
-    idle = course.stages["steps"].peak
-    step, measuring, start = (peak(course.stages[name]) for name in ("steps", "measurements", "start"))
+    def activations(work: Work, graphs: int = 1) -> float:
+        return gaps * passes.bytes_of(work, threads) * (graphs if is_graph(work) else 1) if passes else 0
+
+    def peak(stage: Stage, graphs: int = 1) -> float:
+        return max([stage.peak, *(taken + activations(work, graphs) for work, taken in stage.beside.items())])
+
+    steps = course.stages["steps"]
+    idle, step, start = steps.peak, peak(steps), peak(course.stages["start"])
+    # A CUDA graph keeps its activations. That of training stays, and a metric records two: with and without weights.
+    kept = max((activations(work) for work in steps.beside if is_graph(work)), default=0)
+    measuring = kept + peak(course.stages["measurements"], graphs=2)
     return {
         "module": course.modules,
         "gradients and temporaries": idle - state - course.modules,

@@ -30,6 +30,9 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 FEW = (2, 4)  # examples of the trial passes; batch normalisation needs two
+# On a non-smooth loss only the training decides whether `explained` needs float64, which doubles its activations.
+# With this factor and a GPU's gaps, either outcome is 0.6 to 1.2 times the estimate.
+MAY_WIDEN = 4 / 3
 ONE_BY_ONE = ("in_turn", "plain")  # the ways that hold the activations of one replica a thread
 
 
@@ -68,7 +71,7 @@ class Passes:
     def bytes_of(self, work: Work, threads: int) -> float:
         """Return the most that the kernels hold for this work, beside the gradients that they return."""
         way, one = self.ways[work.order], self.growths[work.order].peak(work.examples)
-        one *= work.item / self.item if self.smooth or not work.if_smooth else 1
+        one *= work.item / self.item if self.smooth or not work.if_smooth else min(MAY_WIDEN, work.item / self.item)
         if way in ONE_BY_ONE:
             # The outputs of all rows are stacked, and the loss takes as much again.
             gathered = 0 if work.order else 2 * work.rows * work.examples * self.outputs

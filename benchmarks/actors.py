@@ -59,7 +59,7 @@ def main() -> int:
     ):
         x, y = stream.random((160, 3, 32, 32), dtype=np.float32), np.arange(160) % 10
         for name, array in {"x": x[:128], "y": y[:128], "test_x": x[128:], "test_y": y[128:]}.items():
-            np.save(f"{folder}/{name}.npy", array)
+            np.save(f"{folder}/{name}.npy", np.asarray(array))
             further.append(f"task.{name}={folder}/{name}.npy")
         words = (
             f"equivalence task=arrays model={given.model} lr=0.01 "

@@ -7,14 +7,13 @@ import sys
 import time
 from dataclasses import replace
 from pathlib import Path
-from resource import getpagesize
+from resource import RUSAGE_SELF, getpagesize, getrusage
 from unittest.mock import patch
 
 import numpy as np
 
 import dsgd
 from dsgd.ensemble import heap
-from dsgd.metrics import Accuracy
 
 from .workloads import Workload
 
@@ -31,13 +30,11 @@ def measure(setting: str) -> None:
         patch.object(heap, "_glibc", lambda: None).start()
     cnn, found = Workload("cnn", 2).run(), []
     dsgd.train(replace(cnn, steps=1))
-    for name, run in {
-        "steps": replace(cnn, steps=60),
-        "evaluation": replace(cnn, steps=1, metrics=(Accuracy(),)),
-    }.items():
-        began = time.process_time()
-        dsgd.train(run)
-        found.append(f"{name} {time.process_time() - began:.1f}")
+    for batch_size, steps in ((32, 60), (1024, 4)):  # the larger one's activations exceed glibc's highest threshold
+        began, faults = time.process_time(), getrusage(RUSAGE_SELF).ru_minflt
+        dsgd.train(replace(cnn, batch_size=batch_size, steps=steps))
+        faults = getrusage(RUSAGE_SELF).ru_minflt - faults
+        found.append(f"batch size {batch_size}: {time.process_time() - began:.1f} ({faults:,} page faults)")
     after = resident()
     np.ones(10**9, np.uint8)
     print(f"{setting}: CPU seconds of {', '.join(found)}; then {after:.0f} MB, and {resident():.0f} after freeing 1 GB")

@@ -270,11 +270,12 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
     # Workers that meet on the loopback address share one main memory, and the first judges it for all.
     shared = device.type == "cpu" and host.startswith("127.")
     room = _room_for(job.memory, device, len(job.blocks) if shared else 1, world)
-    simulation = Simulation(job.run, Distributed(job.blocks, transport, job.patience), device)
+    communicator = Distributed(job.blocks, transport, job.patience)
+    simulation = Simulation(job.run, communicator, device)
     replicas = job.run.n if shared else len(job.blocks[me])
     if not (shared and me) and (tight := room.judge(job.run, replicas, simulation.network.layout)):
         sitting.tell("tight", tight)
-    transport.await_all()  # the estimate of a large model can take longer than the timeout
+    communicator.await_all()  # the estimate of a large model can take longer than the timeout
     with side_by_side(threads_for(simulation.multiplications)):
         keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job)
         return simulate(simulation, ((_Asker if job.asks_to_stop else _Teller)(sitting),), world, keeper)

@@ -59,7 +59,9 @@ class OnGpu(Threads):
 
 
 @pytest.mark.thorough
-def test_simulated_peers_cost_a_worker_what_real_ones_do():
+def test_simulated_peers_cost_a_worker_what_real_ones_do(monkeypatch):
+    # The noise of simulated peers sends `explained` to float64, its dearest path. The real workers must take it too.
+    monkeypatch.setattr("dsgd.metrics.explained.CLEAR_IN_FLOAT32", 1e30)
     run = equivalence_run(4, "baseline", model=NARROW)
 
     def work(worker):

@@ -143,7 +143,7 @@ def accuracy(seeds: int = 3) -> None:
         )
 
 
-def peers(starts: int = 8) -> None:
+def peers(starts: int = 5) -> None:
     """Time each library from the model and examples to the eigenvalue, in float32 and evaluation mode.
 
     The other libraries get several tolerances and both memory formats. Their fastest setting counts, of those that

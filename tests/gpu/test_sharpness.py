@@ -16,10 +16,11 @@ class Casting(nn.Sequential):
         return super().forward(x.float() + torch.zeros(2, device=x.device))
 
 
-def test_the_sharpness_is_that_of_the_cpu(gpu):
+@pytest.mark.parametrize(("activation", "tolerance"), [(nn.Hardsigmoid, 0.0), (nn.Tanh, 0.002)])
+def test_the_sharpness_is_that_of_the_cpu(gpu, activation, tolerance):
     pairs = [*zip(torch.randn(8, 2), torch.arange(8) % 2, strict=True)]
-    model = Casting(nn.Linear(2, 2), nn.BatchNorm1d(2), nn.Hardsigmoid())
-    task, metric = per_replica([pairs[:4], pairs[4:]], pairs), StabilityEdge(products=3, replicas=False, every=0)
+    model = Casting(nn.Linear(2, 2), nn.BatchNorm1d(2), activation())
+    task, metric = per_replica([pairs[:4], pairs[4:]], pairs), StabilityEdge(products=3, replicas=bool(tolerance), every=0, tolerance=tolerance)
     run = dsgd.Run(task=task, model=model, n=2, batch_size=4, steps=1, metrics=(metric,))
     wanted, found = (
         dsgd.train(run, backend={"name": "local", "device": device}).history[-1] for device in ("cpu", "cuda")

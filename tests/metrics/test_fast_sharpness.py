@@ -12,7 +12,8 @@ from torch.nn import functional as F
 from dsgd.ensemble.kernels.double_backward import cheap_double_backward
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.resources import without_collector
-from dsgd.metrics import Hessian, StabilityEdge, largest_ritz_value
+from dsgd.metrics import Explained, Hessian, StabilityEdge, largest_ritz_value
+from dsgd.metrics.accuracy import evaluate
 
 FAST = StabilityEdge(16, 48, replicas=False, tolerance=0.002)
 
@@ -95,6 +96,23 @@ def test_a_float32_run_has_the_eigenvalues_of_the_dense_hessians(small, snapshot
     for training, column in (False, "edge_lambda_max"), (True, "edge_training_lambda_max"):
         dense = torch.autograd.functional.hessian(*loss_of(module.train(training), batches))
         assert found[column] == pytest.approx(float(torch.linalg.eigvalsh(dense)[-1]), rel=1e-3)
+
+
+@pytest.mark.parametrize("scale", [0.7, -0.7])
+def test_pooling_first_keeps_the_loss_and_the_gradient_of_torch(small, snapshot_of, monkeypatch, scale):
+    snapshot, sides = snapshot_of(small(model=cnn, dtype="float32", batch_size=8, steps=2)), []
+    snapshot.params["3.weight"][:, 0] = scale  # a negative one turns maxima into minima
+    judged, head = snapshot.judged(), snapshot.train.head(16)
+    module = judged.network.module_at(judged.mean.matrix[0], head.x)
+    evaluated = F.cross_entropy(module(head.x), head.y)
+    plain, point = loss_of(module.train(), [(head.x, head.y)])
+    gradient = torch.autograd.functional.jacobian(plain, point)
+    monkeypatch.setattr(nn.ReLU, "forward", lambda _, x: (sides.append(x.shape[-1]), x.relu())[1])
+    loss, _, kinks = Explained(16).loss_of(snapshot)
+    torch.testing.assert_close(loss.at(point[None])[1][0].float(), gradient)
+    torch.testing.assert_close(evaluate(judged.network, judged.mean, head)[0][0], evaluated, check_dtype=False)
+    assert sides[-2:] == [2, 2]
+    assert sorted(kinks) == ["max_pool2d", "relu"]
 
 
 def test_a_saturated_softmax_is_measured_in_float64(small, snapshot_of):

@@ -13,7 +13,7 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
 from dsgd.declarations import declared
-from dsgd.ensemble.kernels.module_copies import is_standard
+from dsgd.ensemble.kernels.module_copies import is_plain, is_standard
 from dsgd.ensemble.modules.traits import ModuleTraits
 
 if TYPE_CHECKING:
@@ -106,12 +106,46 @@ def methods_for_cpu(module: nn.Module) -> list[Method]:
         (nn.Conv2d, "_conv_forward", _convolve),
         (nn.Dropout, "forward", _drop_in_usual_order),
     ]
-    return [
+    evaluated = (one for one in module.modules() if not one.training and pooled_blocks(one))
+    early: list[Method] = [
+        (one, "forward", partial(run_blocks, one, pooled_blocks(one), _pool_first)) for one in evaluated
+    ]
+    return early + [
         (layer, name, partial(method, layer))
         for layer in module.modules()
         for kind, name, method in replaced
         if isinstance(layer, kind) and getattr(type(layer), name) is getattr(kind, name) and name not in vars(layer)
     ]
+
+
+def pooled_blocks(module: nn.Module) -> list[int]:
+    """Return where a plain `Sequential` has batch normalisation that is followed by ReLU and max-pooling."""
+    from torch import nn
+
+    if not isinstance(module, nn.Sequential) or type(module).forward is not nn.Sequential.forward:
+        return []
+    kinds = [type(layer) for layer in module]
+    found = [i for i in range(len(kinds)) if kinds[i : i + 3] == [nn.BatchNorm2d, nn.ReLU, nn.MaxPool2d]]
+    return [i for i in found if module[i].affine and not module[i + 2].return_indices and is_plain(module)]
+
+
+def run_blocks(layers: Any, blocks: Sequence[int], pooled_norm: Callable[..., Tensor], input: Tensor) -> Tensor:
+    """Run a `Sequential` with `pooled_norm(norm, pool, x)` in its `pooled_blocks`, before their ReLU.
+
+    Increasing functions commute with max-pooling, which leaves them a quarter of the numbers.
+    """
+    for i, layer in enumerate(layers):
+        if i in blocks:
+            input = pooled_norm(layer, layers[i + 2], input)
+        elif i - 2 not in blocks:
+            input = layer(input)
+    return input
+
+
+def _pool_first(norm: nn.BatchNorm2d, pool: nn.MaxPool2d, x: Tensor) -> Tensor:
+    increasing = not norm.training and norm.running_mean is not None and min(norm.weight.tolist()) > 0
+    found: Tensor = norm(pool(x)) if increasing else pool(norm(x))
+    return found
 
 
 def check_norms(loss: Tensor, parameters: Sequence[Tensor], examples: int) -> None:

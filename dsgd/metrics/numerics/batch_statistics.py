@@ -3,6 +3,7 @@
 torch adds up all pixels of a channel one after another in float32. For 256 images of 28 x 28 pixels, the gradient then
 has a relative error of 3e-3 instead of 5e-5. Training does not mind, but differences of gradients would need float64.
 Here each sum runs over the examples alone, and the pixels are combined in float64, which takes no longer.
+Such batches do not fit the cache, so where max-pooling follows, only the maxima are normalised.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.kernels.batch_norm import norm_layers
-from dsgd.ensemble.kernels.channels_last import gains_by_channels_last
+from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, pooled_blocks, run_blocks
 from dsgd.ensemble.objective import Network
 
 if TYPE_CHECKING:
@@ -24,6 +25,9 @@ def with_accurate_statistics(network: Network, like: Tensor) -> Network:
     if not (on_cpu and norm_layers(network.module) and gains_by_channels_last(network.module, like)):
         return network
     module = network.copy()
+    for layer in module.modules():
+        if blocks := pooled_blocks(layer):
+            vars(layer)["forward"] = partial(run_blocks, layer, blocks, _pooled_norm)
     for layer in norm_layers(module).values():
         vars(layer).setdefault("forward", partial(_forward, layer))
     return network.with_module(module)
@@ -32,6 +36,13 @@ def with_accurate_statistics(network: Network, like: Tensor) -> Network:
 def _forward(layer: nn.Module, *args: Any, **kwargs: Any) -> Any:
     with _mode()():  # a mode holds for one thread, so it cannot enclose the kernels
         return type(layer).forward(layer, *args, **kwargs)
+
+
+def _pooled_norm(norm: nn.BatchNorm2d, pool: nn.MaxPool2d, x: Tensor) -> Any:
+    # A comparison of tensors would be traced as a non-smooth operation of the module.
+    with _mode()(pool if min(norm.weight.tolist()) > 0 else None) as mode:
+        found = type(norm).forward(norm, x)
+    return found if mode.pooled else pool(found)
 
 
 @cache
@@ -53,7 +64,34 @@ def _mode() -> Any:
             arguments = grad, x, weight, None, None, mean, inverse_std, True, ctx.eps, ctx.needs_input_grad[:3]
             return *torch.ops.aten.native_batch_norm_backward(*arguments), None, None, None
 
+    class NormaliseMaxima(torch.autograd.Function):
+        @staticmethod
+        def forward(
+            ctx: Any, x: Tensor, weight: Tensor, bias: Tensor, mean: Tensor, var: Tensor, eps: float, pool: Any
+        ) -> Tensor:
+            window = pool.kernel_size, pool.stride, pool.padding, pool.dilation, pool.ceil_mode
+            maxima, pixels = torch.nn.functional.max_pool2d_with_indices(x, *window)
+            ctx.eps = eps
+            ctx.save_for_backward(x, maxima, pixels, weight, mean, var)
+            return batch_norm(maxima, mean, var, weight, bias, eps=eps)
+
+        @staticmethod
+        def backward(ctx: Any, grad: Tensor) -> tuple[Tensor | None, ...]:
+            x, maxima, pixels, weight, mean, var = ctx.saved_tensors
+            grad = grad.contiguous(memory_format=torch.channels_last)
+            arguments = grad, maxima, weight, mean, var, None, None, False, ctx.eps, [True] * 3
+            by_maxima, by_weight, by_bias = torch.ops.aten.native_batch_norm_backward(*arguments)
+            # Every pixel acts through the statistics, which is affine in x. The maxima also act directly.
+            factor = -weight * (var + ctx.eps).rsqrt() * (x.shape[1] / x.numel())
+            by_x = batch_norm(x, mean, var, factor * by_weight, factor * by_bias, eps=ctx.eps)
+            by_x.view(*x.shape[:2], -1).mT.scatter_add_(1, pixels.flatten(2).mT, by_maxima.flatten(2).mT)
+            return by_x, by_weight, by_bias, None, None, None, None
+
     class Accurate(torch.overrides.TorchFunctionMode):
+        def __init__(self, pool: nn.MaxPool2d | None = None) -> None:
+            super().__init__()
+            self.pool, self.pooled = pool, False
+
         def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
             if func is not batch_norm or not kwargs["training"]:
                 return func(*args, **(kwargs or {}))
@@ -67,6 +105,8 @@ def _mode() -> Any:
                 running_mean.data.lerp_(mean, kwargs["momentum"])
                 running_var.data.lerp_(var / (1 - x.shape[1] / x.numel()), kwargs["momentum"])
             arguments = x, kwargs["weight"], kwargs["bias"], mean, var, kwargs["eps"]
-            return Normalise.apply(*arguments)  # type: ignore[no-untyped-call]  # torch has no types here
+            self.pooled = self.pool is not None
+            apply: Any = NormaliseMaxima.apply if self.pooled else Normalise.apply
+            return apply(*arguments, *[self.pool] * self.pooled)
 
     return Accurate

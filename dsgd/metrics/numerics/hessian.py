@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 Loss = Callable[["Tensor"], "Tensor"]  # (d,) -> scalar
 Grads = Callable[["Tensor"], "Tensor"]  # (k, d) -> (k, d)
+Context = Callable[[], AbstractContextManager[object]]
 
 DENSE = 32  # parameters up to which computing the whole matrix is as fast
 TOLERANCE = 1e-6  # of an eigenvalue, relative
@@ -92,7 +93,8 @@ class Hessian:
         kept: The number of parts whose gradient is stored with its graph, so that a product is one backward pass.
             A single part is always stored.
         rewriting: Creates a context in which the losses have cheaper second derivatives. It is used only if it gives
-            the first part the same gradient.
+            `sample` the same gradient.
+        sample: A cheap loss of the same kind, for that check. By default it is the first part.
 
     If autograd lacks a second derivative, as for Hardsigmoid, EmbeddingBag or CTC, products are central differences of
     gradients, which have about 7 digits in float64.
@@ -102,7 +104,8 @@ class Hessian:
     point: Tensor
     peers: Peers = ALONE
     kept: int = 0
-    rewriting: Callable[[], AbstractContextManager[object]] | None = None
+    rewriting: Context | None = None
+    sample: Loss | None = None
 
     @property
     def d(self) -> int:
@@ -191,13 +194,13 @@ class Hessian:
         out, progress = torch.zeros_like(directions), self._progress
         rewriting = self.rewriting if progress.rewrites is not False else None
         try:
-            for part, loss in enumerate(self.losses):
-                wanted = _gradient_at(loss, self.point) if rewriting and progress.rewrites is None else None
+            if rewriting and progress.rewrites is None and self.losses:
+                wanted = _gradient_at(sample := self.sample or self.losses[0], self.point)
+                gap = _gradient_at(sample, self.point, rewriting).sub_(wanted).norm()
+                progress.rewrites = bool(gap <= SAME_GRADIENT[wanted.itemsize] * wanted.norm())
+                rewriting = rewriting if progress.rewrites else None
+            for part in range(len(self.losses)):
                 at, gradient = progress.graphs.get(part) or self._graph(part, rewriting or nullcontext)
-                if wanted is not None:
-                    progress.rewrites = bool((gradient - wanted).norm() <= SAME_GRADIENT[at.itemsize] * wanted.norm())
-                    if not progress.rewrites:
-                        raise RuntimeError("the rewritten layers give another gradient")
                 if keep := part < self.kept or len(self.losses) == 1:
                     progress.graphs[part] = at, gradient
                 for i, v in enumerate(directions if gradient.requires_grad else ()):  # else the loss is linear
@@ -213,7 +216,7 @@ class Hessian:
         progress.graphs.clear()
         return self._by_autograd(directions)
 
-    def _graph(self, part: int, context: Callable[[], AbstractContextManager[object]]) -> tuple[Tensor, Tensor]:
+    def _graph(self, part: int, context: Context) -> tuple[Tensor, Tensor]:
         """Return a leaf tensor at the point, and a part's gradient there with its graph."""
         import torch
 
@@ -236,11 +239,13 @@ class Hessian:
         return float(self.forms(deviations).mean())
 
 
-def _gradient_at(loss: Loss, row: Tensor) -> Tensor:
+def _gradient_at(loss: Loss, row: Tensor, context: Context = nullcontext) -> Tensor:
     import torch
 
     at = row.detach().clone().requires_grad_()
-    return torch.autograd.grad(loss(at), at, materialize_grads=True)[0]
+    with context():
+        value = loss(at)
+    return torch.autograd.grad(value, at, materialize_grads=True)[0]
 
 
 @dataclass(frozen=True)

@@ -30,7 +30,7 @@ ACTIVATIONS_AT_ONCE = 2**15  # examples times points
 NUMBERS_AT_ONCE = 2**24  # in a block of points
 LOGITS_AT_ONCE = 2**24  # of a language model; a second derivative holds several tensors of this size
 INPUT_BYTES = 2**24  # of the examples whose second derivatives are in memory together: 27 images of 224 x 224 pixels
-INPUTS_IN_CACHE = 2**15  # numbers; a CPU convolves parts of this size faster than larger ones
+FEW = 8  # examples of a check
 
 
 @dataclass(frozen=True)
@@ -58,15 +58,15 @@ class ProbeLoss:
     def hessian(self) -> Hessian:
         """Return the Hessian at the model."""
         network, count, peers = self._of_parameters, len(self.split.y), self.peers
-        size = examples_of_part(network, self.split)
+        size, sample = examples_in_graphs(network, self.split), self._loss_on(0, min(FEW, self._part))
         if (peers.size == 1 and size >= min(count, self._part)) or not self._is_separable():
             parts = [self.parts[i] for i in peers.share(range(len(self.parts)))]
-            return hessian_of(self, network, parts, min(count, self._part))
+            return hessian_of(self, network, parts, min(count, self._part), sample)
         # Equal parts, the same number for each worker. They have two examples or more, since a module may `squeeze()`.
         number = min(peers.size * math.ceil(count / size / peers.size), max(1, count // min(2, size)))
         bounds = [*pairwise(count * i // number for i in range(number + 1))]
         parts = [self._loss_on(*bounds[i]) for i in peers.share(range(number))]
-        return hessian_of(self, network, parts, math.ceil(count / number))
+        return hessian_of(self, network, parts, math.ceil(count / number), sample)
 
     def _loss_on(self, start: int, stop: int) -> Loss:
         """Return some examples' part of the mean loss. It holds no reference to `self`, so graphs form no cycle."""
@@ -79,7 +79,7 @@ class ProbeLoss:
         """True if an example's loss does not depend on the others in its pass, as it does by batch statistics."""
         import torch
 
-        network, count = self._of_parameters, min(8, len(self.split.y), self._part)
+        network, count = self._of_parameters, min(FEW, len(self.split.y), self._part)
         if network.way in DETERMINISTIC and isinstance(network.criterion, str):
             return True
         if count < 4 or (network.model_loss and network.model_loss.together):
@@ -191,23 +191,18 @@ def texts_at_once(network: Network, y: Tensor, most: int) -> int:
     return max(1, min(most, LOGITS_AT_ONCE // (network.widest * y.shape[1])))
 
 
-def examples_of_part(network: Network, split: Split) -> int:
-    """Return the number of examples with which a Hessian product is fastest, within the limit of memory."""
-    in_cache = max(LEAST_EXAMPLES, INPUTS_IN_CACHE // network.input_size(split.x))
-    return min(_examples_in_graphs(network, split), in_cache if _convolves(network, split.x) else EXAMPLES_AT_ONCE)
-
-
-def hessian_of(around: ProbeLoss, network: Network, parts: Sequence[Loss], size: int) -> Hessian:
+def hessian_of(around: ProbeLoss, network: Network, parts: Sequence[Loss], size: int, sample: Loss) -> Hessian:
     """Return the Hessian at a model of this worker's parts of a loss, each with `size` examples."""
-    room, rewriting = _examples_in_graphs(network, around.split) // size, None
+    room, rewriting = examples_in_graphs(network, around.split) // size, None
     if _convolves(network, around.point):
         allowed = network.verdict.channels_last if network.verdict else prefers_channels_last(network.module)
         rewriting = partial(cheap_double_backward, allowed and gains_by_channels_last(network.module, around.point))
     # A part that is not stored needs room too, while it is computed.
-    return Hessian(parts, around.point, around.peers, room if len(parts) <= room else room - 1, rewriting)
+    return Hessian(parts, around.point, around.peers, room if len(parts) <= room else room - 1, rewriting, sample)
 
 
-def _examples_in_graphs(network: Network, split: Split) -> int:
+def examples_in_graphs(network: Network, split: Split) -> int:
+    """Return the number of examples whose second derivatives may be in memory together."""
     of_one = network.input_size(split.x) * split.x.itemsize
     return min(examples_at_once(network, split), max(2, INPUT_BYTES // of_one))
 

@@ -18,7 +18,7 @@ from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.rng import generator
 from dsgd.metrics.metric import Snapshot, Split
 from dsgd.metrics.numerics.hessian import Hessian, failing_together
-from dsgd.metrics.numerics.probe_loss import ProbeLoss, examples_of_part, hessian_of
+from dsgd.metrics.numerics.probe_loss import LEAST_EXAMPLES, ProbeLoss, examples_in_graphs, hessian_of
 from dsgd.metrics.numerics.training_loss import norm_modes
 
 if TYPE_CHECKING:
@@ -96,6 +96,6 @@ def training_hessian(snapshot: Snapshot, evaluated: ProbeLoss) -> Hessian | None
         splits = [evaluated.split.some(generator(snapshot.seed, "edge", "batches").permutation(count))]
     batches = [batch for split in splits for batch in batches_of(split, 1 / len(splits))]
     own = [(number, batches[number]) for number in peers.share(range(len(batches)))]
-    together = max(1, examples_of_part(network, evaluated.split) // size)
+    together = max(1, min(LEAST_EXAMPLES, examples_in_graphs(network, evaluated.split)) // size)
     parts = [partial(loss, own[start : start + together]) for start in range(0, len(own), together)]
-    return hessian_of(evaluated, network, parts, together * size)
+    return hessian_of(evaluated, network, parts, together * size, partial(loss, own[:1]))

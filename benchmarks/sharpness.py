@@ -1,6 +1,7 @@
 """The time of `dsgd.equivalence` and of the largest Hessian eigenvalue, for a user's CNN on Fashion-MNIST.
 
-python -m benchmarks.sharpness equivalence   # one seed over the training alone: with two twins, and the default
+python -m benchmarks.sharpness two_twins     # one seed with the centralized and rotated twins, over the training alone
+python -m benchmarks.sharpness default       # also the antithetic twin, the baseline and the shrinking deviations
 python -m benchmarks.sharpness peers         # needs: pip install pyhessian curvlinops-for-pytorch
 python -m benchmarks.sharpness accuracy      # four models against plain PyTorch and ARPACK
 
@@ -76,24 +77,25 @@ def timed(work: Callable[[], Any]) -> tuple[float, Any]:
     return time.process_time() - began, found
 
 
-def equivalence(rounds: int = 3) -> None:
-    def default(run: dsgd.Run) -> None:
-        dsgd.equivalence(run, seeds=1, progress=False)
+def default(run: dsgd.Run) -> None:
+    dsgd.equivalence(run, seeds=1, progress=False)
 
-    def two_twins(run: dsgd.Run) -> None:
-        with patch("dsgd.study.equivalence.measure.plans_of", return_value={Key(): Plan(run, 1, adaptive=True)}):
-            default(run)
 
-    run, ratios = run_of(), dict[str, list[float]]()
+def two_twins(run: dsgd.Run) -> None:
+    with patch("dsgd.study.equivalence.measure.plans_of", return_value={Key(): Plan(run, 1, adaptive=True)}):
+        default(run)
+
+
+def over_the_run(work: Callable[[dsgd.Run], None], rounds: int = 3) -> None:
+    run, ratios = run_of(), []
     dsgd.equivalence(replace(run, steps=1), seeds=1, examples=4, baseline=False, progress=False)  # imports and data
     before, _ = timed(partial(dsgd.train, run))
-    for work in (two_twins, default) * rounds:
+    for _ in range(rounds):
         (seconds, _), (after, _) = timed(partial(work, run)), timed(partial(dsgd.train, run))
-        ratios.setdefault(work.__name__, []).append(seconds / fmean((before, after)))
-        print(f"{work.__name__}: {seconds:.1f} s, between runs of {before:.1f} and {after:.1f} s", flush=True)
+        ratios.append(seconds / fmean((before, after)))
+        print(f"{seconds:.1f} s, between runs of {before:.1f} and {after:.1f} s", flush=True)
         before = after
-    for name, found in ratios.items():
-        print(f"{name}: {median(found):.1f} times the run ({min(found):.1f} to {max(found):.1f})")
+    print(f"{median(ratios):.1f} times the run ({min(ratios):.1f} to {max(ratios):.1f})")
 
 
 def trained(run: dsgd.Run, *steps: int) -> Iterator[tuple[Snapshot, nn.Module, Tensor, Tensor]]:
@@ -122,7 +124,7 @@ def converged(module: nn.Module, x: Tensor, y: Tensor) -> float:
     return float(eigsh(operator, 2, which="LA", ncv=24, tol=1e-4)[0].max())
 
 
-def accuracy(seeds: int = 3) -> None:
+def accuracy(seeds: int = 4) -> None:
     models = {
         "CNN": (Cnn, "fashion_mnist"),
         "MLP": ("mlp", "fashion_mnist"),
@@ -187,7 +189,8 @@ def peers(starts: int = 5) -> None:
 
 
 if __name__ == "__main__":
-    commands = {work.__name__: work for work in (equivalence, peers, accuracy)}
+    commands: dict[str, Callable[..., None]] = {"peers": peers, "accuracy": accuracy}
+    commands |= {work.__name__: partial(over_the_run, work) for work in (two_twins, default)}
     if not sys.argv[1:] or sys.argv[1] not in commands:
         sys.exit(__doc__)
     keep_freed_memory()

@@ -20,7 +20,10 @@ class Casting(nn.Sequential):
 def test_the_sharpness_is_that_of_the_cpu(gpu, activation, tolerance):
     pairs = [*zip(torch.randn(8, 2), torch.arange(8) % 2, strict=True)]
     model = Casting(nn.Linear(2, 2), nn.BatchNorm1d(2), activation())
-    task, metric = per_replica([pairs[:4], pairs[4:]], pairs), StabilityEdge(products=3, replicas=bool(tolerance), every=0, tolerance=tolerance)
+    task, metric = (
+        per_replica([pairs[:4], pairs[4:]], pairs),
+        StabilityEdge(products=3, replicas=bool(tolerance), every=0, tolerance=tolerance),
+    )
     run = dsgd.Run(task=task, model=model, n=2, batch_size=4, steps=1, metrics=(metric,))
     wanted, found = (
         dsgd.train(run, backend={"name": "local", "device": device}).history[-1] for device in ("cpu", "cuda")

@@ -303,7 +303,7 @@ def largest_ritz_value(
         product: The operator, from (d,) to (d,).
         start: The first direction (d,).
         products: The most steps. The iteration ends earlier if the residual has fallen to the rounding error.
-        tolerance: End once the residual is below this fraction of the value.
+        tolerance: End once the residual is below this fraction of the value, and still falls fast.
         reduce: For workers, a function that turns each one's inner product into the number that all of them use.
     """
     from scipy.linalg import eigh_tridiagonal
@@ -326,9 +326,13 @@ def largest_ritz_value(
         values, vectors = eigh_tridiagonal(alphas, betas[1:-1], select="i", select_range=(top, top))
         # Without reorthogonalisation, a converged value gets a copy, and the estimate beta |s| rises again.
         # The bound of the step before still holds, widened by the change of the value.
+        previous = residual
         residual = min(abs(betas[-1] * float(vectors[-1, 0])), residual + abs(float(values[0]) - value))
         value, rounding = float(values[0]), CONVERGED.get(v.itemsize, 0.0) * max(*betas, *map(abs, alphas))
-        if len(alphas) >= products or residual <= max(rounding, tolerance * abs(value)):
+        # From a start that is nearly orthogonal to the top eigenvector, the value first settles at the second
+        # eigenvalue, and the residual levels off. So a residual that falls slowly must become much smaller.
+        enough = tolerance * abs(value) / (1 if 3 * residual < previous else 20)
+        if len(alphas) >= products or residual <= max(rounding, enough):
             return value, max(residual, rounding)
         before, v = v, away.div_(betas[-1])
 

@@ -171,7 +171,7 @@ def test_lanczos_keeps_no_basis_and_its_residual_holds_after_convergence(dtype):
 def test_lanczos_does_not_stop_where_it_pauses_at_the_second_eigenvalue():
     diagonal = torch.cat([torch.tensor([10.5, 10.0]), torch.linspace(0, 6, 300)]).double()
     start = torch.ones_like(diagonal)
-    start[0] = 0.03
+    start[0] = 0.015
     paused = (largest_ritz_value(diagonal.mul, start, steps) for steps in range(2, 12))
     assert any(value < 10.1 and residual < 0.002 * value for value, residual in paused)
     assert largest_ritz_value(diagonal.mul, start, 48, 0.002)[0] == pytest.approx(10.5, rel=1e-3)

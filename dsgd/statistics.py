@@ -342,9 +342,9 @@ def _tails(values: Sequence[float], low: float | None, high: float | None) -> li
 
 
 def _t_limits(numbers: Numbers, level: float) -> tuple[float, float]:
-    from scipy import stats
+    from scipy.special import stdtrit  # scipy.stats takes half a second to import
 
-    reach = stats.t.ppf((1 + level) / 2, len(numbers) - 1) * numbers.std(ddof=1) / math.sqrt(len(numbers))
+    reach = stdtrit(len(numbers) - 1, (1 + level) / 2) * numbers.std(ddof=1) / math.sqrt(len(numbers))
     return float(numbers.mean() - reach), float(numbers.mean() + reach)
 
 

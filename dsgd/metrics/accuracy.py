@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import warnings
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -132,7 +131,7 @@ def evaluate(
         words = network.widest // 8 + 1 if on_gpu else max(network.widest, int(split.y.max()) + 1)
         replicas, examples = 1, max(1, min(examples, OUTPUTS_AT_ONCE // words) // split.y.shape[1])
     elif any(len(shape) > 3 for shape in network.layout.shapes) and not any(norm_modes(network.module, True)):
-        examples = min(examples, max(LEAST_IMAGES, PIXELS_AT_ONCE // math.prod(split.x.shape[1:])))
+        examples = min(examples, max(LEAST_IMAGES, PIXELS_AT_ONCE // network.input_size(split.x)))
     own = network.weights_of(split.y)
     if network.model_loss:  # that is one number for a pass, so other weights than its own need a pass for each example
         examples = network.model_loss.together or (1 if own is None and weights is not None else examples)

@@ -8,7 +8,7 @@ Cubatures: Stroud (1971), rules for the Gaussian weight of degree 3 (2r points) 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -38,9 +38,11 @@ class Cloud:
 
         n = self.deviations.shape[0]
         with arithmetic.unrounded_products():
-            values, vectors = torch.linalg.eigh(self.deviations @ self.deviations.T / n)
-            rounding = max(RANK_TOLERANCE, ROUNDINGS * n * torch.finfo(values.dtype).eps)
-            keep = values > rounding * values[-1].clamp(min=0)
+            gram = self.deviations @ self.deviations.T / n
+        values, vectors = self._eigenpairs(gram)  # may wait for other workers, so not under the block's lock
+        rounding = max(RANK_TOLERANCE, ROUNDINGS * n * torch.finfo(values.dtype).eps)
+        keep = values > rounding * values[-1].clamp(min=0)
+        with arithmetic.unrounded_products():
             return vectors[:, keep].T @ self.deviations / math.sqrt(n)
 
     @property
@@ -61,6 +63,17 @@ class Cloud:
         """Return samples z^T delta / sqrt(n) of N(0, Xi), shape (K, d), for standard normal coefficients (K, n)."""
         with arithmetic.unrounded_products():
             return coefficients.to(self.deviations) @ self.deviations / math.sqrt(self.deviations.shape[0])
+
+    def cubature_offsets(self) -> Iterator[Tensor]:
+        """Yield the two points (1, d) of the degree-3 rule on each of the `axes`; none if Xi is zero."""
+        radius = math.sqrt(len(self.axes))
+        return (axis[None] * (sign * radius) for sign in (1, -1) for axis in self.axes)
+
+    def _eigenpairs(self, gram: Tensor) -> tuple[Tensor, Tensor]:
+        import torch
+
+        values, vectors = torch.linalg.eigh(gram)
+        return values, vectors
 
 
 def cloud(matrix: Tensor) -> Cloud:

@@ -9,12 +9,11 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
-from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Params, moved
-from dsgd.ensemble.perturbations import Cloud, Noise, degree3
+from dsgd.ensemble.perturbations import Cloud, Noise
 from dsgd.ensemble.state import Memory, When
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import bad_value, check_least
@@ -22,9 +21,6 @@ from dsgd.gradients.covariance import Gaussian, Isotropic, Replicas, Source, Sta
 from dsgd.gradients.gradient import Estimate, expected
 from dsgd.gradients.stationary_spread import ROUNDING
 from dsgd.gradients.training import Training
-
-if TYPE_CHECKING:
-    from torch import Tensor
 
 
 @dataclass(frozen=True)
@@ -79,9 +75,10 @@ class WeightDiversity:
         if gaussian is None:
             return Estimate(*objective.loss_and_grad(p), memory)
         if not self.samples and isinstance(gaussian, Cloud):
-            offsets = list(cubature_offsets(gaussian)) or [p.matrix.new_zeros(1, p.layout.d)]
+            count = 2 * len(gaussian.axes)
+            offsets = gaussian.cubature_offsets() if count else [p.matrix.new_zeros(1, p.layout.d)]
             points: Iterable[Params] = (p.like(p.matrix + offset) for offset in offsets)
-            return Estimate(*expected(objective, p, points, 1 / len(offsets)), memory)
+            return Estimate(*expected(objective, p, points, 1 / max(1, count)), memory)
         return Estimate(*expected(objective, p, self._pairs(gaussian, p, noise), 1 / (2 * self.samples)), memory)
 
     def _pairs(self, gaussian: Gaussian, p: Params, noise: Noise) -> Iterator[Params]:
@@ -92,12 +89,3 @@ class WeightDiversity:
             offset = p.like(gaussian.offsets(z))
             yield moved(p, offset, one)
             yield moved(p, offset, -one, out=offset.matrix)
-
-
-def cubature_offsets(gaussian: Cloud) -> Iterator[Tensor]:
-    """Yield the points of the degree-3 rule on the axes of Xi, each of shape (1, d); none if Xi is zero."""
-    axes = gaussian.axes
-    if len(axes):
-        with arithmetic.unrounded_products():
-            offsets = degree3(len(axes), axes).points @ axes
-        yield from offsets.split(1)

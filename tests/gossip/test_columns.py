@@ -20,7 +20,9 @@ def test_slices_hold_every_column_once_and_return_to_any_worker(blocks, d):
 
     slices, back, taken, counted = zip(*everywhere(blocks, work), strict=True)
     joined = torch.cat(slices, dim=1)
-    assert joined[:, :d].equal(matrix) and not joined[:, d:].any() and joined.shape[1] < d + len(blocks)
+    assert joined[:, :d].equal(matrix)
+    assert not joined[:, d:].any()
+    assert joined.shape[1] < d + len(blocks)
     assert all(rows.equal(matrix[block]) for rows, block in zip(back, blocks, strict=True))
     assert all(rows.equal(matrix[own]) for rows, own in zip(taken, takers, strict=True))
     assert not any(counted)

@@ -125,7 +125,9 @@ def test_no_product_takes_more_examples_than_a_part(trained, monkeypatch):
     monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.EXAMPLES_AT_ONCE", 10)
     loss, seen = probe_losses(trained, 64)[""], []
     found = type(loss.network).losses
-    monkeypatch.setattr(type(loss.network), "losses", lambda self, row, x, y: (seen.append(len(x)), found(self, row, x, y))[1])
+    monkeypatch.setattr(
+        type(loss.network), "losses", lambda self, row, x, y: (seen.append(len(x)), found(self, row, x, y))[1]
+    )
     loss.hessian.products(torch.randn(3, 610).double())
     assert max(seen) == 10
     assert sum(seen) == 64

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
@@ -96,8 +95,7 @@ class Distributed:
         self._kept: dict[tuple[Any, ...], Ready] = {}
         self._rooms = {k: Rooms(pid) for k, pid in self._mates.items()}
         self._means = Slots()
-        self._leaving = {k: Slots() for k in range(transport.size)}
-        self._coming = {k: Slots() for k in range(transport.size)}
+        self._leaving = {k: Slots() for k in self._mates}
         self._begun: tuple[Params, MixingMatrix, _Arriving] | None = None
 
     def begin(self, p: Params, w: MixingMatrix) -> None:
@@ -144,9 +142,14 @@ class Distributed:
 
     def total(self, tensor: Tensor) -> Tensor:
         """Return the sum of a tensor over all workers."""
-        carried = tensor.to(self.transport.device, copy=True)
+        carried = tensor.to(self.transport.device, copy=True).contiguous()
         self.transport.total(carried)
         return carried.to(tensor.device)
+
+    def all_to_all(self, outgoing: Mapping[int, Tensor], counts: Mapping[int, int], like: Tensor) -> dict[int, Tensor]:
+        """Send peers the rows `outgoing`, and return `counts[k]` rows like `like` from peer k. This is no gossip."""
+        with self.aside():
+            return self._swapped(outgoing, counts, like)
 
     def to_columns(self, rows: Tensor) -> Tensor:
         """Trade this worker's rows (rows, d) for its column slice of all replicas (n, width), in one all-to-all.
@@ -161,8 +164,7 @@ class Distributed:
             piece = rows[:, k * width : (k + 1) * width]
             pieces[k] = torch.nn.functional.pad(piece, (0, short)) if (short := width - piece.shape[1]) else piece
         own = pieces.pop(me)
-        with self.aside():
-            received = self._swapped(pieces, {k: len(self.blocks[k]) for k in pieces}, own)
+        received = self.all_to_all(pieces, {k: len(self.blocks[k]) for k in pieces}, own)
         columns = torch.cat([received.pop(k, own) for k in range(self.transport.size)])
         order = np.concatenate(self.blocks)
         return columns if (np.diff(order) > 0).all() else columns[to_device(order.argsort(), rows.device)]
@@ -180,8 +182,7 @@ class Distributed:
             columns = columns[to_device(order, columns.device, torch.int64)]
         pieces, peers = columns.split(counts), [k for k in range(len(takers)) if k != me]
         outgoing = {k: pieces[k] for k in peers if counts[k]}
-        with self.aside():
-            received = self._swapped(outgoing, dict.fromkeys(peers if counts[me] else (), counts[me]), columns)
+        received = self.all_to_all(outgoing, dict.fromkeys(peers if counts[me] else (), counts[me]), columns)
         return torch.cat([received.get(k, pieces[me])[:, : max(0, d - k * width)] for k in range(len(takers))], dim=1)
 
     @contextmanager
@@ -214,14 +215,12 @@ class Distributed:
             rows = arrive(k, self.patience)
             if rows is None:
                 self.dropped += 1
-                self._coming[k].forget()
                 mixed.index_add_(0, heard.touched, matrix[heard.touched] * heard.weight)
             else:
                 rows = rows.to(matrix.device)
                 rows = p.unpack(rows, heard.senders) if isinstance(p, Compressed) else rows
                 mixed.index_add_(0, heard.touched, heard.others(rows, None))
-        for k in arrive.unsent(self.patience):
-            self._leaving[k].forget()
+        arrive.await_sent(self.patience)
         size = p.packed_size if isinstance(p, Compressed) else matrix.shape[1] * matrix.element_size()
         self.bytes_crossed += size * sum(map(len, ready.sends.values()))
         return mixed
@@ -234,19 +233,17 @@ class Distributed:
         return self._begin(matrix, leaving, arriving)
 
     def _to(self, peer: int, count: int, like: Tensor) -> Message:
-        """Return the next message to a peer, in its buffers."""
-        size = size_of(count, like)
+        """Return the next message to a peer. Only shared memory is kept: a schedule may visit all peers in turn."""
         if peer in self._mates:
-            room = self._leaving[peer].next(size, Room)
+            room = self._leaving[peer].next(size_of(count, like), Room)
             return Message(count, like, room.raw, room)
-        return Message(count, like, self._leaving[peer].next(size, partial(buffer, like, self.transport.device)))
+        return self._message(count, like)
 
     def _from(self, peer: int, count: int, like: Tensor) -> Message | Announced:
         """Return the buffer for the next message of a peer."""
         if peer in self._mates:
             return Announced(self._rooms[peer], count, like)
-        size = size_of(count, like)
-        return Message(count, like, self._coming[peer].next(size, partial(buffer, like, self.transport.device)))
+        return self._message(count, like)
 
     def _mean(self, p: Params, members: Blocks, for_all: bool = False) -> Tensor:
         """Return the mean (1, d) of the replicas `members`, by worker. One without any learns it only `for_all`."""
@@ -275,7 +272,7 @@ class Distributed:
         arrive = self._exchanged(leaving, arriving)
         for k in arriving:
             arrive(k)
-        arrive.unsent()
+        arrive.await_sent()
         return {k: message.rows.to(like.device) for k, message in arriving.items()}
 
     def _added(self, row: Tensor) -> Tensor:
@@ -294,7 +291,7 @@ class Distributed:
             part = row if k == self.transport.me else arrive(k)
             assert part is not None
             total += part.to(row.device)
-        arrive.unsent()
+        arrive.await_sent()
         return total
 
     def _together(self, matrix: Tensor, receivers: Any) -> Tensor:
@@ -314,7 +311,7 @@ class Distributed:
                 rows = arrive(k)
                 assert rows is not None
                 whole[to_device(self.blocks[k], matrix.device)] = rows.to(matrix.device)
-        arrive.unsent()
+        arrive.await_sent()
         return whole
 
     def _message(self, count: int, like: Tensor) -> Message:
@@ -375,6 +372,7 @@ class _Arriving:
         self.messages[peer].check(self.number, peer)
         return self.messages[peer].rows
 
-    def unsent(self, patience: float | None = None) -> list[int]:
-        """Return the peers that did not take their message within the patience; their buffers are still being sent."""
-        return [k for k, wait in self.departures.items() if not wait(patience)]
+    def await_sent(self, patience: float | None = None) -> None:
+        """Wait until each peer has taken its message, or the patience is over."""
+        for wait in self.departures.values():
+            wait(patience)

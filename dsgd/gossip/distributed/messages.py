@@ -88,7 +88,7 @@ class Announced:
 
 
 class Slots:
-    """Two alternating buffers for the messages to or from one peer, so that no message is overwritten while it is read.
+    """Two alternating buffers for the messages to one peer, so that no message is overwritten while it is read.
 
     A peer reads rows in this worker's memory until it has mixed them, and then starts the next exchange. The wait for
     that exchange includes a wait for the peer, so the first buffer is free for the one after.
@@ -105,10 +105,6 @@ class Slots:
         if found is None or len(found) < size:
             found = self._buffers[self._turn] = make(size)
         return found
-
-    def forget(self) -> None:
-        """Discard the buffers, because they are still being sent, read, or waited for."""
-        self._buffers = [None, None]
 
 
 def buffer(like: Tensor, device: torch.device | str, size: int) -> Tensor:

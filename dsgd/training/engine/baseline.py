@@ -7,8 +7,9 @@ covariance Xi = z^T z.
 
 from __future__ import annotations
 
+import math
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -47,15 +48,19 @@ PASS_SIZE = 256  # examples per point in one forward pass, unless a node's mini-
 
 
 class Baseline:
-    """Takes the baseline's steps on the mini-batches of all nodes, which `feed` has. A twin has a `name`."""
+    """Takes the baseline's steps on the mini-batches of all nodes; `feed` has this worker's. A twin has a `name`."""
 
     def __init__(self, run: Run, communicator: Communicator, feed: Feed, name: str = "") -> None:
         import torch
 
         self.run, self.feed, self.name = run, feed, name
-        self.workers = communicator if isinstance(communicator, Distributed) else None
         sampler, network = feed.sampler, feed.network
-        self.total = sum(map(sampler.size_of, feed.rows))
+        self.workers = communicator if isinstance(communicator, Distributed) and len(feed.rows) < sampler.n else None
+        if not self.workers and len(feed.rows) < sampler.n:  # a user's communicator cannot share the work
+            self.feed = feed.of(range(sampler.n))
+        blocks, self.me = (self.workers.blocks, self.workers.transport.me) if self.workers else ([self.feed.rows], 0)
+        sizes = [sampler.size_of(node) for node in range(sampler.n)]
+        self.total, batch_size = sum(sizes), max(sizes)
         assert run.baseline_bands
         mu, modes = run.baseline_bands
 
@@ -65,15 +70,31 @@ class Baseline:
         # Where examples may affect each other, as by batch normalisation, a forward pass has a node's batch size.
         independent = network.way in BY_EXAMPLE or not (is_users(run.model) or run.least_batch_size > 1)
         joins = independent and isinstance(network.criterion, str) and network.targets != "positions"
-        self.passes = max(1, part // max(feed.size, PASS_SIZE if joins else 0))
+        self.passes = max(1, part // max(batch_size, PASS_SIZE if joins else 0))
         self.size = part // self.passes
         self.used = self.halves * POINTS * self.passes * self.size
-        if network.statistics_layout.d and self.size != feed.size and self.size < SMALL_BATCH:
+        if network.statistics_layout.d and self.size != batch_size and self.size < SMALL_BATCH:
             warnings.warn(
                 f"batch_size: spectral_sam takes batch statistics over {self.size} examples and a node over "
-                f"{feed.size}, so its prediction may be off; use larger batches, or an n that is a multiple of 8",
+                f"{batch_size}, so its prediction may be off; use larger batches, or an n that is a multiple of 8",
                 stacklevel=2,
             )
+
+        if joins and not network.random:  # any split of a pass gives the same gradient, so all workers can get some
+            count = self.used // self.size
+            splits = [k for k in range(1, max(1, self.size // batch_size) + 1) if not self.size % k]
+            split = min(splits, key=lambda k: math.ceil(count * k / len(blocks)) / k)
+            self.passes, self.size = self.passes * split, self.size // split
+
+        # Each example of the total batch has a worker that `holds` it, and an index among that worker's examples.
+        everyone = _example_numbers(range(sampler.n), sizes)
+        holder, index = np.empty((2, self.total), dtype=np.int64)
+        for k, block in enumerate(blocks):
+            own = _example_numbers(block, sizes)
+            holder[own], index[own] = k, np.arange(len(own))
+        self.holds, self.index = holder[everyone], index[everyone]
+        # The worker that `takes` a pass (4, rounds) is that of its first example: IID examples then rarely travel.
+        self.takes = self.holds[: self.used : self.size].reshape(POINTS, -1)
 
         # The points' own examples give a band the noise of total / used modes. `boost` adds that of its others.
         signs, lacking = SIGNS[:, : len(mu)], np.sqrt((modes * self.used / self.total - 1).clip(min=0))
@@ -98,22 +119,26 @@ class Baseline:
         with unrounded_products():
             points = w.like(w.matrix.addmm(S, z))
         loss, parts, buffers, rewritten = self._gradients(points, state.buffers, at)
-        if run.gradient_noise:  # a part stands for a fraction of the nodes, and gets the mean of their noise
+        if run.gradient_noise and not self.me:  # a part stands for some of the nodes, and gets the mean of their noise
             nodes = run.topology.n * self.used / (self.total * len(parts))
             noise = normal_rows(parts, [(run.seed, k) for k in range(len(parts))], "gradient_noise", at.step)
             parts.add_(noise, alpha=run.gradient_noise / (w.layout.d * nodes) ** 0.5)
         with unrounded_products():
-            grads = clipped(w.like(self.combine @ parts), run.clip_norm)
+            parts = self.combine @ parts  # before the all-reduce, which then carries four vectors instead of eight
+        grads = clipped(w.like(self._total(parts)), run.clip_norm)
         del parts
         if rewritten is not None:  # by a module that changes its own weights
             points = points.like(points.matrix + rewritten)
             w, z = w.like(w.matrix + rewritten.mean(dim=0)), z + S.T @ rewritten / POINTS
 
         update, optimizer = run.optimizer.update(grads, optimizer_rows(state), points, at.lr)
+        del grads, points
         u = update.params.matrix * update.factor
+        del update
         with unrounded_products():
             push = S.T @ u / POINTS
         w = w.like(w.matrix + u.mean(dim=0))
+        del u
         # The points of combine_then_adapt follow the recursion of adapt_then_combine.
         z = self.mu * z + push if order_of(run) == "consensus" else self.mu * (z + push)
         memory = {SPECTRAL: {"deviations": z[None]}, "optimizer": {name: t[None] for name, t in optimizer.items()}}
@@ -123,24 +148,25 @@ class Baseline:
         """Evaluate the step's examples at the four points. Workers share the forward passes.
 
         Returns:
-            The mean loss (1,), the gradient of each part (halves * 4, d), the new buffers, and what the module has
-            added to its own weights (4, d), if it may do that.
+            The mean loss (1,), this worker's share of each part's gradient (halves * 4, d), the new buffers, and what
+            the module has added to its own weights (4, d), if it may do that.
         """
         network, rounds = self.feed.network, self.halves * self.passes
-        x, y = (one[: self.used].unflatten(0, (POINTS, rounds, self.size)) for one in self._examples(at.step))
+        mine = (self.takes == self.me).T
+        xs, ys = (one.unflatten(0, (mine.sum(), self.size)).split([*mine.sum(1)]) for one in self._examples(at.step))
         loss, parts = points.matrix.new_zeros(1), points.matrix.new_zeros(self.halves, *points.matrix.shape)
         moved = {name: row.new_zeros(row.shape) for name, row in buffers.items()}
         rewritten = points.matrix.new_zeros(points.matrix.shape) if network.way == "plain" else None
 
-        me, workers = (self.workers.transport.me, self.workers.transport.size) if self.workers else (0, 1)
         # Round 0 comes last: it alone changes the module's state, and the others must see that from before the step.
         for k in reversed(range(rounds)):
-            here = slice((me - k * POINTS) % workers, None, workers)  # the workers take the passes in turn
-            if not (rows := tuple((self.run.seed, point) for point in range(POINTS)[here])):
+            if not (taken := np.flatnonzero(mine[k]).tolist()):
                 continue
-            p = points.like(points.matrix[here].contiguous())
+            rows = tuple((self.run.seed, point) for point in taken)
+            here = slice(None) if len(taken) == POINTS else to_device(taken, points.matrix.device)
+            p = points.like(points.matrix[here])
             before = {name: row.repeat(len(rows), 1) for name, row in buffers.items()}
-            batch = Batch(network, x[here, k], y[here, k])
+            batch = Batch(network, xs[k], ys[k])
             if k:
                 during = Pass(rows, at.step, p.matrix, before.get(STATISTICS), False, k * self.size, twin=self.name)
                 losses, grads = batch.in_step(during).loss_and_grad(p)
@@ -151,30 +177,47 @@ class Baseline:
                 moved = {name: own.sum(dim=0, keepdim=True) / POINTS for name, own in after.buffers.items()}
                 if rewritten is not None:
                     rewritten[here] = after.params.matrix - p.matrix
-            parts[k // self.passes, here].add_(grads.matrix, alpha=1 / self.passes)
+            for point, gradient in zip(taken, grads.matrix, strict=True):
+                parts[k // self.passes, point].add_(gradient, alpha=1 / self.passes)
             loss += losses.sum() / (rounds * POINTS)
 
-        def total(own: Tensor) -> Tensor:
-            return self.workers.total(own) if self.workers else own
+        moved = {name: self._total(row) for name, row in moved.items()}
+        return self._total(loss), parts.flatten(0, 1), moved, None if rewritten is None else self._total(rewritten)
 
-        moved = {name: total(row) for name, row in moved.items()}
-        return total(loss), total(parts.flatten(0, 1)), moved, None if rewritten is None else total(rewritten)
+    def _total(self, own: Tensor) -> Tensor:
+        return self.workers.total(own) if self.workers else own
 
-    def _examples(self, step: int) -> tuple[Tensor, Tensor]:
-        """Return the inputs and labels of all nodes in a step, (total, ...)."""
+    def _examples(self, step: int) -> list[Tensor]:
+        """Return the inputs and labels of this worker's passes in a step, by round and then by point.
+
+        A worker reads the mini-batches of its own nodes only, and receives the other examples that it needs.
+        """
         import torch
 
         sampler, feeds = self.feed.sampler, [feed for _, feed in self.feed.by_size] or [self.feed]
-        x, y = (
-            torch.cat([one.flatten(0, 1) for one in sizes]) if len(feeds) > 1 else sizes[0].flatten(0, 1)
-            for sizes in zip(*(feed.examples(step) for feed in feeds), strict=True)
-        )
         # The parts must differ by sampling noise alone. In the nodes' order they would differ by their shards too, and
         # a part that spans a whole epoch would have no noise.
-        if sampler.shards is not None or self.total > sampler.examples:
-            order = to_device(generator(self.run.seed, SPECTRAL, step).permutation(self.total), x.device)
-            return x.index_select(0, order), y.index_select(0, order)
-        return x, y
+        shuffles = sampler.shards is not None or self.total > sampler.examples
+        order = generator(self.run.seed, SPECTRAL, step).permutation(self.total) if shuffles else np.arange(self.total)
+        order = order[: self.used].reshape(POINTS, -1, self.size).swapaxes(0, 1).flatten()
+        source, target = self.holds[order], self.takes.T.repeat(self.size)
+
+        # A worker sorts its examples by their target. Those that arrive are in the order of their source.
+        leaving, arriving = target[source == self.me], source[target == self.me]
+        sorting = to_device(self.index[order[source == self.me]][leaving.argsort(kind="stable")], self.feed.y.device)
+        found = []
+        for by_size in zip(*(feed.examples(step) for feed in feeds), strict=True):
+            own = torch.cat([one.flatten(0, 1) for one in by_size]).index_select(0, sorting)
+            if self.workers:
+                sent, due = (np.bincount(ks, minlength=len(self.workers.blocks)).tolist() for ks in (leaving, arriving))
+                pieces = dict(enumerate(own.reshape(len(own), math.prod(own.shape[1:])).split(sent)))
+                kept = pieces.pop(self.me)
+                outgoing, counts = {k: pieces[k] for k in pieces if sent[k]}, {k: due[k] for k in pieces if due[k]}
+                pieces = self.workers.all_to_all(outgoing, counts, kept) | {self.me: kept}
+                own = torch.cat([pieces[k] for k in sorted(pieces)]).view(len(arriving), *own.shape[1:])
+                own = own.index_select(0, to_device(arriving.argsort(kind="stable").argsort(), own.device))
+            found.append(own)
+        return found
 
     def advance(self, state: State, beside: Beside) -> State:
         """Return the twin after a step. It takes nothing from the replicas."""
@@ -204,6 +247,13 @@ class BaselineRun:
 
     def share(self) -> None:
         """Do nothing: no step overwrites an earlier state."""
+
+
+def _example_numbers(nodes: Sequence[int], sizes: Sequence[int]) -> np.ndarray:
+    """Return the numbers of some nodes' examples, counted over all nodes, in the order of `Feed.by_size`."""
+    ends, groups = np.cumsum(sizes), [*dict.fromkeys(sizes[node] for node in nodes)]
+    ordered = sorted(nodes, key=lambda node: groups.index(sizes[node]))
+    return np.concatenate([np.arange(ends[node] - sizes[node], ends[node]) for node in ordered])
 
 
 def optimizer_rows(state: State) -> Memory:

@@ -10,16 +10,19 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd.algorithms import Centralized
+from dsgd.algorithms.traits import is_built_in
 from dsgd.data import DataSet
 from dsgd.data.overview import overview
 from dsgd.data.partition import Indices
 from dsgd.ensemble.objective import Objective, Tilted
-from dsgd.ensemble.params import Params
+from dsgd.ensemble.params import Params, as_rows, finite
 from dsgd.ensemble.perturbations import Cloud, Noise, cloud
 from dsgd.ensemble.rng import Row, normal_rows
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import not_finite
-from dsgd.gossip import Communicator, Quarantine, finite_rows
+from dsgd.gossip import Communicator, Distributed, Quarantine
+from dsgd.gossip.distributed.cloud import SlicedCloud
+from dsgd.gradients import WeightDiversity
 from dsgd.metrics import Split
 from dsgd.training import modifiers
 from dsgd.training.engine.evaluation.local_test_sets import own_examples
@@ -68,6 +71,16 @@ class Replicas:
             everyone = feed.of(range(run.n)) if len(feed.rows) < run.n else feed
             self.joint_feeds = [some for _, some in everyone.by_size] or [everyone]
 
+        # Workers keep the replicas' covariance in column slices if they are sure to use it in the same calls. A user's
+        # method may read any row at any time, and a worker with several batch sizes calls a method once for each.
+        inner = communicator.inner if isinstance(communicator, Quarantine) else communicator
+        methods = [run.gradient, *run.twins]
+        parts = [*methods, *(method.source for method in methods if isinstance(method, WeightDiversity))]
+        self.workers: Distributed | None = None
+        if isinstance(inner, Distributed) and all(is_built_in(type(part)) for part in parts):
+            one_size = all(len({*map(feed.sampler.size_of, block)}) == 1 for block in inner.blocks)
+            self.workers = inner if one_size else None
+
     def objective(self, step: int) -> Objective:
         """Return the replicas' losses on this step's mini-batches, with additive gradient noise if the run has any."""
         return self.objective_on(self.feed, step)
@@ -113,13 +126,16 @@ class Replicas:
             if places is not None:  # a gather needs all rows of each worker
                 zeros = matrix.new_zeros(len(self.rows), matrix.shape[1])
                 matrix = zeros.index_copy_(0, to_device(places, device), matrix)
-            p = self.communicator.gather(replicas.like(matrix))
+            p, workers = replicas.like(matrix), self.workers
             stepping = range(self.run.n) if present is None else np.flatnonzero(present).tolist()
             # If only excluded replicas take this step, no other depends on their covariance.
             kept = sorted({*stepping} - {*modifiers.excluded(self.run)}) or [*stepping]
-            if len(kept) < p.rows:
-                p = p.like(p.matrix[to_device(kept, p.matrix.device)])
-            return cloud((finite_rows(p) if isinstance(self.communicator, Quarantine) else p).matrix)
+            if isinstance(self.communicator, Quarantine):
+                is_finite = self.communicator.gather(as_rows(finite(p)))["rows"].tolist()
+                kept = [replica for replica in kept if is_finite[replica]]
+            rows = workers.to_columns(matrix) if workers else self.communicator.gather(p).matrix
+            found = cloud(rows if len(kept) == len(rows) else rows[to_device(np.array(kept, np.int64), device)])
+            return SlicedCloud(found.deviations, workers, matrix.shape[1]) if workers else found
 
         return Noise(step, self.rows if places is None else tuple(self.rows[place] for place in places), covariance)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from dsgd.algorithms import AdaptThenCombine, CombineThenAdapt, Consensus
 from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Layout, Params, Scaled, as_rows
 from dsgd.ensemble.perturbations import Noise
@@ -42,6 +43,10 @@ class FairTwin:
         self.method, self.traits = run.twin_methods[name], run.algorithm_traits
         self.mixer, self.spreads = OneRun(communicator), isinstance(kind, OwnSpread)
         self.shared_buffers = shared_part(buffers, run.local_parameters)
+        # On equal rows all three orders are the mean of w + u(g(w)). Workers take it in one all-reduce, not two.
+        is_order = type(run.stepping) in (Consensus, AdaptThenCombine, CombineThenAdapt)
+        self.averages_once = is_order and not self.spreads and len(communicator.rows) < run.n
+        self.algorithm = AdaptThenCombine() if self.averages_once else run.stepping
 
     def start(self, replicas: State) -> State:
         """Return the twin at the mean of the replicas' initial state."""
@@ -59,16 +64,16 @@ class FairTwin:
         """Return the twin after the step that the replicas have just taken."""
         channel = channel_of(self.run, self.traits, self.mixer, beside.w, beside.at, self.shared_buffers)
         # Moments keep the run's graph, so that the twin differs from the run by the spread of the parameters alone.
-        algorithm = with_moments(self.run, replace(channel, sent=[]), self.run.stepping, beside.borrowed)
+        algorithm = with_moments(self.run, replace(channel, sent=[]), self.algorithm, beside.borrowed)
         if self.spreads:
             state = state.at(state.params + state.params.like(state.memory[TWIN]["deviations"]))
         elif not self.traits.by_edges:  # messages along edges have no exact counterpart, so they keep the graph
             channel = replace(channel, w=Mean(self.run.n), plan=Plan())
-        return self._averaged(take_step(algorithm, state, _Learner(self, beside), channel))
+        return self._averaged(take_step(algorithm, state, _Learner(self, beside), channel), self.averages_once)
 
-    def _averaged(self, state: State) -> State:
-        """Return the state with the mean of all replicas' parameters in every row."""
-        mean = self.mixer.average(state.params)
+    def _averaged(self, state: State, equal: bool = False) -> State:
+        """Return the state with the mean of all replicas' parameters in every row; they may be `equal` already."""
+        mean = state.params if equal else self.mixer.average(state.params)
         # Each row keeps its own buffers, as a replica does. Metrics read their mean.
         kept = {name: self.mixer.average(as_rows(tensor)).matrix for name, tensor in state.buffers.items()}
         if self.spreads:
@@ -95,11 +100,12 @@ class _Learner:
         self.taken += 1
         if isinstance(kind, Antithetic):
             # Both signs start from the same state, and only the buffers and memory of w + Q delta are kept.
-            mirrored = self._rotated(state, replicas * -1.0, f"{name} mirrored")[1]
-            state, grads = self._rotated(state, replicas, name)
+            rotated = self._rotated(replicas)
+            mirrored = self._at(state, state.params - rotated, f"{name} mirrored")[1]
+            state, grads = self._at(state, state.params + rotated, name)
             return state, (grads + mirrored) * 0.5
         if isinstance(kind, Rotated):
-            return self._rotated(state, replicas, name)
+            return self._at(state, state.params + self._rotated(replicas), name)
         if isinstance(kind, OwnSpread):
             return self._with_own_spread(state)
         if type(kind) is WeightDiversity:
@@ -112,11 +118,14 @@ class _Learner:
         # The run's own method sees the twin's spread, which is none. Another one may ask for that of the replicas.
         return beside.gradients(method, state, beside.noise(state.params if type(kind) is Plain else replicas), name)
 
-    def _rotated(self, state: State, replicas: Params, owner: str) -> tuple[State, Params]:
-        """Return the gradients at w + Q delta, for the parameters w of `state` and the deviations of `replicas`."""
+    def _rotated(self, replicas: Params) -> Params:
+        """Return Q delta, for the deviations delta of `replicas`."""
+        key = self.twin.name, "rotation", self.at.step, self.taken
+        return rotated_deviations(self.twin.run, self.twin.communicator, replicas, *key)
+
+    def _at(self, state: State, points: Params, owner: str) -> tuple[State, Params]:
+        """Return the gradients at points around the parameters of `state`."""
         twin, beside = self.twin, self.beside
-        key = twin.name, "rotation", self.at.step, self.taken
-        points = state.params + rotated_deviations(twin.run, twin.communicator, replicas, *key)
         after, grads = beside.gradients(twin.method, state.at(points), beside.noise(points), owner)
         rewritten = after.params is not points  # by a module that changes its own weights
         return after.at(state.params + (after.params - points) if rewritten else state.params), grads
@@ -125,7 +134,7 @@ class _Learner:
         """Return the gradients of the twin's own replicas, with their mean replaced by that at the rotated points."""
         twin, beside, own = self.twin, self.beside, state.params
         centre = state.at(twin.mixer.average(own)).remember("gradient", state.memory[ROTATED])
-        around, at_rotated = self._rotated(centre, own, f"{twin.name} {ROTATED}")
+        around, at_rotated = self._at(centre, centre.params + self._rotated(own), f"{twin.name} {ROTATED}")
         state, grads = beside.gradients(twin.method, state, beside.noise(own), twin.name)
         return state.remember(ROTATED, around.memory["gradient"]), grads + twin.mixer.average(at_rotated - grads)
 

@@ -13,15 +13,14 @@ from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.objective import Objective
-from dsgd.ensemble.params import Params, finite
+from dsgd.ensemble.params import Params, as_rows, finite
 from dsgd.ensemble.perturbations import Cloud, Noise
 from dsgd.ensemble.rng import Key, normal
 from dsgd.ensemble.state import Memory, When
 from dsgd.ensemble.transfers import to_device
-from dsgd.gossip import Communicator
+from dsgd.gossip import Communicator, Distributed
 from dsgd.gradients import Estimate, Gradient, Plain, WeightDiversity
 from dsgd.gradients.gradient import expected
-from dsgd.gradients.weight_diversity import cubature_offsets
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:
@@ -51,15 +50,18 @@ def rotation_of_replicas(n: int, seed: int, *path: Key) -> Tensor:
 
 def rotated_deviations(run: Run, communicator: Communicator, replicas: Params, *path: Key) -> Params:
     """Return this worker's rows of Q delta. delta are the deviations of all `replicas` from their mean."""
-    everyone = communicator.gather(replicas)
-    rows, own = everyone.matrix, list(communicator.rows)
+    # Workers rotate a slice of the columns of all replicas each, which is as large as their own rows.
+    workers = communicator if isinstance(communicator, Distributed) else None
+    rows = workers.to_columns(replicas.matrix) if workers else communicator.gather(replicas).matrix
+    own = list(range(run.n) if workers else communicator.rows)
     q = to_device(rotation_of_replicas(run.n, run.seed, *path)[own], rows.device, rows.dtype)
     if run.not_finite == "quarantine":  # the n points get the covariance of the replicas that are left
-        sound = finite(everyone)
+        sound = communicator.gather(as_rows(finite(replicas)))["rows"]
         rows = rows[sound]
         q = q[:, sound] * math.sqrt(run.n / max(1, len(rows)))
     with arithmetic.unrounded_products():
-        return replicas.like(q @ (rows - rows.mean(dim=0, keepdim=True)))
+        rows = q @ (rows - rows.mean(dim=0, keepdim=True))
+    return replicas.like(workers.to_rows(rows, workers.blocks, replicas.matrix.shape[1]) if workers else rows)
 
 
 def gaussian_offsets(twin: WeightDiversity, objective: Objective, p: Params, noise: Noise, at: When) -> Offsets:
@@ -68,8 +70,7 @@ def gaussian_offsets(twin: WeightDiversity, objective: Objective, p: Params, noi
     if gaussian is None:
         return 0, ()
     if not twin.samples and isinstance(gaussian, Cloud):
-        offsets = list(cubature_offsets(gaussian))
-        return len(offsets), offsets
+        return 2 * len(gaussian.axes), gaussian.cubature_offsets()
 
     def pairs() -> Iterator[Tensor]:
         for k in range(twin.samples):

@@ -51,7 +51,7 @@ class Twins:
             if name in run.twin_methods:
                 self.each[name] = FairTwin(name, kind, run, communicator, network.statistics_layout)
             elif isinstance(kind, SpectralSam):
-                self.each[name] = Baseline(run, communicator, everyone, name)
+                self.each[name] = Baseline(run, communicator, feed, name)
             else:
                 self.each[name] = SingleTwin(name, kind, run, network, joins, joint)
 

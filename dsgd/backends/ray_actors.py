@@ -104,7 +104,7 @@ class RayBackend:
         self.check(run)
         check(run)
         with self._session() as session:
-            gpus = self._gpus()
+            gpus = self._gpus(session)
             observers = complete(observers)
             fleet = self._grown(gpus, partial(_tell_scaling, observers))
             count = self.actors or max(1, min(run.n, fleet.room() + len(session.workers)))
@@ -155,7 +155,7 @@ class RayBackend:
 
     def _tasks(self, groups: Sequence[Group], stopping: Callable[[], bool]) -> Iterator[int]:
         with self._session() as session:
-            fleet = self._grown(self._gpus(), warnings.warn)
+            fleet = self._grown(self._gpus(session), warnings.warn)
             large = self._too_large(groups, fleet, session)
 
             def train(terms: Terms, run: Run, observers: Iterable[Observer], *saved: Any) -> Result:
@@ -226,7 +226,7 @@ class RayBackend:
         time.sleep(SHORTEST_WAIT)  # until Ray counts the group's resources as free
         return fleet
 
-    def _gpus(self) -> float:
+    def _gpus(self, session: Session) -> float:
         """Return the number of GPUs for each actor."""
         import ray
         import torch
@@ -236,8 +236,10 @@ class RayBackend:
         available = ray.cluster_resources().get("GPU", 0)
         # Ray also counts GPUs that torch cannot use, such as Apple's. The torch here speaks only for this machine.
         if available and self.device == "auto" and not self.gpus and not torch.cuda.is_available():
-            alone = self.address == "local" and is_own_cluster()
-            if alone or not gpus_have_cuda(max(self.timeout, self.wait)):
+            if session.cuda_works is None:  # later the session's own actors may hold all GPUs
+                alone = self.address == "local" and is_own_cluster()
+                session.cuda_works = not alone and gpus_have_cuda(max(self.timeout, self.wait))
+            if not session.cuda_works:
                 return 0
         if self.device == "cuda" and not available:
             if self.address != "local":

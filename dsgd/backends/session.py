@@ -22,6 +22,7 @@ class Session:
         connection: Holds the connection to a cluster.
         workers: The workers that are alive. Between runs they hold no training state.
         deterministic: The workers were started for a deterministic run on GPUs.
+        cuda_works: Torch can use the cluster's GPUs; None until a driver without a GPU has asked.
         nccl_works: The outcome of the last trial of NCCL; None before the first.
         gpu_bytes: The memory of the cluster's smallest GPU; None until a run needs to know it.
     """
@@ -30,6 +31,7 @@ class Session:
     connection: ExitStack = field(default_factory=ExitStack)
     workers: list[Place] = field(default_factory=list)
     deterministic: bool = False
+    cuda_works: bool | None = None
     nccl_works: bool | None = None
     gpu_bytes: float | None = None
 

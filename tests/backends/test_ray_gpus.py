@@ -6,6 +6,7 @@ import pytest
 import torch
 
 from dsgd.backends import RayBackend, ray_actors, ray_tasks
+from dsgd.backends.session import Session
 from tests.backends.test_flags_in_workers import SET, Flags, flags_in, users_flags
 from tests.helpers.fleets import CPU, close
 from tests.helpers.local_ray import local_cluster
@@ -29,7 +30,7 @@ def test_auto_takes_a_gpu_only_if_torch_can_use_it(monkeypatch, settings, on_nod
     monkeypatch.setattr(ray, "cluster_resources", lambda: {"CPU": 8, "GPU": 1})
     monkeypatch.setattr(ray_actors, "is_own_cluster", lambda: not settings)
     monkeypatch.setattr(ray_actors, "gpus_have_cuda", lambda seconds: asked.append(seconds) or on_node)
-    assert RayBackend(**settings)._gpus() == gpus
+    assert RayBackend(**settings)._gpus(Session()) == gpus
     assert len(asked) == (on_node is not None)
 
 

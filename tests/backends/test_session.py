@@ -2,6 +2,7 @@
 
 import gc
 import os
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from types import SimpleNamespace
 
@@ -12,6 +13,7 @@ import dsgd
 from dsgd.backends import ProcessesBackend, RayBackend, ray_actors, ray_fleet, ray_tasks
 from dsgd.backends.session import reusing_workers, session_of
 from dsgd.backends.supervisor import supervise
+from dsgd.cli.train.resume_all import resume_all
 from dsgd.errors import Diverged
 from tests.backends.test_carrier import WithNccl, terms
 from tests.helpers.fleets import CPU, Forked, close
@@ -75,6 +77,28 @@ def test_all_rounds_of_a_tuning_share_workers(small, started):
             progress=False,
         )
     assert len(started) == 2
+
+
+def test_a_resume_trains_all_sweeps_of_a_folder_on_the_same_workers(small, started, tmp_path):
+    for seed in range(2):
+        dsgd.sweep({f"seed {seed}": small(steps=1, seed=seed)}, tmp_path, progress=False)
+    resume_all(tmp_path, ["steps=2", "backend=processes", "backend.actors=2", "backend.device=cpu"], False, ())
+    assert len(started) == 2
+
+
+def test_a_driver_without_a_gpu_tries_the_clusters_gpus_once(small, monkeypatch):
+    """From the second run on the actors hold all GPUs, so the trial would wait for its timeout."""
+    import ray
+
+    asked, backend = [], RayBackend(2, address="auto")
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
+    monkeypatch.setattr(ray, "cluster_resources", lambda: {"GPU": 2})
+    monkeypatch.setattr(ray_actors, "connected", lambda *_: nullcontext())
+    monkeypatch.setattr(ray_actors, "gpus_have_cuda", lambda seconds: asked.append(seconds) or True)
+    monkeypatch.setattr(ray_actors, "supervise", lambda fleet, terms, *_: terms.device)
+    with reusing_workers():
+        assert [backend.train(small()) for _ in range(3)] == ["cuda"] * 3
+    assert len(asked) == 1
 
 
 def test_workers_are_replaced_after_an_error_and_after_a_loss_between_runs(small, started):

@@ -64,6 +64,20 @@ def test_gloo_carries_what_w_asks_for(shared):
         torch.testing.assert_close(found, expected.matrix[list(block)], rtol=1e-12, atol=1e-12)
 
 
+def test_gossip_that_has_begun_outlasts_many_other_exchanges():
+    p, w = Params(torch.randn(5, 4), Layout(("w",), ((4,),))), Topology("ring", 5).matrix()
+
+    def mixed(transport):
+        worker = Distributed(BLOCKS, transport)
+        worker.begin(own := p.like(p.matrix[list(worker.rows)]), w)
+        for _ in range(20):  # as the samples of weight_diversity do
+            worker.to_columns(own.matrix)
+        return worker.mix(own, w).matrix
+
+    for block, found in zip(BLOCKS, connected([mixed, mixed]), strict=True):
+        torch.testing.assert_close(found, Local(5).mix(p, w).matrix[list(block)])
+
+
 def test_the_store_is_served_by_the_server_that_takes_an_open_socket_in_every_torch():
     """Before torch 2.8 that of libuv, the default, does not."""
     store, _ = listening_store(HOST, DEADLINE)

@@ -148,6 +148,8 @@ class Distributed:
 
     def all_to_all(self, outgoing: Mapping[int, Tensor], counts: Mapping[int, int], like: Tensor) -> dict[int, Tensor]:
         """Send peers the rows `outgoing`, and return `counts[k]` rows like `like` from peer k. This is no gossip."""
+        if self._begun:  # pipes keep the messages of only a few exchanges
+            self._begun[2].complete()
         with self.aside():
             return self._swapped(outgoing, counts, like)
 
@@ -362,8 +364,8 @@ class _Arriving:
 
     number: int
     messages: Mapping[int, Message | Announced]
-    arrivals: Mapping[int, Wait]
-    departures: Mapping[int, Wait]
+    arrivals: dict[int, Wait]
+    departures: dict[int, Wait]
 
     def __call__(self, peer: int, patience: float | None = None) -> Tensor | None:
         """Wait for the rows of a peer's message. Return None after the patience; its buffer is then still in use."""
@@ -371,6 +373,13 @@ class _Arriving:
             return None
         self.messages[peer].check(self.number, peer)
         return self.messages[peer].rows
+
+    def complete(self) -> None:
+        """Wait for all messages now, so that later waits do not ask the transport."""
+        for waits in (self.arrivals, self.departures):
+            for peer, wait in waits.items():
+                wait(None)
+                waits[peer] = lambda seconds: True
 
     def await_sent(self, patience: float | None = None) -> None:
         """Wait until each peer has taken its message, or the patience is over."""

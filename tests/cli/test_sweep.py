@@ -129,6 +129,13 @@ def test_a_dry_run_of_a_sweep_names_its_runs_and_writes_nothing(dsgd_command, tm
     assert "parameters" in err
 
 
+def test_a_dry_run_for_a_cluster_estimates_the_largest_run_of_a_sweep(dsgd_command):
+    status, _, err = dsgd_command("run", "task=digits", "n=4,8,6", "backend=ray", "backend.actors=2", "--dry-run")
+    assert status == 0
+    assert "the largest of them" in err
+    assert "4 replicas each" in err
+
+
 @pytest.mark.slow
 def test_workers_train_side_by_side(dsgd_command):
     words = [*SMALL, "model.widths=[4],[5]", "seed=0,1"]

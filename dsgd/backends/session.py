@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
-if TYPE_CHECKING:
-    from dsgd.backends.supervisor import Place
+
+class Place(Protocol):
+    """A handle on a remote worker (`Rank`).
+
+    `ask` starts a call of one of its methods and returns a function that waits so many seconds for the answer. Both
+    raise PlaceLost. `end` ends the worker at once. `host` is the address at which its peers reach it.
+    """
+
+    @property
+    def host(self) -> str: ...
+    def ask(self, method: str, *arguments: Any) -> Callable[[float], Any]: ...
+    def end(self) -> None: ...
 
 
 @dataclass

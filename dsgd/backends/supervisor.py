@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import time
 import warnings
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
+from dsgd.backends.session import Place as Place
 from dsgd.backends.session import Session
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
 from dsgd.declarations import declared
@@ -47,19 +48,6 @@ class PlaceLost(RuntimeError):
 
 class BackendError(UserError, RuntimeError):
     """The run cannot continue on this backend; the message says why and what to do."""
-
-
-class Place(Protocol):
-    """A handle on a remote worker (`Rank`).
-
-    `ask` starts a call of one of its methods and returns a function that waits so many seconds for the answer. Both
-    raise PlaceLost. `end` ends the worker at once. `host` is the address at which its peers reach it.
-    """
-
-    @property
-    def host(self) -> str: ...
-    def ask(self, method: str, *arguments: Any) -> Callable[[float], Any]: ...
-    def end(self) -> None: ...
 
 
 class Fleet(Protocol):

@@ -9,9 +9,10 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, ClassVar
 
+from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least
 from dsgd.gossip import PeerLost
@@ -74,8 +75,8 @@ class StabilityEdge:
     replicas: bool = True
     every: int | None = None
     twins: bool = False
-    tolerance: float = 0.0
-    final_twins: tuple[str, ...] = ()
+    tolerance: float = field(default=0.0, kw_only=True)
+    final_twins: tuple[str, ...] = field(default=(), kw_only=True)
 
     def __post_init__(self) -> None:
         check_every(self.every)
@@ -100,6 +101,8 @@ class StabilityEdge:
         except PeerLost:
             raise
         except (RuntimeError, ValueError) as error:  # the values of evaluation mode still hold
+            if peers.communicator and ran_out(error) and not hasattr(error, "in_all_workers"):
+                raise  # the other workers wait in a sum that this one would skip
             trained, reason = dict.fromkeys(mean), str(error).partition("\n")[0]
             missing.append(f"the Hessian cannot be computed in training mode ({reason})")
         training = None  # frees its graphs

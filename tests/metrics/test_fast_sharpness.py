@@ -1,9 +1,11 @@
 """The shortcuts of the sharpness against plain PyTorch: rewritten layers, float32, and Lanczos without a basis."""
 
 import weakref
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
+from types import SimpleNamespace
 
+import numpy as np
 import pytest
 import torch
 from torch import nn
@@ -12,7 +14,7 @@ from torch.nn import functional as F
 from dsgd.ensemble.kernels.double_backward import cheap_double_backward
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.resources import without_collector
-from dsgd.metrics import Explained, Hessian, StabilityEdge, largest_ritz_value
+from dsgd.metrics import Explained, Hessian, StabilityEdge, largest_ritz_value, top_eigenvalues
 from dsgd.metrics.accuracy import evaluate
 
 FAST = StabilityEdge(16, 48, replicas=False, tolerance=0.002)
@@ -58,6 +60,7 @@ LAYERS = {
         Calls(lambda x: x + F.max_pool2d(x.relu(), 3, 1, 1)),
     ],
     "view": lambda: [Calls(lambda x: x.view(len(x), -1).view(x.shape))],
+    "numpy padding": lambda: [Calls(lambda x: F.conv2d(x, x.new_ones(4, 4, 3, 3) / 36, padding=np.int64(1)))],
     "unseen write": lambda: [Calls(doubled_unseen), nn.BatchNorm2d(4)],
 }
 
@@ -175,3 +178,35 @@ def test_lanczos_does_not_stop_where_it_pauses_at_the_second_eigenvalue():
     paused = (largest_ritz_value(diagonal.mul, start, steps) for steps in range(2, 12))
     assert any(value < 10.1 and residual < 0.002 * value for value, residual in paused)
     assert largest_ritz_value(diagonal.mul, start, 48, 0.002)[0] == pytest.approx(10.5, rel=1e-3)
+
+
+def test_lanczos_finds_one_outlier_among_many_equal_eigenvalues():
+    diagonal = torch.ones(100_000, dtype=torch.float64)
+    diagonal[0] = 1.5
+    assert largest_ritz_value(diagonal.mul, torch.ones_like(diagonal), 48, 0.002)[0] == pytest.approx(1.5)
+
+
+@pytest.mark.parametrize("d", [5, 50])
+def test_top_eigenvalues_takes_a_custom_operator(d):
+    diagonal = torch.arange(1.0, d + 1).double()
+    operator = SimpleNamespace(d=d, point=diagonal, products=diagonal.mul)
+    assert top_eigenvalues(operator, 2).values.tolist() == pytest.approx([d, d - 1])
+
+
+def test_a_subclass_keeps_the_position_of_its_own_field():
+    @dataclass(frozen=True)
+    class Labelled(StabilityEdge):
+        label: str = ""
+
+    assert Labelled(16, 8, False, None, False, "mine").label == "mine"
+
+
+def test_pooling_first_follows_the_order_in_which_a_sequential_iterates(small, snapshot_of):
+    class Reversed(nn.Sequential):
+        def __iter__(self):
+            return reversed(self._modules.values())
+
+    snapshot = snapshot_of(small(model=lambda: Reversed(*[*cnn()][::-1]), dtype="float32", batch_size=8, steps=1))
+    judged, head = snapshot.judged(), snapshot.train.head(16)
+    expected = F.cross_entropy(judged.network.module_at(judged.mean.matrix[0], head.x)(head.x), head.y)
+    torch.testing.assert_close(evaluate(judged.network, judged.mean, head)[0][0], expected, check_dtype=False)

@@ -79,7 +79,10 @@ def measured(run, lost=()):
             {"model": cnn, "not_finite": "quarantine", "gradient": "ssam"}, StabilityEdge(5), id="ssam", marks=THOROUGH
         ),
         pytest.param(
-            {"model": cnn, **TWINS}, StabilityEdge(32, 48, False, None, True, 0.005), id="tolerance", marks=THOROUGH
+            {"model": cnn, **TWINS},
+            StabilityEdge(32, 48, False, None, True, tolerance=0.005),
+            id="tolerance",
+            marks=THOROUGH,
         ),
         pytest.param(
             {"model": cnn, "task": DIRICHLET, **TWINS}, Curvature(9, 1, 2), id="curvature of a CNN", marks=THOROUGH
@@ -108,6 +111,17 @@ def test_workers_differentiate_equal_numbers_of_examples(small, monkeypatch):
     monkeypatch.setattr(Network, "losses", counting)
     measured(small(n=5, metrics=(StabilityEdge(32, 3, replicas=False),)))
     assert [*(+taken).values()] == [8] * 4
+
+
+def test_a_worker_that_alone_runs_out_of_memory_does_not_go_on_to_other_sums(small, monkeypatch):
+    def failing(snapshot, evaluated):
+        if snapshot.peers.rank == 1:
+            raise RuntimeError("CUDA out of memory")
+        return evaluated.hessian
+
+    monkeypatch.setattr("dsgd.metrics.stability.training_hessian", failing)
+    with pytest.raises(RuntimeError, match="out of memory"):
+        measured(small(n=5, metrics=(EDGE,), **TWINS))
 
 
 def products_of(odd):

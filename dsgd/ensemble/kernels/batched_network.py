@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
@@ -127,7 +128,7 @@ class Network:
 
     def input_size(self, x: Tensor) -> int:
         """Return the numbers in one of the inputs x (B, ...), for the same purpose."""
-        return max(1, x.shape[1:].numel())
+        return max(1, math.prod(x.shape[1:]))
 
     @property
     def kernels(self) -> Kernels:

@@ -124,9 +124,10 @@ def pooled_blocks(module: nn.Module) -> list[int]:
 
     if not isinstance(module, nn.Sequential) or type(module).forward is not nn.Sequential.forward:
         return []
-    kinds = [type(layer) for layer in module]
+    layers = [*module]  # in the order of `forward`, which a subclass's indices need not have
+    kinds = [type(layer) for layer in layers]
     found = [i for i in range(len(kinds)) if kinds[i : i + 3] == [nn.BatchNorm2d, nn.ReLU, nn.MaxPool2d]]
-    return [i for i in found if module[i].affine and not module[i + 2].return_indices and is_plain(module)]
+    return [i for i in found if layers[i].affine and not layers[i + 2].return_indices and is_plain(module)]
 
 
 def run_blocks(layers: Any, blocks: Sequence[int], pooled_norm: Callable[..., Tensor], input: Tensor) -> Tensor:
@@ -134,6 +135,7 @@ def run_blocks(layers: Any, blocks: Sequence[int], pooled_norm: Callable[..., Te
 
     Increasing functions commute with max-pooling, which leaves them a quarter of the numbers.
     """
+    layers = [*layers]
     for i, layer in enumerate(layers):
         if i in blocks:
             input = pooled_norm(layer, layers[i + 2], input)

@@ -12,6 +12,8 @@ from contextlib import AbstractContextManager
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+import numpy as np
+
 from dsgd.ensemble.kernels.channels_last import is_ordinary
 
 if TYPE_CHECKING:
@@ -66,7 +68,7 @@ def _mode() -> Any:
             x = x.to(memory_format=torch.channels_last) if last else x.contiguous()
             if isinstance(padding, str):
                 return torch.conv2d(x, weight, bias, stride, padding, dilation, groups)
-            sides = ([one] * 2 if isinstance(one, int) else [*one, *one][:2] for one in (stride, padding, dilation))
+            sides = ([*one, *one][:2] if np.ndim(one) else [one] * 2 for one in (stride, padding, dilation))
             inputs = x, weight, bias, (*sides, False, [0, 0], groups)
             output = convolve(*inputs)
             self.last = "conv2d", output, output._version, inputs

@@ -109,7 +109,7 @@ class RandomK:
 
     share: float = 0.01
     values: Compressor = field(default_factory=Uncompressed)
-    on_device: bool = False
+    on_device: bool = field(default=False, kw_only=True)
 
     def __post_init__(self) -> None:
         _check_share(self.share)

@@ -30,7 +30,7 @@ class SlicedCloud(Cloud):
         # Python 3.11 locks a cached_property for all instances, so workers that are threads would wait forever.
         cache: dict[str, Tensor] = vars(self)
         if "axes" not in cache:
-            cache["axes"] = Cloud.axes.func(self)
+            cache["axes"] = vars(Cloud)["axes"].func(self)
         return cache["axes"]
 
     @property

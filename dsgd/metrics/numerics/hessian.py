@@ -68,7 +68,9 @@ def failing_together(peers: Peers, like: Tensor) -> Iterator[None]:
     first = next(rank for rank, length in enumerate(lengths) if length)
     own = [[isinstance(error, kind) for kind in kinds].index(True), *text] if peers.rank == first else None
     kind, *message = peers.total(like.new_tensor(own or [0] * lengths[first], dtype=torch.int64)).tolist()
-    raise error if own and error else kinds[kind](bytes(message).decode())
+    error = error if own and error else kinds[kind](bytes(message).decode())
+    vars(error)["in_all_workers"] = True
+    raise error
 
 
 @dataclass
@@ -278,10 +280,11 @@ def top_eigenvalues(hessian: Hessian, count: int = 1, seed: int = 0) -> Spectrum
     """
     import torch
 
-    count = min(count, hessian.d)
-    vectors = _dense(hessian, count) if hessian.d <= max(DENSE, count + 1) else _lanczos(hessian, count, seed)
+    count, peers = min(count, hessian.d), getattr(hessian, "peers", ALONE)  # a user's operator has no peers
+    small = hessian.d <= max(DENSE, count + 1)
+    vectors = peers.agreed(_dense(hessian, count)) if small else _lanczos(hessian, count, seed, peers)
     products = hessian.products(vectors)
-    values = hessian.peers.agreed((vectors * products).sum(dim=1))
+    values = peers.agreed((vectors * products).sum(dim=1))
     order = torch.argsort(values, descending=True)
     values, vectors, products = values[order], vectors[order], products[order]
     return Spectrum(values, vectors, (products - values[:, None] * vectors).norm(dim=1))
@@ -331,7 +334,7 @@ def largest_ritz_value(
         value, rounding = float(values[0]), CONVERGED.get(v.itemsize, 0.0) * max(*betas, *map(abs, alphas))
         # From a start that is nearly orthogonal to the top eigenvector, the value first settles at the second
         # eigenvalue, and the residual levels off. So a residual that falls slowly must become much smaller.
-        enough = tolerance * abs(value) / (1 if 3 * residual < previous else 20)
+        enough = tolerance * abs(value) / (1 if 3 * residual < previous else 20) if top else 0.0
         if len(alphas) >= products or residual <= max(rounding, enough):
             return value, max(residual, rounding)
         before, v = v, away.div_(betas[-1])
@@ -362,17 +365,17 @@ def _dense(hessian: Hessian, count: int) -> Tensor:
     import torch
 
     matrix = hessian.products(torch.eye(hessian.d).to(hessian.point))
-    return hessian.peers.agreed(torch.linalg.eigh((matrix + matrix.T) / 2)[1].T[-count:].contiguous())
+    return torch.linalg.eigh((matrix + matrix.T) / 2)[1].T[-count:]
 
 
-def _lanczos(hessian: Hessian, count: int, seed: int) -> Tensor:
+def _lanczos(hessian: Hessian, count: int, seed: int, peers: Peers) -> Tensor:
     """Return the unit vectors (at most count, d) that have converged when the iterations end."""
     import torch
     from scipy.sparse.linalg import ArpackError, ArpackNoConvergence, LinearOperator, eigsh
 
     # ARPACK runs on the first worker's host. Before each broadcast that worker announces what follows: a direction for
     # a product, or so many eigenvectors.
-    peers, point, a_direction = hessian.peers, hessian.point, -1
+    point, a_direction = hessian.point, -1
 
     def announce(what: int = 0) -> int:
         return int(peers.agreed(point.new_full((1,), what, dtype=torch.int64))) if peers.communicator else what

@@ -220,7 +220,7 @@ class IdleNetwork(Network):
 
         if found.grad_fn:
             self.graphs[backward] = len(x)  # the hook lives as long as its graph
-            found.register_hook(backward)  # type: ignore[no-untyped-call]  # torch has no types here
+            found.register_hook(backward)
         return found
 
     @property

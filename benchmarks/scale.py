@@ -22,6 +22,7 @@ from torch._C._distributed_c10d import HashStore
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.gossip import Distributed
 from dsgd.gossip.distributed.transport import Gloo
+from dsgd.metrics import StabilityEdge
 from dsgd.study.equivalence.plan import Plan
 from dsgd.training import Run
 from dsgd.training.engine.loop import Monitor
@@ -141,14 +142,28 @@ def imbalance(run: Run) -> list[float]:
         return [4 * max(times) / sum(times) for times in zip(*pool.map(seconds, range(4)), strict=True)]
 
 
+def resnet50_counts() -> dict[str, float]:
+    """Return the bytes of one of 64 ResNet-50 in its first step, and in two Lanczos steps on one mini-batch."""
+    from . import resnet50  # noqa: F401 (registers the task and the model)
+
+    run = equivalence_run(64, "baseline", 32, task="random_images", model="resnet50", batch_size=32, steps=1)
+    edge = next(one for one in run.metrics if isinstance(one, StabilityEdge))
+    run = replace(run, metrics=(replace(edge, products=2, twins=False),))
+    return {name: size * 4 * layout_of(run).d for name, size in counts(run).items()}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--n", type=int, nargs="*", default=[8, 64])
     parser.add_argument("--twins", nargs="+", choices=TWINS, default=[*TWINS])
     parser.add_argument("--metrics", nargs="*", help="count only the step and these, such as explained")
     parser.add_argument("--variants", action="store_true", help="also check the estimate on other runs")
+    parser.add_argument("--resnet50", action="store_true", help="count ResNet-50 at full size instead; needs 16 GB")
     asked = parser.parse_args()
     torch.set_num_threads(1)
+    if asked.resnet50:
+        print(", ".join(f"{name} {size / 1e9:.1f} GB" for name, size in resnet50_counts().items()))
+        return
     keep_freed_memory()
     install()
     for twins in asked.twins:

@@ -10,9 +10,10 @@ its process frees a GPU from a call that hangs.
 
 from __future__ import annotations
 
+import math
 import time
 import warnings
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
@@ -46,6 +47,10 @@ class PlaceLost(RuntimeError):
     """A worker is gone, or did not answer in time."""
 
 
+class RoomToGrow(Exception):
+    """A run with too few workers has just saved a checkpoint, and more workers are available."""
+
+
 class BackendError(UserError, RuntimeError):
     """The run cannot continue on this backend; the message says why and what to do."""
 
@@ -57,14 +62,21 @@ class Fleet(Protocol):
 
 
 @dataclass(frozen=True)
+class FleetTraits:
+    """The optional method of a fleet: `available(running, wanted)` returns how many workers a restart would get now."""
+
+    available: Callable[[int, int], int] = lambda running, wanted: running
+
+
+@dataclass(frozen=True)
 class Terms:
     """The number of workers, their timeouts, and how many losses a run survives.
 
     Each of `count` workers has `threads` threads. A silent worker is lost after `timeout` seconds, or `start_timeout`
-    while it starts. After more than `restarts` losses the run fails. With `patience`, a gossip step skips a worker that
-    is late by so many seconds, and counts it. The trial of NCCL may take `trial_timeout` seconds. If it fails, the
-    run goes on with gloo, unless it `insists` on its carrier. With `least`, a run starts on as few workers if there is
-    no room for more.
+    while it starts. The run fails after more than `restarts` losses without a new checkpoint between them. With
+    `patience`, a gossip step skips a worker that is late by so many seconds, and counts it. The trial of NCCL may take
+    `trial_timeout` seconds. If it fails, the run goes on with gloo, unless it `insists` on its carrier. With `least`,
+    a run starts on as few workers if there is no room for more, and never continues on fewer.
     """
 
     count: int
@@ -111,14 +123,26 @@ def supervise(
     if not (suitable and _all_answer(session.workers, "report", terms.timeout)):  # an idle worker's loss is no restart
         session.end_workers()
     session.deterministic = deterministic
+    restarted, last_loss = False, audience.kept_step
+
+    def can_grow() -> bool:
+        if (running := len(session.workers)) >= terms.count:
+            return False
+        # All wait for the worker with most replicas, so some more workers are worth a restart only if it gets fewer.
+        offered = max(running, declared(FleetTraits, fleet).available(running, terms.count))
+        return offered >= terms.count or math.ceil(run.n / offered) < math.ceil(run.n / running)
+
     while True:
         if session.nccl_works is False:
             terms = replace(terms, carrier="gloo")
-        session.workers = session.workers or fleet.places(terms.count, least if left == terms.restarts else 1)
+        session.workers = session.workers or fleet.places(terms.count, (terms.least or 1) if restarted else least)
         workers, reusable = session.workers[: terms.count], False
+        if restarted and len(workers) < terms.count:
+            fewer = f"the run continues on {len(workers)} of {terms.count} workers"
+            audience.scaling(fewer + ", and takes more at a checkpoint once there is room" * (keeper is not None))
         try:
-            result = Attempt(workers, terms, run, audience, session).result()
-            shrunk = left < terms.restarts and len(workers) < terms.count  # the next run asks for all again
+            result = Attempt(workers, terms, run, audience, session).result(can_grow)
+            shrunk = restarted and len(workers) < terms.count  # the next run asks for all again
             reusable = session.backend is not None and not shrunk and _all_answer(workers, "reset", terms.timeout)
             return result
         except NcclFailed as failure:
@@ -130,13 +154,19 @@ def supervise(
                 ) from None
             audience.without_nccl(str(failure))
             session.nccl_works = False
+        except RoomToGrow:
+            restarted = True
+            audience.scaling(f"there is room for more than {len(workers)} workers from step {audience.kept_step} on")
         except PlaceLost as lost:
             audience.stop_if_wished(str(lost))
+            if audience.kept_step > last_loss:
+                left = terms.restarts
+            restarted, last_loss = True, audience.kept_step
             audience.lost(str(lost), left)
             if not left:
                 raise BackendError(
                     f"{lost}; gave up after {terms.restarts} restart{'s' * (terms.restarts != 1)} "
-                    "(raise backend.restarts to allow more)"
+                    "without a new checkpoint (raise backend.restarts to allow more)"
                 ) from None
             left -= 1
         finally:
@@ -196,17 +226,17 @@ class Audience:
         self._tell("stepped", report.step, report.step)
 
     def lost(self, reason: str, restarts_left: int) -> None:
-        then = f"the run goes on from step {self._kept_step}" if restarts_left else "the run ends"
+        then = f"the run goes on from step {self.kept_step}" if restarts_left else "the run ends"
         self._tell_loss(f"{reason}; {then}", restarts_left)
 
     def stop_if_wished(self, reason: str) -> None:
         """Raise Stopped after a failed attempt if the run is to stop: new workers would only use up the time left."""
         if self.keeper and self.keeper.stopping():
-            self._tell_loss(f"{reason}; the run stops, and a resume goes on from step {self._kept_step}", 0)
-            raise Stopped(self._kept_step) from None
+            self._tell_loss(f"{reason}; the run stops, and a resume goes on from step {self.kept_step}", 0)
+            raise Stopped(self.kept_step) from None
 
     @property
-    def _kept_step(self) -> int:
+    def kept_step(self) -> int:
         return self.world.step if self.world else 0
 
     def _tell_once(self, event: str, details: dict[str, Any]) -> None:
@@ -217,7 +247,11 @@ class Audience:
 
     def _tell_loss(self, sentence: str, restarts_left: int) -> None:
         for observer in self.observers:
-            observer.event("place_lost", sentence=sentence, step=self._kept_step, restarts_left=restarts_left)
+            observer.event("place_lost", sentence=sentence, step=self.kept_step, restarts_left=restarts_left)
+
+    def scaling(self, sentence: str) -> None:
+        for observer in self.observers:
+            observer.event("scaling", sentence=sentence)
 
     def without_nccl(self, reason: str) -> None:
         for observer in self.observers:
@@ -251,10 +285,10 @@ class Attempt:
         self.run, self.session = run, session
         self._stop_asked = False
 
-    def result(self) -> Result:
+    def result(self, can_grow: Callable[[], bool]) -> Result:
         began = time.perf_counter()
         self._begin()
-        outcomes = self._outcomes()
+        outcomes = self._outcomes(can_grow)
         first, *others = (outcome.result for outcome in outcomes)
         assert first is not None
         everyone = [first, *(other for other in others if other)]
@@ -344,10 +378,11 @@ class Attempt:
                     "and name files by paths that they share"
                 )
 
-    def _outcomes(self) -> list[Outcome]:
+    def _outcomes(self, can_grow: Callable[[], bool]) -> list[Outcome]:
         """Return the outcomes of all workers once all are done. Raise the error of one that failed."""
         pause = SHORTEST_PAUSE
         while True:
+            before = self.audience.kept_step
             reports = self._reports()
             if any(report.outcome and report.outcome.kind == "peer_lost" for report in reports):
                 time.sleep(TO_SPEAK_UP)  # for the worker that knows why
@@ -358,6 +393,9 @@ class Attempt:
             if len(ended) == len(outcomes):
                 return ended
             self._pass_on_stop()
+            saved = self.audience.world
+            if saved and saved.step > before and not (saved.last or ended or self._stop_asked) and can_grow():
+                raise RoomToGrow
             time.sleep(pause)
             pause = SHORTEST_PAUSE if reports[0].news else min(2 * pause, LONGEST_PAUSE)
 

@@ -82,6 +82,7 @@ class Receiver:
 
     def __init__(self, group: Group) -> None:
         self.group, self.start = group, Start(())
+        self.saved_step = 0  # of the newest checkpoint
 
     def answer(self, message: bytes) -> bytes:
         """Make the calls in a worker's message, and return the reply."""
@@ -108,6 +109,8 @@ class Receiver:
             return asks_to_stop(observers, *arguments)
         for target in [self.start.keepers[index]] if method in ("keep", "keep_last") else observers:
             getattr(target, method)(*arguments, **details)
+        if method in ("keep", "keep_last"):
+            self.saved_step = arguments[0].step
         return False
 
 

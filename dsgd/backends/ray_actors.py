@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import math
-import time
 import warnings
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
@@ -17,7 +16,7 @@ from dsgd.backends.devices import DEVICES, cuda_versions
 from dsgd.backends.groups import Group, train_group
 from dsgd.backends.processes import CarrierChoice, carrier_of, check_count, check_messages, check_terms
 from dsgd.backends.ray_cluster import check_address, connected, is_own_cluster
-from dsgd.backends.ray_fleet import SHORTEST_WAIT, Actors, Needs, Placement
+from dsgd.backends.ray_fleet import Actors, Needs, Placement, label_selector
 from dsgd.backends.ray_tasks import gpus_have_cuda, smallest_gpu, spread
 from dsgd.backends.recording import Recorded, RecordedGroup
 from dsgd.backends.session import Session, session_of
@@ -25,7 +24,7 @@ from dsgd.backends.supervisor import BackendError, Terms, supervise
 from dsgd.errors import bad_value, check_least
 from dsgd.platforms import needs_posix
 from dsgd.training.engine.batched_runs import packs
-from dsgd.training.engine.loop import Keeper, Observer, Result, complete
+from dsgd.training.engine.loop import Keeper, Observer, Result, Stopped, complete
 from dsgd.training.engine.simulation import World
 from dsgd.training.memory import fits_gpu, given_memory
 from dsgd.training.memory.room import in_bytes
@@ -49,16 +48,18 @@ class RayBackend:
     - `gpus`: the GPUs of each actor; 0 takes one if the cluster has that many, else an equal share
     - `placement`: Ray's strategy for placing actors on nodes: PACK, SPREAD, STRICT_PACK or STRICT_SPREAD
     - `timeout`: the seconds after which a silent actor counts as lost. The run then restarts from its last checkpoint.
-    - `restarts`: the number of losses that a run survives
+    - `restarts`: the number of losses in a row, without a new checkpoint between them, that a run survives
     - `straggler_timeout`: the seconds that a gossip step waits for a slow actor. After that its neighbours use their
       own parameters instead. 0 waits without limit. All actors still wait for each other in global averages, under
       quarantine, for measurements and at every eighth step.
-    - `wait`: the seconds to wait for room in the cluster. A restart then uses fewer actors.
+    - `wait`: the seconds to wait for room in the cluster. A restart then uses fewer actors, and grows back at a
+      checkpoint.
     - `insecure_cluster`: accept a cluster that is open to a network without a token
-    - `scale_wait`: the seconds to wait for GPUs that a running cluster does not have yet, so that its autoscaler can
+    - `scale_wait`: the seconds to wait for nodes that a running cluster does not have yet, so that its autoscaler can
       add them
     - `carrier`: what carries the messages between GPUs: nccl, gloo, or auto, which tries NCCL for at most `timeout`
       seconds, and takes gloo with a warning if that fails
+    - `labels`: Ray's label selector for the nodes of actors and tasks, such as `{ray.io/accelerator-type: A100}`
     """
 
     actors: int = 0
@@ -74,6 +75,7 @@ class RayBackend:
     insecure_cluster: bool = False
     scale_wait: float = 600.0
     carrier: CarrierChoice = "auto"
+    labels: dict[str, Any] | None = field(default=None, hash=False)
 
     def __post_init__(self) -> None:
         if self.device not in DEVICES:
@@ -83,6 +85,10 @@ class RayBackend:
         if not self.cpus > 0:
             raise bad_value("cpus", self.cpus, "a number above 0")
         check_least(self, gpus=0, wait=0, scale_wait=0)
+        if self.labels is not None:
+            if not isinstance(self.labels, dict):
+                raise bad_value("labels", self.labels, "a dict such as {'ray.io/accelerator-type': 'A100'}")
+            object.__setattr__(self, "labels", label_selector(self.labels))
 
     def check_system(self) -> None:
         """Raise ValueError on Windows. The backend can still be created there, so that the folders of its runs open."""
@@ -104,11 +110,14 @@ class RayBackend:
         self.check(run)
         check(run)
         with self._session() as session:
-            gpus = self._gpus(session)
-            observers = complete(observers)
-            fleet = self._grown(gpus, partial(_tell_scaling, observers))
-            count = self.actors or max(1, min(run.n, fleet.room() + len(session.workers)))
-            return supervise(fleet, self._terms(count, gpus), run, observers, world, keeper, session)
+            observers, running = complete(observers), len(session.workers)
+            fleet = self._fleet(session, partial(_tell_scaling, observers), lambda: bool(keeper and keeper.stopping()))
+            count = self.actors or max(1, min(run.n, fleet.room() + running))
+            if 0 < running < count and (not self.actors or fleet.available(running, count) > running):
+                session.end_workers()  # short runs reach no checkpoint at which to grow
+            # Only a command's first run insists on `actors`: later a node may be missing.
+            terms = self._terms(count, fleet.needs.gpus, 1 if fleet.used or not self.actors else 0)
+            return supervise(fleet, terms, run, observers, world, keeper, session)
 
     @contextmanager
     def _session(self) -> Iterator[Session]:
@@ -150,12 +159,13 @@ class RayBackend:
 
     def train_groups(self, groups: Sequence[Group], stopping: Callable[[], bool]) -> None:
         """Train each group in a task that reports and saves as it goes. No further task starts once `stopping`."""
-        for _ in self._tasks(groups, stopping):
-            pass
+        with suppress(Stopped):  # while it waits for nodes
+            for _ in self._tasks(groups, stopping):
+                pass
 
     def _tasks(self, groups: Sequence[Group], stopping: Callable[[], bool]) -> Iterator[int]:
         with self._session() as session:
-            fleet = self._grown(self._gpus(session), warnings.warn)
+            fleet = self._fleet(session, warnings.warn, stopping)
             large = self._too_large(groups, fleet, session)
 
             def train(terms: Terms, run: Run, observers: Iterable[Observer], *saved: Any) -> Result:
@@ -176,7 +186,7 @@ class RayBackend:
                     yield index
             if (rest := [index for index in range(len(groups)) if index not in large]) and not stopping():
                 session.end_workers()  # the tasks need their GPUs
-                for k in spread([groups[k] for k in rest], stopping, self.cpus, fleet.needs.gpus, self.restarts):
+                for k in spread([groups[k] for k in rest], stopping, self.cpus, fleet.needs.gpus, self.restarts, fleet):
                     yield rest[k]
 
     def _too_large(self, groups: Sequence[Group], fleet: Actors, session: Session) -> dict[int, Terms]:
@@ -193,7 +203,8 @@ class RayBackend:
             if (kind := repr(replace(run, seed=0))) not in needed:
                 needed[kind] = 1
                 if given or not fits_gpu(run, 1, ANY_GPU * share):
-                    session.gpu_bytes = session.gpu_bytes or given or share * smallest_gpu(max(self.timeout, self.wait))
+                    seconds = max(self.timeout, self.wait)
+                    session.gpu_bytes = session.gpu_bytes or given or share * smallest_gpu(fleet, seconds)
                     fits = partial(fits_gpu, run, size=USABLE_MEMORY * session.gpu_bytes)
                     # If no number fits, this gives `count`, and the actors' own check of their memory decides.
                     needed[kind] = 1 if fits(1) else 2 + bisect_left(range(2, count), True, key=fits)
@@ -201,39 +212,34 @@ class RayBackend:
                 large[index] = self._terms(count, gpus, needed[kind])
         return large
 
-    def _grown(self, gpus: float, tell: Callable[[str], None]) -> Actors:
-        """Return the source of actors, once a running cluster has the GPUs for them; `tell` announces a wait."""
+    def _fleet(self, session: Session, tell: Callable[[str], None], stopping: Callable[[], bool]) -> Actors:
+        """Return the session's source of actors. Its first run settles their GPUs, whichever nodes are lost later."""
         import ray
-        from ray.util.placement_group import placement_group, remove_placement_group
 
-        fleet, count = Actors(Needs(self.cpus, gpus, self.placement, self.wait)), max(1, self.actors)
-        there, wanted = ray.cluster_resources().get("GPU", 0), round(count * gpus, 3)
-        if self.address == "local" or wanted <= there:
-            return fleet
-        seconds, lack = max(self.scale_wait, self.wait), f"the cluster has {there:g} of {wanted:g} GPUs"
-        tell(f"{lack}; waiting up to {seconds:g} s for more (backend.scale_wait)")
-        group = placement_group([fleet.bundle] * count, self.placement)  # an autoscaler adds nodes for what is pending
-        try:
-            until = time.monotonic() + seconds
-            while not group.wait(SHORTEST_WAIT):  # in short waits, which a signal can end
-                if time.monotonic() > until:
-                    raise BackendError(
-                        f"{lack}, and no room came within {seconds:g} s; ask for less "
-                        "(backend.actors, backend.device), or wait longer (backend.scale_wait)"
-                    )
-        finally:
-            remove_placement_group(group)
-        time.sleep(SHORTEST_WAIT)  # until Ray counts the group's resources as free
+        fleet: Actors | None = vars(session).get("fleet")
+        if fleet is None:
+            seconds, count = 0 if self.address == "local" else max(self.scale_wait, self.wait), max(1, self.actors)
+            needs = Needs(self.cpus, 0, self.placement, self.wait, seconds, self.labels or {})
+            fleet = Actors(needs, tell=tell, stopping=stopping)
+            undecided = self.device == "auto" and not self.gpus
+            if seconds and undecided and (self.labels or not ray.cluster_resources().get("GPU")):
+                fleet.wait_for_nodes(count, count, "; to ask for GPUs, set backend.gpus=1")  # new nodes may bring some
+            fleet.needs = replace(needs, gpus=self._gpus(session, fleet))
+            vars(session)["fleet"] = fleet
+        fleet.tell, fleet.stopping = tell, stopping
+        if not self.actors:
+            fleet.wait_for_nodes()
         return fleet
 
-    def _gpus(self, session: Session) -> float:
+    def _gpus(self, session: Session, fleet: Actors) -> float:
         """Return the number of GPUs for each actor."""
         import ray
         import torch
 
         if self.device == "cpu":
             return 0
-        available = ray.cluster_resources().get("GPU", 0)
+        nodes = fleet.nodes().values() if self.labels else [ray.cluster_resources()]
+        available = sum(node.get("GPU", 0) for node in nodes)
         # Ray also counts GPUs that torch cannot use, such as Apple's. The torch here speaks only for this machine.
         if available and self.device == "auto" and not self.gpus and not torch.cuda.is_available():
             if session.cuda_works is None:  # later the session's own actors may hold all GPUs

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import warnings
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
@@ -12,6 +13,7 @@ from typing import Any
 from dsgd.backends.devices import unused_gpu
 from dsgd.backends.groups import Group, Receiver, RemoteGroup, fail_group, train_group
 from dsgd.backends.local import LocalBackend
+from dsgd.backends.ray_fleet import Actors
 from dsgd.backends.supervisor import BackendError
 from dsgd.backends.worker import Hello, check_versions, hello
 from dsgd.ensemble.heap import keep_freed_memory
@@ -24,25 +26,35 @@ SLIVER = 0.001  # of a GPU: it fits beside actors that share one
 
 
 def spread(
-    groups: Sequence[Group], stopping: Callable[[], bool], cpus: float, gpus: float, restarts: int
+    groups: Sequence[Group],
+    stopping: Callable[[], bool],
+    cpus: float,
+    gpus: float,
+    restarts: int,
+    fleet: Actors | None = None,
 ) -> Iterator[int]:
     """Train groups of runs as Ray tasks, and answer their messages; yield each group's index as it finishes.
 
-    Ray must be connected. It repeats a task whose worker is lost, which then asks for the newest checkpoints. After
-    more than `restarts` losses the group gets BackendErrors as outcomes; the others continue.
+    Ray must be connected. A task whose worker is lost is repeated, and asks for the newest checkpoints. After more
+    than `restarts` losses without a new checkpoint the group gets BackendErrors as outcomes; the others continue.
+    The `fleet` selects the nodes, and waits for new ones if all are lost.
     """
     import ray
-    from ray.exceptions import RayError, RayTaskError, WorkerCrashedError
+    from ray.exceptions import RayError, RayTaskError
 
     device, threads, mailbox = "cuda" if gpus else "cpu", max(1, int(cpus)), _mailbox()
-    task, setup = task_of(_train, cpus, gpus, restarts), (mailbox, device, threads, hello(), TorchFlags.current())
+    task = task_of(_train, cpus, gpus, label_selector=fleet and fleet.needs.labels)
+    setup = mailbox, device, threads, hello(), TorchFlags.current()
+    losses = Counter[tuple[int, int]]()  # by group and the step of its newest checkpoint
     receivers, begun = [Receiver(group) for group in groups], set[int]()
     waiting = {task.remote((carried(), [*group.runs]), index, *setup): index for index, group in enumerate(groups)}
     mail = mailbox.receive.remote()
     try:
         while waiting and not (stopping() and begun.isdisjoint(waiting.values())):
             # The mailbox comes first, so that a lost task's last message is not read after its failure.
-            for reference in ray.wait([mail, *waiting], timeout=1)[0]:
+            if not (ready := ray.wait([mail, *waiting], timeout=1)[0]) and fleet:
+                fleet.wait_for_nodes()
+            for reference in ready:
                 if reference == mail:
                     ticket, index, (message,) = ray.get(mail)
                     mail = mailbox.receive.remote()
@@ -54,12 +66,16 @@ def spread(
                 index, failure = waiting.pop(reference), ""
                 try:
                     ray.get(reference)
-                except WorkerCrashedError:
-                    failure = f"its worker was lost more than {restarts} times"
                 except RayTaskError as error:
                     failure = str(error.cause) or repr(error.cause)
                 except RayError as error:
                     failure = f"{type(error).__name__}: {' '.join(str(error).split())[:200]}"
+                    losses[since := (index, receivers[index].saved_step)] += 1
+                    if losses[since] <= restarts:
+                        waiting[task.remote((carried(), [*groups[index].runs]), index, *setup)] = index
+                        begun.discard(index)
+                        continue
+                    failure = f"its worker was lost more than {restarts} times without a new checkpoint ({failure})"
                 if failure:
                     fail_group(groups[index], BackendError(failure))
                 yield index
@@ -97,7 +113,7 @@ def _mailbox() -> Any:
     return ray.remote(Mailbox).options(num_cpus=0, max_concurrency=2**16, scheduling_strategy=here).remote()
 
 
-def task_of(function: Callable[..., Any], cpus: float, gpus: float, restarts: int) -> Any:
+def task_of(function: Callable[..., Any], cpus: float, gpus: float, **options: Any) -> Any:
     """Return a function as a Ray task. One with a GPU gets a new process for each call.
 
     A process stays on its first GPU, keeps its cached memory, and fails for good after a CUDA error. Ray ends it only
@@ -105,7 +121,7 @@ def task_of(function: Callable[..., Any], cpus: float, gpus: float, restarts: in
     """
     import ray
 
-    return ray.remote(num_cpus=cpus, num_gpus=gpus, max_retries=restarts)(function)
+    return ray.remote(num_cpus=cpus, num_gpus=gpus, max_retries=0, **options)(function)
 
 
 def gpus_have_cuda(seconds: float) -> bool:
@@ -116,7 +132,7 @@ def gpus_have_cuda(seconds: float) -> bool:
     import ray
     from ray.exceptions import RayError
 
-    asked = task_of(_sees_cuda, cpus=0, gpus=SLIVER, restarts=0).remote()
+    asked = task_of(_sees_cuda, cpus=0, gpus=SLIVER).remote()
     try:
         sees, warning = ray.get(asked, timeout=seconds)
     except RayError:
@@ -133,8 +149,8 @@ def _sees_cuda() -> tuple[bool, str | None]:
     return torch.cuda.is_available(), unused_gpu()
 
 
-def smallest_gpu(seconds: float) -> float:
-    """Return the bytes of the cluster's smallest GPU, since the driver may have none. One task asks on each node.
+def smallest_gpu(fleet: Actors, seconds: float) -> float:
+    """Return the bytes of the fleet's smallest GPU, since the driver may have none. One task asks on each node.
 
     Nodes whose GPUs stay busy for so many seconds are left out. If none answers, warn and return infinity.
     """
@@ -142,8 +158,8 @@ def smallest_gpu(seconds: float) -> float:
     from ray.exceptions import RayError
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-    task, sizes = task_of(_gpu_bytes, cpus=0, gpus=SLIVER, restarts=0), []
-    nodes = [node["NodeID"] for node in ray.nodes() if node["Alive"] and node["Resources"].get("GPU")]
+    task, sizes = task_of(_gpu_bytes, cpus=0, gpus=SLIVER), []
+    nodes = [node for node, resources in fleet.nodes().items() if resources.get("GPU")]
     asked = [task.options(scheduling_strategy=NodeAffinitySchedulingStrategy(k, soft=False)).remote() for k in nodes]
     try:
         for reference in ray.wait(asked, num_returns=len(asked), timeout=seconds)[0]:

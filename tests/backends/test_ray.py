@@ -259,6 +259,7 @@ def test_a_node_that_is_slow_to_end_an_actor_gets_actors_again_once_it_answers(m
     fleet = Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=10 * DEADLINE))
     (first,) = fleet.places(1, 1)
     assert first.host == "127.0.0.1"
+    first.ask = lambda method: lambda seconds: None  # the actor does not answer
     first.end()
     (second,) = in_thread(lambda: fleet.places(1, 1)).result(DEADLINE)  # not only when the wait is over
     assert answered.exists()
@@ -392,9 +393,9 @@ def test_a_cluster_without_gpus_is_asked_for_some_and_those_that_torch_cannot_us
     from ray._private.parameter import RayParams
 
     address, seen, nodes = ray.get_runtime_context().gcs_address, Seen(), []
-    with pytest.raises(BackendError, match=r"0 of 2 GPUs.*scale_wait"):
+    with pytest.raises(BackendError, match=r"0 of 2 workers of 1 CPU and 1 GPU.*scale_wait"):
         RayBackend(2, address, "cuda", wait=0, scale_wait=1).train(small())
-    with pytest.warns(UserWarning, match="0 of 1 GPUs; waiting up to 1 s"), pytest.raises(BackendError):
+    with pytest.warns(UserWarning, match=r"0 of 1 workers.*; waiting up to 1 s"), pytest.raises(BackendError):
         next(RayBackend(0, address, "cuda", wait=0, scale_wait=1).spread([[small()]]))
 
     def scale():

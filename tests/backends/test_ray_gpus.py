@@ -30,13 +30,13 @@ def test_auto_takes_a_gpu_only_if_torch_can_use_it(monkeypatch, settings, on_nod
     monkeypatch.setattr(ray, "cluster_resources", lambda: {"CPU": 8, "GPU": 1})
     monkeypatch.setattr(ray_actors, "is_own_cluster", lambda: not settings)
     monkeypatch.setattr(ray_actors, "gpus_have_cuda", lambda seconds: asked.append(seconds) or on_node)
-    assert RayBackend(**settings)._gpus(Session()) == gpus
+    assert RayBackend(**settings)._gpus(Session(), None) == gpus
     assert len(asked) == (on_node is not None)
 
 
 @pytest.mark.parametrize(("gpus", "calls"), [(1, 1), (0.5, 1), (0, 0)])
 def test_ray_is_to_end_the_process_of_a_task_with_a_gpu(gpus, calls):
-    assert ray_tasks.task_of(lambda: None, 1, gpus, 3)._max_calls == calls  # 0: without limit
+    assert ray_tasks.task_of(lambda: None, 1, gpus)._max_calls == calls  # 0: without limit
 
 
 @pytest.fixture(scope="module")
@@ -63,5 +63,5 @@ def test_on_a_mac_actors_and_tasks_train_on_the_cpu_under_the_programs_flags(mac
 @pytest.mark.cluster
 @pytest.mark.usefixtures("mac")
 def test_each_task_with_a_gpu_has_a_new_process():
-    task = ray_tasks.task_of(lambda: os.getpid(), 1, 1, 0)  # Ray takes no built-in function
+    task = ray_tasks.task_of(lambda: os.getpid(), 1, 1)  # Ray takes no built-in function
     assert len(set(ray.get([task.remote() for _ in range(3)], timeout=DEADLINE))) == 3

@@ -207,7 +207,6 @@ def test_a_node_leaves_and_returns_and_the_numbers_stay(cloud, small, tmp_path):
     assert all(re.fullmatch(rf"dsgd-\w{{6}}-worker-{k}", name) for k, name in enumerate(names[15]))
     assert [event for event, _ in seen.events] == ["place_lost", "scaling", "scaling"]
     assert any(name in seen.events[0][1]["sentence"] for name in names[15])
-    print("DIFF", max(float((found.params[k] - v).abs().max()) for k, v in expected.params.items()), seen.events)
     close(found, expected, 1e-13)
 
 
@@ -239,7 +238,6 @@ def test_a_run_starts_from_zero_and_loses_its_only_node_while_the_actors_start(c
     monkeypatch.setattr(Actors, "_actors_in", start_and_lose)
     autoscaler = ObserverTraits(event=lambda event, sentence, **_: "waiting" in sentence and cloud.add(2))
     close(cloud.backend().train(small(), (seen, autoscaler)), CPU.train(small()))
-    print(seen.events)
     assert counts == [2, 2]
     assert [event for event, _ in seen.events] == ["scaling", "place_lost", "scaling"]
 

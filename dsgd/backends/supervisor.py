@@ -19,12 +19,13 @@ from typing import Any, Protocol
 
 from dsgd.backends.session import Place as Place
 from dsgd.backends.session import Session
+from dsgd.backends.transfer import ShardTraits, WorkerShards, send_state
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
 from dsgd.declarations import declared
+from dsgd.ensemble.state import with_tensors
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import Diverged, UserError
 from dsgd.models.model import ModelTraits
-from dsgd.training.engine.gathering import share_of
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped, complete
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
 from dsgd.training.engine.simulation import World
@@ -192,6 +193,8 @@ class Audience:
     ) -> None:
         self.observers, self.keeper, self.world = observers, keeper, world
         self.keep_last = declared(KeeperTraits, keeper).keep_last
+        self.traits = declared(ShardTraits, keeper)
+        self.replicas: dict[str, dict[str, Any]] = {}  # the result and the best ones, mapped from files
         self.history: list[Any] = []
         self.answers: list[bool] = []  # of the callbacks, for the first worker
         self._asked = -1, False  # the last step that they were asked about, and their answer
@@ -202,14 +205,10 @@ class Audience:
             if last:  # the state of the last step is saved before its measurement
                 self._told |= {"measured": world.step - 1, "snapshotted": world.step - 1}
 
-    def hear(self, report: Report) -> None:
+    def hear(self, report: Report, fetch: Callable[[str, int], None]) -> None:
         for method, arguments in report.news:
-            if method == "keep":
-                self._keep(*arguments)
-            elif method == "keep_last":
-                assert self.keep_last
-                self.world = arguments[0]
-                self.keep_last(*arguments)
+            if method == "offered":
+                fetch(*arguments)
             elif method == "stop_training":
                 if (step := arguments[0]["step"]) > self._asked[0]:  # a restart asks again
                     self._tell("stepped", step, step)
@@ -222,7 +221,7 @@ class Audience:
                     warnings.warn(arguments[0], stacklevel=2)
                 self._events.add(method)
             else:
-                self._tell(method, arguments[0]["step"] if method == "measured" else arguments[0], *arguments)
+                self._tell(method, arguments[0]["step"], *arguments)
         self._tell("stepped", report.step, report.step)
 
     def lost(self, reason: str, restarts_left: int) -> None:
@@ -262,10 +261,23 @@ class Audience:
             stacklevel=2,
         )
 
-    def _keep(self, world: World) -> None:
-        self.world = world
-        if self.keeper:
-            self.keeper.keep(world)
+    def save(self, step: int, shards: WorkerShards) -> None:
+        """Pass what the workers offer to the keeper or the observers."""
+        traits = self.traits
+        if shards.world and traits.keep_shards:
+            self.world = traits.keep_shards(shards.world, shards) or self.world
+        elif shards.world:
+            self.world = with_tensors(shards.world, shards.mapped())
+            if self.world.last and self.keep_last:
+                self.keep_last(self.world, self.replicas["result"])
+            elif self.keeper:
+                self.keeper.keep(self.world)
+        elif shards.kind != "snapshot" or step > self._told["snapshotted"]:
+            params = traits.keep_replicas(step, shards) if traits.keep_replicas else shards.mapped()
+            if shards.kind == "snapshot":
+                self._tell("snapshotted", step, step, params)
+            else:
+                self.replicas[shards.kind] = params
 
     def _tell(self, method: str, step: int, *arguments: Any) -> None:
         if step <= self._told[method]:
@@ -283,6 +295,7 @@ class Attempt:
     def __init__(self, places: Sequence[Place], terms: Terms, run: Run, audience: Audience, session: Session) -> None:
         self.places, self.terms, self.audience = places, terms, audience
         self.run, self.session = run, session
+        self.blocks = blocks(run.schedule, len(places))
         self._stop_asked = False
 
     def result(self, can_grow: Callable[[], bool]) -> Result:
@@ -293,16 +306,20 @@ class Attempt:
         assert first is not None
         everyone = [first, *(other for other in others if other)]
         return replace(
-            first,
-            history=self.audience.history,
+            self._completed(first),
             seconds=time.perf_counter() - began,
             bytes_crossed=sum(one.bytes_crossed for one in everyone),
             dropped=sum(one.dropped for one in everyone),
-            places=len(self.places),
         )
 
+    def _completed(self, result: Result) -> Result:
+        """Add to a worker's result what has come before it."""
+        params, best = (self.audience.replicas.get(kind, {}) for kind in ("result", "best"))
+        history, count = self.audience.history, len(self.places)
+        return replace(result, params=params, best_params=best, history=history, places=count, run=self.run)
+
     def _begin(self) -> None:
-        terms, count = self.terms, len(self.places)
+        terms = self.terms
         try:
             check_versions([hello(), *self._asked("hello", terms.start_timeout)])
         except VersionError as error:
@@ -312,11 +329,12 @@ class Attempt:
         self.places = sorted(self.places, key=lambda place: hosts.index(place.host))
         self._introduce()
         self._check_data()
+        self._check_storage()
         host = self.places[0].host
         port = self.places[0].ask("open_store", host, terms.start_timeout)(terms.start_timeout)
         job = Job(
             self.run,
-            blocks(self.run.schedule, count),
+            self.blocks,
             terms.device,
             terms.carrier,
             terms.threads,
@@ -331,10 +349,12 @@ class Attempt:
         if terms.carrier == "nccl":
             self._try_nccl(job, (host, port))
             self.session.nccl_works = True
-        world, answers = self.audience.world, []
-        for k, (place, block) in enumerate(zip(self.places, job.blocks, strict=True)):
-            own = world and share_of(self.run, world, block)
-            answers.append(place.ask("begin", job, k, place.host, (host, port), own))
+        # All get their rows before any begins, or the first would wait for the last longer than its timeout.
+        world, pairs = self.audience.world, zip(self.places, self.blocks, strict=True)
+        template, *_ = [world and send_state(place, world, block, terms.timeout) for place, block in pairs]
+        answers = [
+            place.ask("begin", job, k, place.host, (host, port), template) for k, place in enumerate(self.places)
+        ]
         for answer in answers:
             answer(terms.start_timeout)
 
@@ -378,18 +398,34 @@ class Attempt:
                     "and name files by paths that they share"
                 )
 
+    def _check_storage(self) -> None:
+        """Raise BackendError if a worker cannot use the shared storage."""
+        address = self.audience.traits.storage
+        for worker, answer in [(one, one.ask("open_storage", address)) for one in self.places if address]:
+            if problem := answer(self.terms.start_timeout):
+                raise BackendError(
+                    f"storage: on the node {worker.host}, {problem}; every node needs the same mount, or the "
+                    "credentials and the endpoint in the environment of `ray start`"
+                )
+
+    def _fetch(self, kind: str, step: int) -> None:
+        """Save what all workers offer, while they train on."""
+        self.audience.save(step, WorkerShards(self.places, self.blocks, kind, self.terms.timeout))
+        for answer in [worker.ask("release", kind) for worker in self.places]:
+            answer(self.terms.timeout)
+
     def _outcomes(self, can_grow: Callable[[], bool]) -> list[Outcome]:
         """Return the outcomes of all workers once all are done. Raise the error of one that failed."""
         pause = SHORTEST_PAUSE
         while True:
             before = self.audience.kept_step
             reports = self._reports()
-            if any(report.outcome and report.outcome.kind == "peer_lost" for report in reports):
-                time.sleep(TO_SPEAK_UP)  # for the worker that knows why
+            if any(report.outcome and report.outcome.kind in ("peer_lost", "failed") for report in reports):
+                time.sleep(TO_SPEAK_UP)  # for the worker that knows why, and for the first one's last news
                 reports = self._reports()
             outcomes = [report.outcome for report in reports]
             ended = [outcome for outcome in outcomes if outcome]
-            _raise_failure(outcomes, self.audience.history)
+            _raise_failure(outcomes, self._completed)
             if len(ended) == len(outcomes):
                 return ended
             self._pass_on_stop()
@@ -403,7 +439,7 @@ class Attempt:
         """Collect the reports of all workers and pass them to the audience."""
         reports: list[Report] = self._asked("report", self.terms.timeout)
         for report in reports:
-            self.audience.hear(report)
+            self.audience.hear(report, self._fetch)
         while self.audience.answers:
             self.places[0].ask("answer", self.audience.answers.pop())(self.terms.timeout)
         return reports
@@ -420,7 +456,7 @@ class Attempt:
         return [answer(timeout) for answer in answers]
 
 
-def _raise_failure(outcomes: Sequence[Outcome | None], history: list[Any]) -> None:
+def _raise_failure(outcomes: Sequence[Outcome | None], completed: Callable[[Result], Result]) -> None:
     """Raise the error of the first worker that failed. Errors about lost peers come last, as consequences."""
     kinds = {outcome.kind: (k, outcome) for k, outcome in reversed(list(enumerate(outcomes))) if outcome}
     if "diverged" in kinds:
@@ -428,8 +464,8 @@ def _raise_failure(outcomes: Sequence[Outcome | None], history: list[Any]) -> No
     if "failed" in kinds:
         place, outcome = kinds["failed"]
         error = BackendError(f"place {place} failed: {outcome.sentence}")
-        if outcome.result:
-            vars(error)["result"] = replace(outcome.result, history=history, places=len(outcomes))
+        if outcome.result and (trained := completed(outcome.result)).params:
+            vars(error)["result"] = trained
         raise error
     if "stopped" in kinds and all(outcome and outcome.kind == "stopped" for outcome in outcomes):
         raise Stopped(kinds["stopped"][1].step)

@@ -1,7 +1,7 @@
 """A worker process of a distributed run: it trains its share of the replicas in a thread and reports progress.
 
-The same code runs in a process on this machine and in an actor of a Ray cluster. It writes no files: measurements,
-snapshots and checkpoints travel to the supervisor with the next report.
+The same code runs in a process on this machine and in an actor of a Ray cluster. Measurements travel to the supervisor
+with the next report. For checkpoints, snapshots and results see `dsgd.backends.transfer`.
 """
 
 from __future__ import annotations
@@ -11,9 +11,11 @@ import os
 import socket
 import sys
 from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
+from functools import partial
 from queue import SimpleQueue
-from threading import Event, Lock, Thread
+from threading import Condition, Event, Thread
 from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.backends.devices import gpus_of, load_torch
@@ -21,7 +23,8 @@ from dsgd.declarations import declared
 from dsgd.ensemble.heap import WORTH_RELEASING, keep_freed_memory, release_freed_memory
 from dsgd.ensemble.params import shared_mask
 from dsgd.ensemble.resources import available
-from dsgd.ensemble.state import mapped
+from dsgd.ensemble.state import mapped, named_tensors, with_tensors
+from dsgd.ensemble.threads import in_thread
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.ensemble.transfers import to_host
 from dsgd.errors import Diverged
@@ -30,10 +33,13 @@ from dsgd.gossip.distributed.exchange import Blocks
 from dsgd.gossip.links import LinksTraits
 from dsgd.gradients.covariance import _recorded
 from dsgd.metrics import Values
-from dsgd.storage.snapshots import own_leaves
+from dsgd.storage.shards import TensorBytes, Tensors, allocate, shard_rows, with_rows
+from dsgd.storage.shared import MARKER, Storage, StorageError
 from dsgd.training.engine.checkpoint_schedule import state_bytes
+from dsgd.training.engine.gathering import share_of
 from dsgd.training.engine.loop import STEPS_BETWEEN_ASKING, KeeperTraits, Result, Stopped, simulate
 from dsgd.training.engine.simulation import Simulation, World
+from dsgd.training.engine.twins.together import by_replica
 from dsgd.training.memory import Room, given_memory
 from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.run import Run
@@ -105,8 +111,8 @@ class Outcome:
 class Report:
     """The progress of a worker, its news since the last report, and the outcome once it has ended.
 
-    `news` are pairs (method, arguments): calls for the observers, `keep` and `keep_last` for the keeper, and `tight`
-    with a warning about memory.
+    `news` are pairs (method, arguments): calls for the observers, `offered` with the kind and the step of tensors
+    that all workers hold ready, and `tight` with a warning about memory. A report has no tensors.
     """
 
     step: int
@@ -118,6 +124,27 @@ class VersionError(RuntimeError):
     """Two workers, or a worker and its supervisor, have versions that would compute different numbers."""
 
 
+class Offer:
+    """A worker's copy of its rows, on the host, until the driver has saved it.
+
+    `shards[True]` has the tensors of its replicas, and `shards[False]` those that all workers share.
+    """
+
+    def __init__(self, tensors: Tensors, template: Tensors, world: World | None, communicator: Distributed) -> None:
+        import torch
+
+        def copy(tensor: Tensor) -> Tensor:
+            return to_host(tensor) if tensor.is_cuda else tensor.clone(memory_format=torch.contiguous_format)
+
+        self.template, self.world = template, world
+        self.shards = {
+            bool(replicas): {name: copy(tensors[name].detach()) for name in shard_rows(template, replicas)}
+            for replicas in (communicator.rows, *[()] * communicator.leads)
+        }
+        self.contents = {own: TensorBytes(shard.values()) for own, shard in self.shards.items()}
+        self.uploads: dict[str, Future[dict[str, Any]]] = {}
+
+
 class Sitting:
     """The state of one training run in a worker: progress, news, outcome, and the request to stop."""
 
@@ -125,7 +152,8 @@ class Sitting:
         # The first worker's store outlives its training: after a stop, a slower peer may still have to read there.
         self.store = store
         self.transport = transport  # NCCL's, once it has passed its trial
-        self.lock, self.stopping = Lock(), Event()
+        self.lock, self.stopping = Condition(), Event()
+        self.offers: dict[str, Offer] = {}  # by kind
         self.answers: SimpleQueue[bool] = SimpleQueue()  # to `stop_training`
         self.step = 0
         self.news: list[tuple[str, tuple[Any, ...]]] = []
@@ -152,6 +180,8 @@ class Rank:
         self._sitting = Sitting()
         self._store: Store | None = None
         self._training: Thread | None = None
+        self._storage: Storage | None = None
+        self._arriving: tuple[Tensors, TensorBytes] | None = None
 
     def hello(self) -> Hello:
         load_torch()  # now all workers do it at the same time
@@ -184,8 +214,53 @@ class Rank:
         self._sitting = Sitting(self._store)
         Thread(target=_try_nccl, args=(self._sitting, job, me, host, device), daemon=True).start()
 
+    def open_storage(self, address: str) -> str:
+        """Test that this worker sees the driver's shared storage and can write there. Return the problem, if any."""
+        try:
+            self._storage = Storage(address)
+            self._storage.text(MARKER)
+            self._storage.check_access()
+        except StorageError as error:
+            return str(error)
+        return ""
+
+    def expect(self, template: Tensors, replicas: Sequence[int]) -> None:
+        """Allocate this worker's part of a training state, which `write_piece` fills."""
+        tensors = allocate(template, replicas)
+        self._arriving = tensors, TensorBytes(tensors.values())
+
+    def write_piece(self, start: int, piece: bytes) -> None:
+        assert self._arriving
+        self._arriving[1].write(start, piece)
+
+    def describe(self, kind: str) -> tuple[Tensors, World | None]:
+        offer = self._sitting.offers[kind]
+        return offer.template, offer.world
+
+    def read_piece(self, kind: str, own: bool, start: int, size: int) -> bytes:
+        return self._sitting.offers[kind].contents[own].read(start, size)
+
+    def upload(self, kind: str, own: bool, name: str) -> dict[str, Any] | str | None:
+        """Start to write a shard to the storage. Once that has ended, return its size and hash, or the problem."""
+        offer = self._sitting.offers[kind]
+        if name not in offer.uploads:
+            assert self._storage
+            offer.uploads[name] = in_thread(partial(self._storage.write_shard, name, offer.shards[own]))
+        if not (upload := offer.uploads[name]).done():
+            return None
+        return str(upload.exception()) if upload.exception() else upload.result()
+
+    def release(self, kind: str) -> None:
+        """Free a copy that the driver has saved."""
+        with self._sitting.lock:
+            for shard in self._sitting.offers.pop(kind).shards.values():
+                shard.clear()  # the traceback of a failed upload would hold it until a garbage collection
+            self._sitting.lock.notify()
+
     def begin(self, job: Job, me: int, host: str, store: tuple[str, int], world: World | None) -> None:
         """Start training as worker number `me`, listening on `host`, from the beginning or from the state `world`."""
+        if world and self._arriving:
+            world, self._arriving = with_tensors(world, self._arriving[0]), None
         self._sitting = Sitting(self._store, self._sitting.transport)
         arguments = self._sitting, job, me, host, self._store or store, world
         self._training, self._store = Thread(target=train, args=arguments, daemon=True), None
@@ -214,7 +289,7 @@ class Rank:
         self._sitting.answers.put(stop_training)
 
     def stop(self) -> None:
-        """Ask the run to stop. All workers stop after the same step, and the first one saves a checkpoint."""
+        """Ask the run to stop. All workers stop after the same step, and save a checkpoint."""
         self._sitting.stopping.set()
 
 
@@ -240,7 +315,7 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
     try:
         with job.flags.applied():
             result = _trained(sitting, job, me, host, meeting, world)
-        sitting.end(Outcome("done", result=replace(result, params=own_leaves(result.params))))
+        sitting.end(Outcome("done", result=_numbers_of(result)))
     except Stopped as stopped:
         sitting.end(Outcome("stopped", step=stopped.step))
     except Diverged as error:
@@ -250,8 +325,13 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
     except BaseException as error:
         sentence = " ".join([f"{type(error).__name__}: {error}", *vars(error).get("__notes__", ())])
         trained = vars(error).get("result")  # of an error in the last measurement
-        trained = replace(trained, params=own_leaves(trained.params)) if isinstance(trained, Result) else None
+        trained = _numbers_of(trained) if isinstance(trained, Result) else None
         sitting.end(Outcome("failed", sentence, result=trained))
+
+
+def _numbers_of(result: Result) -> Result:
+    """Return a result without what the driver has already, or pulls in pieces."""
+    return replace(result, params={}, best_params={}, history=[], run=None)
 
 
 def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None) -> Result:
@@ -267,18 +347,24 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
         torch.cuda.set_device(device)
     job.run.task.data.load()
     transport = _transport(sitting, job, me, host, meeting)
+    communicator = Distributed(job.blocks, transport, job.patience)
+    if world and world.read_rows:
+        world = share_of(job.run, world, communicator.rows)
+        communicator.await_all()
     # Workers that meet on the loopback address share one main memory, and the first judges it for all.
     shared = device.type == "cpu" and host.startswith("127.")
     room = _room_for(job.memory, device, len(job.blocks) if shared else 1, world)
-    communicator = Distributed(job.blocks, transport, job.patience)
     simulation = Simulation(job.run, communicator, device)
     replicas = job.run.n if shared else len(job.blocks[me])
     if not (shared and me) and (tight := room.judge(job.run, replicas, simulation.network.layout)):
         sitting.tell("tight", tight)
     communicator.await_all()  # the estimate of a large model can take longer than the timeout
     with side_by_side(threads_for(simulation.multiplications)):
-        keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job)
-        return simulate(simulation, ((_Asker if job.asks_to_stop else _Teller)(sitting),), world, keeper)
+        keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job, communicator)
+        result = simulate(simulation, ((_Asker if job.asks_to_stop else _Teller)(keeper),), world, keeper)
+        if result.best_step is not None:
+            keeper.offer("best", result.best_step, result.best_params)
+        return result
 
 
 def _room_for(given: float | None, device: torch.device, workers: int, world: World | None) -> Room:
@@ -310,8 +396,8 @@ def _transport(sitting: Sitting, job: Job, me: int, host: str, meeting: Any) -> 
 class _Teller:
     """An observer that adds each event to the next report."""
 
-    def __init__(self, sitting: Sitting) -> None:
-        self.sitting = sitting
+    def __init__(self, keeper: _Keeper) -> None:
+        self.sitting, self.keeper = keeper.sitting, keeper
 
     def stepped(self, step: int) -> None:
         self.sitting.step = step
@@ -320,7 +406,7 @@ class _Teller:
         self.sitting.tell("measured", row)
 
     def snapshotted(self, step: int, params: Mapping[str, Tensor]) -> None:
-        self.sitting.tell("snapshotted", step, own_leaves(params))
+        self.keeper.offer("snapshot", step, params)
 
     def event(self, event: str, **details: object) -> None:
         self.sitting.tell("event", event, details)
@@ -335,29 +421,44 @@ class _Asker(_Teller):
 
 
 class _Keeper:
-    """A keeper that sends checkpoints to the supervisor."""
+    """A keeper that offers this worker's rows to the supervisor."""
 
-    def __init__(self, sitting: Sitting, job: Job) -> None:
-        self.sitting, self.every = sitting, job.keep_every
+    forgets = True
+
+    def __init__(self, sitting: Sitting, job: Job, communicator: Distributed) -> None:
+        self.sitting, self.run, self.communicator, self.every = sitting, job.run, communicator, job.keep_every
         self.interval, self.most_last_bytes = job.keeping.interval, job.keeping.most_last_bytes
 
     def keep(self, world: World) -> None:
-        self.sitting.tell("keep", _on_cpu(world))
+        tensors, all_rows = named_tensors(world), partial(with_rows, rows=self.run.n)
+        own = with_tensors(world, {name: with_rows(tensor, len(tensor)) for name, tensor in tensors.items()})
+        whole = replace(own, ensemble=mapped(own.ensemble, all_rows), twins=by_replica(self.run, own.twins, all_rows))
+        self.offer("state", world.step, tensors, whole)
+
+    def keep_own_result(self, params: Tensors) -> None:
+        self.offer("result", self.sitting.step, params)
+
+    def offer(self, kind: str, step: int, tensors: Tensors, whole: World | None = None) -> None:
+        """Copy the tensors for the driver, once it has saved the previous ones of their kind. All workers call it."""
+        sitting, n = self.sitting, self.run.n
+        with sitting.lock:
+            sitting.lock.wait_for(lambda: kind not in sitting.offers)
+        template = named_tensors(whole) if whole else {name: with_rows(one, n) for name, one in tensors.items()}
+        sitting.offers[kind] = Offer(tensors, template, whole, self.communicator)
+        self.communicator.await_all()
+        if self.communicator.leads:
+            sitting.tell("offered", kind, step)
+        self.communicator.await_leader()  # so the news is there before any worker can fail or end
 
     def stopping(self) -> bool:
         return self.sitting.stopping.is_set()
 
 
 class _LastKeeper(_Keeper):
-    """A keeper that sends the trained state too. Collecting it takes time, so it must be asked for."""
+    """A keeper that offers the trained state too. Copying it takes time, so it must be asked for."""
 
-    def keep_last(self, world: World, params: Mapping[str, Tensor]) -> None:
-        self.sitting.tell("keep_last", _on_cpu(world), own_leaves(params))
-
-
-def _on_cpu(world: World) -> World:
-    twins = {name: mapped(twin, to_host) for name, twin in world.twins.items()}
-    return replace(world, ensemble=mapped(world.ensemble, to_host), twins=twins)
+    def keep_last(self, world: World, params: Tensors) -> None:
+        self.keep(world)
 
 
 def device_of(job: Job, me: int) -> Any:

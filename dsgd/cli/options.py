@@ -15,6 +15,12 @@ Out = Annotated[
     Path | None,
     typer.Option("--out", metavar="DIR", help="Folder for the results: new, empty, or a sweep to continue."),
 ]
+Storage = Annotated[
+    str | None,
+    typer.Option(
+        "--storage", metavar="ADDRESS", help="Keep the folder on a shared path or at s3://..., and continue from there."
+    ),
+]
 Insecure = Annotated[bool, typer.Option("--insecure-cluster", help="Accept a remote Ray cluster without a token.")]
 Device = Annotated[str | None, typer.Option("--device", metavar="auto|cpu|cuda[:K]", help="Device to compute on.")]
 

@@ -8,17 +8,43 @@ import math
 import os
 import shutil
 import time
+import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from numbers import Real
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from dsgd.backends.supervisor import PlaceLost
+from dsgd.backends.transfer import WorkerShards
 from dsgd.errors import bad_value
-from dsgd.recording.checkpoints import FOLDER, KEPT, TENSORS, NotKept, generations, make_way, save, step_of
+from dsgd.recording.checkpoints import (
+    FOLDER,
+    KEPT,
+    SHARDED,
+    NotKept,
+    generations,
+    make_way,
+    open_state,
+    path_of,
+    save,
+    size_of,
+    step_of,
+)
 from dsgd.storage.files import ASIDE, FULL, flush_folder, remedy, room
-from dsgd.storage.manifest import remove
-from dsgd.storage.snapshots import ENSEMBLE, write_leaves
-from dsgd.training.engine.checkpoint_schedule import MOST_GATHERED
+from dsgd.storage.manifest import MANIFEST, remove
+from dsgd.storage.mirror import Superseded, mirror_of
+from dsgd.storage.shards import describe
+from dsgd.storage.shared import StorageError
+from dsgd.storage.snapshots import (
+    BEST,
+    ENSEMBLE,
+    SavedLeaves,
+    load_tensors,
+    snapshot_path,
+    write_leaves,
+    write_replicas,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -30,8 +56,10 @@ if TYPE_CHECKING:
     from dsgd.training.engine.simulation import World
 
 Written = TypeVar("Written")
+Write = Callable[["Path"], Mapping[str, Any]] | None  # see `save`
 
 ON_FULL_DISK = ("continue", "stop")
+MOST_LAST = 2**28  # bytes; a run among many does not write a larger final state only to delete it
 
 
 @dataclass(frozen=True)
@@ -89,9 +117,11 @@ class FolderKeeper:
 
     @property
     def most_last_bytes(self) -> float:
-        return (
-            max(MOST_GATHERED, 1e6 * self.keeping.final_state_mb) if self.in_stack_of and not self.every else math.inf
-        )
+        return max(MOST_LAST, 1e6 * self.keeping.final_state_mb) if self.in_stack_of and not self.every else math.inf
+
+    @property
+    def storage(self) -> str:
+        return mirror.storage.address if (mirror := mirror_of(self.folder.path)) else ""
 
     def elapsed(self) -> float:
         """Return the run's training time so far."""
@@ -102,46 +132,92 @@ class FolderKeeper:
         return self.keeping.checkpoint_every
 
     def keep(self, world: World) -> None:
-        """Write a checkpoint, after all earlier measurements. If that fails, the older checkpoints remain.
-
-        The last step is left to `keep_last`.
-        """
-        if world.step == self.steps:
-            return
-        seconds = self.elapsed()
-        try:
-            self.folder.flush()
-            self.fitted(lambda: save(self.folder.path, world, self.origin, seconds, self.damaged))
-            self.damaged = ()
-            if not self._stops:
-                self.failure = None
-        except Exception as error:  # also a tensor that safetensors does not take, or no memory for its copy
-            self._not_kept(error, world.ensemble.params.matrix.nbytes)
+        """Write a checkpoint. The last step is left to `keep_last`."""
+        if world.step != self.steps:
+            self._save(world)
 
     def keep_last(self, world: World, params: Mapping[str, Tensor]) -> None:
         """Write the trained replicas, and a checkpoint from which a resume only has to measure.
 
         Both are a precaution: if the disk refuses them, the run goes on. `finish` reports a result that does not fit.
         """
-        path, seconds = self.folder.path, self.elapsed()
-        # Written beside the others, it would push the oldest of them out, although it may not stay.
-        aside = path / f"last{ASIDE}{os.getpid()}"
         self.last = world.step
         with contextlib.suppress(Exception):
-            self.folder.flush()
-            write_leaves(path / ENSEMBLE, params, self.folder.attackers)
+            write_leaves(self.folder.path / ENSEMBLE, params, self.folder.attackers)
             self.has_replicas = True
-            if self.has_last:  # the run was resumed from it
-                return
-            try:
-                written = save(aside, world, self.origin, seconds)
-                (path / FOLDER).mkdir(exist_ok=True)
-                remove(path / FOLDER / written.name)
-                written.rename(path / FOLDER / written.name)
-                flush_folder(path / FOLDER)
-                self.damaged = [found for found in self.damaged if found.name != written.name]
-            finally:
-                shutil.rmtree(aside, ignore_errors=True)
+            self._save_last(world)
+
+    def keep_shards(self, world: World, shards: WorkerShards) -> World | None:
+        """Write a checkpoint whose tensors the workers hold. Return the saved state, or None if there is no new one."""
+        path = (self._save_last if world.last else self._save)(world, partial(self._write_shards, shards))
+        return open_state(path) if path else None
+
+    def keep_replicas(self, step: int, shards: WorkerShards) -> dict[str, Tensor]:
+        """Write a snapshot, the result or the best replicas from the workers, and map the file."""
+        run = self.folder.path
+        path = {"snapshot": snapshot_path(run, step), "result": run / ENSEMBLE, "best": run / BEST}[shards.kind]
+        self.fitted(lambda: write_replicas(path, shards.write, shards.size, self.folder.attackers))
+        tensors = load_tensors(path)
+        leaves = SavedLeaves({name: tensors[name] for name in shards.template})
+        leaves.path = path
+        return leaves
+
+    def upload(self, commit: Path | None = None) -> None:
+        """Copy the run's folder to its shared storage, if it has one. See `Mirror.upload`."""
+        if mirror := mirror_of(self.folder.path):
+            mirror.upload(self.folder.path, commit)
+
+    def _write_shards(self, shards: WorkerShards, file: Path) -> dict[str, Any]:
+        """Pull the shards into a file, or have them written to shared storage and return their manifest entries."""
+        if not (mirror := mirror_of(self.folder.path)):
+            shards.write(file)
+            return {}
+        # A worker that was cut off may still write, so no two attempts at a checkpoint use the same names.
+        folder, prefix = mirror.name_of(path_of(self.folder.path, shards.world.step)), f"shard-{uuid.uuid4().hex[:8]}"
+        try:
+            return {"format": SHARDED, "tensors": describe(shards.template), "shards": shards.upload(folder, prefix)}
+        except StorageError:
+            with contextlib.suppress(StorageError):  # on full storage, the other workers' shards would pile up
+                mirror.storage.remove([name for name in mirror.storage.names(folder) if prefix in name])
+            raise
+
+    def _save(self, world: World, write: Write = None) -> Path | None:
+        """Write a checkpoint, after all earlier measurements. If that fails, the older checkpoints remain."""
+        seconds, path = self.elapsed(), None
+        try:
+            self.folder.flush()
+            path = self.fitted(lambda: save(self.folder.path, world, self.origin, seconds, self.damaged, write))
+            self.damaged = ()
+            self.upload(path / MANIFEST)
+            if not self._stops:
+                self.failure = None
+        except (PlaceLost, Superseded):
+            raise
+        except Exception as error:  # also a tensor that safetensors does not take, or no memory for its copy
+            self._not_kept(error, world.ensemble.params.matrix.nbytes)
+        return path
+
+    def _save_last(self, world: World, write: Write = None) -> Path | None:
+        """Write the state after the last step, if there is room for it."""
+        self.last, path = world.step, path_of(self.folder.path, world.step)
+        if self.has_last:  # the run was resumed from it
+            return None
+        # Written beside the others, it would push the oldest of them out, although it may not stay.
+        aside = self.folder.path / f"last{ASIDE}{os.getpid()}"
+        try:
+            self.folder.flush()
+            written = save(aside, world, self.origin, self.elapsed(), write=write)
+            path.parent.mkdir(exist_ok=True)
+            remove(path)
+            written.rename(path)
+            flush_folder(path.parent)
+            self.damaged = [found for found in self.damaged if found.name != written.name]
+            self.upload()
+        except (NotKept, OSError, StorageError):
+            return None
+        finally:
+            shutil.rmtree(aside, ignore_errors=True)
+        return path
 
     @property
     def has_last(self) -> bool:
@@ -169,7 +245,7 @@ class FolderKeeper:
             if step_of(found) not in (self.last, self.steps):
                 if self.in_stack_of or age > KEPT:
                     remove(found)
-            elif found in self.damaged or (found / TENSORS).stat().st_size > most:
+            elif found in self.damaged or size_of(found) > most:
                 remove(found)
         with contextlib.suppress(OSError):  # if there are others
             (self.folder.path / FOLDER).rmdir()

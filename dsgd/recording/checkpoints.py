@@ -3,36 +3,39 @@
     RUN/checkpoints/ckpt-000120/{replicas.safetensors, state.json, MANIFEST.json}
 
 A checkpoint is complete or does not exist. The tensors are named by their path, `ensemble/memory/optimizer/momentum`.
+In format 2 they are in shards on shared storage, which the manifest lists, in place of replicas.safetensors.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote, unquote
+from urllib.parse import unquote
 
 from dsgd._version import __version__
 from dsgd.ensemble.ledger import ledger_from
 from dsgd.ensemble.params import Layout, Params
-from dsgd.ensemble.state import Memory, State, mapped
-from dsgd.ensemble.transfers import to_host
+from dsgd.ensemble.state import Memory, State, named_tensors, tensor_name
 from dsgd.errors import InputError, UserError
 from dsgd.recording.identity import Numbers, recorded_identity
 from dsgd.storage.files import naming, not_written
 from dsgd.storage.manifest import Damaged, check_files, manifest_of, remove, sealing
-from dsgd.storage.snapshots import load_tensors, save_tensors
+from dsgd.storage.mirror import mirror_of
+from dsgd.storage.shards import template_of
+from dsgd.storage.shared import SHARD, StoredShards
+from dsgd.storage.snapshots import load_tensors, save_tensors, unshared
 from dsgd.training.engine.simulation import World
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 FOLDER = "checkpoints"
-FORMAT = 1
+FORMAT, SHARDED = 1, 2
 KEPT = 3  # checkpoints
 TENSORS, STATE = "replicas.safetensors", "state.json"
 
@@ -75,17 +78,24 @@ class Checkpoint:
 
 
 def save(
-    run_folder: Path, world: World, origin: Mapping[str, str], seconds: float, damaged: Iterable[Path] = ()
+    run_folder: Path,
+    world: World,
+    origin: Mapping[str, str],
+    seconds: float,
+    damaged: Iterable[Path] = (),
+    write: Callable[[Path], Mapping[str, Any]] | None = None,
 ) -> Path:
     """Write a checkpoint, then remove the damaged ones, and all but the newest three up to it.
+
+    If workers hold the tensors, `write(file)` writes them, or returns the manifest's entries for their shards.
 
     Raises:
         NotKept: It could not be written; the message has path, size and reason.
     """
     import torch
 
-    path = run_folder / FOLDER / f"ckpt-{world.step:06d}"
-    tensors = {_name(place): tensor for place, tensor in _placed(world)}
+    path = path_of(run_folder, world.step)
+    tensors = named_tensors(world)
     state = {"origin": dict(origin), "seconds": seconds, **_described(world)}
     with suppress(OSError, ValueError):  # a damaged record must not cost the checkpoint
         if (recorded := recorded_identity(run_folder)) and recorded.numbers:
@@ -93,7 +103,10 @@ def save(
     note = {"format": FORMAT, "versions": {"dsgd": __version__, "torch": torch.__version__}}
     try:
         with naming(path, sum(tensor.nbytes for tensor in tensors.values())), sealing(path, note) as temporary:
-            save_tensors(_apart(tensors), temporary / TENSORS)
+            if write:
+                note.update(write(temporary / TENSORS))
+            else:
+                save_tensors(unshared(tensors), temporary / TENSORS)
             (temporary / STATE).write_text(json.dumps(state, indent=2) + "\n", encoding="utf-8")
     except OSError as error:
         raise NotKept(f"checkpoint {not_written(path, error)}") from error
@@ -103,6 +116,18 @@ def save(
     for old in [found for found in generations(run_folder) if step_of(found) < world.step][: 1 - KEPT]:
         remove(old)
     return path
+
+
+def path_of(run_folder: Path, step: int) -> Path:
+    """Return the folder of the checkpoint after so many steps."""
+    return run_folder / FOLDER / f"ckpt-{step:06d}"
+
+
+def size_of(path: Path) -> int:
+    """Return the bytes of a checkpoint's tensors."""
+    if (path / TENSORS).exists():
+        return (path / TENSORS).stat().st_size
+    return sum(shard["bytes"] for shard in manifest_of(path).get("shards", {}).values())
 
 
 def make_way(run_folder: Path, damaged: Iterable[Path] = ()) -> bool:
@@ -176,17 +201,41 @@ def load(
             version differs and there is no `warn`.
     """
     manifest = manifest_of(path)
-    if (written := manifest.get("format")) != FORMAT:
-        raise Refused(
-            f"{path} has format {written}, and this dsgd {__version__} reads {FORMAT}; take the dsgd it is of"
-        )
-    check_files(path, manifest, (TENSORS, STATE))
+    if (written := manifest.get("format")) not in (FORMAT, SHARDED):
+        raise Refused(f"{path} has format {written}, and this dsgd {__version__} reads 1 and 2; take the dsgd it is of")
+    check_files(path, manifest, (TENSORS, STATE) if written == FORMAT else (STATE,))
     state = json.loads((path / STATE).read_text(encoding="utf-8"))
     _refuse_other(path, state, origin, layout)
     _compare_sources(path, manifest["versions"], state["origin"]["sources"], origin["sources"], warn, other_parts)
-    tensors = {_place(name): tensor for name, tensor in load_tensors(path / TENSORS).items()}
+    return Checkpoint(path, open_state(path, verify=True), state["seconds"], state.get("numbers", ()))
+
+
+def open_state(path: Path, verify: bool = False) -> World:
+    """Return the state in a checkpoint without loading its tensors. With `verify`, raise Damaged for a bad shard."""
+    manifest, state = manifest_of(path), json.loads((path / STATE).read_text(encoding="utf-8"))
+    shards = _stored_shards(path, manifest, state["n"]) if manifest["format"] == SHARDED else None
+    if shards and verify:
+        shards.verify()
+    named = shards.template if shards else load_tensors(path / TENSORS)
+    tensors, layout = {_place(name): tensor for name, tensor in named.items()}, _layout(state)
     _refuse_misfits(path, state, tensors, layout)
-    return Checkpoint(path, _world(state, tensors, layout), state["seconds"], state.get("numbers", ()))
+    return replace(_world(state, tensors, layout), read_rows=shards.read if shards else None)
+
+
+def _stored_shards(path: Path, manifest: Mapping[str, Any], n: int) -> StoredShards:
+    """Return the shards of a checkpoint: on the run's storage, or in a folder that is a full copy of the storage."""
+    files, mirror = manifest.get("shards", {}), mirror_of(path)
+    replicas = sorted(replica for shard in files.values() for replica in shard["replicas"])
+    if replicas != [*range(n)] or not all(map(SHARD.fullmatch, files)):
+        raise Damaged(f"{path} does not list the shards of its {n} replicas")
+    if mirror and mirror.owner:
+        return StoredShards(f"{mirror.storage.address}/{mirror.name_of(path)}", files, template_of(manifest["tensors"]))
+    if not any(path.parent.glob("*/shard-*")):
+        raise Refused(
+            f"{path} has its tensors on shared storage; resume into a new folder with --storage, "
+            f"or delete {path.parent} to start again"
+        )
+    return StoredShards(str(path.resolve()), files, template_of(manifest["tensors"]))
 
 
 def _refuse_other(path: Path, state: Mapping[str, Any], origin: Mapping[str, str], layout: Layout) -> None:
@@ -231,7 +280,7 @@ def _refuse_misfits(path: Path, state: Mapping[str, Any], tensors: Mapping[Place
     """Raise Refused if a tensor's shape or number type differs from the description."""
     params = {("ensemble", "params"), *(("twins", name, "params") for name in state["twins"])}
     if missing := params - tensors.keys():
-        raise Refused(f"{path} lacks {', '.join(map(_name, missing))}")
+        raise Refused(f"{path} lacks {', '.join(map(tensor_name, missing))}")
     for place, tensor in tensors.items():
         # A fair twin has a row for each replica, any other a single one.
         single = place[0] == "twins" and "twin" not in state["twins"].get(place[1], ())
@@ -240,14 +289,16 @@ def _refuse_misfits(path: Path, state: Mapping[str, Any], tensors: Mapping[Place
         expected = (state["dtype"], (rows, layout.d)) if place in params else (given[0], (rows, *given[1][1:]))
         if given != expected:
             raise Refused(
-                f"{path} holds {_name(place)} as {given[0]} {given[1]}, its layout asks for {expected[0]} {expected[1]}"
+                f"{path} holds {tensor_name(place)} as {given[0]} {given[1]}, "
+                f"its layout asks for {expected[0]} {expected[1]}"
             )
 
 
 def _described(world: World) -> dict[str, Any]:
     """Return everything in a training state except its tensors, in JSON's types."""
     params = world.ensemble.params
-    plain = {f.name: getattr(world, f.name) for f in fields(world) if f.name not in ("ensemble", "twins", "traffic")}
+    others = ("ensemble", "twins", "traffic", "read_rows")
+    plain = {f.name: getattr(world, f.name) for f in fields(world) if f.name not in others}
     plain = {name: value for name, value in plain.items() if value or name not in ("last", "plateau")}
     return {
         "world": plain,
@@ -261,19 +312,13 @@ def _described(world: World) -> dict[str, Any]:
 
 
 def _world(state: Mapping[str, Any], tensors: Mapping[Place, Tensor], layout: Layout) -> World:
-    """Rebuild the training state.
-
-    A reference model's tensors are copied, because those of a mapped file are not aligned.
-    """
+    """Rebuild the training state."""
 
     def within(*above: str) -> dict[Place, Tensor]:
         return {place[len(above) :]: t for place, t in tensors.items() if place[: len(above)] == above}
 
     ensemble = _state(within("ensemble"), state["ensemble"], layout)
-    twins = {
-        name: mapped(_state(within("twins", name), owners, layout), lambda tensor: tensor.clone())
-        for name, owners in state["twins"].items()
-    }
+    twins = {name: _state(within("twins", name), owners, layout) for name, owners in state["twins"].items()}
     plain: dict[str, Any] = {
         name: tuple(value) if isinstance(value, list) else value for name, value in state["world"].items()
     }
@@ -289,39 +334,8 @@ def _state(tensors: Mapping[Place, Tensor], owners: Sequence[str], layout: Layou
     return State(params, under("buffers"), {owner: under("memory", owner) for owner in owners})
 
 
-def _placed(world: World) -> Iterator[tuple[Place, Tensor]]:
-    """Yield every tensor of a training state with its path."""
-    yield from _placed_in(world.ensemble, "ensemble")
-    for name, twin in world.twins.items():
-        yield from _placed_in(twin, "twins", name)
-
-
-def _placed_in(state: State, *above: str) -> Iterator[tuple[Place, Tensor]]:
-    yield (*above, "params"), state.params.matrix
-    for name, tensor in state.buffers.items():
-        yield (*above, "buffers", name), tensor
-    for owner, memory in state.memory.items():
-        for name, tensor in memory.items():
-            yield (*above, "memory", owner, name), tensor
-
-
-def _name(place: Place) -> str:
-    return "/".join(quote(part, safe="") for part in place)
-
-
 def _place(name: str) -> Place:
     return tuple(map(unquote, name.split("/")))
-
-
-def _apart(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """Return the tensors on the CPU for safetensors, copied only if they are not contiguous or share memory."""
-    found: dict[str, Tensor] = {}
-    storages: set[int] = set()
-    for name, tensor in tensors.items():
-        own = to_host(tensor.detach()).contiguous()
-        found[name] = own.clone() if own.untyped_storage().data_ptr() in storages else own
-        storages.add(own.untyped_storage().data_ptr())
-    return found
 
 
 def _layout(state: Mapping[str, Any]) -> Layout:

@@ -21,6 +21,7 @@ from dsgd.recording.recorded import Listeners, Recorder, create_folder
 from dsgd.recording.resumed import reopen_folder, usable_checkpoint
 from dsgd.recording.signals import Wish
 from dsgd.storage.files import is_unwritten
+from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import read_events
 from dsgd.training.provenance.fingerprint import digest_of
 from dsgd.training.provenance.own_parts import mutable_parts
@@ -74,6 +75,8 @@ class RecordedStack:
         self.abort()
         if not self._left or self.wish.stated():
             return None
+        if mirror := mirror_of(self.members[0].path):
+            mirror.check_owner()
         notes: dict[int, list[str]] = {index: [] for index in self._left}
         saved = {index: self._checkpoint(index, notes[index]) for index in self._left}
         steps = {index: found.world.step if found else 0 for index, found in saved.items()}

@@ -21,6 +21,7 @@ from dsgd.errors import UserError
 from dsgd.platforms import on_windows
 
 LOCK = ".lock"
+LINK = ".storage"  # the folder of `dsgd.storage.mirror`; like the lock, it does not make a folder occupied
 LONGEST_LOOK = 0.5  # seconds for which another process may hold the lock just to see whether the folder is in use
 PID_BYTES = 20  # at the start of the lock file
 NO_LOCKS = (errno.ENOSYS, errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOTSUP)  # the last two differ on macOS

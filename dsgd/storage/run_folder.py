@@ -35,7 +35,7 @@ from dsgd.storage.host import machine as machine
 from dsgd.storage.host import versions as versions
 from dsgd.storage.inputs import FOLDER as INPUTS
 from dsgd.storage.inputs import copy_into, given_names, renamed
-from dsgd.storage.locks import LOCK
+from dsgd.storage.locks import LINK, LOCK
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.storage.snapshots import ATTACKERS, read_leaves, snapshot_path, write_leaves
 from dsgd.storage.snapshots import ENSEMBLE as ENSEMBLE
@@ -341,7 +341,7 @@ def refuse_occupied(path: Path) -> None:
         raise FileExistsError(f"{path} is a symbolic link: give a folder")
     if path.exists() and not path.is_dir():
         raise FileExistsError(f"{path} is a file: give a new or empty folder")
-    if path.is_dir() and any(inside.name != LOCK for inside in path.iterdir()):
+    if path.is_dir() and any(inside.name not in (LOCK, LINK) for inside in path.iterdir()):
         raise FileExistsError(f"{path} is not empty: give a new or empty folder")
 
 

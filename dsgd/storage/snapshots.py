@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,12 +15,22 @@ from dsgd.ensemble.transfers import to_host
 from dsgd.errors import InputError
 from dsgd.platforms import on_windows
 from dsgd.storage.files import replacing
+from dsgd.storage.shards import LARGE_FILE, map_tensors
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 FOLDER, ENSEMBLE, BEST = "snapshots", "ensemble.safetensors", "best.safetensors"
 ATTACKERS = "attackers"  # in a file's metadata, for those who read it without its run
+
+
+class SavedLeaves(dict[str, "Tensor"]):
+    """Tensors that have just been saved as `path`, and are mapped from there."""
+
+    path: Path | None = None
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return dict, (dict(self),)
 
 
 def snapshot_path(run: Path, step: int) -> Path:
@@ -44,9 +54,29 @@ def write_leaves(path: Path, leaves: Mapping[str, Tensor], attackers: Sequence[i
 
     `attackers` are the rows that are no honest replicas.
     """
+    if not (isinstance(leaves, SavedLeaves) and leaves.path == path and path.exists()):
+        size = sum(leaf.nbytes for leaf in leaves.values())
+        write_replicas(path, lambda *where: save_tensors(unshared(leaves), *where), size, attackers)
+
+
+def write_replicas(
+    path: Path, write: Callable[[Path, dict[str, str] | None], None], size: int, attackers: Sequence[int]
+) -> None:
+    """Let `write(file, metadata)` write a file of replicas with `size` bytes, completely or not at all."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    with replacing(path, sum(leaf.nbytes for leaf in leaves.values())) as temporary:
-        save_tensors(own_leaves(leaves), temporary, {ATTACKERS: json.dumps([*attackers])} if attackers else None)
+    with replacing(path, size) as temporary:
+        write(temporary, {ATTACKERS: json.dumps([*attackers])} if attackers else None)
+
+
+def unshared(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """Return the tensors on the CPU for safetensors, copied only if they are not contiguous or share memory."""
+    found: dict[str, Tensor] = {}
+    storages: set[int] = set()
+    for name, tensor in tensors.items():
+        own = to_host(tensor.detach()).contiguous()
+        found[name] = own.clone() if own.untyped_storage().data_ptr() in storages else own
+        storages.add(own.untyped_storage().data_ptr())
+    return found
 
 
 def save_tensors(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str] | None = None) -> None:
@@ -69,8 +99,12 @@ def save_tensors(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str
 
 def load_tensors(path: Path) -> dict[str, Tensor]:
     """Map a safetensors file into memory; on Windows copy it, since a mapped file cannot be replaced or removed."""
+    from safetensors import safe_open
     from safetensors.torch import load_file
 
+    if os.path.getsize(path) > LARGE_FILE and not on_windows():
+        with safe_open(str(path), "np"):  # checks the header
+            return map_tensors(path)
     tensors: dict[str, Tensor] = load_file(str(path))
     return {name: tensor.clone() for name, tensor in tensors.items()} if on_windows() else tensors
 
@@ -96,7 +130,7 @@ def read_honest_leaves(path: Path) -> dict[str, Tensor]:
     from safetensors import safe_open
 
     leaves = read_leaves(path)
-    with safe_open(str(path), "pt") as file:
+    with safe_open(str(path), "np") as file:
         noted = (file.metadata() or {}).get(ATTACKERS, "")
     if not (attackers := {*map(int, re.findall(r"\d{1,9}", noted))}):
         return leaves

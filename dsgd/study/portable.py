@@ -13,7 +13,7 @@ from typing import Any
 
 from dsgd.errors import InputError
 from dsgd.storage.files import json_in, json_of, rows_of, write_atomically
-from dsgd.storage.locks import LOCK
+from dsgd.storage.locks import LINK, LOCK
 from dsgd.storage.run_folder import METRICS, TRAFFIC, read_environment, read_history, to_json, valid_name
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.study.run_store import RESULTS, read_contents
@@ -25,7 +25,7 @@ NOT_CARRIED = ("run_dir", "metrics")  # a path, and the last of the rows
 def is_carried(study: Path) -> bool:
     """True if a folder contains the file alone, or with runs from an unpacking that was interrupted."""
     names = {path.name for path in study.iterdir()} if study.is_dir() else set()
-    return FILE in names and names <= {FILE, "runs", LOCK}
+    return FILE in names and names <= {FILE, "runs", LOCK, LINK}
 
 
 def pack(study: Path) -> None:

@@ -31,6 +31,7 @@ from dsgd.statistics import Claim, Judged, judge
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import json_in, remove_stale, write_atomically
 from dsgd.storage.locks import locked
+from dsgd.storage.mirror import mirrored
 from dsgd.study import portable
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.discovery import (
@@ -83,6 +84,7 @@ def conduct(
     runs_a_worker: int = RUNS_A_WORKER,
     checkpoint_every: int = 0,
     track: Sequence[str] = (),
+    storage: str | Path | None = None,
 ) -> dict[str, Any]:
     """Train the missing runs of a study, test its claims and write the report.
 
@@ -107,6 +109,8 @@ def conduct(
         runs_a_worker: The fewest missing runs for which a worker is started.
         checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
         track: Experiment loggers by name: tensorboard, wandb, mlflow.
+        storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `out`, from which the same
+            call continues on any machine.
 
     Returns:
         The summary, as in summary.json: claims with verdicts, the answer, the setting, versions and times.
@@ -131,18 +135,19 @@ def conduct(
     if settings.seeds < 1:
         raise bad_value("seeds", settings.seeds, "at least 1")
     folder = Path(out) if out is not None else study_folder(study, preset, seed, words)
-    _refuse_foreign(folder, study)
     accepts = declared(StudyTraits, study).accepts_divergence
     backend, keeping = backend or LocalBackend(), Keeping(checkpoint_every)
     kept = KeptRuns(folder, backend, workers, runs_a_worker, keeping, lambda _: observers, track, progress, accepts)
     asked = Asked(study, preset, settings, tuple(words), began, tuple(where), bool(words) or not changes, key=key)
-    with locked(folder), reusing_workers():
-        if portable.is_carried(folder):
-            portable.unpack(folder)
-        try:
-            return _in_two_looks(asked, kept, tell)
-        finally:
-            portable.pack(folder)
+    with mirrored(folder, storage, "study"):
+        _refuse_foreign(folder, study)
+        with locked(folder), reusing_workers():
+            if portable.is_carried(folder):
+                portable.unpack(folder)
+            try:
+                return _in_two_looks(asked, kept, tell)
+            finally:
+                portable.pack(folder)
 
 
 def _in_two_looks(asked: Asked, kept: KeptRuns, tell: Callable[[str], None]) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from dsgd.ensemble.state import State
+from dsgd.ensemble.state import State, named_tensors
 from dsgd.gossip import Local
 from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
@@ -36,7 +36,7 @@ ALL_OPTIMIZERS = {name: kind() for name, kind in OPTIMIZERS.items()} | {
 
 
 def tensors(world):
-    return dict(checkpoints._placed(world))
+    return {checkpoints._place(name): tensor for name, tensor in named_tensors(world).items()}
 
 
 def assert_equal_worlds(one, other):
@@ -254,4 +254,4 @@ def test_a_checkpoint_holds_no_pickle_and_copies_nothing_it_need_not(small, tmp_
     (path,) = kept(tmp_path, small(), 5)
     assert sorted(file.name for file in path.iterdir()) == sorted(FILES)
     named = {"params": world_after(small(), 0).ensemble.params.matrix}
-    assert checkpoints._apart(named)["params"].data_ptr() == named["params"].data_ptr()
+    assert checkpoints.unshared(named)["params"].data_ptr() == named["params"].data_ptr()

@@ -328,7 +328,7 @@ def test_workers_that_start_again_do_not_repeat_their_advice():
     heard = []
     audience = Audience([ObserverTraits(event=lambda name, **details: heard.append((name, details)))], None, None)
     for step in (5, 3):
-        audience.hear(Report(step, (("event", ("slow_measuring", {"sentence": "advice"})),), None))
+        audience.hear(Report(step, (("event", ("slow_measuring", {"sentence": "advice"})),), None), fetch=None)
     assert heard == [("slow_measuring", {"sentence": "advice"})]
 
 

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from dsgd.cli import completion
-from dsgd.cli.options import Device, Insecure, Json, Plugin, Track, config_and_overrides, overrides_of
+from dsgd.cli.options import Device, Insecure, Json, Plugin, Storage, Track, config_and_overrides, overrides_of
 
 
 def equivalence(
@@ -46,6 +46,7 @@ def equivalence(
     track: Track = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print the estimated cost. Do not train.")] = False,
     workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: one a core, or one a GPU.")] = 0,
+    storage: Storage = None,
     as_json: Json = False,
 ) -> None:
     """Measure how much of a run SAM explains.
@@ -59,4 +60,4 @@ def equivalence(
     path, overrides = config_and_overrides(arguments)
     words = (*overrides, *overrides_of(device, insecure_cluster))
     asked = Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers, borrow_preconditioner)
-    answer(replace(asked, track=tuple(track or ()), baseline=not no_baseline), dry_run, as_json)
+    answer(replace(asked, track=tuple(track or ()), baseline=not no_baseline, storage=storage), dry_run, as_json)

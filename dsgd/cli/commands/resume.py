@@ -8,6 +8,7 @@ import typer
 from dsgd.cli.options import (
     Json,
     Plugin,
+    Storage,
     Track,
     folder_argument,
 )
@@ -31,6 +32,7 @@ def resume(
     ] = False,
     plugin: Plugin = None,
     track: Track = None,
+    storage: Storage = None,
     as_json: Json = False,
 ) -> None:
     """Continue an interrupted run, or many.
@@ -38,13 +40,17 @@ def resume(
     Start from the newest complete checkpoint. The results are the same as without the interruption.
     """
     from dsgd.cli.train.resume_all import resume_all
-    from dsgd.cli.train.run import go_on
+    from dsgd.cli.train.run import as_options, go_on
+    from dsgd.storage.mirror import mirrored
     from dsgd.study.run_store import holds_runs
 
-    if not holds_runs(run_dir):
-        go_on(run_dir, overrides or [], strict, other_version, as_json, track or ())
-    elif strict or other_version:
-        option = "--strict" if strict else "--other-version"
-        raise typer.BadParameter("got a folder of many runs; expected that of a single run", param_hint=option)
-    elif words := resume_all(run_dir, overrides or [], as_json, track or ()):
-        raise typer.Exit(context.find_root().command.main(words, "dsgd", standalone_mode=False) or 0)
+    with as_options(), mirrored(run_dir, storage):
+        if not holds_runs(run_dir):
+            go_on(run_dir, overrides or [], strict, other_version, as_json, track or ())
+        elif strict or other_version:
+            option = "--strict" if strict else "--other-version"
+            raise typer.BadParameter("got a folder of many runs; expected that of a single run", param_hint=option)
+        elif (words := resume_all(run_dir, overrides or [], as_json, track or ())) and (
+            status := context.find_root().command.main(words, "dsgd", standalone_mode=False)
+        ):
+            raise typer.Exit(status)

@@ -11,6 +11,7 @@ from dsgd.cli.options import (
     Json,
     Out,
     Plugin,
+    Storage,
     Track,
     config_and_overrides,
     overrides_of,
@@ -44,6 +45,7 @@ def run(
     skip_unsupported: Annotated[
         bool, typer.Option("--skip-unsupported", help="Leave out the combinations of a sweep that are not supported.")
     ] = False,
+    storage: Storage = None,
     as_json: Json = False,
 ) -> None:
     """Train a run, or a sweep of runs.
@@ -60,7 +62,7 @@ def run(
 
     path, overrides = config_and_overrides(arguments)
     words = [*overrides, *overrides_of(device, insecure_cluster)]
-    asked = sweep.Asked(sweep.read_sweep(words), path, out, workers, tuple(track or ()), skip_unsupported)
+    asked = sweep.Asked(sweep.read_sweep(words), path, out, workers, tuple(track or ()), skip_unsupported, storage)
     if asked.sweep.swept or as_sweep or (out and is_sweep(out)):
         with known_parts(path, "dsgd.sweep(runs, out='runs/sweep')", words):
             (dry_runs.show_sweep if dry_run else sweep.conduct)(asked, as_json)
@@ -72,4 +74,4 @@ def run(
     if dry_run:
         dry_runs.show_run(config, as_json)
     else:
-        train(config, out, as_json, track or ())
+        train(config, out, as_json, track or (), storage)

@@ -12,6 +12,7 @@ from dsgd.cli.options import (
     Insecure,
     Json,
     Plugin,
+    Storage,
     Track,
     overrides_of,
 )
@@ -41,6 +42,7 @@ def study(
     plugin: Plugin = None,
     track: Track = None,
     checkpoint_every: Annotated[int, typer.Option(min=0, help="Steps between two checkpoints; 0: by time.")] = 0,
+    storage: Storage = None,
     as_json: Json = False,
 ) -> None:
     """Run a study and test its claims.
@@ -55,5 +57,7 @@ def study(
         where = [word for word in words or [] if BACKEND.match(word)]
         changes = [word for word in words or [] if word not in where]
         where += overrides_of(device, insecure_cluster)
-        summary, folder = conducted(name, changes, preset, seed, out, where, workers, checkpoint_every, track or ())
+        summary, folder = conducted(
+            name, changes, preset, seed, out, where, workers, checkpoint_every, track or (), storage
+        )
     output.show(summary, output.of_study(summary, folder), as_json)

@@ -23,6 +23,7 @@ from dsgd.recording.same_run import changed_data
 from dsgd.recording.signals import status_of, terminable
 from dsgd.storage.files import disk_error, is_unwritten
 from dsgd.storage.locks import Busy
+from dsgd.storage.mirror import mirrored
 from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.study.analysis.keys import Key
 from dsgd.study.equivalence.found import in_text
@@ -33,7 +34,7 @@ from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named
 from dsgd.training.validation.data_line import data_lines
 
-OPTIONS = re.compile("^(seeds|batches|rate|points|examples|out|track): ")  # arguments of `dsgd.equivalence`
+OPTIONS = re.compile("^(seeds|batches|rate|points|examples|out|track|storage): ")  # arguments of `dsgd.equivalence`
 
 
 @dataclass(frozen=True)
@@ -53,6 +54,7 @@ class Asked:
     borrow_preconditioner: bool = False
     track: tuple[str, ...] = ()
     baseline: bool = True
+    storage: str | None = None
 
     def command(self, folder: Path) -> str:
         """Return the command that continues this one."""
@@ -106,7 +108,7 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
                 output.say(output.pairs(size_lines(largest)))
             output.show(asdict(cost) | largest | {"folder": str(folder)}, str(cost), as_json)
             return
-        with terminable():
+        with terminable(), mirrored(folder, asked.storage, "equivalence"):
             found = conduct(plans, sweep.trainer_for(folder, config, asked.workers, asked.track), command=command)
     except KeyboardInterrupt as error:
         output.say(f"interrupted; finished runs and checkpoints are kept; to continue: {command}")

@@ -27,6 +27,7 @@ from dsgd.recording.resumed import resume
 from dsgd.recording.same_run import changed_data, why_data_differ
 from dsgd.recording.signals import status_of
 from dsgd.recording.tracking import check_trackers
+from dsgd.storage.mirror import mirrored
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -38,22 +39,26 @@ if TYPE_CHECKING:
 
 @contextmanager
 def as_options() -> Iterator[None]:
-    """Name the command's options in errors that name the arguments `out` and `track` of `dsgd.train`."""
+    """Name the command's options in errors that name the arguments `out`, `track` and `storage` of `dsgd.train`."""
     try:
         yield
     except ConfigError as error:
-        raise ConfigError(*(re.sub("^(out|track): ", r"--\1: ", problem) for problem in error.problems)) from error
+        raise ConfigError(
+            *(re.sub("^(out|track|storage): ", r"--\1: ", problem) for problem in error.problems)
+        ) from error
 
 
 @as_options()
-def train(config: Config, out: Path | None, as_json: bool, track: Sequence[str] = ()) -> None:
+def train(
+    config: Config, out: Path | None, as_json: bool, track: Sequence[str] = (), storage: str | None = None
+) -> None:
     """Train a new run, in the folder `out` or in one with its name."""
     refuse_taken(out)
     check_trackers(track)
     config = on_all_gpus(config)
     check_machine(config)
     warn_of_gpu(config.backend)
-    with new_folder(out, config.name) as folder:
+    with new_folder(out, config.name) as folder, mirrored(folder, storage, None):
         _tell(record(config, folder, Listeners(track)), folder, as_json)
 
 

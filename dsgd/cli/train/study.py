@@ -8,6 +8,7 @@ import typer
 
 from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.output import say
+from dsgd.cli.train.run import as_options
 from dsgd.config import ConfigError, backend_of, changes
 from dsgd.config.checks import check_backend
 from dsgd.recording.display.progress import study_progress
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
+@as_options()
 def conducted(
     name: str,
     words: Sequence[str],
@@ -32,6 +34,7 @@ def conducted(
     workers: int,
     checkpoint_every: int = 0,
     track: Sequence[str] = (),
+    storage: str | None = None,
 ) -> tuple[dict[str, Any], Path]:
     """Run a study; return its summary and its folder.
 
@@ -54,7 +57,7 @@ def conducted(
             raise ConfigError(f"--out: got {folder}, which cannot be written; expected a folder with write access")
         how: dict[str, Any] = {"backend": backend, "workers": workers or default_workers(backend)}
         how["runs_a_worker"] = 1 if workers else RUNS_A_WORKER
-        how |= {"checkpoint_every": checkpoint_every, "track": track}
+        how |= {"checkpoint_every": checkpoint_every, "track": track, "storage": storage}
         where = [*where, *(f"--track={name}" for name in track)]
         where += [f"--checkpoint-every={checkpoint_every}"] if checkpoint_every else []
         with study_progress() as progress:

@@ -35,6 +35,7 @@ from dsgd.recording.signals import status_of, terminable
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import disk_error, is_unwritten, write_atomically
 from dsgd.storage.locks import Busy
+from dsgd.storage.mirror import mirrored
 from dsgd.storage.run_index import INDEX
 from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import LENGTHS, RESULTS, read_requests, read_store, refuse_foreign
@@ -68,6 +69,7 @@ class Asked:
     workers: int = 0
     track: tuple[str, ...] = ()
     skip_unsupported: bool = False
+    storage: str | None = None
 
     def command(self) -> str:
         """Return the command that continues the sweep."""
@@ -179,7 +181,7 @@ def conduct(asked: Asked, as_json: bool) -> None:
     warn_of_large_files([*differing.values()], folder)
     runs = [point.config.run for point in points]
     output.say(*data_lines(runs), *same_graphs_lines(runs), *workloads(runs))
-    with ending_sweep(folder, asked.command()):
+    with ending_sweep(folder, asked.command()), mirrored(folder, asked.storage, "sweep"):
         began, placed = time.perf_counter(), place_points(asked, points, folder)
         (folder / INDEX).mkdir(parents=True, exist_ok=True)  # first, so that other jobs know the folder for a sweep's
         for request in (request for request in placed.earlier if not request.order):

@@ -20,6 +20,7 @@ from dsgd.reports.figures import standalone
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import write_atomically
 from dsgd.storage.locks import locked
+from dsgd.storage.mirror import mirrored
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import EQUIVALENCE
 from dsgd.study.equivalence.answer import answer_of
@@ -65,6 +66,7 @@ def equivalence(
     progress: bool = True,
     checkpoint_every: int = 0,
     track: Sequence[str] = (),
+    storage: str | Path | None = None,
 ) -> Found:
     """Measure how much of a run's difference from centralized training average-direction SAM explains.
 
@@ -87,6 +89,8 @@ def equivalence(
         progress: Say the cost first, and show the progress.
         checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
         track: Experiment loggers by name: tensorboard, wandb, mlflow. They need `out`.
+        storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `out`, from which the same
+            call continues on any machine.
 
     Returns:
         The answer, the numbers with their intervals, and the assumptions of the theorem that the run breaks.
@@ -100,11 +104,12 @@ def equivalence(
     measured = {"points": points, "examples": examples, "orders": orders}
     twins = {"borrow_preconditioner": borrow_preconditioner, "baseline": baseline}
     plans = plans_of(run, seeds=seeds, batches=tuple(batches), rate=rate, **measured, **twins)
-    if track and out is None:
-        raise ConfigError("out: missing; track needs the folder of the runs")
+    if (track or storage) and out is None:
+        raise ConfigError(f"out: missing; {'track' if track else 'storage'} needs the folder of the runs")
     with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(out) as folder:
         how: dict[str, Any] = {"keeping": Keeping(checkpoint_every), "track": track, "temporary": out is None}
-        return conduct(plans, KeptRuns(Path(folder), named_backend(backend), workers, **how), progress=progress)
+        with mirrored(Path(folder), storage, "equivalence"):
+            return conduct(plans, KeptRuns(Path(folder), named_backend(backend), workers, **how), progress=progress)
 
 
 def conduct(plans: Plans, store: KeptRuns, *, progress: bool = True, command: str | None = None) -> Found:

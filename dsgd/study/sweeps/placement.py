@@ -17,6 +17,7 @@ from dsgd.recording.checkpoints import generations, step_of
 from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.trackers import IDS
 from dsgd.storage.locks import LOCK
+from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import TRAFFIC, jsonable, unit_of
 from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import is_running
@@ -198,4 +199,6 @@ def _copy(source: Path, path: Path) -> None:
     shutil.rmtree(draft, ignore_errors=True)
     own = [*OWN_FILES, *(page.name for page in source.glob("*.html"))]
     shutil.copytree(source, draft, ignore=lambda inside, names: own if Path(inside) == source else ())
+    if mirror := mirror_of(path):
+        mirror.copy_shards(source, path)
     draft.rename(path)

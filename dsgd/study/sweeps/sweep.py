@@ -16,6 +16,7 @@ from dsgd.recording.display.console import say
 from dsgd.recording.display.progress import study_progress
 from dsgd.recording.train_run import named_backend
 from dsgd.storage.locks import refuse_busy
+from dsgd.storage.mirror import mirrored
 from dsgd.study.analysis.arms import rate_in
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.run_store import read_contents
@@ -44,6 +45,7 @@ def sweep(
     checkpoint_every: int = 0,
     checkpoint_minutes: float = 10.0,
     final_state_mb: float = 32.0,
+    storage: str | Path | None = None,
 ) -> Results:
     """Train many runs, each in a folder of its own, and return their measurements.
 
@@ -64,6 +66,8 @@ def sweep(
         checkpoint_every: The steps between two checkpoints of a run; 0 saves none by steps.
         checkpoint_minutes: The longest time between two checkpoints; 0 saves none by time.
         final_state_mb: The largest final training state that is kept, so that a run can get more steps.
+        storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `out`, from which the same
+            call continues on any machine.
 
     Returns:
         The measurements of all runs, to select and compare by their settings.
@@ -82,7 +86,8 @@ def sweep(
         Path(out), named_backend(backend), workers, track=track, accepts_divergence=accepts_divergence, **how
     )
     try:
-        return train_runs(named, kept, progress, keyed=isinstance(runs, Mapping))
+        with mirrored(kept.folder, storage, "sweep"):
+            return train_runs(named, kept, progress, keyed=isinstance(runs, Mapping))
     except StudyError as error:
         if error.diverged:
             error.args = (f"{error}. With accepts_divergence=True, dsgd.sweep returns the other runs",)

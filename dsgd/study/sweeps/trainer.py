@@ -34,6 +34,7 @@ from dsgd.recording.signals import Wish, wishing
 from dsgd.recording.stacks import Member, RecordedStack, stack_of
 from dsgd.recording.tracking import check_trackers, track_afterwards
 from dsgd.storage.locks import Busy, locked, refuse_busy
+from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import describe_error, name_like
 from dsgd.storage.run_index import Request, live_requests
 from dsgd.storage.run_record import CONFIG
@@ -143,6 +144,8 @@ class KeptRuns:
                     f"a callback has stopped {len(stopped)} of the runs earlier; for another callback, use a new folder"
                 )
             say(*(start_from_shorter(placed, trained) if _saves(self.backend) else ()))
+            if mirror := mirror_of(self.folder):
+                mirror.upload(self.folder)
             errors = self._train(placed, [label for label in runs if label not in copied], trained)
             for label, source in copied.items():
                 if (source / "summary.json").is_file():

@@ -21,6 +21,7 @@ from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.train_run import named_backend
+from dsgd.storage.mirror import mirrored
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.results import Key, Results, grid
 from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
@@ -90,6 +91,7 @@ def tune(
     workers: int = 1,
     progress: bool = False,
     checkpoint_every: int = 0,
+    storage: str | Path | None = None,
     **values: Sequence[Any],
 ) -> Tuned:
     """Return the runs of `dsgd.grid(make, **values)`, each with the best learning rate of its arm.
@@ -114,6 +116,8 @@ def tune(
         workers: The processes that train at the same time, as for `dsgd.sweep`.
         progress: Show the progress.
         checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
+        storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `tuning`, from which the same
+            call continues on any machine.
         values: The values of the other arguments of `make`.
 
     Returns:
@@ -129,7 +133,7 @@ def tune(
     with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(Path(out) / TUNING) as folder:
         how: dict[str, Any] = {"keeping": Keeping(checkpoint_every, final_state_mb=0), "temporary": out is None}
         kept = KeptRuns(Path(folder), named_backend(backend), workers, accepts_divergence=True, **how)
-        with reusing_workers():
+        with mirrored(kept.folder, storage, "sweep"), reusing_workers():
             choices, criterion, found = trials.tuned(arms, rates, partial(train_runs, kept=kept, progress=progress))
     _check(choices)
     _warn_of_misses(choices, criterion, found)

@@ -7,24 +7,18 @@ import time
 from collections.abc import Callable
 
 from dsgd.declarations import declared
-from dsgd.ensemble.state import World
+from dsgd.ensemble.state import World, named_tensors
 from dsgd.training.engine.gathering import gathered
 from dsgd.training.engine.observers import Keeper, KeeperTraits
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.validation.module_check import check_keeps_state
 
 STEPS_BETWEEN_ASKING = 8  # between two requests to stop, if several workers must agree
-# A checkpoint passes whole through the first worker and the driver, which then need many times its size.
-MOST_GATHERED = 2**28  # bytes
 
 
 def state_bytes(world: World) -> int:
     """Return the size of all tensors of a training state."""
-    states = (world.ensemble, *world.twins.values())
-    others = (
-        tensor for state in states for some in (state.buffers, *state.memory.values()) for tensor in some.values()
-    )
-    return sum(state.params.matrix.nbytes for state in states) + sum(tensor.nbytes for tensor in others)
+    return sum(tensor.nbytes for tensor in named_tensors(world).values())
 
 
 class CheckpointSchedule:
@@ -46,10 +40,6 @@ class CheckpointSchedule:
         if self.simulation.holds_all or world.step % STEPS_BETWEEN_ASKING == 0:
             stop, timed = self._any(self.keeper.stopping(), 0 < self.seconds <= time.monotonic() - self.saved_at)
         every = self.keeper.every
-        if timed and not self.simulation.holds_all and self._exceeds(world, MOST_GATHERED):
-            self.seconds, timed = 0, False
-            if not every:
-                self.warn(f"the state is above {MOST_GATHERED // 2**20} MiB, on several workers; set checkpoint_every")
         save = stop or timed or (every > 0 and world.step % every == 0)
         if save and self.unsaved:
             self.warn(f"the model has state in Python ({', '.join(self.unsaved)}); use register_buffer")

@@ -111,6 +111,8 @@ class KeeperTraits:
         interval: The seconds after which a checkpoint is due, whatever the step; 0 saves none by time.
         optional: A model whose state cannot be saved trains without checkpoints, with a warning instead of an error.
         most_last_bytes: The size of the largest state that `keep_last` gets.
+        keep_own_result: A method `(params)` that gets the worker's own replicas after the last step. With it nothing
+            is gathered: checkpoints, snapshots and the result have the worker's own rows, in every worker.
     """
 
     keep_last: Callable[[World, Mapping[str, Tensor]], None] | None = None
@@ -118,3 +120,4 @@ class KeeperTraits:
     interval: float = 0.0
     optional: bool = False
     most_last_bytes: float = float("inf")
+    keep_own_result: Callable[[Mapping[str, Tensor]], None] | None = None

@@ -2,24 +2,34 @@
 
 A worker gets a `RemoteGroup` in place of the driver's `Group`. It sends every call to `answer` and waits for the reply.
 So a checkpoint is on disk before the next step, and a callback stops a run at the same step as in one process.
+Large tensors travel in pieces, through a temporary file in the run's folder, so the driver needs no memory for them.
 """
 
 from __future__ import annotations
 
+import os
 import pickle
 import time
+import uuid
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.backends.processes import pickled
 from dsgd.backends.supervisor import BackendError
+from dsgd.backends.transfer import ShardTraits, state_template
 from dsgd.declarations import declared
-from dsgd.ensemble.state import State, World, mapped
-from dsgd.ensemble.transfers import to_host
+from dsgd.ensemble.state import World, named_tensors, with_tensors
 from dsgd.errors import describe_error
+from dsgd.platforms import on_windows
+from dsgd.storage.files import ASIDE
+from dsgd.storage.shards import PIECE, TensorBytes, Tensors, header_of, in_file_order, map_tensors, with_rows
 from dsgd.storage.snapshots import own_leaves
+from dsgd.training.engine.checkpoint_schedule import state_bytes
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, ObserverTraits, Result, complete
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
 from dsgd.training.run import Run
@@ -28,6 +38,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 SECONDS_BETWEEN_REPORTS = 0.5
+LARGEST_MESSAGE = 4 * PIECE  # bytes of a run's tensors
 
 Outcome = Result | Exception
 Environment = Mapping[str, Any] | None  # the machine that trains, if it is not the driver's
@@ -83,10 +94,13 @@ class Receiver:
     def __init__(self, group: Group) -> None:
         self.group, self.start = group, Start(())
         self.saved_step = 0  # of the newest checkpoint
+        self._states: dict[int, TensorBytes] = {}  # that the worker has yet to read
 
     def answer(self, message: bytes) -> bytes:
         """Make the calls in a worker's message, and return the reply."""
         method, argument = pickle.loads(message)
+        if method in ("read", "write"):
+            return pickled(self._read(*argument) if method == "read" else self._write(*argument))
         if method == "end":
             self.group.end(argument)
             return pickled(None)
@@ -101,7 +115,36 @@ class Receiver:
         self.start = Start([complete(own) for own in start.observers], (), start.keepers)
         keepers = [one and (one.every, replace(declared(KeeperTraits, one), keep_last=None)) for one in start.keepers]
         asks = [bool(stop_hooks(own)) for own in start.observers]
-        return pickled((asks, [*map(_copied, start.worlds)], keepers))
+        worlds, self._states = [*start.worlds], {}
+        for index, world in enumerate(start.worlds):
+            if world.read_rows:
+                continue
+            if state_bytes(world) > LARGEST_MESSAGE:
+                worlds[index], self._states[index] = state_template(world), TensorBytes(named_tensors(world).values())
+            else:
+                worlds[index] = with_tensors(world, own_leaves(named_tensors(world)))
+        return pickled((asks, worlds, keepers, [*self._states]))
+
+    def _read(self, index: int, start: int) -> bytes:
+        """Return a piece of the state from which a run continues."""
+        if start + LARGEST_MESSAGE >= (state := self._states[index]).size:
+            del self._states[index]
+        return state.read(start, LARGEST_MESSAGE)
+
+    def _write(self, index: int, name: str, piece: bytes) -> Path | None:
+        """Append a piece to a temporary file of a run, and return the file; None if there is no room or no folder."""
+        folder = declared(ShardTraits, self.start.keepers[index]).scratch if self.start.keepers else None
+        if folder is None or on_windows():  # which cannot delete a mapped file
+            return None
+        path = folder / f".{name}{ASIDE}{os.getpid()}"
+        try:
+            with path.open("ab") as file:
+                file.write(piece)
+        except OSError:
+            with suppress(OSError):
+                path.unlink()
+            return None
+        return path
 
     def _call(self, index: int, method: str, arguments: Sequence[Any], details: Mapping[str, Any]) -> bool:
         observers = self.start.observers[index]
@@ -125,7 +168,12 @@ class RemoteGroup:
     def begin(self, environment: Environment) -> Start | None:
         if (reply := self._ask("begin", environment)) is None:
             return None
-        asks, worlds, keepers = reply
+        asks, worlds, keepers, large = reply
+        for index in large:
+            tensors = {name: with_rows(one, len(one), "cpu") for name, one in named_tensors(worlds[index]).items()}
+            worlds[index], content = with_tensors(worlds[index], tensors), TensorBytes(tensors.values())
+            for start in range(0, content.size, LARGEST_MESSAGE):
+                content.write(start, self._ask("read", (index, start)))
         observers = [(self._observer(index, may_stop),) for index, may_stop in enumerate(asks)]
         return Start(observers, worlds, [one and _RemoteKeeper(self, index, *one) for index, one in enumerate(keepers)])
 
@@ -134,7 +182,16 @@ class RemoteGroup:
             self._report()
         except Exception as error:
             outcomes = [error] * len(outcomes)
-        self._ask("end", [*map(_portable, outcomes)])
+        self._ask("end", [_portable(outcome, partial(self.sent, index)) for index, outcome in enumerate(outcomes)])
+
+    def sent(self, index: int, tensors: Tensors) -> Any:
+        """Return a value that the driver unpickles as these tensors of a run. Large ones are sent ahead."""
+        if sum(tensor.nbytes for tensor in tensors.values()) > LARGEST_MESSAGE:
+            name, content = uuid.uuid4().hex, TensorBytes(in_file_order(tensors).values())
+            pieces = (content.read(start, LARGEST_MESSAGE) for start in range(0, content.size, LARGEST_MESSAGE))
+            if all(path := self._ask("write", (index, name, piece)) for piece in chain([header_of(tensors)], pieces)):
+                return _InDriver(_take_file, (path, [*tensors]))
+        return own_leaves(tensors)  # the pickle of a view would hold the rows of all stacked runs
 
     def call(self, index: int, method: str, /, *arguments: Any, **details: Any) -> bool:
         """Pass on a call for a run's observers or keeper. Steps and rows are collected for a moment."""
@@ -153,7 +210,7 @@ class RemoteGroup:
 
     def _observer(self, index: int, may_stop: bool) -> Observer:
         hooks: dict[str, Any] = {name: partial(self.call, index, name) for name in ("stepped", "measured", "event")}
-        hooks["snapshotted"] = lambda step, params: self.call(index, "snapshotted", step, own_leaves(params))
+        hooks["snapshotted"] = lambda step, params: self.call(index, "snapshotted", step, self.sent(index, params))
         return ObserverTraits(**hooks, stop_training=partial(self.call, index, "stop_training") if may_stop else None)
 
     def _due(self) -> bool:
@@ -179,27 +236,39 @@ class _RemoteKeeper:
     def __init__(self, group: RemoteGroup, index: int, every: int, traits: KeeperTraits) -> None:
         self.call, self.stopping, self.every = partial(group.call, index), group.stopping, every
         self.interval, self.optional, self.most_last_bytes = traits.interval, traits.optional, traits.most_last_bytes
+        self.sent = partial(group.sent, index)
 
     def keep(self, world: World) -> None:
-        self.call("keep", _copied(world))
+        self.call("keep", self._state(world))
 
     def keep_last(self, world: World, params: Mapping[str, Tensor]) -> None:
-        self.call("keep_last", _copied(world), own_leaves(params))
+        self.call("keep_last", self._state(world), self.sent(params))
+
+    def _state(self, world: World) -> _InDriver:
+        return _InDriver(with_tensors, (state_template(world), self.sent(named_tensors(world))))
 
 
-def _copied(world: World) -> World:
-    """Copy a state to the CPU. The pickle of a view would hold the rows of all stacked runs, or a whole mapped file."""
+@dataclass(frozen=True)
+class _InDriver:
+    """A call that is made when the driver unpickles it."""
 
-    def copy(state: State) -> State:
-        return mapped(state, lambda tensor: to_host(tensor.detach()) if tensor.is_cuda else tensor.detach().clone())
+    function: Callable[..., object]
+    arguments: tuple[object, ...]
 
-    return replace(world, ensemble=copy(world.ensemble), twins={name: copy(one) for name, one in world.twins.items()})
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self.function, self.arguments
 
 
-def _portable(outcome: Outcome) -> Outcome:
+def _take_file(path: Path, names: Sequence[str]) -> Tensors:
+    tensors = map_tensors(path)
+    path.unlink()
+    return {name: tensors[name] for name in names}
+
+
+def _portable(outcome: Outcome, sent: Callable[[Tensors], Any] = own_leaves) -> Outcome:
     """Return a result or an error that another process can unpickle, also without a GPU."""
     if isinstance(outcome, Result):
-        return replace(outcome, params=own_leaves(outcome.params), run=None)
+        return replace(outcome, params=sent(outcome.params), best_params=sent(outcome.best_params), run=None)
     if isinstance(trained := vars(outcome).get("result"), Result):
         vars(outcome)["result"] = _portable(trained)
     try:

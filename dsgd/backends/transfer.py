@@ -37,11 +37,13 @@ class ShardTraits:
             state, or None if it has saved none.
         keep_replicas: A method `(step, shards)` that saves and returns a snapshot, the result or the best replicas.
         storage: The address of the shared storage, which every worker tests before it trains.
+        scratch: A folder for temporary files.
     """
 
     keep_shards: Callable[[World, WorkerShards], World | None] | None = None
     keep_replicas: Callable[[int, WorkerShards], dict[str, Tensor]] | None = None
     storage: str = ""
+    scratch: Path | None = None
 
 
 class WorkerShards:
@@ -97,17 +99,21 @@ class WorkerShards:
         return {name: {**files[name], "replicas": [*map(int, replicas)]} for name, (_, replicas) in shards.items()}
 
 
+def state_template(world: World) -> World:
+    """Return a state with its tensors on the meta device."""
+    return with_tensors(world, {name: with_rows(tensor, len(tensor)) for name, tensor in named_tensors(world).items()})
+
+
 def send_state(worker: Place, world: World, replicas: Sequence[int], timeout: float) -> World:
     """Send a worker its rows of a state, unless it can read them from storage. Return the state's template."""
     if world.read_rows:
         return world
-    tensors = named_tensors(world)
-    template = {name: with_rows(tensor, len(tensor)) for name, tensor in tensors.items()}
+    tensors, template = named_tensors(world), named_tensors(world := state_template(world))
     content = TensorBytes(tensors[name][row] for name, rows in worker_rows(template, replicas).items() for row in rows)
     worker.ask("expect", template, replicas)(timeout)
     for _ in _in_pieces(lambda at, size: worker.ask("write_piece", at, content.read(at, size)), content.size, timeout):
         pass
-    return with_tensors(world, template)
+    return world
 
 
 def _in_pieces(

@@ -19,6 +19,7 @@ from threading import Condition, Event, Thread
 from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.backends.devices import gpus_of, load_torch
+from dsgd.backends.transfer import state_template
 from dsgd.declarations import declared
 from dsgd.ensemble.heap import WORTH_RELEASING, keep_freed_memory, release_freed_memory
 from dsgd.ensemble.params import shared_mask
@@ -430,10 +431,9 @@ class _Keeper:
         self.interval, self.most_last_bytes = job.keeping.interval, job.keeping.most_last_bytes
 
     def keep(self, world: World) -> None:
-        tensors, all_rows = named_tensors(world), partial(with_rows, rows=self.run.n)
-        own = with_tensors(world, {name: with_rows(tensor, len(tensor)) for name, tensor in tensors.items()})
+        own, all_rows = state_template(world), partial(with_rows, rows=self.run.n)
         whole = replace(own, ensemble=mapped(own.ensemble, all_rows), twins=by_replica(self.run, own.twins, all_rows))
-        self.offer("state", world.step, tensors, whole)
+        self.offer("state", world.step, named_tensors(world), whole)
 
     def keep_own_result(self, params: Tensors) -> None:
         self.offer("result", self.sitting.step, params)

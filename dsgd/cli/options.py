@@ -10,10 +10,21 @@ import typer
 from dsgd.cli import completion
 from dsgd.cli.plugins import load_plugins
 
+
+def local_path(out: Path | None) -> Path | None:
+    """Return the value of `--out`. Raise ConfigError if it is an address such as s3://bucket."""
+    from dsgd.storage.mirror import refuse_address
+
+    refuse_address(out or "", "--out")
+    return out
+
+
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON object on stdout and nothing else.")]
 Out = Annotated[
     Path | None,
-    typer.Option("--out", metavar="DIR", help="Folder for the results: new, empty, or a sweep to continue."),
+    typer.Option(
+        "--out", metavar="DIR", callback=local_path, help="Folder for the results: new, empty, or a sweep to continue."
+    ),
 ]
 Storage = Annotated[
     str | None,

@@ -123,6 +123,10 @@ class FolderKeeper:
     def storage(self) -> str:
         return mirror.storage.address if (mirror := mirror_of(self.folder.path)) else ""
 
+    @property
+    def scratch(self) -> Path:
+        return self.folder.path
+
     def elapsed(self) -> float:
         """Return the run's training time so far."""
         return self.seconds + (time.perf_counter() - self.began) / max(1, self.in_stack_of)

@@ -202,7 +202,10 @@ def load(
     """
     manifest = manifest_of(path)
     if (written := manifest.get("format")) not in (FORMAT, SHARDED):
-        raise Refused(f"{path} has format {written}, and this dsgd {__version__} reads 1 and 2; take the dsgd it is of")
+        raise Refused(
+            f"{path} has format {written}, and this dsgd {__version__} reads {FORMAT} and {SHARDED}; "
+            "take the dsgd it is of"
+        )
     check_files(path, manifest, (TENSORS, STATE) if written == FORMAT else (STATE,))
     state = json.loads((path / STATE).read_text(encoding="utf-8"))
     _refuse_other(path, state, origin, layout)

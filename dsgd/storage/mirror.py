@@ -185,11 +185,11 @@ def _in_checkpoint(path: PurePosixPath) -> bool:
     return path.parent.parent.name == "checkpoints" and "inputs" not in path.parts
 
 
-def refuse_address(out: str | Path) -> None:
+def refuse_address(out: str | Path, key: str = "out") -> None:
     """Raise ConfigError for an address in place of a local path, unless an earlier release has made that folder."""
     if (found := re.match(r"([A-Za-z][\w+.-]+):[/\\]", os.fspath(out))) and not os.path.exists(out):
         raise ConfigError(
-            f"out: got an address ({found[1]}://); expected a local path. To keep a run on shared storage, "
+            f"{key}: got an address ({found[1]}://); expected a local path. To keep a run on shared storage, "
             "give the address as --storage (in Python: storage=)"
         )
 

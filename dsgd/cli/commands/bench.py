@@ -8,6 +8,7 @@ import typer
 from dsgd.cli import output
 from dsgd.cli.options import (
     Json,
+    local_path,
 )
 
 
@@ -17,7 +18,8 @@ def bench(
     device: Annotated[str, typer.Option("--device", metavar="cpu|cuda[:K]", help="Device to compute on.")] = "cpu",
     seconds: Annotated[float, typer.Option(help="Seconds for each workload.")] = 10.0,
     out: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="Folder for speed.json, speed.md and speed.svg.")
+        Path | None,
+        typer.Option(metavar="DIR", callback=local_path, help="Folder for speed.json, speed.md and speed.svg."),
     ] = None,
     as_json: Json = False,
 ) -> None:

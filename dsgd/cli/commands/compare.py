@@ -9,13 +9,15 @@ from dsgd.cli import output
 from dsgd.cli.commands.plot import Replaced
 from dsgd.cli.options import (
     Json,
+    local_path,
 )
 
 
 def compare(
     runs: Annotated[list[Path], typer.Argument(metavar="RUN_DIR RUN_DIR ...", help="Folders of runs, or of a sweep.")],
     out: Annotated[
-        Path | None, typer.Option(metavar="FILE.html", help="Write an HTML page with the curves overlaid.")
+        Path | None,
+        typer.Option(metavar="FILE.html", callback=local_path, help="Write an HTML page with the curves overlaid."),
     ] = None,
     csv: Annotated[Path | None, typer.Option(metavar="DIR", help="Write each table as CSV into this folder.")] = None,
     svg: Annotated[Path | None, typer.Option(metavar="DIR", help="Write each figure as SVG into this folder.")] = None,

@@ -7,7 +7,17 @@ from typing import Annotated
 import typer
 
 from dsgd.cli import completion
-from dsgd.cli.options import Device, Insecure, Json, Plugin, Storage, Track, config_and_overrides, overrides_of
+from dsgd.cli.options import (
+    Device,
+    Insecure,
+    Json,
+    Plugin,
+    Storage,
+    Track,
+    config_and_overrides,
+    local_path,
+    overrides_of,
+)
 
 
 def equivalence(
@@ -38,7 +48,10 @@ def equivalence(
         bool, typer.Option("--no-baseline", help="Do not train the centralized SAM baseline, spectral_sam.")
     ] = False,
     out: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="Folder for the results. Finished runs in it are reused.")
+        Path | None,
+        typer.Option(
+            metavar="DIR", callback=local_path, help="Folder for the results. Finished runs in it are reused."
+        ),
     ] = None,
     device: Device = None,
     insecure_cluster: Insecure = False,

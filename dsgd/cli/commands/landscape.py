@@ -10,12 +10,13 @@ from dsgd.cli.options import (
     Json,
     Plugin,
     folder_argument,
+    local_path,
 )
 
 
 def landscape(
     run_dir: Annotated[Path, folder_argument("RUN_DIR", "Folder of a finished run.")],
-    out: Annotated[Path, typer.Option("--out", metavar="FILE.svg", help="File to draw into.")],
+    out: Annotated[Path, typer.Option("--out", metavar="FILE.svg", callback=local_path, help="File to draw into.")],
     kind: Annotated[
         str,
         typer.Option(

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from dsgd.cli import output
-from dsgd.cli.options import Json
+from dsgd.cli.options import Json, local_path
 
 Runs = Annotated[
     list[Path], typer.Argument(metavar="RUN_DIR ...", help="Folders of runs, or of sweeps, which stand for their runs.")
@@ -29,7 +29,9 @@ Labels = Annotated[list[str] | None, typer.Option("--label", metavar="TEXT=NEW",
 
 def plot(
     runs: Runs,
-    out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The figure: .pdf, .svg or .png.")],
+    out: Annotated[
+        Path, typer.Option("--out", metavar="FILE", callback=local_path, help="The figure: .pdf, .svg or .png.")
+    ],
     y: Columns = None,
     x: Annotated[
         str | None,

@@ -9,13 +9,15 @@ from dsgd.cli import output
 from dsgd.cli.options import (
     Json,
     Plugin,
+    local_path,
 )
 
 
 def report(
     folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Folder of a run, a sweep or a study.")],
     out: Annotated[
-        Path | None, typer.Option(metavar="FILE.html", help="File for the page; by default in the folder.")
+        Path | None,
+        typer.Option(metavar="FILE.html", callback=local_path, help="File for the page; by default in the folder."),
     ] = None,
     csv: Annotated[
         Path | None, typer.Option(metavar="DIR", help="Also write each table as CSV into this folder.")

@@ -14,6 +14,7 @@ from dsgd.cli.options import (
     Plugin,
     Storage,
     Track,
+    local_path,
     overrides_of,
 )
 from dsgd.recording.signals import terminable
@@ -34,7 +35,10 @@ def study(
     preset: Annotated[str | None, typer.Option(help="Size of the study, such as smoke or standard.")] = None,
     seed: Annotated[int | None, typer.Option(help="First seed.")] = None,
     out: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="Folder for the results. Finished runs in it are reused.")
+        Path | None,
+        typer.Option(
+            metavar="DIR", callback=local_path, help="Folder for the results. Finished runs in it are reused."
+        ),
     ] = None,
     device: Device = None,
     insecure_cluster: Insecure = False,

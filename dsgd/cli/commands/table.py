@@ -7,14 +7,15 @@ import typer
 
 from dsgd.cli import output
 from dsgd.cli.commands.plot import Columns, Labels, Networks, Over, Percent, Replaced, Runs
-from dsgd.cli.options import Json
+from dsgd.cli.options import Json, local_path
 
 
 def table(
     runs: Runs,
     y: Columns = None,
     out: Annotated[
-        Path | None, typer.Option("--out", metavar="FILE", help="Write .tex, for booktabs, .md or .csv.")
+        Path | None,
+        typer.Option("--out", metavar="FILE", callback=local_path, help="Write .tex, for booktabs, .md or .csv."),
     ] = None,
     rows: Annotated[
         list[str] | None,

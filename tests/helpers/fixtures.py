@@ -100,7 +100,7 @@ def own_parts():
             del sys.modules[name]
 
 
-@pytest.fixture
+@pytest.fixture(scope="session")
 def small():
     """A 20-step float64 run of four replicas on 64 digits, with any field replaced."""
 

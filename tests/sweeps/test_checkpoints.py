@@ -138,17 +138,15 @@ def test_by_default_runs_save_every_ten_minutes(monkeypatch):
     assert [*saved("many"), [*map(step_of, generations(Path("one")))]] == [[3, 6]] * 3
 
 
-@pytest.mark.parametrize(
-    ("holds_all", "numbers", "saves"), [(False, 2**25, True), (False, 2**26, False), (True, 2**26, True)]
-)
-def test_several_workers_save_only_small_states_by_time(holds_all, numbers, saves, monkeypatch):
+@pytest.mark.parametrize("holds_all", [False, True])
+def test_a_state_of_any_size_is_saved_by_time(holds_all, monkeypatch):
     monkeypatch.setattr(checkpoint_schedule, "time", SimpleNamespace(monotonic=count(0, 600).__next__))
     monkeypatch.setattr(checkpoint_schedule, "in_any_worker", lambda _, *flags: flags)
     simulation = Mock(holds_all=holds_all, **{"network.verdict": None, "run.n": 2, "communicator.rows": [0]})
     keeper, said = SimpleNamespace(every=0, interval=600, stopping=bool), []
-    world = World(8, State(Mock(matrix=torch.empty(1, numbers, device="meta"))))
-    assert checkpoint_schedule.CheckpointSchedule(simulation, keeper, said.append).after_step(world) == (saves, False)
-    assert ["set checkpoint_every" in sentence for sentence in said] == ([] if saves else [True])
+    world = World(8, State(Mock(matrix=torch.empty(1, 2**36, device="meta"))))
+    assert checkpoint_schedule.CheckpointSchedule(simulation, keeper, said.append).after_step(world) == (True, False)
+    assert said == []
 
 
 class Warming(nn.Module):

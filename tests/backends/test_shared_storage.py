@@ -1,0 +1,261 @@
+"""A run on shared storage outlives its driver's disk, and bad storage never costs the last complete checkpoint."""
+
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import torch
+
+import dsgd
+from dsgd.backends.supervisor import BackendError
+from dsgd.errors import ConfigError
+from dsgd.storage.mirror import Superseded, mirrored
+from dsgd.storage.run_folder import read_events, read_history, read_summary
+from dsgd.storage.shared import Storage, StorageError
+from tests.helpers.commands import SMALL
+from tests.helpers.fleets import CPU, Forked, Kept, Seen, close
+from tests.helpers.rows import near
+from tests.helpers.stored import RICH, Stop, on_workers
+
+SAMPLE = Path(__file__).parents[1] / "storage" / "format_2"
+
+
+@pytest.fixture(autouse=True)
+def _in_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture(scope="module")
+def interrupted(small, tmp_path_factory):
+    """A run, its undisturbed result, and its storage after four workers have saved steps 6 and 12."""
+    run, folder = small(n=5, **RICH), tmp_path_factory.mktemp("interrupted")
+    how = {"out": folder / "run", "storage": folder / "shared", "checkpoint_every": 6, "observers": [Stop(15)]}
+    with pytest.raises(KeyboardInterrupt):
+        dsgd.train(run, backend=on_workers(Forked(), 4), **how)
+    assert not [*folder.glob("run/checkpoints/*/*.safetensors")]
+    return run, CPU.train(run), folder / "shared"
+
+
+@pytest.fixture
+def resume(interrupted):
+    """Continues that run from a copy of its storage, checks the result, and returns the step that it began with."""
+    run, expected, shared = interrupted
+    shutil.copytree(shared, "shared")
+
+    def resumed(out="new", storage="shared", **how):
+        close(found := dsgd.train(run, out=out, storage=storage, resume=True, device="cpu", **how), expected)
+        torch.testing.assert_close(found.best_params, expected.best_params)
+        return read_summary(out)["resumed_at"]
+
+    return resumed
+
+
+def shards(step):
+    return sorted(Path("shared").glob(f"checkpoints/ckpt-{step:06d}/shard-*"))
+
+
+def at_row(step, action):
+    return [SimpleNamespace(measured=lambda row: row["step"] == step and action())]
+
+
+@pytest.mark.parametrize("count", [0, 1, 3])
+def test_any_number_of_workers_resumes_without_the_drivers_folder(resume, fleet, count):
+    assert len(shards(12)) == 4 + 1
+    assert resume(backend=on_workers(fleet, count) if count else None, checkpoint_every=2) == 12
+    close(dsgd.load("shared"), dsgd.load("new"), 0)
+    assert sorted(path.name[-2:] for path in Path("shared/checkpoints").iterdir()) == ["14", "16", "18", "20"]
+
+
+def test_a_downloaded_copy_of_the_storage_is_a_folder_like_any_other(resume):
+    assert resume(out="shared", storage=None) == 12
+
+
+def test_the_frozen_sample_of_format_2_resumes(dsgd_command):
+    shutil.copytree(SAMPLE / "storage", "shared")
+    assert dsgd_command("resume", "new", "backend=local", "--storage", "shared")[0] == 0
+    assert read_summary("new")["resumed_at"] == 12
+    whole = map(json.loads, (SAMPLE / "uninterrupted.jsonl").read_text().splitlines())
+    for then, now in zip(whole, read_history("new"), strict=True):
+        assert {name: now[name] for name in then} == near(then, rel=1e-6, abs=1e-12)
+
+
+DAMAGES = {
+    "is missing": Path.unlink,
+    "bytes of": lambda file: file.write_bytes(file.read_bytes()[:-8]),
+    "has other bytes": lambda file: file.write_bytes(file.read_bytes()[:-8] + b"damaged!"),
+}
+
+
+@pytest.mark.parametrize("said", DAMAGES)
+def test_a_bad_shard_is_named_and_the_checkpoint_before_it_is_taken(resume, capsys, said):
+    DAMAGES[said](shard := shards(12)[2])
+    assert resume() == 6
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert all(part in warning for part in (shard.name, said, "ckpt-000006 is taken instead"))
+
+
+def test_shards_without_a_manifest_are_no_checkpoint_and_are_removed(resume, capsys):
+    shards(12)[0].with_name("MANIFEST.json").unlink()
+    assert (resume(), capsys.readouterr().err, shards(12)) == (6, "", [])
+
+
+def test_a_shard_that_cannot_be_read_now_does_not_count_as_damaged(resume):
+    aside = (shard := shards(12)[0]).rename("aside")
+    shard.mkdir()
+    with pytest.raises(StorageError, match=f"{shard.name} could not be read"):
+        resume()
+    shard.rmdir()
+    aside.rename(shard)
+    assert resume() == 12
+
+
+@pytest.mark.parametrize("failing", ["metrics.jsonl", "state.json", "MANIFEST.json"])
+def test_the_stored_checkpoint_stays_while_no_newer_one_is_committed(resume, fleet, monkeypatch, capsys, failing):
+    def write(self, name, *others, real=Storage.write):
+        if name.endswith(failing):
+            raise StorageError("it is full")
+        real(self, name, *others)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Storage, "write", write)
+        with pytest.raises(StorageError, match="it is full; the results are in new"):
+            resume(backend=on_workers(fleet, 2), checkpoint_every=1)
+    assert "warning: it is full" in capsys.readouterr().err
+    # The log does not change before step 15.
+    assert resume("newer") == (14 if failing == "metrics.jsonl" else 12)
+
+
+def test_a_worker_that_cannot_write_its_shard_costs_that_checkpoint_alone(resume, fleet, capsys):
+    def ask(method, *given):
+        if method == "upload" and "ckpt-000018" in given[2]:
+            given = (*given[:2], "config.yaml/shard")
+        return fleet.kept[1].ask(method, *given)
+
+    workers = Kept([fleet.kept[0], SimpleNamespace(host="127.0.0.1", ask=ask)])
+    resume(backend=on_workers(workers, 2), checkpoint_every=6, observers=at_row(20, lambda: shards(18) and 1 / 0))
+    assert "the newest is of step 12, and the run goes on" in capsys.readouterr().err
+
+
+def test_a_node_without_the_mount_is_named_before_the_first_step(small, fleet, tmp_path):
+    def ask(method, *given):
+        return fleet.kept[1].ask(method, *([str(tmp_path / "unmounted")] if method == "open_storage" else given))
+
+    backend, seen = on_workers(Kept([fleet.kept[0], SimpleNamespace(host="far", ask=ask)]), 2), Seen()
+    with pytest.raises(BackendError, match=r"^storage: on the node far, .*unmounted could not be read"):
+        dsgd.train(small(), backend=backend, out="run", storage="shared", observers=[seen])
+    assert (seen.steps, seen.rows) == ([0], [])
+
+
+def test_a_driver_that_was_replaced_stops_writing(resume):
+    def take_over():
+        with mirrored(Path("second"), "shared"):
+            pass
+
+    with pytest.raises(Superseded, match="another command continues"):
+        resume(observers=at_row(15, take_over), checkpoint_every=2)
+    with pytest.raises(ConfigError, match=r"^storage: .*last written from another folder"):
+        resume()
+    assert resume("second", storage=None) == 14
+
+
+def test_deleting_the_folder_of_a_live_driver_deletes_nothing_in_the_storage(resume):
+    with pytest.raises(RuntimeError, match="new could not be written"):
+        resume(observers=at_row(15, lambda: shutil.rmtree("new")), checkpoint_every=2)
+    assert resume("second") == 14
+
+
+def test_a_folder_that_is_copied_or_cut_off_from_its_storage_does_not_start_again(resume):
+    with mirrored(Path("new"), "shared"):
+        pass
+    with pytest.raises(ConfigError, match=r"^storage: .*has no copy of"):
+        resume(storage="elsewhere")
+    shutil.copytree("new", "copy")
+    with pytest.raises(ConfigError, match=r"^storage: .*moved or copied"):
+        resume("copy", storage=None)
+    shutil.rmtree("copy/.storage")
+    with pytest.raises(ConfigError, match="has its tensors on shared storage"):
+        resume("copy", storage=None)
+    assert resume(storage=None) == 12
+
+
+@pytest.mark.parametrize("command", [("run",), ("run", "seed=0,1"), ("equivalence",)])
+def test_another_command_leaves_stored_results_alone(resume, dsgd_command, command):
+    before = {path: path.read_bytes() for path in Path("shared").rglob("*.*")}
+    status, _, err = dsgd_command(*command, *SMALL, "--storage", "shared", "--out", "other")
+    assert (status, "--storage: " in err, "holds other results" in err) == (2, True, True)
+    assert before == {path: path.read_bytes() for path in Path("shared").rglob("*.*")}
+    assert not Path("other").exists()
+
+
+@pytest.mark.parametrize(
+    ("storage", "said"),
+    [
+        ("s3://key:hun/ter2@bucket/a", "credentials in the environment"),
+        ("s3://bucket/a?token=hunter2", "credentials in the environment"),
+        ("zip::s3://bucket/a", "a chain"),
+        ("s3:/bucket/a", "expected a path, or"),
+        ("", "expected a path, or"),
+        ("nosuch://a", "cannot be opened"),
+        ("mine", "holds other files"),
+        ("mine/notes/a", "could not be"),
+        ("run/inside", "nor lies in it"),
+    ],
+)
+def test_bad_storage_is_refused_before_anything_is_written(dsgd_command, storage, said):
+    Path("mine").mkdir()
+    Path("mine/notes").touch()
+    status, _, err = dsgd_command("run", *SMALL, "--storage", storage, "--out", "run")
+    assert (status, err.startswith("--storage: "), said in err, "ter2" in err) == (2, True, True, False), err
+    assert sorted(map(str, Path().rglob("*"))) == ["mine", "mine/notes"]
+
+
+def test_a_folder_that_is_refused_is_not_uploaded(small):
+    Path("home").mkdir()
+    Path("home/private").touch()
+    with pytest.raises(ConfigError, match="not empty"):
+        dsgd.train(small(), out="home", storage="shared")
+    assert [*Path().glob("*/*")] == [Path("home/private")]
+
+
+def test_an_address_as_out_is_refused_with_the_name_of_the_setting(dsgd_command, small):
+    for words in (("run", *SMALL), ("equivalence", *SMALL), ("study", "equivalence"), ("report", "a"), ("bench",)):
+        status, _, err = dsgd_command(*words, "--out", "s3://bucket/run")
+        assert (status, err.startswith("--out: "), "--storage" in err) == (2, True, True)
+    for call, run in ((dsgd.train, small()), (dsgd.sweep, [small()]), (dsgd.equivalence, small())):
+        with pytest.raises(ConfigError, match=r"^out: .*storage="):
+            call(run, out="s3://bucket/run")
+    assert not [*Path().iterdir()]
+
+
+def test_a_sweep_gets_more_seeds_and_steps_from_its_storage_alone(small, fleet):
+    runs, backend = [small(seed=seed, steps=10, measure_every=5) for seed in range(2)], on_workers(fleet, 2)
+    dsgd.sweep(runs[:1], "first", backend=backend, storage="shared")
+    shutil.rmtree("first")
+    dsgd.sweep([replace(run, steps=20) for run in runs], "second", backend=backend, storage="shared")
+    longer = [path for path in Path("shared").glob("runs/*") if read_summary(path)["steps"] == 20]
+    assert {read_summary(path).get("resumed_at") for path in longer} == {None, 10}
+    for found in map(dsgd.load, longer):
+        close(found, CPU.train(found.run))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("run", *SMALL, "seed=0,1"),
+        ("equivalence", *SMALL, "--seeds=2"),
+        pytest.param(("study", "equivalence", "--preset=smoke"), marks=pytest.mark.thorough),
+    ],
+    ids=lambda words: words[0],
+)
+def test_a_command_and_its_resume_reuse_the_stored_runs(dsgd_command, words):
+    def events(folder):
+        return {path.name: read_events(path) for path in Path(folder).glob("runs/*")}
+
+    for given in ([*words, "--workers=1", "--out", "a"], [*words, "--out", "b"], ["resume", "c"]):
+        status, _, err = dsgd_command(*given, "--storage", "shared")
+        assert status == 0, err
+    assert events("a") == events("b") == events("c") == events("shared") != {}

@@ -3,6 +3,11 @@ PYTHON ?= python3
 PYTHONS := 3.11 3.12 3.13 3.14
 VENV := .venv
 BIN := $(VENV)/bin
+CONDA ?= micromamba
+CHECK_CONDA = command -v $(CONDA) >/dev/null || { echo "$(CONDA) was not found; install it, or run make with CONDA=conda."; exit 1; }
+# The S3 server of the tests. To use an installed SeaweedFS, set DSGD_WEED to the path of its `weed`.
+SEAWEEDFS := build/seaweedfs
+export DSGD_WEED ?= $(SEAWEEDFS)/bin/weed
 # Keep compiled modules where a machine is set to compile them at every start.
 export PYTHONDONTWRITEBYTECODE :=
 
@@ -59,15 +64,14 @@ thorough-gpu: $(VENV)/installed-dev
 thorough-wheel: $(VENV)/installed-dev
 	$(BIN)/python -m pytest -m "thorough and wheel" tests/test_wheel.py $(OR_NONE)
 
-thorough-cluster: $(VENV)/installed-dev
+thorough-cluster: $(VENV)/installed-dev $(DSGD_WEED)
 	$(BIN)/python -m pytest -m "thorough and cluster" $(OR_NONE)
 
-thorough-chaos: $(VENV)/installed-dev
+thorough-chaos: $(VENV)/installed-dev $(DSGD_WEED)
 	$(BIN)/python -m pytest -m "thorough and chaos" tests/test_chaos.py $(OR_NONE)
 
 # The wheel in conda environments with the oldest and the newest supported Python and torch. The newest torch comes from
 # PyPI, with 3 GB of CUDA, because conda-forge follows later. An environment is kept until its line below changes.
-CONDA ?= micromamba
 ENVIRONMENTS ?= build/environments
 CONDA_oldest := python=$(firstword $(PYTHONS)) pytorch=2.6=cpu*
 CONDA_newest := python=$(lastword $(PYTHONS))
@@ -82,7 +86,7 @@ environments:
 
 environment-%: ENVIRONMENT = $(abspath $(ENVIRONMENTS))/$*
 environment-oldest environment-newest: environment-%:
-	@command -v $(CONDA) >/dev/null || { echo "$(CONDA) was not found; install it, or run make with CONDA=conda."; exit 1; }
+	@$(CHECK_CONDA)
 	@set -ef; if ! grep -qsxF "$(CONDA_$*)" "$(ENVIRONMENT)/created"; then \
 		echo "creating $(ENVIRONMENT), which takes some minutes"; rm -rf "$(ENVIRONMENT)"; \
 		$(CONDA) create --quiet --yes --prefix "$(ENVIRONMENT)" --override-channels --channel conda-forge $(CONDA_$*) uv; \
@@ -104,12 +108,12 @@ fuzz: $(VENV)/installed-dev
 
 # torchrun; Ray clusters on this machine, and over hosts that are network namespaces (needs root); actors killed at random, in
 # a process of their own: Ray keeps a process's first token.
-cluster: $(VENV)/installed-dev
+cluster: $(VENV)/installed-dev $(DSGD_WEED)
 	$(BIN)/python -m pytest -m "cluster and not thorough"
 	$(BIN)/python -m pytest -m "chaos and not thorough" tests/test_chaos.py
 
 # Actors are killed at random steps, a line for each run; another DSGD_CHAOS_SEED draws other runs.
-chaos: $(VENV)/installed-dev
+chaos: $(VENV)/installed-dev $(DSGD_WEED)
 	DSGD_CHAOS=20 $(BIN)/python -m pytest -q -m chaos tests/test_chaos.py
 
 lint: $(VENV)/installed-dev
@@ -222,6 +226,10 @@ $(VENV)/installed: pyproject.toml constraints.txt $(VENV)/bin/pip
 $(VENV)/installed-dev: pyproject.toml constraints.txt $(wildcard requirements/*) $(VENV)/bin/pip
 	$(BIN)/python requirements/install.py
 	@touch $@ $(VENV)/installed
+
+$(SEAWEEDFS)/bin/weed:
+	@$(CHECK_CONDA)
+	$(CONDA) create --quiet --yes --prefix "$(abspath $(SEAWEEDFS))" --override-channels --channel conda-forge seaweedfs=4.18
 
 clean:
 	rm -rf $(VENV) build dist runs .pytest_cache .mypy_cache .ruff_cache .hypothesis

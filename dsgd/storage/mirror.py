@@ -6,6 +6,7 @@ The storage has the folder's files under the same names, and the checkpoint shar
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
@@ -160,7 +161,7 @@ class Mirror:
         self.storage.write(MARKER, [json.dumps({"format": FORMAT, "owner": owner}).encode() + b"\n"])
 
     def _claim(self, owner: str) -> None:
-        link = {"address": self.storage.address, "owner": owner or uuid.uuid4().hex, "folder": str(self.folder)}
+        link = {"address": self.storage.address, "owner": owner or uuid.uuid4().hex, "folder": _digest(self.folder)}
         write_atomically(self.folder / LINK / "link.json", json.dumps(link) + "\n")
         self._mark(link["owner"])
         self.owner = link["owner"]
@@ -174,6 +175,10 @@ class Mirror:
             raise StorageError(f"{address}/{MARKER} is missing")
         if stored != self.owner:
             raise Superseded(f"another command continues from {address} now, so this one ends")
+
+
+def _digest(folder: Path) -> str:
+    return hashlib.sha256(os.fsencode(folder)).hexdigest()
 
 
 def _stamp(file: Path) -> list[int]:
@@ -225,7 +230,7 @@ def mirrored(folder: Path, storage: str | Path | None, kind: str | None = "") ->
         try:
             link = json_in(file) if linked else {}
             address = checked_address(str(link.get("address", "")) if storage is None else storage)
-            if storage is None and link.get("folder") != str(root):
+            if storage is None and link.get("folder") != _digest(root):
                 raise StorageError(f"missing, and {folder} has been moved or copied; expected {address}")
             if "://" not in address and (root.is_relative_to(path := Path(address).resolve()) or root in path.parents):
                 raise StorageError(f"got {address}; expected a path that neither holds {folder} nor lies in it")

@@ -104,7 +104,7 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
             if cost.missing and not isinstance(backend, LocalBackend):
                 # Of each setting the largest batch size, and of these the run that needs the most memory
                 each = (sizes([*plan.runs.values()][-1][0], backend, in_study=True)[0] for plan in plans.values())
-                largest = driver_peak(backend) | max(each, key=lambda one: one["memory_bytes"])
+                largest = driver_peak(config.run, backend) | max(each, key=lambda one: one["memory_bytes"])
                 output.say(output.pairs(size_lines(largest)))
             output.show(asdict(cost) | largest | {"folder": str(folder)}, str(cost), as_json)
             return

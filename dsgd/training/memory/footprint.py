@@ -149,6 +149,12 @@ def footprint_of(
     return Footprint(rounded, round(certain), round(held), tuple(guessed), round(sent), round(checkpoint))
 
 
+def module_bytes(run: Run) -> int:
+    """Return the size of one module, with its frozen weights and buffers."""
+    tensors = tensors_of(_network_of(run, run.task.data.load(), cuda=False).module)
+    return (8 if run.dtype == "float64" else 4) * sum(tensor.numel() for tensor in tensors.values())
+
+
 def _network_of(run: Run, data: DataSet, cuda: bool) -> Network:
     """Return the run's network without weights, with the way of its check if that has been made."""
     try:

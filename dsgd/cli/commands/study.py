@@ -12,7 +12,9 @@ from dsgd.cli.options import (
     Insecure,
     Json,
     Plugin,
+    Storage,
     Track,
+    local_path,
     overrides_of,
 )
 from dsgd.recording.signals import terminable
@@ -33,7 +35,10 @@ def study(
     preset: Annotated[str | None, typer.Option(help="Size of the study, such as smoke or standard.")] = None,
     seed: Annotated[int | None, typer.Option(help="First seed.")] = None,
     out: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="Folder for the results. Finished runs in it are reused.")
+        Path | None,
+        typer.Option(
+            metavar="DIR", callback=local_path, help="Folder for the results. Finished runs in it are reused."
+        ),
     ] = None,
     device: Device = None,
     insecure_cluster: Insecure = False,
@@ -41,6 +46,7 @@ def study(
     plugin: Plugin = None,
     track: Track = None,
     checkpoint_every: Annotated[int, typer.Option(min=0, help="Steps between two checkpoints; 0: by time.")] = 0,
+    storage: Storage = None,
     as_json: Json = False,
 ) -> None:
     """Run a study and test its claims.
@@ -55,5 +61,7 @@ def study(
         where = [word for word in words or [] if BACKEND.match(word)]
         changes = [word for word in words or [] if word not in where]
         where += overrides_of(device, insecure_cluster)
-        summary, folder = conducted(name, changes, preset, seed, out, where, workers, checkpoint_every, track or ())
+        summary, folder = conducted(
+            name, changes, preset, seed, out, where, workers, checkpoint_every, track or (), storage
+        )
     output.show(summary, output.of_study(summary, folder), as_json)

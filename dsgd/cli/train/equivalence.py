@@ -15,7 +15,7 @@ from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.plugins import known_parts, warn_of_changes
 from dsgd.cli.train import sweep
-from dsgd.cli.train.cost_estimate import size_lines, sizes
+from dsgd.cli.train.cost_estimate import driver_peak, size_lines, sizes
 from dsgd.cli.train.run import check_machine
 from dsgd.config import Config, ConfigError
 from dsgd.config.sweeps import read_sweep
@@ -23,6 +23,7 @@ from dsgd.recording.same_run import changed_data
 from dsgd.recording.signals import status_of, terminable
 from dsgd.storage.files import disk_error, is_unwritten
 from dsgd.storage.locks import Busy
+from dsgd.storage.mirror import mirrored
 from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.study.analysis.keys import Key
 from dsgd.study.equivalence.found import in_text
@@ -33,7 +34,7 @@ from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named
 from dsgd.training.validation.data_line import data_lines
 
-OPTIONS = re.compile("^(seeds|batches|rate|points|examples|out|track): ")  # arguments of `dsgd.equivalence`
+OPTIONS = re.compile("^(seeds|batches|rate|points|examples|out|track|storage): ")  # arguments of `dsgd.equivalence`
 
 
 @dataclass(frozen=True)
@@ -53,6 +54,7 @@ class Asked:
     borrow_preconditioner: bool = False
     track: tuple[str, ...] = ()
     baseline: bool = True
+    storage: str | None = None
 
     def command(self, folder: Path) -> str:
         """Return the command that continues this one."""
@@ -102,11 +104,11 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
             if cost.missing and not isinstance(backend, LocalBackend):
                 # Of each setting the largest batch size, and of these the run that needs the most memory
                 each = (sizes([*plan.runs.values()][-1][0], backend, in_study=True)[0] for plan in plans.values())
-                largest = max(each, key=lambda one: one["memory_bytes"])
+                largest = driver_peak(config.run, backend) | max(each, key=lambda one: one["memory_bytes"])
                 output.say(output.pairs(size_lines(largest)))
             output.show(asdict(cost) | largest | {"folder": str(folder)}, str(cost), as_json)
             return
-        with terminable():
+        with terminable(), mirrored(folder, asked.storage, "equivalence"):
             found = conduct(plans, sweep.trainer_for(folder, config, asked.workers, asked.track), command=command)
     except KeyboardInterrupt as error:
         output.say(f"interrupted; finished runs and checkpoints are kept; to continue: {command}")

@@ -57,6 +57,7 @@ def test_the_cost_on_a_cluster_is_told_without_ray_or_a_gpu(dsgd_command, monkey
     assert status == 0, err
     assert re.search(r"^memory +about .* at the peak of a worker's GPU$", err, re.M)
     assert "not tried" not in err
+    assert re.search(r"^driver +about [\d.]+ [MG]B at its peak", err, re.M)
     for line, models in ("messages +a worker sends up to", sent), ("checkpoint", saved):
         number, unit = re.search(rf"^{line} +([\d.]+) (.)B", err, re.M).groups()
         assert float(number) * {"K": 1e3, "M": 1e6}[unit] == pytest.approx(models * 4 * 75_010, rel=0.01)

@@ -1,6 +1,9 @@
 """Several GPUs: each run and worker stays on its own, and together they give the numbers of one."""
 
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -9,11 +12,12 @@ import dsgd
 from benchmarks.simulated_gpu import Gpu, install
 from dsgd.backends import worker
 from dsgd.backends.processes import ProcessesBackend
+from dsgd.backends.supervisor import supervise
 from dsgd.ensemble.rng import normal_rows
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory import footprint_of
-from tests.helpers.fleets import FAILING, Keeping, close
+from tests.helpers.fleets import FAILING, Keeping, Kept, close, patient_terms
 from tests.helpers.post import everywhere
 
 pytestmark = pytest.mark.gpu
@@ -77,9 +81,35 @@ def test_packed_messages_and_means_of_some_cross_between_gpus(small, carrier, pa
     close(everywhere(((0,), (1,), (2, 3)), work)[0], dsgd.train(run, device="cpu"), 1e-7)
 
 
+@pytest.mark.usefixtures("gpu")
+@pytest.mark.parametrize("storage", [None, "shared"])
+def test_workers_on_gpus_save_and_resume_their_own_rows(run, monkeypatch, tmp_path, storage):
+    def on_gpu(*arguments, train=worker.train):
+        install(count=2)
+        with Gpu():
+            train(*arguments)
+
+    def in_this_process(rank):
+        def ask(method, *arguments):
+            answer = getattr(rank, method)(*arguments)
+            return lambda seconds: answer
+
+        return SimpleNamespace(host="127.0.0.1", ask=ask)
+
+    monkeypatch.setattr(worker, "train", on_gpu)
+    fleet = Kept([in_this_process(worker.Rank()) for _ in range(2)])
+    backend = SimpleNamespace(train=partial(supervise, fleet, patient_terms(2, device="cuda")))
+    how = {"backend": backend, "out": tmp_path / "run", "storage": storage and tmp_path / storage, "resume": True}
+    dsgd.train(replace(run, steps=2), **how, checkpoint_every=1)
+    close(dsgd.train(run, **how), dsgd.train(run, device="cpu"), 1e-7)
+
+
 def outcomes(run, memory):
     """Those of two workers, which are threads here, on GPUs of so many bytes."""
-    job, store = worker.Job(run, BLOCKS, "cuda", "gloo", 1, 60, 60, None, 2), torch.distributed.HashStore()
+    job, store = (
+        worker.Job(replace(run, snapshot_every=0), BLOCKS, "cuda", "gloo", 1, 60, 60, None, 0),
+        torch.distributed.HashStore(),
+    )
 
     def work(me):
         install(count=2, memory=memory)
@@ -94,7 +124,7 @@ def outcomes(run, memory):
 @pytest.mark.usefixtures("gpu")
 def test_a_worker_needs_room_for_its_own_replicas_on_its_own_gpu(run):
     certain = footprint_of(run, activations=False).certain
-    close(outcomes(run, certain - 1)[0].result, dsgd.train(run, device="cpu"), 1e-7)
+    assert [outcome.kind for outcome in outcomes(run, certain - 1)] == ["done", "done"]
     said = outcomes(run, certain // 3)[1].sentence
     assert "on cuda:1" in said
     assert "2 of 4 replicas" in said

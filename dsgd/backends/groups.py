@@ -27,7 +27,7 @@ from dsgd.ensemble.state import World, named_tensors, with_tensors
 from dsgd.errors import describe_error
 from dsgd.platforms import on_windows
 from dsgd.storage.files import ASIDE
-from dsgd.storage.shards import PIECE, TensorBytes, Tensors, header_of, in_file_order, map_tensors, with_rows
+from dsgd.storage.shards import PIECE, TensorBytes, Tensors, empty_like, header_of, in_file_order, map_tensors
 from dsgd.storage.snapshots import own_leaves
 from dsgd.training.engine.checkpoint_schedule import state_bytes
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, ObserverTraits, Result, complete
@@ -133,7 +133,7 @@ class Receiver:
 
     def _write(self, index: int, name: str, piece: bytes) -> Path | None:
         """Append a piece to a temporary file of a run, and return the file; None if there is no room or no folder."""
-        folder = declared(ShardTraits, self.start.keepers[index]).scratch if self.start.keepers else None
+        folder = declared(ShardTraits, self.start.keepers[index]).scratch_folder if self.start.keepers else None
         if folder is None or on_windows():  # which cannot delete a mapped file
             return None
         path = folder / f".{name}{ASIDE}{os.getpid()}"
@@ -170,7 +170,7 @@ class RemoteGroup:
             return None
         asks, worlds, keepers, large = reply
         for index in large:
-            tensors = {name: with_rows(one, len(one), "cpu") for name, one in named_tensors(worlds[index]).items()}
+            tensors = {name: empty_like(one, "cpu") for name, one in named_tensors(worlds[index]).items()}
             worlds[index], content = with_tensors(worlds[index], tensors), TensorBytes(tensors.values())
             for start in range(0, content.size, LARGEST_MESSAGE):
                 content.write(start, self._ask("read", (index, start)))

@@ -193,7 +193,7 @@ class Audience:
     ) -> None:
         self.observers, self.keeper, self.world = observers, keeper, world
         self.keep_last = declared(KeeperTraits, keeper).keep_last
-        self.traits = declared(ShardTraits, keeper)
+        self.traits, self.storage_worked = declared(ShardTraits, keeper), False
         self.replicas: dict[str, dict[str, Any]] = {}  # the result and the best ones, mapped from files
         self.history: list[Any] = []
         self.answers: list[bool] = []  # of the callbacks, for the first worker
@@ -399,14 +399,20 @@ class Attempt:
                 )
 
     def _check_storage(self) -> None:
-        """Raise BackendError if a worker cannot use the shared storage."""
-        address = self.audience.traits.storage
+        """Raise BackendError if a worker cannot use the shared storage. A restart waits for the end of an outage."""
+        address, seconds = self.audience.traits.shard_storage, self.terms.start_timeout
+        until = time.monotonic() + seconds * self.audience.storage_worked
         for worker, answer in [(one, one.ask("open_storage", address)) for one in self.places if address]:
-            if problem := answer(self.terms.start_timeout):
+            while (problem := answer(seconds)) and time.monotonic() < until:
+                self.audience.stop_if_wished(problem)
+                time.sleep(1)
+                answer = worker.ask("open_storage", address)
+            if problem:
                 raise BackendError(
-                    f"storage: on the node {worker.host}, {problem}; every node needs the same mount, or the "
-                    "credentials and the endpoint in the environment of `ray start`"
+                    f"storage: on the node {worker.host}, {problem}; every node must reach it, with the same mount or "
+                    "with credentials and endpoint in the environment of `ray start`"
                 )
+        self.audience.storage_worked = True
 
     def _fetch(self, kind: str, step: int) -> None:
         """Save what all workers offer, while they train on."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import tempfile
 import time
+import uuid
+import warnings
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -18,8 +20,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.backends.session import Place
 from dsgd.ensemble.state import World, named_tensors, with_tensors
 from dsgd.gossip.distributed.exchange import Blocks
-from dsgd.storage.files import disk_error
-from dsgd.storage.shards import PIECE, TensorBytes, join_shards, map_tensors, segments, with_rows, worker_rows
+from dsgd.storage.shards import PIECE, TensorBytes, empty_like, join_shards, map_tensors, segments, worker_rows
 from dsgd.storage.shared import StorageError
 
 if TYPE_CHECKING:
@@ -36,14 +37,14 @@ class ShardTraits:
         keep_shards: A method `(world, shards)` that saves a checkpoint; `world` has the template. It returns the saved
             state, or None if it has saved none.
         keep_replicas: A method `(step, shards)` that saves and returns a snapshot, the result or the best replicas.
-        storage: The address of the shared storage, which every worker tests before it trains.
-        scratch: A folder for temporary files.
+        shard_storage: The address of the shared storage, which every worker tests before it trains.
+        scratch_folder: A folder for temporary files.
     """
 
     keep_shards: Callable[[World, WorkerShards], World | None] | None = None
     keep_replicas: Callable[[int, WorkerShards], dict[str, Tensor]] | None = None
-    storage: str = ""
-    scratch: Path | None = None
+    shard_storage: str = ""
+    scratch_folder: Path | None = None
 
 
 class WorkerShards:
@@ -61,12 +62,12 @@ class WorkerShards:
 
     def write(self, path: Path, metadata: Mapping[str, str] | None = None) -> None:
         """Pull all shards into one safetensors file."""
+        join_shards(path, self.template, self._pull(), metadata)
 
-        def pieces(worker: Place, replicas: Sequence[int]) -> Iterator[tuple[int, bytes]]:
+    def _pull(self) -> Iterator[tuple[Sequence[int], Iterator[tuple[int, bytes]]]]:
+        for worker, replicas in self._shards:
             ask = partial(worker.ask, "read_piece", self.kind, bool(replicas))
-            return _in_pieces(ask, segments(self.template, replicas)[1][-1], self.timeout)
-
-        join_shards(path, self.template, ((own, pieces(worker, own)) for worker, own in self._shards), metadata)
+            yield replicas, _in_pieces(ask, segments(self.template, replicas)[1][-1], self.timeout)
 
     def mapped(self) -> dict[str, Tensor]:
         """Return the tensors, mapped from a temporary file that takes disk space until they are freed."""
@@ -75,16 +76,24 @@ class WorkerShards:
                 self.write(path := Path(folder, self.kind))
                 found = map_tensors(path)
         except OSError as error:
-            raise StorageError(f"{disk_error(tempfile.gettempdir(), error)}, or set TMPDIR or out") from None
+            reason = f"{tempfile.gettempdir()} cannot take the replicas ({error.strerror})"
+            warnings.warn(f"{reason}, so they are kept in memory; set TMPDIR or out", stacklevel=2)
+            found = {name: empty_like(tensor, "cpu") for name, tensor in self.template.items()}
+            for replicas, pieces in self._pull():
+                content = TensorBytes(found[name][row] for name, row in segments(self.template, replicas)[0])
+                for start, piece in pieces:
+                    content.write(start, piece)
         return {name: found[name] for name in self.template}
 
-    def upload(self, folder: str, prefix: str) -> dict[str, dict[str, Any]]:
+    def upload(self, folder: str) -> dict[str, dict[str, Any]]:
         """Let each worker write its shard into a folder of the storage; return replicas, size and hash by file name.
 
         Raises:
             StorageError: A worker could not write. All workers have ended their writing.
         """
-        shards = {f"{prefix}-{k:04d}.safetensors": shard for k, shard in enumerate(self._shards)}
+        # A worker that was cut off may still write, so no two attempts at a checkpoint use the same names.
+        attempt = uuid.uuid4().hex[:8]
+        shards = {f"shard-{attempt}-{k:04d}.safetensors": shard for k, shard in enumerate(self._shards)}
         files, pause = dict[str, Any](), 0.005
         while len(files) < len(shards):
             asked = {
@@ -101,7 +110,7 @@ class WorkerShards:
 
 def state_template(world: World) -> World:
     """Return a state with its tensors on the meta device."""
-    return with_tensors(world, {name: with_rows(tensor, len(tensor)) for name, tensor in named_tensors(world).items()})
+    return with_tensors(world, {name: empty_like(tensor) for name, tensor in named_tensors(world).items()})
 
 
 def send_state(worker: Place, world: World, replicas: Sequence[int], timeout: float) -> World:

@@ -34,7 +34,7 @@ from dsgd.gossip.distributed.exchange import Blocks
 from dsgd.gossip.links import LinksTraits
 from dsgd.gradients.covariance import _recorded
 from dsgd.metrics import Values
-from dsgd.storage.shards import TensorBytes, Tensors, allocate, shard_rows, with_rows
+from dsgd.storage.shards import TensorBytes, Tensors, allocate, empty_like, shard_rows
 from dsgd.storage.shared import MARKER, Storage, StorageError
 from dsgd.training.engine.checkpoint_schedule import state_bytes
 from dsgd.training.engine.gathering import share_of
@@ -431,7 +431,7 @@ class _Keeper:
         self.interval, self.most_last_bytes = job.keeping.interval, job.keeping.most_last_bytes
 
     def keep(self, world: World) -> None:
-        own, all_rows = state_template(world), partial(with_rows, rows=self.run.n)
+        own, all_rows = state_template(world), partial(empty_like, rows=self.run.n)
         whole = replace(own, ensemble=mapped(own.ensemble, all_rows), twins=by_replica(self.run, own.twins, all_rows))
         self.offer("state", world.step, named_tensors(world), whole)
 
@@ -443,7 +443,7 @@ class _Keeper:
         sitting, n = self.sitting, self.run.n
         with sitting.lock:
             sitting.lock.wait_for(lambda: kind not in sitting.offers)
-        template = named_tensors(whole) if whole else {name: with_rows(one, n) for name, one in tensors.items()}
+        template = named_tensors(whole) if whole else {name: empty_like(one, rows=n) for name, one in tensors.items()}
         sitting.offers[kind] = Offer(tensors, template, whole, self.communicator)
         self.communicator.await_all()
         if self.communicator.leads:

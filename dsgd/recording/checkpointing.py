@@ -8,7 +8,6 @@ import math
 import os
 import shutil
 import time
-import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -111,6 +110,10 @@ class FolderKeeper:
     has_replicas: bool = False  # `keep_last` has written them
     forgets = True
 
+    def __post_init__(self) -> None:
+        self.mirror, self.scratch_folder = mirror_of(self.folder.path), self.folder.path
+        self.shard_storage = self.mirror.storage.address if self.mirror else ""
+
     @property
     def interval(self) -> float:
         return 60 * self.keeping.checkpoint_minutes
@@ -118,14 +121,6 @@ class FolderKeeper:
     @property
     def most_last_bytes(self) -> float:
         return max(MOST_LAST, 1e6 * self.keeping.final_state_mb) if self.in_stack_of and not self.every else math.inf
-
-    @property
-    def storage(self) -> str:
-        return mirror.storage.address if (mirror := mirror_of(self.folder.path)) else ""
-
-    @property
-    def scratch(self) -> Path:
-        return self.folder.path
 
     def elapsed(self) -> float:
         """Return the run's training time so far."""
@@ -154,7 +149,7 @@ class FolderKeeper:
     def keep_shards(self, world: World, shards: WorkerShards) -> World | None:
         """Write a checkpoint whose tensors the workers hold. Return the saved state, or None if there is no new one."""
         path = (self._save_last if world.last else self._save)(world, partial(self._write_shards, shards))
-        return open_state(path) if path else None
+        return open_state(path, self.mirror) if path else None
 
     def keep_replicas(self, step: int, shards: WorkerShards) -> dict[str, Tensor]:
         """Write a snapshot, the result or the best replicas from the workers, and map the file."""
@@ -168,21 +163,20 @@ class FolderKeeper:
 
     def upload(self, commit: Path | None = None) -> None:
         """Copy the run's folder to its shared storage, if it has one. See `Mirror.upload`."""
-        if mirror := mirror_of(self.folder.path):
-            mirror.upload(self.folder.path, commit)
+        if self.mirror:
+            self.mirror.upload(self.folder.path, commit)
 
     def _write_shards(self, shards: WorkerShards, file: Path) -> dict[str, Any]:
         """Pull the shards into a file, or have them written to shared storage and return their manifest entries."""
-        if not (mirror := mirror_of(self.folder.path)):
+        if not (mirror := self.mirror):
             shards.write(file)
             return {}
-        # A worker that was cut off may still write, so no two attempts at a checkpoint use the same names.
-        folder, prefix = mirror.name_of(path_of(self.folder.path, shards.world.step)), f"shard-{uuid.uuid4().hex[:8]}"
+        folder = mirror.name_of(path_of(self.folder.path, shards.world.step))
         try:
-            return {"format": SHARDED, "tensors": describe(shards.template), "shards": shards.upload(folder, prefix)}
+            return {"format": SHARDED, "tensors": describe(shards.template), "shards": shards.upload(folder)}
         except StorageError:
-            with contextlib.suppress(StorageError):  # on full storage, the other workers' shards would pile up
-                mirror.storage.remove([name for name in mirror.storage.names(folder) if prefix in name])
+            with contextlib.suppress(StorageError):
+                mirror.remove_orphans(self.folder.path)
             raise
 
     def _save(self, world: World, write: Write = None) -> Path | None:
@@ -238,7 +232,8 @@ class FolderKeeper:
                 raise
             # The precautions must not take the room of the result, or of the checkpoint before them.
             self._remove(most=0)
-            (path / ENSEMBLE).unlink(missing_ok=True)
+            if not isinstance(params, SavedLeaves):  # else that file is the only copy
+                (path / ENSEMBLE).unlink(missing_ok=True)
             summary = self.fitted(lambda: self.folder.finish(params, traffic, **facts))
         self._remove(1e6 * self.keeping.final_state_mb)
         return summary

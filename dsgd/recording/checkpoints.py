@@ -25,9 +25,9 @@ from dsgd.errors import InputError, UserError
 from dsgd.recording.identity import Numbers, recorded_identity
 from dsgd.storage.files import naming, not_written
 from dsgd.storage.manifest import Damaged, check_files, manifest_of, remove, sealing
-from dsgd.storage.mirror import mirror_of
+from dsgd.storage.mirror import Mirror, mirror_of
 from dsgd.storage.shards import template_of
-from dsgd.storage.shared import SHARD, StoredShards
+from dsgd.storage.shared import SHARD, StorageError, StoredShards
 from dsgd.storage.snapshots import load_tensors, save_tensors, unshared
 from dsgd.training.engine.simulation import World
 
@@ -210,13 +210,13 @@ def load(
     state = json.loads((path / STATE).read_text(encoding="utf-8"))
     _refuse_other(path, state, origin, layout)
     _compare_sources(path, manifest["versions"], state["origin"]["sources"], origin["sources"], warn, other_parts)
-    return Checkpoint(path, open_state(path, verify=True), state["seconds"], state.get("numbers", ()))
+    return Checkpoint(path, open_state(path, mirror_of(path), verify=True), state["seconds"], state.get("numbers", ()))
 
 
-def open_state(path: Path, verify: bool = False) -> World:
+def open_state(path: Path, mirror: Mirror | None, verify: bool = False) -> World:
     """Return the state in a checkpoint without loading its tensors. With `verify`, raise Damaged for a bad shard."""
     manifest, state = manifest_of(path), json.loads((path / STATE).read_text(encoding="utf-8"))
-    shards = _stored_shards(path, manifest, state["n"]) if manifest["format"] == SHARDED else None
+    shards = _stored_shards(path, manifest, state["n"], mirror) if manifest["format"] == SHARDED else None
     if shards and verify:
         shards.verify()
     named = shards.template if shards else load_tensors(path / TENSORS)
@@ -225,20 +225,17 @@ def open_state(path: Path, verify: bool = False) -> World:
     return replace(_world(state, tensors, layout), read_rows=shards.read if shards else None)
 
 
-def _stored_shards(path: Path, manifest: Mapping[str, Any], n: int) -> StoredShards:
-    """Return the shards of a checkpoint: on the run's storage, or in a folder that is a full copy of the storage."""
-    files, mirror = manifest.get("shards", {}), mirror_of(path)
+def _stored_shards(path: Path, manifest: Mapping[str, Any], n: int, mirror: Mirror | None) -> StoredShards:
+    files = manifest.get("shards", {})
     replicas = sorted(replica for shard in files.values() for replica in shard["replicas"])
     if replicas != [*range(n)] or not all(map(SHARD.fullmatch, files)):
         raise Damaged(f"{path} does not list the shards of its {n} replicas")
-    if mirror and mirror.owner:
-        return StoredShards(f"{mirror.storage.address}/{mirror.name_of(path)}", files, template_of(manifest["tensors"]))
-    if not any(path.parent.glob("*/shard-*")):
-        raise Refused(
+    if not (mirror and mirror.has_copy):
+        raise StorageError(
             f"{path} has its tensors on shared storage; resume into a new folder with --storage, "
             f"or delete {path.parent} to start again"
         )
-    return StoredShards(str(path.resolve()), files, template_of(manifest["tensors"]))
+    return StoredShards(f"{mirror.storage.address}/{mirror.name_of(path)}", files, template_of(manifest["tensors"]))
 
 
 def _refuse_other(path: Path, state: Mapping[str, Any], origin: Mapping[str, str], layout: Layout) -> None:

@@ -18,7 +18,7 @@ from contextvars import ContextVar
 from functools import partial
 from pathlib import Path, PurePosixPath
 
-from dsgd.errors import ConfigError
+from dsgd.errors import ConfigError, InputError
 from dsgd.storage.files import ASIDE, append_line, disk_error, json_in, replacing, rows_of, write_atomically
 from dsgd.storage.locks import LINK, LOCK, Busy, locked
 from dsgd.storage.manifest import MANIFEST, Damaged, manifest_of
@@ -41,7 +41,10 @@ class Mirror:
     """An output folder and its copy on shared storage."""
 
     def __init__(self, folder: Path, storage: Storage) -> None:
-        self.folder, self.storage, self.owner = folder, storage, ""
+        self.folder, self.storage = folder, storage
+        self.owner = ""  # the folder's name in the marker, once it has claimed the storage
+        self.has_copy = False
+        self._uncommitted: dict[Path, Path] = {}  # the runs whose last upload has failed
         self._log = folder / LINK / "uploaded.jsonl"
         self._uploaded: dict[str, list[int]] = {}  # the size and the modification time of each file
 
@@ -49,28 +52,35 @@ class Mirror:
         """Return the name in the storage of a path inside the folder."""
         return path.resolve().relative_to(self.folder).as_posix()
 
-    def connect(self, owner: str, kind: str | None) -> None:
-        """Test the access, and fetch the files that the folder lacks. `owner` is from the folder's link, if any."""
+    def connect(self, owner: str | None, kind: str | None) -> None:
+        """Test the access, and fetch the files that the folder lacks.
+
+        The `owner` of the folder's link is None without a link, and empty if the folder has only been fetched. Only
+        the first upload claims the storage, so that a command which is refused does not end a running one.
+        """
         address, stored = self.storage.address, self._stored_owner()
-        if stored is None and owner:
+        if stored is None and owner is not None:
             raise StorageError(f"got {address}, which has no copy of {self.folder}; expected its storage")
         self.storage.check_access()
         names = {name for name in self.storage.names() if ASIDE not in name and not name.endswith("/")} - {"", MARKER}
-        if stored is None and names:
-            raise StorageError(f"got {address}, which holds other files; expected a new or empty address")
         if not stored:
+            left = [name for name in names if stored is None or not (self.folder / name).exists()]
+            if left and (stored is None or any(name.endswith(".safetensors") for name in left)):
+                raise StorageError(f"got {address}, which holds other files; expected a new or empty address")
+            self.storage.remove(left)  # of a first upload that was killed before any training
             return
-        if stored != owner:
-            if kind not in ("", next((KINDS[name] for name in KINDS if name in names), "sweep")):
-                way = f"dsgd resume FOLDER --storage {address} continues them"
-                raise StorageError(f"got {address}, which holds other results; expected a new address ({way})")
-            if any(path.name != LINK for path in self.folder.iterdir()):
-                raise StorageError(
-                    f"got {address}, which was last written from another folder than {self.folder}; "
-                    "give a new or empty folder to continue from the storage"
-                )
-            owner = ""
-        self._claim(owner)
+        if stored == owner:
+            self._link(stored)
+        elif kind not in ("", next((KINDS[name] for name in KINDS if name in names), "sweep")):
+            way = f"dsgd resume FOLDER --storage {address} continues them"
+            raise StorageError(f"got {address}, which holds other results; expected a new address ({way})")
+        elif owner != "" and any(path.name != LINK for path in self.folder.iterdir()):
+            raise StorageError(
+                f"got {address}, which was last written from another folder than {self.folder}; "
+                "give a new or empty folder to continue from the storage"
+            )
+        else:
+            self._link("")
         for line in rows_of(self._log) if self._log.exists() else ():
             with suppress(ValueError, TypeError):  # the file is then uploaded again
                 self._uploaded |= json.loads(line)
@@ -81,18 +91,16 @@ class Mirror:
             if _in_checkpoint(path) and (SHARD.fullmatch(path.name) or f"{path.parent}/{MANIFEST}" not in names):
                 return False
             local = (self.folder / name).resolve()  # anybody may have written the names
-            return local.is_relative_to(self.folder) and LINK not in path.parts and not local.exists()
+            return local.is_relative_to(self.folder) and LINK not in path.parts and not (self.owner and local.exists())
 
         self._copy([*filter(is_wanted, names)], upload=False)
 
     def upload(self, path: Path, commit: Path | None = None) -> None:
         """Copy the changed files below `path`. With a checkpoint or summary to `commit`, delete old checkpoints."""
-        if not self.owner:  # until the first upload is complete, the storage counts as empty
-            self._mark("")
-            self._copy([*self._files(self.folder)], upload=True)
-            self._claim("")
+        if not self.owner:
+            self._claim()
+        self._uncommitted |= {path: commit} if commit else {}
         files = self._files(path)
-        self.check_owner()
         self._copy([name for name, stamp in files.items() if self._uploaded.get(name) != stamp], upload=True)
         # A folder that is being deleted must not take the stored checkpoints with it.
         if commit and self.name_of(commit) in files:
@@ -103,6 +111,22 @@ class Mirror:
                 obsolete = {*self.storage.names(self.name_of(path / "checkpoints"))} - kept
                 self.check_owner()  # the upload may have taken minutes
                 self.storage.remove(sorted(obsolete, key=lambda name: not name.endswith(MANIFEST)))
+            del self._uncommitted[path]
+
+    def finish(self) -> None:
+        """Upload all that has changed, and repeat the commits that have failed."""
+        self.upload(self.folder)
+        for path, commit in [*self._uncommitted.items()]:
+            self.upload(path, commit)
+
+    def remove_orphans(self, run: Path) -> None:
+        """Delete the shards of a run's checkpoints that were never completed, which may have filled the storage."""
+        names = self.storage.names(self.name_of(run / "checkpoints"))
+        manifests = {name: f"{PurePosixPath(name).parent}/{MANIFEST}" for name in names if SHARD.search(name)}
+        self.check_owner()
+        self.storage.remove(
+            name for name, own in manifests.items() if not (own in names or (self.folder / own).exists())
+        )
 
     def copy_shards(self, source: Path, target: Path) -> None:
         """Copy the stored shards of one run's checkpoints to another run."""
@@ -122,7 +146,6 @@ class Mirror:
             for file in (Path(parent, name) for name in files if ASIDE not in name and name not in NOT_COPIED):
                 if file.is_file() and not file.is_symlink():
                     found[self.name_of(file)] = _stamp(file)
-        found.pop(MARKER, None)  # in a folder that the user has downloaded
         return found
 
     def _copy(self, names: list[str], upload: bool) -> None:
@@ -141,6 +164,8 @@ class Mirror:
         last = [[name for name in names if PurePosixPath(name).name == commit] for commit in COMMITS]
         with ThreadPoolExecutor(THREADS) as pool:
             for stage in filter(None, [sorted({*names}.difference(*last)), *last]):
+                if upload and self.owner:
+                    self.check_owner()
                 self._uploaded |= (copied := dict(pool.map(copy, stage)))
                 with suppress(OSError):
                     append_line(self._log, json.dumps(copied))
@@ -160,11 +185,22 @@ class Mirror:
     def _mark(self, owner: str) -> None:
         self.storage.write(MARKER, [json.dumps({"format": FORMAT, "owner": owner}).encode() + b"\n"])
 
-    def _claim(self, owner: str) -> None:
-        link = {"address": self.storage.address, "owner": owner or uuid.uuid4().hex, "folder": _digest(self.folder)}
+    def _claim(self) -> None:
+        """Make the folder the storage's only writer. After a kill between any two writes, the next command goes on."""
+        owner = uuid.uuid4().hex
+        if not self.has_copy:
+            if self._stored_owner():
+                raise Superseded(f"another command has begun to use {self.storage.address}; give another address")
+            self._mark("")  # until the first upload is complete, the storage counts as empty
+            self._copy([*self._files(self.folder)], upload=True)
+            self._link("")
+        self._mark(owner)
+        self._link(owner)
+
+    def _link(self, owner: str) -> None:
+        link = {"address": self.storage.address, "owner": owner, "folder": _digest(self.folder)}
         write_atomically(self.folder / LINK / "link.json", json.dumps(link) + "\n")
-        self._mark(link["owner"])
-        self.owner = link["owner"]
+        self.owner, self.has_copy = owner, True
 
     def check_owner(self) -> None:
         """Raise StorageError unless the storage answers, and this folder may still write there."""
@@ -219,14 +255,19 @@ def mirrored(folder: Path, storage: str | Path | None, kind: str | None = "") ->
     """
     refuse_address(folder)
     root = Path(os.path.realpath(folder))
-    if root.parent.name == "runs" and os.path.exists(root.parents[1] / LINK):  # one run of a sweep
+    if root.parent.name == "runs" and os.path.exists(root.parents[1] / LINK / "link.json"):  # one run of a sweep
         root = root.parents[1]
+    with suppress(OSError, InputError):
+        if json_in(root / MARKER).keys() == {"format", "owner"}:
+            raise ConfigError(
+                f"{folder} is a shared storage; to continue it: dsgd resume NEW_FOLDER --storage {folder}"
+            )
     linked = os.path.exists(file := root / LINK / "link.json")
     if (storage is None and not linked) or mirror_of(root):
         yield
         return
     with ExitStack() as stack:
-        detach = f"; to go on without storage, delete {root / LINK}" * linked
+        detach = f"; to go on without the storage and its checkpoints, delete {root / LINK}" * linked
         try:
             link = json_in(file) if linked else {}
             address = checked_address(str(link.get("address", "")) if storage is None else storage)
@@ -236,7 +277,8 @@ def mirrored(folder: Path, storage: str | Path | None, kind: str | None = "") ->
                 raise StorageError(f"got {address}; expected a path that neither holds {folder} nor lies in it")
             stack.enter_context(locked(root / LINK))
             mirror = Mirror(root, Storage(address))
-            mirror.connect(str(link.get("owner", "")), kind)
+            # A folder that was only fetched is fetched again, but not over the files of another address.
+            mirror.connect(link.get("owner") or ("" if link.get("address") == address else None), kind)
         except Busy as busy:
             raise ConfigError(str(Busy(folder, busy.holder))) from None
         except (StorageError, ValueError) as error:
@@ -252,7 +294,7 @@ def mirrored(folder: Path, storage: str | Path | None, kind: str | None = "") ->
                     mirror.upload(root)
             raise
         try:
-            mirror.upload(root)
+            mirror.finish()
         except Superseded:
             raise
         except StorageError as error:

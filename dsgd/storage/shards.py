@@ -69,11 +69,11 @@ def in_file_order(tensors: Tensors) -> dict[str, Tensor]:
     return dict(sorted(tensors.items(), key=lambda item: (-item[1].element_size(), item[0])))
 
 
-def with_rows(tensor: Tensor, rows: int, device: str = "meta") -> Tensor:
-    """Return an uninitialized tensor like this one, with another number of rows."""
+def empty_like(tensor: Tensor, device: str = "meta", rows: int | None = None) -> Tensor:
+    """Return an uninitialized contiguous tensor like this one, on a device, and optionally with other `rows`."""
     import torch
 
-    return torch.empty(rows, *tensor.shape[1:], dtype=tensor.dtype, device=device)
+    return torch.empty(tensor.shape if rows is None else (rows, *tensor.shape[1:]), dtype=tensor.dtype, device=device)
 
 
 def shard_rows(template: Tensors, replicas: Sequence[int]) -> dict[str, Sequence[int]]:
@@ -89,7 +89,9 @@ def worker_rows(template: Tensors, replicas: Sequence[int]) -> dict[str, Sequenc
 
 def allocate(template: Tensors, replicas: Sequence[int]) -> dict[str, Tensor]:
     """Return uninitialized tensors on the CPU for the `worker_rows`."""
-    return {name: with_rows(template[name], len(rows), "cpu") for name, rows in worker_rows(template, replicas).items()}
+    return {
+        name: empty_like(template[name], "cpu", len(rows)) for name, rows in worker_rows(template, replicas).items()
+    }
 
 
 def segments(template: Tensors, replicas: Sequence[int]) -> tuple[list[tuple[str, int]], list[int]]:
@@ -161,7 +163,7 @@ def map_tensors(path: Path) -> dict[str, Tensor]:
             whole = torch.UntypedStorage.from_file(str(path), False, size)
     # Each tensor gets a storage of its own, since a pickle has the whole storage of a view.
     found = {}
-    for name, like in template_of(entries).items():
+    for name, one in template_of(entries).items():
         start, end = entries[name]["data_offsets"]
-        found[name] = torch.empty(0, dtype=like.dtype).set_(whole[first + start : first + end]).view(like.shape)
+        found[name] = torch.empty(0, dtype=one.dtype).set_(whole[first + start : first + end]).view(one.shape)
     return found

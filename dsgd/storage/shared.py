@@ -42,7 +42,7 @@ class Missing(StorageError):
 def checked_address(given: str | Path) -> str:
     """Return the address, or the absolute path. Raise ConfigError, without repeating it, if it may hold credentials."""
     text = os.fspath(given)
-    if re.search(r"::(?![^/]*\])|:/[^@]*:.*@|:/.*\?", text):
+    if re.search(r"::(?![^/]*\])|^https?://[^/]*@|^[^/]*:[^/].*@|:/[^@]*:.*@|:/.*\?", text):
         raise ConfigError(
             "storage: got an address with a password, a query or a chain; expected one such as s3://bucket/name, "
             "with the credentials in the environment of every node"

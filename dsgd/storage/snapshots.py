@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -30,7 +31,7 @@ class SavedLeaves(dict[str, "Tensor"]):
     path: Path | None = None
 
     def __reduce__(self) -> tuple[object, ...]:
-        return dict, (dict(self),)
+        return OrderedDict, (dict(self),)  # which `torch.load` accepts
 
 
 def snapshot_path(run: Path, step: int) -> Path:

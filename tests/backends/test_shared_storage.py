@@ -3,6 +3,7 @@
 import json
 import shutil
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -69,8 +70,51 @@ def test_any_number_of_workers_resumes_without_the_drivers_folder(resume, fleet,
     assert sorted(path.name[-2:] for path in Path("shared/checkpoints").iterdir()) == ["14", "16", "18", "20"]
 
 
-def test_a_downloaded_copy_of_the_storage_is_a_folder_like_any_other(resume):
-    assert resume(out="shared", storage=None) == 12
+def test_no_run_trains_in_the_storage_itself(resume):
+    with pytest.raises(ConfigError, match="dsgd resume NEW_FOLDER --storage shared"):
+        resume(out="shared", storage=None)
+
+
+def test_a_refused_command_does_not_end_the_running_one(resume, small):
+    def mistake():
+        with pytest.raises(ConfigError, match="holds another run"):
+            dsgd.train(small(), out="second", storage="shared", resume=True)
+
+    resume(observers=at_row(15, mistake), checkpoint_every=2)
+    assert resume("second") == 12  # it fetches the finished run over its stale files
+
+
+def test_of_two_commands_that_found_an_empty_address_the_later_is_refused(small):
+    with pytest.raises(Superseded, match="has begun to use"), mirrored(Path("late"), "shared"):
+        dsgd.train(small(), out="early", storage="shared")
+    close(dsgd.load("shared"), dsgd.load("early"), 0)
+
+
+def test_no_run_inherits_the_files_of_a_killed_first_upload(resume, small):
+    Path("shared/storage.json").write_text('{"format": 2, "owner": ""}')
+    with pytest.raises(ConfigError, match="holds other files"):
+        resume()
+    for file in Path("shared").rglob("*.safetensors"):
+        file.unlink()
+    dsgd.train(small(), out="other", storage="shared", final_state_mb=0)
+    assert not Path("shared/checkpoints").exists()
+
+
+def test_only_the_output_folder_is_uploaded(small):
+    Path(".storage").mkdir()
+    Path(".env").touch()
+    dsgd.train(small(), out="runs/a", storage="shared")
+    assert Path("shared/config.yaml").exists()
+    assert not [*Path("shared").rglob(".env")]
+
+
+def test_a_tuning_and_its_sweep_share_their_storage(small):
+    for out in ("first", "second"):
+        how = {"out": out, "storage": "shared"}
+        make = partial(small, steps=2, metrics=["accuracy"])
+        dsgd.sweep(dsgd.tune(make, lr=[0.1, 0.2, 0.4], validation=16, widen=0, seed=[0], **how), **how)
+    first, second = (sorted(map(Path.read_text, Path(out).rglob("events.jsonl"))) for out in ("first", "second"))
+    assert (len(first), first) == (4, second)
 
 
 def test_the_frozen_sample_of_format_2_resumes(dsgd_command):
@@ -115,7 +159,7 @@ def test_a_shard_that_cannot_be_read_now_does_not_count_as_damaged(resume):
 @pytest.mark.parametrize("failing", ["metrics.jsonl", "state.json", "MANIFEST.json"])
 def test_the_stored_checkpoint_stays_while_no_newer_one_is_committed(resume, fleet, monkeypatch, capsys, failing):
     def write(self, name, *others, real=Storage.write):
-        if name.endswith(failing):
+        if name.endswith(failing) and shards(13):
             raise StorageError("it is full")
         real(self, name, *others)
 
@@ -135,7 +179,11 @@ def test_a_worker_that_cannot_write_its_shard_costs_that_checkpoint_alone(resume
         return fleet.kept[1].ask(method, *given)
 
     workers = Kept([fleet.kept[0], SimpleNamespace(host="127.0.0.1", ask=ask)])
-    resume(backend=on_workers(workers, 2), checkpoint_every=6, observers=at_row(20, lambda: shards(18) and 1 / 0))
+    Storage(str(Path("shared").absolute())).write("checkpoints/ckpt-000013/shard-killed-0000.safetensors", [b""])
+    left = []
+    observers = at_row(20, lambda: left.append(shards(13) + shards(18)))
+    resume(backend=on_workers(workers, 2), checkpoint_every=6, observers=observers)
+    assert left == [[]]
     assert "the newest is of step 12, and the run goes on" in capsys.readouterr().err
 
 
@@ -176,7 +224,7 @@ def test_a_folder_that_is_copied_or_cut_off_from_its_storage_does_not_start_agai
     with pytest.raises(ConfigError, match=r"^storage: .*moved or copied"):
         resume("copy", storage=None)
     shutil.rmtree("copy/.storage")
-    with pytest.raises(ConfigError, match="has its tensors on shared storage"):
+    with pytest.raises(StorageError, match="has its tensors on shared storage"):
         resume("copy", storage=None)
     assert resume(storage=None) == 12
 
@@ -195,6 +243,7 @@ def test_another_command_leaves_stored_results_alone(resume, dsgd_command, comma
     [
         ("s3://key:hun/ter2@bucket/a", "credentials in the environment"),
         ("s3://bucket/a?token=hunter2", "credentials in the environment"),
+        ("key:hunter2@bucket/a", "credentials in the environment"),
         ("zip::s3://bucket/a", "a chain"),
         ("s3:/bucket/a", "expected a path, or"),
         ("", "expected a path, or"),

@@ -106,7 +106,11 @@ def test_a_worker_that_is_lost_during_a_checkpoint_costs_one_interval(small, tmp
         released.extend([method] * (method == "release"))
         if method in ("read_piece", "upload") and len(released) == 2:
             released.append("lost")
+            if storage:  # it is away when the new workers first ask for it
+                (tmp_path / storage / "storage.json").rename(tmp_path / "away")
             raise PlaceLost("gone")
+        if method == "open_storage" and (tmp_path / "away").exists():
+            (tmp_path / "away").rename(tmp_path / storage / "storage.json")
 
     fleet = SimpleNamespace(places=lambda count, least: watched(Forked().places(count, least), lose))
     backend = SimpleNamespace(train=lambda *given: supervise(fleet, patient_terms(2), *given))
@@ -126,6 +130,29 @@ def test_a_full_disk_costs_a_checkpoint_and_not_the_run(fleet, small, tmp_path, 
     close(dsgd.train(small(), backend=on_workers(fleet, 2), out=tmp_path, checkpoint_every=6), CPU.train(small()))
     assert "(No space left on device); the newest is of step 6, and the run goes on" in capsys.readouterr().err
     assert [*map(step_of, generations(tmp_path))] == [6, 18, 20]
+
+
+def no_space(*_, **__):
+    raise OSError(errno.ENOSPC, "No space left on device")
+
+
+def test_the_result_stays_if_its_summary_does_not_fit(fleet, small, tmp_path, monkeypatch):
+    monkeypatch.setattr("dsgd.storage.run_folder.RunFolder.finish", no_space)
+    with pytest.raises(OSError, match="No space"):
+        dsgd.train(small(), backend=on_workers(fleet, 2), out=tmp_path)
+    torch.testing.assert_close(read_ensemble(tmp_path), CPU.train(small()).params)
+
+
+def test_without_room_for_a_temporary_file_the_result_is_kept_in_memory(fleet, small, monkeypatch):
+    monkeypatch.setattr(transfer, "join_shards", no_space)
+    with pytest.warns(UserWarning, match="kept in memory; set TMPDIR"):
+        close(in_processes(fleet, small(n=5), 3), CPU.train(small(n=5)))
+
+
+def test_a_callback_can_save_a_snapshot_for_torch_load(fleet, small, tmp_path):
+    saving = SimpleNamespace(snapshotted=lambda step, params: torch.save(params, tmp_path / "own.pt"))
+    found = dsgd.train(small(snapshot_every=20), backend=on_workers(fleet, 2), out=tmp_path / "a", observers=[saving])
+    torch.testing.assert_close(torch.load(tmp_path / "own.pt"), found.params)
 
 
 def test_a_task_sends_and_resumes_a_large_state_in_pieces(small, tmp_path, monkeypatch):

@@ -9,7 +9,7 @@ import torch
 from safetensors.torch import load_file
 
 from dsgd.storage import shards, shared
-from dsgd.storage.shards import TensorBytes, header_of, join_shards, map_tensors, shard_rows, with_rows
+from dsgd.storage.shards import TensorBytes, empty_like, header_of, join_shards, map_tensors, shard_rows
 from dsgd.storage.shared import Storage, StoredShards
 from dsgd.storage.snapshots import read_honest_leaves
 
@@ -55,7 +55,7 @@ def test_a_worker_reads_its_rows_from_the_shards_of_other_workers(tmp_path, monk
     files = {str(k): storage.write_shard(str(k), shard(whole, own)) | {"replicas": own} for k, own in enumerate(BLOCKS)}
     assert_equal(load_file(tmp_path / "0"), shard(whole, BLOCKS[0]))
     storage.remove(str(k) for k, own in enumerate(BLOCKS) if own and not {*own} & {*replicas})
-    stored = StoredShards(str(tmp_path), files, {name: with_rows(one, len(one)) for name, one in whole.items()})
+    stored = StoredShards(str(tmp_path), files, {name: empty_like(one) for name, one in whole.items()})
     expected = {name: one if name == "twin" else one[[*replicas]] for name, one in whole.items()}
     assert_equal(stored.read(replicas), expected)
 

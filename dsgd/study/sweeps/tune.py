@@ -116,7 +116,7 @@ def tune(
         workers: The processes that train at the same time, as for `dsgd.sweep`.
         progress: Show the progress.
         checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
-        storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `tuning`, from which the same
+        storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `out`, from which the same
             call continues on any machine.
         values: The values of the other arguments of `make`.
 
@@ -133,7 +133,7 @@ def tune(
     with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(Path(out) / TUNING) as folder:
         how: dict[str, Any] = {"keeping": Keeping(checkpoint_every, final_state_mb=0), "temporary": out is None}
         kept = KeptRuns(Path(folder), named_backend(backend), workers, accepts_divergence=True, **how)
-        with mirrored(kept.folder, storage, "sweep"), reusing_workers():
+        with mirrored(Path(out or folder), storage, "sweep"), reusing_workers():
             choices, criterion, found = trials.tuned(arms, rates, partial(train_runs, kept=kept, progress=progress))
     _check(choices)
     _warn_of_misses(choices, criterion, found)

@@ -216,7 +216,7 @@ class RayBackend:
         """Return the session's source of actors. Its first run settles their GPUs, whichever nodes are lost later."""
         import ray
 
-        fleet: Actors | None = vars(session).get("fleet")
+        fleet: Actors | None = session.fleet
         if fleet is None:
             seconds, count = 0 if self.address == "local" else max(self.scale_wait, self.wait), max(1, self.actors)
             needs = Needs(self.cpus, 0, self.placement, self.wait, seconds, self.labels or {})
@@ -225,7 +225,7 @@ class RayBackend:
             if seconds and undecided and (self.labels or not ray.cluster_resources().get("GPU")):
                 fleet.wait_for_nodes(count, count, "; to ask for GPUs, set backend.gpus=1")  # new nodes may bring some
             fleet.needs = replace(needs, gpus=self._gpus(session, fleet))
-            vars(session)["fleet"] = fleet
+            session.fleet = fleet
         fleet.tell, fleet.stopping = tell, stopping
         if not self.actors:
             fleet.wait_for_nodes()

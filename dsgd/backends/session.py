@@ -35,6 +35,7 @@ class Session:
         cuda_works: Torch can use the cluster's GPUs; None until a driver without a GPU has asked.
         nccl_works: The outcome of the last trial of NCCL; None before the first.
         gpu_bytes: The memory of the cluster's smallest GPU; None until a run needs to know it.
+        fleet: The source of Ray actors, which remembers the nodes.
     """
 
     backend: object = None
@@ -44,6 +45,7 @@ class Session:
     cuda_works: bool | None = None
     nccl_works: bool | None = None
     gpu_bytes: float | None = None
+    fleet: Any = None
 
     def end_workers(self) -> None:
         """End all workers at the same time, so that those that do not answer are waited for once."""

@@ -136,9 +136,12 @@ def supervise(
     while True:
         if session.nccl_works is False:
             terms = replace(terms, carrier="gloo")
-        session.workers = session.workers or fleet.places(terms.count, (terms.least or 1) if restarted else least)
+        try:
+            session.workers = session.workers or fleet.places(terms.count, (terms.least or 1) if restarted else least)
+        except Stopped:  # while it waits for nodes
+            raise Stopped(audience.kept_step) from None
         workers, reusable = session.workers[: terms.count], False
-        if restarted and len(workers) < terms.count:
+        if len(workers) < terms.count:
             fewer = f"the run continues on {len(workers)} of {terms.count} workers"
             audience.scaling(fewer + ", and takes more at a checkpoint once there is room" * (keeper is not None))
         try:

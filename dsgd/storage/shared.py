@@ -10,13 +10,14 @@ import os
 import re
 import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.threads import in_thread
 from dsgd.errors import ConfigError, UserError, one_line
 from dsgd.storage.files import ASIDE, replacing
 from dsgd.storage.manifest import Damaged
@@ -29,6 +30,7 @@ MARKER = "storage.json"  # at the top of the storage
 SHARD = re.compile(r"shard-[\w-]+\.safetensors")
 PART, MOST_PARTS = 2**23, 9000  # bytes of a request; S3 takes 10,000 parts per file
 THREADS = 4
+STALL_SECONDS, SLOWEST_FLUSH = 90.0, 10**7  # of a write without progress; bytes per second of its last step
 
 
 class StorageError(UserError, RuntimeError):
@@ -91,27 +93,47 @@ class Storage:
 
     def write(self, name: str, pieces: Iterable[bytes], size: int = 0) -> None:
         """Write a file of about `size` bytes, completely or not at all."""
-        path = f"{self._root}/{name}"
+        taken, abandoned = 0, False
+
+        def counted() -> Iterator[bytes]:
+            nonlocal taken
+            for piece in pieces:
+                taken += 1
+                yield piece
+                if abandoned:  # a later write may have succeeded
+                    raise TimeoutError
+
+        # Neither a mount nor S3's client limits the wait for a server that accepts a write and never answers.
+        writing = in_thread(partial(self._write, name, counted(), size))
+        seconds, before = STALL_SECONDS + size / SLOWEST_FLUSH, 1
         with self._errors(name, "written"):
-            if not self._fs.async_impl:  # object stores have no folders, and would create the bucket
-                self._fs.makedirs(path.rpartition("/")[0], exist_ok=True)
-            if self.is_path:
-                with replacing(Path(path)) as temporary, temporary.open("wb") as local:
-                    local.writelines(pieces)
-            elif size < PART:
-                self._fs.pipe_file(path, b"".join(pieces))
-            else:
-                # By default, closing the file after an error would publish the part that has been written.
-                file = self._fs.open(path, "wb", block_size=max(PART, size // MOST_PARTS), autocommit=False)
-                try:
-                    with file:
-                        for piece in pieces:
-                            file.write(piece)
-                    file.commit()
-                except BaseException:
-                    with suppress(Exception):
-                        file.discard()
-                    raise
+            while wait([writing], seconds).not_done:
+                if abandoned := taken <= before:
+                    raise TimeoutError(f"no answer within {seconds:.0f} s")
+                before = taken
+            writing.result()
+
+    def _write(self, name: str, pieces: Iterable[bytes], size: int) -> None:
+        path = f"{self._root}/{name}"
+        if not self._fs.async_impl:  # object stores have no folders, and would create the bucket
+            self._fs.makedirs(path.rpartition("/")[0], exist_ok=True)
+        if self.is_path:
+            with replacing(Path(path)) as temporary, temporary.open("wb") as local:
+                local.writelines(pieces)
+        elif size < PART:
+            self._fs.pipe_file(path, b"".join(pieces))
+        else:
+            # By default, closing the file after an error would publish the part that has been written.
+            file = self._fs.open(path, "wb", block_size=max(PART, size // MOST_PARTS), autocommit=False)
+            try:
+                with file:
+                    for piece in pieces:
+                        file.write(piece)
+                file.commit()
+            except BaseException:
+                with suppress(Exception):
+                    file.discard()
+                raise
 
     def remove(self, names: Iterable[str]) -> None:
         """Delete files, in this order, and the folders that they leave empty."""

@@ -12,6 +12,7 @@ from dsgd.storage import shards, shared
 from dsgd.storage.shards import TensorBytes, empty_like, header_of, join_shards, map_tensors, shard_rows
 from dsgd.storage.shared import Storage, StoredShards
 from dsgd.storage.snapshots import read_honest_leaves
+from tests.helpers.waiting import MOMENT, until
 
 BLOCKS = ((0, 3), (4,), (1, 2), ())
 
@@ -71,6 +72,22 @@ def test_mapped_tensors_are_writable_leave_the_file_alone_and_outlive_it(tmp_pat
     (tmp_path / "all").unlink()
     assert_equal(found, whole | {"count": torch.arange(1, 6)})
     assert len(pickle.dumps(found["count"])) < 1000
+
+
+def test_a_write_that_stalls_fails_and_is_not_completed_later(tmp_path, monkeypatch):
+    def pieces():
+        yield b"old"
+        until(lambda: given_up)
+        yield b"er"
+
+    monkeypatch.setattr(shared, "STALL_SECONDS", MOMENT)
+    given_up = False
+    with pytest.raises(shared.StorageError, match=r"file could not be written \(no answer within"):
+        Storage(str(tmp_path)).write("file", pieces())
+    until(lambda: any(tmp_path.iterdir()))
+    given_up = True
+    until(lambda: not any(tmp_path.glob(".*")))
+    assert not (tmp_path / "file").exists()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a sparse file")

@@ -11,7 +11,7 @@ export DSGD_WEED ?= $(SEAWEEDFS)/bin/weed
 # Keep compiled modules where a machine is set to compile them at every start.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test lowest slow thorough environments cpu-torch simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check real-packages image-check bench reference docs pictures clean
+.PHONY: demo test lowest slow thorough environments cpu-torch simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check real-packages deployment image-check bench reference docs pictures clean
 
 demo: $(VENV)/installed
 	$(BIN)/dsgd equivalence docs/examples/ring.yaml --out runs/demo
@@ -41,7 +41,7 @@ slow: $(VENV)/installed-dev
 
 # All that continuous integration leaves out. Each kind is a target, and runs also after another has failed.
 MARKED := thorough-ordinary thorough-gpu thorough-wheel thorough-cluster thorough-chaos
-KINDS := real-packages lowest environments $(MARKED)
+KINDS := real-packages lowest environments deployment $(MARKED)
 .PHONY: $(MARKED)
 # $(call each,TARGETS): make all of them in turn, then list those that failed.
 each = failed=; for target in $(1); do \
@@ -65,7 +65,7 @@ thorough-wheel: $(VENV)/installed-dev
 	$(BIN)/python -m pytest -m "thorough and wheel" tests/test_wheel.py $(OR_NONE)
 
 thorough-cluster: $(VENV)/installed-dev $(DSGD_WEED)
-	$(BIN)/python -m pytest -m "thorough and cluster" $(OR_NONE)
+	$(BIN)/python -m pytest -m "thorough and cluster" --ignore tests/test_deployment.py $(OR_NONE)
 
 thorough-chaos: $(VENV)/installed-dev $(DSGD_WEED)
 	$(BIN)/python -m pytest -m "thorough and chaos" tests/test_chaos.py $(OR_NONE)
@@ -183,6 +183,15 @@ real-packages: $(VENV)/installed-dev
 		tests/models/test_hugging_face_loss.py tests/docs/test_pretrained_page.py
 	PYTHONPATH=$(CURDIR) $(REAL)/bin/python -m pytest -rs -m thorough tests/parallel $(WITH_TRAINERS)
 
+# The commands of the Compose and KubeRay files, in namespaces (needs root); Ray's jobs go into such an environment.
+JOBS := build/jobs
+COMPOSE := build/compose
+deployment: $(VENV)/installed-dev $(DSGD_WEED) $(COMPOSE)/bin/docker-compose
+	$(BIN)/python -m venv --without-pip $(JOBS)
+	$(BIN)/python $(PACKAGES) > "$$($(JOBS)/bin/python $(PACKAGES))/locked.pth"
+	$(JOBS)/bin/python -m pip install --quiet --no-compile --constraint constraints.txt "ray[default]"
+	PATH="$(abspath $(COMPOSE))/bin:$$PATH" $(JOBS)/bin/python -m pytest -m thorough tests/test_deployment.py
+
 # The CPU image, built without a Docker daemon; as root, with buildah and debootstrap.
 image-check:
 	docker/image-check
@@ -227,9 +236,11 @@ $(VENV)/installed-dev: pyproject.toml constraints.txt $(wildcard requirements/*)
 	$(BIN)/python requirements/install.py
 	@touch $@ $(VENV)/installed
 
-$(SEAWEEDFS)/bin/weed:
+$(SEAWEEDFS)/bin/weed: PACKAGE := seaweedfs=4.18
+$(COMPOSE)/bin/docker-compose: PACKAGE := docker-compose
+$(SEAWEEDFS)/bin/weed $(COMPOSE)/bin/docker-compose:
 	@$(CHECK_CONDA)
-	$(CONDA) create --quiet --yes --prefix "$(abspath $(SEAWEEDFS))" --override-channels --channel conda-forge seaweedfs=4.18
+	$(CONDA) create --quiet --yes --prefix "$(abspath $(@D)/..)" --override-channels --channel conda-forge $(PACKAGE)
 
 clean:
 	rm -rf $(VENV) build dist runs .pytest_cache .mypy_cache .ruff_cache .hypothesis

@@ -12,7 +12,7 @@ x-blind: &blind
 
 services:
   head: *blind
-  study: *blind
+  driver: *blind
   worker:
     <<: *node
     shm_size: 8gb  # NCCL's buffers

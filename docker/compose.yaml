@@ -1,4 +1,4 @@
-# A Ray cluster on one host, and the equivalence study on it. README.md beside this file says how to start both.
+# A Ray cluster on one host, and `dsgd equivalence` on it. README.md beside this file says how to start both.
 name: dsgd
 
 # One container of the cluster: the image's user, no privileges, the token as a file that only that user reads.
@@ -23,6 +23,13 @@ x-node: &node
 # Without a token nothing starts, and this is what Compose says.
 x-token: ${RAY_AUTH_TOKEN:?make a token first, export RAY_AUTH_TOKEN=$(openssl rand -hex 32)}
 
+# The shared storage: a folder of the host, at the same path for the workers and the driver.
+x-results: &results
+  type: bind
+  source: ${RESULTS:-../runs/cluster}
+  target: /srv/dsgd/runs
+  bind: {create_host_path: false}  # Docker would make it root's
+
 services:
   head:
     <<: *node
@@ -40,6 +47,8 @@ services:
   worker:
     <<: *node
     entrypoint: [ray, start, --address=head:6379, "--num-cpus=${CPUS:-2}", --object-store-memory=500000000, --block]
+    restart: on-failure
+    volumes: [*results]
     depends_on:
       head: {condition: service_healthy}
     shm_size: 1gb
@@ -48,19 +57,23 @@ services:
         limits: {cpus: "${CPUS:-2}", memory: "${MEMORY:-4g}"}
 
   # The driver: a node too, since Ray connects through the one on its host, but one that no actor is placed on.
-  study:
+  # --out ends with the container. The next one continues from --storage.
+  driver:
     <<: *node
-    profiles: [study]
+    profiles: [driver]
     entrypoint: [sh, -ec]
     command:
       - |
         ray start --address=head:6379 --num-cpus=0 --num-gpus=0 --object-store-memory=500000000
-        exec dsgd study equivalence --preset ${PRESET:-smoke} backend=ray backend.address=auto
+        exec dsgd equivalence /srv/dsgd/config/run.yaml backend=ray backend.address=auto backend.actors=${ACTORS:-4} \
+            --out /srv/dsgd/equivalence --storage "${STORAGE:-/srv/dsgd/runs/equivalence}" ${OPTIONS:-}
     volumes:
+      - *results
       - type: bind
-        source: ${RESULTS:-../runs/cluster}
-        target: /srv/dsgd/runs
-        bind: {create_host_path: false}  # Docker would make it root's
+        source: ${CONFIG:-../docs/examples/ring.yaml}
+        target: /srv/dsgd/config/run.yaml
+        read_only: true
+        bind: {create_host_path: false}
     depends_on:
       head: {condition: service_healthy}
       worker: {condition: service_started}

@@ -36,6 +36,7 @@ $defs:
       name: {$ref: '#/$defs/name'}
       image: {type: string}
       env: {$ref: '#/$defs/environment'}
+      envFrom: {const: [{secretRef: {name: dsgd-storage}}]}
       securityContext:
         type: object
         additionalProperties: false
@@ -84,11 +85,11 @@ $defs:
             items:
               type: object
               additionalProperties: false
-              required: [name, persistentVolumeClaim]
+              required: [name]
               properties:
                 name: {type: string}
-                persistentVolumeClaim:
-                  {type: object, additionalProperties: false, required: [claimName], properties: {claimName: {type: string}}}
+                emptyDir: {const: {}}
+                configMap: {$ref: '#/$defs/metadata'}
   startParameters: {type: object, additionalProperties: {type: string}}
   cluster:
     type: object
@@ -131,20 +132,16 @@ $defs:
   job:
     type: object
     additionalProperties: false
-    required: [clusterSelector, submissionMode, entrypoint, submitterPodTemplate]
+    required: [rayClusterSpec, backoffLimit, submissionMode, entrypoint, submitterPodTemplate]
     properties:
-      clusterSelector:
-        type: object
-        additionalProperties: false
-        required: [ray.io/cluster]
-        properties: {ray.io/cluster: {$ref: '#/$defs/name'}}
+      rayClusterSpec: {$ref: '#/$defs/cluster'}
+      backoffLimit: {type: integer, minimum: 1}
+      shutdownAfterJobFinishes: {type: boolean}
+      submitterConfig: {const: {backoffLimit: 0}}
       submissionMode: {enum: [K8sJobMode, HTTPMode]}
       entrypoint: {type: string}
       submitterPodTemplate: {$ref: '#/$defs/pod'}
 type: object
 additionalProperties: false
 required: [apiVersion, kind, metadata, spec]
-properties: {apiVersion: {const: ray.io/v1}, kind: {enum: [RayCluster, RayJob]}, metadata: {$ref: '#/$defs/metadata'}, spec: {}}
-if: {properties: {kind: {const: RayCluster}}}
-then: {properties: {spec: {$ref: '#/$defs/cluster'}}}
-else: {properties: {spec: {$ref: '#/$defs/job'}}}
+properties: {apiVersion: {const: ray.io/v1}, kind: {const: RayJob}, metadata: {$ref: '#/$defs/metadata'}, spec: {$ref: '#/$defs/job'}}

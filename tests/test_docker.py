@@ -43,7 +43,7 @@ def resources():
 
 
 def clusters():
-    return [found["spec"] for found in resources() if found["kind"] == "RayCluster"]
+    return [found["spec"]["rayClusterSpec"] for found in resources()]
 
 
 def pods(value):
@@ -69,6 +69,7 @@ def commands(program):
     texts += re.findall(r"```sh\n(.*?)```", (DOCKER / "README.md").read_text(), re.DOTALL)
     texts += re.findall(r"^must image (.*)", (DOCKER / "image-check").read_text(), re.MULTILINE)
     text = re.sub(r"\bdsgd:[\w.-]+", "dsgd", "\n".join(texts))  # an image's name stands for its entrypoint
+    text = text.replace("\\\n", " ")
     return [shlex.split(found) for found in re.findall(rf"(?<![\w=-]){program} ([a-z][^'\n#>]*)", text)]
 
 
@@ -132,7 +133,7 @@ def test_compose_asks_for_the_token_and_keeps_the_cluster_to_itself():
 def test_manifests_keep_to_the_fields_that_kuberay_has():
     schema = yaml.safe_load((ROOT / "tests" / "kuberay_schema.yaml").read_text())
     found = list(resources())
-    assert sorted(resource["kind"] for resource in found) == ["RayCluster", "RayCluster", "RayJob"]
+    assert sorted(resource["kind"] for resource in found) == ["RayJob", "RayJob"]
     for resource in found:
         jsonschema.validate(resource, schema, jsonschema.Draft202012Validator)
 
@@ -172,14 +173,24 @@ def test_a_container_takes_the_token_from_the_secret_and_reports_to_nobody(conta
     assert given == {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": secret, "RAY_USAGE_STATS_ENABLED": "0"}
 
 
-def test_the_job_runs_on_the_cluster_and_leaves_its_results_on_the_volume():
-    cluster, job = (next(r for r in resources() if r["kind"] == kind) for kind in ("RayCluster", "RayJob"))
-    assert job["spec"]["clusterSelector"] == {"ray.io/cluster": cluster["metadata"]["name"]}
-    (claim,) = (found for found in yaml.safe_load_all(MANIFESTS[0].read_text()) if found["apiVersion"] == "v1")
-    head = cluster["spec"]["headGroupSpec"]["template"]["spec"]
-    assert head["volumes"][0]["persistentVolumeClaim"]["claimName"] == claim["metadata"]["name"]
-    words = shlex.split(job["spec"]["entrypoint"])
-    assert words[words.index("--out") + 1].startswith(head["containers"][0]["volumeMounts"][0]["mountPath"] + "/")
+@pytest.mark.parametrize("path", MANIFESTS, ids=lambda path: path.name)
+def test_a_job_has_storage_on_all_nodes_and_room_for_its_actors(path):
+    job = yaml.safe_load(path.read_text())["spec"]
+    assert re.fullmatch(r"dsgd equivalence .* --storage s3://\S+", job["entrypoint"])
+    assert all("envFrom" in pod["containers"][0] for pod in pods(job["rayClusterSpec"]))
+    (group,) = job["rayClusterSpec"]["workerGroupSpecs"]
+    limits = group["template"]["spec"]["containers"][0]["resources"]["limits"]
+    room = group["maxReplicas"] * int(limits.get("nvidia.com/gpu", limits["cpu"]))
+    assert f" backend.actors={room} " in job["entrypoint"]
+    named = re.findall(r"(?:secretRef|secretKeyRef|configMap): \{name: ([\w-]+)", path.read_text())
+    created = re.findall(r"kubectl create (?:secret generic|configmap) (\S+)", (DOCKER / "README.md").read_text())
+    assert set(named) == set(created)
+
+
+def test_the_workers_and_the_driver_of_compose_share_the_storage():
+    (shared,) = services()["worker"]["volumes"]
+    assert shared in services()["driver"]["volumes"]
+    assert f'--storage "{shared["target"]}/' in services()["driver"]["command"][0]
 
 
 def test_images_and_versions_are_this_ones():
@@ -187,7 +198,7 @@ def test_images_and_versions_are_this_ones():
     assert {container["image"] for container in containers()} == {tag, f"{tag}-cuda"}
     assert {service["image"] for service in services().values()} == {tag}
     assert all(tag in path.read_text() for path in (*DOCKERFILES, DOCKER / "README.md"))
-    assert {found["spec"]["rayVersion"] for found in resources() if found["kind"] == "RayCluster"} == {pinned("ray")}
+    assert {spec["rayVersion"] for spec in clusters()} == {pinned("ray")}
 
 
 @pytest.mark.parametrize("words", commands("dsgd"), ids=" ".join)
@@ -234,10 +245,10 @@ def test_only_containers_that_ask_for_gpus_see_and_count_them():
     hidden = {"name": "NVIDIA_VISIBLE_DEVICES", "value": "void"}
     for container in (found for found in containers() if found["image"].endswith("-cuda")):
         assert (hidden in container["env"]) != ("nvidia.com/gpu" in container["resources"]["limits"])
-    (scaling,) = (spec for spec in clusters() if "autoscalerOptions" in spec)
+    (scaling,) = (spec for spec in clusters() if "nvidia.com/gpu" in str(spec))
     assert hidden in scaling["autoscalerOptions"]["env"]
     assert scaling["headGroupSpec"]["rayStartParams"]["num-gpus"] == "0"
     changed = yaml.safe_load((DOCKER / "compose.gpu.yaml").read_text())["services"]
     blind = {name for name, service in changed.items() if service.get("environment") == {hidden["name"]: "void"}}
-    assert blind == {"head", "study"}
+    assert blind == {"head", "driver"}
     assert all("--num-gpus=0" in words for words in commands("ray") if "--num-cpus=0" in words)

@@ -18,7 +18,7 @@ BUCKET = "bucket"
 ACTIONS = {"writer": ["Admin", "Read", "Write", "List"], "reader": ["Read", "List"]}
 PARTS = ("s3", "master", "volume", "filer")
 PORT_OPTIONS = [f"{part}.port{kind}" for part in PARTS for kind in ("", ".grpc")]
-# The server opens its port before it can store anything. This runs in a process, which can be in the server's namespace.
+# The server opens its port before it can store anything. This program waits, in the server's namespace.
 AWAIT_BUCKET = """
 import botocore.config, botocore.exceptions as errors, botocore.session, sys, time
 config = botocore.config.Config(retries={"max_attempts": 0})
@@ -66,8 +66,8 @@ class S3Server:
             "dir": folder,
             "ip": "127.0.0.1",
             "master.telemetry": "false",
+            "master.dir": "master",
             "master.peers": "none",
-            "master.electionTimeout": "500ms",  # a restart waits for it
             "volume.max": 32,
             "volume.minFreeSpace": 0,
             "filer.localSocket": "filer.sock",  # relative, because a socket's path must be short
@@ -81,6 +81,7 @@ class S3Server:
     def start(self):
         """Start the server, and wait until it stores objects. After `stop` it has the same port and objects."""
         bare, path = {"PATH": os.environ["PATH"], "HOME": str(self._folder)}, self._folder / "log"
+        (self._folder / "master").mkdir(exist_ok=True)
         with path.open("a") as log:
             command = [*self._prefix, *self._command]
             self._process = subprocess.Popen(command, cwd=self._folder, env=bare, stdout=log, stderr=log)
@@ -98,6 +99,8 @@ class S3Server:
         if self._process:
             self._process.kill()
             self._process.wait()
+        # The master rebuilds its state from the volumes. With the old state, a restart waits 15 s for an election.
+        shutil.rmtree(self._folder / "master", ignore_errors=True)
         for path in self._sockets:
             path.unlink(missing_ok=True)
 

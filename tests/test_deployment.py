@@ -1,0 +1,198 @@
+"""The commands of the Compose and KubeRay files give the equivalence's answer, also after the cluster and its disks are lost.
+
+Namespaces stand in for containers. The tests start them as Docker, or KubeRay's operator and autoscaler, would.
+"""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.helpers.hosts import PATIENT, ask_nobody, hosts, why_none
+from tests.helpers.s3 import s3_server
+from tests.helpers.waiting import until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.events]
+DOCKER = Path(__file__).parents[1] / "docker"
+TOKEN = "made-up-token"
+IMAGE = dict(re.findall(r"\b(RAY_\w+|PYTHON\w+)=(\w+)", (DOCKER / "Dockerfile").read_text()))
+RUN = "{task: digits, topology: {graph: ring, n: 4}, steps: 60, checkpoint_every: 10, dtype: float64}"
+FEWER = "--seeds 2 --points 2 --examples 32"
+PROGRAMS = {"dsgd": "from dsgd.cli import script as main", "ray": "from ray.scripts.scripts import main"}
+
+
+class Containers:
+    """Named hosts. A command there has a /srv, a /run, a host name and process numbers of its own."""
+
+    def __init__(self, named, folder):
+        self.hosts, self._folder, self._running = named, folder, {}
+        lines = [f"{host.address} {name}\n" for name, host in named.items()]
+        (folder / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
+        for program, line in PROGRAMS.items():
+            (folder / program).write_text(f"#!{sys.executable}\n{line}\nraise SystemExit(main())\n")
+            (folder / program).chmod(0o755)
+
+    def start(self, name, command, env, mounts):
+        """Start a command on an empty disk. `mounts` maps its paths to files and folders of this machine."""
+        host = self.hosts[name]
+        ask_nobody(host.home)
+        steps = [["hostname", name], ["mount", "--bind", self._folder / "hosts", "/etc/hosts"]]
+        steps += [["mount", "-n", "-t", "tmpfs", "disk", path] for path in ("/srv", "/run", "/dev/shm")]
+        for target, source in mounts.items():
+            steps += [["install", *(["-d"] if Path(source).is_dir() else ["-D", "/dev/null"]), target]]
+            steps += [["mount", "--bind", source, target]]
+        steps += [["mkdir", "-p", "/srv/dsgd", "/srv/tmp"], ["cd", "/srv/dsgd"], command]
+        script = "\n".join(shlex.join(map(str, step)) for step in steps)
+        env = IMAGE | PATIENT | env | {"PATH": f"{self._folder}:{os.environ['PATH']}", "TMPDIR": "/srv/tmp"}
+        unshare = ["unshare", "--uts", "--pid", "--fork", "--mount-proc", "sh", "-ec", script]
+        with (self._folder / f"{name}.log").open("w") as log:
+            self._running[name] = host.start(*unshare, env=env, stdout=log, stderr=log)
+
+    def output(self, name):
+        return (self._folder / f"{name}.log").read_text()
+
+    def wait_for(self, condition):
+        """Wait for a condition. Fail if a container ends first."""
+        until(lambda: condition() or any(process.poll() is not None for process in self._running.values()))
+        assert condition(), "\n".join(map(self.output, self._running))
+
+    def finish(self, name):
+        """Return a container's exit status once it has ended."""
+        self.wait_for(lambda: self._running[name].poll() is not None)
+        return self._running.pop(name).returncode
+
+    def kill(self, *names):
+        for name in names or [*self._running]:
+            self.hosts[name].end()
+            self._running.pop(name).wait()
+
+
+@pytest.fixture
+def containers(tmp_path):
+    if reason := why_none():
+        pytest.skip(reason)
+    names = ["head", "worker-1", "worker-2", "client", "s3"]
+    (tmp_path / "run.yaml").write_text(RUN)
+    with hosts(len(names)) as made:
+        yield Containers(dict(zip(names, made, strict=True)), tmp_path)
+
+
+@pytest.fixture
+def s3(containers, tmp_path):
+    with s3_server(tmp_path / "s3", containers.hosts["s3"]) as server:
+        yield server
+
+
+@pytest.fixture
+def check_restart(containers, s3, tmp_path, dsgd_command):
+    """Start a deployment, destroy it at its first checkpoint, start it again, and compare with a local run."""
+
+    def check(start, storage):
+        host, copy = containers.hosts["s3"], tmp_path / "copy"
+        opened = f"import fsspec, time\nfs, root = fsspec.url_to_fs({storage!r}, use_listings_cache=False)\n"
+        watch = opened + "while not any(name.endswith('MANIFEST.json') for name in fs.find(root)): time.sleep(0.05)"
+        watcher = host.start(sys.executable, "-c", watch, env=s3.read_only_env)
+        start()
+        containers.wait_for(lambda: watcher.poll() is not None)
+        assert watcher.returncode == 0
+        containers.kill()
+
+        start()
+        assert containers.finish("client") == 0, containers.output("client")
+        containers.kill()
+        fetched = host.run(sys.executable, "-c", f"{opened}fs.get(root, {str(copy)!r}, recursive=True)", env=s3.env)
+        assert fetched.returncode == 0, fetched.stderr
+
+        status, answer, errors = dsgd_command("equivalence", str(tmp_path / "run.yaml"), *FEWER.split(), "--workers=1")
+        assert status == 0, errors
+        assert " ".join(answer.partition("report:")[0].split()) in " ".join(containers.output("client").split())
+        summaries = [json.loads(path.read_text()) for path in sorted(copy.glob("runs/*/summary.json"))]
+        assert [summary["places"] for summary in summaries] == [4, 4]
+        assert any(step > 0 for summary in summaries for step in summary.get("resumed_at", ()))
+        assert (copy / "report.html").exists()
+        assert not [path for path in copy.rglob("*") if path.is_file() and b"made-up" in path.read_bytes()]
+
+    return check
+
+
+def compose_config(*files, **env):
+    """Return what Compose makes of compose.yaml and further files. That needs no Docker daemon."""
+    if not shutil.which("docker-compose"):
+        pytest.skip("needs docker-compose; `make deployment` installs it")
+    env |= {"PATH": os.environ["PATH"], "RAY_AUTH_TOKEN": TOKEN, "COMPOSE_FILE": ":".join(["compose.yaml", *files])}
+    command = ["docker-compose", "--profile", "driver", "config", "--format", "json"]
+    return json.loads(subprocess.check_output(command, cwd=DOCKER, env=env))
+
+
+def test_the_compose_files_combine_and_s3_needs_its_settings():
+    env = {"STORAGE": "s3://bucket/name", "AWS_ACCESS_KEY_ID": "made-up", "AWS_SECRET_ACCESS_KEY": "made-up"}
+    config = compose_config("compose.gpu.yaml", "compose.s3.yaml", **env)
+    assert not config["networks"]["cluster"].get("internal")
+    given = config["services"]["driver"]["environment"]
+    assert given.keys() >= {"RAY_AUTH_MODE", "NVIDIA_VISIBLE_DEVICES", "AWS_ACCESS_KEY_ID"}
+    for missing in env:
+        with pytest.raises(subprocess.CalledProcessError):
+            compose_config("compose.s3.yaml", **env | {missing: ""})
+
+
+@pytest.mark.parametrize("kind", ["path", "s3"])
+def test_compose_continues_in_new_containers(kind, containers, s3, check_restart, tmp_path):
+    (tmp_path / "results").mkdir()
+    (tmp_path / "token").write_text(TOKEN)
+    env = {"CONFIG": str(tmp_path / "run.yaml"), "RESULTS": str(tmp_path / "results"), "OPTIONS": FEWER}
+    storage = f"{s3.url if kind == 's3' else env['RESULTS']}/equivalence"
+    config = (
+        compose_config("compose.s3.yaml", **env, **s3.env, STORAGE=storage) if kind == "s3" else compose_config(**env)
+    )
+
+    def start():
+        for name, role in {"head": "head", "worker-1": "worker", "worker-2": "worker", "client": "driver"}.items():
+            service = config["services"][role]
+            mounts = {volume["target"]: volume["source"] for volume in service.get("volumes", ())}
+            mounts |= {Path("/run/secrets", secret["target"]): tmp_path / "token" for secret in service["secrets"]}
+            given = {key: value for key, value in service["environment"].items() if value is not None}
+            containers.start(name, [*service["entrypoint"], *(service["command"] or ())], given, mounts)
+            if "healthcheck" in service:
+                containers.wait_for(lambda: "Ray runtime started" in containers.output("head"))
+                containers.start("client", service["healthcheck"]["test"][1:], given, mounts)
+                assert containers.finish("client") == 0
+
+    check_restart(start, storage)
+
+
+def test_a_rayjob_starts_without_workers_and_continues_on_a_new_cluster(containers, s3, check_restart, tmp_path):
+    pytest.importorskip("aiohttp_cors", reason="needs ray[default]; `make deployment` installs it")
+    job = yaml.safe_load((DOCKER / "kuberay" / "rayjob.yaml").read_text())["spec"]
+    head, (workers,) = job["rayClusterSpec"]["headGroupSpec"], job["rayClusterSpec"]["workerGroupSpecs"]
+
+    def start_pod(name, template, command):
+        (container,) = template["spec"]["containers"]
+        env = {entry["name"]: entry.get("value", TOKEN) for entry in container["env"]}
+        env |= s3.env if "envFrom" in container else {"AWS_EC2_METADATA_DISABLED": "true"}
+        maps = {volume["name"] for volume in template["spec"].get("volumes", ()) if "configMap" in volume}
+        folders = [mount["mountPath"] for mount in container.get("volumeMounts", ()) if mount["name"] in maps]
+        containers.start(name, command, env, {f"{folder}/run.yaml": tmp_path / "run.yaml" for folder in folders})
+
+    def start_node(name, group, *options):
+        cpus = group["template"]["spec"]["containers"][0]["resources"]["limits"]["cpu"]
+        parameters = {"num-cpus": cpus, "object-store-memory": 500_000_000} | group["rayStartParams"]
+        given = [f"--{key}={value}" for key, value in parameters.items()]
+        start_pod(name, group["template"], ["ray", "start", "--block", *options, *given])
+
+    def start():
+        start_node("head", head, "--head", "--no-monitor", f"--dashboard-host={containers.hosts['head'].address}")
+        containers.wait_for(lambda: "Ray runtime started" in containers.output("head"))
+        submit = f"ray job submit --address http://head:8265 -- {job['entrypoint']} {FEWER}"
+        start_pod("client", job["submitterPodTemplate"], ["bash", "-c", submit])
+        containers.wait_for(lambda: "backend.scale_wait" in containers.output("client"))
+        for number in range(1, workers["maxReplicas"] + 1):
+            start_node(f"worker-{number}", workers, "--address=head:6379")
+
+    check_restart(start, job["entrypoint"].rpartition("--storage ")[2])

@@ -66,7 +66,6 @@ class S3Server:
             "dir": folder,
             "ip": "127.0.0.1",
             "master.telemetry": "false",
-            "master.dir": "master",
             "master.peers": "none",
             "volume.max": 32,
             "volume.minFreeSpace": 0,
@@ -81,7 +80,6 @@ class S3Server:
     def start(self):
         """Start the server, and wait until it stores objects. After `stop` it has the same port and objects."""
         bare, path = {"PATH": os.environ["PATH"], "HOME": str(self._folder)}, self._folder / "log"
-        (self._folder / "master").mkdir(exist_ok=True)
         with path.open("a") as log:
             command = [*self._prefix, *self._command]
             self._process = subprocess.Popen(command, cwd=self._folder, env=bare, stdout=log, stderr=log)
@@ -99,8 +97,6 @@ class S3Server:
         if self._process:
             self._process.kill()
             self._process.wait()
-        # The master rebuilds its state from the volumes. With the old state, a restart waits 15 s for an election.
-        shutil.rmtree(self._folder / "master", ignore_errors=True)
         for path in self._sockets:
             path.unlink(missing_ok=True)
 

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.docs.test_document_examples import blocks
 from tests.helpers.hosts import PATIENT, ask_nobody, hosts, why_none
 from tests.helpers.s3 import s3_server
 from tests.helpers.waiting import until
@@ -198,3 +199,19 @@ def test_a_rayjob_starts_without_workers_and_continues_on_a_new_cluster(containe
             start_node(f"worker-{number}", workers, "--address=head:6379")
 
     check_restart(start, entrypoint.rpartition("--storage ")[2])
+
+
+def test_the_cluster_guide_continues_with_a_new_head(containers, s3, check_restart, tmp_path):
+    keys, head, worker, command = (block.strip() for block in blocks("docs/cluster.md", "sh")[2:6])
+    keys = re.sub(r"(AWS_\w+)=\w+", lambda found: f"{found[1]}={s3.env[found[1]]}", keys)
+    command = re.sub(r"actors=\d+", "actors=2 backend.placement=STRICT_SPREAD", command)
+    env, mounts = {"AWS_EC2_METADATA_DISABLED": "true"}, {"/srv/dsgd/ring.yaml": tmp_path / "run.yaml"}
+
+    def start():
+        containers.start("client", ["sh", "-ec", f"{keys}\n{head}\n{command} {FEWER}"], env, mounts)
+        containers.wait_for(lambda: "Ray runtime started" in containers.output("client"))
+        for name in ("worker-1", "worker-2"):
+            shutil.copytree(*(containers.hosts[node].home / ".ray" for node in ("client", name)), dirs_exist_ok=True)
+            containers.start(name, ["sh", "-ec", f"{keys}\n{worker.replace('HEAD', 'client')} --block"], env, {})
+
+    check_restart(start, command.rpartition("--storage ")[2])

@@ -190,8 +190,11 @@ def test_a_rayjob_starts_without_workers_and_continues_on_a_new_cluster(containe
         start_pod(name, group["template"], ["ray", "start", "--block", *options, *given])
 
     def start():
-        start_node("head", head, "--head", "--no-monitor", f"--dashboard-host={containers.hosts['head'].address}")
+        address = containers.hosts["head"].address
+        start_node("head", head, "--head", "--no-monitor", f"--dashboard-host={address}")
         containers.wait_for(lambda: "Ray runtime started" in containers.output("head"))
+        probe = f"import urllib.request as r; r.urlopen('http://{address}:52365/api/healthz')"  # KubeRay's readiness
+        containers.wait_for(lambda: containers.hosts["client"].run(sys.executable, "-c", probe).returncode == 0)
         submit = f"ray job submit --address http://head:8265 -- {entrypoint} {FEWER}"
         start_pod("client", job["submitterPodTemplate"], ["bash", "-c", submit])
         containers.wait_for(lambda: "backend.scale_wait" in containers.output("client"))

@@ -18,7 +18,7 @@ import yaml
 from tests.docs.test_document_examples import blocks
 from tests.helpers.hosts import PATIENT, ask_nobody, hosts, why_none
 from tests.helpers.s3 import s3_server
-from tests.helpers.waiting import until
+from tests.helpers.waiting import DEADLINE, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.events]
 DOCKER = Path(__file__).parents[1] / "docker"
@@ -26,6 +26,7 @@ TOKEN = "made-up-token"
 IMAGE = dict(re.findall(r"\b(RAY_\w+|PYTHON\w+)=(\w+)", (DOCKER / "Dockerfile").read_text()))
 RUN = "{task: digits, topology: {graph: ring, n: 4}, steps: 40, checkpoint_every: 10, dtype: float64}"
 FEWER = "--seeds 2 --points 2 --examples 32"
+DASHBOARD_TIMEOUTS = ("RAY_DASHBOARD_STARTUP_TIMEOUT_S", "RAY_DASHBOARD_SUBPROCESS_MODULE_WAIT_READY_TIMEOUT")
 PROGRAMS = {"dsgd": "from dsgd.cli import script as main", "ray": "from ray.scripts.scripts import main"}
 
 
@@ -52,6 +53,7 @@ class Containers:
         steps += [["mkdir", "-p", "/srv/dsgd", "/srv/tmp"], ["cd", "/srv/dsgd"], command]
         script = "\n".join(shlex.join(map(str, step)) for step in steps)
         env = IMAGE | PATIENT | env | {"PATH": f"{self._folder}:{os.environ['PATH']}", "TMPDIR": "/srv/tmp"}
+        env |= dict.fromkeys(DASHBOARD_TIMEOUTS, str(int(DEADLINE)))
         unshare = ["unshare", "--uts", "--pid", "--fork", "--mount-proc", "sh", "-ec", script]
         with (self._folder / f"{name}.log").open("w") as log:
             self._running[name] = host.start(*unshare, env=env, stdout=log, stderr=log)

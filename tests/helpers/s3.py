@@ -18,7 +18,7 @@ BUCKET = "bucket"
 ACTIONS = {"writer": ["Admin", "Read", "Write", "List"], "reader": ["Read", "List"]}
 PARTS = ("s3", "master", "volume", "filer")
 PORT_OPTIONS = [f"{part}.port{kind}" for part in PARTS for kind in ("", ".grpc")]
-# The server opens its port before it can store anything. This runs in a process, which can be in the server's namespace.
+# The server opens its port before it can store anything. This program waits, in the server's namespace.
 AWAIT_BUCKET = """
 import botocore.config, botocore.exceptions as errors, botocore.session, sys, time
 config = botocore.config.Config(retries={"max_attempts": 0})
@@ -67,7 +67,6 @@ class S3Server:
             "ip": "127.0.0.1",
             "master.telemetry": "false",
             "master.peers": "none",
-            "master.electionTimeout": "500ms",  # a restart waits for it
             "volume.max": 32,
             "volume.minFreeSpace": 0,
             "filer.localSocket": "filer.sock",  # relative, because a socket's path must be short

@@ -60,7 +60,7 @@ class Mirror:
         """
         address, stored = self.storage.address, self._stored_owner()
         if stored is None and owner is not None:
-            raise StorageError(f"got {address}, which has no copy of {self.folder}; expected its storage")
+            raise StorageError(f"got {address}, which has no copy of {self.folder}; expected that in {LINK}/link.json")
         self.storage.check_access()
         names = {name for name in self.storage.names() if ASIDE not in name and not name.endswith("/")} - {"", MARKER}
         if not stored:

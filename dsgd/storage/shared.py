@@ -167,7 +167,8 @@ class Storage:
         except Exception as error:  # each file system has its own
             where = self.address if ASIDE in name or name in ("", MARKER) else f"{self.address}/{name}"
             kind = Missing if isinstance(error, FileNotFoundError) else StorageError
-            raise kind(f"{where} could not be {verb} ({_reason(error)})") from None
+            remedy = "; check the credentials and their rights" * isinstance(error, PermissionError)
+            raise kind(f"{where} could not be {verb} ({_reason(error)}){'' if self.is_path else remedy}") from None
 
 
 def _reason(error: Exception) -> str:

@@ -146,6 +146,9 @@ class KeptRuns:
             say(*(start_from_shorter(placed, trained) if _saves(self.backend) else ()))
             if mirror := mirror_of(self.folder):
                 mirror.upload(self.folder)
+                saved = sum(bool(generations(folders[label])) for label in trained)
+                found_there = f"{len(runs) - len(missing)} finished, {saved} to continue from a checkpoint"
+                say(f"runs and reports are kept at {mirror.storage.address} ({found_there})")
             errors = self._train(placed, [label for label in runs if label not in copied], trained)
             for label, source in copied.items():
                 if (source / "summary.json").is_file():

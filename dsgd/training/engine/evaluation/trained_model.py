@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels import Network
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 
     from dsgd.data import DataSet
     from dsgd.training.run import Run
+
+COLUMNS = 2**15  # of all replicas that are averaged at a time
 
 
 def saved_snapshot(
@@ -130,19 +133,45 @@ def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None, 
     """
     if replica is not None and not 0 <= replica < run.n:
         raise InputError(f"replica: got {replica}; expected a number from 0 to {run.n - 1}")
-    snapshot, _ = recalibrated(saved_snapshot(run, leaves, run.steps if step is None else step))
+    # The leaves may be mapped from a file that is larger than the memory, so the snapshot gets one row.
+    first = replica or 0
+    one = {name: leaf[first : first + 1] for name, leaf in leaves.items()}
+    snapshot = replace(saved_snapshot(run, one, run.steps if step is None else step), replicas=(first,))
     if replica is not None:
-        row = snapshot.judged().replicas.matrix[replica].clone()
+        row = recalibrated(snapshot)[0].judged().replicas.matrix[0]
     else:
-        row = without_lost(run, snapshot).judged().mean.matrix[0]
+        row = recalibrated(_average_into(snapshot, run, leaves))[0].judged().mean.matrix[0]
     network, x = snapshot.network.judging, snapshot.train.x[:2]
-    del snapshot  # its copy of all replicas makes room for the module
+    del snapshot  # its tensors make room for the module
     module, device = network.module_at(row, x), _device_of(leaves)
     if row.device != device:
         # `to` leaves out the tensors that are neither parameters nor buffers.
         for tensor, memory, _, _ in ModuleState(module.to(device)).tensors.values():
             tensor.data = memory.to(device)
     return module
+
+
+def _average_into(snapshot: Snapshot, run: Run, leaves: Mapping[str, Tensor]) -> Snapshot:
+    """Overwrite a snapshot's only row with the mean of the replicas in `leaves` that `without_lost` would keep."""
+    import torch
+
+    params, counted = snapshot.params, modifiers.counted(run, snapshot.step)
+    n = len(leaves[params.layout.names[0]])
+    kept = [j for j in range(n) if counted is None or counted[j]]
+    if run.not_finite == "quarantine":
+        kept = [j for j in kept if all(leaves[name][j].isfinite().all() for name in params)]
+    for row, layout in (params.matrix, params.layout), (snapshot.statistics, snapshot.network.statistics_layout):
+        if row is None:
+            continue
+        # Blocks of the whole row, with the remainder in the last, round as one mean of all columns does on a CPU.
+        for left, right in pairwise([0, *range(COLUMNS, layout.d - COLUMNS, COLUMNS), layout.d]):
+            parts = [
+                leaves.get(name, layout.leaf(row, name)).reshape(-1, size)[:, max(0, left - start) : right - start]
+                for name, (start, size, _) in layout.spans.items()
+                if max(left, start) < min(right, start + size)
+            ]
+            row[0, left:right] = torch.cat([part.expand(n, -1)[kept].to(row) for part in parts], dim=1).mean(dim=0)
+    return replace(snapshot, replicas=tuple(kept[:1]))
 
 
 def without_lost(run: Run, snapshot: Snapshot) -> Snapshot:

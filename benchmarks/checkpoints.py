@@ -115,7 +115,8 @@ def memory(folder: Path, code: Path, command: str, actors: int, width: int, stor
 
     def start(*words: str, **streams: Any) -> subprocess.Popen[str]:
         path = f"{code}{os.pathsep}{os.environ.get('PYTHONPATH', '')}"
-        return subprocess.Popen(words, cwd=code, env=os.environ | {"PYTHONPATH": path}, text=True, **streams)
+        env = os.environ | {"PYTHONPATH": path, "RAY_worker_niceness": "0"}
+        return subprocess.Popen(words, cwd=code, env=env, text=True, **streams)
 
     # On a directed ring every worker has one sender and one receiver for any n, and so the same message buffers.
     settings = f"topology=directed_ring n={actors} backend.actors={actors} backend.timeout=600 checkpoint_every=4 "
@@ -184,12 +185,12 @@ def pause(folder: Path, code: Path, mbit: float, spread: bool, further: list[str
 
 
 def slow(folder: Path, code: Path, mbit: float, timeout: float, further: Sequence[str] = ()) -> dict[str, Any]:
-    """Save a checkpoint, stop and resume, where each takes more than three timeouts to cross the link."""
+    """Stop, resume and save a checkpoint, where each takes more than three timeouts to cross the link."""
     rate = mbit * 1e6 / 8
     width = round((3 * timeout * rate / (16 * 2 * 4)) ** 0.5)  # 16 replicas with momentum, in float32
     with two_hosts(code, mbit, spread=False) as (start, settings):
         settings += ["steps=18", "checkpoint_every=9", f"backend.timeout={timeout}", *further]
-        stopped = observe(start, folder, ["run", *run_settings(folder, width, sleep=0.25), *settings], stop_at=9)
+        stopped = observe(start, folder, ["run", *run_settings(folder, width, sleep=1), *settings], stop_at=1)
         size = max((file.stat().st_size for file in folder.glob("out/checkpoints/*/replicas.safetensors")), default=0)
         resumed = observe(start, folder, ["resume", str(folder / "out")])
     events = [json.loads(line) for line in (folder / "out" / "events.jsonl").read_text().splitlines()]

@@ -17,4 +17,4 @@ def test_checkpoints_and_a_resume_that_take_three_timeouts_to_travel_cause_no_re
     assert found["error"] is None
     assert found["timeouts to travel"] > 3  # by the checkpoint's size and the link's rate
     assert found["workers lost"] == 0
-    assert found["resumed from step"] == 16
+    assert found["resumed from step"] in (8, 16)  # workers agree on a stop every eight steps

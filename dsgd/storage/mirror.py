@@ -10,6 +10,7 @@ import hashlib
 import json
 import os
 import re
+import shlex
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -60,7 +61,11 @@ class Mirror:
         """
         address, stored = self.storage.address, self._stored_owner()
         if stored is None and owner is not None:
-            raise StorageError(f"got {address}, which has no copy of {self.folder}; expected that in {LINK}/link.json")
+            raise StorageError(f"got {address}, which has no copy of {self.folder}; mount it, or give its new address")
+        if not stored and kind == "" and self._is_empty():
+            raise StorageError(f"got {address}, which holds no run; expected the address that the run was given")
+        if self.storage.is_path and not Path(address).parent.exists():
+            raise StorageError(f"got {address}, whose parent folder does not exist; mount it, or create it")
         self.storage.check_access()
         names = {name for name in self.storage.names() if ASIDE not in name and not name.endswith("/")} - {"", MARKER}
         if not stored:
@@ -72,9 +77,9 @@ class Mirror:
         if stored == owner:
             self._link(stored)
         elif kind not in ("", next((KINDS[name] for name in KINDS if name in names), "sweep")):
-            way = f"dsgd resume FOLDER --storage {address} continues them"
-            raise StorageError(f"got {address}, which holds other results; expected a new address ({way})")
-        elif owner != "" and any(path.name != LINK for path in self.folder.iterdir()):
+            way = f"dsgd resume FOLDER --storage {shlex.quote(address)} continues them, or in Python resume=True"
+            raise StorageError(f"got {address}, which holds results already; expected a new address ({way})")
+        elif owner != "" and not self._is_empty():
             raise StorageError(
                 f"got {address}, which was last written from another folder than {self.folder}; "
                 "give a new or empty folder to continue from the storage"
@@ -137,6 +142,9 @@ class Mirror:
                     pieces = self.storage.read(self.name_of(source / inside))
                     self.storage.write(self.name_of(target / inside), pieces, facts["bytes"])
 
+    def _is_empty(self) -> bool:
+        return all(path.name == LINK for path in self.folder.iterdir())
+
     def _files(self, path: Path) -> dict[str, list[int]]:
         """Return the size and the modification time of each complete file below a path."""
         found = {}
@@ -177,7 +185,8 @@ class Mirror:
         except Missing:
             return None
         except (ValueError, TypeError, KeyError):
-            raise StorageError(f"{self.storage.address}/{MARKER} is not as dsgd wrote it") from None
+            repair = json.dumps({"format": FORMAT, "owner": "none"})
+            raise StorageError(f"{self.storage.address}/{MARKER} is damaged; write {repair} into it") from None
         if written != FORMAT:
             raise StorageError(f"{self.storage.address} has format {written}; expected {FORMAT}: take a later dsgd")
         return owner
@@ -235,6 +244,13 @@ def refuse_address(out: str | Path, key: str = "out") -> None:
         )
 
 
+def storage_option(folder: Path) -> str:
+    """Return the end of a command that continues a folder, with which it also works once the folder is lost."""
+    with suppress(OSError, ValueError, KeyError):
+        return f" --storage {shlex.quote(str(json_in(folder / LINK / 'link.json')['address']))}"
+    return ""
+
+
 def mirror_of(path: Path) -> Mirror | None:
     """Return the mirror of the enclosing `mirrored` block that holds a path; None without shared storage."""
     return next((mirror for mirror in _OPEN.get() if path.resolve().is_relative_to(mirror.folder)), None)
@@ -260,19 +276,20 @@ def mirrored(folder: Path, storage: str | Path | None, kind: str | None = "") ->
     with suppress(OSError, InputError):
         if json_in(root / MARKER).keys() == {"format", "owner"}:
             raise ConfigError(
-                f"{folder} is a shared storage; to continue it: dsgd resume NEW_FOLDER --storage {folder}"
+                f"{folder} is a shared storage; to continue it: "
+                f"dsgd resume NEW_FOLDER --storage {shlex.quote(str(folder))}"
             )
     linked = os.path.exists(file := root / LINK / "link.json")
     if (storage is None and not linked) or mirror_of(root):
         yield
         return
     with ExitStack() as stack:
-        detach = f"; to go on without the storage and its checkpoints, delete {root / LINK}" * linked
+        detach = f" (only if that storage is lost for good, delete {root / LINK})" * linked
         try:
             link = json_in(file) if linked else {}
             address = checked_address(str(link.get("address", "")) if storage is None else storage)
             if storage is None and link.get("folder") != _digest(root):
-                raise StorageError(f"missing, and {folder} has been moved or copied; expected {address}")
+                raise StorageError(f"not given, but {folder} has been moved or copied; give {address} again")
             if "://" not in address and (root.is_relative_to(path := Path(address).resolve()) or root in path.parents):
                 raise StorageError(f"got {address}; expected a path that neither holds {folder} nor lies in it")
             stack.enter_context(locked(root / LINK))

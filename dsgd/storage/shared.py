@@ -84,7 +84,7 @@ class Storage:
 
     def text(self, name: str) -> str:
         with self._errors(name, "read"):
-            return self._fs.cat_file(f"{self._root}/{name}").decode(errors="replace")
+            return self._fs.cat_file(f"{self._root}/{name}").decode("utf-8-sig", errors="replace")
 
     def read(self, name: str) -> Iterator[bytes]:
         """Yield a file in pieces."""

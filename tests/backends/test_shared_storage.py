@@ -1,6 +1,7 @@
 """A run on shared storage outlives its driver's disk, and bad storage never costs the last complete checkpoint."""
 
 import json
+import shlex
 import shutil
 from dataclasses import replace
 from functools import partial
@@ -13,6 +14,7 @@ import torch
 import dsgd
 from dsgd.backends.supervisor import BackendError
 from dsgd.errors import ConfigError
+from dsgd.recording.recorded import Recorder
 from dsgd.storage.mirror import Superseded, mirrored
 from dsgd.storage.run_folder import read_events, read_history, read_summary
 from dsgd.storage.shared import Storage, StorageError
@@ -70,6 +72,22 @@ def test_any_number_of_workers_resumes_without_the_drivers_folder(resume, fleet,
     assert sorted(path.name[-2:] for path in Path("shared/checkpoints").iterdir()) == ["14", "16", "18", "20"]
 
 
+def test_a_marker_that_an_editor_has_saved_is_read(resume):
+    (marker := Path("shared/storage.json")).write_text(marker.read_text(), "utf-8-sig", newline="\r\n")
+    assert resume() == 12
+
+
+@pytest.mark.parametrize("words", [(), ("seed=0,1", "--workers=1")], ids=["run", "sweep"])
+def test_the_advice_after_an_interruption_works_without_the_folder(dsgd_command, monkeypatch, words):
+    with monkeypatch.context() as patch:
+        patch.setattr(Recorder, "measured", lambda _, row: Stop(4).measured(row))
+        err = dsgd_command("run", *SMALL, *words, "--out", "a", "--storage", "my share")[2]
+    shutil.rmtree("a")
+    assert "holds no run" in dsgd_command("resume", "a", "--storage", "typo")[2]
+    assert dsgd_command(*shlex.split(err.rpartition(": dsgd ")[2]))[0] == 0
+    assert 4 in [read_summary(file.parent).get("resumed_at") for file in Path("a").rglob("summary.json")]
+
+
 def test_no_run_trains_in_the_storage_itself(resume):
     with pytest.raises(ConfigError, match="dsgd resume NEW_FOLDER --storage shared"):
         resume(out="shared", storage=None)
@@ -85,7 +103,7 @@ def test_a_refused_command_does_not_end_the_running_one(resume, small):
 
 
 def test_of_two_commands_that_found_an_empty_address_the_later_is_refused(small):
-    with pytest.raises(Superseded, match="has begun to use"), mirrored(Path("late"), "shared"):
+    with pytest.raises(Superseded, match="has begun to use"), mirrored(Path("late"), "shared", "run"):
         dsgd.train(small(), out="early", storage="shared")
     close(dsgd.load("shared"), dsgd.load("early"), 0)
 
@@ -233,7 +251,7 @@ def test_a_folder_that_is_copied_or_cut_off_from_its_storage_does_not_start_agai
 def test_another_command_leaves_stored_results_alone(resume, dsgd_command, command):
     before = {path: path.read_bytes() for path in Path("shared").rglob("*.*")}
     status, _, err = dsgd_command(*command, *SMALL, "--storage", "shared", "--out", "other")
-    assert (status, "--storage: " in err, "holds other results" in err) == (2, True, True)
+    assert (status, "--storage: " in err, "holds results already" in err) == (2, True, True)
     assert before == {path: path.read_bytes() for path in Path("shared").rglob("*.*")}
     assert not Path("other").exists()
 
@@ -250,6 +268,7 @@ def test_another_command_leaves_stored_results_alone(resume, dsgd_command, comma
         ("nosuch://a", "cannot be opened"),
         ("mine", "holds other files"),
         ("mine/notes/a", "could not be"),
+        ("unmounted/a", "parent folder does not exist"),
         ("run/inside", "nor lies in it"),
     ],
 )

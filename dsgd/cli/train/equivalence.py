@@ -23,7 +23,7 @@ from dsgd.recording.same_run import changed_data
 from dsgd.recording.signals import status_of, terminable
 from dsgd.storage.files import disk_error, is_unwritten
 from dsgd.storage.locks import Busy
-from dsgd.storage.mirror import mirrored
+from dsgd.storage.mirror import mirrored, storage_option
 from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.study.analysis.keys import Key
 from dsgd.study.equivalence.found import in_text
@@ -111,7 +111,9 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
         with terminable(), mirrored(folder, asked.storage, "equivalence"):
             found = conduct(plans, sweep.trainer_for(folder, config, asked.workers, asked.track), command=command)
     except KeyboardInterrupt as error:
-        output.say(f"interrupted; finished runs and checkpoints are kept; to continue: {command}")
+        output.say(
+            f"interrupted; finished runs and checkpoints are kept; to continue: {command}{storage_option(folder)}"
+        )
         raise typer.Exit(status_of(error)) from None
     except ConfigError as error:
         raise ConfigError(*(OPTIONS.sub(r"--\1: ", problem) for problem in error.problems)) from error

@@ -27,7 +27,7 @@ from dsgd.recording.resumed import resume
 from dsgd.recording.same_run import changed_data, why_data_differ
 from dsgd.recording.signals import status_of
 from dsgd.recording.tracking import check_trackers
-from dsgd.storage.mirror import mirrored
+from dsgd.storage.mirror import mirrored, storage_option
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -120,7 +120,9 @@ def _tell(outcome: Outcome, folder: Path, as_json: bool) -> None:
     if why := summary.get("unwritten"):
         output.say(f"warning: {folder / 'summary.json'} could not be written ({why})")
     if isinstance(error, KeyboardInterrupt):
-        output.say(f"interrupted after {summary['steps']} steps; to go on: {resume_command(folder)}")
+        output.say(
+            f"interrupted after {summary['steps']} steps; to go on: {resume_command(folder)}" + storage_option(folder)
+        )
         raise typer.Exit(status_of(error))
     if error is not None:
         raise error

@@ -14,6 +14,7 @@ from dsgd.config.checks import check_backend
 from dsgd.recording.display.progress import study_progress
 from dsgd.recording.signals import status_of
 from dsgd.storage.files import disk_error, is_unwritten, writable
+from dsgd.storage.mirror import storage_option
 from dsgd.study import runner
 from dsgd.study.sweeps import RUNS_A_WORKER
 from dsgd.study.sweeps.trainer import default_workers
@@ -66,7 +67,7 @@ def conducted(
     except KeyboardInterrupt as error:
         command = runner.command_of(folder) if folder else None
         then = f"; to train the missing runs: {command}" if command else " before a run was trained"
-        say(f"interrupted{then}")
+        say(f"interrupted{then}{storage_option(folder) if folder and command else ''}")
         raise typer.Exit(status_of(error)) from None
     except ConfigError:
         raise

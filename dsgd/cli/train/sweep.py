@@ -35,7 +35,7 @@ from dsgd.recording.signals import status_of, terminable
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import disk_error, is_unwritten, write_atomically
 from dsgd.storage.locks import Busy
-from dsgd.storage.mirror import mirrored
+from dsgd.storage.mirror import mirrored, storage_option
 from dsgd.storage.run_index import INDEX
 from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import LENGTHS, RESULTS, read_requests, read_store, refuse_foreign
@@ -233,7 +233,10 @@ def ending_sweep(folder: Path, command: str) -> Iterator[None]:
     except KeyboardInterrupt as error:
         states = [run.state for run in read_store(folder).runs if run.state not in ("replaced", "unsupported")]
         finished = sum(state in RESULTS for state in states)
-        output.say(f"interrupted; {finished} of {len(states)} runs are finished; to continue: {command}")
+        output.say(
+            f"interrupted; {finished} of {len(states)} runs are finished; to continue: {command}"
+            + storage_option(folder)
+        )
         raise typer.Exit(status_of(error)) from None
     except OSError as error:
         if not is_unwritten(error, folder):

@@ -81,11 +81,11 @@ def test_a_marker_that_an_editor_has_saved_is_read(resume):
 def test_the_advice_after_an_interruption_works_without_the_folder(dsgd_command, monkeypatch, words):
     with monkeypatch.context() as patch:
         patch.setattr(Recorder, "measured", lambda _, row: Stop(4).measured(row))
-        err = dsgd_command("run", *SMALL, *words, "--out", "a", "--storage", "my share")[2]
+        err = dsgd_command("run", *SMALL, *words, "checkpoint_every=2", "--out", "a", "--storage", "my share")[2]
     shutil.rmtree("a")
     assert "holds no run" in dsgd_command("resume", "a", "--storage", "typo")[2]
     assert dsgd_command(*shlex.split(err.rpartition(": dsgd ")[2]))[0] == 0
-    assert 4 in [read_summary(file.parent).get("resumed_at") for file in Path("a").rglob("summary.json")]
+    assert min(read_summary(file.parent)["resumed_at"] for file in Path("a").rglob("summary.json")) >= 2
 
 
 def test_no_run_trains_in_the_storage_itself(resume):

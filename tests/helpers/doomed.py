@@ -118,8 +118,9 @@ class _Watched:
         return self.place.host
 
     def ask(self, method, *arguments):
-        # Steps change only in answers, so this strikes before a round of questions: the supervisor has heard all news.
-        self.fleet.strike_if_due()
+        # Steps change only in reports. Before the next round of them, the supervisor has saved all that was offered.
+        if method == "report":
+            self.fleet.strike_if_due()
         answer = self.place.ask(method, *arguments)
 
         def answered(seconds):

@@ -33,17 +33,10 @@ from dsgd.recording.checkpoints import (
 from dsgd.storage.files import ASIDE, FULL, flush_folder, remedy, room
 from dsgd.storage.manifest import MANIFEST, remove
 from dsgd.storage.mirror import Superseded, mirror_of
+from dsgd.storage.replica_files import SavedLeaves, write_replicas
 from dsgd.storage.shards import describe
 from dsgd.storage.shared import StorageError
-from dsgd.storage.snapshots import (
-    BEST,
-    ENSEMBLE,
-    SavedLeaves,
-    load_tensors,
-    snapshot_path,
-    write_leaves,
-    write_replicas,
-)
+from dsgd.storage.snapshots import BEST, ENSEMBLE, load_tensors, snapshot_path, write_leaves
 
 if TYPE_CHECKING:
     from pathlib import Path

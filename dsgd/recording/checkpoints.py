@@ -26,9 +26,10 @@ from dsgd.recording.identity import Numbers, recorded_identity
 from dsgd.storage.files import naming, not_written
 from dsgd.storage.manifest import Damaged, check_files, manifest_of, remove, sealing
 from dsgd.storage.mirror import Mirror, mirror_of
+from dsgd.storage.replica_files import unshared
 from dsgd.storage.shards import template_of
 from dsgd.storage.shared import SHARD, StorageError, StoredShards
-from dsgd.storage.snapshots import load_tensors, save_tensors, unshared
+from dsgd.storage.snapshots import load_tensors, save_tensors
 from dsgd.training.engine.simulation import World
 
 if TYPE_CHECKING:

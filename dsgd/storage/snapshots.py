@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
-from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,23 +13,14 @@ from dsgd.ensemble.torch_files import torch_file_problem
 from dsgd.ensemble.transfers import to_host
 from dsgd.errors import InputError
 from dsgd.platforms import on_windows
-from dsgd.storage.files import replacing
+from dsgd.storage.replica_files import ATTACKERS as ATTACKERS
+from dsgd.storage.replica_files import SavedLeaves, unshared, write_replicas
 from dsgd.storage.shards import LARGE_FILE, map_tensors
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 FOLDER, ENSEMBLE, BEST = "snapshots", "ensemble.safetensors", "best.safetensors"
-ATTACKERS = "attackers"  # in a file's metadata, for those who read it without its run
-
-
-class SavedLeaves(dict[str, "Tensor"]):
-    """Tensors that have just been saved as `path`, and are mapped from there."""
-
-    path: Path | None = None
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return OrderedDict, (dict(self),)  # which `torch.load` accepts
 
 
 def snapshot_path(run: Path, step: int) -> Path:
@@ -58,26 +47,6 @@ def write_leaves(path: Path, leaves: Mapping[str, Tensor], attackers: Sequence[i
     if not (isinstance(leaves, SavedLeaves) and leaves.path == path and path.exists()):
         size = sum(leaf.nbytes for leaf in leaves.values())
         write_replicas(path, lambda *where: save_tensors(unshared(leaves), *where), size, attackers)
-
-
-def write_replicas(
-    path: Path, write: Callable[[Path, dict[str, str] | None], None], size: int, attackers: Sequence[int]
-) -> None:
-    """Let `write(file, metadata)` write a file of replicas with `size` bytes, completely or not at all."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with replacing(path, size) as temporary:
-        write(temporary, {ATTACKERS: json.dumps([*attackers])} if attackers else None)
-
-
-def unshared(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """Return the tensors on the CPU for safetensors, copied only if they are not contiguous or share memory."""
-    found: dict[str, Tensor] = {}
-    storages: set[int] = set()
-    for name, tensor in tensors.items():
-        own = to_host(tensor.detach()).contiguous()
-        found[name] = own.clone() if own.untyped_storage().data_ptr() in storages else own
-        storages.add(own.untyped_storage().data_ptr())
-    return found
 
 
 def save_tensors(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str] | None = None) -> None:

@@ -6,6 +6,7 @@ the same images, and so do both passes of a SAM step.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal, Protocol
@@ -21,6 +22,8 @@ from dsgd.errors import InputError, KnobError, bad_value, check_least
 if TYPE_CHECKING:
     import numpy.typing as npt
     from torch import Tensor
+
+MOVE_BOTH = "transform input and label together in your Dataset, and read it with lazy=True"
 
 
 @dataclass(frozen=True)
@@ -80,6 +83,7 @@ class Crop:
 
     def check(self, data: DataSet) -> None:
         """Refuse other data than images, and a padding that could leave nothing of one."""
+        _refuse_dense_labels(data)
         if self.padding >= (side := _shorter_side(data)):
             raise bad_value("padding", self.padding, f"less than the images' {side} pixels")
 
@@ -112,6 +116,7 @@ class Flip:
     def check(self, data: DataSet) -> None:
         """Refuse other data than images."""
         _shorter_side(data)
+        _refuse_dense_labels(data)
 
     def apply(self, x: Tensor, y: Tensor, draws: Draws) -> tuple[Tensor, Tensor]:
         mirrored = draws.each(lambda stream: stream.random((x.shape[1], 1, 1, 1)) < self.probability, x)
@@ -164,7 +169,11 @@ class Mixup:
         """Refuse inputs and labels that have no blend."""
         if data.tokens or any(argument.kind != "float" for argument in data.arguments):
             raise InputError("got mixup for tokens; expected inputs that are numbers")
-        if data.targets == "positions" or data.criterion not in ("cross_entropy", "mean_squared_error"):
+        if data.targets == "positions" or data.criterion not in (
+            "cross_entropy",
+            "mean_squared_error",
+            "binary_cross_entropy",
+        ):
             raise InputError("got mixup for labels that cannot be blended; expected classes, soft labels or numbers")
 
     def apply(self, x: Tensor, y: Tensor, draws: Draws) -> tuple[Tensor, Tensor]:
@@ -192,6 +201,11 @@ class Transform:
     sha256: str
     function: Callable[[Any], Any] = field(repr=False, compare=False)
 
+    def check(self, data: DataSet) -> None:
+        """Warn if labels are images, which a function of the input cannot move along."""
+        if data.label_shape:
+            warnings.warn(f"augment: {self.of} changes inputs only; if it moves pixels, {MOVE_BOTH}", stacklevel=2)
+
     def apply(self, x: Tensor, y: Tensor, draws: Draws) -> tuple[Tensor, Tensor]:
         import torch
 
@@ -213,6 +227,12 @@ class Transform:
         if found.shape != x.shape:
             raise KnobError("augment", f"got {self.of} with results of shape {tuple(found.shape)}; expected {wanted}")
         return found
+
+
+def _refuse_dense_labels(data: DataSet) -> None:
+    if data.label_shape:
+        got = f"labels of shape {data.label_shape}, which would not move with the pixels"
+        raise InputError(f"got {got}; expected one label per image, or {MOVE_BOTH}")
 
 
 def _shorter_side(data: DataSet) -> int:

@@ -14,9 +14,10 @@ from dsgd.data.columns import NO_COLUMNS, Columns
 from dsgd.data.described import Description
 from dsgd.data.originals import Original
 from dsgd.declarations import declared
-from dsgd.ensemble.kernels.arguments import Argument, Call, pad_id_of, takes_texts
-from dsgd.ensemble.kernels.criteria import Targets
+from dsgd.ensemble.kernels.arguments import IDS, Argument, Call, pad_id_of, takes_texts
+from dsgd.ensemble.kernels.criteria import BINARY, Targets
 from dsgd.ensemble.kernels.module_copies import embeds_tokens
+from dsgd.ensemble.kernels.outputs import OutputLayout
 from dsgd.errors import KnobError, bad_value
 
 Pixels = npt.NDArray[np.uint8]
@@ -144,7 +145,7 @@ class DataSet:
         criterion: The loss of one example. "cross_entropy" is that of the model's output and the label; "squared_error"
             is |output - one-hot label + 1 / classes|^2 / 2; "signed_squared_error" is (f - y)^2 of the one output f and
             y = -1, +1 for the labels 0, 1; "mean_squared_error" is that of outputs and numbers; "output" is the
-            model's output itself.
+            model's output itself; "binary_cross_entropy" is that of logits and numbers that are 0 or 1.
         tokens: True if inputs are windows of tokens, numbers below `classes`, which only a language model can read.
         arguments: The several inputs of an example, which stand side by side in a row of x; empty if it has one.
         description: The names of inputs and classes, and the reader's notes. No hash contains them.
@@ -158,6 +159,7 @@ class DataSet:
             that takes an `attention_mask` then gets it.
         open_padding: True if texts were padded with 0 for want of a pad id: a module that has one gets that instead.
         stacked: The columns of texts that are stacked in x, (N, columns, T). A module that names them gets each alone.
+        label_shape: The shape of a label with several axes, such as a mask; y holds it as one row. Else empty.
     """
 
     train: Examples
@@ -176,21 +178,35 @@ class DataSet:
     pad_id: int | None = None
     open_padding: bool = False
     stacked: tuple[Argument, ...] = ()
+    label_shape: tuple[int, ...] = field(default=(), kw_only=True)
 
     @property
     def targets(self) -> Targets:
         """Return the kind of the labels: classes, soft, numbers or positions."""
-        if self.criterion == "mean_squared_error":
+        if self.criterion in ("mean_squared_error", BINARY):
             return "numbers"
         return "classes" if self.train.y.ndim == 1 else "soft" if self.train.y.dtype.kind == "f" else "positions"
 
-    def call(self, module: object) -> Call:
-        """Return the way to hand these inputs to a module. dsgd's language models take tokens as they are stored."""
+    @cached_property
+    def is_binary(self) -> bool:
+        """Return True for two classes, and for numbers that are all 0 or 1."""
+        if self.targets == "numbers":
+            return all(((part.y == 0) | (part.y == 1)).all() for part in (self.train, self.test))
+        return self.targets != "soft" and self.criterion == "cross_entropy" and self.classes == 2
+
+    def call(self, module: object, threshold: float | None = None) -> Call:
+        """Return the way to hand these inputs to a module. dsgd's language models take tokens as they are stored.
+
+        With the `threshold` of a binary loss, one output stands for two classes.
+        """
+        threshold = threshold if self.targets != "numbers" and self.is_binary else None
+        texts = not self.label_shape and any(argument.name == IDS for argument in self.arguments)
+        layout = OutputLayout(self.targets, self.label_shape or self.train.y.shape[1:], threshold, texts)
         if self.stacked and takes_texts(module, [argument.name for argument in self.stacked]):
-            return Call(arguments=self.stacked)
+            return Call(arguments=self.stacked, layout=layout)
         masks = self.pad_id is not None and takes_texts(module)
         pad_id = self.pad_id if masks else pad_id_of(module) if self.open_padding else None
-        return Call(self.tokens and not embeds_tokens(module), self.arguments, pad_id=pad_id)
+        return Call(self.tokens and not embeds_tokens(module), self.arguments, pad_id=pad_id, layout=layout)
 
     @property
     def float64_digest(self) -> str:

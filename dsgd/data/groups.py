@@ -52,6 +52,15 @@ def groups_of(partition: Partition, data: DataSet) -> tuple[Array, Array]:
         if data not in _TOPICS:
             _TOPICS[data] = topics(data.train.y, data.test.y)
         return _TOPICS[data]
+    if (
+        declared(PartitionTraits, partition).takes_groups
+        and data.targets == "numbers"
+        and data.is_binary
+        and not data.label_shape
+    ):
+        # An example belongs to its rarest label, or to the group 0 if it has none.
+        rarity = 1 + np.argsort(np.argsort(-data.train.y.sum(axis=0), kind="stable"))
+        return (data.train.y * rarity).max(axis=1).astype(np.int64), (data.test.y * rarity).max(axis=1).astype(np.int64)
     return data.train.y, data.test.y
 
 

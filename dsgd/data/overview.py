@@ -8,6 +8,7 @@ import numpy as np
 
 from dsgd.data.described import Column
 from dsgd.data.examples import DataSet
+from dsgd.ensemble.kernels.criteria import BINARY
 from dsgd.errors import one_line
 
 NAMED, LONGEST_NAME = 6, 24  # names in a list, and letters of a name
@@ -59,11 +60,13 @@ def _labels(data: DataSet) -> str:
     if names := data.description.classes:
         classes += f" ({_listed([*map(_short, names)])})"
     if data.targets == "numbers":
-        return f"{_counted(data.classes, 'number')} to predict"
+        kind = "binary label" if data.criterion == BINARY else "number"
+        return f"{_shaped(data.label_shape or (data.classes,), kind)} to predict"
     if data.targets == "soft":
         return f"probabilities of {classes}"
     if data.targets == "positions":
-        return f"{'the next token' if data.shifted else classes} at {_counted(data.train.y.shape[1], 'position')}"
+        positions = _shaped(data.label_shape or data.train.y.shape[1:], "position")
+        return f"{'the next token' if data.shifted else classes} at {positions}"
     # Not bincount: a data set that a user built for a loss of their own may have any numbers as labels.
     counts = np.unique(data.train.y, return_counts=True)[1]
     rarest = counts.min() if len(counts) >= data.classes else 0

@@ -129,7 +129,9 @@ def evaluate(
         # Module and labels tell the size of the vocabulary. A GPU needs larger parts, and would be waited for.
         on_gpu = split.y.is_cuda or not split.y.numel()
         words = network.widest // 8 + 1 if on_gpu else max(network.widest, int(split.y.max()) + 1)
-        replicas, examples = 1, max(1, min(examples, OUTPUTS_AT_ONCE // words) // split.y.shape[1])
+        replicas, examples = 1, max(1, min(examples, OUTPUTS_AT_ONCE // words) // network.cost_of(split.y))
+    elif (cost := network.cost_of(split.y)) > 1:  # outputs that are images
+        examples = max(1, min(examples, EXAMPLES_AT_ONCE // cost))
     elif any(len(shape) > 3 for shape in network.layout.shapes) and not any(norm_modes(network.module, True)):
         examples = min(examples, max(LEAST_IMAGES, PIXELS_AT_ONCE // network.input_size(split.x)))
     own = network.weights_of(split.y)

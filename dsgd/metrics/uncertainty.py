@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd.ensemble.kernels.arguments import AS_IT_IS
+from dsgd.ensemble.kernels.arguments import Call
 from dsgd.ensemble.kernels.module_copies import embeds_tokens
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.params import Params
@@ -126,7 +126,7 @@ class Uncertainty:
         x, y, seed = snapshot.test.x[:], snapshot.test.y.cpu().numpy(), snapshot.seed
         order = generator(seed, "uncertainty", "halves").permutation(len(y))
         turned = {"rotated": x.rot90(1, (-2, -1))} if _square(x) else {}
-        numbers = network.call == AS_IT_IS and not embeds_tokens(network.module)
+        numbers = network.call == Call(layout=network.call.layout) and not embeds_tokens(network.module)
         shifted = {**turned, "noisy": self._noisy(x, seed)} if numbers else {}
         return Exam(network, {TEST: x, **shifted}, y, order < len(y) // 2, self.bins)
 

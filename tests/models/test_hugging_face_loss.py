@@ -13,6 +13,7 @@ from dsgd.data import from_torch
 from dsgd.gossip import Local
 from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.simulation import Simulation
+from tests.helpers.supervised import beside_plain_loop
 
 transformers = pytest.importorskip("transformers")
 
@@ -133,3 +134,70 @@ def test_a_pass_leaves_out_the_padding_that_its_texts_share(monkeypatch):
     monkeypatch.setattr(torch.nn.Linear, "forward", lambda layer, x: (widths.append(x.shape[1]), forward(layer, x))[1])
     assert batch.logits(p).shape == (2, 2, 10, 30)
     assert widths == [int(MASK[chosen].sum(dim=1).max()) for chosen in simulation.feed.sampler.table(0)[0]]
+
+
+def bart():
+    sizes = {"layers": 1, "attention_heads": 2, "ffn_dim": 8}
+    sizes = {f"{side}_{name}": size for side in ("encoder", "decoder") for name, size in sizes.items()}
+    config = transformers.BartConfig(
+        **sizes, vocab_size=30, d_model=8, max_position_embeddings=16, dropout=0.0, pad_token_id=0, init_std=0.3
+    )
+    return transformers.BartForConditionalGeneration(config)
+
+
+def multi_label():
+    config = transformers.BertConfig(**BERT, num_labels=3, problem_type="multi_label_classification")
+    return transformers.BertForSequenceClassification(config)
+
+
+def segformer():
+    """Its logits have a quarter of the masks' height and width, and only its own loss scales them up."""
+    sizes = {"num_encoder_blocks": 1, "hidden_sizes": [8], "depths": [1], "sr_ratios": [1], "decoder_hidden_size": 8}
+    config = transformers.SegformerConfig(
+        **sizes, num_labels=3, classifier_dropout_prob=0.0, drop_path_rate=0.0, initializer_range=0.3
+    )
+    return transformers.SegformerForSemanticSegmentation(config)
+
+
+TEXTS, TAGS = {"input_ids": IDS, "attention_mask": MASK}, (IDS[:, :3] > 9).float()
+PIXELS = torch.randn(8, 3, 16, 16, generator=SEEDED)
+
+
+@THOROUGH
+@pytest.mark.filterwarnings("ignore:loss. on 3 examples.*trains on the model's loss")
+@pytest.mark.parametrize(
+    ("build", "columns", "kind"),
+    [
+        (t5, TEXTS | {"labels": TOKENS.flip(0)}, "auto"),
+        (bart, TEXTS | {"labels": TOKENS.flip(0)}, "auto"),
+        (multi_label, TEXTS | {"labels": TAGS}, "auto"),
+        (multi_label, TEXTS | {"labels": TAGS}, "numbers"),
+        (segformer, {"pixel_values": PIXELS, "labels": PIXELS.argmax(dim=1)}, "auto"),
+    ],
+)
+def test_without_a_named_loss_training_is_a_plain_loop_on_the_models_and_the_equivalence_answers(build, columns, kind):
+    torch.manual_seed(0)
+    model, rows = build().train(), [{name: column[i] for name, column in columns.items()} for i in range(8)]
+    result, gap = beside_plain_loop(model, rows, lambda one, batch: one(**batch).loss, {"labels": kind}, lr=0.1)
+    assert gap < 1e-4
+    if build is multi_label:
+        right = (result.model()(**TEXTS).logits > 0) == TAGS
+        assert result.history[-1]["test_accuracy_mean_model"] == pytest.approx(right.float().mean().item())
+
+    run = dsgd.Run(task=from_torch(rows, rows, labels=kind), model=model, n=4, batch_size=2, lr=0.02, steps=3)
+    (arm,) = dsgd.equivalence(run, seeds=1, points=1, examples=8, progress=False).arms.values()
+    wanted = dsgd.train(run).model()(**columns).loss.item()
+    assert arm.values["test_loss_dsgd"].estimate == pytest.approx(wanted, rel=1e-4)
+    assert None not in (arm.values["share"].estimate, arm.values["sharpness_dsgd"].estimate)
+
+
+@THOROUGH
+def test_the_comparison_leaves_a_regression_and_the_models_config_alone():
+    """Given these labels, BERT would set its problem_type to multi-label classification."""
+    model, labels = classifier().train(), IDS[:, :3] / 10
+    rows = [{"input_ids": a, "attention_mask": b, "labels": c} for a, b, c in zip(IDS, MASK, labels, strict=True)]
+    with pytest.warns(UserWarning, match="trains on the task's loss"):
+        result = dsgd.train(task=from_torch(rows, rows), model=model, n=2, batch_size=2, steps=1)
+    assert model.config.problem_type is result.model().config.problem_type is None
+    wanted = (result.model()(**TEXTS).logits - labels).square().mean().item()
+    assert result.history[-1]["test_loss_mean_model"] == pytest.approx(wanted, rel=1e-5)

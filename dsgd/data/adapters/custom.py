@@ -75,8 +75,10 @@ def from_torch(
             texts, mappings with "input_ids", may differ in length. Keys with text are kept as columns for partitions.
         test: The same for the test examples.
         classes: The number of classes; by default the largest label determines it.
-        labels: "classes", numbers from 0 on; "soft", a probability for each class; "numbers" to regress;
-            "positions", a class for each, -100 where none counts; "tokens", the same where every token weighs equally;
+        labels: "classes", numbers from 0 on; "soft", a probability for each class; "numbers" to regress, of any
+            shape; "binary", any shape of 0 and 1, as in multi-label classification;
+            "positions", a class for each position or pixel,
+            -100 where none counts; "tokens", the same where every token weighs equally;
             or "next_token" for a language model, of texts or rows of ids. By default the training labels tell.
         tokens: True to give the model x as whole numbers. By default, whole numbers with labels for positions are.
         limit: The most examples to read of each split, for streams without end.

@@ -57,7 +57,9 @@ def _of_arrays(
     """Return the data set whose inputs are one array of numbers for each row."""
     train, test = names[0], tables.tested_on(splits, names[1])
     found = {name: tables.split_of(splits, name) for name in (train, test)}
-    if by_class := settings.labels in ("auto", "classes"):
+    first = next(iter(found[train][y]), None) if tables.has(found[train], y) else None
+    arrays = np.size(np.asarray(first, object)) > 1 and not _are_texts(found[train], x, settings)
+    if by_class := settings.labels == "classes" or (settings.labels == "auto" and not arrays):
         _check_labelled(found[train], found[test], y, test)
     called = class_names([table[y] for table in found.values() if tables.has(table, y)]) if by_class else {}
     input_of = partial(read_input, columns=[x] if isinstance(x, str) else list(x))

@@ -19,7 +19,7 @@ from dsgd.data.described import Column, Description
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
 from dsgd.data.originals import SetAside
 from dsgd.ensemble.kernels.arguments import Argument
-from dsgd.ensemble.kernels.criteria import IGNORED
+from dsgd.ensemble.kernels.criteria import BINARY, IGNORED
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError, bad_value
 
@@ -70,20 +70,22 @@ def assembled(
         ValueError: A label does not fit, or the splits do not fit each other.
     """
     kind, like = kind_of(train.y, labels), train.y
-    by_token, shifted = labels in ("tokens", "next_token"), labels == "next_token"
+    label_shape, shifted = like.shape[1:] if like.ndim > 2 else (), labels == "next_token"
+    # All counted pixels of a mini-batch weigh the same, as in torch.
+    by_token = labels in ("tokens", "next_token") or (kind == "positions" and bool(label_shape))
     train = _rounded(train, converted(train.y, kind, "train, example", like, by_token))
     test = _rounded(test, converted(test.y, kind, "test, example", like, by_token))
     if train.shape != test.shape:
         raise InputError(f"test: got examples of shape {test.shape}; expected {train.shape}, as those of train")
     seen = train.x if train.in_memory else train.x[:LOOKED_AT]
-    least = train.y.shape[1] if kind in ("soft", "numbers") else 1 + max(int(train.y.max()), int(test.y.max()))
-    if kind in ("soft", "numbers") and classes not in (None, least):
+    least = train.y.shape[1] if train.y.dtype.kind == "f" else 1 + max(int(train.y.max()), int(test.y.max()))
+    if train.y.dtype.kind == "f" and classes not in (None, least):
         raise bad_value("classes", classes, f"{least}, the numbers of a label; or labels='classes'")
     if classes is not None and classes < least:
         raise bad_value("classes", classes, f"at least {least}: there are labels up to {least - 1}")
     _warn_of_scales(seen, test.x)
     sample = seen[:: max(1, len(seen) // LOOKED_AT)]
-    has_ids = tokens or bool(arguments) or (kind == "positions" and not (sample % 1).any())
+    has_ids = tokens or bool(arguments) or (kind == "positions" and not label_shape and not (sample % 1).any())
     if remedies.inputs and not has_ids and (unscaled := unscaled_inputs(sample)):
         warnings.warn(f"train: {unscaled}; {remedies.inputs}", stacklevel=3)
     if remedies.labels and kind == "numbers" and (large := large_labels(train.y)):
@@ -92,12 +94,14 @@ def assembled(
         if classes is None:
             _warn_of_gaps(np.union1d(train.y, test.y), least, remedies.gaps)
         _warn_of_labels(train.y, test.y, names or {})
-    if kind == "positions" and seen.ndim == 2 and seen.shape[1] >= train.y.shape[1]:
+    if kind == "positions" and not label_shape and seen.ndim == 2 and seen.shape[1] >= train.y.shape[1]:
         least = max(least, _vocabulary(seen, train.y[: len(seen)], test.x, shifted or NOT_SHIFTED in notes))
-    criterion = "mean_squared_error" if kind == "numbers" else "cross_entropy"
+    criterion = {"numbers": "mean_squared_error", "binary": BINARY}.get(kind, "cross_entropy")
     called = tuple(name for name, _ in sorted((names or {}).items(), key=lambda pair: pair[1]))
     description = Description(tuple(columns), called, tuple(notes))
-    data = DataSet(train, test, classes or least, sha256, criterion, tokens, arguments, description)
+    data = DataSet(
+        train, test, classes or least, sha256, criterion, tokens, arguments, description, label_shape=label_shape
+    )
     open_classes = classes is None and kind in ("classes", "positions")
     data = replace(data, by_token=by_token, shifted=shifted, open_classes=open_classes, **form or {})
     return data if sha256 else replace(data, sha256=_digest(data))
@@ -150,6 +154,8 @@ def _digest(data: DataSet) -> str:
     if data.targets != "classes" or data.tokens or data.arguments:
         inputs = [(argument.name, argument.shape, argument.kind) for argument in data.arguments]
         found.update(f"{data.targets} {data.tokens} {inputs}".encode())
+    if data.label_shape or data.criterion == BINARY:
+        found.update(f"{data.label_shape} {data.criterion}".encode())
     flags = {"by token": data.by_token, "shifted": data.shifted, "open padding": data.open_padding, "trims": data.trims}
     found.update("".join(name for name, holds in flags.items() if holds).encode())
     if data.tokens and data.pad_id is not None:

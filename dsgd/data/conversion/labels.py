@@ -12,7 +12,7 @@ from dsgd.data.conversion.values import MOST_CLASSES, read_label
 from dsgd.ensemble.kernels.criteria import IGNORED, Targets
 from dsgd.errors import InputError, bad_value
 
-ArrayKind = Literal["auto", "classes", "soft", "numbers", "positions", "tokens"]
+ArrayKind = Literal["auto", "classes", "soft", "numbers", "positions", "tokens", "binary"]
 Kind = Literal[ArrayKind, "next_token"]  # which makes labels of the inputs
 Array = npt.NDArray[Any]
 
@@ -26,9 +26,15 @@ def check_kind(kind: str, kinds: object = Kind) -> None:
         raise bad_value("labels", kind, f"one of {', '.join(get_args(kinds))}")
 
 
+def label_array(label: Any) -> Array:
+    """Return one label as an array. One number and one row lose their axes of length 1; an image keeps them."""
+    array = np.asarray(label)
+    return array if array.squeeze().ndim > 1 else array.squeeze()
+
+
 def stacked(labels: Sequence[Any], at: str) -> Array:
-    """Return labels as one array (N,) or (N, k). Raise InputError for one that is unlike the first, or no number."""
-    arrays = [np.asarray(label).squeeze() for label in labels]
+    """Return labels as one array (N, ...). Raise InputError for one that is unlike the first, or no number."""
+    arrays = [label_array(label) for label in labels]
     for i, array in enumerate(arrays):
         if array.dtype.kind not in "buif":
             raise InputError(f"{at} {i}: got the label {array.tolist()!r}; expected a class by its number, or numbers")
@@ -37,7 +43,7 @@ def stacked(labels: Sequence[Any], at: str) -> Array:
     return np.stack(arrays)
 
 
-def kind_of(y: Array, kind: Kind) -> Targets:
+def kind_of(y: Array, kind: Kind) -> Targets | Literal["binary"]:
     """Return the kind that was named, or else the one that the training labels show."""
     if kind == "tokens" or kind == "next_token":
         return "positions"
@@ -47,21 +53,22 @@ def kind_of(y: Array, kind: Kind) -> Targets:
         return "numbers" if y.dtype.kind == "f" and np.mean(np.nan_to_num(y) % 1 != 0) > 0.5 else "classes"
     if y.ndim == 2 and np.mean(_are_probabilities(y)) > 0.9:  # a few wrong rows are named, not taken for a regression
         return "soft"
-    if np.isin(y, (0, 1)).all():
-        raise InputError("labels: got rows of 0 and 1; expected labels='positions', or 'numbers' with a loss for them")
+    # As in torch, a mask of whole numbers has two classes, and one of floats has a logit per pixel.
+    if (y.ndim == 2 or y.dtype.kind == "f") and ((y == 0) | (y == 1)).all():
+        return "binary"
     return "numbers" if y.dtype.kind == "f" else "positions"
 
 
-def converted(y: Array, kind: Targets, at: str, like: Array, by_token: bool = False) -> Array:
+def converted(y: Array, kind: Targets | Literal["binary"], at: str, like: Array, by_token: bool = False) -> Array:
     """Return labels of a kind as a data set holds them; `like` are those of training. Errors name the example.
 
     Where tokens weigh equally (`by_token`), some examples may have no label that counts.
     """
     if kind == "soft" and y.ndim == 1 and like.ndim == 2:  # trained on a teacher's predictions, tested on classes
         y = converted(y, "classes", at, y)[:, None] == np.arange(like.shape[1])
-    axes = {"classes": (1,), "numbers": (1, 2)}.get(kind, (2,))
-    if y.ndim not in axes or not y.size or y.shape[1:] != like.shape[1:]:
-        shapes = " or ".join(("one number", "a row of numbers")[count - 1] for count in axes)
+    fits = {"classes": y.ndim == 1, "soft": y.ndim == 2, "positions": y.ndim > 1}.get(kind, True)
+    if not fits or not y.size or y.shape[1:] != like.shape[1:]:
+        shapes = "one number" if kind == "classes" else "a row of numbers"
         wanted = f"{like.shape[1:]}, as in training" if y.shape[1:] != like.shape[1:] else shapes
         raise InputError(f"{at} 0: got a label of shape {y.shape[1:]}; expected {wanted}, for labels that are {kind}")
     with np.errstate(over="ignore", invalid="ignore"):
@@ -71,6 +78,7 @@ def converted(y: Array, kind: Targets, at: str, like: Array, by_token: bool = Fa
         "classes": (are_classes[:, 0], "the number of a class"),
         "soft": (_are_probabilities(rows), "probabilities whose sum is 1"),
         "numbers": (np.isfinite(rows).all(axis=1), "finite numbers"),
+        "binary": (((rows == 0) | (rows == 1)).all(axis=1), "only 0 and 1"),
         "positions": (
             (are_classes | (rows == IGNORED)).all(axis=1) & are_classes.any(axis=None if by_token else 1),
             f"at each position the number of a class, or at some {IGNORED}",
@@ -81,7 +89,9 @@ def converted(y: Array, kind: Targets, at: str, like: Array, by_token: bool = Fa
     if not fine.all():
         first = int(fine.argmin())
         raise InputError(f"{at} {first}: {_refusal(y[first], kind, wanted)}")
-    return rows if kind in ("soft", "numbers") else y.astype(np.int64)
+    if kind == "positions":
+        return y.reshape(rows.shape).astype(np.int64)
+    return y.astype(np.int64) if kind == "classes" else rows
 
 
 def unlabelled(split: str) -> InputError:
@@ -90,14 +100,16 @@ def unlabelled(split: str) -> InputError:
     return InputError(f"{split}: got -1 for every label, as the test splits of GLUE have; expected {wanted}")
 
 
-def _refusal(label: Array, kind: Targets, wanted: str) -> str:
+def _refusal(label: Array, kind: str, wanted: str) -> str:
     if kind == "classes":
         try:
             read_label(label.item())
         except InputError as error:
             remedy = ": filter the rows in which -1 means no label" if label.item() == UNLABELLED else ""
             return f"{error}{remedy}; or labels='numbers' for a regression"
-    return f"got the label {np.array2string(label, threshold=8)}; expected {wanted}"
+    if kind == "soft" and np.isin(label, (0, 1)).all():
+        wanted += "; or labels='binary' for multi-label classification"
+    return f"got the label {np.array2string(label.ravel(), threshold=8)}; expected {wanted}"
 
 
 def _are_probabilities(rows: Array) -> Array:

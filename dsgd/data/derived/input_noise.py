@@ -46,7 +46,7 @@ class InputNoise:
 def _load(spec: InputNoise, versions: Versions) -> DataSet:
     """Add the noise; `versions` keeps the data of a changed file from being taken out of the cache."""
     whole = spec.source.load()
-    if whole.criterion not in ("cross_entropy", "mean_squared_error"):
+    if whole.criterion not in ("cross_entropy", "mean_squared_error", "binary_cross_entropy"):
         raise bad_value("source", type(spec.source).__name__, "data with inputs")
     if whole.tokens or any(argument.kind != "float" for argument in whole.arguments):
         raise KnobError("source", "got tokens; expected inputs that are numbers, to which noise can be added")

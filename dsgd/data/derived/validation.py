@@ -68,6 +68,7 @@ def _kind(data: DataSet) -> dict[str, object]:
     """Return what must agree, so that a model reads the examples of two data sets alike."""
     return {
         "kind of labels": data.targets,
+        "shape of a label": data.label_shape,
         "loss": data.criterion,
         "inputs": [argument.name for argument in data.arguments],
         "number of classes": None if data.open_classes else data.classes,

@@ -37,7 +37,7 @@ class Arrays:
 
     - `x`, `y`: the files of the training inputs (N, ...) and labels (N, ...); `data.npz:NAME` is one of several
     - `test_x`, `test_y`: those of the test examples
-    - `labels`: classes, soft, numbers or positions; auto tells by the training labels
+    - `labels`: classes, soft, numbers, binary or positions; auto tells by the training labels
     - `tokens`: true if the inputs are tokens; by default whole numbers with a label for each position are
     """
 

@@ -26,6 +26,7 @@ from dsgd.data.lazy.parts import part_of
 from dsgd.data.lazy.reader import Reader, Request
 from dsgd.data.lazy.rows import LazyRows, Source, measured
 from dsgd.data.lazy.workers import Workers
+from dsgd.ensemble.kernels.criteria import BINARY
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, bad_value
@@ -55,7 +56,7 @@ class Wishes:
         if self.workers is not None and (type(self.workers) is not int or self.workers < 0):
             raise bad_value("workers", self.workers, "a number of processes, from 0 on")
         check_kind(self.labels)
-        if self.labels not in ("auto", "classes", "soft", "numbers", "positions"):
+        if self.labels not in ("auto", "classes", "soft", "numbers", "positions", "binary"):
             raise bad_value("labels", self.labels, "other labels with lazy=True: texts are padded in memory")
 
 
@@ -106,7 +107,8 @@ def lazy_data_set(train: Any, test: Any, wishes: Wishes, owned: tuple[bool, bool
             tested = replace(tested, x=working[:])
         if (unrounded := rows.unrounded) is not None:
             tested = tested.with_original("x", partial(unrounded.__getitem__, slice(None)))
-    digest = hashlib.sha256(f"lazy {data.classes} {data.targets} {data.tokens} {owned}".encode())
+    kind = BINARY if data.criterion == BINARY else data.targets
+    digest = hashlib.sha256(f"lazy {data.classes} {kind} {data.tokens} {owned}".encode())
     for piece in (piece for split in splits for piece in _described(split)):
         digest.update(len(piece).to_bytes(8, "big") + piece)
     return replace(data, train=trained, test=tested, sha256=digest.hexdigest())

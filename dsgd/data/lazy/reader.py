@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from dsgd.data.conversion.items import Several, pair, row_of, shown
-from dsgd.data.conversion.labels import Array
+from dsgd.data.conversion.labels import Array, label_array
 from dsgd.data.conversion.loaders import unbatched
 from dsgd.data.lazy.parts import Part, shallow_copy
 from dsgd.ensemble.kernels.arguments import Argument
@@ -178,7 +178,7 @@ class Reader:
     def _labels(self, labels: Sequence[Any], rows: Sequence[int]) -> Array:
         if all(type(label) is int for label in labels):
             return np.array(labels)
-        arrays = [np.asarray(label).squeeze() for label in labels]
+        arrays = [label_array(label) for label in labels]
         for array, row in zip(arrays, rows, strict=True):
             if array.dtype.kind not in "buif" or array.shape != arrays[0].shape:
                 wanted = "a class by its number, or numbers, in the same shape for all examples"

@@ -118,7 +118,7 @@ class Steps:
         source.confirm(self.rows[places], read)
         if source.offered or self._relabelled:
             return self.y[places]
-        y = converted(read, source.kind, at, read)
+        y = converted(read, source.kind, at, read, by_token=read.ndim > 2)
         if y.shape[1:] != self.y.shape[1:] or (y.dtype.kind == "i" and y.max() >= source.classes):
             first = int(y.reshape(len(y), -1).max(axis=1).argmax())
             wanted = f"one like those of the first pass, of {source.classes} classes: say classes="

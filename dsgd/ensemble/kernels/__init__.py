@@ -66,7 +66,9 @@ def proposed(module: nn.Module, criterion: str | Criterion, x: Tensor | None, ca
     if not layout.names and criterion != "output":
         wanted = "some with requires_grad=True"
         raise KnobError("model", f"got {type(module).__name__} without a parameter to train; expected {wanted}")
-    if way in ("stacked", "captured") and x is not None and x.dim() > 2 and not flattens_first(module):
+    if way in ("stacked", "captured") and (
+        targets == "positions" or (x is not None and x.dim() > 2 and not flattens_first(module))
+    ):
         way = "vmapped"
     if way not in ("vmapped", "in_turn"):
         return Network(module, layout, criterion, way, call=call, targets=targets)

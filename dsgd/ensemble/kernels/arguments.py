@@ -9,9 +9,10 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
+from dsgd.ensemble.kernels.outputs import OutputLayout
 from dsgd.ensemble.resources import ran_out
 from dsgd.errors import KnobError, UserError
 from dsgd.introspection.signatures import signature
@@ -43,11 +44,12 @@ class Call:
     arguments: tuple[Argument, ...] = ()
     trims: bool = False
     pad_id: int | None = None
+    layout: OutputLayout = field(default=OutputLayout())
 
     def __call__(self, module: Callable[..., Any], x: Tensor) -> Tensor:
         """Return the module's outputs for inputs x (B, ...). It gets copies, which it may change in place."""
         ordered, named = self.unpacked(x)
-        return _outputs_in(module(*ordered, **(trimmed(named) if self.trims else named)))
+        return self.layout(_outputs_in(module(*ordered, **(trimmed(named) if self.trims else named))), len(x))
 
     def unpacked(self, x: Tensor) -> tuple[list[Tensor], dict[str, Tensor]]:
         """Return the module's arguments by position and by name."""
@@ -80,7 +82,13 @@ def trimmed(named: dict[str, Tensor]) -> dict[str, Tensor]:
 
 
 def takes_texts(module: Any, inputs: Sequence[str] = ()) -> bool:
-    """True if the module's `forward` names tokens, and their mask or another of `inputs`, as Hugging Face's do.
+    """True if the module's `forward` names tokens, and their mask or another of `inputs`, as Hugging Face's do."""
+    names = parameter_names(module)
+    return IDS in names and len(names & {IDS, MASK, *inputs}) > 1
+
+
+def parameter_names(module: Any) -> set[str]:
+    """Return the names that the module's `forward` takes.
 
     A wrapper that passes everything on, as peft's may, takes what the module inside it takes.
     """
@@ -88,10 +96,10 @@ def takes_texts(module: Any, inputs: Sequence[str] = ()) -> bool:
         try:
             parameters = signature(layer.forward).parameters.values()
         except ValueError:  # a scripted module has no signature
-            return False
+            return set()
         if names := {one.name for one in parameters if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)}:
-            return IDS in names and len(names & {IDS, MASK, *inputs}) > 1
-    return False
+            return names
+    return set()
 
 
 def pad_id_of(module: Any) -> int | None:

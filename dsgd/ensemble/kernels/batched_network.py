@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 
 
 EMPTY = Layout((), ())
+PIXELS_PER_TOKEN = 64  # in the activations of a pass, as for a patch of 8 x 8
 DETERMINISTIC = ("stacked", "captured", "two_layer", "sim_bn")  # ways for modules that are the same in an evaluation
 
 KERNELS: dict[str, Callable[[Network], Kernels]] = {
@@ -300,6 +301,12 @@ class Network:
         """Return the number of counted labels of each example (..., B), for labels (..., B, T)."""
         return ((self.model_loss.predicted(y) if self.model_loss else y) != IGNORED).sum(dim=-1)
 
+    def cost_of(self, y: Tensor) -> int:
+        """Return how many examples of one label cost as much as one example with the labels y (N, ...)."""
+        if len(self.call.layout.label_shape) > 1:
+            return max(1, y.shape[1] // PIXELS_PER_TOKEN)
+        return y.shape[1] if self.targets == "positions" else 1
+
     def weights_of(self, y: Tensor) -> Tensor | None:
         """Return the weight (..., B) of each example's loss in float64; None if all weigh the same."""
         return token_weights(self.tokens_in(y)) if self.by_token else None
@@ -330,4 +337,4 @@ class Network:
 
     def hits(self, outputs: Tensor, y: Tensor) -> Tensor | None:
         """Return how right the outputs (..., B, classes) are for each example, from 0 to 1; None without classes."""
-        return hits_of(self.criterion, self.targets, outputs, y)
+        return hits_of(self.criterion, self.targets, outputs, y) if self.has_hits else None

@@ -39,6 +39,21 @@ FLOOR = 1e-2  # a tensor counts as at least this share of the usual one, since i
 Batches = Callable[[int], Sequence[Examples]]  # two mini-batches of this many examples
 
 
+@dataclass(frozen=True)
+class LossComparison:
+    """The result of comparing the task's loss with the module's own.
+
+    Args:
+        warning: The difference, for the user; empty if there is none.
+        takes_own: The run trains on the module's loss.
+        only_own: The task's loss cannot be computed for this module.
+    """
+
+    warning: str = ""
+    takes_own: bool = False
+    only_own: bool = False
+
+
 @dataclass
 class Checks:
     """The checks of one run's module, so that each is made once, however often the run is prepared.
@@ -48,15 +63,17 @@ class Checks:
         numbers: Those of one plain pass on the CPU; empty if there are none, None before they are asked for.
         trained: The network that holds the replicas' state in Python, if they have any.
         travelled: The run has come from another process.
+        loss: The comparison with the module's own loss; None before it is made.
     """
 
     verdicts: dict[str, Verdict] = field(default_factory=dict)
     numbers: tuple[float, ...] | None = None
     trained: Network | None = None
     travelled: bool = False
+    loss: LossComparison | None = None
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Checks, (self.verdicts, self.numbers, None, True)
+        return Checks, (self.verdicts, self.numbers, None, True, self.loss)
 
 
 def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor) -> Verdict:

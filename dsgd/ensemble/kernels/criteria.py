@@ -20,6 +20,7 @@ Targets = Literal["classes", "soft", "numbers", "positions"]
 
 IGNORED = -100  # the label of a position that does not count, as in torch
 OF_MODEL = "of_model"  # the criterion of a module that returns its own loss (`model_loss`)
+BINARY = "binary_cross_entropy"  # the criterion of numbers that are 0 or 1, each with a logit
 
 
 @dataclass(frozen=True)
@@ -30,10 +31,13 @@ class LossTraits:
         smooth: False for a loss that is not C^4 in the outputs.
         capturable: A CUDA graph can stand for the loss: it reads no number of Python's that changes over the run. By
             default that holds for the losses of torch and dsgd.
+        decision_threshold: For a binary loss, the output above which the model predicts the label 1: 0 for logits, 0.5
+            for probabilities. Labels of 0 and 1 then have an accuracy, and reach the loss in the outputs' shape.
     """
 
     smooth: bool = True
     capturable: bool | None = None
+    decision_threshold: float | None = None
 
 
 def cross_entropy(outputs: Tensor, y: Tensor, smoothing: float = 0.0) -> Tensor:
@@ -43,6 +47,13 @@ def cross_entropy(outputs: Tensor, y: Tensor, smoothing: float = 0.0) -> Tensor:
     labels = y.flatten(0, -2).to(outputs.dtype) if y.is_floating_point() else y.flatten()
     losses = functional.cross_entropy(outputs.flatten(0, -2), labels, reduction="none").view(outputs.shape[:-1])
     return (1 - smoothing) * losses - smoothing * outputs.log_softmax(dim=-1).mean(dim=-1) if smoothing else losses
+
+
+def binary_cross_entropy(outputs: Tensor, y: Tensor) -> Tensor:
+    """Return the mean binary cross-entropy of an example's logits."""
+    from torch.nn import functional
+
+    return functional.binary_cross_entropy_with_logits(outputs, y, reduction="none").mean(dim=-1)
 
 
 def squared_error(outputs: Tensor, y: Tensor) -> Tensor:
@@ -61,6 +72,7 @@ def signs(y: Tensor, like: Tensor) -> Tensor:
 
 CRITERIA: dict[str, Criterion] = {
     "cross_entropy": cross_entropy,
+    BINARY: binary_cross_entropy,
     "squared_error": squared_error,
     "signed_squared_error": lambda outputs, y: (outputs[..., 0] - signs(y, outputs)).square(),
     "mean_squared_error": lambda outputs, y: (outputs - y).square().mean(dim=-1),
@@ -92,9 +104,14 @@ def is_fixed(criterion: str | Criterion) -> bool:
     return home.startswith(("dsgd.", "torch."))
 
 
+def threshold_of(criterion: object) -> float | None:
+    """Return the output above which a binary loss predicts 1; None for other losses."""
+    return 0.0 if criterion == BINARY else declared(LossTraits, criterion).decision_threshold
+
+
 def has_hits(criterion: str | Criterion, targets: Targets) -> bool:
     """True if a prediction is right or wrong."""
-    return criterion != "output" and targets != "numbers"
+    return criterion != "output" and (targets != "numbers" or threshold_of(criterion) is not None)
 
 
 def hits_of(criterion: str | Criterion, targets: Targets, outputs: Tensor, y: Tensor) -> Tensor | None:
@@ -102,10 +119,12 @@ def hits_of(criterion: str | Criterion, targets: Targets, outputs: Tensor, y: Te
 
     A single output f predicts y = -1 or +1 if y f > 0; f = 0 predicts neither.
     """
-    if not has_hits(criterion, targets):
-        return None
     if criterion == OF_MODEL:
         return outputs[..., 1]
+    if not has_hits(criterion, targets):
+        return None
+    if targets == "numbers" and (threshold := threshold_of(criterion)) is not None:
+        return ((outputs > threshold) == (y > 0.5)).to(outputs.dtype).mean(dim=-1)
     if criterion == "signed_squared_error":
         return outputs[..., 0] * signs(y, outputs) > 0
     y = y[..., : outputs.shape[-2]] if targets == "positions" else y

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     import torch
     from torch import Tensor, nn
 
+    from dsgd.ensemble.kernels.arguments import Call
     from dsgd.ensemble.kernels.arithmetic import Arithmetic
     from dsgd.ensemble.kernels.criteria import Criterion, Targets
     from dsgd.ensemble.kernels.draws import Pass
@@ -68,6 +69,8 @@ class RowFunction(Protocol):
     def statistics_layout(self) -> Layout: ...
     @property
     def criterion(self) -> str | Criterion: ...
+    @property
+    def call(self) -> Call: ...
     @property
     def targets(self) -> Targets: ...
     @property

@@ -67,7 +67,10 @@ class Stacked:
         self.network, self.chain = network, chain
 
     def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor:
-        return _through(self.chain, p, x.expand(p.rows, *x.shape) if shared else x, None)
+        return self._outputs(p, x.expand(p.rows, *x.shape) if shared else x, None)
+
+    def _outputs(self, p: Params, x: Tensor, into: tuple[Tensor, Params] | None) -> Tensor:
+        return self.network.call.layout.with_both_classes(_through(self.chain, p, x, into))
 
     def loss_and_grad(
         self, p: Params, x: Tensor, y: Tensor, shared: bool, weights: Tensor | None
@@ -97,7 +100,7 @@ class Stacked:
         with torch.enable_grad():
             # A tensor that every layer depends on: autograd does not differentiate the parameters themselves.
             token = p.matrix.new_zeros((), requires_grad=True)
-            losses = self.network.criterion_of(_through(self.chain, p, x, (token, into)), y)
+            losses = self.network.criterion_of(self._outputs(p, x, (token, into)), y)
             total = losses.mean(dim=1) if weights is None else (losses * weights).sum(dim=1)
             torch.autograd.grad(total.sum(), token, allow_unused=True)
         return total.detach()

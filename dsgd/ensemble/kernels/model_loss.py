@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.kernels.arguments import Call, trimmed
-from dsgd.ensemble.kernels.criteria import IGNORED, Targets, hits_of
+from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, Targets, hits_of
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
@@ -64,7 +64,9 @@ class ModelLoss:
         loss, logits = self.returned(call, module, x, y)
         hits = None
         if self.predicts and logits is not None and not torch.is_grad_enabled():
-            hits = hits_of("cross_entropy", self.targets, logits, self.predicted(y))
+            hits = hits_of(
+                BINARY if self.targets == "numbers" else "cross_entropy", self.targets, logits, self.predicted(y)
+            )
         losses = loss.to(x.dtype).expand(len(x))
         return torch.stack([losses, torch.zeros_like(losses) if hits is None else hits.to(x.dtype)], dim=1)
 
@@ -80,9 +82,10 @@ class ModelLoss:
             # A mean over no token is NaN, and so are its gradients. Such a pass gets one label, and counts for nothing.
             counts, second = (self.predicted(y) != IGNORED).any(), torch.arange(y.shape[1], device=y.device) == 1
             labels = labels.where(counts | ~second, 0)
-        named["labels"] = labels
+        shape = call.layout.label_shape
+        named["labels"] = labels.reshape(len(y), *shape) if len(shape) > 1 else labels
         loss, logits = _loss_in(module(*ordered, **(trimmed(named) if call.trims else named)))
-        return loss if counts is None else loss * counts, logits
+        return loss if counts is None else loss * counts, None if logits is None else call.layout(logits, len(x))
 
     def _unpacked(self, packed: Tensor) -> tuple[Tensor, Tensor]:
         """Return inputs and labels. A pass that only moves statistics or compares modules has none, and gets zeros."""

@@ -181,7 +181,7 @@ def examples_at_once(network: Network, split: Split) -> int:
     if network.model_loss and network.model_loss.together:
         return network.model_loss.together
     labels = min(EXAMPLES_AT_ONCE, max(LEAST_EXAMPLES, EXAMPLES_TIMES_NUMBERS // network.size))
-    return texts_at_once(network, split.y, labels // split.y.shape[1]) if network.targets == "positions" else labels
+    return texts_at_once(network, split.y, max(1, labels // network.cost_of(split.y)))
 
 
 def texts_at_once(network: Network, y: Tensor, most: int) -> int:

@@ -73,7 +73,7 @@ class TrainingLoss:
     def block(self) -> int:
         """Return the number of points that are differentiated together."""
         examples = min(examples_at_once(self.network, self.sets[0]), max(len(one.y) for one in self.sets))
-        labels = examples * (self.sets[0].y.shape[1] if self.network.targets == "positions" else 1)
+        labels = examples * self.network.cost_of(self.sets[0].y)
         most = min(EXAMPLES_AT_ONCE // labels, NUMBERS_AT_ONCE // self.network.size)
         return max(1, texts_at_once(self.network, self.sets[0].y, most * examples) // examples)
 

@@ -125,6 +125,7 @@ def _train(
     given = {one.name: getattr(started, one.name) for one in fields(started)}
     # The kernels are idle, but the engine still acts on the real way.
     given |= {"way": real.way, "random": real.random, "real_size": real.layout.d, "real_input_size": inputs}
+    given |= {"real_cost": real.cost_of(torch.empty(0, math.prod(real.call.layout.label_shape)))}
     given |= {"buffers": Layout((BUFFERS,), ((buffers,),))} if buffers else {}
     given |= {"criterion": lambda outputs, y: outputs[..., 0]} if real.targets == "positions" else {}
     network = IdleNetwork(**given, note=ledger.note, positions=data.train.y.shape[1:])
@@ -167,7 +168,7 @@ def _measure(run: Run, simulation: Simulation, world: World, ledger: _Ledger) ->
     positions = simulation.data.train.y.shape[1:]
     # Further examples would only repeat the largest batch of an evaluation, which depends on the real inputs.
     at_once = max(Split(part.x, part.y).at_once(EXAMPLES_AT_ONCE) for part in (data.train, data.test))
-    examples = max(1, at_once // math.prod(positions))
+    examples = max(1, at_once // simulation.network.cost_of(simulation.data.train.y))
 
     def measure(metric: Metric) -> None:
         snapshot = snapshot_for(metric, simulation, world)

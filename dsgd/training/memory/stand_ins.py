@@ -199,6 +199,7 @@ class IdleNetwork(Network):
     positions: tuple[int, ...] = ()
     real_size: int = 0
     real_input_size: int = 1
+    real_cost: int = 1
     graphs: WeakKeyDictionary[object, int] = field(default_factory=WeakKeyDictionary, repr=False)  # their examples
 
     @property
@@ -207,6 +208,9 @@ class IdleNetwork(Network):
 
     def input_size(self, x: Tensor) -> int:
         return self.real_input_size
+
+    def cost_of(self, y: Tensor) -> int:
+        return self.real_cost
 
     def dtype_of(self, name: str) -> torch.dtype:
         return self.module.get_buffer(name).dtype

@@ -7,7 +7,8 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from dsgd.ensemble.kernels.criteria import IGNORED, OF_MODEL, cross_entropy, is_fixed, losses_of
+from dsgd.data.conversion.labels import SUM_TOLERANCE
+from dsgd.ensemble.kernels.criteria import IGNORED, OF_MODEL, cross_entropy, is_fixed, losses_of, threshold_of
 from dsgd.errors import KnobError, bad_value, check_below_one
 
 if TYPE_CHECKING:
@@ -88,8 +89,15 @@ class TorchLoss:
         """True for the losses that are known to have no kink."""
         return any(word in self.of.lower() for word in ("entropy", "mse", "bce", "nll"))
 
-    def __call__(self, outputs: Tensor, y: Tensor) -> Tensor:
-        batch = outputs.flatten(0, -2), y.flatten(0, outputs.dim() - 2)
+    @property
+    def decision_threshold(self) -> float | None:
+        """Return 0 for a binary loss of logits, 0.5 for one of probabilities, and else None."""
+        return 0.0 if self.of in OF_LOGITS else 0.5 if self.of in OF_PROBABILITIES else None
+
+    def __call__(self, outputs: Tensor, y: Tensor, label_shape: tuple[int, ...] = ()) -> Tensor:
+        batch = [outputs.flatten(0, -2), y.flatten(0, outputs.dim() - 2)]
+        if label_shape:  # a weight per channel broadcasts against these axes
+            batch = [one.unflatten(1, label_shape) for one in batch]
         if hasattr(self.function, "reduction"):
             each = deepcopy(self.function).to(outputs.device, outputs.dtype)
             each.reduction = "none"
@@ -99,15 +107,56 @@ class TorchLoss:
         return losses.reshape(*outputs.shape[:-1], -1).mean(dim=-1)
 
 
+@dataclass(frozen=True)
+class _AdaptedLoss:
+    """A loss that gets outputs and labels as torch's losses expect them: it undoes `OutputLayout`.
+
+    Args:
+        loss: The run's loss.
+        decision_threshold: That of a binary loss if the labels are 0 and 1; else None, and they have no accuracy.
+        two_classes: True if one output was turned into two, and labels are classes.
+        label_shape: The shape of a label that is numbers with several axes.
+    """
+
+    loss: OwnLoss
+    decision_threshold: float | None
+    two_classes: bool
+    label_shape: tuple[int, ...]
+
+    @property
+    def capturable(self) -> bool:
+        return is_fixed(self.loss)
+
+    def __call__(self, outputs: Tensor, y: Tensor) -> Tensor:
+        if self.two_classes and self.decision_threshold is not None:
+            # For a model with two logits of its own, their difference is the one logit.
+            outputs = outputs[..., 1:] - (outputs[..., :1] - self.decision_threshold)
+            return self.loss(outputs, y[..., 1:] if y.is_floating_point() else y[..., None].to(outputs.dtype))
+        return self.loss(outputs, y, self.label_shape) if isinstance(self.loss, TorchLoss) else self.loss(outputs, y)
+
+
 Loss = OfTask | OwnLoss
 
 OF_CLASSES = ("CrossEntropyLoss", "cross_entropy")
+OF_LOGITS = (
+    "BCEWithLogitsLoss",
+    "binary_cross_entropy_with_logits",
+    "MultiLabelSoftMarginLoss",
+    "multilabel_soft_margin_loss",
+)
+OF_PROBABILITIES = ("BCELoss", "binary_cross_entropy")
 LOSSES: dict[str, type[Any]] = {"of_task": OfTask, "of_model": OfModel, "label_smoothing": LabelSmoothing}
 
 
 def criterion(loss: Loss, data: DataSet) -> str | Criterion:
     """Return the loss with which a network is trained on these data."""
-    return data.criterion if isinstance(loss, OfTask) else OF_MODEL if isinstance(loss, OfModel) else loss
+    if isinstance(loss, OfTask | OfModel):
+        return data.criterion if isinstance(loss, OfTask) else OF_MODEL
+    threshold, numbers = threshold_of(loss), data.targets == "numbers"
+    shape = data.label_shape if numbers else ()
+    if threshold is None and not shape:
+        return loss
+    return _AdaptedLoss(loss, threshold if data.is_binary else None, not numbers, shape)
 
 
 def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
@@ -124,8 +173,14 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
             raise bad_value("loss", OF_MODEL, "another: the model would not get the labels that an augmentation blends")
         return
     of_classes = isinstance(loss, LabelSmoothing) or (isinstance(loss, TorchLoss) and name in OF_CLASSES)
-    if of_classes and data.criterion != "cross_entropy":
-        raise bad_value("loss", name, f"of_task: these data have the loss {data.criterion}, no cross-entropy")
+    # Torch also takes a probability for each class and pixel, (classes, height, width).
+    soft_masks = isinstance(loss, TorchLoss) and data.targets == "numbers" and data.label_shape
+    if of_classes and data.criterion != "cross_entropy" and not (soft_masks and _sum_to_one(data)):
+        raise bad_value(
+            "loss",
+            name,
+            f"of_task: these data have the loss {data.criterion}, no cross-entropy; classes must be integers",
+        )
     if isinstance(loss, TorchLoss):
         _warn_of_padding(loss, data)
     outputs, labels = torch.zeros(2, 3, data.outputs), {}
@@ -135,7 +190,7 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
         labels["labels of the same shape, as mixup, soft labels and regression have them"] = outputs.softmax(dim=-1)
     for kind, y in labels.items():
         try:
-            given = tuple(getattr(loss(outputs, y), "shape", ()))
+            given = tuple(getattr(losses_of(criterion(loss, data), "classes", outputs, y), "shape", ()))
         except (RuntimeError, IndexError, ValueError) as error:
             if not (isinstance(loss, TorchLoss) or y.is_floating_point()):
                 raise  # a fault in the user's own code, whose file and line say more
@@ -144,6 +199,10 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
         if given != (2, 3):
             wanted = "(2, 3), a number for each example"
             raise KnobError("loss", f"got {name} with results of shape {given}; expected {wanted}")
+
+
+def _sum_to_one(data: DataSet) -> bool:
+    return bool((abs(data.train.y[0].reshape(data.label_shape).sum(axis=0) - 1) < SUM_TOLERANCE).all())
 
 
 def _warn_of_padding(loss: TorchLoss, data: DataSet) -> None:

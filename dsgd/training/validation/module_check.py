@@ -14,7 +14,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.kernels import Network, permitted, proposed
 from dsgd.ensemble.kernels.batch_norm import keeping
 from dsgd.ensemble.kernels.check import EXAMPLES, verdict_of
-from dsgd.ensemble.kernels.criteria import OF_MODEL
+from dsgd.ensemble.kernels.criteria import OF_MODEL, threshold_of
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.trial import Examples
 from dsgd.ensemble.modules.modes import start_training
@@ -25,10 +25,11 @@ from dsgd.ensemble.modules.verdict import listed
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
 from dsgd.models.model import ModelTraits, is_users
-from dsgd.models.own import sharing
+from dsgd.models.own import Own, sharing
 from dsgd.training.recipe import losses
 from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
+from dsgd.training.validation.own_loss import chosen_loss, may_have_own_loss
 from dsgd.training.validation.trial_passes import model_loss_of, with_known_loss, without_padding
 
 if TYPE_CHECKING:
@@ -55,12 +56,15 @@ def in_type(module: nn.Module, dtype: torch.dtype) -> nn.Module:
     return module if dtype in {leaf.dtype for leaf in module.parameters()} else module.float()
 
 
-def proposed_for(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> Network:
-    """Create the network of a run's module, with the way of the fixed rule."""
+def proposed_for(
+    run: Run, data: DataSet, module: nn.Module, real: RealModule | None, loss: losses.Loss | None = None
+) -> Network:
+    """Create the network of a run's module, with the way of the fixed rule; by default with the `chosen_loss`."""
     import torch
 
-    criterion, x = losses.criterion(run.loss, data), torch.empty(0, *data.train.shape)
-    network = replace(proposed(module, criterion, x, data.call(module), data.targets), real=real)
+    criterion = losses.criterion(loss or chosen_loss(run, data, module, real), data)
+    x, call = torch.empty(0, *data.train.shape), data.call(module, threshold_of(criterion))
+    network = replace(proposed(module, criterion, x, call, data.targets), real=real)
     sizes = [size for size in (run.batch_size, run.micro_batch_size) if isinstance(size, int) and size]
     network = replace(network, pass_size=min(sizes, default=0))
     own = model_loss_of(data) if criterion == OF_MODEL else None
@@ -153,6 +157,18 @@ def check_of(run: Run) -> Check | None:
     return Check(run.checks.numbers) if run.checks.numbers else None
 
 
+def replaces_loss(run: Run) -> bool:
+    """Return True if the run names no loss, and trains on its model's own."""
+    module = run.model.module if isinstance(run.model, Own) else None
+    if (
+        run.checks.loss is None
+        and isinstance(run.loss, losses.OfTask)
+        and (module is None or may_have_own_loss(run, module))
+    ):
+        check_of(run)  # which builds the module, and compares
+    return bool(run.checks.loss and run.checks.loss.takes_own)
+
+
 def _numbers(run: Run) -> tuple[float, ...]:
     import torch
 
@@ -161,7 +177,10 @@ def _numbers(run: Run) -> tuple[float, ...]:
         with filtered_warnings("ignore"):  # the run itself will show them
             module = in_type(Scratch().start(sharing(run.model), data, run.seed), like.dtype)
             start_training(module)
-            plain = Plain(network := proposed_for(run, data, module, real_module(run, module)))
+            network = proposed_for(run, data, module, real_module(run, module))
+            if (found := run.checks.loss) and found.takes_own and not found.only_own:
+                network = proposed_for(run, data, module, network.real, run.loss)  # the numbers that folders store
+            plain = Plain(network)
             row = row_of(trained(module), plain.network.layout, like)
             x, y = _batches(data, network, min(EXAMPLES, _size(run, data)), like)[0]
             outside = numbers_outside(plain.real.start)

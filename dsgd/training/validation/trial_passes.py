@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd.ensemble.kernels.arguments import MASK, naming_failures
-from dsgd.ensemble.kernels.criteria import IGNORED, losses_of
+from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, losses_of
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.model_loss import ModelLoss
 from dsgd.errors import KnobError, bad_value
@@ -47,14 +47,18 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     import torch
 
     first = torch.from_numpy(data.train.y[:LOOKED_AT])
-    counts = network.tokens_in(first) if data.targets == "positions" else torch.ones(len(first))
-    order = [i for i in counts.argsort(stable=True).tolist() if counts[i]] or [0]
-    x, y = _examples(data, [order[0], order[len(order) // 2], order[-1]], like)
-    loss, logits = _returned(network, own, x, y)
+    x, y = trial_examples(data, network, like)
+    loss, logits = returned(network, own, x, y)
     examples = y.shape[:-1] if data.targets == "soft" else y.shape
     predicts = (
         logits is not None and data.targets != "numbers" and logits.shape[:-1] == examples and logits.shape[-1] > 1
     )
+    if logits is not None and data.targets == "numbers" and logits.shape == y.shape and data.is_binary:
+        # Outputs that the model regresses on 0 and 1 are no logits.
+        binary, squared = (
+            losses_of(one, "numbers", logits.float(), y).mean() for one in (BINARY, "mean_squared_error")
+        )
+        predicts = bool((binary - loss).abs() < (squared - loss).abs())
     if logits is not None and predicts and data.targets == "positions":
         own = _with_shift(own, loss, logits, y, already=_follow_inputs(data, 1) and not data.shifted)
     elif own.causal and logits is not None and logits.dim() == 3 and logits.shape[1] > y.shape[1]:
@@ -68,17 +72,33 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     return replace(network, model_loss=known, by_token=network.by_token if by_token is None else by_token)
 
 
+def trial_examples(data: DataSet, network: Network, like: Tensor) -> tuple[Tensor, Tensor]:
+    """Return three training examples: those with the fewest, a middling number and the most counted labels."""
+    import torch
+
+    first = torch.from_numpy(data.train.y[:LOOKED_AT])
+    counts = network.tokens_in(first) if data.targets == "positions" else torch.ones(len(first))
+    order = [i for i in counts.argsort(stable=True).tolist() if counts[i]] or [0]
+    return _examples(data, [order[0], order[len(order) // 2], order[-1]], like)
+
+
 def _follow_inputs(data: DataSet, ahead: int) -> bool:
     """True if every counted label is the input token so many positions ahead."""
-    if data.targets != "positions":
-        return False
+    return share_of_inputs(data, ahead) == 1
+
+
+def share_of_inputs(data: DataSet, ahead: int) -> float:
+    """Return the fraction of the counted labels that are the input token so many positions ahead."""
+    if data.targets != "positions" or data.label_shape:
+        return 0.0
     x, y = data.train.x[:LOOKED_AT], data.train.y[:LOOKED_AT]
     if data.arguments:
         x = _argument(data, x, "input_ids" if "input_ids" in _names(data) else data.arguments[0].name)
     if x.shape != y.shape:
-        return False
+        return 0.0
     labels = y[:, : y.shape[1] - ahead]
-    return bool(((x[:, ahead:] == labels) | (labels == IGNORED)).all())
+    same = (x[:, ahead:] == labels)[labels != IGNORED]
+    return float(same.mean()) if same.size else 1.0
 
 
 def _with_shift(own: ModelLoss, loss: Tensor, logits: Tensor, y: Tensor, already: bool) -> ModelLoss:
@@ -126,14 +146,14 @@ def _weighs_tokens(network: Network, own: ModelLoss, loss: Tensor, x: Tensor, y:
     import torch
 
     try:
-        each = torch.stack([_returned(network, own, x[i : i + 1], y[i : i + 1])[0] for i in range(len(x))]).double()
+        each = torch.stack([returned(network, own, x[i : i + 1], y[i : i + 1])[0] for i in range(len(x))]).double()
     except KnobError:  # such as a loss that compares the examples of a batch
         return None
     gaps = {False: abs(float(each.mean() - loss))}
     if own.targets == "positions":
         counts = (own.predicted(y) != IGNORED).sum(dim=1).double()
         gaps[True] = abs(float(each @ counts / counts.sum().clamp(min=1) - loss))
-    allowed = _tolerance(network.module) * abs(float(loss))
+    allowed = tolerance(network.module) * abs(float(loss))
     # Where rounding hides the difference, tokens win: that is the mean of torch and Hugging Face.
     by_token = gaps.get(True, math.inf) <= max(gaps[False], allowed / 100)
     return by_token if gaps[by_token] <= allowed else None
@@ -160,14 +180,14 @@ def without_padding(run: Run, data: DataSet, network: Network, like: Tensor) -> 
     trimming = replace(network, call=replace(network.call, trims=True))
     x, y = _examples(data, lengths[0].argsort(kind="stable")[:2].tolist(), like)
     try:
-        found, wanted = (_evaluated(one, one.inputs(x, y)) for one in (trimming, network))
+        found, wanted = (evaluated(one, one.inputs(x, y)) for one in (trimming, network))
     except KnobError:
         return network
     if network.model_loss:
         found, wanted = found[:, 0], wanted[:, 0]
     elif data.targets == "positions":
         wanted = wanted[:, : found.shape[1]]
-    same = found.shape == wanted.shape and (found - wanted).norm() <= _tolerance(network.module) * wanted.norm()
+    same = found.shape == wanted.shape and (found - wanted).norm() <= tolerance(network.module) * wanted.norm()
     return trimming if same else network
 
 
@@ -188,18 +208,18 @@ def _examples(data: DataSet, chosen: list[int], like: Tensor) -> tuple[Tensor, T
     return torch.from_numpy(x).to(like), torch.from_numpy(y).to(like.device)
 
 
-def _tolerance(module: nn.Module) -> float:
+def tolerance(module: nn.Module) -> float:
     return SAME_IN_16_BITS if any(leaf.element_size() < 4 for leaf in module.parameters()) else SAME
 
 
-def _evaluated(network: Network, x: Tensor) -> Tensor:
+def evaluated(network: Network, x: Tensor) -> Tensor:
     """Return the outputs in evaluation mode, with the initial weights."""
     assert network.real is not None
     with drawing(0, x.device), naming_failures(network.module, x):
         return network.real.evaluate(network.outputs, x).float()
 
 
-def _returned(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> tuple[Tensor, Tensor | None]:
+def returned(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> tuple[Tensor, Tensor | None]:
     """Return the module's own loss and its logits in evaluation mode, with the initial weights."""
     assert network.real is not None
     y = y.to(x.dtype) if y.is_floating_point() else y

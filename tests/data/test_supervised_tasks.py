@@ -1,0 +1,230 @@
+"""Segmentation, autoencoders, forecasts, one logit and multi-label tasks train as in a plain PyTorch loop."""
+
+from dataclasses import dataclass
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+from torch.nn import functional
+
+import dsgd
+from dsgd.data import Arrays, Dirichlet, from_hugging_face, from_torch
+from dsgd.errors import UserError
+from dsgd.training.validation.fit import sampler_of
+from tests.helpers.supervised import UNet, beside_plain_loop
+
+SEEDED = torch.Generator().manual_seed(0)
+IMAGES, X = torch.randn(16, 2, 4, 6, generator=SEEDED), torch.randn(16, 5, generator=SEEDED)
+MASKS, BINARY = (IMAGES > 0).sum(dim=1), (IMAGES > 0).float()
+VOID = MASKS.masked_fill(
+    IMAGES[:, 0] > torch.linspace(-9, 2, 16)[:, None, None].clamp(min=-1).index_fill(0, torch.tensor(0), -9), -100
+)
+TAGS, YES = (X[:, :3] > 0).float(), (X[:, 0] > 0).long()
+BCE, CE, MSE = nn.BCEWithLogitsLoss(), nn.CrossEntropyLoss(), nn.MSELoss()
+WEIGHTED = nn.BCEWithLogitsLoss(pos_weight=torch.tensor([1.0, 3.0]).view(2, 1, 1))
+
+
+class Then(nn.Module):
+    def __init__(self, method, *arguments):
+        super().__init__()
+        self.method, self.arguments = method, arguments
+
+    def forward(self, x):
+        return getattr(x, self.method)(*self.arguments)
+
+
+def conv(outputs, *more, layer=nn.Conv2d):
+    return nn.Sequential(layer(2, 3, 3, padding=1), nn.Tanh(), layer(3, outputs, 1), *more)
+
+
+def mlp(outputs, *more):
+    return nn.Sequential(nn.Linear(5, 4), nn.Tanh(), nn.Linear(4, outputs), *more)
+
+
+def pairs(x, y):
+    return [*zip(x, y, strict=True)]
+
+
+def alike(loss):
+    return lambda outputs, y: loss(outputs, y.float().view_as(outputs))
+
+
+def likeliest(outputs, y):
+    return (outputs.argmax(dim=1) == y)[y != -100]
+
+
+def above(threshold):
+    return lambda outputs, y: (outputs > threshold) == y.view_as(outputs)
+
+
+@dataclass(frozen=True)
+class Focal:
+    decision_threshold = 0.0
+
+    def __call__(self, outputs, y):
+        each = functional.binary_cross_entropy_with_logits(outputs, y, reduction="none")
+        return ((1 - (-each).exp()).square() * each).mean(dim=-1)
+
+
+# model, inputs, labels, the run's loss, the loop's loss, the loop's right predictions
+TASKS = {
+    "U-Net": (lambda: UNet(2, 3), IMAGES, MASKS, "of_task", CE, likeliest),
+    "void pixels": (lambda: conv(3), IMAGES, VOID, CE, CE, likeliest),
+    "as many classes as rows and columns": (lambda: conv(3), IMAGES[..., :3, :3], MASKS[:, :3, :3], CE, CE, likeliest),
+    "masks of bytes with a channel": (
+        lambda: conv(3),
+        IMAGES,
+        MASKS[:, None].byte(),
+        CE,
+        lambda out, y: CE(out, y[:, 0].long()),
+        lambda out, y: likeliest(out, y[:, 0]),
+    ),
+    "classes last": (
+        lambda: conv(3, Then("movedim", 1, -1)),
+        IMAGES,
+        MASKS,
+        "of_task",
+        lambda out, y: CE(out.movedim(-1, 1), y),
+        lambda out, y: out.argmax(dim=-1) == y,
+    ),
+    "signals": (lambda: conv(3, layer=nn.Conv1d), IMAGES.flatten(2), MASKS.flatten(1), CE, CE, likeliest),
+    "binary masks": (lambda: conv(1), IMAGES, BINARY[:, 0], "of_task", alike(BCE), above(0)),
+    "boolean masks, one logit": (lambda: conv(1), IMAGES, BINARY[:, 0].bool(), BCE, alike(BCE), above(0)),
+    "a weight per channel": (lambda: conv(2), IMAGES, BINARY, WEIGHTED, WEIGHTED, above(0)),
+    "soft masks": (lambda: conv(2), IMAGES, IMAGES.softmax(dim=1), CE, CE, None),
+    "autoencoder": (lambda: conv(2), IMAGES, IMAGES, "of_task", MSE, None),
+    "autoencoder of grey values": (lambda: conv(2), IMAGES, IMAGES.sigmoid(), BCE, BCE, None),
+    "forecast": (lambda: mlp(24, nn.Unflatten(1, (4, 6))), X, IMAGES[:, 0], nn.L1Loss(), nn.L1Loss(), None),
+    "one number, squeezed": (lambda: mlp(1, Then("squeeze")), X, X[:, 0], "of_task", MSE, None),
+    "one logit": (lambda: mlp(1), X, YES, BCE, alike(BCE), above(0)),
+    "one logit, squeezed": (lambda: mlp(1, Then("squeeze")), X, YES.float(), BCE, BCE, above(0)),
+    "one probability": (lambda: mlp(1, nn.Sigmoid()), X, YES, nn.BCELoss(), alike(nn.BCELoss()), above(0.5)),
+    "custom binary loss": (lambda: mlp(1), X, YES, Focal(), lambda out, y: alike(Focal())(out, y).mean(), above(0)),
+    "multi-label": (lambda: mlp(3), X, TAGS, "of_task", BCE, above(0)),
+    "multi-label integers": (lambda: mlp(3), X, TAGS.long(), nn.MultiLabelSoftMarginLoss(), alike(BCE), above(0)),
+    "0 and 1 regressed": (lambda: mlp(3), X, TAGS, MSE, MSE, None),
+}
+
+
+def compared(name, **settings):
+    """Return the gap to the plain loop, dsgd's accuracy, and the accuracy by plain PyTorch."""
+    build, x, y, loss, theirs, right = TASKS[name]
+    torch.manual_seed(1)
+    result, gap = beside_plain_loop(
+        build(), pairs(x, y), lambda model, batch: theirs(model(batch[0]), batch[1]), loss=loss, **settings
+    )
+    wanted = right and right(result.model().cpu()(x), y).float().mean().item()
+    return gap, result.history[-1]["test_accuracy_mean_model"], wanted
+
+
+def run_of(name, **settings):
+    build, x, y, loss, _, _ = TASKS[name]
+    torch.manual_seed(1)
+    usual = {"task": from_torch(pairs(x, y), pairs(x, y)), "model": build(), "loss": loss}
+    return dsgd.Run(**usual | {"n": 4, "batch_size": 2, "steps": 4, "lr": 0.1} | settings)
+
+
+@pytest.mark.parametrize(
+    ("name", "settings"),
+    [
+        *((name, {}) for name in TASKS),
+        ("void pixels", {"read": {"lazy": True}}),
+        ("a weight per channel", {"read": {"lazy": True}}),
+        ("void pixels", {"micro_batch_size": 1}),
+        ("one logit, squeezed", {"micro_batch_size": 1}),
+        ("one logit", {"read": {"labels": "numbers"}}),
+        ("one logit", {"plain": True}),
+        pytest.param("U-Net", {"backend": {"name": "processes", "actors": 2}}, marks=pytest.mark.thorough),
+    ],
+    ids=str,
+)
+def test_weights_loss_and_accuracy_are_those_of_a_plain_loop(name, settings):
+    gap, accuracy, wanted = compared(name, **settings)
+    assert gap < 1e-5
+    assert accuracy == pytest.approx(wanted, abs=1e-6)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["U-Net", "autoencoder", "one logit", "multi-label"])
+def test_the_equivalence_has_an_answer(name):
+    run = run_of(name)
+    (arm,) = dsgd.equivalence(run, seeds=1, points=1, examples=16, progress=False).arms.values()
+    _, x, y, _, theirs, _ = TASKS[name]
+    assert arm.values["test_loss_dsgd"].estimate == pytest.approx(
+        theirs(dsgd.train(run).model()(x), y).item(), rel=1e-4
+    )
+    assert arm.values["share"].estimate is not None
+    assert arm.values["sharpness_dsgd"].estimate > 0
+
+
+def test_one_logit_keeps_the_fast_kernels_and_the_metrics_of_classes():
+    result = dsgd.train(run_of("one logit", metrics=["class_accuracy"], augment=["mixup"], steps=20))
+    right = ((result.model()(X)[:, 0] > 0) == YES).float()
+    assert result.kernels == "stacked"
+    assert result.history[-1]["class_accuracies_mean_model"] == pytest.approx(
+        [right[k == YES].mean().item() for k in (0, 1)]
+    )
+
+
+@pytest.mark.parametrize("columns", [1, 3])
+def test_binary_labels_have_non_iid_partitions(columns):
+    x = torch.randn(400, 5, generator=torch.Generator().manual_seed(1))
+    items = pairs(x, (x[:, :columns] > 0.7).float())
+    data = from_torch(items, items, labels="binary")
+
+    def skew(alpha):
+        shards = sampler_of(dsgd.Run(task=dsgd.Task(data, Dirichlet(alpha)), n=4, batch_size=2), data.load()).shards
+        return np.std([data.load().train.y[shard].mean(axis=0) for shard in shards], axis=0).mean()
+
+    assert skew(0.2) > 4 * skew(1000)
+
+
+def test_files_and_tables_give_the_masks_of_torch_data(tmp_path):
+    np.savez(file := tmp_path / "a.npz", x=IMAGES, y=MASKS)
+    table = {"image": [*IMAGES.numpy()], "label": [*MASKS.numpy()]}
+    wanted = dsgd.train(run_of("U-Net")).history[-1]
+    for task in Arrays(*[f"{file}:x", f"{file}:y"] * 2), from_hugging_face({"train": table, "test": table}):
+        result = dsgd.train(run_of("U-Net", task=task))
+        assert result.history[-1] == wanted
+        assert "3 classes at 4 x 6 positions" in result.data
+
+
+def test_shape_and_kind_of_labels_identify_the_data():
+    read = [(BINARY, "binary"), (BINARY, "numbers"), (BINARY.flatten(1), "binary"), (BINARY.flatten(1), "numbers")]
+    for lazy in (False, True):
+        assert len({from_torch(*[pairs(X, y)] * 2, labels=kind, lazy=lazy).sha256 for y, kind in read}) == 4
+
+
+@pytest.mark.parametrize(
+    ("name", "settings", "words"),
+    [
+        ("U-Net", {"augment": ["flip"]}, "would not move with the pixels"),
+        ("autoencoder", {"augment": ["crop"]}, "would not move with the pixels"),
+        ("U-Net", {"model": conv(2)}, r"\(2, 2, 4, 6\) for 2 examples; expected \(2, 3, 4, 6\)"),
+        ("U-Net", {"loss": BCE}, "BCEWithLogitsLoss, which fails"),
+        ("forecast", {"model": mlp(24, nn.Unflatten(1, (6, 4)))}, r"expected \(2, 4, 6\)"),
+        ("binary masks", {"model": conv(2)}, "labels='positions'"),
+        ("binary masks", {"loss": CE}, "must be integers"),
+        ("one logit", {"loss": "of_task"}, "BCEWithLogitsLoss"),
+        ("one logit", {"model": mlp(3)}, r"shape \(2, 3\)"),
+        ("one probability", {"metrics": ["uncertainty"]}, "expected logits"),
+        ("one probability", {"model": mlp(2, nn.Sigmoid())}, "several outputs"),
+    ],
+)
+def test_mismatches_are_refused_with_a_remedy(name, settings, words):
+    with pytest.raises(UserError, match=words):
+        dsgd.train(run_of(name, **settings))
+
+
+@pytest.mark.parametrize(
+    ("name", "settings", "words"),
+    [
+        ("multi-label", {"model": mlp(3, nn.Sigmoid())}, "BCELoss"),
+        ("U-Net", {"augment": [torch.tanh]}, "changes inputs only"),
+        ("signals", {"model": conv(24, layer=nn.Conv1d)}, "last axis for the classes"),
+    ],
+)
+def test_likely_mistakes_warn(name, settings, words):
+    with pytest.warns(UserWarning, match=words):
+        dsgd.train(run_of(name, **settings))

@@ -81,8 +81,16 @@ def test_the_run_takes_the_right_loss_and_reports_a_difference(model, rows, sett
     assert [said in str(one.message) for one in caught] == [True] * bool(said)
 
 
-def test_a_function_that_builds_the_module_is_compared_too_and_workers_get_the_choice():
-    run = dsgd.Run(task=from_torch(REVERSED, REVERSED), model=build, n=2, batch_size=4, steps=2)
+@pytest.mark.parametrize("builds", [True, False])
+def test_the_comparison_works_in_float64_and_for_a_function_and_workers_get_the_choice(builds):
+    run = dsgd.Run(
+        task=from_torch(REVERSED, REVERSED),
+        model=build if builds else Translator(),
+        dtype="float64",
+        n=2,
+        batch_size=4,
+        steps=2,
+    )
     with pytest.warns(UserWarning, match=TAKEN):
         result = dsgd.train(run)
     wanted = own(result.model(), default_collate(REVERSED)).item()

@@ -46,14 +46,17 @@ def chosen_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule | N
     return OfModel() if run.checks.loss and run.checks.loss.takes_own else run.loss
 
 
-def _compare(run: Run, data: DataSet, module: nn.Module, real: RealModule) -> LossComparison:
+def _compare(run: Run, data: DataSet, module: nn.Module, real: RealModule) -> LossComparison | None:
     """Take the module's loss where the task's is surely wrong. Any other difference is left to the user.
 
     Hugging Face's own loss is not always meant: without a `problem_type` it takes soft labels and the numbers of a
-    regression for multi-label classification.
+    regression for multi-label classification. None means that no pass worked, as in a dry run without the GPU.
     """
+    import torch
+
     network = proposed(module, data.criterion, None, data.call(module), data.targets)
-    network, like = replace(network, real=real, by_token=data.by_token), next(iter(real.leaves.values()))
+    network, leaf = replace(network, real=real, by_token=data.by_token), module.get_parameter(network.layout.names[0])
+    like = leaf.new_empty(0, dtype=torch.float64 if leaf.dtype == torch.float64 else torch.float32)
     x, y = trial_passes.trial_examples(data, network, like)
     try:
         outputs = trial_passes.evaluated(network, x)
@@ -78,12 +81,12 @@ def _compare(run: Run, data: DataSet, module: nn.Module, real: RealModule) -> Lo
         tolerance = trial_passes.tolerance(module)
         logits = outputs if logits is None else logits.float()
         reads_labels = logits.shape == outputs.shape and bool((logits - outputs).norm() > tolerance * outputs.norm())
-        if not reads_labels and np.isclose(ours, float(theirs), rtol=tolerance / 10, atol=1e-6, equal_nan=True):
+        if not reads_labels and np.isclose(ours, float(theirs), rtol=tolerance, atol=1e-6, equal_nan=True):
             return LossComparison()
         if not reads_labels and data.targets == "positions" and _expects_other_shift(data, network, like):
             return LossComparison()
     except KnobError:  # it takes `labels` for another purpose, or not labels of this kind
-        return LossComparison()
+        return None if outputs is None else LossComparison()
 
     configs = (getattr(layer, "config", None) for layer in module.modules())
     declares = y.is_floating_point() and any(getattr(config, "problem_type", None) for config in configs)

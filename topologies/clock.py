@@ -31,6 +31,7 @@ from topologies.randomness import generator
 
 Loads = Sequence[tuple[MixingMatrix, float]]
 
+COLLECTIVES = ("multi_hop", "direct")
 BLOCK = 64  # steps whose times are drawn together
 SETTLED = 1024  # steps over which `seconds_a_step` averages, after as many in which delays spread
 
@@ -47,6 +48,7 @@ class Speeds:
         link_bandwidth: The largest rate on a link; one number, or [from, to] (n, n).
         spread: The sigma of a lognormal factor with mean 1 on each step time.
         seed: The seed of these factors.
+        collective: The all-reduce algorithm, `multi_hop` or `direct`.
     """
 
     step_time: np.ndarray
@@ -56,6 +58,7 @@ class Speeds:
     link_bandwidth: float | np.ndarray = np.inf
     spread: float = 0.0
     seed: int = 0
+    collective: str = "multi_hop"
 
     @property
     def n(self) -> int:
@@ -133,17 +136,24 @@ class AllReduce:
 
 
 def all_reduce_seconds(speeds: Speeds, size: float, among: np.ndarray) -> dict[str, float]:
-    """Return the seconds of an all-reduce of `size` bytes over m nodes, by a ring and by halving and doubling.
+    """Return the seconds of an all-reduce of `size` bytes over m nodes, by each algorithm of `speeds.collective`.
 
-    In both each node sends and hears 2 (m - 1) / m of the vector, at the rate of the slowest. The ring takes 2 (m - 1)
-    rounds between neighbours in the nodes' order. The other takes 2 ceil(log2 m), at the distances 1, 2, 4 and so on.
+    Each node sends and receives 2 (m - 1) / m of the vector, at the rate of the slowest. The ring takes 2 (m - 1)
+    rounds between neighbours in the nodes' order. Halving and doubling takes 2 ceil(log2 m), at the distances 1, 2, 4
+    and so on. The direct all-reduce takes 2, as Hivemind's `AllReduceRunner`: all nodes send slice i to node i, which
+    sends the slice's mean back.
     """
     if (m := len(among)) < 2:
         return {"ring": 0.0, "halving_doubling": 0.0}
     slowest = min(speeds.upload[among].min(), speeds.download[among].min())
+    by_link = np.ndim(speeds.latency) or np.ndim(speeds.link_bandwidth)
+    if speeds.collective == "direct":
+        # A node's m - 1 slices share its bandwidth, but each has a link to itself. Of equal links one pair will do.
+        pairs = [among[ends] for ends in np.nonzero(~np.eye(m if by_link else 2, dtype=bool))]
+        rate = np.minimum(slowest / (m - 1), _on(speeds.link_bandwidth, *pairs))
+        return {"direct": 2 * float(np.max(_on(speeds.latency, *pairs) + size / m / rate))}
 
     def seconds(distances: Sequence[int], times: int) -> float:
-        by_link = np.ndim(speeds.latency) or np.ndim(speeds.link_bandwidth)
         partners = [np.roll(among, -distance) if by_link else among for distance in distances]
         waiting = sum(float(np.max(_on(speeds.latency, among, to))) for to in partners) * times
         rate = min(slowest, *(np.min(_on(speeds.link_bandwidth, among, to)) for to in partners))

@@ -24,8 +24,8 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from topologies.arguments import InputError, KnobError, about, bad_value, finite_number, whole_number
-from topologies.clock import Speeds
+from topologies.arguments import InputError, KnobError, about, bad_value, check_name, finite_number, whole_number
+from topologies.clock import COLLECTIVES, Speeds
 from topologies.formats.speed_tables import MATRICES, TEXTS, read_links, read_nodes
 from topologies.randomness import generator
 from topologies.units import RATE, TIME, UNLIMITED, Quantity
@@ -59,6 +59,8 @@ class Custom:
     - `nodes`: a .csv file with a row for each node; its columns step_time, bandwidth, upload and download replace
       these parameters
     - `time_unit`, `rate_unit`: the units of numbers that have none, such as ms and Mbit/s
+    - `collective`: the all-reduce algorithm; `multi_hop` is the faster of ring and halving-doubling, and in `direct`
+      each node averages one slice for all, which takes two latencies
     """
 
     rates = (np.inf, np.inf)  # of upload and download in bytes a second, where no parameter gives them
@@ -75,6 +77,7 @@ class Custom:
     nodes: str | None = None
     time_unit: str | None = None
     rate_unit: str | None = None
+    collective: str = "multi_hop"
 
     def __post_init__(self) -> None:
         for f in fields(self):
@@ -93,6 +96,7 @@ class Custom:
             if not _is_file(given := getattr(self, knob), MATRICES):
                 self._by_link(knob, len(given) if isinstance(given, tuple) else 1)
         self._check_slowness()
+        check_name("collective", self.collective, COLLECTIVES)
 
     def _check_slowness(self) -> None:
         if not 0 <= finite_number("spread", self.spread) <= MOST_SPREAD:
@@ -116,7 +120,7 @@ class Custom:
             self._read_for[n] = self._equal_speeds(n)
         step_time = self._read_for[n].step_time.copy()
         step_time[self._stragglers(n, seed)] *= self.slower
-        return replace(self._read_for[n], step_time=step_time, seed=seed)
+        return replace(self._read_for[n], step_time=step_time, seed=seed, collective=self.collective)
 
     @cached_property
     def _read_for(self) -> dict[int, Speeds]:

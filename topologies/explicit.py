@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import json
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     import numpy.typing as npt
 
 MOST_ENTRIES = 16_000  # nonzero weights that fit into a configuration
+MOST_CHARACTERS = 200_000  # of the annotations that fit beside them
 
 
 @dataclass(frozen=True)
@@ -32,6 +34,7 @@ class Explicit:
 
     The entries are W[rows[k], columns[k]] = weights[k], all others 0. `Explicit.of` creates it from a networkx graph or
     an array. Raise ValueError unless W is connected, and doubly stochastic or, for push-sum, column-stochastic.
+    `annotations` keeps the node names and edge attributes of a networkx graph, as JSON.
 
     >>> import networkx
     >>> Explicit.of(networkx.cycle_graph(4)).n
@@ -42,6 +45,7 @@ class Explicit:
     rows: tuple[int, ...]
     columns: tuple[int, ...]
     weights: tuple[float, ...]
+    annotations: str = field(default="", repr=False, compare=False)
 
     def __post_init__(self) -> None:
         check_size("explicit", self.n)
@@ -61,8 +65,14 @@ class Explicit:
 
         Replicas are numbered in the order of the nodes' names: as numbers if all are whole numbers, else as text.
         """
+        annotations = ""
         if isinstance(given, nx.Graph):
-            graph, _ = NamedEdges.of(given).numbered()
+            edges = NamedEdges.of(given)
+            graph, names = edges.numbered()
+            named = {} if names == tuple(map(str, range(len(names)))) else {"names": names}
+            whole = {**named, "edges": table} if (table := edges.attributes()) else named
+            texts = (json.dumps(kept, separators=(",", ":")) for kept in (whole, named) if kept)
+            annotations = next((text for text in texts if len(text) <= MOST_CHARACTERS), "")
             csr = auto(graph)
         else:
             matrix: Any = given if issparse(given) else np.asarray(given)
@@ -74,8 +84,12 @@ class Explicit:
                 f"got {entries.nnz:,} entries of W; expected at most {MOST_ENTRIES:,}: save the graph to a file, and "
                 "give its path"
             )
-        rows, columns = entries.coords
-        return cls(entries.shape[0], *(tuple(part.tolist()) for part in (rows, columns, entries.data)))
+        rows, columns, weights = (tuple(part.tolist()) for part in (*entries.coords, entries.data))
+        return cls(entries.shape[0], rows, columns, weights, annotations)
+
+    def annotation(self, key: str) -> list[Any]:
+        """Return the nodes' "names", or the table of the attributes of the "edges"; empty if the graph had none."""
+        return json.loads(self.annotations or "{}").get(key, [])
 
     @property
     def period(self) -> int:

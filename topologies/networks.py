@@ -14,20 +14,29 @@ Sources of the named networks:
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from copy import copy
 from dataclasses import dataclass, fields, replace
 from functools import cached_property, partial
 from os import PathLike, fspath
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, Self, cast
 
 import numpy as np
 
 from topologies.arguments import InputError, KnobError, about, bad_value, check_name, finite_number, whole_number
 from topologies.clock import COLLECTIVES, Speeds
-from topologies.formats.speed_tables import MATRICES, TEXTS, read_links, read_nodes
+from topologies.formats import speed_tables
+from topologies.formats.files import named, warn
+from topologies.formats.speed_tables import COLUMNS, MATRICES, SELECT, TEXTS
+from topologies.formats.tables import check_thousands
+from topologies.link_values import MISSING, link_values, with_gaps
+from topologies.node_names import BY_NAME, Matcher, indices, names_of
 from topologies.randomness import generator
+from topologies.schedules import Schedule
 from topologies.units import RATE, TIME, UNLIMITED, Quantity
 
 Value = str | float
@@ -36,6 +45,8 @@ ByLink = Value | tuple[tuple[Value, ...], ...]
 
 BY_NODE = {"step_time": TIME, "bandwidth": RATE, "upload": RATE, "download": RATE}
 BY_LINK = {"latency": TIME, "link_bandwidth": RATE}
+EDGES = "edges"  # in place of a file: the edge attributes of the graph
+ROUND_TRIP = re.compile("rtt|ping|round.?trip", re.I)
 MOST_SPREAD, MOST_SLOWER = 3.0, 1e6
 
 
@@ -50,10 +61,11 @@ class Custom:
     """A network of your own numbers. What you leave out takes no time.
 
     - `step_time`: all that a node computes in a step, both gradients of SAM included; one time, or a list by node
-    - `latency`: the time for one way; one, or a matrix (rows or a file) whose row i and column j is from i to j
+    - `latency`: the time for one way; one, a matrix (rows or a file) whose row i and column j is from i to j, a file
+      with a row per link, or `edges` for the edge attributes of the graph
     - `bandwidth`: each node's rate in each direction, which its messages share; one, or a list by node
     - `upload`, `download`: the same for one direction, in place of `bandwidth`
-    - `link_bandwidth`: the most that one link carries; one rate, or a matrix like `latency`
+    - `link_bandwidth`: the most that one link carries; one rate, or one per link like `latency`
     - `spread`: the sigma of a lognormal factor with mean 1 on each node's time in each step
     - `stragglers`: the share of nodes, drawn by the seed, whose steps are `slower` times as long; or their numbers
     - `nodes`: a .csv file with a row for each node; its columns step_time, bandwidth, upload and download replace
@@ -61,9 +73,14 @@ class Custom:
     - `time_unit`, `rate_unit`: the units of numbers that have none, such as ms and Mbit/s
     - `collective`: the all-reduce algorithm; `multi_hop` is the faster of ring and halving-doubling, and in `direct`
       each node averages one slice for all, which takes two latencies
+    - `latency_column`, `bandwidth_column`: the column or edge attribute with `latency` and with `link_bandwidth`
+    - `round_trip`: `latency` holds round-trip times, such as pings, which are halved
+    - `names`: the name of each node in these files, in place of the graph's names; it selects from a larger file
+    - `legacy`: read files as dsgd 0.3 did, which ignored the names around a matrix and read 1.000 as 1
     """
 
     rates = (np.inf, np.inf)  # of upload and download in bytes a second, where no parameter gives them
+    _graph = cast("Schedule | None", None)
 
     step_time: ByNode | None = None
     latency: ByLink = "0 s"
@@ -78,6 +95,11 @@ class Custom:
     time_unit: str | None = None
     rate_unit: str | None = None
     collective: str = "multi_hop"
+    latency_column: str | None = None
+    bandwidth_column: str | None = None
+    round_trip: bool = False
+    names: tuple[str | int, ...] = ()
+    legacy: bool = False
 
     def __post_init__(self) -> None:
         for f in fields(self):
@@ -93,8 +115,13 @@ class Custom:
             if (given := getattr(self, knob)) is not None:
                 self._by_node(knob, len(given) if isinstance(given, tuple) else 1)
         for knob in BY_LINK:
-            if not _is_file(given := getattr(self, knob), MATRICES):
-                self._by_link(knob, len(given) if isinstance(given, tuple) else 1)
+            if not _is_file(given := getattr(self, knob), MATRICES) and given != EDGES:
+                self._by_link(knob, Matcher(len(given) if isinstance(given, tuple) else 1, ()), [])
+        for knob in ("round_trip", "legacy"):
+            if not isinstance(getattr(self, knob), bool):
+                raise bad_value(knob, getattr(self, knob), "true or false")
+        if not isinstance(self.names, tuple) or len({*map(str, self.names)}) < len(self.names):
+            raise bad_value("names", self.names, "a list with a different name for each node")
         self._check_slowness()
         check_name("collective", self.collective, COLLECTIVES)
 
@@ -111,25 +138,69 @@ class Custom:
 
     def files(self) -> tuple[Path, ...]:
         """Return the tables that the network reads."""
-        named = self.nodes, self.latency, self.link_bandwidth
-        return tuple(Path(str(one)) for one in named if _is_file(one, MATRICES))
+        given = self.nodes, self.latency, self.link_bandwidth
+        return tuple(Path(str(one)) for one in given if _is_file(one, MATRICES))
+
+    @property
+    def reads_nodes(self) -> bool:
+        """Return True if the numbers depend on the graph's node names or edge attributes."""
+        return bool(self.files()) or EDGES in (self.latency, self.link_bandwidth)
+
+    def on(self, graph: Schedule) -> Self:
+        """Return an equal network that matches its files with this graph's nodes. A run calls this itself."""
+        if not self.reads_nodes:
+            return self
+        bound = copy(self)
+        vars(bound).update(_graph=graph, _read_for=self._read_for)
+        return bound
+
+    def summary(self, graph: Schedule | None = None) -> str:
+        """Return one line on the files that were read, and on speeds in the graph that were not; empty without any."""
+        if (graph := graph or self._graph) is None:
+            return ""
+        notes = [*self.on(graph)._reading(graph.n)[1]]
+        with suppress(InputError):
+            heads = speed_tables.edge_rows(graph)[0][0]
+            for knob, (_, usual) in COLUMNS.items():
+                if not np.ndim(getattr(self.on(graph).speeds(graph.n), knob)) and (
+                    unused := [*filter(usual.search, heads)]
+                ):
+                    notes.append(f"the graph's {unused[0]!r} is not used (set network.{knob}={EDGES})")
+        return "; ".join(notes)
 
     def speeds(self, n: int, seed: int = 0) -> Speeds:
         """Return the numbers for n nodes. Raise KnobError for a list or a table of another size, or a wrong file."""
-        if n not in self._read_for:
-            self._read_for[n] = self._equal_speeds(n)
-        step_time = self._read_for[n].step_time.copy()
+        equal = self._reading(n)[0]
+        step_time = equal.step_time.copy()
         step_time[self._stragglers(n, seed)] *= self.slower
-        return replace(self._read_for[n], step_time=step_time, seed=seed, collective=self.collective)
+        return replace(equal, step_time=step_time, seed=seed, collective=self.collective)
 
     @cached_property
-    def _read_for(self) -> dict[int, Speeds]:
-        """Return the numbers by n. They go with the network to other machines, which need not have its files."""
+    def _read_for(self) -> dict[object, tuple[Speeds, list[str]]]:
+        """Return the readings so far. They go with the network to other machines, which need not have its files."""
         return {}
 
-    def _equal_speeds(self, n: int) -> Speeds:
-        """Return the numbers without stragglers."""
-        table = self._table(n)
+    def _reading(self, n: int) -> tuple[Speeds, list[str]]:
+        """Return the numbers without stragglers, and a note on each file."""
+        graph = self._graph if self._graph and self._graph.n == n else None
+        if len(names := tuple(map(str, self.names)) or names_of(graph)) not in (0, n):
+            raise KnobError("names", f"got a list of {len(names)}; expected one name for each of the {n} nodes")
+        edges = None
+        for knob in BY_LINK:
+            with about(knob):
+                edges = repr(speed_tables.edge_rows(graph)) if getattr(self, knob) == EDGES else edges
+        if (key := (n, names, edges)) not in self._read_for:
+            notes: list[str] = []
+            self._read_for[key] = self._equal_speeds(Matcher(n, names, bool(self.names), self.legacy), notes), notes
+        return self._read_for[key]
+
+    def _equal_speeds(self, nodes: Matcher, notes: list[str]) -> Speeds:
+        n, table = nodes.n, dict[str, np.ndarray]()
+        if self.nodes is not None:
+            readers = {knob: partial(self._read, kind) for knob, kind in BY_NODE.items()}
+            with about("nodes"):
+                table, note = speed_tables.read_nodes(self.nodes, readers, nodes)
+            notes.append(note)
 
         def first_of(*knobs: str, otherwise: float | None = None) -> np.ndarray:
             for knob in knobs:
@@ -146,7 +217,7 @@ class Custom:
             first_of(way, "bandwidth", otherwise=rate)
             for way, rate in zip(("upload", "download"), self.rates, strict=True)
         )
-        latency, link_bandwidth = (self._by_link(knob, n) for knob in BY_LINK)
+        latency, link_bandwidth = (self._by_link(knob, nodes, notes) for knob in BY_LINK)
         return Speeds(first_of("step_time"), upload, download, latency, link_bandwidth, float(self.spread))
 
     def _stragglers(self, n: int, seed: int) -> list[int]:
@@ -171,45 +242,48 @@ class Custom:
             raise KnobError(knob, f"got a list of {len(given)}; expected one value, or one for each of the {n} nodes")
         return np.array([read(f"{knob}[{node}]", one) for node, one in enumerate(given)])
 
-    def _table(self, n: int) -> dict[str, np.ndarray]:
-        if self.nodes is None:
-            return {}
-        with about("nodes"):
-            table = read_nodes(self.nodes, {knob: partial(self._read, kind) for knob, kind in BY_NODE.items()})
-        if (rows := len(next(iter(table.values())))) != n:
-            raise KnobError("nodes", f"got {rows} rows in {self.nodes}; expected one for each of the {n} nodes")
-        return table
-
-    def _by_link(self, knob: str, n: int) -> float | np.ndarray:
-        given, quantity = getattr(self, knob), BY_LINK[knob]
-        if not (in_file := _is_file(given, MATRICES)) and not isinstance(given, tuple):
-            return self._read(quantity, knob, given)
+    def _by_link(self, knob: str, nodes: Matcher, notes: list[str]) -> float | np.ndarray:
+        given, quantity, n = getattr(self, knob), BY_LINK[knob], nodes.n
+        column, scale = getattr(self, COLUMNS[knob][0]), 0.5 if self.round_trip and quantity is TIME else 1.0
+        if not (in_file := given == EDGES or _is_file(given, MATRICES)) and not isinstance(given, tuple):
+            return scale * self._read(quantity, knob, given)
+        where, rows, decimal_comma = f" in {given}" * in_file, given, False
         with about(knob):
-            rows, where = (read_links(given, n), f" in {given}") if in_file else (given, "")
-        cells = np.array(_square(knob, rows, n, where), dtype=object)
-        off = ~np.eye(n, dtype=bool)  # no message goes from a node to itself, so the diagonal may hold anything
-        found = np.full((n, n), np.inf if quantity.divides else 0.0)
-        if (plain := self._plain_numbers(quantity, cells[off])) is not None:
-            found[off] = plain
-            return found
-        for i, j in zip(*off.nonzero(), strict=True):
-            try:
-                found[i, j] = self._read(quantity, knob, cells[i, j])
-            except InputError as error:
-                got, _, expected = error.sentence.partition("; expected")
-                raise KnobError(knob, f"{got} from node {i} to node {j}{where}; expected{expected}") from None
-        return found
-
-    def _plain_numbers(self, quantity: Quantity, cells: np.ndarray) -> np.ndarray | None:
-        """Convert many cells at once if all are correct numbers without a unit; else return None."""
-        if bool in map(type, cells):
-            return None
-        with suppress(ValueError, TypeError, OverflowError):
-            numbers = cells.astype(np.float64)
-            for extreme in (numbers.min(), numbers.max()):
-                self._read(quantity, "", float(extreme))
-            return numbers * self._read(quantity, "", 1)
-        return None
+            if in_file:
+                rows, decimal_comma = (
+                    speed_tables.edge_rows(self._graph) if given == EDGES else speed_tables.read_rows(given)
+                )
+            with named(Path(given)) if in_file else nullcontext():
+                by_row = speed_tables.link_ends(rows)
+                found = (
+                    speed_tables.table_cells(rows, knob, column) if by_row else speed_tables.matrix_cells(rows, nodes)
+                )
+                if found and decimal_comma and not self.legacy:
+                    check_thousands(found.cells)
+                if found and given == EDGES:  # the graph's own names, even if they are numbers
+                    index = {label: place for place, label in enumerate(found.labels)}
+                    match: Any = [index.get(name, -1) for name in names_of(self._graph) or indices(n)], BY_NAME
+                else:
+                    match = found and (nodes if in_file else Matcher(n, ())).match(given, found.labels, found.size)
+            if not found or not match or (not by_row and found.size < n):
+                got = f"{found.size} x {found.size} values" if found else "no matrix with rows of equal length"
+                wanted = f"{n} x {n}, a row and a column for each of the {n} nodes"
+                hint = SELECT * (found.size > n) if found else "; or a row per link, with the columns source and target"
+                raise KnobError("", f"got {got}{where}; expected {wanted}{hint * in_file}")
+            names, read = nodes.names or indices(n), partial(self._read, quantity, "", unit=found.unit)
+            values, repeated = link_values(found, match[0], read, names, where)
+        values[known := values != MISSING] *= scale
+        if quantity is TIME and not self.round_trip and ROUND_TRIP.search(found.column):
+            warn(f"{given}: {found.column!r} is read as the time for one way; for round trips set round_trip=true")
+        if in_file and known.any():
+            unit = "ms" if quantity is TIME else "Mbit/s"
+            seen = values[known] / quantity.units[unit]
+            facts = [f"{n} of {max(n, found.size)} nodes {match[1]}", f"{len(seen)} of {n * (n - 1)} links"]
+            facts += [f"column {found.column!r}"] * bool(by_row) + ["round trips halved"] * (scale < 1)
+            facts += [f"median of several rows for {repeated} links"] * bool(repeated)
+            notes.append(f"{knob} {seen.min():g} to {seen.max():g} {unit} from {Path(given).name} ({', '.join(facts)})")
+        np.fill_diagonal(values, np.inf if quantity.divides else 0.0)
+        return with_gaps(values, (knob, where, names))
 
 
 @dataclass(frozen=True)
@@ -262,7 +336,9 @@ NETWORKS: dict[str, type[NetworkProfile]] = {
 
 
 def _is_file(given: object, endings: Sequence[str]) -> bool:
-    return isinstance(given, str) and given.lower().endswith(tuple(endings))
+    if not isinstance(given, str) or given in (EDGES, UNLIMITED):
+        return False
+    return given.lower().endswith(tuple(endings)) or os.path.isfile(given)
 
 
 def _hashable(given: Any) -> Any:
@@ -271,15 +347,3 @@ def _hashable(given: Any) -> Any:
     if isinstance(plain, list | tuple):
         return tuple(map(_hashable, plain))
     return UNLIMITED if plain == np.inf else plain  # JSON has no infinity
-
-
-def _square(knob: str, rows: Any, n: int, where: str) -> Any:
-    """Return the rows. Raise KnobError unless they are n rows of n cells."""
-    try:
-        shape = np.array(rows, dtype=object).shape
-    except ValueError:
-        shape = ()
-    if shape != (n, n):
-        given = " x ".join(map(str, shape)) + " values" if len(shape) > 1 else "no matrix with rows of equal length"
-        raise KnobError(knob, f"got {given}{where}; expected {n} x {n}, a row and a column for each of the {n} nodes")
-    return rows

@@ -27,6 +27,7 @@ from topologies.formats.files import (
     named_graph_from_file,
     version,
 )
+from topologies.formats.named_edges import shown
 from topologies.graphs import ALL_GRAPHS, Knob, build_graph, check_knobs
 from topologies.matrices import Identity, Mean, MixingMatrix, Sparse
 from topologies.rounding import with_exact_sums
@@ -99,9 +100,13 @@ class Topology:
         """Return the networkx graph with nodes 0..n-1. It is shared between callers, and therefore frozen."""
         return _graph_object(self)
 
-    def node_names(self) -> tuple[str, ...]:
-        """Return the name of each replica's node in the graph file; without a file, the replicas' numbers."""
-        return _read(self)[1] if is_file_name(self.graph) else tuple(map(str, range(self.n)))
+    def node_names(self, full: bool = False) -> tuple[str, ...]:
+        """Return the name of each replica's node in the graph file; without a file, the replicas' numbers.
+
+        Unless `full`, the names are shortened and escaped for printing.
+        """
+        names = _read(self)[1] if is_file_name(self.graph) else tuple(map(str, range(self.n)))
+        return names if full else tuple(map(shown, names))
 
     def files(self) -> tuple[Path, ...]:
         """Return the files of the graph and of the mixing matrix, if any."""

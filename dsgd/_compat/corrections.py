@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from dsgd._compat.old_tables import reads_differently
 from dsgd.algorithms.outer_step import Slowmo
 from dsgd.algorithms.traits import is_built_in
 from dsgd.data.adapters.custom import Own as OwnData
@@ -84,3 +85,5 @@ def corrections(run: Run) -> Iterator[str]:
         yield LOCAL_STABILITY
     if run.dtype == "float64" and run.task.data.load().float64_digest:
         yield FLOAT64_DATA
+    if run.network_decides and reads_differently(run.network, run.topology):
+        yield "nodes are matched by name"  # not in FAULTS: old_tables.py warns whenever such a folder is read

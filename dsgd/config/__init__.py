@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd._compat.old_tables import recorded_config
 from dsgd._imports import lazy as _lazy
 from dsgd.backends import BACKENDS, Backend
 from dsgd.config.checks import check_run
@@ -21,7 +22,6 @@ from dsgd.config.short_forms import SHORT_KEYS, spelled_out
 from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
 from dsgd.recording.job import BESIDE_RUN as BESIDE_RUN
 from dsgd.recording.job import Config, resolved
-from dsgd.storage.inputs import placed
 from dsgd.storage.run_folder import name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.recipe.learning_rates import Constant
@@ -136,7 +136,7 @@ def content_of(path: Path) -> dict[str, Any]:
     if not isinstance(content, dict):
         found = "an empty file" if content is None else f"{_kind(content)} at the top level"
         refuse(str(path), f"got {found}; expected a mapping with at least a task, such as `task: digits`")
-    return placed(path, content)
+    return recorded_config(path, content)
 
 
 def _kind(value: Any) -> str:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd._compat.known_faults import EarlierResult, read_differently, warn_of_faults
+from dsgd._compat.old_tables import recorded_run
 from dsgd.errors import ConfigError
 from dsgd.recording.best_model import read_best
 from dsgd.recording.checkpointing import Keeping
@@ -43,7 +44,7 @@ def train_into(
     check_trackers(listeners.track)
     if begun := resume and (path / "config.yaml").is_file():
         check_format(path)
-        run = in_unit_of(path, run)
+        run = recorded_run(path, in_unit_of(path, run))
     config = Config(name_like(path.name), run, backend, keeping)
     if begun:
         refuse_another_run(path, run)
@@ -81,6 +82,8 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
     Raises:
         ConfigError: The folder holds no finished run, or one with another model or other data than `run`.
     """
+    if run is not None and (Path(folder) / "config.yaml").is_file():
+        run = recorded_run(Path(folder), run)
     result = result_in(Path(folder), run)
     if run is not None:
         refuse_another_model(Path(folder), run, result.params, needs_data=False)

@@ -13,6 +13,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from dsgd._compat.old_tables import recorded_config
 from dsgd._compat.old_traffic import bytes_as_in_0_2, rebuild_ledger
 from dsgd.algorithms import Consensus, Streaming
 from dsgd.ensemble.ledger import Ledger, ledger_from
@@ -20,7 +21,6 @@ from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError
 from dsgd.recording.checkpoints import STATE, generations
 from dsgd.storage.files import json_in
-from dsgd.storage.inputs import placed
 from dsgd.storage.run_folder import TRAFFIC
 from dsgd.storage.run_record import CONFIG, Record
 from dsgd.training.clock.event_clock import PAIRS
@@ -58,7 +58,8 @@ def ledger_and_run(record: Record, run: Run | None = None) -> tuple[Ledger, Run]
     Raises:
         ValueError: The messages were not recorded and cannot be found again, or the graph is not known here.
     """
-    config, steps = placed(record.path / CONFIG, record.config), max(1, record.planned_steps or 0, record.steps)
+    config = recorded_config(record.path / CONFIG, record.config)
+    steps = max(1, record.planned_steps or 0, record.steps)
     for ledger in (kept_ledger(record.path), _in_checkpoint(record.path)):
         if ledger and ledger.steps >= record.steps:
             if ledger.steps and any(one.route == PAIRS for one in ledger[0]):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd._compat.digests_0_2 import former_digests
 from dsgd._compat.known_faults import is_former, read_differently
 from dsgd._compat.later_settings import LATER_SETTINGS
+from dsgd._compat.old_tables import recorded_config
 from dsgd._compat.stored_configs import completed
 from dsgd.data.changes import files_of
 from dsgd.errors import ConfigError, UserError
@@ -17,13 +18,13 @@ from dsgd.introspection.digests import HASHED, UNREADABLE
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import DATA, FILES, SOURCES, Numbers, Parts, agree, numbers_of, parts_of, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
-from dsgd.storage.inputs import placed
 from dsgd.storage.run_folder import check_format, jsonable, read_summary, steps_of, unit_of
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.fingerprint import own_files, without_network
 from dsgd.training.provenance.own_parts import described, own_parts
 from dsgd.training.run import Run
-from dsgd.training.settings.named_network import network_decides
+from dsgd.training.settings.named_network import network_decides, read_network
+from topologies.networks import Custom
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -40,7 +41,11 @@ OTHER_NUMBERS = (
 def run_in(path: Path) -> Run | None:
     """Return the run that a folder describes; None if it has parts of the user's own without a name."""
     try:
-        return Run(**_settings_in(path))
+        settings, recorded = _settings_in(path), recorded_config(path / "config.yaml", read_file(path / "config.yaml"))
+        network = read_network(recorded.get("network"))
+        if isinstance(network, Custom) and network.reads_nodes:  # it needs the folder's copy of the graph
+            settings["topology"] = recorded["topology"]
+        return Run(**settings | {"network": network})
     except UserError:
         return None
 
@@ -71,9 +76,16 @@ def refuse_another_run(path: Path, run: Run) -> None:
     long_enough = kept[unit] is not None and run.steps >= (steps_of(path) or run.steps)
     grown: dict[str, Any] = {unit: length} if long_enough else {}
     settings = _differing(_leaves(kept | grown), _leaves(_settings_of(run)))
+    # dsgd 0.3 recorded neither the names of a networkx graph nor its way of reading files.
+    written = _leaves(_settings_in(path))
+    settings = {
+        name: pair
+        for name, pair in settings.items()
+        if name in written or not name.endswith((".annotations", ".legacy"))
+    }
     # The folder names its own copies of files.
     if settings and grown and (there := run_in(path)) and without_network(replace(there, **grown)) == run:
-        settings = {}
+        settings = {name: pair for name, pair in settings.items() if name.endswith(".annotations")}  # not part of ==
     own, parts = own_parts(run), dict[str, str]()
     if recorded is None:
         for part in own:
@@ -185,8 +197,7 @@ def _numbers_in(path: Path) -> Numbers:
 
 
 def _settings_in(path: Path) -> dict[str, Any]:
-    settings = {name: value for name, value in read_file(path / "config.yaml").items() if name not in BESIDE_RUN}
-    return settings | placed(path / "config.yaml", {"network": settings.get("network")})
+    return {name: value for name, value in read_file(path / "config.yaml").items() if name not in BESIDE_RUN}
 
 
 def _completed_in(path: Path) -> dict[str, Any]:
@@ -258,7 +269,9 @@ def _sentence(name: str, kept: Any, now: Any) -> str:
         )
     if ABSENT in (kept, now):
         return f"{name} is {'new' if kept == ABSENT else 'missing'}"
-    if name.endswith(".sha256") or any(str(text).startswith((HASHED, UNREADABLE)) for text in (kept, now)):
+    if name.endswith((".sha256", ".annotations")) or any(
+        str(text).startswith((HASHED, UNREADABLE)) for text in (kept, now)
+    ):
         return f"{name.removesuffix('.sha256')} differs"
     return f"{name} is {now} instead of {kept}"
 

@@ -8,11 +8,12 @@ from os import PathLike
 from pathlib import Path
 from typing import Any
 
+from dsgd._compat.old_tables import recorded_config
 from dsgd.errors import ConfigError, InputError, KnobError
 from dsgd.recording.kept_traffic import check_bytes, ledger_and_run
 from dsgd.storage.files import write_atomically
+from dsgd.storage.inputs import ANY_ENDING, copy_into, given_names, placed, renamed
 from dsgd.storage.inputs import FOLDER as INPUTS
-from dsgd.storage.inputs import copy_into, given_names, placed, renamed
 from dsgd.storage.run_folder import METRICS, jsonable, to_json
 from dsgd.storage.run_record import CONFIG, Record, read_record
 from dsgd.storage.safe_yaml import read_file, read_text, to_text
@@ -22,7 +23,7 @@ from dsgd.training.engine.result import Result
 from dsgd.training.engine.traffic import planned_ledger
 from dsgd.training.provenance.own_parts import described
 from dsgd.training.run import Run
-from dsgd.training.settings.named_network import check_network, network_files, read_network
+from dsgd.training.settings.named_network import check_network, network_files, on_graph, read_network
 from dsgd.training.settings.named_network import network_name as network_name
 from dsgd.training.validation.fit import check_mixing
 from topologies import NETWORKS, NetworkProfile
@@ -62,7 +63,9 @@ def clock(run: Run | Result | str | PathLike[str], network: Given | None = None)
     if not isinstance(run, str | PathLike):
         raise KnobError("run", f"got an object of type {type(run).__name__}; expected a Run, a result or a folder")
     record = read_record(Path(run))
-    return timeline_in(record, chosen or read_network(placed(record.path / CONFIG, record.config).get("network")))
+    return timeline_in(
+        record, chosen or read_network(recorded_config(record.path / CONFIG, record.config).get("network"))
+    )
 
 
 def timeline_in(record: Record, network: NetworkProfile | None, run: Run | None = None) -> Timeline:
@@ -92,6 +95,7 @@ def _of_result(result: Result, network: NetworkProfile | None) -> Timeline:
 def _stopwatch(run: Run, network: NetworkProfile | None) -> Stopwatch:
     _refuse_none(network)
     assert network is not None
+    network = on_graph(network, run.topology)
     check_network(network, run.n, run.seed)
     return stopwatch_of(run, network)
 
@@ -116,7 +120,11 @@ def network_of(given: Given) -> NetworkProfile:
         content = placed(file, content) if isinstance(content, dict) else content
         found = content["network"] if isinstance(content, dict) and "network" in content else content
         if isinstance(found, dict):
-            beside = {key: file.parent / one for key, one in found.items() if is_file_name(one)}
+            beside = {
+                key: file.parent / one
+                for key, one in found.items()
+                if isinstance(one, str) and (key in ANY_ENDING or is_file_name(one))
+            }
             found |= {key: str(path) for key, path in beside.items() if path.is_file()}
     elif isinstance(given, str) and given.lstrip().startswith("{"):
         found = read_text(given, "network", "network")

@@ -23,6 +23,7 @@ FOLDER = "inputs"
 OF_A_RUN = ("config.yaml", "metrics.jsonl")  # the files that identify a run's folder
 MOST_BYTES = 64 * 2**20  # the largest file that is copied
 SHARED_BYTES = 2**20  # from this size on, the runs of a sweep share one copy
+ANY_ENDING = ("weights", "latency", "link_bandwidth", "nodes", "absent_in", "present_in")  # settings that name files
 SPELLED = {"": "%", ".": "%2E", "..": "%2E%2E"}  # path components that cannot name anything inside a folder
 READ = {spelled: part for part, spelled in SPELLED.items()}
 
@@ -120,6 +121,6 @@ def _changed(config: Mapping[str, Any], change: Callable[[str], str]) -> dict[st
             return {name: within(item, name) for name, item in value.items()}
         if isinstance(value, list | tuple):
             return [within(item, key) for item in value]
-        return change(value) if isinstance(value, str) and (key == "weights" or is_file_name(value)) else value
+        return change(value) if isinstance(value, str) and (key in ANY_ENDING or is_file_name(value)) else value
 
     return {key: value if key == "name" else within(value, key) for key, value in config.items()}

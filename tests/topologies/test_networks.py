@@ -106,7 +106,7 @@ def test_a_table_of_links(tmp_path, text):
     [
         (",0,1\n0,0,20\n1,20,0\n", "got 2 x 2 values"),
         (",Bern,Oslo\nBern,0,2\nOslo,1,0\n", "got 2 x 2 values"),
-        (",Bern,Oslo\nOslo,1,0\nBern,0,2\n", "got the column 'Bern' for the row 'Oslo'"),
+        (",Bern,Oslo\nOslo,1,0\nBern,0,2\n", "got 2 x 2 values"),
     ],
 )
 def test_names_around_a_matrix_are_never_read_as_a_further_node(tmp_path, text, sentence):

@@ -96,14 +96,14 @@ def named_graph_from_file(path: str | PathLike[str]) -> tuple[nx.Graph[int], tup
         numbered = edges.numbered()
     if pairs := spelled_alike(edges.names):
         more = f" ({len(pairs)} such pairs in all)" if len(pairs) > 1 else ""
-        _warn(
+        warn(
             f"{file}: got the names {pairs[0][0]!r} and {pairs[0][1]!r}{more}, which are two nodes; if they are one, "
             "spell it in one way"
         )
     return numbered
 
 
-def _warn(sentence: str) -> None:
+def warn(sentence: str) -> None:
     """Warn in the name of the first caller outside this package, however deep the file is read."""
     level, frame = 1, inspect.currentframe()
     while frame and frame.f_globals.get("__name__", "").startswith("topologies."):

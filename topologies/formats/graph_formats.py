@@ -79,6 +79,7 @@ def read_json_graph(file: Path) -> NamedEdges:
     data = read_json(file)
     if isinstance(data, dict) and "nodes" not in data and isinstance(n := data.get("n"), int) and n > MAX_NODES:
         raise wrong_node_count(n)
+    edges = []
     try:
         if "nodes" not in data:
             names: list[Hashable] = list(range(_node_count(data.get("n", 0))))
@@ -102,7 +103,7 @@ def read_json_graph(file: Path) -> NamedEdges:
     if names and len(index) != len(names):
         unknown = [shown(name) for name in index][len(names)]
         raise InputError(f"got an edge to {unknown!r}; expected one of the {len(names)} nodes")
-    return NamedEdges(list(index), np.array(pairs, dtype=np.int64).reshape(-1, 2), directed)
+    return NamedEdges(list(index), np.array(pairs, dtype=np.int64).reshape(-1, 2), directed, data=edges)
 
 
 def _adjacent(entries: csr_array) -> NamedEdges:

@@ -15,7 +15,7 @@ from topologies.arguments import InputError
 from topologies.sizes import MAX_EDGES, MAX_NODES, wrong_node_count
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Sequence
+    from collections.abc import Hashable, Mapping, Sequence
 
 LONGEST_NAME = 40
 PADDED = re.compile(r"0*(0|[1-9][0-9]*)(?:\.0+)?")  # 007 and 7.0
@@ -25,13 +25,14 @@ PADDED = re.compile(r"0*(0|[1-9][0-9]*)(?:\.0+)?")  # 007 and 7.0
 class NamedEdges:
     """The nodes of a file in its order, and its edges as pairs of their indices, shape (m, 2).
 
-    `labels` are shown in place of the names if a file has both.
+    `labels` are shown in place of the names if a file has both. `data` has the attributes of each edge, if any.
     """
 
     names: Sequence[Hashable]
     pairs: np.ndarray
     directed: bool = False
     labels: Sequence[object] = ()
+    data: Sequence[Mapping[str, Any]] = ()
 
     @classmethod
     def of(cls, graph: nx.Graph[Any], label: str = "") -> NamedEdges:
@@ -40,7 +41,8 @@ class NamedEdges:
         index = {name: i for i, name in enumerate(names)}
         pairs = np.array([(index[head], index[tail]) for head, tail in graph.edges()], dtype=np.int64).reshape(-1, 2)
         labels = [found for _, found in graph.nodes(data=label)] if label else []
-        return cls(names, pairs, graph.is_directed(), labels if tell_apart(labels) else ())
+        data = [attributes for _, _, attributes in graph.edges(data=True)]
+        return cls(names, pairs, graph.is_directed(), labels if tell_apart(labels) else (), data)
 
     def numbered(self) -> tuple[nx.Graph[int], tuple[str, ...]]:
         """Return the graph with nodes 0..n-1 in the order of their names, and the name of each.
@@ -59,7 +61,17 @@ class NamedEdges:
         graph.add_nodes_from(range(n))
         graph.add_edges_from(number[pairs].tolist())
         called = self.labels or self.names
-        return graph, tuple(shown(called[i]) for i in order)
+        return graph, tuple(str(called[i]) for i in order)
+
+    def attributes(self) -> list[list[str]]:
+        """Return a table with a header and a row per edge: its two nodes, and the attributes that hold numbers."""
+        called, data = self.labels or self.names, self.data
+        keys = [*dict.fromkeys(key for edge in data for key, value in edge.items() if str(value)[:1].isdigit())]
+        if not keys:
+            return []
+        edges = zip(self.pairs, data, strict=True)
+        rows = ([called[i], called[j], *(edge.get(key, "") for key in keys)] for (i, j), edge in edges)
+        return [[*map(str, row)] for row in (["source", "target", *keys], *rows)]
 
     def _distinct(self) -> np.ndarray:
         """Return each edge once, in the order of networkx, because random matchings depend on it."""

@@ -1,85 +1,218 @@
-"""Read a network's tables: one with a row for each node, and matrices with a number for each link."""
+"""Read a network's tables: a row per node, a row per link, a matrix, or the edge attributes of a graph."""
 
 from __future__ import annotations
 
+import difflib
 import re
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
-from topologies.arguments import InputError, bad_value
-from topologies.formats.files import named, readable
+from topologies.arguments import InputError, KnobError, bad_value
+from topologies.explicit import Explicit
+from topologies.formats.edge_lists import HEADERS, gathered, title
+from topologies.formats.files import GRAPH_FORMATS, is_file_name, named, readable
 from topologies.formats.matrix_files import read_array
-from topologies.formats.tables import rows_of, separator_of
+from topologies.formats.named_edges import shown
+from topologies.formats.tables import check_thousands, rows_of, separator_of
 from topologies.formats.texts import read_json, read_text
-from topologies.units import UNLIMITED
+from topologies.node_names import Matcher, indices
+from topologies.schedules import Schedule, gossips, topology_of
+from topologies.topology import Topology, cached_by_content
+from topologies.units import RATE, TIME, UNLIMITED, WRITTEN
 
-Line = tuple[int, list[str]]
 ReadCell = Callable[[str, Any, str | None], float]  # from a place's name, its cell and the column's unit
+Line = tuple[int, list[str]]
 
-TEXTS = (".csv", ".tsv")
-MATRICES = (*TEXTS, ".npy", ".json")
-NUMBERING = ("", "node", "replica")  # the heads of a column with the nodes' numbers; pandas leaves its own empty
+TEXTS = (".csv", ".tsv", ".txt")
+MATRICES = (*TEXTS, *GRAPH_FORMATS)
+# The heads of the column that identifies the nodes; pandas leaves that of its index empty.
+NUMBERING = ("replica", "node", "node_id", "client", "client_id", "id", "rank", "name", "city", "region", "host", "")
 NUMBER = re.compile(r"[-+]?[.\d]")
 HEAD = re.compile(r"(.*?)\s*(?:[(\[](.*)[)\]])?")
+BLANKS = ("", "-", "?", "na", "n/a", "nan", "none", "null")
+COLUMNS = {  # for each parameter, the setting that names its column, and the heads that need no setting
+    "latency": ("latency_column", re.compile("latency|delay|rtt|ping", re.I)),
+    "link_bandwidth": ("bandwidth_column", re.compile("bandwidth|throughput|capacity|LinkSpeedRaw", re.I)),
+}
+SELECT = "; a graph with node names, or the parameter names, selects from a larger file"
 
 
-def read_nodes(path: str, columns: Mapping[str, ReadCell]) -> dict[str, np.ndarray]:
-    """Return a table's columns (nodes,) by name. Its first line names them, as `upload` or `upload (Mbit/s)`."""
-    file = readable(path, TEXTS)
+class LinkCells(NamedTuple):
+    """The `cells` (m,) of a file with `size` nodes, each for the link between the two nodes in `pairs` (m, 2).
+
+    `labels` are the nodes' names, if it has any. A table with a row per link also has a `column`, and maybe its `unit`.
+    """
+
+    size: int
+    labels: Sequence[str]
+    pairs: np.ndarray
+    cells: np.ndarray
+    column: str = ""
+    unit: str | None = None
+
+
+def read_nodes(path: str, columns: Mapping[str, ReadCell], nodes: Matcher) -> tuple[dict[str, np.ndarray], str]:
+    """Return a table's columns (n,) by name, and a summary. Its first line has heads such as `upload (Mbit/s)`."""
+    file = readable(path, [Path(path).suffix.lower()])
     with named(file):
-        lines = _lines(file, spaces=False)
+        lines, decimal_comma = _lines(file, spaces=False)
         if len(lines) < 2:
             raise InputError(f"got no rows; expected a first line with some of {', '.join(columns)}, and one a node")
         heads = [_head(cell) for cell in lines[0][1]]
         names = [name for name, _ in heads]
-        if {*names} - {*columns, *NUMBERING} or len({*names}) < len(names) or not {*names} & {*columns}:
+        misspelt = any(
+            difflib.get_close_matches(name, {*columns} - {*names}, cutoff=0.8) for name in {*names} - {*columns}
+        )
+        if misspelt or len({*names}) < len(names) or not {*names} & {*columns}:
             wanted = f"some of node, {', '.join(columns)}, each once, with a unit in brackets or in each cell"
             raise bad_value("", ", ".join(lines[0][1]), f"a first line with {wanted}")
         _check_widths(lines)
-        rows = lines[1:]
-        for place in (names.index(name) for name in NUMBERING if name in names):
-            rows = _in_order(rows, place)
-        return {
-            name: np.array([columns[name](f"line {number}, {name}", cells[place], unit) for number, cells in rows])
-            for place, (name, unit) in enumerate(heads)
-            if name in columns
-        }
+        table = {name: [cells[place] for _, cells in lines[1:]] for place, name in enumerate(names)}
+        # A column that holds the graph's names identifies the nodes, whatever its head is.
+        words = {name for name in nodes.names if not name.isdecimal()}
+        keys = [name for name in (*NUMBERING, *sorted(names)) if name in table]
+        key = max(keys, key=lambda name: len(words & {*table[name]}))
+        labels = _distinct(table[key]) if key in NUMBERING or words & {*table[key]} else []
+        if labels and not nodes.names and all(map(str.isdecimal, labels)) and "0" not in labels:
+            raise InputError(f"got no row for node 0; expected the nodes 0 to {len(labels) - 1}, each once")
+        places, rule = nodes.match(path, labels, size := len(lines) - 1) or ([-1], "")
+        if -1 not in places:
+            rows, found = [lines[1 + place] for place in places], {}
+            for at, (name, unit) in enumerate(heads):
+                if name in columns:
+                    check_thousands(table[name] if decimal_comma and not nodes.legacy else ())
+                    found[name] = np.array([columns[name](f"line {k}, {name}", cells[at], unit) for k, cells in rows])
+            ignored = "".join(f", {name} ignored" for name in names if name not in (*found, "", labels and key))
+            return found, f"{', '.join(found)} from {file.name} ({nodes.n} of {size} nodes {rule}{ignored})"
+    raise KnobError(
+        "", f"got {size} rows in {path}; expected one for each of the {nodes.n} nodes{SELECT * (size > nodes.n)}"
+    )
 
 
-def read_links(path: str, nodes: int) -> Any:
-    """Return the rows of a matrix: numbers, or texts with units. Names above and before the rows are left out."""
-    file = readable(path, MATRICES)
+def read_rows(path: str) -> tuple[Any, bool]:
+    """Return the rows of a matrix or a table of links, and True if the comma may be their decimal sign."""
+    file = readable(path, [suffix := Path(path).suffix.lower()])
     with named(file):
-        if file.suffix.lower() not in TEXTS:
-            return read_array(file) if file.suffix.lower() == ".npy" else read_json(file)
-        lines = _lines(file, spaces=True)
+        if suffix == ".npy":
+            return read_array(file), False
+        if suffix == ".json" and not isinstance(rows := read_json(file), dict):
+            return rows, False
+        if suffix in (".json", ".gml", ".graphml"):
+            return GRAPH_FORMATS[suffix](file).attributes(), False
+        lines, decimal_comma = _lines(file, spaces=True)
         _check_widths(lines)
-        rows = [cells for _, cells in lines]
-        return _without_names(rows, nodes)
+        return [cells for _, cells in lines], decimal_comma
 
 
-def _without_names(rows: list[list[str]], nodes: int) -> list[list[str]]:
-    """Return the rows without the nodes' names above and before them, if they have such."""
-    if len(rows) < 2 or NUMBER.match(rows[0][0]):
-        return rows
-    above, before = rows[0][1:], [cells[0] for cells in rows[1:]]
-    # A symmetric matrix also has its first row in its first column. Words are names whatever the matrix's size is,
-    # and so is pandas' 0, 1, 2.
-    words = not any(NUMBER.match(name) or name.lower() in (UNLIMITED, "inf") for name in (*above, *before))
-    counted = len(above) > 1 and above == [str(node) for node in range(len(above))]
-    if above == before and (words or counted or len(rows) == nodes + 1):
-        return [cells[1:] for cells in rows[1:]]
-    if words and above and len(above) == len(before):
-        column, row = next(pair for pair in zip(above, before, strict=True) if pair[0] != pair[1])
-        raise InputError(f"got the column {column!r} for the row {row!r}; expected the same names in the same order")
-    return rows
+def edge_rows(schedule: Schedule | None) -> tuple[Any, bool]:
+    """Return `read_rows` for the edge attributes of a schedule's graph. Raise InputError if it has none."""
+    inner = schedule and gossips(schedule, 0)[1]
+    rows, decimal_comma = inner.annotation("edges") if isinstance(inner, Explicit) else [], False
+    if inner and (topology := topology_of(inner)) and is_file_name(topology.graph):
+        rows, decimal_comma = _graph_rows(topology)
+    if not link_ends(rows):
+        wanted = "a table with a header, GML, GraphML, node-link JSON, or a networkx graph (a large one as a file)"
+        raise InputError(f"got edges for a graph without edge attributes; expected them in {wanted}")
+    return rows, decimal_comma
 
 
-def _lines(file: Path, spaces: bool) -> list[Line]:
-    """Return the cells of each line that has some. With `spaces`, these separate the cells if nothing else does."""
+@cached_by_content
+def _graph_rows(topology: Topology) -> tuple[Any, bool]:
+    return read_rows(topology.graph)
+
+
+def link_ends(rows: Any) -> list[int]:
+    """Return the columns of sender and receiver in a table with a row per link; empty for a matrix."""
+    if not _is_text(rows) or {*rows[0][1:]} & {row[0] for row in rows[1:]}:
+        return []
+    heads = [title(cell) for cell in rows[0]]
+    for ending in ("", "node", "name", "id", "region", "city", "host", "site"):
+        for pair in sorted(HEADERS):
+            if {*(ends := [end + ending for end in pair.split()])} <= {*heads}:
+                return [*map(heads.index, ends)]
+    return []
+
+
+def table_cells(rows: list[list[str]], knob: str, column: str | None) -> LinkCells:
+    """Return one column of a table with a row per link: the given one, or the only one whose head suits `knob`."""
+    (setting, usual), ends = COLUMNS[knob], link_ends(rows)
+    heads = [head for place, head in enumerate(rows[0]) if place not in ends]
+    chosen = [head for head in heads if (column in (head, _head(head)[0]) if column else usual.search(head))]
+    if len(chosen) != 1:
+        listed = ", ".join(map(shown, chosen or heads)) or "source and target only"
+        raise InputError(f"got the columns {listed}; expected {setting} to name the one with the {knob}")
+    edges, place = gathered([row[end] for end in ends] for row in rows[1:]), rows[0].index(chosen[0])
+    unit = "bit/s" if chosen[0] == "LinkSpeedRaw" else _head(chosen[0])[1]  # as the Topology Zoo defines it
+    cells = np.array([row[place] for row in rows[1:]], dtype=object)
+    return LinkCells(len(edges.names), [*map(str, edges.names)], edges.pairs, cells, chosen[0], unit)
+
+
+def matrix_cells(rows: Any, nodes: Matcher) -> LinkCells | None:
+    """Return the cells of a matrix, which may have names above it, before it, or both; None if it is not square."""
+    above: list[str] = []
+    before: list[str] = []
+    if _is_text(rows):
+        top, left = rows[0][1:], [cells[0] for cells in rows[1:]]
+        # A symmetric matrix also has its first row in its first column. So numbers are names only if the matrix would
+        # else have the wrong size, or if they are pandas' 0, 1, 2.
+        numbers = sorted(top) == sorted(left) and (
+            len(rows) != nodes.n or (len(top) > 1 and {*top} == {*indices(len(top))})
+        )
+        if not NUMBER.match(rows[0][0]) and (numbers or (_are_words(top) and _are_words(left))):
+            above, before, rows = top, left, [cells[1:] for cells in rows[1:]]
+        elif _are_words(top) and len(left) == len(rows[0]):
+            above, before, rows = rows[0], rows[0], rows[1:]
+        elif _are_words(left) and len(top) == len(rows):
+            above = before = [rows[0][0], *left]
+            rows = [cells[1:] for cells in rows]
+    try:
+        cells = np.array(rows, dtype=object)
+    except ValueError:
+        return None
+    if cells.ndim != 2 or (not above and len(cells) != cells.shape[1]):
+        return None
+    if above and not {*above} & {*before}:
+        raise InputError("got other names above than before the rows; expected a matrix, or columns source and target")
+    if nodes.legacy and above == before:
+        above = before = []
+    index = {name: place for place, name in enumerate(dict.fromkeys(_distinct(before) + _distinct(above)))}
+    pairs = np.indices(cells.shape).reshape(2, -1).T
+    if above:
+        pairs[:, 1] = np.array([index[name] for name in above])[pairs[:, 1]]
+    return LinkCells(len(index) or len(cells), [*index], pairs, cells.ravel())
+
+
+def _is_text(rows: Any) -> bool:
+    """Return True for at least two rows of equally many strings. JSON can hold anything."""
+    return (
+        isinstance(rows, list)
+        and len(rows) > 1
+        and all(isinstance(row, list) and len(row) == len(rows[0]) and {*map(type, row)} == {str} for row in rows)
+    )
+
+
+def _are_words(cells: Sequence[str]) -> bool:
+    """Return True if the cells are names, such as Oslo or 10.0.0.1, and none is a value."""
+    values = (found for cell in cells if (found := WRITTEN.fullmatch(cell)))
+    words = any(cell.lower() not in (*BLANKS, UNLIMITED, "inf") for cell in cells)
+    return words and not any("".join((found[2] or "s").split()) in (*TIME.units, *RATE.units) for found in values)
+
+
+def _distinct(names: list[str]) -> list[str]:
+    if repeated := [name for name, count in Counter(names).items() if count > 1]:
+        raise InputError(f"got the node {shown(repeated[0])!r} twice; expected each node once")
+    return names
+
+
+def _lines(file: Path, spaces: bool) -> tuple[list[Line], bool]:
+    """Return the cells of each line that has some, and True if the comma may be their decimal sign.
+
+    With `spaces`, these separate the cells if nothing else does.
+    """
     texts = [line.split("#")[0] for line in read_text(file).splitlines()]
     if separator := separator_of(texts):
         lines = list(rows_of(texts, separator))
@@ -89,12 +222,15 @@ def _lines(file: Path, spaces: bool) -> list[Line]:
     # A separator may end each line. In a matrix only the last row can end with an empty cell, on the diagonal.
     while lines and all(len(cells) > 1 and not cells[-1] for _, cells in lines):
         lines = [(number, cells[:-1]) for number, cells in lines]
-    return lines
+    return lines, separator == ";" or any("," in cell and NUMBER.match(cell) for _, cells in lines for cell in cells)
 
 
 def _head(cell: str) -> tuple[str, str | None]:
     found = HEAD.fullmatch(" ".join(cell.split()))
     assert found
+    name, _, unit = found[1].replace(" ", "_").rpartition("_")
+    if name and not found[2] and unit != "min" and unit in (*TIME.units, *RATE.units):  # latency_ms, but not rtt_min
+        return name.lower(), unit
     return found[1].lower().replace(" ", "_"), found[2]
 
 
@@ -104,11 +240,3 @@ def _check_widths(lines: list[Line]) -> None:
             raise InputError(
                 f"line {number}: got {len(cells)} cells; expected {len(lines[0][1])}, as in the first line"
             )
-
-
-def _in_order(rows: list[Line], place: int) -> list[Line]:
-    """Sort the rows by the nodes' numbers in one column."""
-    by_number = {cells[place]: (number, cells) for number, cells in rows}
-    if missing := [node for node in range(len(rows)) if str(node) not in by_number]:
-        raise InputError(f"got no row for node {missing[0]}; expected the nodes 0 to {len(rows) - 1}, each once")
-    return [by_number[str(node)] for node in range(len(rows))]

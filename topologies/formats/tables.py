@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import re
 import warnings
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
 SAMPLE = 100  # rows that are examined for the separator
+THOUSANDS = re.compile(r"([1-9]\d{0,2})\.(\d{3})(?![\d.,eE])")
 QUOTE = "expected a second one at the end of its cell, or none"
 
 
@@ -23,6 +25,14 @@ def separator_of(lines: Sequence[str]) -> str:
         if rows and min(map(len, rows)) > 1:
             return separator
     return ""
+
+
+def check_thousands(cells: Iterable[str]) -> None:
+    """Raise InputError if every point in these numbers may separate thousands, as in 1.200."""
+    matches = [THOUSANDS.match(cell) for cell in cells if "." in cell]
+    if matches and all(matches) and (first := matches[0]):
+        either = f"{first[1]}{first[2]} or {first[0]}0"
+        raise InputError(f"got {first[0]!r}, whose point may separate thousands; expected {either}")
 
 
 def rows_of(lines: Iterable[str], separator: str, *, checked: bool = True) -> Iterator[tuple[int, list[str]]]:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
+from dsgd.cli import output
 from dsgd.config.overrides import with_overrides
 from dsgd.errors import ConfigError
 from dsgd.recording.timing import network_name, network_of
 from dsgd.training.settings.description import describe
-from dsgd.training.settings.named_network import check_network
+from dsgd.training.settings.named_network import check_network, on_graph
 from topologies import NETWORKS, Identity, MixingMatrix, NetworkProfile, Schedule, seconds_a_step
 from topologies.clock import SETTLED
+from topologies.link_values import MissingLink
 from topologies.networks import Custom
 from topologies.rates import pauses, sample
 from topologies.units import SIZE
@@ -40,6 +43,12 @@ def networks_of(given: Sequence[str], knobs: Sequence[str] = (), own: Any = None
     return [network_of(base | changes) for base in bases]
 
 
+def say_files(network: NetworkProfile, graph: Schedule | None = None) -> None:
+    """Print on stderr which files the network has read."""
+    if isinstance(network, Custom) and (line := network.summary(graph)):
+        output.say(f"network: {line}")
+
+
 def _is_ours(kind: type) -> bool:
     return kind.__module__ == Custom.__module__
 
@@ -53,15 +62,19 @@ def graph_seconds(schedule: Schedule, seed: int, networks: Sequence[str], size: 
     try:
         sent, found = SIZE.read("--size", size or USUAL_SIZE), []
         w = _steps(schedule)
-        for network in networks_of(networks):
+        for network in (on_graph(one, schedule) for one in networks_of(networks)):
             check_network(network, schedule.n, seed)
             speeds = network.speeds(schedule.n, seed)
+            all_reduce = None
+            with suppress(MissingLink):  # a file may have the graph's links alone
+                all_reduce = seconds_a_step(speeds, None, sent)
+            say_files(network, schedule)
             found.append(
                 {
                     "network": network_name(network),
                     "gossip": seconds_a_step(speeds, w, sent),
                     "gossip_overlapped": seconds_a_step(speeds, w, sent, overlap=True),
-                    "all_reduce": seconds_a_step(speeds, None, sent),
+                    "all_reduce": all_reduce,
                 }
             )
     except ConfigError:

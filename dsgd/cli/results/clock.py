@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.cli import output
-from dsgd.cli.info.networks import networks_of
+from dsgd.cli.info.networks import networks_of, say_files
 from dsgd.cli.plugins import known_parts
 from dsgd.cli.results.run_status import is_program_sweep, kind_of
 from dsgd.config import ConfigError, content_of, load_config
@@ -38,6 +38,8 @@ def clocked(path: Path, networks: Sequence[str], knobs: Sequence[str]) -> dict[s
         raise
     except (ValueError, OSError) as error:
         raise ConfigError(str(error)) from None
+    for one in timelines:
+        say_files(one.network)
     each = [
         {
             "network": network_name(one.network),

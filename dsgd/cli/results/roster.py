@@ -13,6 +13,7 @@ from dsgd.errors import InputError
 from dsgd.gossip.links.links import Links, LinksTraits, Moment, gone_in, present_in
 from dsgd.recording.kept_traffic import kept_ledger
 from dsgd.reports.roster import Roster, recorded_roster
+from dsgd.training.settings.named_network import on_graph
 from dsgd.training.settings.parts import plain
 from dsgd.training.settings.problems import REFUSALS, one_line
 from dsgd.training.settings.rounds import Rounds
@@ -37,7 +38,7 @@ def roster_of(record: Record, content: Mapping[str, Any], topology: Schedule, ru
     """
     roster = recorded_roster(record, topology.n)
     try:
-        links = READERS["links"](content.get("links", "reliable"), "links")
+        links = on_graph(READERS["links"](content.get("links", "reliable"), "links"), topology)
         if (traits := declared(LinksTraits, links)).absences:
             if traits.check:
                 traits.check(topology.n)

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+import warnings
+from collections.abc import Sequence
+from copy import copy
 from dataclasses import dataclass
 from functools import cached_property
 from numbers import Integral
 from pathlib import Path
+from typing import Self, cast
 
 import numpy as np
 
 from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.gossip.links.links import Moment
 from topologies.arguments import about, shown
-from topologies.formats.tables import rows_of, separator_of
+from topologies.formats.tables import check_thousands, rows_of, separator_of
 from topologies.formats.texts import read_text
+from topologies.node_names import are_indices, names_of, positions
+from topologies.schedules import Schedule
 
 NEVER = 2**40  # the stop of an interval without one
 MOST_NODES = 2**22  # so that node (NEVER + 1) + step fits into 63 bits
@@ -30,16 +35,20 @@ class Table:
     """Nodes are absent, or present, in given intervals of steps.
 
     A row [node, start, stop] covers the steps from start to stop - 1, and [node, start] all steps from start on. Nodes
-    and steps count from 0. In place of the rows may stand the name of a CSV file with these three columns.
+    and steps count from 0. In place of the rows may stand the name of a CSV file with these three columns, which may
+    call the nodes by their names in the graph.
 
     - `absent_in`: the intervals in which nodes are away; they are present in all other steps
     - `present_in`: or those in which they are there; each node then needs one
+    - `legacy`: read the file as dsgd 0.3 did, which read step 5.000 as 5
     """
 
     absent_in: tuple[tuple[int, ...], ...] | str = ()
     present_in: tuple[tuple[int, ...], ...] | str = ()
+    legacy: bool = False
 
     losses = False
+    _graph = cast("Schedule | None", None)
 
     def __post_init__(self) -> None:
         for knob in ("absent_in", "present_in"):
@@ -55,6 +64,37 @@ class Table:
         """Return the table's file, if it has one."""
         given = self.absent_in or self.present_in
         return (Path(given),) if isinstance(given, str) else ()
+
+    @property
+    def reads_nodes(self) -> bool:
+        """Return True if the intervals may depend on the graph's node names."""
+        return bool(self.files())
+
+    def on(self, graph: Schedule) -> Self:
+        """Return an equal table that matches its file with this graph's nodes. A run calls this itself."""
+        if not self.reads_nodes or graph is self._graph:
+            return self
+        bound = copy(self)
+        vars(bound).pop("_intervals", None)
+        vars(bound)["_graph"] = graph
+        return bound
+
+    def rows(self) -> np.ndarray:
+        """Return the index of the node, the start and the stop of each interval (m, 3)."""
+        return self._intervals.rows
+
+    def summary(self) -> str:
+        """Return one line on the file that was read."""
+        (nodes, starts, _), names = self.rows().T, names_of(self._graph)
+        listed = shown(", ".join(names[node] if node < len(names) else str(node) for node in np.unique(nodes)))
+        facts = f"intervals: {len(nodes):,}, first step: {starts.min():,}, nodes: {listed}"
+        return f"{self._knob} from {self.files()[0].name} ({facts})"
+
+    def warn_if_unused(self, steps: int) -> None:
+        """Warn if every absence begins after a run of so many steps."""
+        if self.absent_in and (first := self.rows()[:, 1].min()) >= steps:
+            got = f"the first interval starts at step {first:,}, so no node is absent in the run's {steps:,} steps"
+            warnings.warn(f"links.absent_in: {got}; start and stop count steps, not seconds", stacklevel=2)
 
     def check(self, n: int) -> None:
         vars(self).pop("_intervals", None)  # a run reads the file when it starts, and then no more
@@ -86,7 +126,7 @@ class Table:
     def _intervals(self) -> _Intervals:
         given = self.absent_in or self.present_in
         with about(self._knob):
-            rows = _read(Path(given)) if isinstance(given, str) else given
+            rows = _read(Path(given), self._graph, self.legacy) if isinstance(given, str) else given
         return _Intervals(np.array([(*row, NEVER)[:3] for row in rows], dtype=np.int64))
 
 
@@ -133,34 +173,43 @@ def _is_interval(row: Sequence[object]) -> bool:
     return 0 <= node < MOST_NODES and 0 <= start < stop <= NEVER
 
 
-def _read(file: Path) -> list[tuple[int, ...]]:
+def _read(file: Path, graph: Schedule | None, legacy: bool) -> list[tuple[int, ...]]:
     """Return the rows of a file. Raise InputError with its name and the line for anything else."""
     if not file.exists():
         raise FileNotFoundError(f"{file}: no such file")
     if not file.is_file() or file.stat().st_size > MOST_BYTES:
         raise InputError(f"{file}: got no plain file of at most {MOST_BYTES >> 20} MiB; expected a CSV file")
+    names = () if legacy else names_of(graph)
     try:
-        if not (rows := list(_parsed(read_text(file)))):
+        if not (rows := _parsed(file, names, legacy)):
             raise InputError(f"got no intervals; expected rows of {ROW}")
     except InputError as error:
         raise InputError(f"{file}{', ' if str(error).startswith('line ') else ': '}{error}") from None
     return rows
 
 
-def _parsed(text: str) -> Iterator[tuple[int, ...]]:
-    """Yield the rows of a text. A header may name the columns, in any order and beside others."""
-    lines = ["" if COMMENT.match(line) else line for line in text.splitlines()]
+def _parsed(file: Path, names: Sequence[str], legacy: bool) -> list[tuple[int, ...]]:
+    """Return the rows of a file. A header may name the columns, in any order and beside others."""
+    lines = ["" if COMMENT.match(line) else line for line in read_text(file).splitlines()]
     separator = separator_of(lines) or next((one for one in "\t;," if any(one in line for line in lines)), " ")
-    columns = None
+    columns, labels, spelled, steps, rows = None, [], [], [], []
     for k, (number, cells) in enumerate(rows_of(lines, separator)):
         if k == 0 and all(_whole(cell) is None for cell in cells):
             columns = _columns(cells, number)
             continue
         own = cells if columns is None else [cells[place] if place < len(cells) else "" for place in columns]
         row = [_whole(cell) for cell in (own[:2] if own[2:] in ([""], ["inf"]) else own)]
-        if not _is_interval(row):
-            raise InputError(f"line {number}: got {shown(separator.join(cells))}; expected {ROW}")
-        yield tuple(one for one in row if one is not None)
+        if not _is_interval([0, *row[1:]] if names else row):
+            hint = ". Node names need a graph that has them" * (row[0] is None and not names)
+            raise InputError(f"line {number}: got {shown(separator.join(cells))}; expected {ROW}{hint}")
+        labels.append(own[0] if row[0] is None else str(row[0]))
+        spelled.append(own[0])
+        steps += own[1:]
+        rows.append(tuple(one or 0 for one in row))
+    check_thousands(() if legacy else steps)
+    if not names or are_indices(labels, names, len(names), file):
+        return rows
+    return [(node, *row[1:]) for node, row in zip(positions(spelled, names, "the graph"), rows, strict=True)]
 
 
 def _columns(header: Sequence[str], number: int) -> list[int]:

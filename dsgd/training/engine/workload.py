@@ -8,15 +8,31 @@ from dsgd.algorithms import AdPsgd
 from dsgd.training.clock.event_clock import events_of
 from dsgd.training.engine.traffic import planned_ledger
 from dsgd.training.run import Run
+from dsgd.training.settings.named_network import tables_in
 from dsgd.training.settings.registry import name_of
 from dsgd.training.validation.asynchrony import check_asynchrony
+from dsgd.training.validation.data_line import MOST_LINES
+from topologies.networks import Custom
 
 MOST_EVENTS = 500_000  # from which the shares of a longer run are taken; a million take some seconds
 UNEQUAL = 1.05  # the ratio of the largest share to the least, from which on the weights are worth a sentence
 
 
+def file_summaries(run: Run) -> dict[str, str]:
+    """Return a line on the network's files and one on the churn tables, by their heads, where the run reads any."""
+    lines = {
+        "network": run.network.summary(run.topology) if isinstance(run.network, Custom) else "",
+        "links": "; ".join(table.summary() for table in tables_in(run.links) if table.files()),
+    }
+    return {head: line for head, line in lines.items() if line}
+
+
 def workload(run: Run) -> dict[str, str]:
-    """Return lines by their heads, for a run whose network decides what is trained; else none."""
+    """Return lines by their heads, on the network's files, and on what the network decides of the training."""
+    return file_summaries(run) | _decided(run)
+
+
+def _decided(run: Run) -> dict[str, str]:
     check_asynchrony(run)
     lines = {}
     if run.time_budget is not None:
@@ -28,13 +44,15 @@ def workload(run: Run) -> dict[str, str]:
 
 def workloads(runs: Iterable[Run]) -> list[str]:
     """Return these lines to print, of the first run of each algorithm that has any."""
+    runs = list(runs)
+    files = dict.fromkeys(f"{head}: {line}" for run in runs for head, line in file_summaries(run).items())
     deciding, firsts = [run for run in runs if run.network_decides], dict[str, Run]()
     for run in deciding:
         firsts.setdefault(name_of(run.scheme), run)
-    return [
+    return [*files][:MOST_LINES] + [
         f"{head} of the first run of {name}: {line}" if len(deciding) > 1 else f"{head}: {line}"
         for name, run in firsts.items()
-        for head, line in workload(run).items()
+        for head, line in _decided(run).items()
     ]
 
 

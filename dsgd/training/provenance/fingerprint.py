@@ -15,6 +15,7 @@ from typing import Any
 
 from dsgd._compat.corrections import corrections
 from dsgd._compat.moved import digest_name
+from dsgd._compat.old_tables import reads_differently
 from dsgd.data.groups import column_digest, column_of
 from dsgd.introspection.object_contents import ADDRESS
 from dsgd.training.provenance.own_modules import modules_of
@@ -22,8 +23,10 @@ from dsgd.training.provenance.own_parts import OURS, described, own_parts, undes
 from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run
 from dsgd.training.task import Task
-from topologies import ALL_GRAPHS, ALL_WEIGHTS, Topology
+from topologies import ALL_GRAPHS, ALL_WEIGHTS, Explicit, Topology
 from topologies.arguments import about
+from topologies.networks import EDGES, Custom
+from topologies.schedules import gossips
 
 SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own sources
 
@@ -39,15 +42,23 @@ def key(run: Run, script: bool = True) -> str:
     default values are left out, so that a later release can add a field. So is the network, unless it decides
     what is trained. Without `script` the text of the main script is left out too; see `digests_script`.
     """
-    run = without_network(run)
+    annotations, run = _annotations(run), without_network(run)
     ignored = [] if script else [digest for _, digest in _sources_of("__main__")[:1]]
     sources = [digest for digest in own_sources(run) if digest not in ignored]
     parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *sources, *corrections(run)]
     parts += [_digest_of_file(path) for path in run.files()]
-    parts += undescribed(run)
+    parts += [*undescribed(run), *annotations]
     if run.dtype == "float64":
         parts += filter(None, [run.task.data.load().float64_digest])
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()
+
+
+def _annotations(run: Run) -> list[str]:
+    """Return the node names and edge attributes of a networkx graph, if the network or the links depend on them."""
+    if not isinstance(graph := gossips(run.topology, 0)[1], Explicit) or not graph.annotations:
+        return []
+    edges = isinstance(run.network, Custom) and EDGES in (run.network.latency, run.network.link_bandwidth)
+    return [graph.annotations] * (edges or any(reads_differently(part, graph) for part in (run.network, run.links)))
 
 
 def digests_script(run: Run) -> bool:

@@ -13,7 +13,7 @@ from dsgd.training.settings.length import COPIED
 from dsgd.training.settings.registry import PARTS
 from dsgd.training.settings.traits import FileTraits
 from dsgd.training.settings.twins import twin_name
-from topologies import Periodic, PostLocal, Topology
+from topologies import Explicit, Periodic, PostLocal, Topology
 from topologies.schedules import topology_of
 
 
@@ -68,6 +68,8 @@ def describe_topology(schedule: Any) -> dict[str, Any]:
         return {"n": n, "schedule": repr(schedule)}
     topology = topology_of(schedule)
     own = {f.name: describe(getattr(schedule, f.name)) for f in fields(schedule) if f.name not in ("topology", "n")}
+    if isinstance(schedule, Explicit) and not schedule.annotations:
+        del own["annotations"]
     described = {"name": _name_of(schedule)} | own
     return _describe_graph(topology) | {"n": n, "schedule": described}
 

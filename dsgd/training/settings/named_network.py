@@ -5,19 +5,28 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import Field, fields, is_dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar, cast
+
+import numpy as np
 
 from dsgd.algorithms import ALL_ALGORITHMS, AdPsgd
 from dsgd.declarations import declared
 from dsgd.errors import KnobError
+from dsgd.gossip.links import Links, Table, Together
 from dsgd.gradients import ALL_GRADIENTS
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.training.settings.parts import PLAIN, built, named
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.traits import FileTraits
-from topologies import NETWORKS, NetworkProfile
+from topologies import NETWORKS, Mean, NetworkProfile, Schedule, Speeds
 from topologies.arguments import about, knob_of
+from topologies.clock import all_reduce_seconds, transfer_of
+from topologies.link_values import WithGaps
 from topologies.networks import Custom
+from topologies.rates import sample
+from topologies.schedules import gossips
+
+T = TypeVar("T")
 
 
 def read_network(given: Any, path: str = "network") -> Any:
@@ -28,6 +37,29 @@ def read_network(given: Any, path: str = "network") -> Any:
     # These parameters take texts with units, lists and arrays, and their network has the better messages.
     as_given = {f.name: lambda value, _: value for f in fields(Custom) if issubclass(NETWORKS[name], Custom)}
     return built(NETWORKS[name], knobs, path, as_given)
+
+
+def on_graph(part: T, graph: Schedule) -> T:
+    """Return a network or links whose files are matched with the nodes of this graph."""
+    if type(part) is Together and tables_in(part):
+        return cast("T", Together(tuple(on_graph(one, graph) for one in part.parts)))
+    return cast("T", part.on(graph)) if isinstance(part, Custom | Table) else part
+
+
+def tables_in(links: Links) -> list[Table]:
+    """Return the churn tables among a run's links."""
+    return [part for part in (links.parts if isinstance(links, Together) else (links,)) if isinstance(part, Table)]
+
+
+def check_gaps(speeds: Speeds, graph: Schedule, steps: int, uses_graph: bool, all_reduces: bool) -> None:
+    """Raise KnobError before training if the gossip needs a link without a value. The clock finds any other use."""
+    if isinstance(speeds.latency, WithGaps) or isinstance(speeds.link_bandwidth, WithGaps):
+        count, inner = gossips(graph, steps)
+        for w in sample(inner)[:count]:
+            if not uses_graph or (all_reduces and isinstance(w, Mean)):
+                all_reduce_seconds(speeds, 1, np.arange(speeds.n))
+            else:
+                transfer_of(speeds, [(w, 1)])
 
 
 def check_network(network: NetworkProfile | None, n: int, seed: int) -> None:

@@ -1,0 +1,91 @@
+"""Keep the folders of dsgd 0.3 usable, which ignored the names around a matrix and read 1.000 as 1."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.gossip.links import Table, Together
+from dsgd.storage.inputs import OF_A_RUN, placed
+from dsgd.storage.safe_yaml import read_file
+from dsgd.training.run import Run
+from dsgd.training.settings.named_network import network_decides, on_graph, read_network
+from dsgd.training.settings.named_topology import read_topology
+from dsgd.training.settings.problems import REFUSALS
+from topologies import Schedule
+from topologies.networks import Custom
+
+
+def reads_differently(part: object, graph: Schedule) -> bool:
+    """Return True for a network or links whose files dsgd 0.3 has read in another way, or could not read."""
+    if isinstance(part, Together):
+        return any(reads_differently(one, graph) for one in part.parts)
+    if not isinstance(part, Custom | Table) or not part.reads_nodes:
+        return False
+    return _numbers(part, graph) != _numbers(replace(part, legacy=True), graph)
+
+
+def _numbers(part: Custom | Table, graph: Schedule) -> bytes | None:
+    """Return the numbers that a network or a churn table has on a graph; None if it refuses its files."""
+    try:
+        with filtered_warnings("ignore"):
+            if isinstance(part, Table):
+                return on_graph(part, graph).rows().tobytes()
+            return b"".join(np.asarray(one).tobytes() for one in vars(on_graph(part, graph).speeds(graph.n)).values())
+    except REFUSALS:
+        return None
+
+
+def recorded_config(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return `placed(path, config)`. For a folder with misread files, warn, and set `legacy` where the run needs it."""
+    found = placed(path, config)
+    if path.name != OF_A_RUN[0] or not path.with_name(OF_A_RUN[1]).is_file():
+        return found
+
+    def marked(stored: Any, setting: str) -> Any:
+        if isinstance(stored, dict) and stored.get("name") == "together" and isinstance(stored.get("parts"), list):
+            return stored | {"parts": [marked(one, setting) for one in stored["parts"]]}
+        if not _is_old(stored):
+            return stored
+        try:
+            part = read_network(stored) if setting == "network" else Table(stored["absent_in"], stored["present_in"])
+            graph = read_topology(found["topology"], "topology")
+        except (*REFUSALS, KeyError):  # the caller reports it, if it needs them
+            return stored
+        return stored | {"legacy": True} if _needs_legacy(path.parent, part, graph, network_decides(found)) else stored
+
+    return found | {name: marked(found[name], name) for name in ("network", "links") if name in found}
+
+
+def recorded_run(folder: Path, run: Run) -> Run:
+    """Do the same for a program's run and its folder. Only the program knows a networkx graph's names."""
+    network = run.network
+    if not (
+        isinstance(network, Custom) and network.files() and _is_old(read_file(folder / OF_A_RUN[0]).get("network"))
+    ):
+        return run
+    needed = _needs_legacy(folder, network, run.topology, run.network_decides)
+    return replace(run, network=replace(network, legacy=True)) if needed else run
+
+
+def _is_old(stored: Any) -> bool:
+    return isinstance(stored, dict) and "legacy" not in stored and ("time_unit" in stored or "absent_in" in stored)
+
+
+def _needs_legacy(folder: Path, part: Any, graph: Schedule, decides: bool) -> bool:
+    """Warn of misread files. Return True if they have decided the training, or have no correct reading."""
+    if not reads_differently(part, graph) or _numbers(replace(part, legacy=True), graph) is None:
+        return False
+    refused, files = _numbers(part, graph) is None, ", ".join(file.name for file in part.files())
+    fault = "without matching node names" + " or checking for thousands separators" * refused
+    outcome = "its simulated seconds were wrong; dsgd clock gives the corrected ones, and so does a run that continues"
+    if refused or decides:
+        outcome = "its numbers can be wrong. The folder keeps that reading; for corrected numbers, start a new run"
+    warnings.warn(f"{folder} was trained by dsgd 0.3, which read {files} {fault}, so {outcome}", stacklevel=1)
+    return refused or decides

@@ -76,6 +76,7 @@ class Custom:
     - `latency_column`, `bandwidth_column`: the column or edge attribute with `latency` and with `link_bandwidth`
     - `round_trip`: `latency` holds round-trip times, such as pings, which are halved
     - `names`: the name of each node in these files, in place of the graph's names; it selects from a larger file
+    - `gaps`: for a link in use that has no value, `refuse` the run, or take the `median` or the `slowest` of the others
     - `legacy`: read files as dsgd 0.3 did, which ignored the names around a matrix and read 1.000 as 1
     """
 
@@ -99,6 +100,7 @@ class Custom:
     bandwidth_column: str | None = None
     round_trip: bool = False
     names: tuple[str | int, ...] = ()
+    gaps: str = "refuse"
     legacy: bool = False
 
     def __post_init__(self) -> None:
@@ -122,6 +124,7 @@ class Custom:
                 raise bad_value(knob, getattr(self, knob), "true or false")
         if not isinstance(self.names, tuple) or len({*map(str, self.names)}) < len(self.names):
             raise bad_value("names", self.names, "a list with a different name for each node")
+        check_name("gaps", self.gaps, ("refuse", "median", "slowest"))
         self._check_slowness()
         check_name("collective", self.collective, COLLECTIVES)
 
@@ -247,7 +250,7 @@ class Custom:
         column, scale = getattr(self, COLUMNS[knob][0]), 0.5 if self.round_trip and quantity is TIME else 1.0
         if not (in_file := given == EDGES or _is_file(given, MATRICES)) and not isinstance(given, tuple):
             return scale * self._read(quantity, knob, given)
-        where, rows, decimal_comma = f" in {given}" * in_file, given, False
+        where, rows, decimal_comma = f" in {'the graph' if given == EDGES else given}" * in_file, given, False
         with about(knob):
             if in_file:
                 rows, decimal_comma = (
@@ -275,10 +278,14 @@ class Custom:
         values[known := values != MISSING] *= scale
         if quantity is TIME and not self.round_trip and ROUND_TRIP.search(found.column):
             warn(f"{given}: {found.column!r} is read as the time for one way; for round trips set round_trip=true")
+        if filled := self.gaps != "refuse" and bool(known.any()):
+            slowest = values[known].min() if quantity.divides else values[known].max()
+            values[~known] = slowest if self.gaps == "slowest" else np.median(values[known])
         if in_file and known.any():
             unit = "ms" if quantity is TIME else "Mbit/s"
             seen = values[known] / quantity.units[unit]
             facts = [f"{n} of {max(n, found.size)} nodes {match[1]}", f"{len(seen)} of {n * (n - 1)} links"]
+            facts += [f"the {self.gaps} for any others"] * filled
             facts += [f"column {found.column!r}"] * bool(by_row) + ["round trips halved"] * (scale < 1)
             facts += [f"median of several rows for {repeated} links"] * bool(repeated)
             notes.append(f"{knob} {seen.min():g} to {seen.max():g} {unit} from {Path(given).name} ({', '.join(facts)})")

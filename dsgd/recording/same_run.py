@@ -23,8 +23,8 @@ from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.fingerprint import own_files, without_network
 from dsgd.training.provenance.own_parts import described, own_parts
 from dsgd.training.run import Run
-from dsgd.training.settings.named_network import network_decides, read_network
-from topologies.networks import Custom
+from dsgd.training.settings.named_network import network_decides
+from topologies.networks import EDGES
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -41,11 +41,12 @@ OTHER_NUMBERS = (
 def run_in(path: Path) -> Run | None:
     """Return the run that a folder describes; None if it has parts of the user's own without a name."""
     try:
-        settings, recorded = _settings_in(path), recorded_config(path / "config.yaml", read_file(path / "config.yaml"))
-        network = read_network(recorded.get("network"))
-        if isinstance(network, Custom) and network.reads_nodes:  # it needs the folder's copy of the graph
-            settings["topology"] = recorded["topology"]
-        return Run(**settings | {"network": network})
+        settings = _settings_in(path)
+        recorded = recorded_config(path / "config.yaml", settings)
+        copied = [name for name in ("network", "links") if recorded.get(name) != settings.get(name)]
+        if copied or EDGES in _leaves({"network": settings.get("network")}).values():  # these need the graph's nodes
+            settings |= {name: recorded[name] for name in (*copied, "topology")}
+        return Run(**settings)
     except UserError:
         return None
 

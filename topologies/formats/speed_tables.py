@@ -156,6 +156,10 @@ def matrix_cells(rows: Any, nodes: Matcher) -> LinkCells | None:
     above: list[str] = []
     before: list[str] = []
     if _is_text(rows):
+        # The column of names need not be the first.
+        at = next((k for k, cell in enumerate(rows[1]) if _are_words([cell]) and cell in rows[0]), 0)
+        if at and _are_words([cells[at] for cells in rows[1:]]):
+            rows = [[cells[at], *cells[:at], *cells[at + 1 :]] for cells in rows]
         top, left = rows[0][1:], [cells[0] for cells in rows[1:]]
         # A symmetric matrix also has its first row in its first column. So numbers are names only if the matrix would
         # else have the wrong size, or if they are pandas' 0, 1, 2.
@@ -222,6 +226,8 @@ def _lines(file: Path, spaces: bool) -> tuple[list[Line], bool]:
     # A separator may end each line. In a matrix only the last row can end with an empty cell, on the diagonal.
     while lines and all(len(cells) > 1 and not cells[-1] for _, cells in lines):
         lines = [(number, cells[:-1]) for number, cells in lines]
+    while len(lines) > 1 and all(len(cells) > 1 and not cells[0] for _, cells in lines):  # an empty first column
+        lines = [(number, cells[1:]) for number, cells in lines]
     return lines, separator == ";" or any("," in cell and NUMBER.match(cell) for _, cells in lines for cell in cells)
 
 

@@ -1,0 +1,67 @@
+name: networkx
+task:
+  name: digits
+  train_size: null
+  test_size: 360
+  split: 0
+  centred: false
+  partition: {name: iid}
+model:
+  name: mlp
+  widths: [1]
+  activation: tanh
+  norm: none
+  init: uniform
+topology:
+  n: 4
+  schedule:
+    name: explicit
+    rows: [0, 0, 1, 1, 1, 2, 2, 2, 3, 3]
+    columns: [0, 2, 1, 2, 3, 0, 1, 2, 1, 3]
+    weights: [0.6666666666666667, 0.3333333333333333, 0.33333333333333337, 0.3333333333333333, 0.3333333333333333, 0.3333333333333333,
+      0.3333333333333333, 0.33333333333333337, 0.3333333333333333, 0.6666666666666667]
+algorithm: ad_psgd
+local_steps: 1
+gossip: {name: once}
+gradient: {name: plain}
+optimizer: {name: sgd, momentum: 0.0, nesterov: false, weight_decay: 0.0, decay: all}
+learning_rate: {name: constant, lr: 0.1}
+twins: []
+batch_size: 2
+gradient_noise: 0.0
+steps: 6
+seed: 0
+dtype: float32
+not_finite: stop
+measure_every: 2
+snapshot_every: 0
+metrics:
+- {name: consensus, every: null, offsets: false}
+running_statistics: mix
+starts: same
+pretraining: {name: scratch, seed: null}
+loss: {name: of_task}
+augment: []
+clip_norm: 0.0
+micro_batch_size: 0
+precision: full
+compile: false
+all_reduce: false
+plain: false
+fair_twins: false
+deterministic: false
+epochs: null
+optimizer_state: local
+borrow_preconditioner: false
+local_parameters: []
+own_tests: false
+keep_best: ''
+links: {name: reliable}
+network: {name: wan, step_time: '10 ms', latency: cities-latency.csv, bandwidth: '100 Mbit/s', upload: null, download: null,
+  link_bandwidth: unlimited, spread: 0.0, stragglers: 0.0, slower: 2.5, nodes: null, time_unit: ms, rate_unit: null}
+attack: {name: none}
+aggregation: {name: weighted_mean}
+seconds: null
+checkpoint_every: 3
+on_full_disk: continue
+backend: {name: local, device: auto}

@@ -1,0 +1,232 @@
+"""The nodes in a network's files and in churn tables are matched with the graph's by name."""
+
+import json
+import pickle
+from dataclasses import replace
+from itertools import permutations
+from pathlib import Path
+
+import networkx as nx
+import numpy as np
+import pytest
+
+import dsgd
+from dsgd.errors import UserError
+from dsgd.storage import read_history
+from dsgd.training.validation.fit import check_mixing
+from topologies.networks import Wan
+
+CITIES = ["Tokyo", "Osaka", "Seoul", "Beijing"]
+MATRIX = ",Tokyo,Osaka,Seoul,Beijing\nTokyo,0,5,40,90\nOsaka,5,0,10,60\nSeoul,40,10,0,15\nBeijing,90,60,15,0\n"
+LINKS = "source,target,latency (ms),bandwidth (Mbit/s)\nTokyo,Osaka,5,1000\nOsaka,Seoul,10,1\nSeoul,Beijing,15,100\n"
+RING = "0,100,0,50\n100,0,10,\n-1,10,0,20\n50,NaN,20,0\n"
+WAN, SECONDS = {"name": "wan", "time_unit": "ms", "rate_unit": "Mbit/s"}, "simulated_seconds"
+pytestmark = pytest.mark.usefixtures("dsgd_command")  # for its empty working directory
+
+
+def write(name, rows):
+    text = rows if isinstance(rows, str) else "\n".join(",".join(map(str, row)) for row in rows)
+    Path(name).write_text(text, "utf-8")
+    return name
+
+
+def run_on(network, **settings):
+    usual = {"task": "digits", "topology": nx.path_graph(CITIES), "steps": 20}
+    return dsgd.Run(network=WAN | network, **usual | settings)
+
+
+def churn(text):
+    return {"name": "table", "absent_in": write("away.csv", text)}
+
+
+def path_graph(slow=1):
+    graph = nx.Graph()
+    for k, (delay, speed) in enumerate([(5, 1000), (10, slow), (15, 100)]):
+        graph.add_edge(*CITIES[k : k + 2], delay=delay, LinkSpeedRaw=speed * 1e6)
+    return graph
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_permuting_rows_and_columns_changes_no_simulated_time(seed):
+    """Each permutation is compared with the same numbers given by index, without any file."""
+    rng, n, size = np.random.default_rng(seed), 5, 7
+    pools = [*CITIES, "São Paulo", "10.0.0.1", "1st"], [f"{'long' * 11}{k}" for k in range(size)], range(11, 18)
+    names = np.array(sorted(map(str, pools[seed % 3])))
+    used, (latency, rate, node) = np.sort(rng.permutation(size)[:n]), rng.integers(1, 99, (3, size, size))
+    edges = [*nx.connected_watts_strogatz_graph(n, 2, 0.5, seed=seed).edges]
+    settings = {"algorithm": ["consensus", "ad_psgd", "centralized", "adapt_then_combine"][seed % 4], "steps": 8}
+    away = [[1, 2, 5], [3, 4, 6]] if seed % 4 in (0, 3) else []
+
+    def table(file, heads, rows):
+        return write(file, np.array([heads, *rng.permutation(rows)])[:, rng.permutation(len(heads))])
+
+    def matrix(file, values):
+        rows, columns = rng.permutation(size), rng.permutation(size)
+        cells = [["", *names[columns]], *([names[i], *values[i, columns]] for i in rows)]
+        return write(file, cells) if names[0].isdecimal() else table(file, cells[0], cells[1:])
+
+    def per_link(file, values):
+        rows = [[names[i], names[j], values[i, j]] for i, j in permutations(range(size), 2)]
+        return table(file, ["source", "target", Path(file).stem], rows)
+
+    plain = {"latency": latency[used][:, used], "link_bandwidth": rate[used][:, used], "step_time": node[0, used]}
+    links = {"name": "table", "absent_in": away} if away else "reliable"
+    expected = dsgd.clock(run_on(plain | {"upload": node[1, used]}, topology=nx.Graph(edges), links=links, **settings))
+    for form in (matrix, per_link, None):
+        rows = [[names[i], names[j], latency[i, j], rate[i, j]] for e in edges for i, j in permutations(used[[*e]])]
+        graph = table(f"graph-{seed}-{bool(form)}.csv", ["source", "target", "latency", "bandwidth"], rows)
+        network = {
+            knob: form(f"{knob}.csv", values) if form else "edges"
+            for knob, values in (("latency", latency), ("link_bandwidth", rate))
+        }
+        network["nodes"] = table(
+            "nodes.csv", ["node", "step_time", "upload", "cost"], [*zip(names, *node[:3], strict=True)]
+        )
+        if away:
+            intervals = [[names[used[k]], *steps] for k, *steps in away]
+            links = {"name": "table", "absent_in": table("away.csv", ["node", "start", "stop"], intervals)}
+        if form or settings["algorithm"] != "centralized":
+            graph = nx.Graph([row[:2] for row in rows]) if form is matrix else graph
+            found = dsgd.clock(run_on(network, topology=graph, links=links, **settings))
+            assert found.seconds.tolist() == expected.seconds.tolist()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        MATRIX,
+        "\n".join(line.partition(",")[2] for line in MATRIX.splitlines()),
+        MATRIX.partition("\n")[2],
+        LINKS,
+        "\n".join(f",{line}" for line in LINKS.splitlines()),
+        LINKS.replace("source,target,latency (ms)", "src_region,dst_region,delay_ms"),
+        f"{LINKS}Seoul,Beijing,900,1\nSeoul,Beijing,1,1\nSeoul,Beijing,-1,1\n",
+    ],
+    ids=["matrix", "names above", "names before", "links", "empty column", "other heads", "median"],
+)
+def test_latencies_belong_to_their_cities(text):
+    assert dsgd.clock(run_on({}), WAN | {"latency": write("pings", text)}).at(20) == pytest.approx(0.384096)
+
+
+@pytest.mark.parametrize("kind", ["networkx", "csv", "gml", "graphml", "json"])
+def test_speeds_from_the_edges_of_a_graph(kind):
+    graph = path_graph()
+    nx.write_gml(graph, "g.gml")
+    nx.write_graphml(graph, "g.graphml")
+    write("g.csv", LINKS)
+    write("g.json", json.dumps(nx.node_link_data(graph, edges="edges")))
+    run = run_on({"latency": "edges", "link_bandwidth": "edges"}, topology=graph if kind == "networkx" else f"g.{kind}")
+    assert dsgd.clock(run).at(20) == pytest.approx(20 * (0.01 + 6570 * 32 / 1e6))
+    assert "is not used (set network.link_bandwidth=edges)" in Wan().summary(run.topology)
+
+
+def test_a_graph_without_names_keeps_the_order_of_the_first_file():
+    def first_row(n=4, **network):
+        return (1000 * run_on(network, topology="ring", n=n).network.speeds(n).latency[0]).tolist()
+
+    file, nodes = write("m.txt", MATRIX), write("n.csv", "node,step_time\nSeoul,1\nBeijing,1\nTokyo,1")
+    assert first_row(latency=file) == [0, 5, 40, 90]
+    assert first_row(3, latency=file, nodes=nodes) == [0, 15, 40]
+    assert first_row(2, latency=file, names=["Beijing", "Osaka"]) == [0, 60]
+    assert first_row(2, latency=write("bare.csv", RING), names=[3, 2]) == [0, 20]
+
+
+def test_round_trips_and_the_choice_of_a_column():
+    network = {"latency": write("p.csv", "from,to,min_rtt,avg_rtt\na,b,8,10"), "time_unit": "s"}
+    assert Wan(**network, latency_column="avg_rtt", round_trip=True).speeds(2).latency.tolist() == [[0, 5], [5, 0]]
+    with pytest.warns(UserWarning, match="set round_trip=true"):
+        Wan(**network, latency_column="min_rtt").speeds(2)
+    with pytest.raises(UserError, match="got the columns min_rtt, avg_rtt; expected latency_column"):
+        Wan(**network).speeds(2)
+
+
+@pytest.mark.parametrize("algorithm", ["consensus", "ad_psgd"])
+@pytest.mark.parametrize("schedule", ["static", "random_matching"])
+def test_unused_links_need_no_values(algorithm, schedule):
+    settings = {"algorithm": algorithm, "topology": {"graph": "ring", "n": 4, "schedule": schedule}}
+    whole = [[0, 100, 1, 50], [100, 0, 10, 1], [1, 10, 0, 20], [50, 1, 20, 0]]
+    runs = [run_on({"link_bandwidth": given}, **settings) for given in (write("ring.csv", RING), whole)]
+    assert dsgd.clock(runs[0]).at(20) == dsgd.clock(runs[1]).at(20)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"algorithm": "centralized"},
+        {"topology": {"schedule": "one_peer_exponential"}},
+        {"topology": "star", "algorithm": "ad_psgd"},
+        {"topology": "star", "algorithm": "ad_psgd", "steps": None, "seconds": 1},
+        {"optimizer": "adamw", "optimizer_state": "average"},
+    ],
+)
+def test_a_link_in_use_needs_a_value(settings):
+    run = run_on({"link_bandwidth": write("ring.csv", RING)}, n=4, **{"topology": "ring"} | settings)
+    with pytest.raises(UserError, match=r"^network.link_bandwidth: got no valid value from node \d to node \d in ring"):
+        (dsgd.clock if "optimizer" in settings else check_mixing)(pickle.loads(pickle.dumps(run)))
+
+
+@pytest.mark.parametrize(
+    ("knob", "text", "sentence"),
+    [
+        ("latency", MATRIX.replace("Tokyo", "Tokio"), "no node 'Tokyo' in the file .did you mean 'Tokio'"),
+        ("latency", MATRIX.replace("Tokyo", "Osaka"), "the node 'Osaka' twice"),
+        ("latency", MATRIX.replace(",", ";").replace("90", "1.200"), "'1.200', whose point may separate thousands"),
+        ("nodes", "node;upload\n0;1.000\n1;2.500\n2;100\n3;5,5", "'1.000', whose point may separate thousands"),
+        ("nodes", "step_time,uplod\n1,1", "'step_time, uplod'"),
+        ("links", "node;start;stop\n1;5.000;20.000", "'5.000', whose point may separate thousands"),
+        ("links", "Tokio,1,2", "no node 'Tokio' in the graph"),
+    ],
+)
+def test_ambiguous_files_are_refused(knob, text, sentence):
+    with pytest.raises(UserError, match=f"{knob}.*csv: got {sentence}"):
+        check_mixing(run_on({}, links=churn(text)) if knob == "links" else run_on({knob: write("f.csv", text)}))
+
+
+def test_gaps_are_filled_on_request():
+    for gaps, latency, rate in (("median", 0.01, 100), ("slowest", 0.015, 1)):
+        speeds = Wan(latency=write("l.csv", LINKS), link_bandwidth="l.csv", gaps=gaps).speeds(4)
+        assert (speeds.latency[0, 1], speeds.latency[0, 3], speeds.link_bandwidth[0, 3]) == (
+            0.005,
+            latency,
+            rate * 125e3,
+        )
+
+
+def test_numbers_stay_indices_with_a_warning():
+    run = run_on({}, topology=nx.cycle_graph([1, 2, 3, 4]), links=["lossy", churn("node,start,stop\n1,0,10")])
+    with pytest.warns(UserWarning, match="1 is read as an index from 0, which is the graph's node '2'"):
+        assert run.round(0).present.tolist() == [True, False, True, True]
+    with pytest.warns(UserWarning, match="names no nodes, so its rows are read as those of Beijing, Osaka"):
+        run_on({"latency": write("bare.csv", RING)})
+
+
+def test_an_absence_after_the_run_warns():
+    with pytest.warns(UserWarning, match="no node is absent in the run's 20 steps"):
+        check_mixing(run_on({}, links=churn("1,1700000000,1700003600")))
+
+
+def test_a_sweep_tells_graphs_apart_by_their_attributes_and_names():
+    run = run_on({"link_bandwidth": "edges"}, topology=path_graph(), steps=2, links=churn("Seoul,1,2"))
+    renamed = nx.relabel_nodes(path_graph(), {"Seoul": "Paris", "Tokyo": "Seoul"})  # the same W
+    runs = [run, replace(run, topology=path_graph(2)), replace(run, topology=renamed)]
+    dsgd.sweep(runs, "sweep")
+    found = {read_history(path)[-1][SECONDS]: dsgd.clock(path).at(2) for path in Path("sweep/runs").iterdir()}
+    assert sorted(found) == sorted(found.values()) == sorted(dsgd.clock(one).at(2) for one in runs)
+
+
+@pytest.mark.parametrize("backend", ["local", pytest.param("{name: processes, actors: 2}", marks=pytest.mark.slow)])
+def test_the_commands_match_by_name_and_say_what_they_read(dsgd_command, backend):
+    network, links = {"latency": write("pings", MATRIX)}, churn("Seoul,2,6")
+    expected, given = dsgd.clock(run_on(network, links=links)).at(8), json.dumps(WAN | network)
+    line = "network: latency 5 to 90 ms from pings (4 of 4 nodes by name, 12 of 12 links)"
+    _, out, err = dsgd_command("topology", "show", write("g.csv", LINKS), "--network", given, "--size", "0B", "--json")
+    assert line in err
+    assert json.loads(out)["seconds_a_step"][0]["gossip"] == pytest.approx(0.025)
+    settings = "task=digits", "steps=4", "topology=g.csv", f"network={given}", f"links={json.dumps(links)}"
+    assert line in dsgd_command("run", *settings, f"backend={backend}", "--out", "run")[2]
+    for file in ("pings", "g.csv", "away.csv"):
+        Path(file).unlink()
+    assert "nodes: 'Seoul'" in dsgd_command("resume", "run", "steps=8", "backend=local")[2]
+    _, out, err = dsgd_command("clock", "run", "--json")
+    assert line in err
+    assert json.loads(out)[SECONDS] == dsgd.load("run").history[-1][SECONDS] == expected

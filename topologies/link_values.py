@@ -32,7 +32,7 @@ class WithGaps(np.ndarray):
         values = np.asarray(self)[links]
         if self.origin and np.any(missing := values == MISSING):
             knob, where, names = self.origin
-            i, j = (shown(names[np.extract(missing, ends[links])[0]]) for ends in np.indices(self.shape))
+            i, j = (shown(names[np.extract(missing, np.asarray(ends)[links])[0]]) for ends in np.indices(self.shape))
             wanted = "one for each link that gossip or an all-reduce uses, or network.gaps=median or slowest"
             raise MissingLink(
                 f"network.{knob}", f"got no valid value from node {i} to node {j}{where}; expected {wanted}"

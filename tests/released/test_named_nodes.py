@@ -55,6 +55,8 @@ def test_loading_warns_only_of_wrong_numbers():
         with pytest.warns(UserWarning, match=WARNING):
             assert dsgd.load(f"sweep/runs/{wrong}").model()
     assert dsgd.clock(f"sweep/runs/{SYNCHRONOUS}").at(6) == pytest.approx(CORRECTED)
+    with pytest.warns(UserWarning, match=WARNING):
+        dsgd.load_runs("sweep")
     with warnings.catch_warnings(action="error"):
         dsgd.load(f"sweep/runs/{SORTED}")
 

@@ -12,7 +12,7 @@ from dsgd.errors import one_line
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
 from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, with_whole_lists
 from dsgd.storage.run_index import Entry, Request
-from dsgd.storage.run_record import Record, read_record
+from dsgd.storage.run_record import CONFIG, Record, read_record
 from dsgd.study.analysis.arms import RATE, rate_in
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.run_store import (
@@ -169,9 +169,11 @@ def _unsupported_key(swept: Mapping[str, Any], known: Sequence[tuple[dict[str, A
 def comparable(record: Record) -> Record:
     """Return the record with the parameters that its parts have gained since, so that they tell no runs apart."""
     # The registry loads networkx and scipy, which `import dsgd.study` must not.
+    from dsgd._compat.old_tables import recorded_config
     from dsgd._compat.stored_configs import completed, completed_part
     from dsgd.backends import BACKENDS
 
+    recorded_config(record.path / CONFIG, record.config)  # for its warning of files that dsgd 0.3 has misread
     config = completed(record.config)
     if "backend" in config:
         config["backend"] = completed_part(config["backend"], BACKENDS)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import Field, fields, is_dataclass
+from dataclasses import Field, fields, is_dataclass, replace
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -41,8 +41,8 @@ def read_network(given: Any, path: str = "network") -> Any:
 
 def on_graph(part: T, graph: Schedule) -> T:
     """Return a network or links whose files are matched with the nodes of this graph."""
-    if type(part) is Together and tables_in(part):
-        return cast("T", Together(tuple(on_graph(one, graph) for one in part.parts)))
+    if isinstance(part, Together) and any(table.files() for table in tables_in(part)):
+        return cast("T", replace(part, parts=tuple(on_graph(one, graph) for one in part.parts)))
     return cast("T", part.on(graph)) if isinstance(part, Custom | Table) else part
 
 

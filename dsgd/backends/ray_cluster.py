@@ -65,12 +65,13 @@ def connected(address: str = "local", insecure: bool = False, cpus: float = 1) -
             check_head()
             yield
             return
-        with children_shielded() if address == "local" else nullcontext(), _own_signals():
-            _connect(address, insecure, cpus)
-        try:
-            yield
-        finally:
-            _disconnect()
+        with _hushed():
+            with children_shielded() if address == "local" else nullcontext(), _own_signals():
+                _connect(address, insecure, cpus)
+            try:
+                yield
+            finally:
+                _disconnect()
 
 
 @contextmanager
@@ -120,7 +121,6 @@ def _connect(address: str, insecure: bool, cpus: float) -> None:
 
     if address == "local":
         start_cluster(max(usable_cores(), math.ceil(cpus)), logging_level=logging.ERROR)
-        _hush()
         return
     locked = address != "auto" and check_lock(address, insecure)
     try:
@@ -131,7 +131,6 @@ def _connect(address: str, insecure: bool, cpus: float) -> None:
         raise BackendError(
             f"backend.address: got {address}; expected a Ray cluster that can be reached: {said}; {then}"
         ) from None
-    _hush()
     if address == "auto":
         try:
             check_lock(str(ray.get_runtime_context().gcs_address), insecure)
@@ -140,11 +139,18 @@ def _connect(address: str, insecure: bool, cpus: float) -> None:
             raise
 
 
-def _hush() -> None:
+@contextmanager
+def _hushed() -> Iterator[None]:
     """Silence Ray's messages about lost actors and nodes: they go to stdout, where JSON may be due."""
     import ray
 
-    ray._private.worker._worker_logs_enabled = False
+    worker = ray._private.worker
+    before, worker._worker_logs_enabled = getattr(worker, "_worker_logs_enabled", True), False
+    try:
+        yield
+    finally:
+        if not ray.is_initialized():  # the connection to a lost head stays open, and would go on reporting
+            worker._worker_logs_enabled = before
 
 
 def _disconnect() -> None:

@@ -130,7 +130,7 @@ class Reading:
             else:
                 self.found.append((name, HASHED + entries_of(value)[:32]))
                 self._add_all(name, inside_tensor(value))
-        elif torch and kind is torch.jit.ScriptFunction:
+        elif torch and kind is getattr(torch.jit, "ScriptFunction", None):
             self.add(name, graph_of(value))
         elif torch and issubclass(kind, torch.nn.Module):
             self.add(name, kind)

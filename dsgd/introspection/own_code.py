@@ -87,6 +87,12 @@ def globals_read(code: CodeType) -> list[str]:
     return sorted({name for operation, name in _instructions(code) if operation in ("LOAD_GLOBAL", "LOAD_NAME")})
 
 
+def finds_names_late(code: CodeType) -> bool:
+    """Return True if a function imports or evaluates code in its body, so that its globals do not show all it uses."""
+    imports = any(operation == "IMPORT_NAME" for operation, _ in _instructions(code))
+    return imports or not {"eval", "exec", "globals", "__import__"}.isdisjoint(globals_read(code))
+
+
 def files_imported(code: CodeType, package: str | None) -> list[Path]:
     """List the user's files that a function imports in its body, whether it has run yet or not."""
     steps, names = _instructions(code), list[str]()

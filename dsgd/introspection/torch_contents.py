@@ -57,7 +57,7 @@ def inside_module(module: nn.Module) -> Named:
     """Yield a module's parameters, buffers and layers under the names of its state dict, then its other attributes."""
     import torch
 
-    if isinstance(module, torch.jit.ScriptModule):
+    if isinstance(module, getattr(torch.jit, "ScriptModule", ())):
         yield from _inside_script(module)
         return
     own, usual = dict(vars(module)), vars(torch.nn.Module())

@@ -22,6 +22,7 @@ from torch.nn.parallel import DistributedDataParallel
 from dsgd.errors import InputError, KnobError
 from dsgd.parallel.trainer_gossip import TrainerGossip, warn
 
+VERSIONS = "transformers 4.57 to 5.27"
 STATE = "gossip.safetensors"
 PREPARED = "_is_accelerate_prepared"  # a mark that belongs on DDP: no later trainer would wrap a model that has it
 Method = Callable[..., Any]
@@ -43,14 +44,13 @@ def use_gossip(
         options: Those of `Gossip` other than `group`, such as `gossip` and `timeout`.
 
     Raises:
-        ValueError: An option is unknown, or the trainer shards the model, as with FSDP and DeepSpeed.
+        ValueError: An option is unknown, the version of transformers is not supported, or the trainer shards the
+            model, as with FSDP and DeepSpeed.
     """
     gossip = TrainerGossip({"topology": topology, "algorithm": algorithm, "local_steps": local_steps, **options})
     _check(trainer)
-    if isinstance(trainer.model_wrapped, DistributedDataParallel):  # of an earlier training
-        trainer.model_wrapped = trainer.model
     hooks, events = _Hooks(trainer, gossip), trainer.callback_handler
-    for owner, name, around in (
+    wrapped = (
         (trainer.accelerator, "prepare_model", hooks.prepare_model),
         (trainer, "train", hooks.train),
         (trainer, "_load_optimizer_and_scheduler", hooks.load_own),
@@ -66,7 +66,13 @@ def use_gossip(
         (trainer, "save_model", hooks.save_model),
         (trainer, "_load_best_model", hooks.finish),
         (events, "on_train_end", hooks.finish),
-    ):
+    )
+    needed = [*wrapped, (trainer, "_get_output_dir", None), (trainer.args, "average_tokens_across_devices", None)]
+    if missing := [name for owner, name, _ in needed if not hasattr(owner, name)]:
+        raise KnobError("trainer", f"got one without {', '.join(missing)}; expected a Trainer of {VERSIONS}")
+    if isinstance(trainer.model_wrapped, DistributedDataParallel):  # of an earlier training
+        trainer.model_wrapped = trainer.model
+    for owner, name, around in wrapped:
         _wrap(owner, name, around)
     trainer._gossips = True
     return gossip
@@ -106,7 +112,7 @@ class _Hooks:
     def __init__(self, trainer: Any, gossip: TrainerGossip) -> None:
         self.trainer, self.gossip = trainer, gossip
         self._checkpoint: str | None = None  # from which the training continues
-        self._counts_all_tokens = trainer.args.average_tokens_across_devices
+        self._counts_all_tokens = getattr(trainer.args, "average_tokens_across_devices", False)
         self._measured: dict[str, float] = {}
         self._measured_at = self._last_step = -1
 

@@ -20,6 +20,7 @@ import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
+from dsgd.ensemble.kernels.draws import numpy_state
 from dsgd.errors import InputError, bad_value
 from dsgd.parallel.trainer_gossip import TrainerGossip, warn
 
@@ -295,18 +296,13 @@ def _on_cpu(value: Any, seen: dict[object, Tensor], always_copy: bool = False) -
 
 def _random_state(device: torch.device) -> dict[str, Any]:
     """Return the generators' states, which Lightning does not save, in types that load with `weights_only`."""
-    kind, keys, *rest = np.random.get_state()  # noqa: NPY002 - users' transforms draw from this one
-    state = {
-        "python": random.getstate(),
-        "numpy": (kind, np.asarray(keys).tolist(), *rest),
-        "cpu": torch.get_rng_state(),
-    }
+    state = {"python": random.getstate(), "numpy": numpy_state(), "cpu": torch.get_rng_state()}
     return state | ({"cuda": torch.cuda.get_rng_state(device)} if device.type == "cuda" else {})
 
 
 def _set_random_state(state: Mapping[str, Any], device: torch.device) -> None:
     random.setstate(state["python"])
-    np.random.set_state(state["numpy"])  # noqa: NPY002 - as above
+    np.random.set_state(state["numpy"])  # noqa: NPY002 - users' transforms draw from this one
     torch.set_rng_state(state["cpu"])
     if device.type == "cuda" and "cuda" in state:
         torch.cuda.set_rng_state(state["cuda"], device)

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from dsgd.training.recipe.pretraining import Scratch as Scratch
     from dsgd.training.recipe.torch_optim import TorchOptimizer as TorchOptimizer
     from dsgd.training.recipe.torch_scheduler import TorchScheduler as TorchScheduler
+    from dsgd.training.recipe.torch_scheduler import per_epoch as per_epoch
     from dsgd.training.run import FULL as FULL
     from dsgd.training.run import Run as Run
     from dsgd.training.settings.early_stopping import EarlyStopping as EarlyStopping
@@ -77,6 +78,7 @@ __all__ = [
     "Timeline",
     "TorchOptimizer",
     "TorchScheduler",
+    "per_epoch",
     "register",
     "simulate",
     "track",  # in dsgd.recording; 0.2.0 offered it here
@@ -93,7 +95,7 @@ __getattr__ = lazy(
         "recipe.optimizers": "AdamW Grouped Lamb Optimizer OptimizerTraits ProjectedSgd Sgd",
         "recipe.pretraining": "Pretrained Pretraining PretrainingTraits Saved Scratch",
         "recipe.torch_optim": "TorchOptimizer",
-        "recipe.torch_scheduler": "TorchScheduler",
+        "recipe.torch_scheduler": "TorchScheduler per_epoch",
         "run": "FULL Run",
         "settings.early_stopping": "EarlyStopping",
         "settings.registry": "register",

@@ -177,6 +177,12 @@ def test_a_torch_without_the_private_functions_takes_one_thread(monkeypatch):
     assert in_pool(threads_of(*checked(nn.Dropout()))) == [False] * ROWS
 
 
+def test_the_switch_keeps_dsgd_out_of_torchs_dispatcher(monkeypatch):
+    monkeypatch.setenv("DSGD_THREAD_GENERATORS", "0")
+    monkeypatch.delattr(thread_generators, "_hooks")
+    assert in_pool(threads_of(*checked(nn.Dropout()))) == [False] * ROWS
+
+
 def test_the_check_passes_all_replicas_through_one_copy():
     found, *given = checked(nn.Dropout())
     assert in_pool(threads_of(replace(found, verdict=None), *given)) == [False] * ROWS

@@ -28,6 +28,7 @@ class Workers:
         self.reader, self.count = reader, count
         self._jobs = _Jobs()
         self._loader: Any = None
+        self._running: Any = None
         self._pipe: tuple[Connection, ...] = ()
 
     def read(self, jobs: Iterable[Sequence[Request]]) -> Iterator[Read]:
@@ -41,14 +42,15 @@ class Workers:
     def close(self) -> None:
         """End the processes, and wait for them."""
         # A DataLoader ends its workers when it is collected, which an error's traceback puts off.
-        running, self._loader = None if self._loader is None else self._loader._iterator, None
+        running, self._running, self._loader = self._running, None, None
         if running is None:
             return
+        # Both names are private. Without them the pipe still ends the workers, but nothing waits for that.
         try:
-            running._shutdown_workers()
+            getattr(running, "_shutdown_workers", lambda: None)()
         finally:
             self._pipe[1].send(None)
-            for process in running._workers:
+            for process in getattr(running, "_workers", ()):
                 process.join(SECONDS_TO_EXIT)
                 process.kill()
             for end in self._pipe:
@@ -77,7 +79,8 @@ class Workers:
         process = multiprocessing.current_process()
         daemon, process.daemon = process.daemon, False
         try:
-            return iter(self._loader)
+            self._running = iter(self._loader)
+            return self._running
         finally:
             process.daemon = daemon
 

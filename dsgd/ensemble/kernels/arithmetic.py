@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from dsgd.ensemble.held_flags import FLAGS
@@ -59,8 +59,12 @@ def unrounded_products() -> Iterator[None]:
             own.set_after(full)
 
 
-def without_autocast() -> AbstractContextManager[object]:
-    """Return a context in which a caller's autocast does not hold."""
+@contextmanager
+def without_autocast() -> Iterator[None]:
+    """Turn a caller's autocast off during the block."""
     import torch
 
-    return torch._C._DisableAutocast() if torch._C._is_any_autocast_enabled() else nullcontext()
+    with ExitStack() as undo:
+        for device in filter(torch.is_autocast_enabled, ("cpu", "cuda", "xpu", "mps")):
+            undo.enter_context(torch.autocast(device, enabled=False))
+        yield

@@ -132,6 +132,8 @@ def differentiable_in_evaluation(module: nn.Module) -> Iterator[None]:
 @contextmanager
 def twice_differentiable() -> Iterator[None]:
     """Let the block avoid kernels without a true second derivative: fused attention and weight norm, and cuDNN's."""
+    from unittest.mock import patch
+
     import torch
     from torch.backends import cudnn, mha
     from torch.nn.attention import SDPBackend, sdpa_kernel
@@ -143,10 +145,9 @@ def twice_differentiable() -> Iterator[None]:
     def weight_norm(direction: Tensor, length: Tensor, dim: int = 0) -> Tensor:
         return direction * (length / torch.norm_except_dim(direction, 2, dim))
 
-    # torch has no switch for the first three. A reentrant checkpoint hides its parameters from all but `backward()`,
-    # and the second derivative of the fused weight norm takes the norm for a constant.
+    # torch has no switch for checkpoints and weight norm. A reentrant checkpoint hides its parameters from all but
+    # `backward()`, and the second derivative of the fused weight norm takes the norm for a constant.
     changes: list[tuple[Any, str, Any]] = [
-        (CheckpointFunction, "apply", at_once),
         (torch, "_weight_norm", weight_norm),
         (sys.modules["torch.nn.utils.weight_norm"], "_weight_norm", weight_norm),
         (cudnn, "enabled", False),
@@ -154,6 +155,8 @@ def twice_differentiable() -> Iterator[None]:
     with PROCESS_STATE, sdpa_kernel(SDPBackend.MATH), ExitStack() as undo:
         undo.callback(mha.set_fastpath_enabled, mha.get_fastpath_enabled())
         mha.set_fastpath_enabled(False)
+        # `apply` is inherited. Assigning it back would bind it to this class for all subclasses.
+        undo.enter_context(patch.object(CheckpointFunction, "apply", at_once))
         for owner, name, value in changes:
             undo.callback(setattr, owner, name, getattr(owner, name))
             setattr(owner, name, value)

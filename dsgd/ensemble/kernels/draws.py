@@ -1,14 +1,15 @@
 """Random numbers that a module draws itself, for dropout and other random layers: keyed by seed, step and replica.
 
 Such layers draw from the generators of the process: torch's, NumPy's and Python's. They are seeded before every pass
-through the module, and restored afterwards.
+through the module, and restored afterwards. Other threads share them, so a run may leave the last two alone.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +21,9 @@ from dsgd.ensemble.rng import Row, stream_key
 if TYPE_CHECKING:
     import torch
     from torch import Tensor
+
+# True during a run that cannot draw from NumPy's or Python's generator, in that run's thread.
+TORCH_ONLY = ContextVar("TORCH_ONLY", default=False)
 
 
 @dataclass
@@ -79,25 +83,36 @@ def own_draws(device: torch.device) -> Iterator[Callable[[int], None]]:
         if device.type == "cuda":
             with torch.cuda.device(device):
                 torch.cuda.manual_seed(number)
-        random.seed(number)
-        np.random.seed(number % 2**32)  # noqa: NPY002
+        if not torch_only:
+            random.seed(number)
+            np.random.seed(number % 2**32)  # noqa: NPY002
 
-    with PROCESS_STATE, torch.random.fork_rng(devices=[device] if device.type == "cuda" else []):
-        before = random.getstate(), np.random.get_state()  # noqa: NPY002
-        try:
-            yield seed
-        finally:
-            random.setstate(before[0])
-            np.random.set_state(before[1])  # noqa: NPY002
+    torch_only = TORCH_ONLY.get()
+    with PROCESS_STATE, torch.random.fork_rng(devices=[device] if device.type == "cuda" else []), ExitStack() as undo:
+        if not torch_only:
+            undo.callback(random.setstate, random.getstate())
+            bits: Any = np.random.get_bit_generator()
+            undo.callback(bits.__setstate__, bits.__getstate__())  # seeding drops the seed sequence that `spawn` needs
+            undo.callback(np.random.set_state, np.random.get_state(legacy=False))  # noqa: NPY002
+        yield seed
+
+
+def numpy_state() -> dict[str, Any]:
+    """Return the state of NumPy's global generator, with any bit generator, in lists and numbers."""
+
+    def listed(value: Any) -> Any:
+        return {k: listed(one) for k, one in value.items()} if isinstance(value, dict) else np.asarray(value).tolist()
+
+    return dict(listed(np.random.get_state(legacy=False)))  # noqa: NPY002
 
 
 def generator_states(device: torch.device) -> list[Any]:
     """Return the states of the process's generators, as lists and bytes that can be compared."""
     import torch
 
-    numbers: Any = np.random.get_state()  # noqa: NPY002
+    others = [] if TORCH_ONLY.get() else [random.getstate(), numpy_state()]
     of_torch = [torch.get_rng_state(), *([torch.cuda.get_rng_state(device)] if device.type == "cuda" else [])]
-    return [torch.cat(of_torch).numpy().tobytes(), random.getstate(), numbers[1].tobytes(), numbers[2]]
+    return [torch.cat(of_torch).numpy().tobytes(), *others]
 
 
 @contextmanager

@@ -10,6 +10,7 @@ Any other use of the process's generators spoils the block, and the caller has t
 
 from __future__ import annotations
 
+import os
 import random
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -22,7 +23,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.random.mtrand import get_bit_generator, set_bit_generator
 
-from dsgd.ensemble.kernels.draws import generator_states, own_draws
+from dsgd.ensemble.kernels.draws import TORCH_ONLY, generator_states, own_draws
 from dsgd.ensemble.kernels.masks import Fill
 from dsgd.ensemble.process_state import PROCESS_STATE
 
@@ -87,6 +88,8 @@ class Block:
 
 def can_separate() -> bool:
     """True if this torch has the private functions that it takes, and NumPy's generator is the usual one."""
+    if os.environ.get("DSGD_THREAD_GENERATORS") == "0":
+        return False
     with PROCESS_STATE:  # another thread may be in a block
         return _hooks() is not None and type(get_bit_generator()) is np.random.MT19937
 
@@ -117,8 +120,9 @@ def separate_draws(fill: Fill | None = None) -> Iterator[Block]:
 
         try:
             with ExitStack() as undo:
-                _watch_numpy(block, undo)
-                _watch_python(block, undo)
+                if not TORCH_ONLY.get():
+                    _watch_numpy(block, undo)
+                    _watch_python(block, undo)
                 for owner in (torch, torch.random):
                     undo.callback(setattr, owner, "default_generator", hooks.default)
                     vars(owner)["default_generator"] = hooks.stand_in

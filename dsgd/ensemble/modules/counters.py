@@ -46,7 +46,8 @@ def are_counters(module: nn.Module, paths: Sequence[str], loss: object) -> bool:
     """
     import torch
 
-    if any(isinstance(layer, torch.jit.ScriptModule) for layer in module.modules()):  # their code is not Python's
+    scripted = getattr(torch.jit, "ScriptModule", ())  # torch is removing TorchScript
+    if any(isinstance(layer, scripted) for layer in module.modules()):  # their code is not Python's
         return False
     functions, references, strings = _reachable(module, loss)
 

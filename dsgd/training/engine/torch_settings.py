@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
 from dsgd.ensemble.kernels.arithmetic import without_autocast
+from dsgd.ensemble.kernels.draws import TORCH_ONLY
 from dsgd.ensemble.torch_flags import deterministic
 from dsgd.errors import KnobError
+from dsgd.introspection.global_generators import may_draw
+from dsgd.training.provenance.own_parts import own_parts
 from dsgd.training.run import Run
 
 WORKSPACE, FIXED_WORKSPACE = "CUBLAS_WORKSPACE_CONFIG", ":4096:8"
@@ -22,8 +26,22 @@ def torch_settings(run: Run, cuda: bool) -> Iterator[None]:
     Raises:
         KnobError: The run is deterministic, and torch refuses one of its operations.
     """
-    with without_autocast(), _deterministic(cuda) if run.deterministic else nullcontext():
-        yield
+    token = TORCH_ONLY.set(_spares_generators(run))
+    try:
+        with without_autocast(), _deterministic(cuda) if run.deterministic else nullcontext():
+            yield
+    finally:
+        TORCH_ONLY.reset(token)
+
+
+def _spares_generators(run: Run) -> bool:
+    """Return True if another thread may draw from NumPy's or Python's generator, and the run cannot."""
+    # Without such a thread, seeding disturbs nobody, and also covers code that no reading finds, such as global hooks.
+    if all(one is threading.current_thread() or one.name.startswith("dsgd") for one in threading.enumerate()):
+        return False
+    data = run.task.data.load()
+    lazy = any(split and not split.in_memory for split in (data.train, data.test, data.validation))
+    return not lazy and not any(may_draw(part.value) for part in own_parts(run))
 
 
 @contextmanager

@@ -6,6 +6,8 @@ import math
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+import numpy as np
+
 from dsgd.data import DataSet, Iid
 from dsgd.data.examples import InputTraits
 from dsgd.data.lazy.rows import KEPT_BYTES
@@ -20,6 +22,8 @@ from dsgd.ensemble.params import Layout
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import UserError
+from dsgd.gossip.links.links import loses_one_way
+from dsgd.gossip.links.one_way import Places
 from dsgd.metrics import Explained, StabilityEdge
 from dsgd.models.own import sharing
 from dsgd.training.constraints.baseline import uses_baseline
@@ -126,6 +130,9 @@ def footprint_of(
     captured = min(MOST_EXAMPLES, MOST_INPUTS // max(1, math.prod(data.train.shape))) if graphs else 0
     parts = state | _beside_state(course, sum(state.values()), passes, threads, gaps_of_activations, captured)
     parts["gradients and temporaries"] = max(ensemble, parts["gradients and temporaries"]) + more
+    if course.failure and (waiting := waiting_bytes(run, n, network.layout)):  # too large even for the miniature
+        for part in ("memories", "gradients and temporaries"):
+            parts[part] = max(parts.get(part, 0), waiting)
     parts |= {"best replicas": ensemble} if run.keep_best else {}
     parts["activations"] += mini_batch_numbers(run, data, n) * item
     # The examples of a derivative are read at once, and copied to float64.
@@ -147,6 +154,14 @@ def footprint_of(
     checkpoint = course.checkpoint + (run.n * ensemble / n if run.keep_best and course.checkpoint else 0)
     rounded = {name: round(size) for name, size in parts.items()}
     return Footprint(rounded, round(certain), round(held), tuple(guessed), round(sent), round(checkpoint))
+
+
+def waiting_bytes(run: Run, replicas: int, layout: Layout) -> int:
+    """Return the bytes that push-sum keeps for one-way loss: per replica, as many vectors as the largest in-degree."""
+    if not loses_one_way(run.links):
+        return 0
+    degree = int(np.bincount(Places(run.topology).edges // run.n).max(initial=0))
+    return replicas * degree * (layout.d * (8 if run.dtype == "float64" else 4) + 8)  # a mass has 8 bytes
 
 
 def module_bytes(run: Run) -> int:

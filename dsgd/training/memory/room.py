@@ -19,7 +19,7 @@ from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import ConfigError
 from dsgd.metrics import Explained, StabilityEdge
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE, ROWS_AT_ONCE
-from dsgd.training.memory.footprint import Footprint, data_bytes, footprint_of, mini_batch_numbers
+from dsgd.training.memory.footprint import Footprint, data_bytes, footprint_of, mini_batch_numbers, waiting_bytes
 from dsgd.training.run import FULL, Run
 from dsgd.training.validation.weightless import layout_of
 
@@ -90,17 +90,19 @@ class Room:
         if there is None or there == math.inf:
             return ""
         found: Footprint | None = None
-        certain = 0
+        certain = waiting = 0
         # Whatever stops an estimate, such as a model that cannot be built without weights, must not stop the run.
         with suppress(Exception):
             layout = layout or layout_of(run)
             each = _crude_bound(run, math.ceil(n / self.workers), layout, cuda)
-            if self.workers * each <= there:
+            waiting = 2 * waiting_bytes(run, n, layout)  # from before and after a step
+            if self.workers * each + 2 * waiting <= there:
                 return ""
             if self.given is None and not cuda:  # this run can reuse what an earlier one has left in this process
                 forget_freed()
                 there, swap = there + unused_heap(), free_swap()
             certain = 2 * n * layout.d * (8 if run.dtype == "float64" else 4)  # parameters and gradients need no trial
+            certain += waiting
             if certain <= there + swap:
                 found = self.footprint(run, n, activations=warns)
                 certain = found.certain
@@ -111,6 +113,9 @@ class Room:
             what = f"the {replicas} replicas of runs that train together"
         smaller = "take a smaller n or model" + (", or dtype=float32" if run.dtype == "float64" else "")
         if certain > there + swap:
+            if 2 * waiting > certain:
+                cause = "with one-way loss each replica keeps as many vectors as the graph's largest in-degree"
+                smaller = f"{cause}, so use a graph without hubs or links.one_way=false, or {smaller}"
             raise ConfigError(
                 f"memory: got {in_bytes(there)}{where}; expected about {in_bytes(certain)} or more for {what}: "
                 f"{smaller}; {VARIABLE}=off starts it anyway"

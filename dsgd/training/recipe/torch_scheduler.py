@@ -1,35 +1,54 @@
-"""Take the learning rates from any scheduler of `torch.optim.lr_scheduler`, which steps once a training step."""
+"""Take the learning rates from any scheduler of `torch.optim.lr_scheduler`, stepped per step or per epoch."""
 
 from __future__ import annotations
 
 import math
 import warnings
+from bisect import bisect_right
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from itertools import count, takewhile
 from numbers import Real
 from typing import Any
 
 from dsgd.errors import InputError, KnobError, bad_value
+from dsgd.introspection.digests import digest
 from dsgd.training.recipe.torch_optim import Options, subclass
 
 MOMENTUM = 0.5  # of the optimizer that stands in, to see if a scheduler changes it
 MOST_STEPS = 10**7  # all rates are computed before the run
 LENGTHS = ("T_max", "T_0", "step_size", "total_iters", "total_steps", "milestones", "_milestones")  # in torch's states
+VANISHED = 1e-4  # of the largest learning rate
+PER_EPOCH = "set learning_rate.interval=epoch, or wrap the scheduler's function in dsgd.training.per_epoch"
 
 
 @dataclass(frozen=True)
 class TorchScheduler:
-    """A scheduler of `torch.optim.lr_scheduler` by name. What it calls epochs are steps.
+    """A scheduler of `torch.optim.lr_scheduler` by name.
 
     - `lr`: the learning rate that it starts from
     - `kind`: the name of its class, such as StepLR
     - `options`: its arguments by name
+    - `interval`: the scheduler steps after each `step`, after each `epoch`, or after the steps in a list
     """
 
     lr: float = 0.1
     kind: str = "ConstantLR"
     options: Options = field(default_factory=dict, hash=False)
+    interval: str | tuple[int, ...] = field(default="step", hash=False)
+
+    def __post_init__(self) -> None:
+        listed = isinstance(self.interval, tuple | list) and all(type(one) is int and one > 0 for one in self.interval)
+        if not listed and self.interval not in ("step", "epoch"):
+            raise bad_value("interval", self.interval, "step, epoch, or a list of steps from 1 on")
+
+    @property
+    def in_epochs(self) -> bool:
+        return self.interval == "epoch"
+
+    def in_steps(self, steps_for: Callable[[float], int], steps: int) -> TorchScheduler:
+        return replace(self, interval=_epoch_ends(steps_for, steps))
 
     def check(self, steps: int) -> None:
         """Raise ValueError unless the scheduler has a rate for every step."""
@@ -55,6 +74,18 @@ class OwnScheduler:
     create: Callable[[Any], Any] = field(repr=False, compare=False)
     rates: dict[int, list[float]] = field(default_factory=dict, init=False, repr=False, compare=False)
 
+    @property
+    def interval(self) -> str | tuple[int, ...]:
+        return self.create.interval if isinstance(self.create, _PerEpoch) else "step"
+
+    @property
+    def in_epochs(self) -> bool:
+        return self.interval == "epoch"
+
+    def in_steps(self, steps_for: Callable[[float], int], steps: int) -> OwnScheduler:
+        create = _PerEpoch(self.create, _epoch_ends(steps_for, steps))
+        return replace(self, sha256=digest(create), create=create)
+
     def check(self, steps: int) -> None:
         """Compute the rates now: what the function reads from outside may change before the run starts."""
         if steps not in self.rates:
@@ -65,17 +96,54 @@ class OwnScheduler:
         return self.rates[steps][min(step, steps - 1)]
 
 
-def warn_of_epochs(schedule: object, epochs: float, steps: int) -> None:
-    """Warn if all lengths of a torch scheduler are within a run's epochs, as in a loop that steps it once an epoch."""
-    if not isinstance(schedule, TorchScheduler | OwnScheduler) or steps < 2 * epochs:
+def per_epoch(create: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Make a run step a torch scheduler after each epoch: `learning_rate=per_epoch(partial(StepLR, step_size=30))`.
+
+    Args:
+        create: A function that takes a torch optimizer and returns the scheduler.
+    """
+    if not callable(create):
+        raise bad_value("per_epoch", type(create).__name__, "a function such as lambda optimizer: StepLR(optimizer, 9)")
+    return _PerEpoch(create, "epoch")
+
+
+class _PerEpoch:
+    """A scheduler's function with its interval, which so becomes part of the function's digest."""
+
+    def __init__(self, create: Callable[[Any], Any], interval: str | tuple[int, ...]) -> None:
+        self.create, self.interval = create, interval
+        self.__name__ = f"{getattr(getattr(create, 'func', create), '__name__', 'scheduler').strip('<>')} per epoch"
+
+    def __call__(self, optimizer: Any) -> Any:
+        return self.create(optimizer)
+
+
+def _epoch_ends(steps_for: Callable[[float], int], steps: int) -> tuple[int, ...]:
+    """Return the steps that complete an epoch before the run ends. Epochs need not have a whole number of steps."""
+    return tuple(takewhile(lambda step: step < min(steps, MOST_STEPS), map(steps_for, count(1))))
+
+
+def warn_of_epochs(schedule: object, epochs: float | None, steps: int) -> None:
+    """Warn if a torch scheduler seems meant to step per epoch: its lengths fit the epochs, or its rates vanish."""
+    if not isinstance(schedule, TorchScheduler | OwnScheduler) or schedule.interval != "step":
+        return
+    if epochs and steps < 2 * epochs:
         return
     state = vars(schedule.create(_stand_in(schedule.lr)))
     given = [state[name] for name in LENGTHS if name in state]
     lengths = [length for one in given for length in (one if isinstance(one, Iterable) else [one])]
-    if lengths and all(isinstance(length, Real) and length <= epochs for length in lengths):
+    if epochs and lengths and all(isinstance(length, Real) and length <= epochs for length in lengths):
         warnings.warn(
             f"learning_rate: got {schedule.kind} with a length of {max(lengths):g}, which counts steps, not epochs; "
-            f"this run has {steps:,} steps for epochs={epochs}: give lengths in steps, or take multistep or cosine",
+            f"this run has {steps:,} steps for epochs={epochs}: give lengths in steps, or {PER_EPOCH}",
+            stacklevel=2,
+        )
+        return
+    rates = [schedule.at(step, steps) for step in range(0, steps, max(1, steps // 1000))]
+    if (late := max(rates[3 * len(rates) // 4 :])) < VANISHED * max(rates):
+        warnings.warn(
+            f"learning_rate: got {schedule.kind}, which steps after every training step and falls from {max(rates):g} "
+            f"to {late:.2g} before the last quarter of {steps:,} steps; to step it per epoch, {PER_EPOCH}",
             stacklevel=2,
         )
 
@@ -92,25 +160,28 @@ def _played(schedule: TorchScheduler | OwnScheduler, steps: int) -> list[float]:
         raise bad_value("lr", schedule.lr, "a number greater than 0")
     if steps > MOST_STEPS:
         raise InputError(f"got a torch scheduler for {steps} steps; expected at most {MOST_STEPS}")
+    if (interval := schedule.interval) == "epoch":
+        raise InputError("learning_rate: got epochs, whose steps only a run knows; expected steps, or run.rates")
+    ends = range(1, steps) if isinstance(interval, str) else sorted(step for step in interval if step < steps)
     optimizer = _stand_in(schedule.lr)
     (group,) = optimizer.param_groups
     try:
         scheduler = schedule.create(optimizer)
         optimizer.step()
         rates = [float(group["lr"])]
-        for _ in range(steps - 1):
+        for _ in ends:
             scheduler.step()
             rates.append(float(group["lr"]))
     except KnobError:
         raise
     except Exception as error:
-        wanted = f"a torch scheduler that takes {steps} steps without looking at a metric"
+        wanted = f"a torch scheduler that takes {len(ends) + 1} steps without looking at a metric"
         raise InputError(f"got {schedule.kind}, which fails ({error}); expected {wanted}") from error
     if group["momentum"] != MOMENTUM:
         raise InputError(f"got {schedule.kind}, which also changes the momentum; expected cycle_momentum=False")
     if wrong := [rate for rate in rates if not 0 <= rate < math.inf]:
         raise InputError(f"got {schedule.kind} with the rate {wrong[0]:g}; expected finite ones of at least 0")
-    return rates
+    return rates if interval == "step" else [rates[bisect_right(ends, step)] for step in range(steps)]
 
 
 _rates = lru_cache(maxsize=16)(_played)

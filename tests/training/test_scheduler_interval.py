@@ -1,0 +1,91 @@
+"""Torch's schedulers step per epoch as in a plain PyTorch loop."""
+
+from copy import deepcopy
+from dataclasses import replace
+from functools import partial
+
+import pytest
+import torch
+from torch.optim import lr_scheduler
+
+import dsgd
+from dsgd.config import load_config
+from dsgd.data import Digits
+from dsgd.errors import UserError
+from dsgd.gossip import Local
+from dsgd.training import per_epoch
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.provenance.fingerprint import key
+from dsgd.training.validation.fit import check
+
+DECAY = partial(lr_scheduler.ExponentialLR, gamma=0.8)
+NAMED = {"name": "torch", "kind": "ExponentialLR", "options": {"gamma": 0.8}}
+BY_EPOCH = NAMED | {"interval": "epoch"}
+
+
+def warm_cosine(optimizer):
+    parts = [lr_scheduler.LinearLR(optimizer, 0.1, total_iters=2), lr_scheduler.CosineAnnealingLR(optimizer, 3)]
+    return lr_scheduler.SequentialLR(optimizer, parts, [2])
+
+
+def small(rate, **settings):
+    usual = {"task": Digits(48, 20), "n": 1, "topology": "complete", "batch_size": 16, "lr": 0.2, "epochs": 5}
+    return dsgd.Run(learning_rate=rate, **usual | settings)
+
+
+class Crash:
+    def measured(self, row):
+        if row["step"] == 9:
+            raise ZeroDivisionError
+
+
+@pytest.mark.filterwarnings("ignore:The epoch parameter")  # SequentialLR's own call, in torch 2.6
+@pytest.mark.parametrize(("rate", "create"), [(BY_EPOCH, DECAY), (per_epoch(warm_cosine), warm_cosine)])
+def test_a_run_equals_a_plain_loop_also_after_a_resume(rate, create, tmp_path):
+    torch.manual_seed(0)
+    model = torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(64, 10)).double()
+    run = small(rate, model=deepcopy(model), dtype="float64")
+    feed, optimizer = Simulation(run, Local(1), torch.device("cpu")).feed, torch.optim.SGD(model.parameters(), lr=0.2)
+    scheduler = create(optimizer)
+    for epoch in range(5):
+        for batch in map(feed.batch, range(3 * epoch, 3 * epoch + 3)):
+            optimizer.zero_grad()
+            torch.nn.functional.cross_entropy(model(batch.x[0]), batch.y[0]).backward()
+            optimizer.step()
+        scheduler.step()
+
+    with pytest.raises(ZeroDivisionError):
+        dsgd.train(run, out=tmp_path / "run", checkpoint_every=7, observers=[Crash()])
+    assert any((tmp_path / "run" / "checkpoints").iterdir())
+    for result in (dsgd.train(run), dsgd.train(run, out=tmp_path / "run", resume=True)):
+        torch.testing.assert_close(result.model().state_dict(), model.state_dict(), rtol=0, atol=1e-12)
+
+
+@pytest.mark.parametrize(("rate", "by_step"), [(BY_EPOCH, NAMED), (per_epoch(DECAY), DECAY)])
+def test_the_rates_follow_epochs_of_a_fractional_length(rate, by_step):
+    run = replace(small(rate), batch_size=20, steps=13)
+    assert [run.rates.at(step, 13) for step in range(13)] == pytest.approx(
+        [0.2 * 0.8 ** (step * 20 // 48) for step in range(13)]
+    )
+    assert key(small(rate)) != key(small(by_step))
+
+
+def test_a_configuration_holds_the_interval_in_steps():
+    rates = small(BY_EPOCH).rates
+    assert rates.interval == (3, 6, 9, 12)
+    assert load_config(small(rates, lr=None).describe()).learning_rate == rates
+
+
+@pytest.mark.parametrize("interval", ["epochs", 3, [0], None])
+def test_another_interval_is_refused(interval):
+    with pytest.raises(UserError, match="interval"):
+        small(NAMED | {"interval": interval})
+
+
+@pytest.mark.filterwarnings("error")
+def test_rates_that_vanish_early_get_a_warning():
+    for rate in (NAMED, DECAY):
+        with pytest.warns(UserWarning, match="learning_rate: .*last quarter of 60 steps.*interval=epoch"):
+            check(small(rate, epochs=20))
+    for rate in (BY_EPOCH, per_epoch(DECAY), partial(lr_scheduler.CosineAnnealingLR, T_max=60)):
+        check(small(rate, epochs=20))

@@ -144,7 +144,7 @@ def _catch_up(got: Tensor, sent: Tensor, waiting: Tensor | None, edges: Edges, w
     import torch
 
     shape = len(got), len(w.lost), got.shape[1]
-    waiting = got.new_zeros(shape) if waiting is None else waiting
+    waiting = got.new_zeros(()).expand(shape) if waiting is None else waiting  # these zeros take no memory
     arrives, still = to_device(w.arrives[replicas], got.device, got.dtype), new_matrix(len(got), waiting.flatten(1))
     still = torch.mul(waiting, 1 - arrives[:, :, None], out=still.view(shape))
     for k, lost in enumerate(w.lost):

@@ -21,10 +21,11 @@ def torch_file_problem(path: Path) -> str | None:
         return None
     if not (start.startswith(BEFORE_ZIP) or (start.startswith(ZIP) and b"data.pkl" in start)):
         return None
+    old = "Torch 2.16 reads this old format only with weights_only=False: set that only if you trust the file. "
     # safetensors refuses tied weights and strided tensors, hence the copies. A long path would be cut in a message.
     return (
-        "got a file of torch.save, which can run code; expected safetensors. Convert a state dict in its folder, "
-        "in Python: "
+        "got a file of torch.save, which can run code; expected safetensors. "
+        f"{old if start.startswith(BEFORE_ZIP) else ''}Convert a state dict in its folder, in Python: "
         f"import torch, safetensors.torch as st; d = torch.load({path.name!r}, 'cpu', weights_only=True); "
         f"st.save_file({{k: d[k].contiguous().clone() for k in d}}, {f'{path.stem}.safetensors'!r})"
     )

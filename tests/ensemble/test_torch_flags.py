@@ -15,6 +15,8 @@ from dsgd.gossip import Local
 from tests.helpers.torch_flags import USERS_FLAGS, shown
 from topologies import Static, Topology
 
+pytestmark = pytest.mark.skipif(not hasattr(torch.backends, "fp32_precision"), reason="needs both sets of flags")
+
 
 def cudnn_rounds():
     return [shown()[owner] == "tf32" for owner in (".cudnn.conv", ".cudnn.rnn")]

@@ -27,7 +27,9 @@ def test_the_conversion_in_the_message_gives_the_same_weights(read, archive, tmp
     torch.save(saved.state_dict(), "Bo's net.pt", _use_new_zipfile_serialization=archive)
     with pytest.raises(ValueError, match=r"got a file of torch\.save") as refusal:
         read(Path("Bo's net.pt"))
-    exec(str(refusal.value).partition("in Python: ")[2], {})
+    advice, _, code = str(refusal.value).partition("in Python: ")
+    assert ("weights_only=False" in advice, "weights_only=True" in code) == (not archive, True)
+    exec(code if archive or torch.__version__ < "2.16" else code.replace("only=True", "only=False"), {})
     load_weights(loaded, Path("Bo's net.safetensors"))
     torch.testing.assert_close(loaded.state_dict(), saved.state_dict(), rtol=0, atol=0)
 

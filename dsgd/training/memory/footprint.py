@@ -131,8 +131,8 @@ def footprint_of(
     parts = state | _beside_state(course, sum(state.values()), passes, threads, gaps_of_activations, captured)
     parts["gradients and temporaries"] = max(ensemble, parts["gradients and temporaries"]) + more
     if course.failure and (waiting := waiting_bytes(run, n, network.layout)):  # too large even for the miniature
-        for part in ("memories", "gradients and temporaries"):
-            parts[part] = max(parts.get(part, 0), waiting)
+        for part, least in (("memories", waiting), ("gradients and temporaries", gaps * waiting)):
+            parts[part] = max(parts.get(part, 0), least)
     parts |= {"best replicas": ensemble} if run.keep_best else {}
     parts["activations"] += mini_batch_numbers(run, data, n) * item
     # The examples of a derivative are read at once, and copied to float64.

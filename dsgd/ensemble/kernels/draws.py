@@ -91,7 +91,7 @@ def own_draws(device: torch.device) -> Iterator[Callable[[int], None]]:
     with PROCESS_STATE, torch.random.fork_rng(devices=[device] if device.type == "cuda" else []), ExitStack() as undo:
         if not torch_only:
             undo.callback(random.setstate, random.getstate())
-            bits: Any = np.random.get_bit_generator()
+            bits: Any = np.random.mtrand.get_bit_generator()
             undo.callback(bits.__setstate__, bits.__getstate__())  # seeding drops the seed sequence that `spawn` needs
             undo.callback(np.random.set_state, np.random.get_state(legacy=False))  # noqa: NPY002
         yield seed

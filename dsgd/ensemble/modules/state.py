@@ -69,7 +69,7 @@ class ModuleState:
             if not torch.nn.parameter.is_lazy(held):
                 self.tensors[path] = held, held.data, held.requires_grad, held.grad if held.is_leaf else None
                 self._walk(vars(held), path, DEEPEST)  # such as the full weights of a binary layer
-        elif isinstance(held, getattr(torch.jit, "ScriptModule", ())):  # its attributes are in C++
+        elif hasattr(torch.jit, "ScriptModule") and isinstance(held, torch.jit.ScriptModule):  # attributes are in C++
             for name, one in torch._C._jit_debug_module_iterators(held._c)["named_attributes"]:
                 if type(one) in ATOMS:
                     self._objects[joined(path, name)] = held, _attribute(name), one

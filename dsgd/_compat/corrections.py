@@ -20,6 +20,7 @@ from dsgd.models.model import ModelTraits, is_users
 from dsgd.models.sim_bn import SimBn
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
+from dsgd.training.validation.module_check import replaces_loss
 from topologies import Mean
 from topologies.schedules import gossips
 
@@ -27,6 +28,7 @@ GOSSIP_ROUNDED, INDEX_LISTS = "gossip is not rounded", "index lists mean a table
 LABELS_SHIFTED, MASK_GIVEN = "labels that are the input tokens are shifted", "a column of tokens has its mask"
 LOCAL_STABILITY = "local parameters have no stability prediction"
 FLOAT64_DATA = "float64 runs keep float64 data"
+OWN_LOSS = "a model's own loss is the judge"
 FAULTS = {  # what earlier releases did, for the user, by the row of `corrections`
     "own algorithms are trained alone": "an algorithm of your own could take shortcuts that do not hold for it",
     "bytes are those sent": "bytes_sent did not count what is sent",
@@ -40,9 +42,10 @@ FAULTS = {  # what earlier releases did, for the user, by the row of `correction
     MASK_GIVEN: "with x='input_ids' a model did not get the attention mask",
     LOCAL_STABILITY: "stability_edge predicted a limit as if local parameters were mixed",
     FLOAT64_DATA: "dtype=float64 rounded the data to float32",
+    OWN_LOSS: "the model trained on another loss than its own",
 }
 # The rows of `corrections` that each release lacks.
-LACKING = {"0.1": FAULTS.keys(), "0.2": FAULTS.keys(), "0.3": {LOCAL_STABILITY, FLOAT64_DATA}}
+LACKING = {"0.1": FAULTS.keys(), "0.2": FAULTS.keys(), "0.3": {LOCAL_STABILITY, FLOAT64_DATA, OWN_LOSS}}
 
 
 def faults(run: Run, release: str) -> dict[str, str]:
@@ -85,5 +88,7 @@ def corrections(run: Run) -> Iterator[str]:
         yield LOCAL_STABILITY
     if run.dtype == "float64" and run.task.data.load().float64_digest:
         yield FLOAT64_DATA
+    if replaces_loss(run):
+        yield OWN_LOSS
     if run.network_decides and reads_differently(run.network, run.topology):
         yield "nodes are matched by name"  # not in FAULTS: old_tables.py warns whenever such a folder is read

@@ -87,6 +87,7 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
     result = result_in(Path(folder), run)
     if run is not None:
         refuse_another_model(Path(folder), run, result.params, needs_data=False)
+        warn_of_faults(Path(folder), run)
         return with_network(result, Path(folder), run)
     return result
 

@@ -48,20 +48,27 @@ def groups_of(partition: Partition, data: DataSet) -> tuple[Array, Array]:
     """
     if (name := column_of(partition)) is not None:
         return _values(name, data)
-    if declared(PartitionTraits, partition).takes_groups and data.targets == "positions":
-        if data not in _TOPICS:
-            _TOPICS[data] = topics(data.train.y, data.test.y)
-        return _TOPICS[data]
-    if (
-        declared(PartitionTraits, partition).takes_groups
-        and data.targets == "numbers"
-        and data.is_binary
-        and not data.label_shape
-    ):
-        # An example belongs to its rarest label, or to the group 0 if it has none.
-        rarity = 1 + np.argsort(np.argsort(-data.train.y.sum(axis=0), kind="stable"))
-        return (data.train.y * rarity).max(axis=1).astype(np.int64), (data.test.y * rarity).max(axis=1).astype(np.int64)
-    return data.train.y, data.test.y
+    binary = data.targets == "numbers" and data.is_binary
+    if not declared(PartitionTraits, partition).takes_groups or not (binary or data.targets == "positions"):
+        return data.train.y, data.test.y
+    if data not in _TOPICS:
+        texts = not (binary or data.label_shape)
+        _TOPICS[data] = topics(data.train.y, data.test.y) if texts else _typical_labels(data)
+    return _TOPICS[data]
+
+
+def _typical_labels(data: DataSet) -> tuple[Labels, Labels]:
+    """Group masks and multi-label examples by the class that each has most of, relative to the training set."""
+
+    def counts(y: Array) -> Array:
+        if not data.label_shape:  # examples without any label form a group too
+            return np.column_stack([~y.any(axis=1), y])
+        classes = data.classes if data.targets == "positions" else 2
+        return np.stack([np.bincount(row[row >= 0].astype(np.int64), minlength=classes) for row in y])
+
+    train, test = counts(data.train.y), counts(data.test.y)
+    total = train.sum(axis=0).clip(min=1)
+    return (train / total).argmax(axis=1), (test / total).argmax(axis=1)
 
 
 def column_of(partition: Partition) -> str | None:

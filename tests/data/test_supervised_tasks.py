@@ -67,6 +67,17 @@ class Focal:
         return ((1 - (-each).exp()).square() * each).mean(dim=-1)
 
 
+@dataclass(frozen=True)
+class Dice:
+    decision_threshold: float | None = None
+
+    def __call__(self, outputs, y):
+        p = outputs.sigmoid()
+        if self.decision_threshold is None:
+            p, y = outputs.softmax(dim=1), y[:, None] == torch.arange(3).view(3, 1, 1)
+        return (1 - 2 * (p * y).sum(dim=(2, 3)) / (p + y).sum(dim=(2, 3))).mean(dim=1)
+
+
 # model, inputs, labels, the run's loss, the loop's loss, the loop's right predictions
 TASKS = {
     "U-Net": (lambda: UNet(2, 3), IMAGES, MASKS, "of_task", CE, likeliest),
@@ -92,6 +103,9 @@ TASKS = {
     "binary masks": (lambda: conv(1), IMAGES, BINARY[:, 0], "of_task", alike(BCE), above(0)),
     "boolean masks, one logit": (lambda: conv(1), IMAGES, BINARY[:, 0].bool(), BCE, alike(BCE), above(0)),
     "a weight per channel": (lambda: conv(2), IMAGES, BINARY, WEIGHTED, WEIGHTED, above(0)),
+    "Dice": (lambda: conv(3), IMAGES, MASKS, Dice(), lambda out, y: Dice()(out, y).mean(), likeliest),
+    "binary Dice": (lambda: conv(2), IMAGES, BINARY, Dice(0.0), lambda out, y: Dice(0.0)(out, y).mean(), above(0)),
+    "boolean Dice": (lambda: conv(2), IMAGES, IMAGES > 0, Dice(0.0), lambda out, y: Dice(0.0)(out, y).mean(), above(0)),
     "soft masks": (lambda: conv(2), IMAGES, IMAGES.softmax(dim=1), CE, CE, None),
     "autoencoder": (lambda: conv(2), IMAGES, IMAGES, "of_task", MSE, None),
     "autoencoder of grey values": (lambda: conv(2), IMAGES, IMAGES.sigmoid(), BCE, BCE, None),
@@ -167,15 +181,18 @@ def test_one_logit_keeps_the_fast_kernels_and_the_metrics_of_classes():
     )
 
 
-@pytest.mark.parametrize("columns", [1, 3])
-def test_binary_labels_have_non_iid_partitions(columns):
-    x = torch.randn(400, 5, generator=torch.Generator().manual_seed(1))
-    items = pairs(x, (x[:, :columns] > 0.7).float())
-    data = from_torch(items, items, labels="binary")
+@pytest.mark.parametrize(
+    ("shape", "kind"), [((1,), "binary"), ((3,), "binary"), ((9, 9), "binary"), ((9, 9), "positions")]
+)
+def test_binary_labels_and_masks_have_non_iid_partitions(shape, kind):
+    """Each mask has both classes."""
+    draws = torch.rand(*shape, 400, generator=torch.Generator().manual_seed(1))
+    items = pairs(X.repeat(25, 1), (draws < torch.tensor([0.1, 0.9]).repeat(200)).movedim(-1, 0).float())
+    data = from_torch(items, items, labels=kind)
 
     def skew(alpha):
         shards = sampler_of(dsgd.Run(task=dsgd.Task(data, Dirichlet(alpha)), n=4, batch_size=2), data.load()).shards
-        return np.std([data.load().train.y[shard].mean(axis=0) for shard in shards], axis=0).mean()
+        return np.std([data.load().train.y[shard].mean() for shard in shards])
 
     assert skew(0.2) > 4 * skew(1000)
 
@@ -202,9 +219,10 @@ def test_shape_and_kind_of_labels_identify_the_data():
         ("U-Net", {"augment": ["flip"]}, "would not move with the pixels"),
         ("autoencoder", {"augment": ["crop"]}, "would not move with the pixels"),
         ("U-Net", {"model": conv(2)}, r"\(2, 2, 4, 6\) for 2 examples; expected \(2, 3, 4, 6\)"),
-        ("U-Net", {"loss": BCE}, "BCEWithLogitsLoss, which fails"),
+        ("U-Net", {"loss": BCE}, "labels up to 2"),
         ("forecast", {"model": mlp(24, nn.Unflatten(1, (6, 4)))}, r"expected \(2, 4, 6\)"),
         ("binary masks", {"model": conv(2)}, "labels='positions'"),
+        ("binary masks", {"loss": Focal()}, "expected a loss per example"),
         ("binary masks", {"loss": CE}, "must be integers"),
         ("one logit", {"loss": "of_task"}, "BCEWithLogitsLoss"),
         ("one logit", {"model": mlp(3)}, r"shape \(2, 3\)"),
@@ -220,7 +238,7 @@ def test_mismatches_are_refused_with_a_remedy(name, settings, words):
 @pytest.mark.parametrize(
     ("name", "settings", "words"),
     [
-        ("multi-label", {"model": mlp(3, nn.Sigmoid())}, "BCELoss"),
+        ("multi-label", {"model": mlp(3, Then("sigmoid"), Then("squeeze"))}, "BCELoss"),
         ("U-Net", {"augment": [torch.tanh]}, "changes inputs only"),
         ("signals", {"model": conv(24, layer=nn.Conv1d)}, "last axis for the classes"),
     ],

@@ -36,12 +36,34 @@ class Language(nn.Module):
         return {"logits": logits, "loss": functional.cross_entropy(logits.mT, labels) + self.penalty * logits.std()}
 
 
+class Margin(Tagger):
+    """Its logits for given labels are no predictions, as in ArcFace."""
+
+    def forward(self, input_ids, labels=None):
+        logits = super().forward(input_ids)["logits"] - (0 if labels is None else functional.one_hot(labels, 3))
+        return {"logits": logits, "loss": None if labels is None else functional.cross_entropy(logits, labels)}
+
+
+class Hooks(Tagger):
+    """It registers a hook in its first pass, as SegFormer does."""
+
+    def forward(self, input_ids, labels=None):
+        if not self.words._forward_hooks:
+            self.words.register_forward_hook(lambda *_: None)
+        return super().forward(input_ids, labels)
+
+
+def per_text(model, batch):
+    each = functional.cross_entropy(model(batch["input_ids"])["logits"].mT, batch["labels"], reduction="none")
+    return (each.sum(dim=1) / (batch["labels"] >= 0).sum(dim=1)).mean()
+
+
 def own(model, batch):
     return model(**batch)["loss"]
 
 
 def unshifted(model, batch):
-    return functional.cross_entropy(model(batch["input_ids"])["logits"].mT, batch["labels"])
+    return functional.cross_entropy(model(batch["input_ids"])["logits"].movedim(-1, 1), batch["labels"])
 
 
 def shifted(model, batch):
@@ -52,6 +74,8 @@ def squared(model, batch):
     return functional.mse_loss(model(batch["input_ids"])["logits"], batch["labels"])
 
 
+CLASSES = [{"input_ids": ids, "labels": ids[0] % 3} for ids in IDS]
+PADDED = [row | {"labels": row["labels"].masked_fill(torch.arange(5) > i, -100)} for i, row in enumerate(REVERSED)]
 COPIED = [{"input_ids": ids, "labels": ids} for ids in IDS]
 NEXT = [{"input_ids": ids[:-1], "labels": ids[1:]} for ids in IDS]
 NUMBERS, TAKEN, KEPT = {"read": {"labels": "numbers"}}, "trains on the model's loss", "trains on the task's loss"
@@ -61,7 +85,10 @@ NUMBERS, TAKEN, KEPT = {"read": {"labels": "numbers"}}, "trains on the model's l
     ("model", "rows", "settings", "judge", "said"),
     [
         (Translator(), REVERSED, {}, own, TAKEN),
-        (Translator(), REVERSED, {"loss": nn.CrossEntropyLoss()}, unshifted, None),
+        (Translator(), REVERSED, {"loss": nn.CrossEntropyLoss()}, unshifted, "decoder_input_ids"),
+        (Margin(), CLASSES, {}, unshifted, KEPT),
+        (Language(shifts=False), PADDED, {}, per_text, "labels='tokens'"),
+        (Hooks(), TAGGED, {}, own, None),
         (NeedsLabels(), REVERSED, {}, own, None),
         (Tagger(), TAGGED, {}, own, None),
         (Tagger(), TAGGED, NUMBERS, own, TAKEN),
@@ -96,6 +123,23 @@ def test_the_comparison_works_in_float64_and_for_a_function_and_workers_get_the_
     wanted = own(result.model(), default_collate(REVERSED)).item()
     assert result.history[-1]["test_loss_mean_model"] == pytest.approx(wanted, rel=1e-5)
     assert pickle.loads(pickle.dumps(run)).checks.loss.takes_own
+
+
+@pytest.mark.parametrize(
+    ("model", "rows", "settings", "words"),
+    [
+        (NeedsLabels(), PADDED, {}, r"own loss fails on the labels \(index out of range"),
+        (
+            Translator(),
+            REVERSED,
+            {"metrics": ["uncertainty"]},
+            "needs its own loss; expected a run without uncertainty",
+        ),
+    ],
+)
+def test_a_module_that_cannot_train_on_its_own_loss_is_refused_with_the_cause(model, rows, settings, words):
+    with pytest.raises(dsgd.errors.UserError, match=words):
+        dsgd.train(task=from_torch(rows, rows), model=model, n=2, batch_size=4, steps=1, **settings)
 
 
 def build(shape, classes):

@@ -128,6 +128,8 @@ def naming_failures(module: nn.Module, x: Tensor) -> Iterator[None]:
 
 def _outputs_in(found: Any) -> Tensor:
     """Return a module's outputs out of what it returned: those of Hugging Face's models are `logits`."""
+    if isinstance(found, Mapping) and [*found] == ["out"]:  # torchvision's segmentation, without an auxiliary head
+        found = found["out"]
     found = found["logits"] if isinstance(found, Mapping) and "logits" in found else getattr(found, "logits", found)
     if not hasattr(found, "detach"):
         kind = type(found).__name__

@@ -47,11 +47,13 @@ class LossComparison:
         warning: The difference, for the user; empty if there is none.
         takes_own: The run trains on the module's loss.
         only_own: The task's loss cannot be computed for this module.
+        failure: If neither loss can be computed, the error of the module's own.
     """
 
     warning: str = ""
     takes_own: bool = False
     only_own: bool = False
+    failure: str = ""
 
 
 @dataclass

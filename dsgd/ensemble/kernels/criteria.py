@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
 from dsgd.declarations import declared
+from dsgd.errors import InputError
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -80,12 +81,50 @@ CRITERIA: dict[str, Criterion] = {
 }
 
 
+@dataclass(frozen=True)
+class AdaptedLoss:
+    """A loss that gets outputs and labels as torch's losses expect them: it undoes `OutputLayout`.
+
+    Args:
+        loss: The loss. With a `label_shape` it takes one axis of examples, as in torch.
+        decision_threshold: That of a binary loss if the labels are 0 and 1; else None, and they have no accuracy.
+        targets: The kind of the labels.
+        label_shape: The shape in which the loss gets a label; empty if it gets the stored row, or single positions.
+    """
+
+    loss: Criterion
+    decision_threshold: float | None
+    targets: Targets
+    label_shape: tuple[int, ...]
+
+    @property
+    def capturable(self) -> bool:
+        return is_fixed(self.loss)
+
+    def __call__(self, outputs: Tensor, y: Tensor) -> Tensor:
+        examples, per_class = y.shape[:-1], self.targets != "numbers"
+        if per_class and self.decision_threshold is not None:
+            # For a model with two logits of its own, their difference is the one logit.
+            outputs, per_class = outputs[..., 1:] - (outputs[..., :1] - self.decision_threshold), False
+            y = y[..., 1:] if y.is_floating_point() else y[..., None].to(outputs.dtype)
+        if not self.label_shape:
+            return self.loss(outputs, y)
+        y = y.reshape(-1, *self.label_shape)
+        if per_class:
+            y = y.squeeze(1)  # the channel of a mask
+        outputs = outputs.mT.reshape(len(y), -1, *y.shape[1:]) if per_class else outputs.reshape(y.shape)
+        losses = self.loss(outputs, y)
+        if losses.shape != y.shape[:1]:
+            raise InputError(f"it returns the shape {tuple(losses.shape)} for {len(y)} examples")
+        return losses.reshape(examples)
+
+
 def losses_of(criterion: str | Criterion, targets: Targets, outputs: Tensor, y: Tensor) -> Tensor:
     """Return the loss of each example, (..., B)."""
     if criterion == OF_MODEL:
         return outputs[..., 0]
     loss = criterion if callable(criterion) else CRITERIA[criterion]
-    if targets == "positions":
+    if targets == "positions" and not (isinstance(loss, AdaptedLoss) and loss.label_shape):
         y = y[..., : outputs.shape[-2]]  # a pass may have left out the padding
         return _over_positions(loss(outputs, y.clamp(min=0)), y)
     return loss(outputs, y.to(outputs.dtype) if y.is_floating_point() else y)

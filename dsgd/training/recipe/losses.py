@@ -8,7 +8,15 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.data.conversion.labels import SUM_TOLERANCE
-from dsgd.ensemble.kernels.criteria import IGNORED, OF_MODEL, cross_entropy, is_fixed, losses_of, threshold_of
+from dsgd.ensemble.kernels.criteria import (
+    IGNORED,
+    OF_MODEL,
+    AdaptedLoss,
+    cross_entropy,
+    is_fixed,
+    losses_of,
+    threshold_of,
+)
 from dsgd.errors import KnobError, bad_value, check_below_one
 
 if TYPE_CHECKING:
@@ -23,6 +31,7 @@ class OwnLoss(Protocol):
 
     Its operations must work with torch's autograd and vmap. `LossTraits` lists what a loss may declare besides.
     Soft labels, also those of mixup, and numbers to regress have the shape of the outputs.
+    Labels with several axes come as in torch, such as outputs (B, classes, H, W) and masks (B, H, W).
     """
 
     def __call__(self, outputs: Tensor, y: Tensor) -> Tensor:
@@ -72,8 +81,9 @@ class TorchLoss:
             wanted = f"labels of {IGNORED} at the positions that do not count, and no ignore_index"
             raise KnobError("loss", f"got {self.of} with ignore_index={ignored}; expected {wanted}")
         if reduction != "none" and (reduction != "mean" or self.setting("weight", None) is not None):
+            weighted = " and a weight" * (reduction == "mean")
             wanted = "reduction='none': dsgd takes the plain mean over the examples, which is another number"
-            raise KnobError("loss", f"got {self.of} with reduction={reduction!r}; expected {wanted}")
+            raise KnobError("loss", f"got {self.of} with reduction={reduction!r}{weighted}; expected {wanted}")
 
     def setting(self, name: str, default: Any) -> Any:
         """Return an argument with which the module was made, or that `functools.partial` gave to the function."""
@@ -94,45 +104,17 @@ class TorchLoss:
         """Return 0 for a binary loss of logits, 0.5 for one of probabilities, and else None."""
         return 0.0 if self.of in OF_LOGITS else 0.5 if self.of in OF_PROBABILITIES else None
 
-    def __call__(self, outputs: Tensor, y: Tensor, label_shape: tuple[int, ...] = ()) -> Tensor:
-        batch = [outputs.flatten(0, -2), y.flatten(0, outputs.dim() - 2)]
-        if label_shape:  # a weight per channel broadcasts against these axes
-            batch = [one.unflatten(1, label_shape) for one in batch]
+    def __call__(self, outputs: Tensor, y: Tensor) -> Tensor:
+        return self._per_example(outputs.flatten(0, -2), y.flatten(0, outputs.dim() - 2)).reshape(outputs.shape[:-1])
+
+    def _per_example(self, outputs: Tensor, y: Tensor) -> Tensor:
         if hasattr(self.function, "reduction"):
             each = deepcopy(self.function).to(outputs.device, outputs.dtype)
             each.reduction = "none"
-            losses = each(*batch)
+            losses = each(outputs, y)
         else:
-            losses = self.function(*batch, reduction="none")
-        return losses.reshape(*outputs.shape[:-1], -1).mean(dim=-1)
-
-
-@dataclass(frozen=True)
-class _AdaptedLoss:
-    """A loss that gets outputs and labels as torch's losses expect them: it undoes `OutputLayout`.
-
-    Args:
-        loss: The run's loss.
-        decision_threshold: That of a binary loss if the labels are 0 and 1; else None, and they have no accuracy.
-        two_classes: True if one output was turned into two, and labels are classes.
-        label_shape: The shape of a label that is numbers with several axes.
-    """
-
-    loss: OwnLoss
-    decision_threshold: float | None
-    two_classes: bool
-    label_shape: tuple[int, ...]
-
-    @property
-    def capturable(self) -> bool:
-        return is_fixed(self.loss)
-
-    def __call__(self, outputs: Tensor, y: Tensor) -> Tensor:
-        if self.two_classes and self.decision_threshold is not None:
-            # For a model with two logits of its own, their difference is the one logit.
-            outputs = outputs[..., 1:] - (outputs[..., :1] - self.decision_threshold)
-            return self.loss(outputs, y[..., 1:] if y.is_floating_point() else y[..., None].to(outputs.dtype))
-        return self.loss(outputs, y, self.label_shape) if isinstance(self.loss, TorchLoss) else self.loss(outputs, y)
+            losses = self.function(outputs, y, reduction="none")
+        return losses.reshape(len(outputs), -1).mean(dim=-1)
 
 
 Loss = OfTask | OwnLoss
@@ -152,11 +134,13 @@ def criterion(loss: Loss, data: DataSet) -> str | Criterion:
     """Return the loss with which a network is trained on these data."""
     if isinstance(loss, OfTask | OfModel):
         return data.criterion if isinstance(loss, OfTask) else OF_MODEL
-    threshold, numbers = threshold_of(loss), data.targets == "numbers"
-    shape = data.label_shape if numbers else ()
+    # These are means over single pixels, of which `losses_of` leaves out the void ones. A Dice loss needs whole masks.
+    per_pixel = data.targets == "positions" and isinstance(loss, TorchLoss | LabelSmoothing)
+    threshold, shape = threshold_of(loss), () if per_pixel else data.label_shape
     if threshold is None and not shape:
         return loss
-    return _AdaptedLoss(loss, threshold if data.is_binary else None, not numbers, shape)
+    function = loss._per_example if shape and isinstance(loss, TorchLoss) else loss
+    return AdaptedLoss(function, threshold if data.is_binary else None, data.targets, shape)
 
 
 def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
@@ -183,18 +167,29 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
         )
     if isinstance(loss, TorchLoss):
         _warn_of_padding(loss, data)
-    outputs, labels = torch.zeros(2, 3, data.outputs), {}
+    if (binary := threshold_of(loss) is not None) and data.train.y.max() > 1:
+        found = f"got {name} and labels up to {data.train.y.max():g}; expected at most 1: divide masks of bytes by 255"
+        if data.targets != "numbers":
+            raise KnobError("loss", f"{found}, or take a loss for several classes")
+        warnings.warn(f"loss: {found}", stacklevel=2)
+    pixels = data.train.y.shape[1:] if data.label_shape and data.targets == "positions" else ()
+    outputs, labels = torch.zeros(2, 3, *pixels, data.outputs), {}
     if data.targets in ("classes", "positions"):
-        labels["classes (..., B), or data with labels='numbers'"] = torch.zeros(2, 3, dtype=torch.int64)
+        other = "binary" if binary else "numbers"
+        labels[f"classes (..., B), or data with labels={other!r}"] = torch.zeros(2, 3, *pixels, dtype=torch.int64)
     if softened or data.targets in ("soft", "numbers"):
         labels["labels of the same shape, as mixup, soft labels and regression have them"] = outputs.softmax(dim=-1)
     for kind, y in labels.items():
         try:
-            given = tuple(getattr(losses_of(criterion(loss, data), "classes", outputs, y), "shape", ()))
+            each = losses_of(criterion(loss, data), "positions" if pixels else "classes", outputs, y)
+            given = tuple(getattr(each, "shape", ()))
         except (RuntimeError, IndexError, ValueError) as error:
-            if not (isinstance(loss, TorchLoss) or y.is_floating_point()):
+            if not (isinstance(loss, TorchLoss) or y.is_floating_point() or pixels or data.is_binary):
                 raise  # a fault in the user's own code, whose file and line say more
             wanted = f"a loss of outputs (..., B, classes) and {kind}"
+            if not isinstance(loss, TorchLoss):
+                wanted = f"a loss per example, for labels of shape {data.label_shape}" if data.label_shape else wanted
+                wanted += "; a loss of one logit declares decision_threshold = 0.0" * (data.is_binary and not binary)
             raise KnobError("loss", f"got {name}, which fails ({error}); expected {wanted}") from error
         if given != (2, 3):
             wanted = "(2, 3), a number for each example"

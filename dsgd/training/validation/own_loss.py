@@ -1,4 +1,4 @@
-"""Compare the task's loss with the loss that a module returns for `labels=`, if the run names no loss."""
+"""Compare the task's loss with the loss that a module returns for `labels=`."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.kernels import Network, proposed
 from dsgd.ensemble.kernels.arguments import parameter_names
 from dsgd.ensemble.kernels.check import LossComparison
+from dsgd.ensemble.kernels.criteria import token_weights
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
 from dsgd.gradients.gradient import GradientTraits
@@ -41,16 +42,21 @@ def may_have_own_loss(run: Run, module: nn.Module) -> bool:
 
 def chosen_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> Loss:
     """Return the loss that the run trains on. The first call with a `real` module decides, once per run."""
-    if real and run.checks.loss is None:
-        run.checks.loss = _compare(run, data, module, real) if may_have_own_loss(run, module) else LossComparison()
+    if real and (run.checks.loss is None or run.checks.loss.failure):  # a dry run may have failed for want of the GPU
+        # Under a named loss too, a decoder must get its labels.
+        named = (
+            data.targets == "positions" and not isinstance(run.loss, OfModel) and "labels" in parameter_names(module)
+        )
+        compares = named or may_have_own_loss(run, module)
+        run.checks.loss = _compare(run, data, module, real) if compares else LossComparison()
     return OfModel() if run.checks.loss and run.checks.loss.takes_own else run.loss
 
 
-def _compare(run: Run, data: DataSet, module: nn.Module, real: RealModule) -> LossComparison | None:
+def _compare(run: Run, data: DataSet, module: nn.Module, real: RealModule) -> LossComparison:
     """Take the module's loss where the task's is surely wrong. Any other difference is left to the user.
 
     Hugging Face's own loss is not always meant: without a `problem_type` it takes soft labels and the numbers of a
-    regression for multi-label classification. None means that no pass worked, as in a dry run without the GPU.
+    regression for multi-label classification.
     """
     import torch
 
@@ -73,30 +79,37 @@ def _compare(run: Run, data: DataSet, module: nn.Module, real: RealModule) -> Lo
         # A module that broadcasts outputs against labels of another shape has no loss for these data.
         with filtered_warnings("error", "Using a target size"):
             theirs, logits = trial_passes.returned(network, own, x, y)
-        if outputs is None:
-            return LossComparison(takes_own=True, only_own=True)
-        weights = network.weights_of(y)
-        ours = float((network.criterion_of(outputs, y) * (1 if weights is None else weights)).mean())
-        # Untrained models have nearly the same loss on any labels, so the logits are compared too.
-        tolerance = trial_passes.tolerance(module)
-        logits = outputs if logits is None else logits.float()
-        reads_labels = logits.shape == outputs.shape and bool((logits - outputs).norm() > tolerance * outputs.norm())
-        if not reads_labels and np.isclose(ours, float(theirs), rtol=tolerance, atol=1e-6, equal_nan=True):
-            return LossComparison()
-        if not reads_labels and data.targets == "positions" and _expects_other_shift(data, network, like):
-            return LossComparison()
-    except KnobError:  # it takes `labels` for another purpose, or not labels of this kind
-        return None if outputs is None else LossComparison()
+    except KnobError as error:  # it takes `labels` for another purpose, or not labels of this kind
+        return LossComparison(failure=str(error.__cause__ or "").partition("\n")[0] if outputs is None else "")
+    unnamed, name = isinstance(run.loss, OfTask), type(module).__name__
+    if outputs is None:
+        return LossComparison(takes_own=unnamed, only_own=unnamed)
+
+    # Untrained models have nearly the same loss on any labels, so the logits are compared too.
+    tolerance, positions = trial_passes.tolerance(module), data.targets == "positions"
+    logits = outputs if logits is None or logits.shape != outputs.shape else logits.float()
+    decodes = positions and bool((logits - outputs).norm() > tolerance * outputs.norm())
+    if decodes and (data.shifted or not unnamed):
+        return LossComparison(
+            f"{name}'s logits depend on its labels, which it does not get in this run, so a decoder reads the wrong "
+            "text; add decoder_input_ids to the examples, or say loss='of_model' with labels='tokens' in the reader"
+        )
+    each = network.criterion_of(outputs, y)
+    per_token = float((each * token_weights(network.tokens_in(y)) if positions else each).mean())
+    ours = per_token if data.by_token else float(each.mean())
+    same, same_per_token = np.isclose([ours, per_token], float(theirs), rtol=tolerance, atol=1e-6, equal_nan=True)
+    if not decodes and (same or not unnamed or (positions and _expects_other_shift(data, network, like))):
+        return LossComparison()
 
     configs = (getattr(layer, "config", None) for layer in module.modules())
     declares = y.is_floating_point() and any(getattr(config, "problem_type", None) for config in configs)
-    found = f"on {len(x)} examples {type(module).__name__}'s own loss is {float(theirs):.6g}, the task's "
-    found += f"{data.criterion} {ours:.6g}" + ", and its logits depend on the labels" * reads_labels
-    if (declares or (reads_labels and not data.shifted)) and not parts_reading_outputs(run):
+    found = f"on {len(x)} examples {name}'s own loss is {float(theirs):.6g}, the task's {data.criterion} {ours:.6g}"
+    found += ", and its logits depend on the labels" * decodes
+    if decodes or (declares and not parts_reading_outputs(run)):
         return LossComparison(f"{found}; dsgd trains on the model's loss, as with loss='of_model'", takes_own=True)
     remedy = "say loss='of_model' for the model's, or name a torch loss to keep the task's"
-    if data.targets == "positions" and not data.by_token:
-        remedy += "; labels='tokens' in the reader weighs tokens as Hugging Face does"
+    if same_per_token:
+        remedy = "it weighs texts equally; say labels='tokens' in the reader to weigh tokens, as the model does"
     return LossComparison(f"{found}; dsgd trains on the task's loss: {remedy}")
 
 

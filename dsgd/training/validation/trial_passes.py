@@ -54,11 +54,9 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
         logits is not None and data.targets != "numbers" and logits.shape[:-1] == examples and logits.shape[-1] > 1
     )
     if logits is not None and data.targets == "numbers" and logits.shape == y.shape and data.is_binary:
-        # Outputs that the model regresses on 0 and 1 are no logits.
-        binary, squared = (
-            losses_of(one, "numbers", logits.float(), y).mean() for one in (BINARY, "mean_squared_error")
-        )
-        predicts = bool((binary - loss).abs() < (squared - loss).abs())
+        # Only this loss shows that the outputs are logits, and neither probabilities nor a regression's numbers.
+        binary = losses_of(BINARY, "numbers", logits.float(), y).mean()
+        predicts = math.isclose(float(binary), float(loss), rel_tol=tolerance(network.module))
     if logits is not None and predicts and data.targets == "positions":
         own = _with_shift(own, loss, logits, y, already=_follow_inputs(data, 1) and not data.shifted)
     elif own.causal and logits is not None and logits.dim() == 3 and logits.shape[1] > y.shape[1]:

@@ -6,12 +6,14 @@ Claim      Lian et al. 2018 (arXiv 1710.06952) have AD-PSGD hardly slowed by one
            same epochs. In their experiments all nodes have data of one distribution.
 Measured   Test accuracy of the mean model on Fashion-MNIST over simulated seconds: a small MLP, 10 replicas, the
            network lan, momentum and a constant learning rate. Shares are equal, split by Dirichlet(0.1), or one class
-           for each node. D-SGD runs twice: for as many gradients as AD-PSGD, and for as many seconds.
+           for each node. D-SGD runs twice: for as many gradients as AD-PSGD, and for as many seconds. A third
+           D-SGD leaves out the slow node and its shard, and runs for as many seconds.
 Tuning     The rule of `dsgd.tune` gives each method a rate for each kind of shares, and D-SGD one for each length: with
            the slow node, by the accuracy at the end on held-out training images, on two tuning seeds.
 Controls   On equal shares the slow node costs AD-PSGD no accuracy.
 Expect     AD-PSGD takes its gradients in about a ninth of the time. It pays with accuracy where the slow node has data
-           that the others lack. The claims were tried on a pilot with the seeds 100 and 101.
+           that the others lack. The claims were tried on a pilot with the seeds 100 and 101, except
+           those marked post hoc: on equal shares leaving the node out is as good, and with one class each it is worse.
 Takes      smoke 4 seconds; standard half an hour on a core.
 """
 
@@ -27,6 +29,7 @@ from typing import Any
 
 from dsgd.data import ByLabel, DataSource, Digits, Dirichlet, FashionMnist, HeldOut, Partition, Shards
 from dsgd.errors import bad_value, check_least
+from dsgd.gossip import links
 from dsgd.metrics import Accuracy
 from dsgd.models import Mlp, Model
 from dsgd.reports.digits import PERCENT, PLAIN
@@ -47,21 +50,28 @@ accepts_divergence = True
 
 ACCURACY = "test_accuracy_mean_model"
 SYNCHRONOUS, SHORT, ASYNCHRONOUS, WEIGHED = "D-SGD", "D-SGD, equal time", "AD-PSGD", "AD-PSGD, equal weights"
+LEFT_OUT = "D-SGD, slow node left out"
 METHODS: Mapping[str, Any] = {
     SYNCHRONOUS: "consensus",
     SHORT: "consensus",
+    LEFT_OUT: "consensus",
     ASYNCHRONOUS: "ad_psgd",
     WEIGHED: {"name": "ad_psgd", "equal_weights": True},
 }
 EQUAL, SKEWED, BY_CLASS = "equal shares", "Dirichlet(0.1)", "one class each"
 SHARES: Mapping[str, Partition] = {EQUAL: Shards(), SKEWED: Dirichlet(0.1, 32), BY_CLASS: ByLabel(1)}
-ARMS = (*product(SHARES, (SYNCHRONOUS, SHORT, ASYNCHRONOUS)), (BY_CLASS, WEIGHED))
+ARMS = (*product(SHARES, (SYNCHRONOUS, SHORT, ASYNCHRONOUS, LEFT_OUT)), (BY_CLASS, WEIGHED))
 START = {SHORT: 4, WEIGHED: 0.25}  # factors on the first rates: a short run wants higher ones, large updates lower
 FASTER, COSTS = "AD-PSGD is faster", f"{BY_CLASS}: the slow node costs"
 NO_COST = f"{EQUAL}: the slow node costs nothing"
+AS_GOOD = f"{EQUAL}: leaving the node out is as good (post hoc)"
+WORSE = f"{BY_CLASS}: leaving the node out is worse (post hoc)"
 DEFINITIONS = {
     "D-SGD": "the order consensus: a replica exchanges models with its 6 neighbours while it computes",
     "AD-PSGD": "a replica exchanges models with one neighbour while it computes, so it sends a third of D-SGD's bytes",
+    "slow node left out": "it leaves with its shard after the first step, and the averaged model excludes its replica; "
+    "the other nodes keep their shards and links, and train for AD-PSGD's seconds",
+    "post hoc": "added after the results of the other arms were seen, and tested on the same seeds",
     "accuracy": "the mean of the measurements in the last tenth of a run",
     "cost of the slow node": "AD-PSGD's accuracy without a slow node, less that with one, in points",
 }
@@ -135,8 +145,10 @@ def _slow_or_not(method: str) -> list[bool]:
 
 def _run(settings: Settings, data: DataSource, shares: str, method: str, lr: float, seed: int, slow: bool) -> Run:
     steps = settings.steps
-    if method == SHORT:  # in the time of one slow gradient, AD-PSGD's other nodes take `slower` each
+    if method in (SHORT, LEFT_OUT):  # in the time of one slow gradient, AD-PSGD's other nodes take `slower` each
         steps = ceil(steps * settings.n / (1 + (settings.n - 1) * settings.slower))
+    if method == LEFT_OUT:  # only the first step waits for the slow node
+        steps = 1 + round((steps - 1) * settings.slower)
     return Run(
         task=Task(data, SHARES[shares]),
         model=settings.model,
@@ -151,6 +163,7 @@ def _run(settings: Settings, data: DataSource, shares: str, method: str, lr: flo
         measure_every=max(1, steps // settings.measurements),
         metrics=(Accuracy(1000, replicas=False, light=True),),
         network={"name": "lan", "stragglers": [0], "slower": settings.slower if slow else 1.0},
+        links=links.Table(absent_in=((0, 1),)) if method == LEFT_OUT else links.Reliable(),
     )
 
 
@@ -182,8 +195,8 @@ def _cost(judged: Results, shares: str) -> Measured:
     return _at_the_end(judged, shares, ASYNCHRONOUS, slow=False).minus(_at_the_end(judged, shares, ASYNCHRONOUS))
 
 
-def _lead_at_equal_time(judged: Results, shares: str) -> Measured:
-    return _at_the_end(judged, shares, ASYNCHRONOUS).minus(_at_the_end(judged, shares, SHORT))
+def _lead_at_equal_time(judged: Results, shares: str, over: str = SHORT) -> Measured:
+    return _at_the_end(judged, shares, ASYNCHRONOUS).minus(_at_the_end(judged, shares, over))
 
 
 def report(settings: Settings, found: Results) -> Report:
@@ -202,15 +215,17 @@ def _claims(judged: Results) -> Iterator[Claim]:
         lead = _lead_at_equal_time(judged, shares)
         yield at_least(f"{shares}: AD-PSGD leads at equal time", lead, 2, "lead over D-SGD >= 2 points")
     yield at_least(COSTS, _cost(judged, BY_CLASS), 1, "cost >= 1 point")
+    yield between(AS_GOOD, _lead_at_equal_time(judged, EQUAL, LEFT_OUT), -0.5, 0.5, "AD-PSGD's lead is 0 +- 0.5 points")
+    yield at_least(WORSE, _lead_at_equal_time(judged, BY_CLASS, LEFT_OUT), 1, "AD-PSGD's lead >= 1 point")
     yield between(NO_COST, _cost(judged, EQUAL), -0.5, 0.5, "cost is 0 +- 0.5 points", "control")
 
 
 def _summary(judged: Results) -> Table:
     def row(shares: str) -> tuple[str, ...]:
-        ends = [_at_the_end(judged, shares, method) for method in (SHORT, ASYNCHRONOUS, SYNCHRONOUS)]
+        ends = [_at_the_end(judged, shares, method) for method in (SHORT, LEFT_OUT, ASYNCHRONOUS, SYNCHRONOUS)]
         return shares, *(one.sample.cell(1) for one in (*ends, _cost(judged, shares)))
 
-    columns = ("shares", SHORT, ASYNCHRONOUS, "D-SGD, equal gradients", "cost of the slow node")
+    columns = ("shares", SHORT, LEFT_OUT, ASYNCHRONOUS, "D-SGD, equal gradients", "cost of the slow node")
     caption = "Test accuracy of the mean model, in % and points. Means over seeds with their 95 % intervals."
     return Table("With one slow node", columns, [row(shares) for shares in SHARES], caption)
 

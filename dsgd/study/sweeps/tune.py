@@ -70,10 +70,14 @@ class Tuned(Mapping[Key, Run]):
     def __repr__(self) -> str:
         lines = [f"{self.column} on held-out examples, by learning rate"]
         for arm, choice in self.choices.items():
-            scores = {rate: f"{self._sign * mean:.4g}" for rate, mean in choice.means.items()}
-            tried = (f"{rate:g}: {'failed' if rate in choice.failed else score}" for rate, score in scores.items())
-            lines.append(f"{arm} lr={choice.rate:g}  ({', '.join(tried)})".strip())
+            lines.append(f"{arm} lr={choice.rate:g}  ({_format_scores(choice, self._sign)})".strip())
         return "\n".join(lines)
+
+
+def _format_scores(choice: Choice, sign: int) -> str:
+    scores = {rate: "failed" if rate in choice.failed else f"{sign * mean:.4g}" for rate, mean in choice.means.items()}
+    text = ", ".join(f"{rate:g}: {score}" for rate, score in scores.items())
+    return f"{text}; with confirm_on {_format_scores(choice.confirmation, sign)}" if choice.confirmation else text
 
 
 def tune(
@@ -92,12 +96,14 @@ def tune(
     progress: bool = False,
     checkpoint_every: int = 0,
     storage: str | Path | None = None,
+    confirm_on: Mapping[str, Sequence[Any]] | None = None,
     **values: Sequence[Any],
 ) -> Tuned:
     """Return the runs of `dsgd.grid(make, **values)`, each with the best learning rate of its arm.
 
     The rates are compared on examples that are held out of the training set; the test set has no part in it. A rate
-    next to one that failed is never taken. If the best rate lies at an end of the grid, the grid is widened.
+    next to one that failed is skipped, with a warning if it scores best, unless `confirm_on` confirms it. If the best
+    rate lies at an end of the grid, the grid is widened.
 
     Args:
         make: Returns the run for `lr` and one of each of the `values`, given by name.
@@ -118,6 +124,8 @@ def tune(
         checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
         storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `out`, from which the same
             call continues on any machine.
+        confirm_on: New values, such as `{"seed": [102, 103, 104]}`, on which a skipped best rate and the cautious
+            choice are both trained. The skipped rate is taken if none of its runs fails and it scores higher again.
         values: The values of the other arguments of `make`.
 
     Returns:
@@ -127,15 +135,20 @@ def tune(
         ValueError: An argument is wrong, or an arm has no rate that can be taken.
         StudyError: Some runs failed, other than by diverging.
     """
-    rates, arms = _rates(lr), _arms(by, values, tune_on or {})
+    rates, arms = _rates(lr), _arms(by, values, tune_on=tune_on or {}, confirm_on=confirm_on or {})
     others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
+    if confirm_on and all(any(value in others[name] for value in some) for name, some in confirm_on.items()):
+        raise bad_value("confirm_on", confirm_on, "values that the tuning does not use, such as new seeds")
     trials = _Trials(make, others, validation, maximize, minimize, widen)
     with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(Path(out) / TUNING) as folder:
         how: dict[str, Any] = {"keeping": Keeping(checkpoint_every, final_state_mb=0), "temporary": out is None}
         kept = KeptRuns(Path(folder), named_backend(backend), workers, accepts_divergence=True, **how)
         with mirrored(Path(out or folder), storage, "sweep"), reusing_workers():
-            choices, criterion, found = trials.tuned(arms, rates, partial(train_runs, kept=kept, progress=progress))
-    _check(choices)
+            train = partial(train_runs, kept=kept, progress=progress)
+            choices, criterion, found = trials.tuned(arms, rates, train)
+            if confirm_on:
+                choices |= replace(trials, others=others | dict(confirm_on)).confirm(choices, criterion, train)
+    _check(choices, criterion.sign)
     _warn_of_misses(choices, criterion, found)
     each: dict[Key, dict[str, Any]] = grid(dict, **values)
     best = {key: one | {"lr": choices[Key(**{name: one[name] for name in by})].rate} for key, one in each.items()}
@@ -184,6 +197,22 @@ class _Trials:
                 break
         return choices, criterion, found
 
+    def confirm(
+        self, choices: Mapping[Key, Choice], criterion: Criterion, train: Callable[[Mapping[Key, Run]], Results]
+    ) -> dict[Key, Choice]:
+        """Train each skipped rate beside its arm's cautious choice, and return the new choices of these arms."""
+        pairs = {arm: (choice.rate, choice.skipped) for arm, choice in choices.items() if choice.skipped}
+        if not pairs:
+            return {}
+        found = train({key: run for arm, pair in pairs.items() for key, run in self._of(arm, pair).items()})
+        confirmed = {}
+        for arm, (cautious, skipped) in pairs.items():
+            # Only the new runs count: the tuning runs selected the skipped rate, so they are biased in its favour.
+            again = criterion.choice(found.select(**dict(arm.settings)), 0)
+            best = skipped if skipped not in again.failed and again.means[skipped] > again.means[cautious] else cautious
+            confirmed[arm] = replace(choices[arm], best=best, confirmation=replace(again, best=best))
+        return confirmed
+
     def _of(self, arm: Key, rates: Sequence[float]) -> dict[Key, Run]:
         """Return an arm's runs at these rates. Raise ValueError if the rate makes no difference to them."""
         runs = grid(self._run, **{name: [value] for name, value in arm.settings}, **self.others, lr=rates)
@@ -223,16 +252,18 @@ def _rates(lr: Iterable[float]) -> list[float]:
     return sorted(map(float, rates))
 
 
-def _arms(by: Sequence[str], values: Mapping[str, Any], tune_on: Mapping[str, Any]) -> list[Key]:
-    if not isinstance(tune_on, Mapping):
-        raise bad_value("tune_on", tune_on, "values by name, such as {'seed': [100]}")
-    for name, some in (*values.items(), *tune_on.items()):
+def _arms(by: Sequence[str], values: Mapping[str, Any], **replacements: Mapping[str, Any]) -> list[Key]:
+    for option, given in replacements.items():
+        if not isinstance(given, Mapping):
+            raise bad_value(option, given, "values by name, such as {'seed': [100]}")
+    for name, some in (item for given in (values, *replacements.values()) for item in given.items()):
         if isinstance(some, str) or not hasattr(some, "__len__") or not len(some):
             raise bad_value(name, some, "a list of one or more values")
     if isinstance(by, str) or not isinstance(by, Iterable) or not {*by} <= values.keys():
         raise bad_value("by", by, f"a list of names that have values, as in by=['n'], n=[8, 16]; {_given(values)}")
-    if not tune_on.keys() <= (others := values.keys() - {*by}):
-        raise bad_value("tune_on", list(tune_on), f"names that have values and are not in by; {_given(others)}")
+    for option, given in replacements.items():
+        if not given.keys() <= (others := values.keys() - {*by}):
+            raise bad_value(option, list(given), f"names that have values and are not in by; {_given(others)}")
     return list(grid(dict, **{name: values[name] for name in by}))
 
 
@@ -246,8 +277,8 @@ def _check_validation(validation: int | float) -> None:
         raise bad_value("validation", validation, "a number of examples, or a share between 0 and 1")
 
 
-def _check(choices: Mapping[Key, Choice]) -> None:
-    """Raise InputError for an arm without a rate, and warn of one whose rate is still at an end of the grid."""
+def _check(choices: Mapping[Key, Choice], sign: int) -> None:
+    """Raise InputError for an arm without a rate. Warn if its rate is at an end of the grid, or not the best one."""
     for arm, choice in choices.items():
         named = f" for {arm}" if arm.settings else ""
         try:
@@ -256,6 +287,17 @@ def _check(choices: Mapping[Key, Choice]) -> None:
             raise InputError(f"{error}{named}; begin with lower ones") from None
         if rate in (min(choice.means), max(choice.means)):
             warnings.warn(f"lr: {choice.remark}{named}; raise widen, or begin with other rates", stacklevel=3)
+        top = choice.skipped or max(choice.means, key=choice.means.__getitem__)
+        if choice.means[top] > choice.means[rate]:
+            if top in choice.failed:
+                reason = "some of its runs failed"
+            elif choice.confirmation:
+                reason = "confirm_on did not confirm it"
+            else:
+                reason = "a neighbouring rate failed. This can reverse a ranking; "
+                reason += "test it on more seeds with confirm_on={'seed': [...]}"
+            got = f"chose {rate:g}{named} ({_format_scores(choice, sign)})"
+            warnings.warn(f"lr: {got}; {top:g} scores better, but {reason}", stacklevel=3)
 
 
 def _warn_of_misses(choices: Mapping[Key, Choice], criterion: Criterion, found: Results) -> None:

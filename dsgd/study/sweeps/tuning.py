@@ -36,12 +36,14 @@ class Choice:
         means: The mean score of each rate, ascending. A run that diverged counts as untrained.
         failed: The rates at which a run diverged or collapsed.
         wanted: The rate to train next; None if the tuning is done.
+        confirmation: The scores and failures of the `skipped` rate and of the cautious one on further seeds, if tried.
     """
 
     best: float | None
     means: dict[float, float]
     failed: tuple[float, ...] = ()
     wanted: float | None = None
+    confirmation: Choice | None = None
 
     @property
     def rate(self) -> float:
@@ -50,6 +52,14 @@ class Choice:
             tried = ", ".join(f"{rate:g}{' (failed)' * (rate in self.failed)}" for rate in self.means)
             raise InputError(f"lr: got {tried}; expected a rate that trains, with no failed one next to it")
         return self.best
+
+    @property
+    def skipped(self) -> float | None:
+        """Return the best rate that has not failed, if it scores higher than the chosen one; else None."""
+        if self.best is None:
+            return None
+        higher = [rate for rate, mean in self.means.items() if mean > self.means[self.best] and rate not in self.failed]
+        return max(higher, key=self.means.__getitem__, default=None)
 
     @property
     def remark(self) -> str:

@@ -199,14 +199,18 @@ def _check_once(run: Settings, name: str) -> None:
         raise KnobError("gossip", f"got one with other rounds or shares; expected once with {name}")
 
 
-def _check_eigenvalues(run: Settings, name: str, least: float) -> None:
-    """Refuse a W on which the replicas' disagreement would grow."""
+def lowest_eigenvalue(run: Settings) -> float:
+    """Return the lowest eigenvalue of a whole gossip step, for a symmetric W and constant gossip."""
     W, plan = mixing(run.topology)(0).sparse(), run.gossip.plan(run.when(0))
     lowest = float(np.linalg.eigvalsh(W.toarray()).min()) if W.shape[0] <= DENSE else most_negative_eigenvalue(W)
     # A gossip step mixes by (1 - share) I + share W^rounds, and an even power has no negative eigenvalue.
     lowest = 0.0 if plan.rounds % 2 == 0 else lowest**plan.rounds
-    lowest = 1 - plan.share + plan.share * lowest
-    if lowest <= least + ON_THE_EDGE:
+    return 1 - plan.share + plan.share * lowest
+
+
+def _check_eigenvalues(run: Settings, name: str, least: float) -> None:
+    """Refuse a W on which the replicas' disagreement would grow."""
+    if (lowest := lowest_eigenvalue(run)) <= least + ON_THE_EDGE:
         raise KnobError(
             "algorithm",
             f"got {name} with a W that has the eigenvalue {lowest:.3g}, on which replicas drift apart; expected "

@@ -37,10 +37,11 @@ def growth(W, steps=2000):
 
 
 @pytest.mark.parametrize("graph", ALL_GRAPHS)
-def test_d2_is_refused_exactly_where_replicas_would_drift_apart(small, graph):
+def test_d2_is_refused_exactly_where_replicas_would_drift_apart(small, graph, recwarn):
     run = small(graph, 16, algorithm="d2")
-    if growth(run.topology(0).toarray()) < 1 - 2e-3:
+    if (factor := growth(run.topology(0).toarray())) < 1 + 2e-3 and graph in UNDIRECTED:
         check(run)
+        assert any("stability threshold" in str(one.message) for one in recwarn) == (factor > 1 - 2e-3)
         return
     directed = "gradient_tracking" if sums_of(run.topology) == "both" else "push_sum"
     remedy = "exact_diffusion" if graph in UNDIRECTED else directed
@@ -72,6 +73,12 @@ def test_a_run_that_cannot_work_is_refused(small, knob, settings):
     with pytest.raises(KnobError, match=f"^{knob}: ") as found:
         check(small(**settings))
     assert "expected" in str(found.value)
+
+
+def test_d2_trains_on_the_default_ring_with_a_warning():
+    with pytest.warns(UserWarning, match=r"^algorithm: got d2 .* -1/3.* exact_diffusion"):
+        first, *_, last = dsgd.train(dsgd.Run(algorithm="d2", steps=40)).history
+    assert last["test_loss_mean_model"] < 0.9 * first["test_loss_mean_model"]
 
 
 def test_half_a_mixing_step_makes_d2_stable(small):
@@ -134,10 +141,10 @@ def test_a_subclass_keeps_the_needs_unless_it_replaces_the_check(small):
         def check(self, run):
             super().check(run)
 
-    check(small(algorithm=Daring()))
+    check(small("hypercube", 16, algorithm=Daring()))
     for refused in (Careful(), type("Same", (D2,), {})()):
-        with pytest.raises(KnobError, match=r"eigenvalue -0\.333"):
-            check(small(algorithm=refused))
+        with pytest.raises(KnobError, match=r"eigenvalue -0\.6"):
+            check(small("hypercube", 16, algorithm=refused))
 
 
 def test_two_settings_name_six_algorithms():

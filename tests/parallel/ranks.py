@@ -248,7 +248,7 @@ def other_rank(rank):
 
 
 def unstable(rank):
-    line(algorithm="d2")
+    line(algorithm="d2", topology={"schedule": "random_matching"})
 
 
 def absent_ahead(rank):

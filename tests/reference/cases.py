@@ -77,7 +77,7 @@ def refusal(case):
 def completed(some):
     """Return a case with these values that dsgd accepts; None if it refuses them whatever a third setting is.
 
-    The other settings have their first rows, but for one: d2 on a ring of four is refused unless the gossip is partial.
+    The other settings have their first rows, but for one that lifts a refusal.
     """
     thirds = [{setting: row} for setting in ROWS if setting not in some for row in ROWS[setting][1:]]
     if "schedule" in some:  # a run that uses no graph accepts every one, and shows none

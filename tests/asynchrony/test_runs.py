@@ -166,6 +166,14 @@ def test_a_budget_holds_the_steps_that_end_within_it():
     assert run.when(81) == small_run(learning_rate="cosine", steps=82).when(81)
 
 
+@pytest.mark.filterwarnings("error:seconds")
+@pytest.mark.parametrize("algorithm", ["ad_psgd", "consensus"])
+def test_a_long_budget_gives_an_estimate_before_it_counts(algorithm):
+    assert by_seconds(5, algorithm=algorithm, network="lan").steps == 500
+    with pytest.raises(UserWarning, match=r"^seconds: .* about 8,640,000 steps"):
+        _ = by_seconds(86400, algorithm=algorithm, network="lan").steps
+
+
 def test_a_budget_counts_the_bytes_that_the_run_sends():
     model = {"name": "mlp", "widths": [6], "norm": "batch"}
     run = by_seconds(60, model=model, network={"step_time": "1 ms", "bandwidth": "10 kB/s"}, algorithm="consensus")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from copy import copy
 
 from dsgd.algorithms.traits import check_algorithm
@@ -25,6 +26,7 @@ from topologies import check_schedule
 from topologies.arguments import about
 
 FIRST_STEPS, MOST_STEPS = 256, 10**7
+LONG_COUNT = 10**5  # steps, or events of an asynchronous run, that take several seconds to count
 ROUNDING = 1e-9  # relative: a hundred steps of 10 ms add up to a little more than a second
 
 
@@ -41,6 +43,7 @@ def steps_within(run: RunSpec, seconds: float) -> int:
     _check(probe)
     modifiers.require(probe, modifiers.Keeps.PLANNING, "a budget of seconds")
     watch, layouts, steps = stopwatch_of(probe, run.network), _layouts(probe), FIRST_STEPS * run.local_steps
+    warned = False
     while True:
         try:
             refuse_unplanned(probe, steps := min(steps, MOST_STEPS))
@@ -55,6 +58,14 @@ def steps_within(run: RunSpec, seconds: float) -> int:
         if reached * MOST_STEPS <= budget * ledger.steps:
             pace = f"a step takes {reached / ledger.steps:.3g} s"
             raise bad_value("seconds", seconds, f"those of at most {MOST_STEPS:,} steps; {pace}")
+        estimate = round(steps * budget / reached)
+        if not warned and estimate * (run.n if run.steps_by_events else 1) > LONG_COUNT:
+            warnings.warn(
+                f"seconds: got {seconds:,}, which is about {estimate:,} steps; counting them exactly can take minutes, "
+                f"so give steps={estimate} instead if the estimate is enough",
+                stacklevel=1,
+            )
+            warned = True
         steps = int(1.1 * steps * budget / reached) + 1
     if watch.seconds[1] > budget:
         raise bad_value("seconds", seconds, f"at least {watch.seconds[1]:.10g}, which the first step takes")

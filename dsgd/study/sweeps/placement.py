@@ -10,6 +10,7 @@ from numbers import Real
 from pathlib import Path
 from typing import Any
 
+from dsgd._compat.stored_configs import completed_part
 from dsgd.declarations import declared
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.introspection.object_contents import ADDRESS
@@ -30,6 +31,7 @@ from dsgd.training.provenance import fingerprint, plugins
 from dsgd.training.provenance.own_parts import described, mutable_parts, own_parts
 from dsgd.training.run import Run
 from dsgd.training.settings.twins import gradient_of
+from topologies import NETWORKS
 
 SHORT = 8  # characters of the digest in a folder's name that begins with the run's settings
 OWN_FILES = ("summary.json", ENSEMBLE, BEST, TRAFFIC, LOCK, IDS, "tensorboard", "wandb")  # that a longer run makes anew
@@ -117,10 +119,9 @@ def _is_same(entry: Entry, run: Run, name: str, digest: str) -> bool:
     if entry.digest:
         return entry.digest == digest
     # The short names of dsgd 0.3 do not cover the network.
-    short = entry.name.endswith(f"-{name[:SHORT]}") and entry.config.get("network") == jsonable(
-        described(run)["network"]
-    )
-    return short or entry.name == name
+    if entry.name.endswith(f"-{name[:SHORT]}"):
+        return bool(completed_part(entry.config.get("network"), NETWORKS) == jsonable(described(run)["network"]))
+    return entry.name == name
 
 
 def plain_settings(key: object) -> dict[str, Any]:

@@ -264,5 +264,10 @@ def _answer(said: Verdicts) -> str:
         f"({said.number(*leads, form='+.1f')}). With one class for each node, the slow node {said.verb('cost', COSTS)} "
         f"AD-PSGD a point or more ({said.number(COSTS, form='.1f')})."
     )
+    opening += (
+        f"\n\nPost hoc: on equal shares, D-SGD without the slow node {said.verb('be', AS_GOOD)} within half a point of "
+        f"AD-PSGD (AD-PSGD's lead: {said.number(AS_GOOD, form='+.1f')}). With one class for each node, AD-PSGD "
+        f"{said.verb('lead', WORSE)} it by a point or more ({said.number(WORSE, form='+.1f')})."
+    )
     failed = "\n\nThe control is not confirmed: on equal shares too the slow node may change AD-PSGD's accuracy."
     return opening if said.hold(NO_COST) else opening + failed

@@ -13,6 +13,7 @@ from random import Random
 
 import pytest
 
+from dsgd import clock
 from dsgd.backends import train
 from dsgd.data import NoData
 from dsgd.declarations import declared
@@ -296,5 +297,24 @@ def test_slow_networks_judges_the_variant_and_rate_that_arrive_first_and_shows_w
     assert {(run.local_steps, run.learning_rate.lr) for run in diloco} == {(20, 0.05)}
     verdict = given(found).select(part="verdict")
     rows = {row[0]: row[1:] for row in study._seconds_table(settings("slow_networks"), verdict).rows}
-    assert (rows["CHOCO"][2], rows["shared mask"][:2]) == ("refused", ("", ""))
-    assert float(rows["shared mask"][2].split()[0]) == pytest.approx(8, rel=0.01)
+    assert (rows["CHOCO"][3], rows["shared mask"][:2]) == ("refused", ("", ""))
+    assert float(rows["shared mask"][3].split()[0]) == pytest.approx(8, rel=0.01)
+
+
+@pytest.mark.slow
+def test_slow_networks_times_the_same_runs_with_both_all_reduces():
+    study = STUDIES["slow_networks"]
+    runs = study.runs_after(settings("slow_networks"), given(planted("slow_networks")))
+    for direct, default in study.DIRECT.items():
+        timed, trained = ([run for key, run in runs.items() if key.fits({"network": one})] for one in (direct, default))
+        reducing = [run for run in trained if run.topology == Static(Topology("complete", run.n))]
+        assert timed == [replace(run, network=replace(run.network, collective="direct")) for run in reducing] != []
+
+
+@pytest.mark.slow
+def test_the_arm_without_the_slow_node_gets_the_seconds_of_ad_psgd():
+    study = STUDIES["slow_node"]
+    small = replace(study.presets["smoke"], n=10, steps=1000)
+    for method in (study.LEFT_OUT, study.ASYNCHRONOUS):
+        run = study._run(small, small.data, study.EQUAL, method, 0.1, 0, slow=True)
+        assert clock(run).seconds[-1] == pytest.approx(11, abs=0.02)

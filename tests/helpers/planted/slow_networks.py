@@ -7,6 +7,8 @@ ACCURACY, SECONDS = "test_accuracy_mean_model", "simulated_seconds"
 ARRIVALS = {
     "datacenter": {"all-reduce SGD": 1},
     "wan": {"all-reduce SGD": 32, "D-SGD": 16, "CHOCO": 8, "DiLoCo": 4, "NoLoCo": 2},
+    "wan-direct": {"all-reduce SGD": 8, "DiLoCo": 1},
+    "failing-direct": {"all-reduce SGD": 12, "DiLoCo": 1.5},
     "failing": {"all-reduce SGD": 16, "D-SGD": 32, "shared mask": 8, "DiLoCo": 2},
 }
 WORSE = {"momentum", "ring", "5 local steps", "sign", "25 %"}
@@ -25,6 +27,7 @@ def rows(key, run, stream):
 
 ESTIMATES = {"wan: DiLoCo before all-reduce SGD": (3.0, 0.01), "failing: shared mask before D-SGD": (2.0, 0.01)}
 CHANGES = [
+    (times({"network": "wan-direct", "method": "DiLoCo"}, SECONDS, 3), {"wan-direct: DiLoCo before NoLoCo (post hoc)"}),
     (
         times({"part": "verdict", "network": "wan", "method": "DiLoCo"}, SECONDS, 6),
         {"wan: DiLoCo before all-reduce SGD"},

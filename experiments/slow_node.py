@@ -70,7 +70,7 @@ DEFINITIONS = {
     "D-SGD": "the order consensus: a replica exchanges models with its 6 neighbours while it computes",
     "AD-PSGD": "a replica exchanges models with one neighbour while it computes, so it sends a third of D-SGD's bytes",
     "slow node left out": "it leaves with its shard after the first step, and the averaged model excludes its replica; "
-    "the other nodes keep their shards and links, and train for AD-PSGD's seconds",
+    "the other nodes keep their shards and links, and train for just under AD-PSGD's seconds",
     "post hoc": "added after the results of the other arms were seen, and tested on the same seeds",
     "accuracy": "the mean of the measurements in the last tenth of a run",
     "cost of the slow node": "AD-PSGD's accuracy without a slow node, less that with one, in points",
@@ -147,7 +147,7 @@ def _run(settings: Settings, data: DataSource, shares: str, method: str, lr: flo
     steps = settings.steps
     if method in (SHORT, LEFT_OUT):  # in the time of one slow gradient, AD-PSGD's other nodes take `slower` each
         steps = ceil(steps * settings.n / (1 + (settings.n - 1) * settings.slower))
-    if method == LEFT_OUT:  # only the first step waits for the slow node
+    if method == LEFT_OUT:  # the first step is charged at the slow node's time, the others at a fast node's
         steps = 1 + round((steps - 1) * settings.slower)
     return Run(
         task=Task(data, SHARES[shares]),

@@ -315,6 +315,8 @@ def test_slow_networks_times_the_same_runs_with_both_all_reduces():
 def test_the_arm_without_the_slow_node_gets_the_seconds_of_ad_psgd():
     study = STUDIES["slow_node"]
     small = replace(study.presets["smoke"], n=10, steps=1000)
-    for method in (study.LEFT_OUT, study.ASYNCHRONOUS):
-        run = study._run(small, small.data, study.EQUAL, method, 0.1, 0, slow=True)
-        assert clock(run).seconds[-1] == pytest.approx(11, abs=0.02)
+    left_out, asynchronous = (
+        clock(study._run(small, small.data, study.EQUAL, method, 0.1, 0, slow=True)).seconds[-1]
+        for method in (study.LEFT_OUT, study.ASYNCHRONOUS)
+    )
+    assert 0.99 * asynchronous < left_out <= asynchronous

@@ -261,13 +261,11 @@ def _answer(said: Verdicts) -> str:
     opening = (
         f"D-SGD needs {faster[0]} times AD-PSGD's seconds for the same gradients; at equal time AD-PSGD "
         f"{said.verb('lead', *leads)} by 2 points or more on equal and Dirichlet shares "
-        f"({said.number(*leads, form='+.1f')}). With one class for each node, the slow node {said.verb('cost', COSTS)} "
-        f"AD-PSGD a point or more ({said.number(COSTS, form='.1f')})."
-    )
-    opening += (
-        f"\n\nPost hoc: on equal shares, D-SGD without the slow node {said.verb('be', AS_GOOD)} within half a point of "
-        f"AD-PSGD (AD-PSGD's lead: {said.number(AS_GOOD, form='+.1f')}). With one class for each node, AD-PSGD "
-        f"{said.verb('lead', WORSE)} it by a point or more ({said.number(WORSE, form='+.1f')})."
+        f"({said.number(*leads, form='+.1f')}). On equal shares, D-SGD that leaves the slow node out "
+        f"{said.verb('be', AS_GOOD)} within half a point of AD-PSGD (post hoc).\n\n"
+        f"With one class for each node, the slow node {said.verb('cost', COSTS)} AD-PSGD a point or more "
+        f"({said.number(COSTS, form='.1f')}). There AD-PSGD {said.verb('lead', WORSE)} D-SGD without the slow node by "
+        f"a point or more ({said.number(WORSE, form='+.1f')}; post hoc)."
     )
     failed = "\n\nThe control is not confirmed: on equal shares too the slow node may change AD-PSGD's accuracy."
     return opening if said.hold(NO_COST) else opening + failed

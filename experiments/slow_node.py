@@ -14,7 +14,7 @@ Controls   On equal shares the slow node costs AD-PSGD no accuracy.
 Expect     AD-PSGD takes its gradients in about a ninth of the time. It pays with accuracy where the slow node has data
            that the others lack. The claims were tried on a pilot with the seeds 100 and 101, except
            those marked post hoc: on equal shares leaving the node out is as good, and with one class each it is worse.
-Takes      smoke 4 seconds; standard half an hour on a core.
+Takes      smoke 4 seconds; standard 40 minutes on a core.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ import pytest
 
 import dsgd
 from dsgd.backends import RayBackend, ray_fleet
-from dsgd.backends.ray_cluster import _hush, _killed_at_once, settings
+from dsgd.backends.ray_cluster import _hushed, _killed_at_once, settings
 from dsgd.backends.ray_fleet import NODE, Actors, Needs
 from dsgd.backends.session import reusing_workers
 from dsgd.backends.supervisor import BackendError, supervise
@@ -153,8 +153,7 @@ class Cloud:
 
 @pytest.fixture(scope="module")
 def head():
-    with settings(CHECKS), local_cluster(0) as address:
-        _hush()
+    with settings(CHECKS), _hushed(), local_cluster(0) as address:
         yield address
 
 

@@ -273,7 +273,7 @@ class Custom:
                 wanted = f"{n} x {n}, a row and a column for each of the {n} nodes"
                 hint = SELECT * (found.size > n) if found else "; or a row per link, with the columns source and target"
                 raise KnobError("", f"got {got}{where}; expected {wanted}{hint * in_file}")
-            names, read = nodes.names or indices(n), partial(self._read, quantity, "", unit=found.unit)
+            names, read = nodes.names or nodes.aliases or indices(n), partial(self._read, quantity, "", unit=found.unit)
             values, repeated = link_values(found, match[0], read, names, where)
         values[known := values != MISSING] *= scale
         if quantity is TIME and not self.round_trip and ROUND_TRIP.search(found.column):

@@ -230,3 +230,66 @@ def test_the_commands_match_by_name_and_say_what_they_read(dsgd_command, backend
     _, out, err = dsgd_command("clock", "run", "--json")
     assert line in err
     assert json.loads(out)[SECONDS] == dsgd.load("run").history[-1][SECONDS] == expected
+
+
+def square(names):
+    """Return a matrix file in which 12 is the value from the first name to the second."""
+    return write("m.csv", [["", *names], *([name, *(10 * i + np.arange(11, 14))] for i, name in enumerate(names))])
+
+
+def first_link(topology, **network):
+    return run_on(network | {"time_unit": "s"}, topology=topology, n=3).network.speeds(3).latency[0, 1]
+
+
+@pytest.mark.parametrize("ids", [[0, 1, 2], ["n0", "n1", "n2"]])
+@pytest.mark.parametrize("in_file", [False, True])
+def test_labels_name_numbered_nodes(ids, in_file):
+    graph = nx.cycle_graph(ids)
+    nx.set_node_attributes(graph, dict(zip(ids, "CAB", strict=True)), "label")
+    nx.write_graphml(graph, "zoo.graphml")
+    assert first_link("zoo.graphml" if in_file else graph, latency=square("ABC")) == 31
+
+
+def test_repeated_labels_do_not_hide_the_other_names():
+    graph = nx.cycle_graph(3)
+    nx.set_node_attributes(graph, dict(enumerate(["C", "None", "None"])), "label")
+    assert first_link(graph, latency=square("12C")) == 31
+    with pytest.raises(UserError, match="got no node '1' in the file"):
+        first_link(graph, latency=square("ABC"))
+
+
+@pytest.mark.parametrize(
+    ("nodes", "names", "expected"),
+    [
+        ("ABC", "cab", 23),
+        ([1, 2, 10], [1, 10, 2], 13),
+        ([1, 2, 3], [3.0, 1.0, 2.0], 23),
+        (3, ["02", "00", "01"], 23),
+        (3, [30, 10, 20], 12),
+        (3, ["eu", "eu", "us"], 12),
+    ],
+)
+def test_spellings_of_names(nodes, names, expected):
+    assert first_link(nx.cycle_graph(nodes), latency=square(names)) == expected
+
+
+@pytest.mark.parametrize(("nodes", "names"), [([(0, 0), (0, 1), (1, 0)], "CAB"), ("ABC", "123"), ([5, 6, 7], "123")])
+def test_another_numbering_keeps_the_order_with_a_warning(nodes, names):
+    with pytest.warns(UserWarning, match="names other nodes"):
+        assert first_link(nx.cycle_graph(nodes), latency=square(names)) == 12
+
+
+def test_tables_as_people_save_them():
+    nodes = write("n.csv", "worker,name,step_time,upload_gbps\n2,B,1,24\n0,C,1,8\n1,A,1,16")
+    assert first_link("ring", nodes=nodes, latency=square("ABC")) == 31
+    assert Wan(nodes=nodes, time_unit="s").speeds(3).upload.tolist() == [1e9, 2e9, 3e9]
+    assert first_link("ring", latency=write("pandas.csv", "0,1,2\n0,5,6\n7,0,8\n9,9,0")) == 5
+    with pytest.raises(UserError, match="got no row for node 2"):
+        first_link("ring", nodes=write("gap.csv", "node,step_time\n0,1\n1,1\n5,1"))
+
+
+@pytest.mark.parametrize(("cycle", "values"), [([1, 2, 10], [13, 32, 21]), ([1, 10, 2], [12, 23, 31])])
+def test_a_directed_ring_reads_from_row_to_column(cycle, values):
+    network = {"latency": square([1, 10, 2]), "link_bandwidth": "m.csv", "bandwidth": "unlimited", "step_time": "1 ns"}
+    run = run_on(network, topology=nx.cycle_graph(cycle, nx.DiGraph))
+    assert dsgd.clock(run).at(1) == pytest.approx(max(one / 1e3 + 6570 * 32 / (one * 1e6) for one in values))

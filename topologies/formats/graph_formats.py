@@ -27,7 +27,7 @@ ENCODING = re.compile(rb"""encoding=["']([^"']+)""")
 
 
 def read_graphml(file: Path) -> NamedEdges:
-    """Read GraphML with networkx; nodes are named by their ids."""
+    """Read GraphML with networkx; nodes are in the order of their ids."""
     with file.open("rb") as opened:
         declared = ENCODING.search(opened.readline(200))
     unicode = not declared or declared[1].lower().startswith(b"utf")
@@ -44,7 +44,7 @@ def read_gml(file: Path) -> NamedEdges:
     # Many published files repeat an edge, which networkx accepts only in multigraphs.
     repeated = re.sub(r"(?m)^(\s*graph\s*\[)", r"\1 multigraph 1 ", text, count=1)
     try:
-        return NamedEdges.of(nx.parse_gml(repeated.splitlines(), label="id"), label="label")
+        return NamedEdges.of(nx.parse_gml(repeated.splitlines(), label="id"), labeled=True)
     except Exception as error:  # of half a dozen kinds, as for GraphML
         raise InputError(f"got text that is not GML ({first_line(error)}); expected GML") from None
 

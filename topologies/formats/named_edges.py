@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import unicodedata
 from contextlib import suppress
+from collections import Counter
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -35,12 +36,15 @@ class NamedEdges:
     data: Sequence[Mapping[str, Any]] = ()
 
     @classmethod
-    def of(cls, graph: nx.Graph[Any], label: str = "") -> NamedEdges:
-        """Convert a networkx graph. `label` is the attribute with labels, used if they differ for all nodes."""
+    def of(cls, graph: nx.Graph[Any], labeled: bool = False) -> NamedEdges:
+        """Return the edges of a networkx graph. A unique `label` names a node if `labeled`, or if ids are numbered."""
         names = list(graph)
         index = {name: i for i, name in enumerate(names)}
         pairs = np.array([(index[head], index[tail]) for head, tail in graph.edges()], dtype=np.int64).reshape(-1, 2)
-        labels = [found for _, found in graph.nodes(data=label)] if label else []
+        labeled = labeled or (are_numbered(names) and any(isinstance(one, str) for _, one in graph.nodes(data="label")))
+        found = [str(label) for _, label in graph.nodes(data="label", default="")] if labeled else []
+        counts = Counter(found)
+        labels = [label if label and counts[label] == 1 else name for name, label in zip(names, found, strict=False)]
         data = [attributes for _, _, attributes in graph.edges(data=True)]
         return cls(names, pairs, graph.is_directed(), labels if tell_apart(labels) else (), data)
 
@@ -132,6 +136,11 @@ def shown(name: object) -> str:
     if not text.isprintable():
         text = "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
     return text if len(text) <= LONGEST_NAME else f"{text[: LONGEST_NAME - 3]}..."
+
+
+def are_numbered(names: Sequence[object]) -> bool:
+    """Return True if the names differ only in their numbers, as n1 and n2, or (0, 0) and (0, 1)."""
+    return len({re.sub(r"-?\d+", "", str(name)) for name in names}) <= 1
 
 
 def tell_apart(labels: Sequence[object]) -> bool:

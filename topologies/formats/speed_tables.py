@@ -19,7 +19,7 @@ from topologies.formats.matrix_files import read_array
 from topologies.formats.named_edges import shown
 from topologies.formats.tables import check_thousands, rows_of, separator_of
 from topologies.formats.texts import read_json, read_text
-from topologies.node_names import Matcher, indices
+from topologies.node_names import Matcher, indices, overlap
 from topologies.schedules import Schedule, gossips, topology_of
 from topologies.topology import Topology, cached_by_content
 from topologies.units import RATE, TIME, UNLIMITED, WRITTEN
@@ -30,7 +30,8 @@ Line = tuple[int, list[str]]
 TEXTS = (".csv", ".tsv", ".txt")
 MATRICES = (*TEXTS, *GRAPH_FORMATS)
 # The heads of the column that identifies the nodes; pandas leaves that of its index empty.
-NUMBERING = ("replica", "node", "node_id", "client", "client_id", "id", "rank", "name", "city", "region", "host", "")
+NAMING = ("name", "label", "city", "site", "region", "host")
+NUMBERING = ("replica", "node", "node_id", "client", "client_id", "worker", "worker_id", "id", "rank", *NAMING, "")
 NUMBER = re.compile(r"[-+]?[.\d]")
 HEAD = re.compile(r"(.*?)\s*(?:[(\[](.*)[)\]])?")
 BLANKS = ("", "-", "?", "na", "n/a", "nan", "none", "null")
@@ -73,15 +74,17 @@ def read_nodes(path: str, columns: Mapping[str, ReadCell], nodes: Matcher) -> tu
         _check_widths(lines)
         table = {name: [cells[place] for _, cells in lines[1:]] for place, name in enumerate(names)}
         # A column that holds the graph's names identifies the nodes, whatever its head is.
-        words = {name for name in nodes.names if not name.isdecimal()}
+        words = [name for name in nodes.names if not name.isdecimal()]
         keys = [name for name in (*NUMBERING, *sorted(names)) if name in table]
-        key = max(keys, key=lambda name: len(words & {*table[name]}))
-        labels = _distinct(table[key]) if key in NUMBERING or words & {*table[key]} else []
-        if labels and not nodes.names and all(map(str.isdecimal, labels)) and "0" not in labels:
-            raise InputError(f"got no row for node 0; expected the nodes 0 to {len(labels) - 1}, each once")
+        key = max(keys, key=lambda name: overlap(words, table[name]))
+        labels = _distinct(table[key]) if key in NUMBERING or overlap(words, table[key]) else []
+        if not nodes.names and all(map(str.isdecimal, labels)) and (gap := {*range(len(labels))} - {*map(int, labels)}):
+            raise InputError(f"got no row for node {min(gap)}; expected the nodes 0 to {len(labels) - 1}, each once")
         places, rule = nodes.match(path, labels, size := len(lines) - 1) or ([-1], "")
         if -1 not in places:
             rows, found = [lines[1 + place] for place in places], {}
+            called = next((table[name] for name in NAMING if len({*table.get(name, ())}) == size), None)
+            nodes.aliases = nodes.aliases or [called[place] for place in places if called]
             for at, (name, unit) in enumerate(heads):
                 if name in columns:
                     check_thousands(table[name] if decimal_comma and not nodes.legacy else ())
@@ -168,7 +171,7 @@ def matrix_cells(rows: Any, nodes: Matcher) -> LinkCells | None:
         )
         if not NUMBER.match(rows[0][0]) and (numbers or (_are_words(top) and _are_words(left))):
             above, before, rows = top, left, [cells[1:] for cells in rows[1:]]
-        elif _are_words(top) and len(left) == len(rows[0]):
+        elif (_are_words(top) or tuple(rows[0]) == indices(len(left))) and len(left) == len(rows[0]):
             above, before, rows = rows[0], rows[0], rows[1:]
         elif _are_words(left) and len(top) == len(rows):
             above = before = [rows[0][0], *left]
@@ -181,7 +184,8 @@ def matrix_cells(rows: Any, nodes: Matcher) -> LinkCells | None:
         return None
     if above and not {*above} & {*before}:
         raise InputError("got other names above than before the rows; expected a matrix, or columns source and target")
-    if nodes.legacy and above == before:
+    # Repeated names, such as each node's region, identify no nodes.
+    if above == before and (nodes.legacy or (len({*above}) < len(above) and not overlap(nodes.names, above))):
         above = before = []
     index = {name: place for place, name in enumerate(dict.fromkeys(_distinct(before) + _distinct(above)))}
     pairs = np.indices(cells.shape).reshape(2, -1).T
@@ -235,6 +239,7 @@ def _head(cell: str) -> tuple[str, str | None]:
     found = HEAD.fullmatch(" ".join(cell.split()))
     assert found
     name, _, unit = found[1].replace(" ", "_").rpartition("_")
+    unit = unit.capitalize() if unit in ("mbps", "gbps") else unit
     if name and not found[2] and unit != "min" and unit in (*TIME.units, *RATE.units):  # latency_ms, but not rtt_min
         return name.lower(), unit
     return found[1].lower().replace(" ", "_"), found[2]

@@ -20,12 +20,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Literal, NamedTuple, Protocol
 
 import numpy as np
 
+from topologies.arguments import KnobError
 from topologies.matrices import Identity, Mean, MixingMatrix, Permutation
 from topologies.randomness import generator
 
@@ -34,6 +35,11 @@ Loads = Sequence[tuple[MixingMatrix, float]]
 COLLECTIVES = ("multi_hop", "direct")
 BLOCK = 64  # steps whose times are drawn together
 SETTLED = 1024  # steps over which `seconds_a_step` averages, after as many in which delays spread
+MISSING = -1.0  # a link without a value; not NaN, since speeds are compared for equality
+
+
+class MissingLink(KnobError):
+    """A message would travel on a link whose latency or bandwidth is not known."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -49,6 +55,7 @@ class Speeds:
         spread: The sigma of a lognormal factor with mean 1 on each step time.
         seed: The seed of these factors.
         collective: The all-reduce algorithm, `multi_hop` or `direct`.
+        gaps: For each matrix with unknown links, which hold -1: its field, its file, and the nodes' names.
     """
 
     step_time: np.ndarray
@@ -59,10 +66,19 @@ class Speeds:
     spread: float = 0.0
     seed: int = 0
     collective: str = "multi_hop"
+    gaps: tuple[tuple[str, str, Sequence[str]], ...] = field(default=(), repr=False, compare=False)
 
     @property
     def n(self) -> int:
         return len(self.step_time)
+
+    def check_links(self, sources: Sequence[int] | np.ndarray, targets: Sequence[int] | np.ndarray) -> None:
+        """Raise MissingLink if one of these links has no value."""
+        for knob, where, names in self.gaps:
+            for k in np.flatnonzero(getattr(self, knob)[sources, targets] == MISSING):
+                got = f"no valid value from node {names[sources[k]]} to node {names[targets[k]]}{where}"
+                wanted = "one for each link that gossip or an all-reduce uses, or network.gaps=median or slowest"
+                raise MissingLink(f"network.{knob}", f"got {got}; expected {wanted}")
 
     def step_times(self, block: int) -> np.ndarray:
         """Return the times (BLOCK, n) of the steps from block * BLOCK on. They depend on no earlier draw."""
@@ -97,8 +113,8 @@ class AlongEdges:
         self.sending = np.bincount(self.sources, sizes, speeds.n) / speeds.upload
         self.receiving = np.bincount(self.targets, sizes, speeds.n) / speeds.download
         shared = np.maximum(self.sending[self.sources], self.receiving[self.targets])
-        alone = sizes / _on(speeds.link_bandwidth, self.sources, self.targets)
-        self.seconds = _on(speeds.latency, self.sources, self.targets) + np.maximum(shared, alone)
+        alone = sizes / _on(speeds, speeds.link_bandwidth, self.sources, self.targets)
+        self.seconds = _on(speeds, speeds.latency, self.sources, self.targets) + np.maximum(shared, alone)
 
     def arrivals(self, start: np.ndarray) -> np.ndarray:
         last = np.full(len(start), -np.inf)
@@ -150,13 +166,13 @@ def all_reduce_seconds(speeds: Speeds, size: float, among: np.ndarray) -> dict[s
     if speeds.collective == "direct":
         # A node's m - 1 slices share its bandwidth, but each has a link to itself. Of equal links one pair will do.
         pairs = [among[ends] for ends in np.nonzero(~np.eye(m if by_link else 2, dtype=bool))]
-        rate = np.minimum(slowest / (m - 1), _on(speeds.link_bandwidth, *pairs))
-        return {"direct": 2 * float(np.max(_on(speeds.latency, *pairs) + size / m / rate))}
+        rate = np.minimum(slowest / (m - 1), _on(speeds, speeds.link_bandwidth, *pairs))
+        return {"direct": 2 * float(np.max(_on(speeds, speeds.latency, *pairs) + size / m / rate))}
 
     def seconds(distances: Sequence[int], times: int) -> float:
         partners = [np.roll(among, -distance) if by_link else among for distance in distances]
-        waiting = sum(float(np.max(_on(speeds.latency, among, to))) for to in partners) * times
-        rate = min(slowest, *(np.min(_on(speeds.link_bandwidth, among, to)) for to in partners))
+        waiting = sum(float(np.max(_on(speeds, speeds.latency, among, to))) for to in partners) * times
+        rate = min(slowest, *(np.min(_on(speeds, speeds.link_bandwidth, among, to)) for to in partners))
         return float(2 * waiting + 2 * (m - 1) / m * size / rate)
 
     doubling = [2**k for k in range((m - 1).bit_length())]
@@ -280,7 +296,8 @@ def _edges(w: MixingMatrix) -> tuple[np.ndarray, np.ndarray]:
     return sources[sent].astype(np.int64), targets[sent]
 
 
-def _on(by_link: float | np.ndarray, sources: np.ndarray, targets: np.ndarray) -> float | np.ndarray:
+def _on(speeds: Speeds, by_link: float | np.ndarray, sources: np.ndarray, targets: np.ndarray) -> float | np.ndarray:
+    speeds.check_links(sources, targets)
     return by_link[sources, targets] if isinstance(by_link, np.ndarray) else by_link
 
 

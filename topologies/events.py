@@ -109,12 +109,13 @@ class Events:
     def _arrival(self, now: float, source: int, target: int) -> float:
         """Queue a message, and return the second at which it arrives."""
         latency, rate, link = self.speeds.latency, self.speeds.link_bandwidth, (source, target)
+        self.speeds.check_links([source], [target])
         sent = self._upload_free[source] = max(now, self._upload_free[source]) + self._sending[source]
         heard = self._download_free[target] = max(now, self._download_free[target]) + self._receiving[target]
-        if carrying := self.size / (float(rate[link]) if isinstance(rate, np.ndarray) else rate):
+        if carrying := self.size / (rate.item(link) if isinstance(rate, np.ndarray) else rate):
             carried = self._link_free[link] = max(now, self._link_free.get(link, 0.0)) + carrying
             heard = max(heard, carried)
-        return max(sent, heard) + (float(latency[link]) if isinstance(latency, np.ndarray) else latency)
+        return max(sent, heard) + (latency.item(link) if isinstance(latency, np.ndarray) else latency)
 
     def _partners(self, step: int) -> _Partners:
         turn = step // self.every % self._period if self._period else step // self.every

@@ -9,50 +9,10 @@ from typing import Any
 import numpy as np
 
 from topologies.arguments import InputError, KnobError
+from topologies.clock import MISSING
 from topologies.formats.named_edges import shown
 from topologies.formats.speed_tables import BLANKS, LinkCells
 from topologies.units import WRITTEN
-
-MISSING = -1.0  # not NaN, since speeds are compared for equality
-
-
-class MissingLink(KnobError):
-    """A message would travel on a link whose latency or bandwidth is not known."""
-
-
-class WithGaps(np.ndarray):
-    """Values [from, to] (n, n) that raise MissingLink when a clock looks up one that is MISSING.
-
-    Schedule, churn and algorithm together decide which links carry messages, so only the lookup sees them all.
-    """
-
-    origin: tuple[str, str, Sequence[str]] | None = None  # the parameter, its file, and the nodes' names
-
-    def __getitem__(self, links: Any) -> Any:
-        values = np.asarray(self)[links]
-        if self.origin and np.any(missing := values == MISSING):
-            knob, where, names = self.origin
-            i, j = (shown(names[np.extract(missing, np.asarray(ends)[links])[0]]) for ends in np.indices(self.shape))
-            wanted = "one for each link that gossip or an all-reduce uses, or network.gaps=median or slowest"
-            raise MissingLink(
-                f"network.{knob}", f"got no valid value from node {i} to node {j}{where}; expected {wanted}"
-            )
-        return values
-
-    def __repr__(self) -> str:
-        return repr(np.asarray(self))
-
-    __str__ = __repr__
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return with_gaps, (np.asarray(self), self.origin)
-
-
-def with_gaps(values: np.ndarray, origin: tuple[str, str, Sequence[str]]) -> np.ndarray:
-    """Return the values, guarded if some are MISSING."""
-    guarded = values.view(WithGaps)
-    guarded.origin = origin
-    return guarded if (values == MISSING).any() else values
 
 
 def link_values(

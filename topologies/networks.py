@@ -28,12 +28,13 @@ from typing import Any, Protocol, Self, cast
 import numpy as np
 
 from topologies.arguments import InputError, KnobError, about, bad_value, check_name, finite_number, whole_number
-from topologies.clock import COLLECTIVES, Speeds
+from topologies.clock import COLLECTIVES, MISSING, Speeds
 from topologies.formats import speed_tables
 from topologies.formats.files import named, warn
-from topologies.formats.speed_tables import COLUMNS, MATRICES, SELECT, TEXTS
+from topologies.formats.named_edges import shown
+from topologies.formats.speed_tables import COLUMNS, MATRICES, SELECT, TEXTS, edge_rows, matrix_cells, table_cells
 from topologies.formats.tables import check_thousands
-from topologies.link_values import MISSING, link_values, with_gaps
+from topologies.link_values import link_values
 from topologies.node_names import BY_NAME, Matcher, indices, names_of
 from topologies.randomness import generator
 from topologies.schedules import Schedule
@@ -161,13 +162,11 @@ class Custom:
         """Return one line on the files that were read, and on speeds in the graph that were not; empty without any."""
         if (graph := graph or self._graph) is None:
             return ""
-        notes = [*self.on(graph)._reading(graph.n)[1]]
+        speeds, [*notes] = self.on(graph)._reading(graph.n)
         with suppress(InputError):
-            heads = speed_tables.edge_rows(graph)[0][0]
+            heads = edge_rows(graph)[0][0]
             for knob, (_, usual) in COLUMNS.items():
-                if not np.ndim(getattr(self.on(graph).speeds(graph.n), knob)) and (
-                    unused := [*filter(usual.search, heads)]
-                ):
+                if not np.ndim(getattr(speeds, knob)) and (unused := [*filter(usual.search, heads)]):
                     notes.append(f"the graph's {unused[0]!r} is not used (set network.{knob}={EDGES})")
         return "; ".join(notes)
 
@@ -191,7 +190,7 @@ class Custom:
         edges = None
         for knob in BY_LINK:
             with about(knob):
-                edges = repr(speed_tables.edge_rows(graph)) if getattr(self, knob) == EDGES else edges
+                edges = repr(edge_rows(graph)) if getattr(self, knob) == EDGES else edges
         if (key := (n, names, edges)) not in self._read_for:
             notes: list[str] = []
             self._read_for[key] = self._equal_speeds(Matcher(n, names, bool(self.names), self.legacy), notes), notes
@@ -220,8 +219,11 @@ class Custom:
             first_of(way, "bandwidth", otherwise=rate)
             for way, rate in zip(("upload", "download"), self.rates, strict=True)
         )
-        latency, link_bandwidth = (self._by_link(knob, nodes, notes) for knob in BY_LINK)
-        return Speeds(first_of("step_time"), upload, download, latency, link_bandwidth, float(self.spread))
+        links = {knob: self._by_link(knob, nodes, notes) for knob in BY_LINK}
+        names = nodes.names or nodes.aliases or range(n)
+        gaps = tuple((k, _where(getattr(self, k)), [*map(shown, names)]) for k in links if np.any(links[k] == MISSING))
+        latency, link_bandwidth = links.values()
+        return Speeds(first_of("step_time"), upload, download, latency, link_bandwidth, float(self.spread), gaps=gaps)
 
     def _stragglers(self, n: int, seed: int) -> list[int]:
         if not isinstance(self.stragglers, tuple):
@@ -250,17 +252,13 @@ class Custom:
         column, scale = getattr(self, COLUMNS[knob][0]), 0.5 if self.round_trip and quantity is TIME else 1.0
         if not (in_file := given == EDGES or _is_file(given, MATRICES)) and not isinstance(given, tuple):
             return scale * self._read(quantity, knob, given)
-        where, rows, decimal_comma = f" in {'the graph' if given == EDGES else given}" * in_file, given, False
+        where, rows, decimal_comma = _where(given), given, False
         with about(knob):
             if in_file:
-                rows, decimal_comma = (
-                    speed_tables.edge_rows(self._graph) if given == EDGES else speed_tables.read_rows(given)
-                )
+                rows, decimal_comma = edge_rows(self._graph) if given == EDGES else speed_tables.read_rows(given)
             with named(Path(given)) if in_file else nullcontext():
                 by_row = speed_tables.link_ends(rows)
-                found = (
-                    speed_tables.table_cells(rows, knob, column) if by_row else speed_tables.matrix_cells(rows, nodes)
-                )
+                found = table_cells(rows, knob, column) if by_row else matrix_cells(rows, nodes)
                 if found and decimal_comma and not self.legacy:
                     check_thousands(found.cells)
                 if found and given == EDGES:  # the graph's own names, even if they are numbers
@@ -290,7 +288,7 @@ class Custom:
             facts += [f"median of several rows for {repeated} links"] * bool(repeated)
             notes.append(f"{knob} {seen.min():g} to {seen.max():g} {unit} from {Path(given).name} ({', '.join(facts)})")
         np.fill_diagonal(values, np.inf if quantity.divides else 0.0)
-        return with_gaps(values, (knob, where, names))
+        return values
 
 
 @dataclass(frozen=True)
@@ -346,6 +344,10 @@ def _is_file(given: object, endings: Sequence[str]) -> bool:
     if not isinstance(given, str) or given in (EDGES, UNLIMITED):
         return False
     return given.lower().endswith(tuple(endings)) or os.path.isfile(given)
+
+
+def _where(given: object) -> str:
+    return f" in {'the graph' if given == EDGES else given}" if isinstance(given, str) else ""
 
 
 def _hashable(given: Any) -> Any:

@@ -37,7 +37,8 @@ def _numbers(part: Custom | Table, graph: Schedule) -> bytes | None:
         with filtered_warnings("ignore"):
             if isinstance(part, Table):
                 return on_graph(part, graph).rows().tobytes()
-            return b"".join(np.asarray(one).tobytes() for one in vars(on_graph(part, graph).speeds(graph.n)).values())
+            speeds = replace(on_graph(part, graph).speeds(graph.n), gaps=())
+            return b"".join(np.asarray(one).tobytes() for one in vars(speeds).values())
     except REFUSALS:
         return None
 

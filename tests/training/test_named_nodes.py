@@ -238,7 +238,7 @@ def square(names):
 
 
 def first_link(topology, **network):
-    return run_on(network | {"time_unit": "s"}, topology=topology, n=3).network.speeds(3).latency[0, 1]
+    return run_on(network | {"time_unit": "s"}, topology=topology).network.speeds(3).latency[0, 1]
 
 
 @pytest.mark.parametrize("ids", [[0, 1, 2], ["n0", "n1", "n2"]])
@@ -281,11 +281,11 @@ def test_another_numbering_keeps_the_order_with_a_warning(nodes, names):
 
 def test_tables_as_people_save_them():
     nodes = write("n.csv", "worker,name,step_time,upload_gbps\n2,B,1,24\n0,C,1,8\n1,A,1,16")
-    assert first_link("ring", nodes=nodes, latency=square("ABC")) == 31
+    assert first_link(nx.cycle_graph(3), nodes=nodes, latency=square("ABC")) == 31
     assert Wan(nodes=nodes, time_unit="s").speeds(3).upload.tolist() == [1e9, 2e9, 3e9]
-    assert first_link("ring", latency=write("pandas.csv", "0,1,2\n0,5,6\n7,0,8\n9,9,0")) == 5
+    assert first_link(nx.cycle_graph(3), latency=write("pandas.csv", "0,1,2\n0,5,6\n7,0,8\n9,9,0")) == 5
     with pytest.raises(UserError, match="got no row for node 2"):
-        first_link("ring", nodes=write("gap.csv", "node,step_time\n0,1\n1,1\n5,1"))
+        first_link(nx.cycle_graph(3), nodes=write("gap.csv", "node,step_time\n0,1\n1,1\n5,1"))
 
 
 @pytest.mark.parametrize(("cycle", "values"), [([1, 2, 10], [13, 32, 21]), ([1, 10, 2], [12, 23, 31])])

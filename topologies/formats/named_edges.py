@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from contextlib import suppress
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 

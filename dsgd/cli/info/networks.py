@@ -13,8 +13,7 @@ from dsgd.recording.timing import network_name, network_of
 from dsgd.training.settings.description import describe
 from dsgd.training.settings.named_network import check_network, on_graph
 from topologies import NETWORKS, Identity, MixingMatrix, NetworkProfile, Schedule, seconds_a_step
-from topologies.clock import SETTLED
-from topologies.link_values import MissingLink
+from topologies.clock import SETTLED, MissingLink
 from topologies.networks import Custom
 from topologies.rates import pauses, sample
 from topologies.units import SIZE

@@ -42,7 +42,7 @@ def bytes_in(events: Sequence[Event], messages: Messages) -> int:
 def refuse_other_speeds(run: RunSpec, speeds: Speeds) -> None:
     """Raise KnobError unless these are the speeds that decide an asynchronous run's events."""
     own = run.network and run.network.speeds(run.n, run.seed)
-    if not (own and all(np.all(getattr(own, f.name) == getattr(speeds, f.name)) for f in fields(Speeds))):
+    if not (own and all(np.all(getattr(own, f.name) == getattr(speeds, f.name)) for f in fields(Speeds) if f.compare)):
         has = f"its own ({network_name(run.network)})" if run.network else "a run that has it (this one has none)"
         got = "got another for a run of ad_psgd, whose network decides what is trained"
         raise KnobError("network", f"{got}; expected {has}: train it again with this network")

@@ -21,7 +21,6 @@ from dsgd.training.settings.traits import FileTraits
 from topologies import NETWORKS, Mean, NetworkProfile, Schedule, Speeds
 from topologies.arguments import about, knob_of
 from topologies.clock import all_reduce_seconds, transfer_of
-from topologies.link_values import WithGaps
 from topologies.networks import Custom
 from topologies.rates import sample
 from topologies.schedules import gossips
@@ -53,7 +52,7 @@ def tables_in(links: Links) -> list[Table]:
 
 def check_gaps(speeds: Speeds, graph: Schedule, steps: int, uses_graph: bool, all_reduces: bool) -> None:
     """Raise KnobError before training if the gossip needs a link without a value. The clock finds any other use."""
-    if isinstance(speeds.latency, WithGaps) or isinstance(speeds.link_bandwidth, WithGaps):
+    if speeds.gaps:
         count, inner = gossips(graph, steps)
         for w in sample(inner)[:count]:
             if not uses_graph or (all_reduces and isinstance(w, Mean)):

@@ -75,7 +75,7 @@ class Speeds:
     def check_links(self, sources: Sequence[int] | np.ndarray, targets: Sequence[int] | np.ndarray) -> None:
         """Raise MissingLink if one of these links has no value."""
         for knob, where, names in self.gaps:
-            for k in np.flatnonzero(getattr(self, knob)[sources, targets] == MISSING):
+            for k in np.flatnonzero(getattr(self, knob)[sources, targets] == MISSING).tolist():
                 got = f"no valid value from node {names[sources[k]]} to node {names[targets[k]]}{where}"
                 wanted = "one for each link that gossip or an all-reduce uses, or network.gaps=median or slowest"
                 raise MissingLink(f"network.{knob}", f"got {got}; expected {wanted}")

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
+from dsgd.diagnosis import Symptom
 from dsgd.errors import one_line
 from dsgd.quantities import SUMMARY_COLUMNS
 from dsgd.recording.display.console import say as say
@@ -69,7 +71,19 @@ def of_run(summary: Mapping[str, Any]) -> str:
     shared = {name: summary[name] for name in ("places", "bytes_crossed", "dropped", "best") if name in summary}
     others = [name for name, value in row.items() if isinstance(value, float) and not name.startswith(OF_ACCURACY)]
     names |= dict.fromkeys([name for name in others if name not in ("lr", *names)][:MOST_OTHERS])
-    return pairs(pace | early | shared | {name: row[name] for name in names if row.get(name) is not None})
+    text = pairs(pace | early | shared | {name: row[name] for name in names if row.get(name) is not None})
+    return with_warnings(text, (Symptom(**one) for one in summary.get("symptoms", ())))
+
+
+def with_warnings(text: str, warnings: Iterable[object]) -> str:
+    """Append a paragraph with a line for each warning, if there are any."""
+    lines = "".join(f"\nwarning: {one}" for one in warnings)
+    return f"{text}\n{lines}" if lines else text
+
+
+def symptom_fields(symptoms: Sequence[Symptom]) -> dict[str, Any]:
+    """Return the key `symptoms` of a run's JSON object. A healthy run has no such key."""
+    return {"symptoms": [asdict(one) for one in symptoms]} if symptoms else {}
 
 
 def of_study(summary: Mapping[str, Any], folder: Path) -> str:

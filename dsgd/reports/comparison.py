@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from dsgd.diagnosis import Symptom, count_symptoms, diagnose
 from dsgd.errors import one_line
 from dsgd.quantities import number_in
 from dsgd.reports import measurements
@@ -53,12 +54,18 @@ class Comparison:
         return {name: [found.get(name, (None, 0))[0] for found in latest] for name in names}
 
     @cached_property
+    def symptoms(self) -> list[list[Symptom]]:
+        return [diagnose(record.rows, record.config) for record in self.records]
+
+    @cached_property
     def tables(self) -> list[Table]:
         """Return tables of the differing settings and the last measurements: one row a quantity, one column a run."""
         ends = [
             f"{'stopped early' if r.summary.get('stopped_early') else r.status}, step {r.steps}" for r in self.records
         ]
         settings = [("run", [record.name for record in self.records]), ("ended", ends), *self.settings.items()]
+        if any(self.symptoms):
+            settings.insert(2, ("warning", [", ".join(one.name for one in some) for some in self.symptoms]))
         numbers = {name: values for name, values in self.metrics.items() if any(map(_scalar, values))}
         return [
             _table("What differs", "setting", self.labels, settings, f"{self.same} settings are the same."),
@@ -149,6 +156,7 @@ def render(found: Comparison) -> str:
         name=f"{len(found.records)} runs compared",
         kicker="dsgd compare",
         headline=[_headline(found)],
+        warnings=count_symptoms(found.symptoms),
         boards=sections(found.figures, found.constant),
         tables=found.tables,
     )
@@ -159,7 +167,13 @@ def render_sweep(name: str, headline: Sequence[str], states: Table, found: Compa
     """Return the HTML page of a sweep: the states of its runs, and the comparison of those that have measurements."""
     boards, tables = (sections(found.figures, found.constant), found.tables) if found else ([], [])
     page = template("compare.html.j2").render(
-        name=name, kicker="dsgd report", headline=headline, boards=boards, tables=[states, *tables], refresh=refresh
+        name=name,
+        kicker="dsgd report",
+        headline=headline,
+        boards=boards,
+        tables=[states, *tables],
+        refresh=refresh,
+        warnings=count_symptoms(found.symptoms) if found else [],
     )
     return without_controls(page)
 

@@ -43,6 +43,7 @@ class Entry:
         remark: The runs behind the number if they are not the usual ones, such as "2 of 3".
         best: It is printed in bold.
         ends: The interval of a median, in the column's unit.
+        flagged: One of its runs failed to learn or oscillates. It is printed with a dagger.
     """
 
     text: str
@@ -51,10 +52,12 @@ class Entry:
     remark: str = ""
     best: bool = False
     ends: tuple[float, float] | None = None
+    flagged: bool = False
 
-    def marked(self, text: str, bold: str) -> str:
+    def marked(self, text: str, bold: str, dagger: str = " †") -> str:
         """Return this form of the cell's text with the remark, and in the pattern `bold` if it is the best."""
-        return (bold % text if self.best else text) + (f" ({self.remark})" if self.remark else "")
+        text = (bold % text if self.best else text) + dagger * self.flagged
+        return text + (f" ({self.remark})" if self.remark else "")
 
 
 @dataclass(frozen=True)
@@ -118,6 +121,8 @@ class PaperTable:
                 columns.append([f"{head}, {name}", *(_exact(entry.ends and entry.ends[side]) for entry in entries)])
             if any(entry.remark for entry in entries):
                 columns.append([f"{head}, runs", *(entry.remark for entry in entries)])
+            if any(entry.flagged for entry in entries):
+                columns.append([f"{head}, warning", *("yes" * entry.flagged for entry in entries)])
         return csv_text(zip(*columns, strict=True))
 
     def save(self, path: str | Path) -> None:
@@ -167,7 +172,7 @@ def _in_latex(entry: Entry) -> str:
     if entry.mean is not None:
         text = re.sub(r"^(\(?)-", r"\1$-$", text)
         text = re.sub(r"e\+?(-?)0*(\d+)$", r"$\\times 10^{\1\2}$", text)
-    return entry.marked(text, r"\textbf{%s}")
+    return entry.marked(text, r"\textbf{%s}", r"$^\dagger$")
 
 
 def escaped(value: object) -> str:

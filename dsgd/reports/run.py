@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
+from dsgd.diagnosis import diagnose
 from dsgd.quantities import REPORT_CARDS, number_in
 from dsgd.reports import measurements
 from dsgd.reports.formatting import duration, symbols, without_controls
@@ -37,7 +38,10 @@ MOST_FRAMES = 100  # of a graph with colours that change over time
 DISTANCE, COSTS = "distance to the mean", "Time and traffic"
 OF_REPLICAS = {DISTANCE: "replica_distances", "test loss": "replica_test_losses"}
 MAIN_FIGURES = frozenset(measurements.MAIN)
-HONEST = {"mean model": "mean of the honest replicas", "worst replica": "worst honest replica"}  # under attack
+HONEST = {
+    "mean model": "averaged honest model",
+    "worst replica": "worst honest replica",
+}  # under attack
 OF_ALGORITHMS = {
     "ad_psgd": "A step of ad_psgd is n gradients, of which faster replicas take more. Its pairs average on the edges "
     "of the graph, so the spectrum and the figures of W describe the graph alone.",
@@ -129,12 +133,13 @@ def render(report: RunReport, refresh: int = 0) -> str:
         for one in report.tables
         if one not in tables
     ]
+    warnings = [f"Warning: {one}." for one in diagnose(record.rows, record.config)]
     page = template("run.html.j2").render(
         name=record.name,
         kicker=kicker(record),
-        headline=[*headline(record), *_on_attackers(report.roster)],
+        headline=[*headline(record), *warnings, *_on_attackers(report.roster)],
         data=record.summary.get("data"),
-        calm=record.status in ("ok", "running"),
+        calm=record.status in ("ok", "running") and not warnings,
         cards=cards(record, report.gap, report.network_name),
         boards=sections(report.boards, report.constant),
         tables=[table for table in tables if table.rows],
@@ -219,6 +224,11 @@ def cards(record: Record, gap: float | None = None, network_name: str = "") -> l
     """Return the main numbers: name, value, and a note."""
     whose = HONEST if recorded_roster(record).attackers else {}
     found = [(whose.get(name, name), record.newest(column), whose.get(of, of)) for name, column, of in REPORT_CARDS]
+    if whose:  # an attack can leave every honest replica far worse than their averaged model
+        after = [name for name, _, _ in found].index("test accuracy") + 1
+        found.insert(
+            after, ("mean test accuracy", record.newest("test_accuracy_replicas_mean"), "over the honest replicas")
+        )
     shown = [(name, number(value), of) for name, value, of in found if value is not None]
     if gap is not None:
         shown.append(("spectral gap", number(gap), "of W"))

@@ -15,9 +15,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from dsgd.cli.output import say
+from dsgd.cli.output import say, symptom_fields
 from dsgd.cli.results.next_commands import argument, stored_command
 from dsgd.config.program_parts import program_parts
+from dsgd.diagnosis import diagnose
 from dsgd.recording.display.advice import resume_call
 from dsgd.storage.files import json_in
 from dsgd.storage.locks import is_locked
@@ -119,6 +120,7 @@ def _of_run(folder: Path) -> Facts:
     measured = [row for row in rows if "diverged" not in row]
     total = asked["steps"] or steps_of(folder)
     found: Facts = {"config": asked, "of_steps": total, "metrics": measured[-1] if measured else {}}
+    found |= symptom_fields(diagnose(rows, asked))
     if is_running(folder) or not ended:
         return {"status": "unfinished", "steps": rows[-1]["step"] if rows else 0} | found
     check_log(folder, summary := read_summary(folder), rows)

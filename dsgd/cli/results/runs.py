@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import programs_in
 from dsgd.cli.results.run_status import Facts, facts, listed
+from dsgd.diagnosis import Symptom
 from dsgd.quantities import LISTING_COLUMNS
 from dsgd.reports.part_names import named_in
 from dsgd.training.settings.problems import ConfigError, one_line
@@ -42,6 +43,7 @@ def in_lines(found: Sequence[Facts], root: Path) -> str:
         return ""
     names = [name for name in LISTING_COLUMNS if any(name in one["metrics"] for one in found)]
     heads = ["folder", "status", "steps", *(LISTING_COLUMNS[name] for name in names), "age"]
+    heads.append("warning" if any("symptoms" in one for one in found) else "")
     lines = [
         [
             _inside(one["folder"], root),
@@ -53,6 +55,7 @@ def in_lines(found: Sequence[Facts], root: Path) -> str:
             _extent(one),
             *(output.cell(one["metrics"].get(name)) for name in names),
             age(one["age_seconds"]),
+            ", ".join(symptom["name"] for symptom in one.get("symptoms", ())),
         ]
         for one in found
     ]
@@ -95,7 +98,7 @@ def _shown(found: Facts) -> str:
     if found["kind"] != "run":
         names = ("folder", "status", "study", "runs", "error", "note")
         return output.pairs({name: found[name] for name in names if name in found})
-    return _of_run(found)
+    return output.with_warnings(_of_run(found), (Symptom(**one) for one in found.get("symptoms", ())))
 
 
 def _of_run(found: Facts) -> str:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.cli.output import cell, columns
+from dsgd.cli.output import cell, columns, symptom_fields, with_warnings
+from dsgd.diagnosis import Symptom, count_symptoms, diagnose_folder
 from dsgd.quantities import SWEEP_COLUMNS
 from dsgd.reports.export import csv_text
 from dsgd.reports.formatting import written
@@ -17,7 +20,6 @@ from dsgd.study.run_store import RESULTS, Contents, RunStore, StoredRun, read_co
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
-    from pathlib import Path
 
 NOT_MEASURED = ("step", "epoch", "lr", "bytes_sent", "diverged")
 MOST_SHOWN = 4
@@ -40,6 +42,7 @@ def _row(label: str, values: Mapping[str, Any], folder: str, contents: Contents)
     if state in ("damaged", "unsupported"):
         row["error"] = contents.reason
     measured = contents.rows if state in (*RESULTS, "failed") else []
+    row |= symptom_fields(diagnose_folder(measured, Path(folder)))
     return row | {"metrics": next((one for one in reversed(measured) if "diverged" not in one), {})}
 
 
@@ -92,7 +95,14 @@ def _grouped(rows: Sequence[Row]) -> Row:
     ended = [row["metrics"] for row in rows if row["status"] == "ok"]
     names = dict.fromkeys(name for metrics in ended for name in metrics if name not in NOT_MEASURED)
     found = {name: interval for name in names if (interval := _interval([metrics.get(name) for metrics in ended]))}
-    return {"values": _setting(rows[0]), "runs": len(rows), "ok": len(ended), "metrics": found}
+    return {"values": _setting(rows[0]), "runs": len(rows), "ok": len(ended), "metrics": found} | _warning(rows)
+
+
+def _warning(rows: Sequence[Row]) -> Row:
+    """Return the column `warning` with the symptoms of some runs, if they have any."""
+    counts = Counter(one["name"] for row in rows for one in row.get("symptoms", ()))
+    names = [name + f" ({count} of {len(rows)})" * (len(rows) > 1) for name, count in counts.items()]
+    return {"warning": ", ".join(names)} if names else {}
 
 
 def _setting(row: Row) -> dict[str, Any]:
@@ -119,12 +129,13 @@ def in_print(summary: Mapping[str, Any]) -> str:
     table, names = summary["table"], _shown(summary["table"])
     skipped = [_setting(row) for row in summary["runs"] if row["status"] == "unsupported"]
     keys = next(([*row["values"]] for row in table if row["values"] not in skipped), [])
-    heads = [*keys, "runs", *names]
+    heads = [*keys, "runs", *names, "warning" if any("warning" in row for row in table) else ""]
     lines = [
         [
             *(_value(row["values"].get(key)) for key in keys),
             "unsupported" if row["values"] in skipped and not row["ok"] else _count(row),
             *(_cell(row, name) for name in names),
+            row.get("warning", ""),
         ]
         for row in table
         if row["values"].keys() <= {*keys}  # a skipped combination has only the names of its program's grid
@@ -132,7 +143,12 @@ def in_print(summary: Mapping[str, Any]) -> str:
     ill = [(row["label"], _ending(row)) for row in summary["runs"] if row["status"] != "ok"]
     if stopped := sum("stopped_early" in row for row in summary["runs"]):
         ill.append((f"{stopped} of {len(summary['runs'])} runs", "stopped early; their last measurements count"))
-    parts = [columns([heads, *lines]), *([columns(ill)] if ill else []), f"sweep: {summary['folder']}"]
+    symptoms = count_symptoms([Symptom(**one) for one in row.get("symptoms", ())] for row in summary["runs"])
+    parts = [
+        with_warnings(columns([heads, *lines]), symptoms),
+        *([columns(ill)] if ill else []),
+        f"sweep: {summary['folder']}",
+    ]
     return "\n\n".join(parts)
 
 
@@ -179,7 +195,7 @@ def _line_of_run(row: Row) -> Row:
     found = {name: row.get(name) for name in ("folder", "status", "steps", "seconds")}
     found |= {name: value for name, value in row["metrics"].items() if name != "step" and not isinstance(value, list)}
     renamed = {name: other for name, other in BESIDE_SWEPT.items() if name in row["values"]}
-    return {**row["values"], **{renamed.get(name, name): value for name, value in found.items()}}
+    return {**row["values"], **{renamed.get(name, name): value for name, value in found.items()}} | _warning([row])
 
 
 def csv_of_table(table: Sequence[Row]) -> str:
@@ -191,6 +207,7 @@ def csv_of_table(table: Sequence[Row]) -> str:
             for name, found in row["metrics"].items()
             for end, part in (("", "mean"), ("_lo", "lo"), ("_hi", "hi"))
         }
+        | ({"warning": row["warning"]} if "warning" in row else {})
         for row in table
     )
 

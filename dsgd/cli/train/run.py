@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import typer
 
@@ -21,6 +21,7 @@ from dsgd.config import ConfigError
 from dsgd.config.checks import check_backend, check_memory, check_model
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
+from dsgd.diagnosis import diagnose_folder
 from dsgd.platforms import on_windows
 from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
 from dsgd.recording.resumed import resume
@@ -28,6 +29,7 @@ from dsgd.recording.same_run import changed_data, why_data_differ
 from dsgd.recording.signals import status_of
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.mirror import mirrored, storage_option
+from dsgd.storage.run_folder import read_history
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -83,7 +85,7 @@ def go_on(
                 output.say(f"warning: {folder} was trained on other data than the present ones ({changed}){why}")
         with suppress(ValueError, OSError):
             warn_of_faults(folder, config.run)
-        output.show(summary, output.of_run(summary), as_json)
+        _print_summary(summary, folder, as_json)
         return
     refuse_changes(folder / "config.yaml", other_version)
     check_trackers(track)
@@ -113,10 +115,16 @@ def check_machine(config: Config) -> None:
     warn_of_torch()
 
 
+def _print_summary(summary: dict[str, Any], folder: Path, as_json: bool) -> None:
+    with suppress(OSError, ValueError):  # a log that cannot be read must not hide the summary
+        summary = summary | output.symptom_fields(diagnose_folder(read_history(folder), folder))
+    output.show(summary, output.of_run(summary), as_json)
+
+
 def _tell(outcome: Outcome, folder: Path, as_json: bool) -> None:
     """Print a run's summary, and raise the exception that ended it early; typer.Exit after a signal."""
     summary, error = outcome
-    output.show(summary, output.of_run(summary), as_json)
+    _print_summary(summary, folder, as_json)
     if why := summary.get("unwritten"):
         output.say(f"warning: {folder / 'summary.json'} could not be written ({why})")
     if isinstance(error, KeyboardInterrupt):

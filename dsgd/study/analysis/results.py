@@ -16,6 +16,7 @@ from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from dsgd.diagnosis import Symptom, diagnose_folder
 from dsgd.errors import InputError, UserError
 from dsgd.reports.figures import Figure
 from dsgd.reports.pages import Table
@@ -154,6 +155,9 @@ class Results(Mapping[Key, History]):
             with suppress(OSError, ValueError):  # the folder may be gone
                 found |= {key} if read_summary(self._recorded[key][0]).get("stopped_early") else set()
         return found
+
+    def _symptoms(self) -> dict[Key, list[Symptom]]:
+        return {key: diagnose_folder(rows, self._recorded.get(key, (None,))[0]) for key, rows in self.items()}
 
     def _warn_of_divergence(self) -> None:
         if lost := [key for key, rows in self.items() if has_diverged(rows)]:
@@ -354,7 +358,7 @@ class Results(Mapping[Key, History]):
         """
         from dsgd.study.analysis.to_target import Arrivals
 
-        return Arrivals(self, target_of(column, value, [*self.values()]), self.networks)
+        return Arrivals(self, target_of(column, value, [*self.values()]), self.networks, self._symptoms)
 
     def plot(
         self,
@@ -456,7 +460,9 @@ class Results(Mapping[Key, History]):
         layout = Layout(rows, columns, percent, spread, bold, maximize, minimize, show, over, labels or {}, target)
         found = self._differing_in(rows, columns, over)
         found = found.with_epochs() if names_epochs(*measured) else found
-        return table(found, measured, layout, found.networks, found._stopped_early(), found._unsupported)
+        return table(
+            found, measured, layout, found.networks, found._stopped_early(), found._unsupported, found._symptoms()
+        )
 
     def latex(self, *columns: str, **layout: Any) -> str:
         """Return the table of `tabulate`, which has the same arguments, for LaTeX's package booktabs."""

@@ -6,6 +6,7 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
+from dsgd.diagnosis import Symptom, count_symptoms
 from dsgd.errors import bad_value
 from dsgd.quantities import HIGHER, LOWER, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed, summarised
@@ -127,6 +128,7 @@ def table(
     networks: Networks = dict,
     stopped: Collection[Key] = (),
     unsupported: Mapping[Key, str] | None = None,
+    symptoms: Mapping[Key, Sequence[Symptom]] | None = None,
 ) -> PaperTable:
     """Return the last values as means with their spread; `Results.tabulate` explains the options."""
     layout = layout or Layout()
@@ -147,6 +149,10 @@ def table(
     blocks += _cost_blocks(grid, costs, among, layout)
     marked = any(entry.best for _, entries in blocks for entry in entries.values())
 
+    by_run = [(symptoms or {}).get(key, ()) for key in arms.keys]
+    flagged = {place for place, runs in grid.cells.items() if any(by_run[run] for run in runs)}
+    blocks = [(head, {at: replace(one, flagged=at in flagged) for at, one in cells.items()}) for head, cells in blocks]
+
     empty = {(line, column) for line in grid.lines for column in arms.ordered(grid.columns)} - grid.cells.keys()
     places = (
         tuple(tuple(map(dict(key.shown).get, names)) for names in (grid.rows, grid.columns))
@@ -162,6 +168,7 @@ def table(
         notes.append(f"The seconds are simulated on the network {names.pop()}.")
     if early := sum(key in stopped for key in arms.keys):
         notes.append(f"{early} of {len(arms.keys)} runs stopped early; their last measurements count.")
+    notes += [f"†: {sentence}." for sentence in count_symptoms(by_run)]
     if unsupported:
         notes.append(f"Not supported: {'; '.join(dict.fromkeys(str(key.without([SEED])) for key in unsupported))}.")
     compared = compared.removeprefix("mean ") if costs else compared

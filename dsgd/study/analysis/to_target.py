@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
+from dsgd.diagnosis import Symptom
 from dsgd.errors import InputError
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.outcomes import column_of
@@ -24,10 +25,20 @@ class Arrivals(Mapping[Key, Arrival]):
         runs: The histories by their keys.
         target: The target.
         networks: Returns the name of each run's network.
+        symptoms: Returns each run's signs of failed training, which tables mark.
     """
 
-    def __init__(self, runs: Mapping[Key, History], target: Target, networks: Networks = dict) -> None:
+    _symptoms: Callable[[], Mapping[Key, list[Symptom]]] = dict  # a pickle of 0.3.0 has none
+
+    def __init__(
+        self,
+        runs: Mapping[Key, History],
+        target: Target,
+        networks: Networks = dict,
+        symptoms: Callable[[], Mapping[Key, list[Symptom]]] = dict,
+    ) -> None:
         self._runs, self.target, self._networks = runs, target, networks
+        self._symptoms = symptoms
 
     def __getitem__(self, key: Key) -> Arrival:
         return self.target.arrival(self._runs[key])
@@ -57,7 +68,8 @@ class Arrivals(Mapping[Key, Arrival]):
 
         The keywords are those of `Results.tabulate`, such as `rows` and `columns`.
         """
-        return table(self._runs, costs, Layout(**layout, target=str(self.target)), self._networks)
+        options = Layout(**layout, target=str(self.target))
+        return table(self._runs, costs, options, self._networks, symptoms=self._symptoms())
 
     def __repr__(self) -> str:
         return str(self.tabulate())

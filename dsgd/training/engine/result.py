@@ -8,7 +8,9 @@ from html import escape
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from dsgd._compat.run_subclasses import later_setting
 from dsgd.data.changes import files_of
+from dsgd.diagnosis import diagnose, diagnose_folder
 from dsgd.ensemble.ledger import Ledger
 from dsgd.errors import InputError
 from dsgd.metrics import Equivalence, Explained, Metric, Values
@@ -18,6 +20,7 @@ from dsgd.training.engine.evaluation.finished_run import current_device, measure
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot, trained_module
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
+from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
@@ -112,6 +115,18 @@ class Result:
             return None
         row = next((row for row in self.history if row["step"] == self.best_step), {})
         return Best(self.best_step, row, self.best_params, self.run)
+
+    @property
+    def warnings(self) -> list[str]:
+        """Return a sentence with the likely remedy if the loss rose or stalled, and one if the replicas oscillate."""
+        if (run := self.run) is None:
+            return [*map(str, diagnose_folder(self.history, self.folder))]
+        config = {
+            "algorithm": run.algorithm if isinstance(run.algorithm, str) else name_of(run.algorithm),
+            "attack": name_of(later_setting(run, "attack")),
+            "local_parameters": later_setting(run, "local_parameters"),
+        }
+        return [*map(str, diagnose(self.history, config))]
 
     def model(self, replica: int | None = None) -> nn.Module:
         """Return the trained model as a torch module in evaluation mode, on the device of `params`.
@@ -210,13 +225,15 @@ class Result:
     def __repr__(self) -> str:
         values = ", ".join(f"{name} {value:.4g}" for name, value in self._last().items())
         data = self.data and f"; data: {self.data}"
-        return f"Result({self._length()}{values and ': '}{values}{data})"
+        warnings = "".join(f"\nwarning: {one}" for one in self.warnings)
+        return f"Result({self._length()}{values and ': '}{values}{data}){warnings}"
 
     def _repr_html_(self) -> str:
         """Return a small table for notebooks."""
         rows = "".join(f"<tr><th>{escape(name)}</th><td>{value:.4g}</td></tr>" for name, value in self._last().items())
         data = f"<p>Data: {escape(self.data)}</p>" if self.data else ""
-        return f"<table><caption>{escape(self._length())}</caption>{rows}</table>{data}"
+        warnings = "".join(f"<p><b>Warning:</b> {escape(one)}</p>" for one in self.warnings)
+        return f"<table><caption>{escape(self._length())}</caption>{rows}</table>{warnings}{data}"
 
     def _known_run(self) -> Run:
         return _known(self.run)

@@ -1,0 +1,95 @@
+"""False alarms and misses of the warnings about failed training, on the runs of the committed studies.
+
+python -m benchmarks.diagnosis       # the stored logs
+python -m benchmarks.diagnosis 8     # also retrain 8 runs of each study; needs Fashion-MNIST
+
+Both parts judge by quantities that `dsgd.diagnosis` never reads. A run failed to learn if its test accuracy is below
+twice that of guessing. Replicas oscillate if their deviations from the mean reverse direction from step to step.
+The stored logs lack the columns that the check of oscillation needs, so a sample is retrained with the default metrics.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import Counter
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import torch
+
+import dsgd
+from dsgd.diagnosis import LOSSES, OSCILLATES, diagnose
+
+RESULTS = Path(__file__).parents[1] / "experiments" / "results"
+FAILED = 0.2  # all studies have ten classes
+REVERSING = -0.6  # the cosine is -0.5 for independent noise, and -1 for deviations that flip their sign in every step
+LAST_STEPS = 12
+VERDICTS = {(True, True): "found", (True, False): "false alarm", (False, True): "missed", (False, False): "healthy"}
+
+
+class Reversals:
+    """A callback for a run with `snapshot_every=1` that keeps the honest replicas' deviations in the last steps."""
+
+    def __init__(self, run: dsgd.Run) -> None:
+        self.first, self.attackers = run.steps - LAST_STEPS, run.attacking_nodes
+        self.deviations: list[torch.Tensor] = []
+
+    def snapshotted(self, step: int, params: Mapping[str, torch.Tensor]) -> None:
+        if step > self.first:
+            w = torch.cat([leaf.reshape(len(leaf), -1) for leaf in params.values()], dim=1)
+            w = w[[j for j in range(len(w)) if j not in self.attackers]]
+            w = w - w[0]  # equal replicas then have no deviations from rounding
+            self.deviations.append((w - w.mean(dim=0)).flatten())
+
+    def cosine(self) -> float:
+        """Return the mean cosine of successive changes of the deviations. Changes ignore a constant non-IID drift."""
+        changes = torch.stack(self.deviations).diff(dim=0)
+        return float(torch.cosine_similarity(changes[1:], changes[:-1]).mean())
+
+
+def judge_log(stored: Mapping[str, Any]) -> str:
+    """Compare the warnings about a stored run with its accuracy."""
+    rows = stored["rows"]
+    if "diverged" in rows[-1]:
+        return "diverged"
+    if rows[0]["step"] or not rows[0].keys() & LOSSES:
+        return "no initial loss"
+    symptoms, accuracy = diagnose(rows, stored["config"]), rows[-1]["test_accuracy_mean_model"]
+    verdict = VERDICTS[bool(symptoms), accuracy < FAILED]
+    if verdict in ("false alarm", "missed"):
+        print(f"  {verdict}: {stored['summary']['label']}: accuracy {accuracy:.2f}", *symptoms)
+    return verdict
+
+
+def judge_retrained(stored: Mapping[str, Any]) -> str:
+    """Retrain a stored run without its twins, and compare the warning of oscillation with the replicas' movement."""
+    dropped = ("metrics", "twins", "fair_twins", "borrow_preconditioner", "plugins")
+    config = {key: value for key, value in stored["config"].items() if key not in dropped}
+    run = dsgd.load_config(config | {"snapshot_every": 1, "measure_every": (stored["summary"]["steps"] + 1) // 2})
+    reversals: Any = Reversals(run)
+    result = dsgd.train(run, observers=[reversals])
+    warned, cosine = any(one.startswith(OSCILLATES) for one in result.warnings), reversals.cosine()
+    verdict = VERDICTS[warned, cosine < REVERSING]
+    losses = ", ".join(f"{of} {result.history[-1][f'train_loss_{of}']:.3f}" for of in ("mean_model", "replicas_mean"))
+    print(f"  {verdict}: {stored['summary']['label']}: cosine {cosine:.2f}, {losses}", flush=True)
+    return verdict
+
+
+def main(sample: int = 0) -> None:
+    logs, retrained = Counter[str](), Counter[str]()
+    for file in sorted(RESULTS.rglob("runs.jsonl")):
+        print(file.parent.relative_to(RESULTS))
+        runs = [json.loads(line) for line in file.read_text(encoding="utf-8").splitlines()]
+        logs.update(map(judge_log, runs))
+        if file.parent.name != "long":  # those take minutes each
+            # The runs are sorted by a hash, so the first ones are a random sample.
+            finished = [one for one in runs if one["summary"]["status"] == "ok" and one["config"]["topology"]["n"] > 1]
+            retrained.update(map(judge_retrained, finished[:sample]))
+    print(f"failed to learn, {logs.total()} stored logs: {dict(logs)}")
+    print(f"oscillation, {retrained.total()} retrained runs: {dict(retrained)}")
+
+
+if __name__ == "__main__":
+    main(*map(int, sys.argv[1:]))

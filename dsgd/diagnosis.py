@@ -1,0 +1,132 @@
+"""Tell from a run's evaluations that it failed to learn or that its replicas oscillate, and name the likely remedy.
+
+Nothing here is stored, so folders of every release get the same warnings. The thresholds are empirical:
+`python -m benchmarks.diagnosis` counts their false alarms and misses.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from dsgd.quantities import number_in
+from dsgd.storage.safe_yaml import read_file
+
+Rows = Sequence[Mapping[str, Any]]
+
+ROSE, STALLED, OSCILLATES = "loss rose", "loss stalled", "replicas oscillate"
+LOSSES = ("train_loss_mean_model", "test_loss_mean_model", "perplexity_mean_model")
+PERSONAL_LOSS = "own_test_loss_replicas_mean"
+UNCHANGED = 0.01  # a loss within this fraction of its initial value has neither risen nor fallen
+PATIENCE = 200  # the steps after which an unchanged loss counts as stalled
+EXCESS = 0.2  # the fraction by which one loss must exceed another to count as clearly higher
+LEAST_EXCESS = 0.04  # the same excess over the initial loss; near a loss of 0, ratios are noise
+LEAST_CURVATURE = 0.15  # times the learning rate; replicas that only drift apart have about 0.1 or less
+RUNAWAY = 10  # the growth of the consensus distance that counts as an explosion
+
+
+@dataclass(frozen=True)
+class Symptom:
+    """A sign of failed training: a short `name` for tables, the numbers that show it, and what to try."""
+
+    name: str
+    evidence: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"{self.name}: {self.evidence}; {self.remedy}"
+
+
+def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
+    """Return the symptoms at the last evaluation. A diverged run has none, since it ends with an error.
+
+    Args:
+        rows: The evaluations, oldest first. A check is skipped if its columns are missing.
+        config: The configuration, as far as it is known. It selects the remedy, and the checks that apply.
+    """
+    if not rows or "diverged" in rows[-1]:
+        return []
+    algorithm, attack = (_part_name(config.get(key)) for key in ("algorithm", "attack"))
+    # With personal parameters nobody uses the averaged model, and the replicas are meant to differ.
+    personal = bool(config.get("local_parameters"))
+    curves = ((name, _curve(rows, name)) for name in ((PERSONAL_LOSS,) if personal else LOSSES))
+    column, loss = next(((name, curve) for name, curve in curves if 0 in curve and len(curve) > 1), ("", {}))
+    if not loss:
+        return []
+
+    found, remedy = [], "try a lower lr"
+    if attack not in (None, "none"):
+        remedy = "try an aggregation rule that withstands the attack, or a lower lr"
+    # Mixing after the update damps the oscillation. There a large excess loss comes from noise or non-IID data.
+    can_oscillate = not personal and algorithm != "adapt_then_combine"
+    if can_oscillate and (evidence := _runaway(rows, loss) or _excess_loss(rows, loss[0])):
+        if algorithm == "consensus":
+            remedy = remedy.replace("try", "try algorithm=adapt_then_combine, or")
+        found.append(Symptom(OSCILLATES, evidence, remedy))
+
+    first, last = loss[0], loss[step := max(loss)]
+    evidence = f"{column} went from {first:.4g} to {last:.4g} in {step} step{'s' * (step != 1)}"
+    if last - first > UNCHANGED * abs(first):
+        if column == LOSSES[1] and _curve(rows, LOSSES[0]).get(step, last) < (1 - EXCESS) * first:
+            remedy = "the training loss is low, so try early_stopping against overfitting"
+        found.insert(0, Symptom(ROSE, evidence, remedy))
+    elif step >= PATIENCE and first - last < UNCHANGED * abs(first):
+        found.insert(0, Symptom(STALLED, evidence, remedy if found else remedy.replace("a lower", "another")))
+    return found
+
+
+def _excess_loss(rows: Rows, initial: float) -> str:
+    """Return the evidence that the replicas jump across a narrow valley, in which their average lies; else ""."""
+    traces, rates = _curve(rows, "trace_xi"), _curve(rows, "lr")
+    for split in ("train", "test"):
+        replicas, averaged = (_curve(rows, f"{split}_loss_{whose}") for whose in ("replicas_mean", "mean_model"))
+        step = max(averaged, default=0)
+        if step in replicas and traces.get(step):
+            # To second order the excess is Tr(H Xi) / 2, so 2 excess / Tr Xi is the mean curvature along the replicas'
+            # deviations. Updates overshoot where lr times the curvature is large; drift lies in flat directions.
+            excess = replicas[step] - averaged[step]
+            steep = rates.get(step, 0) * 2 * excess / traces[step] > LEAST_CURVATURE
+            large = excess > max(EXCESS * abs(averaged[step]), LEAST_EXCESS * abs(initial))
+            evidence = f"their mean {split} loss is {replicas[step]:.3g}, the averaged model's {averaged[step]:.3g}"
+            return evidence if steep and large else ""
+    return ""
+
+
+def _runaway(rows: Rows, loss: Mapping[int, float]) -> str:
+    """Return the evidence that the replicas have flown apart since the loss was lowest; else ""."""
+    distance, last = _curve(rows, "consensus_distance"), max(loss)
+    best = min((step for step in loss if distance.get(step)), key=loss.__getitem__, default=None)
+    if best is None or distance.get(last, 0) < RUNAWAY * distance[best]:
+        return ""
+    if loss[last] - loss[best] <= max(EXCESS * abs(loss[best]), LEAST_EXCESS * abs(loss[0])):
+        return ""
+    return f"consensus_distance grew from {distance[best]:.3g} to {distance[last]:.3g} since step {best}"
+
+
+def _curve(rows: Rows, column: str) -> dict[int, float]:
+    return {row["step"]: value for row in rows if "step" in row and (value := number_in(row.get(column))) is not None}
+
+
+def _part_name(part: object) -> object:
+    return part.get("name") if isinstance(part, Mapping) else part
+
+
+def diagnose_folder(rows: Rows, folder: Path | None) -> list[Symptom]:
+    """Diagnose a run by the configuration in its folder. Parsing is slow, so that of a healthy run is not read."""
+    found = diagnose(rows, {})
+    if folder and (found or _curve(rows, PERSONAL_LOSS)):
+        with suppress(OSError, ValueError):  # the folder may be gone
+            if isinstance(config := read_file(folder / "config.yaml"), dict):
+                return diagnose(rows, config)
+    return found
+
+
+def count_symptoms(runs: Iterable[Sequence[Symptom]]) -> list[str]:
+    """Return a sentence for each symptom and remedy, with the number of runs that have it."""
+    runs = list(runs)
+    counts = Counter((one.name, one.remedy) for symptoms in runs for one in symptoms)
+    return [f"{name} in {count} of {len(runs)} runs; {remedy}" for (name, remedy), count in counts.items()]

@@ -97,11 +97,10 @@ def _excess_loss(rows: Rows, initial: float) -> str:
 
 
 def _runaway(rows: Rows, loss: Mapping[int, float]) -> str:
-    """Return the evidence that the replicas have flown apart since the loss was lowest; else ""."""
+    """Return the evidence that the replicas have flown apart while the loss has risen; else ""."""
     distance, last = _curve(rows, "consensus_distance"), max(loss)
-    best = min((step for step in loss if distance.get(step)), key=loss.__getitem__, default=None)
-    if best is None or distance.get(last, 0) < RUNAWAY * distance[best]:
-        return ""
+    close = [step for step in loss if 0 < RUNAWAY * distance.get(step, 0) <= distance.get(last, 0)]
+    best = min(close, key=loss.__getitem__, default=last)
     if loss[last] - loss[best] <= max(EXCESS * abs(loss[best]), LEAST_EXCESS * abs(loss[0])):
         return ""
     return f"consensus_distance grew from {distance[best]:.3g} to {distance[last]:.3g} since step {best}"

@@ -1,0 +1,140 @@
+"""A run that failed to learn, or whose replicas oscillate, says so wherever its results are shown."""
+
+import json
+import warnings
+from dataclasses import replace
+
+import pytest
+
+import dsgd
+from benchmarks.diagnosis import Reversals
+from dsgd.diagnosis import OSCILLATES, ROSE, STALLED, diagnose
+from dsgd.reports.run import cards
+from dsgd.storage.run_record import read_record
+from dsgd.training.modifiers.aggregation import check_aggregation
+
+LOSS, REMEDY = "train_loss_mean_model", "algorithm=adapt_then_combine"
+VALLEY = {LOSS: 0.5, "train_loss_replicas_mean": 0.8, "trace_xi": 0.6, "lr": 0.3}
+
+
+def log(last, first=2.0):
+    return [{"step": 0, LOSS: first}, {"step": 50, LOSS: 1.0, "consensus_distance": 0.1}, {"step": 100} | last]
+
+
+@pytest.mark.parametrize(
+    ("rows", "config", "names"),
+    [
+        ([], {}, []),
+        (log({LOSS: 3.0}), {}, [ROSE]),
+        (log({LOSS: 3.0})[1:], {}, []),
+        ([*log({LOSS: 3.0}), {"step": 101, "diverged": 1.0}], {}, []),
+        (log({LOSS: 3.0}), {"local_parameters": ["head.*"]}, []),
+        (log({LOSS: 2.01}), {}, []),
+        (log({LOSS: 2.01, "step": 200}), {}, [STALLED]),
+        (log({LOSS: -2.01}, first=-2.0), {}, []),
+        (log({LOSS: -1.0}, first=-2.0), {}, [ROSE]),
+        (log({LOSS: None}), {}, []),
+        (log(VALLEY), {}, [OSCILLATES]),
+        (log(VALLEY), {"algorithm": "adapt_then_combine"}, []),
+        (log(VALLEY | {"trace_xi": 6.0}), {}, []),  # drift
+        (log(VALLEY | {"trace_xi": 0.0}), {}, []),
+        (log(VALLEY, first=20.0), {}, []),  # nearly converged
+        (log({LOSS: 1.5, "consensus_distance": 2.0}), {}, [OSCILLATES]),
+        (log({LOSS: 0.9, "consensus_distance": 2.0}), {}, []),
+        (log({LOSS: 1.5, "consensus_distance": 0.2}), {}, []),
+    ],
+)
+def test_the_symptoms_of_a_log(rows, config, names):
+    assert [one.name for one in diagnose(rows, config)] == names
+
+
+def test_the_remedy_fits_the_run():
+    assert REMEDY in diagnose(log(VALLEY), {"algorithm": "consensus"})[0].remedy
+    assert diagnose(log(VALLEY), {"algorithm": {"name": "choco"}})[0].remedy == "try a lower lr"
+    assert "aggregation" in diagnose(log({LOSS: 3.0}), {"attack": {"name": "sign_flip"}})[0].remedy
+    overfitted = [{"step": 0, "test_loss_mean_model": 2.0}, {"step": 9, "test_loss_mean_model": 3.0, LOSS: 0.1}]
+    assert "early_stopping" in diagnose(overfitted, {})[0].remedy
+
+
+@pytest.mark.parametrize(
+    ("settings", "unstable"),
+    [
+        ({}, True),
+        ({"aggregation": "median"}, True),
+        ({"aggregation": "krum"}, True),
+        ({"topology": "hypercube", "n": 8}, True),
+        ({"n": 20, "aggregation": "median"}, True),  # not bipartite
+        ({"n": 400}, True),
+        ({"n": 20}, False),
+        ({"n": 25}, False),
+        ({"topology": "complete", "aggregation": "median"}, False),
+        ({"topology": "complete", "aggregation": "krum", "n": 5}, False),
+        ({"topology": "exponential"}, False),
+        ({"aggregation": "cs_plus"}, False),
+        ({"aggregation": {"name": "trimmed_mean", "attackers": 0}}, False),
+        ({"algorithm": "adapt_then_combine"}, False),
+        ({"local_steps": 2}, False),
+        ({"gossip": {"name": "partial", "share": 0.5}}, False),
+    ],
+    ids=str,
+)
+def test_an_unstable_rule_warns_before_training(settings, unstable):
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        check_aggregation(dsgd.Run(**{"topology": "torus", "aggregation": "trimmed_mean"} | settings))
+    assert any(REMEDY in str(one.message) for one in caught) == unstable
+
+
+@pytest.mark.slow
+def test_the_trimmed_mean_collapses_on_a_torus_and_the_remedy_helps():
+    run = dsgd.Run(topology="torus", aggregation="trimmed_mean", steps=300, snapshot_every=1)
+    with pytest.warns(UserWarning, match=REMEDY):
+        result = dsgd.train(run, observers=[reversals := Reversals(run)])
+    assert reversals.cosine() < -0.99
+    assert [one.partition(":")[0] for one in result.warnings] == [ROSE, OSCILLATES]
+    mended = dsgd.train(replace(run, algorithm="adapt_then_combine", snapshot_every=0))
+    assert mended.warnings == []
+    assert mended.history[-1]["test_accuracy_mean_model"] > 0.9
+
+
+def test_every_view_of_a_run_warns(dsgd_command, tmp_path):
+    status, out, _ = dsgd_command("run", "task=digits", "n=4", "steps=3", "lr=30", "--out", "a")
+    assert status == 0
+    assert dsgd_command("report", "a")[0] == 0
+    result, page = dsgd.load("a"), (tmp_path / "a/report.html").read_text(encoding="utf-8")
+    printed = [dsgd_command(*words.split())[1] for words in ("show a", "show a --json", "resume a", "runs .")]
+    for text in (out, *printed, repr(result), result._repr_html_(), page):
+        assert ROSE in text
+    assert "verdicts calm" not in page
+    stored = json.loads((tmp_path / "a/summary.json").read_text())
+    assert (stored["status"], "symptoms" in stored) == ("ok", False)
+
+
+@pytest.mark.slow
+def test_the_tables_of_a_sweep_mark_only_the_oscillating_runs(dsgd_command, tmp_path):
+    sweep = "task=digits topology=torus task.partition=dirichlet task.partition.alpha=1 lr=0.3 steps=100 batch_size=8"
+    out = dsgd_command("run", *sweep.split(), "algorithm=consensus,adapt_then_combine", "--out", "a")[1]
+    found = dsgd.load_runs("a")
+    table, costs = found.tabulate(), found.to_target("test_accuracy_mean_model", 0.5)
+    marks = {out: OSCILLATES, dsgd_command("show", "a")[1]: OSCILLATES, dsgd_command("table", "a")[1]: "†"}
+    marks |= {table.latex(): r"\dagger", table.markdown(): "†", table.csv(): "yes", str(costs): "†"}
+    marks |= {file.read_text(): OSCILLATES for file in (tmp_path / "a").glob("*.csv")}
+    for text, mark in marks.items():
+        lines = [line.lstrip("| ") for line in text.splitlines()]
+        assert {line[:5]: mark in line for line in lines if line[:5] in ("conse", "adapt")} == {
+            "conse": True,
+            "adapt": False,
+        }
+    assert dsgd_command("report", "a")[0] == 0
+    for text in (out, str(table), (tmp_path / "a/report.html").read_text(encoding="utf-8")):
+        assert f"{OSCILLATES} in 1 of 2 runs; try {REMEDY}" in text
+
+
+def test_an_attacked_report_shows_the_averaged_model_and_the_mean_accuracy(tmp_path):
+    last = dsgd.train(n=4, steps=5, lr=1.0, attack="sign_flip", out=tmp_path / "a").history[-1]
+    shown = {note: float(value) for name, value, note in cards(read_record(tmp_path / "a")) if "accuracy" in name}
+    expected = {
+        "averaged honest model": last["test_accuracy_mean_model"],
+        "over the honest replicas": last["test_accuracy_replicas_mean"],
+    }
+    assert shown == pytest.approx(expected, abs=1e-3)

@@ -1,9 +1,9 @@
 """False alarms and misses of the warnings about failed training, on the runs of the committed studies.
 
-python -m benchmarks.diagnosis       # the stored logs
+python -m benchmarks.diagnosis       # the stored logs, and 36 short runs on digits
 python -m benchmarks.diagnosis 8     # also retrain 8 runs of each study; needs Fashion-MNIST
 
-Both parts judge by quantities that `dsgd.diagnosis` never reads. A run failed to learn if its test accuracy is below
+All parts judge by quantities that `dsgd.diagnosis` never reads. A run failed to learn if its test accuracy is below
 twice that of guessing. Replicas oscillate if their deviations from the mean reverse direction from step to step.
 The stored logs lack the columns that the check of oscillation needs, so a sample is retrained with the default metrics.
 """
@@ -14,6 +14,7 @@ import json
 import sys
 from collections import Counter
 from collections.abc import Mapping
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -64,16 +65,32 @@ def judge_log(stored: Mapping[str, Any]) -> str:
 
 
 def judge_retrained(stored: Mapping[str, Any]) -> str:
-    """Retrain a stored run without its twins, and compare the warning of oscillation with the replicas' movement."""
+    """Retrain a stored run with the default metrics and without its twins."""
     dropped = ("metrics", "twins", "fair_twins", "borrow_preconditioner", "plugins")
     config = {key: value for key, value in stored["config"].items() if key not in dropped}
     run = dsgd.load_config(config | {"snapshot_every": 1, "measure_every": (stored["summary"]["steps"] + 1) // 2})
+    return judge_run(run, stored["summary"]["label"])
+
+
+def judge_digits() -> Counter[str]:
+    """Judge runs at constant learning rates on both sides of the stability threshold, since the studies' are tuned."""
+    verdicts = Counter[str]()
+    graphs, algorithms = ("ring", "torus", "complete"), ("consensus", "gradient_tracking")
+    for graph, algorithm, partition, lr in product(graphs, algorithms, ("iid", "dirichlet"), (0.05, 0.2, 0.5)):
+        label = f"topology={graph} algorithm={algorithm} task.partition={partition} lr={lr}"
+        run = dsgd.load_config(None, f"task=digits steps=100 batch_size=16 seed=7 snapshot_every=1 {label}".split())
+        verdicts[judge_run(run, label)] += 1
+    return verdicts
+
+
+def judge_run(run: dsgd.Run, label: str) -> str:
+    """Train a run, and compare the warning of oscillation with the replicas' movement."""
     reversals: Any = Reversals(run)
     result = dsgd.train(run, observers=[reversals])
     warned, cosine = any(one.startswith(OSCILLATES) for one in result.warnings), reversals.cosine()
     verdict = VERDICTS[warned, cosine < REVERSING]
     losses = ", ".join(f"{of} {result.history[-1][f'train_loss_{of}']:.3f}" for of in ("mean_model", "replicas_mean"))
-    print(f"  {verdict}: {stored['summary']['label']}: cosine {cosine:.2f}, {losses}", flush=True)
+    print(f"  {verdict}: {label}: cosine {cosine:.2f}, {losses}", flush=True)
     return verdict
 
 
@@ -89,6 +106,7 @@ def main(sample: int = 0) -> None:
             retrained.update(map(judge_retrained, finished[:sample]))
     print(f"failed to learn, {logs.total()} stored logs: {dict(logs)}")
     print(f"oscillation, {retrained.total()} retrained runs: {dict(retrained)}")
+    print(f"oscillation, digits: {dict(judge_digits())}")
 
 
 if __name__ == "__main__":

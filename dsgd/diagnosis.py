@@ -61,8 +61,8 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     found, remedy = [], "try a lower lr"
     if attack not in (None, "none"):
         remedy = "try an aggregation rule that withstands the attack, or a lower lr"
-    # Mixing after the update damps the oscillation. There a large excess loss comes from noise or non-IID data.
-    can_oscillate = not personal and algorithm != "adapt_then_combine"
+    # Mixing after the update, or in random pairs, damps the oscillation. An excess loss is then noise or non-IID drift.
+    can_oscillate = not personal and algorithm not in ("adapt_then_combine", "ad_psgd")
     if can_oscillate and (evidence := _runaway(rows, loss) or _excess_loss(rows, loss[0])):
         if algorithm == "consensus":
             remedy = remedy.replace("try", "try algorithm=adapt_then_combine, or")

@@ -36,6 +36,7 @@ def log(last, first=2.0):
         (log({LOSS: None}), {}, []),
         (log(VALLEY), {}, [OSCILLATES]),
         (log(VALLEY), {"algorithm": "adapt_then_combine"}, []),
+        (log(VALLEY), {"algorithm": {"name": "ad_psgd"}}, []),
         (log(VALLEY | {"trace_xi": 6.0}), {}, []),  # drift
         (log(VALLEY | {"trace_xi": 0.0}), {}, []),
         (log(VALLEY, first=20.0), {}, []),  # nearly converged

@@ -100,7 +100,7 @@ def test_wrong_index_lists_open_warn_and_do_not_continue(dsgd_command, capsys):
     run = stored(dsgd.Run(task=TABLE | LISTS, **SMALL))
     wrong = "dsgd 0.2.0, whose numbers were wrong (index_lists"
     assert dsgd.load("old", run).history[-1]["step"] == 2
-    assert capsys.readouterr().err == ""
+    assert wrong in capsys.readouterr().err
     dsgd.train(run, out="old", resume=True)
     assert wrong in capsys.readouterr().err
     assert wrong in dsgd_command("resume", "old")[2]

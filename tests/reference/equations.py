@@ -572,5 +572,9 @@ def multistep_in_epochs(steps, lr, warmup_epochs, milestone_epochs):
     return multistep(steps, lr, steps_in(warmup_epochs), 0.1, [steps_in(m) / steps for m in milestone_epochs], 0.1)
 
 
+def scheduled_in_epochs(steps, lr, kind, options, interval):
+    return [rate for rate in scheduled(steps, lr, kind, options) for _ in range(steps_in(1))][:steps]
+
+
 def cosine_in_epochs(steps, lr, warmup_epochs):
     return cosine(steps, lr, steps_in(warmup_epochs), 0.1, 0.0)

@@ -181,7 +181,7 @@ ROWS = {
         given("periodic", graph="path", inner="static", every=2),
         # `start` ends a round. The papers have no rule for a round that it cuts short.
         given("post_local", graph="path", inner="static", every=2, start=2),
-        given("explicit", **TREE),
+        given("explicit", **TREE, annotations=""),
         given("base_k", k=2),
         given("epidemic_oracle", neighbours=2, seed=1),
         given("epidemic_local", neighbours=2, seed=1),
@@ -194,7 +194,7 @@ ROWS = {
         row("participation", failures.participation, probability=[0.5, 0.7, 0.9, 1.0], per="round"),
         ON_OFF,
         row("table", failures.table, absent_in=AWAY),
-        row("table/present", failures.table, present_in=THERE),
+        row("table/present", failures.table, present_in=THERE, legacy=True),
         row("together", failures.together, parts=[LOSSY, ON_OFF]),
     ],
     "attack": [
@@ -222,6 +222,14 @@ ROWS = {
         row("multistep/epochs", eq.multistep_in_epochs, lr=0.1, warmup_epochs=1.2, milestone_epochs=[2, 3.5, 9]),
         row("cosine/epochs", eq.cosine_in_epochs, lr=0.1, warmup_epochs=1.5),
         row("torch", eq.scheduled, lr=0.1, kind="CosineAnnealingWarmRestarts", options={"T_0": 4, "eta_min": 0.02}),
+        row(
+            "torch/epochs",
+            eq.scheduled_in_epochs,
+            lr=0.1,
+            kind="ExponentialLR",
+            options={"gamma": 0.8},
+            interval="epoch",
+        ),
     ],
 }
 

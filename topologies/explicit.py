@@ -68,7 +68,7 @@ class Explicit:
         annotations = ""
         if isinstance(given, nx.Graph):
             edges = NamedEdges.of(given)
-            graph, names = edges.numbered()
+            graph, names = edges.numbered(full=True)
             named = {} if names == tuple(map(str, range(len(names)))) else {"names": names}
             whole = {**named, "edges": table} if (table := edges.attributes()) else named
             texts = (json.dumps(kept, separators=(",", ":")) for kept in (whole, named) if kept)

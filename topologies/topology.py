@@ -27,7 +27,6 @@ from topologies.formats.files import (
     named_graph_from_file,
     version,
 )
-from topologies.formats.named_edges import shown
 from topologies.graphs import ALL_GRAPHS, Knob, build_graph, check_knobs
 from topologies.matrices import Identity, Mean, MixingMatrix, Sparse
 from topologies.rounding import with_exact_sums
@@ -93,7 +92,7 @@ class Topology:
     def from_file(cls, path: str | PathLike[str], **fields: Any) -> Topology:
         """Create the topology of a graph file, with n the number of its nodes. `fields` are the other fields."""
         with about("graph"):
-            n = len(_file_content(str(path), Path.cwd(), version(Path(path)))[1])
+            n = len(_file_content(str(path), Path.cwd(), version(Path(path)), False)[1])
         return cls(str(path), n, **fields)
 
     def graph_object(self) -> nx.Graph[int]:
@@ -103,10 +102,9 @@ class Topology:
     def node_names(self, full: bool = False) -> tuple[str, ...]:
         """Return the name of each replica's node in the graph file; without a file, the replicas' numbers.
 
-        Unless `full`, the names are shortened and escaped for printing.
+        With `full` these are the names that a network's files use: not shortened, and labels in place of numbered ids.
         """
-        names = _read(self)[1] if is_file_name(self.graph) else tuple(map(str, range(self.n)))
-        return names if full else tuple(map(shown, names))
+        return _read(self, full)[1] if is_file_name(self.graph) else tuple(map(str, range(self.n)))
 
     def files(self) -> tuple[Path, ...]:
         """Return the files of the graph and of the mixing matrix, if any."""
@@ -184,19 +182,19 @@ def _build(topology: Topology) -> nx.Graph[int]:
     return graph
 
 
-def _read(topology: Topology) -> tuple[nx.Graph[int], tuple[str, ...]]:
+def _read(topology: Topology, full: bool = False) -> tuple[nx.Graph[int], tuple[str, ...]]:
     """Return the graph in the topology's file, and the names of its nodes there."""
     with about("graph"):
-        graph, names = _file_content(topology.graph, Path.cwd(), version(Path(topology.graph)))
+        graph, names = _file_content(topology.graph, Path.cwd(), version(Path(topology.graph)), full)
     if len(names) != topology.n:
         raise bad_value("n", topology.n, f"{len(names)}, the nodes in {topology.graph}")
     return graph, names
 
 
 @lru_cache(maxsize=4)
-def _file_content(path: str, folder: Path, written: object) -> tuple[nx.Graph[int], tuple[str, ...]]:
+def _file_content(path: str, folder: Path, written: object, full: bool) -> tuple[nx.Graph[int], tuple[str, ...]]:
     """Read a graph file, once for each time that it was `written`."""
-    return named_graph_from_file(path)
+    return named_graph_from_file(path, full)
 
 
 @cached_by_content

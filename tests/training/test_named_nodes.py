@@ -14,6 +14,7 @@ import dsgd
 from dsgd.errors import UserError
 from dsgd.storage import read_history
 from dsgd.training.validation.fit import check_mixing
+from topologies import Topology
 from topologies.networks import Wan
 
 CITIES = ["Tokyo", "Osaka", "Seoul", "Beijing"]
@@ -248,6 +249,7 @@ def test_labels_name_numbered_nodes(ids, in_file):
     nx.set_node_attributes(graph, dict(zip(ids, "CAB", strict=True)), "label")
     nx.write_graphml(graph, "zoo.graphml")
     assert first_link("zoo.graphml" if in_file else graph, latency=square("ABC")) == 31
+    assert Topology("zoo.graphml", 3).node_names() == tuple(map(str, ids))  # the keys of networkx's graph
 
 
 def test_repeated_labels_do_not_hide_the_other_names():

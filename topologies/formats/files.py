@@ -88,13 +88,13 @@ def graph_from_file(path: str | PathLike[str]) -> nx.Graph[int]:
     return named_graph_from_file(path)[0]
 
 
-def named_graph_from_file(path: str | PathLike[str]) -> tuple[nx.Graph[int], tuple[str, ...]]:
+def named_graph_from_file(path: str | PathLike[str], full: bool = False) -> tuple[nx.Graph[int], tuple[str, ...]]:
     """Return the graph in a file, and the names of its nodes 0..n-1 there."""
     file = readable(path, GRAPH_FORMATS)
     with named(file):
         edges = GRAPH_FORMATS[file.suffix.lower()](file)
-        numbered = edges.numbered()
-    if pairs := spelled_alike(edges.names):
+        numbered = edges.numbered(full)
+    if not full and (pairs := spelled_alike(edges.names)):
         more = f" ({len(pairs)} such pairs in all)" if len(pairs) > 1 else ""
         warn(
             f"{file}: got the names {pairs[0][0]!r} and {pairs[0][1]!r}{more}, which are two nodes; if they are one, "

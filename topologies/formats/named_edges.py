@@ -27,6 +27,7 @@ class NamedEdges:
     """The nodes of a file in its order, and its edges as pairs of their indices, shape (m, 2).
 
     `labels` are shown in place of the names if a file has both. `data` has the attributes of each edge, if any.
+    `full_names` are those by which other files know the nodes, if they are neither of the two.
     """
 
     names: Sequence[Hashable]
@@ -34,6 +35,7 @@ class NamedEdges:
     directed: bool = False
     labels: Sequence[object] = ()
     data: Sequence[Mapping[str, Any]] = ()
+    full_names: Sequence[object] = ()
 
     @classmethod
     def of(cls, graph: nx.Graph[Any], labeled: bool = False) -> NamedEdges:
@@ -41,15 +43,16 @@ class NamedEdges:
         names = list(graph)
         index = {name: i for i, name in enumerate(names)}
         pairs = np.array([(index[head], index[tail]) for head, tail in graph.edges()], dtype=np.int64).reshape(-1, 2)
-        labeled = labeled or (are_numbered(names) and any(isinstance(one, str) for _, one in graph.nodes(data="label")))
-        found = [str(label) for _, label in graph.nodes(data="label", default="")] if labeled else []
+        named = labeled or (are_numbered(names) and any(isinstance(one, str) for _, one in graph.nodes(data="label")))
+        found = [str(label) for _, label in graph.nodes(data="label", default="")] if named else []
         counts = Counter(found)
         labels = [label if label and counts[label] == 1 else name for name, label in zip(names, found, strict=False)]
         data = [attributes for _, _, attributes in graph.edges(data=True)]
-        return cls(names, pairs, graph.is_directed(), labels if tell_apart(labels) else (), data)
+        whole = found if labeled and labels == found else ()
+        return cls(names, pairs, graph.is_directed(), whole, data, labels if tell_apart(labels) else ())
 
-    def numbered(self) -> tuple[nx.Graph[int], tuple[str, ...]]:
-        """Return the graph with nodes 0..n-1 in the order of their names, and the name of each.
+    def numbered(self, full: bool = False) -> tuple[nx.Graph[int], tuple[str, ...]]:
+        """Return the graph with nodes 0..n-1 in the order of their names, and the short or `full` name of each.
 
         Self-loops and parallel edges are dropped. Raise ValueError for too many nodes or edges.
         """
@@ -65,11 +68,11 @@ class NamedEdges:
         graph.add_nodes_from(range(n))
         graph.add_edges_from(number[pairs].tolist())
         called = self.labels or self.names
-        return graph, tuple(str(called[i]) for i in order)
+        return graph, tuple(str((self.full_names or called)[i]) if full else shown(called[i]) for i in order)
 
     def attributes(self) -> list[list[str]]:
         """Return a table with a header and a row per edge: its two nodes, and the attributes that hold numbers."""
-        called, data = self.labels or self.names, self.data
+        called, data = self.full_names or self.labels or self.names, self.data
         keys = [*dict.fromkeys(key for edge in data for key, value in edge.items() if str(value)[:1].isdigit())]
         if not keys:
             return []

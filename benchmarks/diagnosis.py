@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import sys
+import warnings
 from collections import Counter
 from collections.abc import Mapping
 from itertools import product
@@ -21,7 +22,7 @@ from typing import Any
 import torch
 
 import dsgd
-from dsgd.diagnosis import LOSSES, OSCILLATES, diagnose
+from dsgd.diagnosis import LOSSES, OSCILLATES, PATIENCE, diagnose
 
 RESULTS = Path(__file__).parents[1] / "experiments" / "results"
 FAILED = 0.2  # all studies have ten classes
@@ -64,6 +65,20 @@ def judge_log(stored: Mapping[str, Any]) -> str:
     return verdict
 
 
+def checks_and_flags(stored: Mapping[str, Any]) -> list[str]:
+    """Return the checks for which a stored log has the columns, and the symptoms that they find."""
+    first, last = stored["rows"][0], stored["rows"][-1]
+    if "diverged" in last or first["step"] or not first.keys() & LOSSES:
+        return []
+    checks = {
+        "checked for a rise": True,
+        "checked for a stall": last["step"] >= PATIENCE,
+        "has consensus distances": sum("consensus_distance" in row for row in stored["rows"][1:]) > 1,
+        "has the replicas' loss": "trace_xi" in last and any(name.endswith("loss_replicas_mean") for name in last),
+    }
+    return [*filter(checks.get, checks), *(one.name for one in diagnose(stored["rows"], stored["config"]))]
+
+
 def judge_retrained(stored: Mapping[str, Any]) -> str:
     """Retrain a stored run with the default metrics and without its twins."""
     dropped = ("metrics", "twins", "fair_twins", "borrow_preconditioner", "plugins")
@@ -95,19 +110,22 @@ def judge_run(run: dsgd.Run, label: str) -> str:
 
 
 def main(sample: int = 0) -> None:
-    logs, retrained = Counter[str](), Counter[str]()
+    logs, flags, retrained = Counter[str](), Counter[str](), Counter[str]()
     for file in sorted(RESULTS.rglob("runs.jsonl")):
         print(file.parent.relative_to(RESULTS))
         runs = [json.loads(line) for line in file.read_text(encoding="utf-8").splitlines()]
         logs.update(map(judge_log, runs))
+        flags.update(name for one in runs for name in checks_and_flags(one))
         if file.parent.name != "long":  # those take minutes each
-            # The runs are sorted by a hash, so the first ones are a random sample.
+            # The runs are sorted by a hash, so the last ones are a random sample.
             finished = [one for one in runs if one["summary"]["status"] == "ok" and one["config"]["topology"]["n"] > 1]
-            retrained.update(map(judge_retrained, finished[:sample]))
+            retrained.update(map(judge_retrained, finished[::-1][:sample]))
     print(f"failed to learn, {logs.total()} stored logs: {dict(logs)}")
+    print(f"checks and flags of the stored logs: {dict(flags)}")
     print(f"oscillation, {retrained.total()} retrained runs: {dict(retrained)}")
     print(f"oscillation, digits: {dict(judge_digits())}")
 
 
 if __name__ == "__main__":
+    warnings.simplefilter("ignore", UserWarning)  # the verdicts report them
     main(*map(int, sys.argv[1:]))

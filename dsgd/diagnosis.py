@@ -22,7 +22,7 @@ ROSE, STALLED, OSCILLATES = "loss rose", "loss stalled", "replicas oscillate"
 LOSSES = ("train_loss_mean_model", "test_loss_mean_model", "perplexity_mean_model")
 PERSONAL_LOSS = "own_test_loss_replicas_mean"
 UNCHANGED = 0.01  # a loss within this fraction of its initial value has neither risen nor fallen
-PATIENCE = 200  # the steps after which an unchanged loss counts as stalled
+PATIENCE = 100  # the steps after which an unchanged loss counts as stalled
 EXCESS = 0.2  # the fraction by which one loss must exceed another to count as clearly higher
 LEAST_EXCESS = 0.04  # the same excess over the initial loss; near a loss of 0, ratios are noise
 LEAST_CURVATURE = 0.15  # times the learning rate; replicas that only drift apart have about 0.1 or less
@@ -58,19 +58,22 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     if not loss:
         return []
 
+    first, last = loss[0], loss[step := max(loss)]
+    rose = last - first > UNCHANGED * abs(first)
     found, remedy = [], "try a lower lr"
     if attack not in (None, "none"):
         remedy = "try an aggregation rule that withstands the attack, or a lower lr"
     # Mixing after the update, or in random pairs, damps the oscillation. An excess loss is then noise or non-IID drift.
     can_oscillate = not personal and algorithm not in ("adapt_then_combine", "ad_psgd")
-    if can_oscillate and (evidence := _runaway(rows, loss) or _excess_loss(rows, loss[0])):
-        if algorithm == "consensus":
-            remedy = remedy.replace("try", "try algorithm=adapt_then_combine, or")
+    # In local steps, non-IID replicas drift apart in steep directions too.
+    excess = _excess_loss(rows, first) if config.get("local_steps", 1) == 1 else ""
+    if can_oscillate and (evidence := _runaway(rows, loss) or excess):
+        if algorithm == "consensus":  # if the loss rose, the learning rate may be too high for either order
+            remedy = remedy.replace("try", f"try algorithm=adapt_then_combine{' and' if rose else ', or'}")
         found.append(Symptom(OSCILLATES, evidence, remedy))
 
-    first, last = loss[0], loss[step := max(loss)]
     evidence = f"{column} went from {first:.4g} to {last:.4g} in {step} step{'s' * (step != 1)}"
-    if last - first > UNCHANGED * abs(first):
+    if rose:
         if column == LOSSES[1] and _curve(rows, LOSSES[0]).get(step, last) < (1 - EXCESS) * first:
             remedy = "the training loss is low, so try early_stopping against overfitting"
         found.insert(0, Symptom(ROSE, evidence, remedy))
@@ -84,7 +87,7 @@ def _excess_loss(rows: Rows, initial: float) -> str:
     traces, rates = _curve(rows, "trace_xi"), _curve(rows, "lr")
     for split in ("train", "test"):
         replicas, averaged = (_curve(rows, f"{split}_loss_{whose}") for whose in ("replicas_mean", "mean_model"))
-        step = max(averaged, default=0)
+        step = max(averaged, default=-1)
         if step in replicas and traces.get(step):
             # To second order the excess is Tr(H Xi) / 2, so 2 excess / Tr Xi is the mean curvature along the replicas'
             # deviations. Updates overshoot where lr times the curvature is large; drift lies in flat directions.

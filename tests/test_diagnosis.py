@@ -1,5 +1,6 @@
 """A run that failed to learn, or whose replicas oscillate, says so wherever its results are shown."""
 
+import csv
 import json
 import warnings
 from dataclasses import replace
@@ -8,6 +9,7 @@ import pytest
 
 import dsgd
 from benchmarks.diagnosis import Reversals
+from dsgd.cli.results.sweep_tables import csv_of_runs
 from dsgd.diagnosis import OSCILLATES, ROSE, STALLED, diagnose
 from dsgd.reports.run import cards
 from dsgd.storage.run_record import read_record
@@ -29,9 +31,9 @@ def log(last, first=2.0):
         (log({LOSS: 3.0})[1:], {}, []),
         ([*log({LOSS: 3.0}), {"step": 101, "diverged": 1.0}], {}, []),
         (log({LOSS: 3.0}), {"local_parameters": ["head.*"]}, []),
-        (log({LOSS: 2.01}), {}, []),
-        (log({LOSS: 2.01, "step": 200}), {}, [STALLED]),
-        (log({LOSS: -2.01}, first=-2.0), {}, []),
+        (log({LOSS: 2.01, "step": 99}), {}, []),
+        (log({LOSS: 2.01}), {}, [STALLED]),
+        (log({LOSS: -2.01, "step": 99}, first=-2.0), {}, []),
         (log({LOSS: -1.0}, first=-2.0), {}, [ROSE]),
         (log({LOSS: None}), {}, []),
         (log(VALLEY), {}, [OSCILLATES]),
@@ -41,6 +43,8 @@ def log(last, first=2.0):
         (log(VALLEY | {"trace_xi": 0.0}), {}, []),
         (log(VALLEY, first=20.0), {}, []),  # nearly converged
         (log({LOSS: 1.5, "consensus_distance": 2.0}), {}, [OSCILLATES]),
+        (log({LOSS: 1.5, "consensus_distance": 2.0}), {"local_steps": 8}, [OSCILLATES]),
+        ([{"step": 0, "test_loss_replicas_mean": 2.0, "trace_xi": 1.0}, *log({})], {}, []),
         (log({LOSS: 0.9, "consensus_distance": 2.0}), {}, []),
         (log({LOSS: 1.5, "consensus_distance": 0.2}), {}, []),
     ],
@@ -53,6 +57,8 @@ def test_the_remedy_fits_the_run():
     assert REMEDY in diagnose(log(VALLEY), {"algorithm": "consensus"})[0].remedy
     assert diagnose(log(VALLEY), {"algorithm": {"name": "choco"}})[0].remedy == "try a lower lr"
     assert "aggregation" in diagnose(log({LOSS: 3.0}), {"attack": {"name": "sign_flip"}})[0].remedy
+    exploded = log({LOSS: 3.0, "consensus_distance": 2.0})
+    assert diagnose(exploded, {"algorithm": "consensus"})[0].remedy == f"try {REMEDY} and a lower lr"
     overfitted = [{"step": 0, "test_loss_mean_model": 2.0}, {"step": 9, "test_loss_mean_model": 3.0, LOSS: 0.1}]
     assert "early_stopping" in diagnose(overfitted, {})[0].remedy
 
@@ -96,6 +102,31 @@ def test_the_trimmed_mean_collapses_on_a_torus_and_the_remedy_helps():
     mended = dsgd.train(replace(run, algorithm="adapt_then_combine", snapshot_every=0))
     assert mended.warnings == []
     assert mended.history[-1]["test_accuracy_mean_model"] > 0.9
+
+
+@pytest.mark.parametrize("how", [{}, {"progress": True}, {"out": "a"}], ids=str)
+def test_train_warns_a_script_that_never_prints_the_result(how, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest.warns(UserWarning, match=ROSE) as caught:
+        dsgd.train(n=4, steps=3, lr=30, **how)
+    assert [one.filename for one in caught if ROSE in str(one.message)] == [__file__]
+
+
+def test_sweep_warns_once_and_the_warning_moves_no_csv_column(tmp_path):
+    with pytest.warns(UserWarning, match=f"{ROSE} in 2 of 3 runs") as caught:
+        found = dsgd.sweep([dsgd.Run(n=4, steps=3, lr=lr, algorithm="centralized") for lr in (0.1, 30, 40)], tmp_path)
+    assert [one.filename for one in caught if ROSE in str(one.message)] == [__file__]
+    heads = next(csv.reader(found.tabulate(LOSS, "test_loss_mean_model").csv().splitlines()))
+    assert [head for head in heads if "warning" in head] == heads[-2:]
+    rows = [{"values": {}, "metrics": {}, "symptoms": [{"name": ROSE}]}, {"values": {}, "metrics": {LOSS: 1.0}}]
+    assert f"{LOSS},warning\n" in csv_of_runs(rows)
+
+
+def test_the_client_drift_of_fedavg_is_no_oscillation():
+    fedavg = "task=digits task.partition=dirichlet task.partition.alpha=0.1 topology=complete local_steps=8 steps=100"
+    result = dsgd.train(dsgd.load_config(None, fedavg.split()))
+    assert [one.name for one in diagnose(result.history, {})] == [OSCILLATES]
+    assert result.warnings == []
 
 
 def test_every_view_of_a_run_warns(dsgd_command, tmp_path):

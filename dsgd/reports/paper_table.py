@@ -113,6 +113,7 @@ class PaperTable:
     def csv(self) -> str:
         """Return CSV with numbers that are not rounded. Those after ±, and remarks, have columns of their own."""
         columns: list[list[object]] = []
+        flags: list[list[object]] = []  # last, so that a warning moves no other column
         for head, entries in zip(self.columns, zip(*self.entries, strict=True), strict=True):
             columns.append([head, *(entry.text if entry.mean is None else _exact(entry.mean) for entry in entries)])
             if any(entry.half for entry in entries):
@@ -122,8 +123,8 @@ class PaperTable:
             if any(entry.remark for entry in entries):
                 columns.append([f"{head}, runs", *(entry.remark for entry in entries)])
             if any(entry.flagged for entry in entries):
-                columns.append([f"{head}, warning", *("yes" * entry.flagged for entry in entries)])
-        return csv_text(zip(*columns, strict=True))
+                flags.append([f"{head}, warning", *("yes" * entry.flagged for entry in entries)])
+        return csv_text(zip(*columns, *flags, strict=True))
 
     def save(self, path: str | Path) -> None:
         """Write a .tex, .md or .csv file. Raise InputError for another ending."""

@@ -38,10 +38,7 @@ MOST_FRAMES = 100  # of a graph with colours that change over time
 DISTANCE, COSTS = "distance to the mean", "Time and traffic"
 OF_REPLICAS = {DISTANCE: "replica_distances", "test loss": "replica_test_losses"}
 MAIN_FIGURES = frozenset(measurements.MAIN)
-HONEST = {
-    "mean model": "averaged honest model",
-    "worst replica": "worst honest replica",
-}  # under attack
+HONEST = {"mean model": "averaged honest model", "worst replica": "worst honest replica"}  # under attack
 OF_ALGORITHMS = {
     "ad_psgd": "A step of ad_psgd is n gradients, of which faster replicas take more. Its pairs average on the edges "
     "of the graph, so the spectrum and the figures of W describe the graph alone.",

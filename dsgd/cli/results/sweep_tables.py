@@ -215,4 +215,5 @@ def csv_of_table(table: Sequence[Row]) -> str:
 def _csv(rows: Iterable[Row]) -> str:
     lines = list(rows)
     names = list(dict.fromkeys(name for line in lines for name in line))
+    names.sort(key=lambda name: name == "warning")  # last, so that it moves no other column
     return csv_text([names, *([line.get(name) for name in names] for line in lines)])

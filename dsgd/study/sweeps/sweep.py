@@ -10,6 +10,7 @@ from inspect import isfunction
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.diagnosis import count_symptoms
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.display.advice import say_workload
 from dsgd.recording.display.console import say
@@ -87,11 +88,14 @@ def sweep(
     )
     try:
         with mirrored(kept.folder, storage, "sweep"):
-            return train_runs(named, kept, progress, keyed=isinstance(runs, Mapping))
+            results = train_runs(named, kept, progress, keyed=isinstance(runs, Mapping))
     except StudyError as error:
         if error.diverged:
             error.args = (f"{error}. With accepts_divergence=True, dsgd.sweep returns the other runs",)
         raise
+    for sentence in count_symptoms(results._symptoms().values()):
+        warnings.warn(sentence, stacklevel=2)
+    return results
 
 
 def train_runs(named: Mapping[Key, Run], kept: KeptRuns, progress: bool, keyed: bool = True) -> Results:

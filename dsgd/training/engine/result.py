@@ -124,6 +124,7 @@ class Result:
         config = {
             "algorithm": run.algorithm if isinstance(run.algorithm, str) else name_of(run.algorithm),
             "attack": name_of(later_setting(run, "attack")),
+            "local_steps": run.local_steps,
             "local_parameters": later_setting(run, "local_parameters"),
         }
         return [*map(str, diagnose(self.history, config))]

@@ -1,8 +1,10 @@
 """Torch's schedulers step per epoch as in a plain PyTorch loop."""
 
+import shutil
 from copy import deepcopy
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import pytest
 import torch
@@ -13,6 +15,7 @@ from dsgd.config import load_config
 from dsgd.data import Digits
 from dsgd.errors import UserError
 from dsgd.gossip import Local
+from dsgd.storage import read_events
 from dsgd.training import per_epoch
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.fingerprint import key
@@ -23,8 +26,8 @@ NAMED = {"name": "torch", "kind": "ExponentialLR", "options": {"gamma": 0.8}}
 BY_EPOCH = NAMED | {"interval": "epoch"}
 
 
-def warm_cosine(optimizer):
-    parts = [lr_scheduler.LinearLR(optimizer, 0.1, total_iters=2), lr_scheduler.CosineAnnealingLR(optimizer, 3)]
+def warm_cosine(optimizer, length=3):
+    parts = [lr_scheduler.LinearLR(optimizer, 0.1, total_iters=2), lr_scheduler.CosineAnnealingLR(optimizer, length)]
     return lr_scheduler.SequentialLR(optimizer, parts, [2])
 
 
@@ -89,3 +92,24 @@ def test_rates_that_vanish_early_get_a_warning():
             check(small(rate, epochs=20))
     for rate in (BY_EPOCH, per_epoch(DECAY), partial(lr_scheduler.CosineAnnealingLR, T_max=60)):
         check(small(rate, epochs=20))
+    check(small(partial(lr_scheduler.LambdaLR, lr_lambda=lambda step: 1 / (1 + step)), epochs=5000))
+
+
+@pytest.mark.filterwarnings("ignore:The epoch parameter")
+@pytest.mark.filterwarnings("error:learning_rate")
+def test_the_lengths_inside_a_composite_scheduler_count():
+    check(small(partial(warm_cosine, length=13)))
+    for rate in (warm_cosine, lambda sgd: lr_scheduler.ChainedScheduler([lr_scheduler.CosineAnnealingLR(sgd, 3)])):
+        with pytest.warns(UserWarning, match="a length of 3, which counts steps"):
+            check(small(rate))
+
+
+@pytest.mark.parametrize(("name", "rate"), [("named", NAMED), ("function", DECAY)])
+def test_a_folder_of_0_3_0_opens_and_resumes(name, rate, tmp_path):
+    """That release trained the first 2 steps of these runs, with a checkpoint at step 1."""
+    folder = shutil.copytree(Path(__file__).with_name("scheduler_runs_0_3_0") / name, tmp_path / "run")
+    run = small(rate, model={"name": "mlp", "widths": [2]}, epochs=None, steps=4)
+    assert dsgd.load(folder).history[-1]["step"] == 2
+    resumed = dsgd.train(run, out=folder, resume=True)
+    assert [event["step"] for event in read_events(folder) if event["event"] == "resumed"] == [1]
+    torch.testing.assert_close(resumed.params, dsgd.train(run).params, rtol=0, atol=1e-6)

@@ -129,23 +129,19 @@ def warn_of_epochs(schedule: object, epochs: float | None, steps: int) -> None:
         return
     if epochs and steps < 2 * epochs:
         return
-    state = vars(schedule.create(_stand_in(schedule.lr)))
-    given = [state[name] for name in LENGTHS if name in state]
+    outer = vars(schedule.create(_stand_in(schedule.lr)))
+    states = [outer, *map(vars, outer.get("_schedulers", ()))]  # the parts of SequentialLR and ChainedScheduler
+    given = [state[name] for state in states for name in LENGTHS if name in state]
     lengths = [length for one in given for length in (one if isinstance(one, Iterable) else [one])]
-    if epochs and lengths and all(isinstance(length, Real) and length <= epochs for length in lengths):
-        warnings.warn(
-            f"learning_rate: got {schedule.kind} with a length of {max(lengths):g}, which counts steps, not epochs; "
-            f"this run has {steps:,} steps for epochs={epochs}: give lengths in steps, or {PER_EPOCH}",
-            stacklevel=2,
-        )
-        return
     rates = [schedule.at(step, steps) for step in range(0, steps, max(1, steps // 1000))]
-    if (late := max(rates[3 * len(rates) // 4 :])) < VANISHED * max(rates):
-        warnings.warn(
-            f"learning_rate: got {schedule.kind}, which steps after every training step and falls from {max(rates):g} "
-            f"to {late:.2g} before the last quarter of {steps:,} steps; to step it per epoch, {PER_EPOCH}",
-            stacklevel=2,
-        )
+    if epochs and lengths and all(isinstance(length, Real) and length <= epochs for length in lengths):
+        got = f"{schedule.kind} with a length of {max(lengths):g}, which counts steps, not epochs"
+        remedy = f"this run has {steps:,} steps for epochs={epochs}: give lengths in steps, or {PER_EPOCH}"
+        warnings.warn(f"learning_rate: got {got}; {remedy}", stacklevel=2)
+    elif (late := max(rates[3 * len(rates) // 4 :])) < min(VANISHED, 1 / steps) * max(rates):  # lr / t stays above
+        got = f"{schedule.kind}, which steps after every training step and falls from {max(rates):g} to {late:.2g}"
+        when = f"before the last quarter of {steps:,} steps"
+        warnings.warn(f"learning_rate: got {got} {when}; to step it per epoch, {PER_EPOCH}", stacklevel=2)
 
 
 def _stand_in(lr: float) -> Any:

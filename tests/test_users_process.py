@@ -5,6 +5,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
 from functools import partial
 from random import random as imported
 
@@ -80,6 +81,11 @@ def imports_late(x):
     return x * random.random()
 
 
+@dataclass
+class Factor:
+    value: float = field(default_factory=imported)
+
+
 @pytest.mark.parametrize(
     "draw",
     [
@@ -90,11 +96,13 @@ def imports_late(x):
         partial(lambda draw, x: x * draw(0, 1), random.uniform),
         lambda x: x * scipy.stats.norm.rvs(),
         imports_late,
+        lambda x: x * Factor().value,
+        lambda x: torch.ops.custom.shake(x),
     ],
 )
 def test_code_that_may_draw_is_found_in_attributes_and_hooks(draw):
     held, hooked, on_weight = Cnn(), Cnn(), Cnn()
-    assert not may_draw(held)
+    assert not may_draw([held, nn.LSTM(2, 2)])
     held.last.extra = {"functions": [draw]}
     hooked.last.register_forward_hook(lambda layer, x, y: draw(y))
     on_weight.last.weight.register_hook(draw)
@@ -116,6 +124,21 @@ def test_a_run_that_needs_the_global_generators_repeats_beside_a_thread(other_th
     settings, before = {"model": Cnn(), where: parts[where]}, (random.getstate(), numpy_state())
     assert same(train(**settings), train(**settings))
     assert (random.getstate(), numpy_state()) == before
+
+
+@pytest.mark.parametrize("where", ["file", "global hook", "patch", "loss"])
+def test_code_outside_the_model_repeats_beside_a_thread(other_thread, where, tmp_path, monkeypatch, request):
+    settings, file, forward = {"model": Cnn()}, str(tmp_path / "model.pt"), nn.Linear.forward
+    if where == "file":
+        torch.save(nn.Sequential(Shaking(), Cnn()), file)
+        settings["model"] = lambda: torch.load(file, weights_only=False)
+    elif where == "global hook":
+        request.addfinalizer(nn.modules.module.register_module_forward_hook(lambda _, x, y: y * imported()).remove)
+    elif where == "patch":
+        monkeypatch.setattr(nn.Linear, "forward", lambda layer, x: forward(layer, x) * imported())
+    else:
+        settings["loss"] = lambda outputs, y: outputs.square().mean(-1) * imported()
+    assert same(train(**settings), train(**settings))
 
 
 @pytest.mark.parametrize("kind", [np.random.PCG64, np.random.Philox])

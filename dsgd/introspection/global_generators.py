@@ -17,13 +17,15 @@ from dsgd.introspection.torch_contents import inside_tensor
 
 # Packages that never draw from these generators. Any other may, as SciPy and transformers do.
 NEVER_DRAW = {"torch", "dsgd", "topologies", "builtins", "math", "abc", "collections", "dataclasses", "enum", "typing"}
-NEVER_DRAW |= {"functools", "itertools", "operator", "_operator", "contextlib", "types", "argparse"}
+NEVER_DRAW |= {"functools", "itertools", "operator", "_operator", "contextlib", "types", "argparse", "weakref"}
+HIDE_CODE = {"hub", "jit", "load", "serialization", "ops", "_ops"}  # parts of torch that run code which is out of reach
 
 
 def may_draw(value: Any) -> bool:
     """Return False if a module, function or component reaches only packages that never use the two generators."""
     search = _Search(logs=True)
-    search.add("", value)
+    hooks = vars(sys.modules.get("torch.nn.modules.module", object))  # global hooks act on every module
+    search.add("", [value, *(table for name, table in hooks.items() if name.startswith("_global_"))])
     return search.draws or any(text.startswith(UNREADABLE) for _, text in search.found)
 
 
@@ -36,7 +38,12 @@ class _Search(Reading):
         kind = type(value)
         self._note_package((value if issubclass(kind, type) or isroutine(value) else kind).__module__)
         if kind is FunctionType and not own_code.is_installed(value.__globals__.get("__name__")):
-            self.draws |= own_code.finds_names_late(value.__code__)
+            self.draws |= own_code.finds_names_late(value.__code__, HIDE_CODE)
+        if issubclass(kind, type):
+            # A digest skips metaclasses, a patched `forward` of torch, and a dataclass's default factories.
+            self.seen[id(value)] = name, value
+            methods = ["forward"] if own_code.is_installed(value.__module__) else ["__init__", "__call__"]
+            self.add(name, [kind, *value.__bases__, *map(vars(value).get, methods)])
         if issubclass(kind, sys.modules["torch"].Tensor):
             self.seen[id(value)] = name, value
             self._add_all(name, [("__class__", kind), *inside_tensor(value)])
@@ -48,5 +55,5 @@ class _Search(Reading):
         super()._add_module(name, module, used)
 
     def _note_package(self, module: str | None) -> None:
-        if module and own_code.is_installed(module) and module.partition(".")[0] not in NEVER_DRAW:
-            self.draws = True
+        if module and own_code.is_installed(module):
+            self.draws |= module.partition(".")[0] not in NEVER_DRAW or not HIDE_CODE.isdisjoint(module.split("."))

@@ -87,10 +87,10 @@ def globals_read(code: CodeType) -> list[str]:
     return sorted({name for operation, name in _instructions(code) if operation in ("LOAD_GLOBAL", "LOAD_NAME")})
 
 
-def finds_names_late(code: CodeType) -> bool:
-    """Return True if a function imports or evaluates code in its body, so that its globals do not show all it uses."""
-    imports = any(operation == "IMPORT_NAME" for operation, _ in _instructions(code))
-    return imports or not {"eval", "exec", "globals", "__import__"}.isdisjoint(globals_read(code))
+def finds_names_late(code: CodeType, loaders: set[str]) -> bool:
+    """Return True if a function imports or evaluates code in its body, or reads one of the attributes `loaders`."""
+    imports = any(operation == "IMPORT_NAME" for operation, _ in _instructions(code)) or loaders & attributes_read(code)
+    return bool(imports) or not {"eval", "exec", "globals", "__import__"}.isdisjoint(globals_read(code))
 
 
 def files_imported(code: CodeType, package: str | None) -> list[Path]:

@@ -36,12 +36,12 @@ def torch_settings(run: Run, cuda: bool) -> Iterator[None]:
 
 def _spares_generators(run: Run) -> bool:
     """Return True if another thread may draw from NumPy's or Python's generator, and the run cannot."""
-    # Without such a thread, seeding disturbs nobody, and also covers code that no reading finds, such as global hooks.
+    # Without such a thread, seeding disturbs nobody, and also covers code that no reading finds, such as patches.
     if all(one is threading.current_thread() or one.name.startswith("dsgd") for one in threading.enumerate()):
         return False
     data = run.task.data.load()
     lazy = any(split and not split.in_memory for split in (data.train, data.test, data.validation))
-    return not lazy and not any(may_draw(part.value) for part in own_parts(run))
+    return not lazy and not may_draw([part.value for part in own_parts(run)])
 
 
 @contextmanager

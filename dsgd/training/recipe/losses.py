@@ -184,9 +184,10 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
             each = losses_of(criterion(loss, data), "positions" if pixels else "classes", outputs, y)
             given = tuple(getattr(each, "shape", ()))
         except (RuntimeError, IndexError, ValueError) as error:
-            if not (isinstance(loss, TorchLoss) or y.is_floating_point() or pixels or data.is_binary):
-                raise  # a fault in the user's own code, whose file and line say more
             wanted = f"a loss of outputs (..., B, classes) and {kind}"
+            if not (isinstance(loss, TorchLoss) or y.is_floating_point() or pixels or data.is_binary):
+                error.add_note(f"dsgd expects {wanted}; it must return one number per example")
+                raise  # a fault in the user's own code, whose file and line say more
             if not isinstance(loss, TorchLoss):
                 wanted = f"a loss per example, for labels of shape {data.label_shape}" if data.label_shape else wanted
                 wanted += "; a loss of one logit declares decision_threshold = 0.0" * (data.is_binary and not binary)

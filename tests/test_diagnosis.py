@@ -116,7 +116,9 @@ def test_sweep_warns_once_and_the_warning_moves_no_csv_column(tmp_path):
     with pytest.warns(UserWarning, match=f"{ROSE} in 2 of 3 runs") as caught:
         found = dsgd.sweep([dsgd.Run(n=4, steps=3, lr=lr, algorithm="centralized") for lr in (0.1, 30, 40)], tmp_path)
     assert [one.filename for one in caught if ROSE in str(one.message)] == [__file__]
-    heads = next(csv.reader(found.tabulate(LOSS, "test_loss_mean_model").csv().splitlines()))
+    with pytest.warns(UserWarning, match=f"{ROSE} in 2 of 3 runs"):
+        assert "†" not in str(found.tabulate())
+    heads = next(csv.reader(found.tabulate(LOSS, "test_loss_mean_model", flag=True).csv().splitlines()))
     assert [head for head in heads if "warning" in head] == heads[-2:]
     rows = [{"values": {}, "metrics": {}, "symptoms": [{"name": ROSE}]}, {"values": {}, "metrics": {LOSS: 1.0}}]
     assert f"{LOSS},warning\n" in csv_of_runs(rows)
@@ -147,7 +149,8 @@ def test_the_tables_of_a_sweep_mark_only_the_oscillating_runs(dsgd_command, tmp_
     sweep = "task=digits topology=torus task.partition=dirichlet task.partition.alpha=1 lr=0.3 steps=100 batch_size=8"
     out = dsgd_command("run", *sweep.split(), "algorithm=consensus,adapt_then_combine", "--out", "a")[1]
     found = dsgd.load_runs("a")
-    table, costs = found.tabulate(), found.to_target("test_accuracy_mean_model", 0.5)
+    table, costs = found.tabulate(flag=True), found.to_target("test_accuracy_mean_model", 0.5).tabulate(flag=True)
+    assert "†" not in str(json.loads(dsgd_command("table", "a", "--rows", "algorithm", "--json")[1])["rows"])
     marks = {out: OSCILLATES, dsgd_command("show", "a")[1]: OSCILLATES, dsgd_command("table", "a")[1]: "†"}
     marks |= {table.latex(): r"\dagger", table.markdown(): "†", table.csv(): "yes", str(costs): "†"}
     marks |= {file.read_text(): OSCILLATES for file in (tmp_path / "a").glob("*.csv")}

@@ -113,11 +113,13 @@ def tabulated(
             check_ending(out, ENDINGS)
         check_folder(out, "--out")
     found, layout = _on_networks(load_runs(*runs, replaced=replaced), networks), _in_python(options)
+    layout["flag"] = True
     with _naming("--y"):
         made = found.tabulate(*columns, **layout)
         if labels:
             made = found.tabulate(*columns, **layout, labels=_labels(labels, made.texts))
-    values: dict[str, Any] = {"columns": made.columns, "rows": made.rows, "notes": [*made.notes]}
+    rows = [[cell.replace(" †", "") for cell in row] for row in made.rows]  # scripts parse the numbers
+    values: dict[str, Any] = {"columns": made.columns, "rows": rows, "notes": [*made.notes]}
     values |= {"costs": [*made.costs]} if made.costs else {}
     fixed = None
     if not labels and not any(options.values()):  # scripts rely on the columns and units of this JSON and CSV

@@ -425,6 +425,7 @@ class Results(Mapping[Key, History]):
         over: str | Sequence[str] = (),
         labels: Mapping[str, str] | None = None,
         target: Targets = (),
+        flag: bool = False,
     ) -> PaperTable:
         """Return the last values as a table for a paper: means over seeds, with their spread.
 
@@ -448,6 +449,7 @@ class Results(Mapping[Key, History]):
             labels: Other texts for heads and values, such as `{"ring": "Ring"}`.
             target: Give the median steps, bytes and seconds to this value, or to several, such as 0.8 or
                 "test_loss_mean_model <= 0.5". `measured` may then choose among these three.
+            flag: Mark cells with † if a run failed to learn or oscillates. Otherwise such runs cause a warning.
 
         Returns:
             The table, with the methods `latex`, `markdown`, `csv` and `save`.
@@ -457,7 +459,9 @@ class Results(Mapping[Key, History]):
         """
         from dsgd.study.analysis.tabulation import Layout, table
 
-        layout = Layout(rows, columns, percent, spread, bold, maximize, minimize, show, over, labels or {}, target)
+        layout = Layout(
+            rows, columns, percent, spread, bold, maximize, minimize, show, over, labels or {}, target, flag
+        )
         found = self._differing_in(rows, columns, over)
         found = found.with_epochs() if names_epochs(*measured) else found
         return table(

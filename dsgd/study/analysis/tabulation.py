@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
@@ -66,6 +67,7 @@ class Layout:
     over: str | Sequence[str] = ()
     labels: Mapping[str, str] = field(default_factory=dict)
     target: Targets = ()
+    flag: bool = False
 
     def __post_init__(self) -> None:
         check_spread("spread", self.spread, [*SPREADS])
@@ -150,6 +152,10 @@ def table(
     marked = any(entry.best for _, entries in blocks for entry in entries.values())
 
     by_run = [(symptoms or {}).get(key, ()) for key in arms.keys]
+    if not layout.flag:  # programs rely on the text of the cells
+        for sentence in count_symptoms(by_run):
+            warnings.warn(sentence, stacklevel=3)
+        by_run = [()] * len(by_run)
     flagged = {place for place, runs in grid.cells.items() if any(by_run[run] for run in runs)}
     blocks = [(head, {at: replace(one, flagged=at in flagged) for at, one in cells.items()}) for head, cells in blocks]
 

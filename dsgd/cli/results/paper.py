@@ -118,7 +118,8 @@ def tabulated(
         made = found.tabulate(*columns, **layout)
         if labels:
             made = found.tabulate(*columns, **layout, labels=_labels(labels, made.texts))
-    rows = [[cell.replace(" †", "") for cell in row] for row in made.rows]  # scripts parse the numbers
+    # Scripts parse the cells of the JSON, so only its notes tell of failed runs.
+    rows = [[cell.replace(" †", "") if isinstance(cell, str) else cell for cell in row] for row in made.rows]
     values: dict[str, Any] = {"columns": made.columns, "rows": rows, "notes": [*made.notes]}
     values |= {"costs": [*made.costs]} if made.costs else {}
     fixed = None

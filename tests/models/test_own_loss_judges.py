@@ -142,6 +142,13 @@ def test_a_module_that_cannot_train_on_its_own_loss_is_refused_with_the_cause(mo
         dsgd.train(task=from_torch(rows, rows), model=model, n=2, batch_size=4, steps=1, **settings)
 
 
+def test_a_hook_from_the_first_pass_allows_checkpoints(tmp_path):
+    settings = {"task": from_torch(TAGGED, TAGGED), "model": filled(Hooks()), "n": 2, "batch_size": 4}
+    dsgd.train(**settings, steps=2, out=tmp_path / "run", checkpoint_every=1)
+    resumed = dsgd.train(**settings, steps=4, out=tmp_path / "run", resume=True)
+    torch.testing.assert_close(resumed.params, dsgd.train(**settings, steps=4).params, rtol=0, atol=0)
+
+
 def build(shape, classes):
     return Translator()
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import re
 import warnings
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.batched_network import Network
-from dsgd.ensemble.modules.state import ModuleState, is_below, outermost
+from dsgd.ensemble.modules.state import HOOK_NUMBER, ModuleState, is_below, outermost
 from dsgd.ensemble.modules.tensors import saved_names
 from dsgd.ensemble.modules.verdict import listed
 from dsgd.errors import KnobError
@@ -41,8 +40,7 @@ class Audit:
             wanted = "requires_grad=True from the start for all that ever trains; a pass may freeze it for a while"
             raise KnobError("model", f"got {thawed[0]}, which a pass has unfrozen; expected {wanted}")
         changed = {path: None for start, now in pairs for path in start.differences(now, self._in_rows)}
-        # A hook that the first pass registers, as in transformers, has another number in each copy.
-        known = [re.sub(r"(?<=_hooks)\.\d+$", "", path) for path in real.habits.attributes]
+        known = [HOOK_NUMBER.sub("", path) for path in real.habits.attributes]
         late = [path for path in changed if not is_below(path, known)]
         # Replicas share the large tensors, so a change of any is wrong, also outside the state dict.
         shared = [path for start, sums in starts for path, _ in start.checksums(self._in_rows).items() - sums.items()]

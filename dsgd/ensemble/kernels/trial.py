@@ -18,7 +18,7 @@ from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.modules.counters import are_counters
 from dsgd.ensemble.modules.outside import changed_outside, numbers_outside
-from dsgd.ensemble.modules.state import ModuleState, is_below, outermost
+from dsgd.ensemble.modules.state import HOOK_NUMBER, ModuleState, is_below, outermost
 from dsgd.ensemble.modules.tensors import (
     as_real,
     close,
@@ -265,6 +265,7 @@ class Trial:
             if not (same and self._gives(self._forgetful(taken.after), (), outputs)):
                 return [*attributes], False
             differing = taken.after.state.differences(again.after.state, close=close)
+            differing = [path for path in differing if not HOOK_NUMBER.search(path)]
             remembered += [top for top in attributes if any(is_below(path, [top]) for path in differing)]
         return remembered, True
 

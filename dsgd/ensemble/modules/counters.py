@@ -104,7 +104,7 @@ def _reachable(*roots: object) -> tuple[list[FunctionType], Counter[int], set[st
         elif issubclass(kind, ModuleType):
             namespaces += [dict(vars(value))] if is_users(value.__name__) else []
         elif issubclass(kind, CONTAINERS):
-            pending += [kind, *(value.values() if issubclass(kind, dict) else value)]
+            pending += [kind, *(dict.values(value) if issubclass(kind, dict) else value)]  # a lazy one would import
         elif issubclass(kind, sys.modules["torch"].Tensor):
             pending += [value._backward_hooks, value._post_accumulate_grad_hooks]
         elif issubclass(kind, WRAPPERS) or holds_state(kind):

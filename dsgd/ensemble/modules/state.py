@@ -8,6 +8,7 @@ It does not reach global names, attributes of classes, or what functions enclose
 from __future__ import annotations
 
 import random
+import re
 import sys
 from argparse import Namespace
 from collections import OrderedDict, deque
@@ -33,6 +34,9 @@ TORCH_OWN = ("torch._", "torch.jit", "torch.fx", "torch.distributed", "torch.cud
 
 Close = Callable[["Tensor", "Tensor"], bool]
 Access = tuple[Callable[[Any], Any], Callable[[Any, Any], Any]]  # reads the state of an object, and writes it
+
+# A hook that the first pass registers, as in transformers, has another number in its path each time.
+HOOK_NUMBER = re.compile(r"(?<=_hooks)\.\d+$")
 
 
 class ModuleState:

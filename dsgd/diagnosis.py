@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.quantities import number_in
-from dsgd.storage.safe_yaml import read_file
 
 Rows = Sequence[Mapping[str, Any]]
 
@@ -121,6 +120,8 @@ def diagnose_folder(rows: Rows, folder: Path | None) -> list[Symptom]:
     """Diagnose a run by the configuration in its folder. Parsing is slow, so that of a healthy run is not read."""
     found = diagnose(rows, {})
     if folder and (found or _curve(rows, PERSONAL_LOSS)):
+        from dsgd.storage.safe_yaml import read_file  # training needs no YAML
+
         with suppress(OSError, ValueError):  # the folder may be gone
             if isinstance(config := read_file(folder / "config.yaml"), dict):
                 return diagnose(rows, config)

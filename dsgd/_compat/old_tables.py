@@ -13,7 +13,6 @@ import numpy as np
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.gossip.links import Table, Together
 from dsgd.storage.inputs import OF_A_RUN, placed
-from dsgd.storage.safe_yaml import read_file
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides, on_graph, read_network
 from dsgd.training.settings.named_topology import read_topology
@@ -66,6 +65,8 @@ def recorded_config(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
 
 def recorded_run(folder: Path, run: Run) -> Run:
     """Do the same for a program's run and its folder. Only the program knows a networkx graph's names."""
+    from dsgd.storage.safe_yaml import read_file  # training needs no YAML
+
     network = run.network
     if not (
         isinstance(network, Custom) and network.files() and _is_old(read_file(folder / OF_A_RUN[0]).get("network"))

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -77,7 +79,17 @@ _public = lazy(
 def __getattr__(name: str) -> Any:
     """Import a public name, or a package such as `dsgd.data`, when it is first used."""
     is_package = name.isidentifier() and any(Path(root, name, "__init__.py").is_file() for root in __path__)
-    return import_module(f"{__name__}.{name}") if is_package else _public(name)
+    try:
+        return import_module(f"{__name__}.{name}") if is_package else _public(name)
+    except AttributeError as error:
+        from dsgd.glossary import attribute_hint
+
+        if is_package or name in __all__ or not (hint := attribute_hint("names", name)):
+            raise
+        # `from dsgd import Trainer` would discard the message of an AttributeError.
+        if sys._getframe(1).f_code.co_name == "_handle_fromlist" and not find_spec(f"{__name__}.{name}"):
+            raise ImportError(f"cannot import name {name!r} from 'dsgd'{hint}", name=__name__) from None
+        raise AttributeError(f"{error}{hint}", name=None) from None
 
 
 def __dir__() -> list[str]:

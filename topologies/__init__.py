@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import sys
 from importlib import import_module
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from topologies._imports import MOVED, OldNames
@@ -126,7 +127,11 @@ sys.meta_path.insert(0, OldNames(MOVED))
 def __getattr__(name: str) -> Any:
     """Import a public name from its module."""
     if name not in _PUBLIC:
-        raise AttributeError(f"module 'topologies' has no attribute {name!r}")
+        # `from topologies import graphs` asks here first, also while that module is being imported.
+        graph = name.lower().removesuffix("_graph")
+        is_guess = name.isidentifier() and not name.startswith("_") and not find_spec(f"{__name__}.{name}")
+        hint = f"; did you mean Topology({graph!r}, n)?" if is_guess and graph in __getattr__("ALL_GRAPHS") else ""
+        raise AttributeError(f"module 'topologies' has no attribute {name!r}{hint}")
     return getattr(import_module(_PUBLIC[name]), name)
 
 

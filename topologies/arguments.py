@@ -76,7 +76,7 @@ def check_name(kind: str, name: object, allowed: Iterable[str], knob: str | None
         return
     close = difflib.get_close_matches(str(name), names, n=1)
     hint = f" (did you mean {close[0]!r}?)" if close else ""
-    raise KnobError(knob or kind, f"got {name!r}; expected one of {', '.join(names) or 'none'}{hint}")
+    raise KnobError(knob or kind, f"got {name!r}{hint}; expected one of {', '.join(names) or 'none'}")
 
 
 def whole_number(what: str, value: object, least: int | None = None) -> int:

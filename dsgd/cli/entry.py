@@ -22,7 +22,9 @@ from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
 from dsgd.training.provenance.plugins import place_of
 
-app = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)
+app = typer.Typer(
+    rich_markup_mode=None, pretty_exceptions_enable=False, context_settings={"help_option_names": ["-h", "--help"]}
+)
 topology_app = typer.Typer(rich_markup_mode=None, help="Inspect graphs and their mixing matrices.")
 app.add_typer(topology_app, name="topology")
 for words, command in COMMANDS.items():
@@ -34,7 +36,14 @@ for words, command in COMMANDS.items():
 def dsgd(
     context: typer.Context, version: Annotated[bool, typer.Option("--version", help="Print the version.")] = False
 ) -> None:
-    """Simulate decentralized SGD, and compare it with sharpness-aware minimization."""
+    """Simulate decentralized SGD, and compare it with sharpness-aware minimization.
+
+    Settings are key=value pairs, and several values make a sweep:
+
+    \b
+      dsgd run task=digits topology=ring,torus seed=0,1,2 steps=200 --out runs/a
+      dsgd report runs/a
+    """
     if version:
         print(f"dsgd {__version__}")
     elif context.invoked_subcommand is None:
@@ -56,6 +65,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if os.environ.get("DSGD_DEBUG") and isinstance(error, Exception):
             raise
         status, lines = told(error)
+        if status == 2:
+            from dsgd.cli.guesses import hint_lines
+
+            lines = [*hint_lines(typer.main.get_command(app), sys.argv[1:] if arguments is None else arguments), *lines]
         output.say(*lines)
         return status
 

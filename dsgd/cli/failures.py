@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 import typer
@@ -20,7 +21,10 @@ def told(error: BaseException) -> tuple[int, Sequence[str]]:
         return 2, error.problems
     # Depending on its version typer has its own copy of click, so usage errors are recognised by their attributes.
     if hasattr(error, "format_message"):
-        return 2, [f"dsgd: {error.format_message()} (see dsgd --help)"]
+        command = getattr(getattr(error, "ctx", None), "command_path", "dsgd")
+        # Click's own suggestions go by spelling alone, and would contradict the corrected command.
+        message = re.sub(r" (Did you mean|\(Possible options|\(Did you mean).*", "", error.format_message())
+        return 2, [f"dsgd: {message} (see {command} --help)"]
     said = cut(one_line(" ".join(str(error).split()))) or "no message"
     if ran_out(error):
         return 1, [f"failed: likely out of memory ({said}); take a smaller topology.n, model or batch_size"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping, Sequence
 from itertools import permutations
 from typing import Any
@@ -17,7 +18,11 @@ RIVALS = ("steps", "epochs", "seconds")  # an override of one replaces the other
 def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple[dict[str, Any], list[str]]:
     """Apply all valid overrides in order; return the configuration and a sentence for each invalid one."""
     result, problems = _applied(yielding_to(_applied({}, overrides)[0], config), overrides)
-    overridden = {override.partition("=")[0].strip() for override in overrides}
+    overridden = [override.partition("=")[0].strip() for override in overrides]
+    for index, key in enumerate(overridden):
+        later = overridden[index + 1 :]
+        if key not in later and (outer := next((one for one in later if key.startswith(f"{one}.")), None)):
+            warnings.warn(f"{key} has no effect, since {outer}= comes after it; put {outer}= first", stacklevel=1)
     for key, rival in permutations(RIVALS, 2):
         if key in overridden and rival not in overridden and result.get(key) is not None:
             result.pop(rival, None)

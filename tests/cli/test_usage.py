@@ -10,7 +10,7 @@ from dsgd.cli.info import doctor
 REFUSED = """
 topology.graph           topology.graph=two.edgelist
 learning_rate.lr         learning_rate.lr=nan
-modle                    modle=mlp
+colour                   colour=blue
 batch_size               batch_size=90 | task.partition=shards
 task                     task=fashion_mnist
 gradient.source          gradient={name: weight_diversity, source: {name: replay, run: gone}}
@@ -62,9 +62,9 @@ def test_a_file_that_is_no_configuration_is_refused(dsgd_command, tmp_path, cont
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
-        (["run"], "dsgd: Missing argument"),
-        (["run", "--foo"], "dsgd: No such option"),
-        (["rum"], "dsgd: No such command"),
+        (["show"], "dsgd: Missing argument"),
+        (["runs", "--foo"], r"dsgd: No such option.* \(see dsgd runs --help\)"),
+        (["foo"], "dsgd: No such command"),
         (["run", "gone.yaml"], "gone.yaml: no such file"),
         (["run", "task=digits", "--device", "tpu"], "backend.device: got 'tpu'"),
         (["study", "equivalenz"], "got the study 'equivalenz'"),
@@ -83,8 +83,8 @@ def test_a_file_that_is_no_configuration_is_refused(dsgd_command, tmp_path, cont
         (["landscape", "gone", "--out", "a.svg", "--reach", "0"], "^--reach: "),
         (["landscape", "gone", "--out", "a.svg", "--examples", "0"], "^--examples: "),
         (["landscape", "gone"], "dsgd: Missing option '--out'"),
-        (["list", "grafs"], "TABLE: got 'grafs'; .*did you mean graphs"),
-        (["topology", "show", "rng", "-n", "4"], "topology.graph: got 'rng'; .*did you mean ring"),
+        (["list", "foo"], "TABLE: got 'foo'; expected one of graphs"),
+        (["topology", "show", "foo", "-n", "4"], "topology.graph: got 'foo'; expected one of ring"),
         (["topology", "show", "ring"], "-n: missing; give the number of nodes"),
         (["topology", "show", "ring", "-n", "0"], "topology.n: got 0"),
         (["topology", "show", "ring", "-n", "x"], "dsgd: Invalid value for '-n'"),

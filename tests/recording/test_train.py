@@ -78,7 +78,7 @@ def test_settings_are_those_of_a_run(small):
         dsgd.train(small(), steps=2)
     for wrong, meant in {"topolgy": "topology", "bakend": "backend"}.items():
         with pytest.raises(
-            TypeError, match=rf"^train\(\) got an unexpected argument '{wrong}' \(did you mean {meant}\?"
+            TypeError, match=rf"^train\(\) got an unexpected argument '{wrong}'; did you mean dsgd.train\({meant}="
         ):
             dsgd.train(**{wrong: "ring"})
 

@@ -77,7 +77,7 @@ def warn_of_hookless(observers: Iterable[Observer]) -> None:
         if not any(callable(getattr(observer, hook, None)) for hook in hooks):
             name = getattr(observer, "__name__", type(observer).__name__)
             wanted = f"an object with one of the methods {', '.join(hooks)}"
-            warnings.warn(f"observers: got {name}, which is never called; expected {wanted}", stacklevel=3)
+            warnings.warn(f"observers: got {name}, which is never called; expected {wanted}", stacklevel=4)
 
 
 def complete(observers: Iterable[Observer]) -> tuple[Observer, ...]:

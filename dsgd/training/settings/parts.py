@@ -21,7 +21,7 @@ from dsgd.training.settings.problems import (
     sayable,
     shown,
 )
-from dsgd.training.settings.registry import PARTS, TABLES, name_of
+from dsgd.training.settings.registry import KINDS, PARTS, TABLES, name_of
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
@@ -108,7 +108,8 @@ def knob_readers(
     for key, value in given.items():
         at = dotted(path, str(key))
         if key not in knobs:
-            readers[at] = partial(refuse_key, at, (*knobs, *also), name_of(kind), _places(kind, key))
+            of_run = hasattr(kind, "describe") or path.partition(".")[0] in (*KINDS, "topology")
+            readers[at] = partial(refuse_key, at, (*knobs, *also), name_of(kind), value, of_run)
         else:
             readers[key] = partial(special.get(key) or reader(hints[key], knobs[key]), value, at)
     return readers
@@ -118,16 +119,6 @@ def _only_number(kind: type[Any]) -> str:
     """Return the name of the part's only numeric parameter; empty if it has none or several."""
     numbers = [knob for knob, hint in type_hints(kind).items() if hint in (int, float) and knob in _names(kind)]
     return numbers[0] if len(numbers) == 1 else ""
-
-
-def _places(kind: type[Any], key: Any) -> list[str]:
-    """Find nested parts that have a parameter of this name: the default ones first, then others."""
-    if not hasattr(kind, "describe"):
-        return []
-    default = [f"{at}.{key}" for at, node in kind().describe().items() if isinstance(node, dict) and key in node]
-    tables = {at: _table(hint) or {} for at, hint in type_hints(kind).items()}
-    others = (at for at, table in tables.items() if any(key in _names(one) for one in table.values()))
-    return default or [f"{at}.{key}" for at in others]
 
 
 def _names(kind: type[Any]) -> list[str]:

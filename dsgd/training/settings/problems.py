@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import re
 from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Union, get_args, get_origin
@@ -10,39 +9,15 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, Union, get_args, get_o
 from dsgd.errors import ConfigError as ConfigError
 from dsgd.errors import InputError, dotted
 from dsgd.errors import one_line as one_line
-from topologies import ALL_SCHEDULES, NETWORKS
+from dsgd.glossary import closest, same_word
 from topologies.arguments import knob_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
 LONGEST = 60  # characters of the given value that a message repeats
 REFUSALS = (ValueError, OSError, ImportError, ArithmeticError, MemoryError)  # raised by parts, files and graphs
 
-ELSEWHERE = {  # words of a PyTorch script, and how a run says them
-    **dict.fromkeys(("data", "dataset", "loader"), "task=dsgd.data.from_torch(train, test)"),
-    **{name: f"optimizer={{'name': 'sgd', '{name}': ...}}" for name in ("momentum", "nesterov", "weight_decay")},
-    "criterion": "loss=...",
-    "transform": "augment=...",
-    "scheduler": "learning_rate=...",
-    "compressor": "algorithm={'name': 'choco', 'compressor': ...}",
-    **{name: f"network={{'name': 'wan', '{name}': ...}}" for name in ("latency", "bandwidth", "stragglers")},
-}
-OF_NETWORK = "times, rates and stragglers belong to network"
-OF_LINKS = "lost messages and absent nodes belong to links"
-OF_ALGORITHM = "algorithm.compressor belongs to the algorithms choco and sparse_loco"
-OF_SCHEDULE = "a graph that changes belongs to topology.schedule"
-# Settings that people take for each other, by the key at which a word is unknown; "" is the run itself.
-MISTAKEN = {
-    "links": dict.fromkeys((*NETWORKS, "step_time", "latency", "bandwidth", "stragglers"), OF_NETWORK),
-    "network": dict.fromkeys(("lossy", "participation", "on_off", "probability", "loss", "churn"), OF_LINKS),
-    "algorithm": dict.fromkeys(("compressor", "compression"), OF_ALGORITHM),
-    "topology.graph": dict.fromkeys(ALL_SCHEDULES, OF_SCHEDULE),
-    "aggregation": dict.fromkeys(("none", "mean", "average", "plain"), "gossip without a rule is weighted_mean"),
-    "": dict.fromkeys(("compressor", "compression"), OF_ALGORITHM)
-    | dict.fromkeys(("step_time", "latency", "bandwidth", "stragglers"), OF_NETWORK)
-    | {"churn": OF_LINKS},
-}
 _PHRASES: dict[Any, tuple[str, str]] = {
     int: ("a whole number", "whole numbers"),
     float: ("a finite number", "finite numbers"),
@@ -78,19 +53,14 @@ def refuse(path: str, sentence: str) -> NoReturn:
     raise ConfigError(f"{path}: {sentence}")
 
 
-def refuse_key(path: str, allowed: Iterable[str], part: str = "", places: Sequence[str] = ()) -> NoReturn:
-    """Raise ConfigError for an unknown key; suggest the `places` that have a key of this name."""
-    allowed = tuple(allowed)
+def refuse_key(path: str, allowed: Iterable[str], part: str = "", value: Any = None, of_run: bool = True) -> NoReturn:
+    """Raise ConfigError for an unknown key, with the setting that may be meant. A study's key is not `of_run`."""
+    allowed, key = tuple(allowed), path.rpartition(".")[2]
     listed = f"expected one of {', '.join(allowed)}" if allowed else f"{part} has no parameters"
-    above, _, key = path.rpartition(".")
-    elsewhere = f" (did you mean {' or '.join(places)}?)" if places else _hint(key, allowed, above)
-    refuse(path, f"unknown key; {listed}{elsewhere}")
-
-
-def unexpected(call: str, name: str, allowed: Iterable[str]) -> TypeError:
-    """Return the error for an argument that a function does not have, with the closest one that it has."""
-    hint = f"; write {ELSEWHERE[name]}" if name in ELSEWHERE else _hint(name, tuple(allowed))
-    return TypeError(f"{call}() got an unexpected argument {name!r}{hint}")
+    if of_run and key == path:
+        listed = "dsgd run --help lists the settings"
+    meant = _translated(path, value, allowed if key == path else ()) if of_run else None
+    refuse(path, f"unknown key{_hint(meant or closest(key, allowed))}; {listed}")
 
 
 def refuse_type(given: Any, hint: Any, path: str) -> NoReturn:
@@ -120,7 +90,7 @@ def choice(allowed: Iterable[str], given: Any, path: str, also: str = "") -> str
     if not isinstance(given, str):
         refuse(path, f"got {shown(given)}; expected a name, one of {listed}")
     if given not in allowed:
-        refuse(path, f"got {shown(given)}; expected one of {listed}{_hint(given, allowed, path.removesuffix('.name'))}")
+        refuse(path, f"got {shown(given)}{name_hint(given, allowed, path)}; expected one of {listed}")
     return given
 
 
@@ -153,9 +123,23 @@ def shown(given: Any) -> str:
     return text if len(text) <= LONGEST else f"{text[: LONGEST - 3]}..."
 
 
-def _hint(given: str, allowed: tuple[str, ...], at: str | None = None) -> str:
-    """Return the place of a word that belongs elsewhere than `at`, or else the closest allowed one."""
-    if at in MISTAKEN and given in MISTAKEN[at]:
-        return f" ({MISTAKEN[at][given]})"
-    close = difflib.get_close_matches(given[:LONGEST], allowed, n=1)
-    return f" (did you mean {close[0]}?)" if close else ""
+def name_hint(given: str, allowed: Collection[str], path: str) -> str:
+    """Return the question whether another name or other settings were meant; empty if there are none."""
+    key = re.sub(r"(\[\d+\])?(\.name)?$", "", path)
+    meant = same_word(given, allowed) or _translated(key, given) or closest(given, allowed) or ""
+    name = meant.partition("=")[2]
+    return _hint(name if name in allowed else meant)
+
+
+def _hint(meant: str | None) -> str:
+    return f" (did you mean {meant}?)" if meant else ""
+
+
+def _translated(key: str, value: Any, keys: Iterable[str] = ()) -> str | None:
+    """Return a wrong setting in dsgd's spelling; None if the glossary does not help."""
+    from dsgd.training.settings.guesses import Translation, flattened
+
+    plain = (str, int, float)
+    guessed = {at: str(one) if isinstance(one, plain) else "..." for at, one in flattened({key: value}).items()}
+    found = Translation(guessed, keys)
+    return " ".join(found.words()) if found.settings != guessed and key[:1].islower() else None

@@ -196,7 +196,7 @@ def _with_settings(
         content = content_of(Path(files[0], "config.yaml" if command == "resume" else "")) if files else {}
     base = {key: str(value) for key, value in flattened(content).items()}
     base |= {key: "own.py:" for key, option in (("model", "--model"), ("task", "--data")) if option in flags}
-    found = Translation(guessed, KEYS, {"backend": BACKENDS}, base)
+    found = Translation(guessed, KEYS, {"backend": BACKENDS}, base, "--plugin" in flags)
     if not (files or "task" in base or {"task", "task.name", "--data"} & {*found.settings}) and command in TRAINING:
         found.settings = {"task": "digits", **found.settings}
     for key in {*SCALARS, "topology", "algorithm"} & {*found.settings}:

@@ -42,6 +42,7 @@ class Translation:
         keys: The valid keys at the top level.
         tables: Further components by their key, such as the backends.
         base: The settings that a configuration file gives.
+        plugins: Unknown names may belong to plug-ins that are not loaded yet, so keep them and their parameters.
 
     Attributes:
         settings: The corrected settings, components before their parameters. A key that starts with "--" is an option.
@@ -54,12 +55,18 @@ class Translation:
         keys: Iterable[str] = (),
         tables: Mapping[str, Mapping[str, Any]] | None = None,
         base: Mapping[str, str] | None = None,
+        plugins: bool = False,
     ) -> None:
         every = {NESTED.get(name, name): kind.table for name, kind in KINDS.items()} | dict(tables or {})
         # The parameters of each component, by the key that chooses it and by its name.
         self.components = {
             key: {name: _parameters(key, name, one) for name, one in table.items()} for key, table in every.items()
         } | {key: dict.fromkeys(names, ()) for key, names in CHOICES.items()}
+        for key, value in {**(base or {}), **guessed}.items() if plugins else ():
+            at = "topology.graph" if key == "topology" else key.removesuffix(".name")
+            typed = tuple(one.removeprefix(f"{at}.") for one in guessed if one.startswith(f"{at}."))
+            for name in value.split(",") if at in self.components else ():
+                self.components[at].setdefault(name, typed)
         ours = re.findall(r"([\w.]+)=", " ".join(row.ours for row in sections()["settings"]))
         self.keys = [*keys, *self.components, *ours, "topology.n", "topology.allow_disconnected"]
         self.base = dict(base or {})

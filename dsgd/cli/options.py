@@ -8,7 +8,8 @@ from typing import Annotated, Any
 import typer
 
 from dsgd.cli import completion
-from dsgd.cli.plugins import load_plugins
+from dsgd.cli.plugins import load_plugins, with_code
+from dsgd.errors import ConfigError
 
 
 def local_path(out: Path | None) -> Path | None:
@@ -44,6 +45,13 @@ Plugin = Annotated[
         help="Load a Python file with your own parts; see dsgd.register.",
     ),
 ]
+Model = Annotated[
+    str | None,
+    typer.Option("--model", metavar="FILE.py:NAME", help="Your torch module's class, or a function that builds it."),
+]
+Data = Annotated[
+    str | None, typer.Option("--data", metavar="FILE.py:NAME", help="Your function that returns (train, test) data.")
+]
 
 Track = Annotated[
     list[str] | None, typer.Option("--track", metavar="NAME", help="Also log to tensorboard, wandb or mlflow.")
@@ -61,7 +69,15 @@ def overrides_of(device: str | None, insecure_cluster: bool) -> list[str]:
     return [override for override, given in chosen.items() if given]
 
 
-def config_and_overrides(arguments: Sequence[str]) -> tuple[Path | None, Sequence[str]]:
-    """Split the arguments into the configuration file, if it comes first, and the overrides."""
-    first, *rest = arguments
-    return (None, arguments) if re.match(r"[\w.]+=", first) else (Path(first), rest)
+def config_and_overrides(
+    arguments: Sequence[str] | None, model: str | None = None, data: str | None = None
+) -> tuple[Path | None, Sequence[str]]:
+    """Split the arguments into the configuration file, if it comes first, and the overrides.
+
+    Load the files of `--model` and `--data`, and add the overrides that choose their parts.
+    """
+    words, has_code = [*(arguments or ())], (model, data) != (None, None)
+    if not words and not has_code:
+        raise ConfigError("dsgd: Missing argument '[CONFIG] [a.b=c]...'. (see dsgd --help)")
+    path = Path(words.pop(0)) if words and not re.match(r"[\w.]+=", words[0]) else None
+    return path, with_code(path, words, model, data) if has_code else words

@@ -1,13 +1,19 @@
-"""Load the user's plug-in files given by `--plugin`, and report those that changed since a run."""
+"""Load the user's plug-in files given by `--plugin`, `--model` and `--data`, and report those that changed since a run."""
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Iterator, Sequence  # typer reads the types of what it calls
+import shlex
+from collections.abc import Iterator, Mapping, Sequence  # typer reads the types of what it calls
 from contextlib import contextmanager
+from itertools import pairwise
 from pathlib import Path
+from typing import Any
 
 from dsgd.cli.output import say
+from dsgd.errors import ConfigError
+from dsgd.training.provenance.plugins import SETTINGS, Parts, loaded, options_for, part_name
 
 
 def load_plugins(files: Sequence[Path] | None) -> Sequence[Path] | None:
@@ -18,6 +24,76 @@ def load_plugins(files: Sequence[Path] | None) -> Sequence[Path] | None:
         for file in files:
             load_plugin(file)
     return files
+
+
+def load_code(model: str | None, data: str | None, run_dir: Path | None = None) -> dict[str, str]:
+    """Load the files of `--model` and `--data` as plug-ins; return the name of each part by its option.
+
+    Raises:
+        ConfigError: A value or its file is wrong, or the run in `run_dir` has another model or other data.
+    """
+    from dsgd.config import content_of
+    from dsgd.config.plugins import load_plugin, named_plugins, uses_part
+
+    files, names = dict[Path, tuple[Path, Parts]](), {}
+    for option, value, example in (("model", model, "model.py:Net"), ("data", data, "data.py:load")):
+        if value is None:
+            continue
+        file, _, name = value.rpartition(":")
+        if not (file.endswith(".py") and name.isidentifier()) or ".py:" in file:
+            raise ConfigError(f"--{option}: got {value!r}; expected FILE.py:NAME of your code, such as {example}")
+        path, parts = files.get(Path(file).resolve(), (Path(file), ()))  # a file with both parts runs once
+        files[path.resolve()], names[option] = (path, (*parts, (option, name))), part_name(str(path), name)
+    for path, parts in files.values():
+        load_plugin(path, parts)
+    if names and run_dir and (run_dir / "config.yaml").is_file():
+        named_plugins(config := content_of(run_dir / "config.yaml"))
+        for option in (option for option, name in names.items() if not uses_part(config, name)):
+            raise ConfigError(f"--{option}: got {names[option]}, which {run_dir} does not use; leave it out")
+    return names
+
+
+def with_code(path: Path | None, overrides: Sequence[str], model: str | None, data: str | None) -> list[str]:
+    """Load the files of `--model` and `--data`; return the overrides, behind those that choose their parts."""
+    from dsgd.config import content_of
+    from dsgd.config.plugins import uses_part
+
+    names, choosing = load_code(model, data), []
+    overrides = typed_overrides(overrides)
+    config = content_of(path / "config.yaml" if path.is_dir() else path) if path else {}
+    for option, name in names.items():
+        key = SETTINGS[option]
+        if any(name in word for word in overrides):  # as in the sweep model=mlp,model.py:Net
+            continue
+        if rival := next((word for word in overrides if word.startswith((f"{key}=", f"{key}.name="))), None):
+            raise ConfigError(f"--{option}: got {name} beside {rival}; expected one of them")
+        if uses_part(config, name):
+            continue
+        # The parameters of another model or data set go with it, but the partition stays.
+        section = config[key] if isinstance(config.get(key), dict) else {}
+        kept = {knob: value for knob, value in section.items() if knob == "partition" or "name" not in section}
+        choosing.append(f"{key}={json.dumps({'name': name, **kept}, ensure_ascii=False) if kept else name}")
+    return [*choosing, *overrides]
+
+
+def typed_overrides(overrides: Sequence[str]) -> list[str]:
+    """Return the overrides without those that only repeat `--model` and `--data`."""
+    implied = [f"{SETTINGS[option]}={part_name(one.file, name)}" for one in loaded() for option, name in one.parts]
+    return [word for word in overrides if word not in implied]
+
+
+def recorded_options(config: Mapping[str, Any]) -> list[str]:
+    """Return the command-line arguments that load the files which a stored configuration names."""
+    files = (one for one in config.get("plugins", ()) if isinstance(one, dict) and "file" in one)
+    each = (options_for(str(one["file"]), [(key, one[key]) for key in SETTINGS if key in one]) for one in files)
+    return [word for words in each for word in words]
+
+
+def code_in(commands: Sequence[str]) -> list[str]:
+    """Return the values of `--model` and `--data` in the commands."""
+    pairs = (pair for command in commands for pair in pairwise([*shlex.split(command), ""]))
+    found = (word.partition("=")[2] or after for word, after in pairs if re.match("--(model|data)(=|$)", word))
+    return [*dict.fromkeys(found)]
 
 
 def warn_of_changes(config: Path) -> None:
@@ -31,7 +107,7 @@ def warn_of_changes(config: Path) -> None:
 
 def refuse_changes(config: Path, other_version: bool) -> None:
     """Raise ConfigError if a run would continue with changed plug-ins; with `other_version` only warn."""
-    from dsgd.config import ConfigError, content_of
+    from dsgd.config import content_of
     from dsgd.config.plugins import changed_plugins
 
     if other_version:
@@ -49,7 +125,7 @@ def known_parts(config: Path | None, in_python: str, overrides: Sequence[str] = 
         in_python: The call that does in Python what the command does.
         overrides: The block's overrides. Errors in the parts that they replace stay too.
     """
-    from dsgd.config import ConfigError, content_of
+    from dsgd.config import content_of
     from dsgd.config.program_parts import program_parts
     from dsgd.storage.run_folder import EVENTS
 

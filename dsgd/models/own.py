@@ -50,7 +50,11 @@ def from_torch(factory: Callable[..., nn.Module]) -> type[Model]:
     32
     """
     name = getattr(factory, "__name__", type(factory).__name__)
-    knobs = _knobs(factory, name)
+    return model_class(factory, name, _knobs(factory, name))
+
+
+def model_class(factory: Callable[..., nn.Module], name: str, knobs: list[Any]) -> type[Model]:
+    """Return the model that calls `factory(shape, classes, ...)` with the values of the dataclass fields `knobs`."""
 
     def build(self: Any, shape: tuple[int, ...], classes: int) -> nn.Module:
         module = factory(shape, classes, **{knob: getattr(self, knob) for knob, *_ in knobs})

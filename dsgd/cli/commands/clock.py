@@ -6,7 +6,8 @@ from typing import Annotated
 import typer
 
 from dsgd.cli import completion, output
-from dsgd.cli.options import Json, Plugin, folder_argument
+from dsgd.cli.options import Data, Json, Model, Plugin, folder_argument
+from dsgd.cli.plugins import load_code
 
 Networks = Annotated[
     list[str] | None,
@@ -28,6 +29,8 @@ def clock(
     ] = None,
     plugin: Plugin = None,
     as_json: Json = False,
+    model: Model = None,
+    data: Data = None,
 ) -> None:
     """Show how long a run takes on a network.
 
@@ -36,5 +39,6 @@ def clock(
     """
     from dsgd.cli.results.clock import clocked, described
 
+    load_code(model, data, run)
     found = clocked(run, networks or [], knobs or [])
     output.show(found, described(found), as_json)

@@ -8,9 +8,11 @@ import typer
 
 from dsgd.cli import completion
 from dsgd.cli.options import (
+    Data,
     Device,
     Insecure,
     Json,
+    Model,
     Plugin,
     Storage,
     Track,
@@ -22,13 +24,13 @@ from dsgd.cli.options import (
 
 def equivalence(
     arguments: Annotated[
-        list[str],
+        list[str] | None,
         typer.Argument(
             metavar="[CONFIG] [a.b=c]...",
             help="YAML configuration file, then overrides, as for dsgd run. Several values make a sweep.",
             autocompletion=completion.configurations,
         ),
-    ],
+    ] = None,
     seeds: Annotated[int, typer.Option(help="Number of seeds, from the run's seed on.")] = 5,
     batches: Annotated[
         str | None, typer.Option(metavar="B1,B2,...", help="Total batch sizes over all replicas, to compare.")
@@ -61,6 +63,8 @@ def equivalence(
     workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: one a core, or one a GPU.")] = 0,
     storage: Storage = None,
     as_json: Json = False,
+    model: Model = None,
+    data: Data = None,
 ) -> None:
     """Measure how much of a run SAM explains.
 
@@ -70,7 +74,7 @@ def equivalence(
     """
     from dsgd.cli.train.equivalence import Asked, answer
 
-    path, overrides = config_and_overrides(arguments)
+    path, overrides = config_and_overrides(arguments, model, data)
     words = (*overrides, *overrides_of(device, insecure_cluster))
     asked = Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers, borrow_preconditioner)
     answer(replace(asked, track=tuple(track or ()), baseline=not no_baseline, storage=storage), dry_run, as_json)

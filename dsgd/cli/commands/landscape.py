@@ -7,11 +7,14 @@ import typer
 
 from dsgd.cli import completion, output
 from dsgd.cli.options import (
+    Data,
     Json,
+    Model,
     Plugin,
     folder_argument,
     local_path,
 )
+from dsgd.cli.plugins import load_code
 
 
 def landscape(
@@ -33,6 +36,8 @@ def landscape(
     points: Annotated[int, typer.Option(help="Number of points along each direction.")] = 31,
     examples: Annotated[int, typer.Option(help="Number of training examples in the loss.")] = 1000,
     as_json: Json = False,
+    model: Model = None,
+    data: Data = None,
 ) -> None:
     """Draw the loss landscape around the mean model.
 
@@ -40,6 +45,7 @@ def landscape(
     """
     from dsgd.cli.results.landscape import draw_landscape, landscape_metric
 
+    load_code(model, data, run_dir)
     found = draw_landscape(run_dir, landscape_metric(kind, points, reach, examples), step, out)
     brief = {name: value for name, value in found.items() if not isinstance(value, list)}
     output.show(found, output.pairs(brief), as_json)

@@ -7,11 +7,14 @@ import typer
 
 from dsgd.cli import output
 from dsgd.cli.options import (
+    Data,
     Device,
     Json,
+    Model,
     Plugin,
     folder_argument,
 )
+from dsgd.cli.plugins import load_code
 
 
 def probe(
@@ -35,6 +38,8 @@ def probe(
     device: Device = None,
     plugin: Plugin = None,
     as_json: Json = False,
+    model: Model = None,
+    data: Data = None,
 ) -> None:
     """Compare D-SGD with average-direction SAM.
 
@@ -42,6 +47,7 @@ def probe(
     """
     from dsgd.cli.results.probe import probe_folder
 
+    load_code(model, data, run_dir)
     found = probe_folder(run_dir, probe_size, step, orders, pairs, own_shards, shrink, device)
     brief = {name: value for name, value in found.items() if name not in ("scales", "curves") and value != ""}
     brief = {name: value for name, value in brief.items() if value is not None or not name.endswith(("_lo", "_hi"))}

@@ -6,9 +6,11 @@ import typer
 
 from dsgd.cli import completion
 from dsgd.cli.options import (
+    Data,
     Device,
     Insecure,
     Json,
+    Model,
     Out,
     Plugin,
     Storage,
@@ -21,13 +23,13 @@ from dsgd.cli.plugins import known_parts, warn_of_changes
 
 def run(
     arguments: Annotated[
-        list[str],
+        list[str] | None,
         typer.Argument(
             metavar="[CONFIG] [a.b=c]...",
             help="YAML configuration file, then overrides.",
             autocompletion=completion.configurations,
         ),
-    ],
+    ] = None,
     out: Out = None,
     device: Device = None,
     insecure_cluster: Insecure = False,
@@ -47,6 +49,8 @@ def run(
     ] = False,
     storage: Storage = None,
     as_json: Json = False,
+    model: Model = None,
+    data: Data = None,
 ) -> None:
     """Train a run, or a sweep of runs.
 
@@ -60,7 +64,7 @@ def run(
     from dsgd.config import load
     from dsgd.study.run_store import is_sweep
 
-    path, overrides = config_and_overrides(arguments)
+    path, overrides = config_and_overrides(arguments, model, data)
     words = [*overrides, *overrides_of(device, insecure_cluster)]
     asked = sweep.Asked(sweep.read_sweep(words), path, out, workers, tuple(track or ()), skip_unsupported, storage)
     if asked.sweep.swept or as_sweep or (out and is_sweep(out)):

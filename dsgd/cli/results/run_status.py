@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.cli.output import say, symptom_fields
+from dsgd.cli.plugins import recorded_options
 from dsgd.cli.results.next_commands import argument, stored_command
 from dsgd.config.program_parts import program_parts
 from dsgd.diagnosis import diagnose
@@ -223,9 +224,7 @@ def _closer(folder: Path, found: Facts) -> tuple[list[str], list[str]]:
 
 def _plugins(found: Facts) -> str:
     """Return the options that load a run's plug-ins."""
-    given = found.get("config", {}).get("plugins", ())
-    files = [plugin["file"] for plugin in given if isinstance(plugin, dict) and "file" in plugin]
-    return "".join(f" --plugin {shlex.quote(str(file))}" for file in files)
+    return "".join(f" {shlex.quote(word)}" for word in recorded_options(found.get("config", {})))
 
 
 def _age(folder: Path, now: float) -> float:

@@ -13,7 +13,7 @@ import typer
 from dsgd.backends.local import LocalBackend
 from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
-from dsgd.cli.plugins import known_parts, warn_of_changes
+from dsgd.cli.plugins import known_parts, typed_overrides, warn_of_changes
 from dsgd.cli.train import sweep
 from dsgd.cli.train.cost_estimate import driver_peak, size_lines, sizes
 from dsgd.cli.train.run import check_machine
@@ -61,7 +61,7 @@ class Asked:
         options = {"seeds": self.seeds, "points": self.points, "examples": self.examples, "out": folder}
         options |= {"batches": self.batches, "rate": self.rate} if self.batches else {}
         spelled = [word for name, value in options.items() for word in (f"--{name}", str(value))]
-        given = [*([str(self.path)] if self.path else []), *self.words]
+        given = [*([str(self.path)] if self.path else []), *typed_overrides(self.words)]
         flags = ["--orders"] * self.orders + ["--borrow-preconditioner"] * self.borrow_preconditioner
         flags += ["--no-baseline"] * (not self.baseline)
         flags += [word for name in self.track for word in ("--track", name)]

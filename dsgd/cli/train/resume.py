@@ -2,21 +2,36 @@
 
 from __future__ import annotations
 
+import shlex
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.plugins import known_parts
+from dsgd.cli.results.next_commands import argument
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
+from dsgd.config.plugins import ADD_OPTIONS
 from dsgd.recording.display.advice import resume_call
 from dsgd.recording.same_run import in_unit_of, length_given
 from dsgd.storage.log_check import has_whole_log
 from dsgd.storage.run_folder import check_format, is_finished, read_summary, steps_of
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
     from pathlib import Path
 
 CHANGEABLE = [*(key for key in BESIDE_RUN if key not in ("name", "plugins")), "steps", "epochs", "seconds", "network"]
+
+
+@contextmanager
+def suggesting_code(folder: Path, typed: Sequence[str]) -> Iterator[None]:
+    """Put the corrected command into the error about a missing `--model` or `--data`."""
+    try:
+        yield
+    except ConfigError as error:
+        command = " ".join(["dsgd resume", argument(folder), *map(shlex.quote, typed)])
+        remedy = f"{folder} needs Python files; if you trust that code, continue by: {command} "
+        raise ConfigError(*(problem.replace(ADD_OPTIONS, remedy) for problem in error.problems)) from error
 
 
 def finished(path: Path) -> dict[str, Any] | None:

@@ -10,6 +10,7 @@ from typing import Any
 
 from dsgd.backends.session import reusing_workers
 from dsgd.cli import output
+from dsgd.cli.plugins import code_in
 from dsgd.cli.results.next_commands import BEGUN_BY, programs_in, stored_command
 from dsgd.cli.results.run_status import call_for_all
 from dsgd.cli.results.sweep_tables import summary_of
@@ -132,7 +133,7 @@ def _command(folder: Path) -> list[str]:
     words = [*shlex.split(command), f"--out={folder}"]
     # A study that is not one of dsgd's own is a Python file, whatever its name.
     programs = {*programs_in([command]), *({*words[2:3]} - {*study_files()} if kind == "study" else ())}
-    if programs := programs - {*named()[1::2]}:
+    if programs := {*programs, *code_in([command])} - {*named()[1::2]}:
         runs = f"a command that runs {', '.join(sorted(programs))}"
         raise ConfigError(f"{folder}: got {runs}; if you trust that code, continue by: {shlex.join(words)}")
     return words[1:]

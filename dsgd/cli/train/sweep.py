@@ -22,6 +22,7 @@ import typer
 
 from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
+from dsgd.cli.plugins import typed_overrides
 from dsgd.cli.results.next_commands import argument
 from dsgd.cli.results.sweep_tables import csv_of_runs, csv_of_table, in_print, run_row, summary_of, table_of
 from dsgd.cli.train.run import as_options, check_machine
@@ -73,7 +74,7 @@ class Asked:
 
     def command(self) -> str:
         """Return the command that continues the sweep."""
-        words = [*([str(self.path)] if self.path else []), *self.sweep.words]
+        words = [*([str(self.path)] if self.path else []), *typed_overrides(self.sweep.words)]
         words += ["--sweep"] * (not self.sweep.swept) + ["--skip-unsupported"] * self.skip_unsupported
         words += ["--workers", str(self.workers)] if self.workers else []
         words += [word for name in self.track for word in ("--track", name)]

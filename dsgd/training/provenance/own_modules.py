@@ -91,23 +91,24 @@ class _Finder(MetaPathFinder):
 _FINDER = _Finder()
 
 
-def modules_of(name: str, file: str | Path, source: bytes) -> tuple[Module, ...]:
+def modules_of(name: str, file: str | Path, source: bytes, roots: Sequence[Path] = ()) -> tuple[Module, ...]:
     """Return the user's own modules that module `name` imports, directly or indirectly, sorted by name.
 
-    Run none of them.
+    Run none of them. `roots` are further folders to search; a package there may import the file itself again.
     """
     start = Path(file).absolute()
+    home = [str(folder) for folder in (start.parent, *roots)]
     found: dict[str, Module] = {}
     waiting, possible = [(name, start, source)], list[tuple[str, Path, bytes]]()
     while waiting or possible:
         named = bool(waiting)  # certain imports come first, with their own imports
         importing, path, text = (waiting or possible).pop()
         package = importing if path.name == "__init__.py" else importing.rpartition(".")[0]
-        wanted = (module for one in _imported(text, package) for module in _along(one, start.parent, path.parent))
+        wanted = (module for one in _imported(text, package) for module in _along(one, home, path.parent))
         for module in (*wanted, *_opened(text, path.parent, start.parent)):
             surely = named and module.named
             known = module.name in found and (found[module.name].named or not surely)
-            if not known and module.name != name and Path(module.file) != start:
+            if not known and ((roots and surely) or (module.name != name and Path(module.file) != start)):
                 found[module.name] = replace(module, named=surely)
                 if module.file.endswith(".py"):
                     more = waiting if surely else possible
@@ -186,7 +187,7 @@ def _replace(name: str, module: ModuleType | None) -> None:
         setattr(sys.modules[room], last, module)
 
 
-def _along(wanted: str, home: Path, beside: Path) -> Iterator[Module]:
+def _along(wanted: str, home: Sequence[str], beside: Path) -> Iterator[Module]:
     """Yield the user's modules that importing `wanted` runs: its packages and itself.
 
     A last part `*` means all modules of the package, or in the folder `beside`.
@@ -210,15 +211,15 @@ def _along(wanted: str, home: Path, beside: Path) -> Iterator[Module]:
             return
 
 
-def _found(name: str, within: Sequence[str] | None, home: Path) -> ModuleSpec | None:
-    """Find a module as Python does, else in the folder `home`; a loaded module is where it was found before."""
+def _found(name: str, within: Sequence[str] | None, home: Sequence[str]) -> ModuleSpec | None:
+    """Find a module as Python does, else in the folders `home`; a loaded module is where it was found before."""
     loaded = sys.modules.get(name)
     if loaded is not None and not (name in _READ and isinstance(_loader_of(loaded), Loader)):
         return getattr(loaded, "__spec__", None) or _folder(name)
     finders = (getattr(finder, "find_spec", None) for finder in sys.meta_path if finder is not _FINDER)
     found = next((spec for find in finders if find and (spec := find(name, within))), None)
     if found is None and within is None:
-        found = PathFinder.find_spec(name, [str(home)])
+        found = PathFinder.find_spec(name, home)
     if found is None and name in _READ and Path(_READ[name].file).is_file():  # it was on a path that has been removed
         found = spec_from_file_location(name, _READ[name].file)
     return found

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from importlib.util import module_from_spec, spec_from_loader
 from pathlib import Path
@@ -17,11 +17,13 @@ from traceback import extract_tb
 from types import ModuleType
 from typing import Any
 
-from dsgd.errors import InputError
+from dsgd.errors import ConfigError, InputError, describe_error
 from dsgd.storage.files import check_plain
 from dsgd.training.provenance.own_modules import Loader, Module, importable, modules_of
 
 ROOM = "dsgd_plugins."  # the prefix of their module names
+SETTINGS = {"model": "model", "data": "task"}  # the setting that each of --model and --data chooses
+Parts = tuple[tuple[str, str], ...]
 
 MOST_BYTES = 2**24
 _CARRIED: dict[str, Plugin] = {}
@@ -31,22 +33,23 @@ _CARRIED: dict[str, Plugin] = {}
 class Plugin:
     """A plug-in `file`, loaded as the module `name`, with the user's modules that it imports.
 
-    Unpickling it runs the file.
+    Unpickling it runs the file. `parts` has ("model", "Net") for `--model FILE:Net`, and likewise for `--data`.
     """
 
     name: str
     file: str
     source: bytes
     imports: tuple[Module, ...] = ()
+    parts: Parts = ()
 
     @classmethod
-    def read(cls, name: str, file: str | Path) -> Plugin:
+    def read(cls, name: str, file: str | Path, parts: Parts = ()) -> Plugin:
         """Read the file and its imports as they are now. Raise ValueError if that fails."""
         try:
             check_plain(Path(file))
             if (size := Path(file).stat().st_size) > MOST_BYTES:
                 raise InputError(f"{file}: got {size:,} bytes; expected a Python file of at most {MOST_BYTES:,}")
-            return cls(name, str(file), Path(file).read_bytes()).with_imports()
+            return cls(name, str(file), Path(file).read_bytes(), (), parts).with_imports()
         except FileNotFoundError:
             raise InputError(f"{file} cannot be read (No such file or directory); give a Python file") from None
         except OSError as error:
@@ -58,13 +61,16 @@ class Plugin:
 
     def with_imports(self) -> Plugin:
         """Return the plug-in with its current imports: after it has run, more modules may be found."""
-        return replace(self, imports=modules_of(self.name, self.file, self.source))
+        name, path, roots = self.name, Path(self.file), list[Path]()
+        if self.parts:  # models/net.py may import its sibling as blocks, models.blocks or .blocks
+            name, roots = f"{path.parent.name}.{path.stem}", [Path.cwd(), path.parent.parent.absolute()]
+        return replace(self, imports=modules_of(name, self.file, self.source, roots))
 
     def __reduce__(self) -> tuple[Callable[..., Any], tuple[Any, ...]]:
-        return _arrived, (self.name, self.file, self.source, self.imports)
+        return _arrived, (self.name, self.file, self.source, self.imports, self.parts)
 
 
-def load(file: str | Path) -> ModuleType:
+def load(file: str | Path, parts: Parts = ()) -> ModuleType:
     """Run a plug-in, once for each content, so that configurations can use the parts that it registers.
 
     Raises:
@@ -73,7 +79,7 @@ def load(file: str | Path) -> ModuleType:
     path = Path(file)
     if path.suffix != ".py":
         raise InputError(f"{file}: expected a plug-in, a Python file whose name ends in .py")
-    plugin = Plugin.read(f"{ROOM}{path.stem}", file)
+    plugin = Plugin.read(f"{ROOM}{path.stem}", file, parts)
     known = _CARRIED.get(plugin.name)
     if known and Path(known.file).resolve() != path.resolve():
         raise InputError(f"{file}: got the name of another plug-in, {known.file}; expected another")
@@ -102,12 +108,20 @@ def _run(plugin: Plugin) -> ModuleType:
     try:
         with importable(plugin.imports):
             sys.modules[plugin.name] = module  # before it runs, because dataclasses look up their module
-            loader.exec_module(module)
+            if plugin.parts:
+                from dsgd.training.provenance.plain_code import run_and_register  # too slow for `dsgd --help`
+
+                module.__package__, module.__spec__ = Path(plugin.file).parent.name, None
+                run_and_register(plugin, module, loader.exec_module)
+            else:
+                loader.exec_module(module)
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # a file may raise something that is no Exception, as sys.exit() does
         del sys.modules[plugin.name]
         sys.modules |= {plugin.name: before} if before else {}
+        if plugin.parts and isinstance(error, ConfigError):
+            raise
         raise InputError(f"{plugin.file} cannot be loaded: {_said(error, loader.path)}") from error
     return module
 
@@ -137,7 +151,7 @@ def recorded() -> dict[str, Any]:
     It is empty if there are no plug-ins.
     """
     plugins = [
-        {"file": plugin.file, "sha256": plugin.sha256}
+        {"file": plugin.file, "sha256": plugin.sha256, **dict(plugin.parts)}
         | ({"imports": {one.name: one.sha256 for one in plugin.imports}} if plugin.imports else {})
         for plugin in loaded()
     ]
@@ -146,7 +160,22 @@ def recorded() -> dict[str, Any]:
 
 def named() -> list[str]:
     """Return the command-line arguments that load the plug-ins of this process."""
-    return [word for plugin in loaded() for word in ("--plugin", plugin.file)]
+    return [word for plugin in loaded() for word in options_for(plugin.file, plugin.parts)]
+
+
+def options_for(file: str, parts: Iterable[tuple[str, str]]) -> list[str]:
+    """Return the command-line arguments that load one file."""
+    return [word for option, name in parts for word in (f"--{option}", f"{file}:{name}")] or ["--plugin", file]
+
+
+def part_name(file: str, name: str) -> str:
+    """Return the registered name of a file's class or function. It omits the folder, so that the file can move."""
+    return f"{Path(file).name}:{name}"
+
+
+def describe_failure(error: BaseException, part: str) -> str:
+    """Describe an error behind the user's file and line, or else behind the name of the part."""
+    return f"{place_of(error) or part}: {error if isinstance(error, InputError) else describe_error(error)}"
 
 
 def place_of(error: BaseException) -> str:
@@ -157,8 +186,8 @@ def place_of(error: BaseException) -> str:
     return f"{lines[-1][0]}, line {lines[-1][1]}" if lines else ""
 
 
-def _arrived(name: str, file: str, source: bytes, imports: tuple[Module, ...]) -> Plugin:
-    plugin = Plugin(name, file, source, imports)
+def _arrived(name: str, file: str, source: bytes, imports: tuple[Module, ...], parts: Parts = ()) -> Plugin:
+    plugin = Plugin(name, file, source, imports, parts)
     if _CARRIED.get(name) != plugin:
         _run(plugin)
         _CARRIED[name] = plugin

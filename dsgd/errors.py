@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from traceback import extract_tb
 from typing import Any
 
 from topologies.arguments import InputError as InputError
@@ -11,6 +12,7 @@ from topologies.arguments import UserError as UserError
 from topologies.arguments import bad_value as bad_value
 
 LONGEST_SENTENCE = 500
+USER_FILES: dict[str, str] = {}  # the names of plug-ins and their imports in messages, by absolute path
 
 
 class Diverged(FloatingPointError):
@@ -75,8 +77,20 @@ def dotted(path: str, key: str) -> str:
 
 
 def describe_error(error: BaseException) -> str:
-    """Return the name of the error's class, and its message."""
-    return f"{type(error).__name__}: {error}"
+    """Return the name of the error's class, its message, and the line of a plug-in that led to it."""
+    return with_place(f"{type(error).__name__}: {error}", error)
+
+
+def with_place(message: str, error: BaseException) -> str:
+    """Append the user's file and line that led to an error, unless the message has them."""
+    return message if (place := place_of(error)) in message else f"{message}, in {place}"
+
+
+def place_of(error: BaseException) -> str:
+    """Return the user's file and its last line that led to an error or its cause; empty if none did."""
+    frames = [frame for one in (error.__cause__, error) if one is not None for frame in extract_tb(one.__traceback__)]
+    lines = [f"{USER_FILES[frame.filename]}, line {frame.lineno}" for frame in frames if frame.filename in USER_FILES]
+    return lines[-1] if lines else vars(error).get("user_line", "")
 
 
 def one_line(text: str) -> str:

@@ -24,7 +24,7 @@ from dsgd.backends.supervisor import BackendError
 from dsgd.backends.transfer import ShardTraits, state_template
 from dsgd.declarations import declared
 from dsgd.ensemble.state import World, named_tensors, with_tensors
-from dsgd.errors import describe_error
+from dsgd.errors import describe_error, place_of
 from dsgd.platforms import on_windows
 from dsgd.storage.files import ASIDE
 from dsgd.storage.shards import PIECE, TensorBytes, Tensors, empty_like, header_of, in_file_order, map_tensors
@@ -271,6 +271,7 @@ def _portable(outcome: Outcome, sent: Callable[[Tensors], Any] = own_leaves) -> 
         return replace(outcome, params=sent(outcome.params), best_params=sent(outcome.best_params), run=None)
     if isinstance(trained := vars(outcome).get("result"), Result):
         vars(outcome)["result"] = _portable(trained)
+    vars(outcome)["user_line"] = place_of(outcome)  # pickle drops the traceback
     try:
         pickle.loads(pickle.dumps(outcome))
     except Exception:

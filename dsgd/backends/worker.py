@@ -28,7 +28,7 @@ from dsgd.ensemble.state import mapped, named_tensors, with_tensors
 from dsgd.ensemble.threads import in_thread
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.ensemble.transfers import to_host
-from dsgd.errors import Diverged
+from dsgd.errors import Diverged, describe_error
 from dsgd.gossip import Distributed, PeerLost
 from dsgd.gossip.distributed.exchange import Blocks
 from dsgd.gossip.links import LinksTraits
@@ -324,7 +324,7 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
     except PeerLost as error:
         sitting.end(Outcome("peer_lost", str(error)))
     except BaseException as error:
-        sentence = " ".join([f"{type(error).__name__}: {error}", *vars(error).get("__notes__", ())])
+        sentence = " ".join([describe_error(error), *vars(error).get("__notes__", ())])
         trained = vars(error).get("result")  # of an error in the last measurement
         trained = _numbers_of(trained) if isinstance(trained, Result) else None
         sitting.end(Outcome("failed", sentence, result=trained))

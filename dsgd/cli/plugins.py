@@ -1,4 +1,4 @@
-"""Load the user's plug-in files given by `--plugin`, `--model` and `--data`, and report those that changed since a run."""
+"""Load the files given by `--plugin`, `--model` and `--data`, and report those that changed since a run."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ import typer
 
 from dsgd.cli import completion, output
 from dsgd.cli.options import Data, Json, Model, Plugin, folder_argument
-from dsgd.cli.plugins import load_code
+from dsgd.cli.plugins import load_code, with_code
 
 Networks = Annotated[
     list[str] | None,
@@ -40,5 +40,5 @@ def clock(
     from dsgd.cli.results.clock import clocked, described
 
     load_code(model, data, run)
-    found = clocked(run, networks or [], knobs or [])
+    found = clocked(run, networks or [], knobs or [], with_code(run, [], model, data) if run.is_file() else [])
     output.show(found, described(found), as_json)

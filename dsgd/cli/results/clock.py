@@ -19,11 +19,11 @@ from dsgd.training.memory.room import in_bytes
 from dsgd.training.settings.description import describe
 
 
-def clocked(path: Path, networks: Sequence[str], knobs: Sequence[str]) -> dict[str, Any]:
+def clocked(path: Path, networks: Sequence[str], knobs: Sequence[str], overrides: Sequence[str] = ()) -> dict[str, Any]:
     """Return the seconds of a folder or a configuration on each network. Those of the first also stand at the top."""
     try:
         if path.is_file():
-            run = load_config(path)
+            run = load_config(path, overrides)
             own, steps, timeline_on = describe(run.network), [run.steps], partial(clock, run)
         elif not (path / CONFIG).is_file() and path.is_dir() and (kind_of(path) or is_program_sweep(path)):
             raise ConfigError(f"{path}: got several runs; expected the folder of one, or dsgd table with --network")

@@ -134,8 +134,9 @@ def _configs(asked: Asked) -> dict[Key, Config]:
     swept = read_sweep(asked.words)
     if asked.path and asked.path.suffix == ".py":
         raise ConfigError(
-            f"{asked.path}: got a program; expected a YAML file. Call dsgd.equivalence(run) in it, or register its "
-            f"model and load it by --plugin {shlex.quote(str(asked.path))}"
+            f"{asked.path}: got a program; expected a YAML file. Call dsgd.equivalence(run) in it, or name its "
+            f"model by --model {shlex.quote(f'{asked.path}:NAME')}"
+            f", or load it by --plugin {shlex.quote(str(asked.path))}"
         )
     path = asked.path / "config.yaml" if asked.path and (asked.path / "config.yaml").is_file() else asked.path
     with known_parts(path, "dsgd.equivalence(run)", asked.words):

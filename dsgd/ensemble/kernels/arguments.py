@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.ensemble.kernels.outputs import OutputLayout
 from dsgd.ensemble.resources import ran_out
-from dsgd.errors import KnobError, UserError
+from dsgd.errors import KnobError, UserError, with_place
 from dsgd.introspection.signatures import signature
 
 if TYPE_CHECKING:
@@ -123,7 +123,7 @@ def naming_failures(module: nn.Module, x: Tensor) -> Iterator[None]:
             raise
         mode, said = "training" if module.training else "evaluation", str(error).partition("\n")[0]
         given = f"{type(module).__name__}, which fails in {mode} on inputs of shape {tuple(x.shape)}"
-        raise KnobError("model", f"got {given}: {type(error).__name__}: {said}") from error
+        raise KnobError("model", f"got {given}: {type(error).__name__}: {with_place(said, error)}") from error
 
 
 def _outputs_in(found: Any) -> Tensor:

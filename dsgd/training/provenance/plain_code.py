@@ -16,11 +16,11 @@ import numpy as np
 from dsgd.data.adapters.returned import data_set_of
 from dsgd.data.examples import DataSet
 from dsgd.ensemble.kernels.draws import own_draws
-from dsgd.errors import ConfigError, InputError
+from dsgd.errors import ConfigError, InputError, describe_error, with_place
 from dsgd.introspection.signatures import signature
 from dsgd.models.model import ModelTraits
 from dsgd.models.own import BESIDE, model_class
-from dsgd.training.provenance.plugins import SETTINGS, Plugin, describe_failure, part_name
+from dsgd.training.provenance.plugins import SETTINGS, Plugin, part_name
 from dsgd.training.settings.parts import plain
 from dsgd.training.settings.registry import KINDS, PARTS
 
@@ -62,7 +62,7 @@ def _model(function: Callable[..., Any], label: str) -> type:
         try:
             return function(**_arguments(function, values) | of_data)
         except Exception as error:
-            raise InputError(describe_failure(error, label)) from error
+            raise InputError(_describe(error, label)) from error
 
     return model_class(build, label, knobs)
 
@@ -81,13 +81,17 @@ def _task(function: Callable[..., Any], label: str) -> type:
                 try:
                     home.__dsgd_data__[self] = data_set_of(function(**_arguments(function, vars(self))))
                 except Exception as error:
-                    raise InputError(describe_failure(error, label)) from error
+                    raise InputError(_describe(error, label)) from error
         return home.__dsgd_data__[self]
 
     # The examples travel with the run, since other nodes may lack the files that the function reads.
     methods = {"load": load, "__reduce__": lambda self: (_received, (type(self), vars(self), self.load()))}
     knobs = _fields(function, label, ("load", "partition", "files", "alike"))
     return make_dataclass(label, knobs, frozen=True, namespace=methods)
+
+
+def _describe(error: Exception, label: str) -> str:
+    return f"{label}: {with_place(str(error), error) if isinstance(error, InputError) else describe_error(error)}"
 
 
 def _received(kind: type, values: Mapping[str, Any], data: DataSet) -> Any:

@@ -17,7 +17,8 @@ from traceback import extract_tb
 from types import ModuleType
 from typing import Any
 
-from dsgd.errors import ConfigError, InputError, describe_error
+from dsgd.errors import USER_FILES, ConfigError, InputError, describe_error
+from dsgd.errors import place_of as place_of
 from dsgd.storage.files import check_plain
 from dsgd.training.provenance.own_modules import Loader, Module, importable, modules_of
 
@@ -92,6 +93,7 @@ def run(plugin: Plugin, carry: bool = True) -> ModuleType:
     module = _run(plugin)
     if carry:
         _CARRIED[plugin.name] = plugin = plugin.with_imports()
+        _note_files(plugin)
         with importable(plugin.imports):
             pass
     return module
@@ -99,6 +101,7 @@ def run(plugin: Plugin, carry: bool = True) -> ModuleType:
 
 def _run(plugin: Plugin) -> ModuleType:
     loader = Loader(str(Path(plugin.file).absolute()), plugin.source)
+    _note_files(plugin)
     spec = spec_from_loader(plugin.name, loader)
     assert spec is not None
     room = plugin.name.rpartition(".")[0]
@@ -122,7 +125,8 @@ def _run(plugin: Plugin) -> ModuleType:
         sys.modules |= {plugin.name: before} if before else {}
         if plugin.parts and isinstance(error, ConfigError):
             raise
-        raise InputError(f"{plugin.file} cannot be loaded: {_said(error, loader.path)}") from error
+        said = describe_error(error) if plugin.parts else _said(error, loader.path)
+        raise InputError(f"{plugin.file} cannot be loaded: {said}") from error
     return module
 
 
@@ -173,17 +177,9 @@ def part_name(file: str, name: str) -> str:
     return f"{Path(file).name}:{name}"
 
 
-def describe_failure(error: BaseException, part: str) -> str:
-    """Describe an error behind the user's file and line, or else behind the name of the part."""
-    return f"{place_of(error) or part}: {error if isinstance(error, InputError) else describe_error(error)}"
-
-
-def place_of(error: BaseException) -> str:
-    """Return the user's file and its last line that led to an error; empty if none did."""
-    own = {module.file: _told(module, plugin) for plugin in _CARRIED.values() for module in plugin.imports}
-    own |= {str(Path(plugin.file).absolute()): plugin.file for plugin in _CARRIED.values()}
-    lines = [(own[frame.filename], frame.lineno) for frame in extract_tb(error.__traceback__) if frame.filename in own]
-    return f"{lines[-1][0]}, line {lines[-1][1]}" if lines else ""
+def _note_files(plugin: Plugin) -> None:
+    USER_FILES.update({module.file: _told(module, plugin) for module in plugin.imports})
+    USER_FILES[str(Path(plugin.file).absolute())] = plugin.file
 
 
 def _arrived(name: str, file: str, source: bytes, imports: tuple[Module, ...], parts: Parts = ()) -> Plugin:

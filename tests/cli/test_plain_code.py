@@ -1,0 +1,225 @@
+"""`--model` and `--data` take plain PyTorch files, and give the numbers of the Python interface."""
+
+import json
+import runpy
+import shlex
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+from torch import nn
+from torch.utils.data import DataLoader, TensorDataset, random_split
+
+import dsgd
+from dsgd.cli.options import config_and_overrides
+from dsgd.data import Dirichlet, from_torch
+from dsgd.data.adapters.returned import data_set_of
+from dsgd.storage.run_folder import read_history
+from dsgd.training import Task
+from dsgd.training.provenance import plugins
+from dsgd.training.settings.registry import KINDS
+from tests.helpers.forks import forking
+from tests.helpers.rows import near
+from tests.helpers.waiting import DEADLINE
+
+BLOCKS = """from torch import nn
+def block(width, act): return nn.Sequential(nn.Linear(6, width), act())
+"""
+MODEL = """from torch import nn
+from blocks import block
+class Net(nn.Module):
+    def __init__(self, num_classes, width=4, act=nn.Tanh):
+        super().__init__()
+        self.body, self.head = block(width, act), nn.Linear(width, num_classes)
+    def forward(self, x):
+        return self.head(self.body(x))
+if __name__ == "__main__":
+    raise SystemExit("ran as a script")
+"""
+DATA = """import torch
+from torch.utils.data import TensorDataset, random_split
+def load(size=100):
+    x = torch.randn(size, 6)
+    return random_split(TensorDataset(x, x[:, :3].argmax(1)), [0.8, 0.2])
+"""
+CODE = ["--model", "model.py:Net", "--data", "data.py:load"]
+SHORT = ["n=4", "steps=2", "batch_size=4", "--device", "cpu"]
+
+
+def write(**sources):
+    for name, source in ({"model": MODEL, "blocks": BLOCKS, "data": DATA} | sources).items():
+        Path(f"{name}.py").write_text(source)
+
+
+@pytest.fixture
+def command(dsgd_command, own_parts):
+    """A command that starts without loaded files, as a new process does, and must end with `status`."""
+    write()
+
+    def fresh(*words, status=0):
+        for plugin in plugins.loaded():
+            del plugins._CARRIED[plugin.name], sys.modules[plugin.name]
+            for option, name in plugin.parts:
+                del KINDS[plugins.SETTINGS[option]].table[plugins.part_name(plugin.file, name)]
+        found, out, err = dsgd_command(*words)
+        assert found == status, err
+        return err if status else json.loads(out) if "--json" in words else out
+
+    return fresh
+
+
+def run_of(*words, model="model.py:Net", data="data.py:load"):
+    return dsgd.load_config(*config_and_overrides([*words, "n=2", "batch_size=2"], model, data))
+
+
+@pytest.mark.parametrize("seeding", ["", "torch.manual_seed(7)\n"])
+def test_the_numbers_are_those_of_python(command, seeding):
+    write(data=DATA + seeding)
+    command("run", *CODE, *SHORT, "model.width=5", "task.size=200", "task.partition=dirichlet", "seed=3", "--out", "a")
+    torch.manual_seed(0)
+    task = Task(from_torch(*runpy.run_path("data.py")["load"](200)), Dirichlet())
+    net = runpy.run_path("model.py")["Net"]
+    result = dsgd.train(model=lambda: net(3, 5), task=task, n=4, steps=2, batch_size=4, seed=3, device="cpu")
+    assert read_history("a") == result.history
+
+
+def test_every_form_of_data_gives_the_same_examples():
+    whole = TensorDataset(torch.randn(50, 6), torch.arange(50) % 2)
+    train, test = random_split(whole, [0.8, 0.2], torch.Generator().manual_seed(0))
+    (x, y), (u, v), expected = train[:], test[:], from_torch(train, test)
+    forms = [(train, test), {"train": train, "test": test}, (DataLoader(train, 8, shuffle=True), DataLoader(test))]
+    forms += [((x, y), (u, v)), (x, y, u, v), [one.numpy() for one in (x, u, y, v)], expected]
+    forms += [whole, whole.tensors, DataLoader(whole, 8), [*whole]]
+    assert [data_set_of(form).sha256 for form in forms] == [expected.sha256] * len(forms)
+    for wrong in (None, (train, test, test), (x, v), (x, x, x, x), {"train": train}):
+        with pytest.raises(ValueError, match="; expected"):
+            data_set_of(wrong)
+
+
+def test_arguments_are_settings_and_one_file_runs_once(command, capsys):
+    source = """from pathlib import Path
+print("ran")
+def mlp(shape, depth, hidden=[1], p=0, num_classes=10, root=Path("a"), name="n", **more):
+    module = torch.nn.Identity()
+    module.got = shape, depth, hidden, p, num_classes, root, name
+    return module
+"""
+    write(both=DATA + source)
+    words = "model.depth=2", "model.hidden=[3,4]", "model.p=0.5", "model.root=b"
+    run = run_of(*words, model="both.py:mlp", data="./both.py:load")
+    assert run.model.build((6,), 3).got == ((6,), 2, [3, 4], 0.5, 10, Path("b"), "n")
+    assert capsys.readouterr().out == "ran\n"
+
+
+@pytest.mark.parametrize("sibling", ["layers", "nets.layers", ".layers"])
+def test_a_file_in_a_package_imports_its_sibling(command, sibling):
+    Path("nets").mkdir()
+    sources = {"net": MODEL.replace("blocks", sibling), "layers": BLOCKS, "__init__": "from .net import Net"}
+    write(**{f"nets/{name}": source for name, source in sources.items()})
+    assert isinstance(run_of(model="nets/net.py:Net").model.build((6,), 3), nn.Module)
+    assert "layers.py" in [Path(module.file).name for module in plugins.loaded()[0].imports]
+
+
+def test_the_options_replace_the_parts_of_a_configuration(command):
+    Path("a.yaml").write_text("task: {name: digits, train_size: 64, partition: dirichlet}\nmodel: {width: 7}")
+    run = run_of("a.yaml")
+    assert (run.model.width, run.task.data.size, run.task.partition) == (7, 100, Dirichlet())
+    assert run_of("task=label_noise", "task.source=data.py:load").task.data.source == run.task.data
+    Path("a.yaml").write_text("n: 4\nsteps: 2\nbatch_size: 4")
+    assert "2.75 KB" in command("clock", "a.yaml", "--network", "wan", *CODE)  # 2 steps of 8 messages of 43 floats
+
+
+@pytest.mark.slow
+def test_seeds_differ_and_an_edited_file_trains_again(command):
+    words = "run", *CODE, *SHORT, "seed=0,1", "--workers", "1", "--out", "s", "--json"
+    first = command(*words)
+    assert len({read_history(run["folder"])[0]["test_loss_mean_model"] for run in first["runs"]}) == 2
+    assert command(*shlex.split(first["command"])[1:], "--json")["trained"] == 0
+    for name, source in {"model": MODEL, "blocks": BLOCKS, "data": DATA}.items():
+        write(**{name: source + "EDITED = 1\n"})
+        assert command(*words)["trained"] == 2
+
+
+@pytest.mark.parametrize(
+    ("begin", "longer"),
+    [
+        (["run"], ["steps=4"]),
+        (["run", "model.width=2,3", "--workers", "1"], ["steps=4"]),
+        pytest.param(["equivalence", "--seeds=2", "--points=2", "--workers=1"], [], marks=pytest.mark.slow),
+    ],
+)
+def test_a_folder_runs_no_code_and_resume_prints_the_command(command, begin, longer):
+    command(*begin, *CODE, *SHORT, "--out", "a")
+    corrected = command("resume", "a", *longer, status=2).partition("continue by: dsgd ")[2]
+    assert not plugins.loaded()
+    command(*shlex.split(corrected))
+    command("resume", "a", *CODE)
+
+
+@pytest.mark.slow
+def test_the_commands_for_a_finished_run(command):
+    command("run", *CODE, *SHORT, "--out", "a")
+    probe, landscape = command("show", "a", "--json")["next"]
+    command(*shlex.split(probe)[1:], "--no-orders")
+    command(*shlex.split(landscape)[1:], "--points", "3")
+    for words in (["report", "a"], ["table", "a"], ["plot", "a", "--out", "a.svg"]):
+        command(*words)
+        assert not plugins.loaded()
+    assert shlex.join(CODE) in command("run", "a/config.yaml", status=2)
+    assert not plugins.loaded()
+    command("run", "a/config.yaml", "model=mlp", *CODE[2:], "--out", "b")
+    assert "does not use" in command("resume", "b", *CODE, status=2)
+    write(blocks=BLOCKS + "EDITED = 1\n")
+    assert "has changed" in command("resume", "a", "steps=4", *CODE, status=2)
+
+
+@pytest.mark.parametrize(
+    ("sources", "words", "said"),
+    [
+        ({}, ["--model", "mlp"], "--model: got 'mlp'; expected FILE.py:NAME "),
+        ({}, ["--data", "x.csv"], "--data: got 'x.csv'; expected FILE.py:NAME "),
+        ({}, ["--model", "model.py:net"], "expected a class or function of model.py: Net"),
+        ({"model": MODEL + "Net = Net(3)"}, [], "an instance of Net"),
+        ({}, ["model=mlp"], "beside model=mlp"),
+        ({}, ["model.width=-1"], "blocks.py, line 2"),
+        ({}, ["task.size=-1"], "data.py, line 4"),
+        ({"blocks": BLOCKS + "1 / 0"}, [], "blocks.py, line 3"),
+        ({"data": DATA + "def"}, [], "data.py, line 6"),
+        ({"model": MODEL.replace("self.body(x)", "x")}, [], "model.py, line 8"),
+    ],
+)
+def test_errors_name_the_option_or_the_line(command, sources, words, said):
+    write(**sources)
+    assert said in command("run", *CODE, *SHORT, *words, status=2)
+
+
+ELSEWHERE = [["backend=processes", "backend.actors=2", f"backend.timeout={DEADLINE}"], ["seed=0,1", "--workers=2"]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", [[], ELSEWHERE[1], pytest.param(ELSEWHERE[0], marks=pytest.mark.thorough)])
+def test_an_error_in_training_names_the_line(command, words):
+    write(model=MODEL.replace("return", "assert len(x) != 5; return"))
+    with forking():
+        assert "model.py, line 8" in command("run", *CODE, *SHORT, "batch_size=5", *words, status=1)
+
+
+def check_workers_without_files(dsgd_command, words):
+    """The data function deletes all files, and would fail in a second call."""
+    deleting = "import os; [os.remove(f'{name}.py') for name in ('model', 'blocks', 'data')]; x ="
+    for out, data, more in (("here", DATA, []), ("there", DATA.replace("x =", deleting), words)):
+        write(data=data)
+        status, _, err = dsgd_command("run", *CODE, *SHORT, "dtype=float64", *more, "--out", out)
+        assert status == 0, err
+    assert not Path("model.py").exists()
+    there = min(Path("there").rglob("config.yaml")).parent
+    assert read_history(there)[-1] == near(read_history("here")[-1], rel=1e-10)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("own_parts")
+@pytest.mark.parametrize("words", ELSEWHERE)
+def test_workers_need_no_files(dsgd_command, words):
+    with forking():
+        check_workers_without_files(dsgd_command, words)

@@ -101,6 +101,7 @@ def test_arguments_are_settings_and_one_file_runs_once(command, capsys):
     source = """from pathlib import Path
 print("ran")
 def mlp(shape, depth, hidden=[1], p=0, num_classes=10, root=Path("a"), name="n", **more):
+    print("built")
     module = torch.nn.Identity()
     module.got = shape, depth, hidden, p, num_classes, root, name
     return module
@@ -109,7 +110,7 @@ def mlp(shape, depth, hidden=[1], p=0, num_classes=10, root=Path("a"), name="n",
     words = "model.depth=2", "model.hidden=[3,4]", "model.p=0.5", "model.root=b"
     run = run_of(*words, model="both.py:mlp", data="./both.py:load")
     assert run.model.build((6,), 3).got == ((6,), 2, [3, 4], 0.5, 10, Path("b"), "n")
-    assert capsys.readouterr().out == "ran\n"
+    assert capsys.readouterr() == ("", "ran\nbuilt\n")
 
 
 @pytest.mark.parametrize("sibling", ["layers", "nets.layers", ".layers"])

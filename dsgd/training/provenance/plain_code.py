@@ -5,7 +5,8 @@ from __future__ import annotations
 import inspect
 import random
 import sys
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, redirect_stdout
 from dataclasses import MISSING, field, fields, make_dataclass
 from pathlib import Path
 from types import ModuleType
@@ -33,7 +34,7 @@ def run_and_register(plugin: Plugin, module: ModuleType, execute: Callable[[Modu
     """Run the file with seeded generators, so that every command gets the same random data, and register its parts."""
     import torch
 
-    with own_draws(torch.device("cpu")) as seed:
+    with own_draws(torch.device("cpu")) as seed, redirect_stdout(sys.stderr):  # stdout may have to be JSON
         seed(0)
         execute(module)
         generators = torch.get_rng_state(), random.getstate(), np.random.get_state()  # noqa: NPY002  # the global one
@@ -59,10 +60,8 @@ def _model(function: Callable[..., Any], label: str) -> type:
 
     def build(shape: tuple[int, ...], classes: int, /, **values: Any) -> Any:
         of_data = {name: classes if name in CLASSES else shape for name in filled if values[name] is None}
-        try:
+        with _calling(label):
             return function(**_arguments(function, values) | of_data)
-        except Exception as error:
-            raise InputError(_describe(error, label)) from error
 
     return model_class(build, label, knobs)
 
@@ -73,15 +72,12 @@ def _task(function: Callable[..., Any], label: str) -> type:
 
         home = sys.modules[self.__module__]
         if self not in home.__dsgd_data__:
-            with own_draws(torch.device("cpu")):
+            with own_draws(torch.device("cpu")), _calling(label):
                 # As in a script, the function continues the random numbers of its file, which may have set a seed.
                 setters: Any = torch.set_rng_state, random.setstate, np.random.set_state  # as above
                 for restore, state in zip(setters, home.__dsgd_generators__, strict=True):
                     restore(state)
-                try:
-                    home.__dsgd_data__[self] = data_set_of(function(**_arguments(function, vars(self))))
-                except Exception as error:
-                    raise InputError(_describe(error, label)) from error
+                home.__dsgd_data__[self] = data_set_of(function(**_arguments(function, vars(self))))
         return home.__dsgd_data__[self]
 
     # The examples travel with the run, since other nodes may lack the files that the function reads.
@@ -90,8 +86,15 @@ def _task(function: Callable[..., Any], label: str) -> type:
     return make_dataclass(label, knobs, frozen=True, namespace=methods)
 
 
-def _describe(error: Exception, label: str) -> str:
-    return f"{label}: {with_place(str(error), error) if isinstance(error, InputError) else describe_error(error)}"
+@contextmanager
+def _calling(label: str) -> Iterator[None]:
+    """Keep the user's prints off stdout, and name the part and the user's line in errors."""
+    try:
+        with redirect_stdout(sys.stderr):
+            yield
+    except Exception as error:
+        said = with_place(str(error), error) if isinstance(error, InputError) else describe_error(error)
+        raise InputError(f"{label}: {said}") from error
 
 
 def _received(kind: type, values: Mapping[str, Any], data: DataSet) -> Any:

@@ -17,8 +17,9 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from difflib import get_close_matches
 from typing import Any
 
 from dsgd.errors import InputError, bad_value
@@ -181,7 +182,7 @@ def target_of(column: str, value: float | str, runs: Sequence[Sequence[Row]] = (
     if (finite := number_in(number)) is None:
         raise bad_value("target", value, "a finite number")
     if runs:
-        check_measured(runs, column)
+        check_measured(runs, column := column_of(runs, column))
     known = quantity_in(runs, column)
     if not known.least <= finite <= known.most:
         in_percent = ", or one with %" * (known.unit == "share")
@@ -200,6 +201,20 @@ def quantity_in(runs: Sequence[Sequence[Row]], column: str) -> Quantity:
     return known if fits else Quantity(known.better)
 
 
+def column_of(runs: Collection[Sequence[Row]], name: str) -> str:
+    """Return the column that a short name such as `test_accuracy` or `bytes` stands for, unless it is a column."""
+    measured = (one for one in (name, f"{name}_mean_model") if any(one in row for rows in runs for row in rows))
+    return next(measured, COSTS.get(name, name))
+
+
+def did_you_mean(given: Any, names: Collection[str]) -> str:
+    """Return a hint at the names that end with a wrong one, or else at the closest; empty if none is close."""
+    if not isinstance(given, str):
+        return ""
+    close = [name for name in names if name.endswith((f".{given}", f"_{given}"))] or get_close_matches(given, names, 1)
+    return f" (did you mean {' or '.join(close[:3])}?)" if close else ""
+
+
 def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
     """Raise InputError, naming the columns that there are, unless a run has this one with numbers."""
     if any(number_in(row.get(column)) is not None for rows in runs for row in rows):
@@ -211,7 +226,8 @@ def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
         raise InputError(f"got seconds for runs without a network; expected a network to simulate them on: {ways}")
     names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}
     there = ", ".join(sorted(names - {*BESIDE_METRICS}))
-    raise InputError(f"got {column!r}, which no run has measured; expected one of {there}")
+    hint = did_you_mean(column, sorted(names | {name.removesuffix("_mean_model") for name in names}))
+    raise InputError(f"got {column!r}{hint}, which no run has measured; expected one of {there}")
 
 
 def _short(value: float) -> str:

@@ -137,12 +137,16 @@ def test_a_target_costs_what_was_sent_when_it_was_first_measured():
 @pytest.mark.parametrize(
     ("measured", "options", "message"),
     [
-        (ACCURACY, {"rows": "grph"}, "rows: got 'grph'; expected a setting .*method, graph, seed"),
+        (
+            ACCURACY,
+            {"rows": "grph"},
+            "rows: got 'grph' .did you mean graph..; expected a setting .*method, graph, seed",
+        ),
         (ACCURACY, {"rows": "graph", "columns": "graph"}, "columns: got 'graph'"),
         (ACCURACY, {"columns": {"graph": ["torus"]}}, "expected a value of graph: ring, star"),
         (ACCURACY, {"maximize": "mine"}, "maximize: got 'mine'"),
         (ACCURACY, {"show": "seed"}, "show: got 'seed'"),
-        (ACCURACY, {"percent": ["min"]}, "'min', which no run has measured"),
+        (ACCURACY, {"percent": ["min"]}, "'min' .did you mean mine.., which no run has measured"),
         ("mine", {"bold": True}, "maximize or minimize"),
         (f"step until {ACCURACY} >= 90", {}, "expected a target from 0 to 1"),
         (f"step until {ACCURACY} is good", {}, "expected a target such as"),

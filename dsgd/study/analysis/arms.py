@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from dsgd.errors import bad_value
+from dsgd.errors import KnobError, bad_value
 from dsgd.quantities import number_in
 from dsgd.reports.settings import as_typed
+from dsgd.study.analysis.keys import FULL_PATHS, Key, setting_name, settings_of
+from dsgd.targets import did_you_mean
 
 if TYPE_CHECKING:
     from dsgd.study.analysis.histories import History
-    from dsgd.study.analysis.keys import Key
 
 Names = str | Sequence[str] | Mapping[str, Sequence[Any] | None]  # settings, perhaps with the values to take
 Values = tuple[Any, ...]
+Options = TypeVar("Options", bound=Any)
 Networks = Callable[[], Mapping["Key", str]]  # returns the name of each run's network, which may read their folders
 
 RATE = "learning_rate.lr"
@@ -104,21 +107,64 @@ class Arms:
         return further
 
 
+def resolved(keys: Collection[Key], names: Names) -> Names:
+    """Return an option's settings, in any spelling that trains them, by the names that the keys have."""
+    if isinstance(names, Mapping):
+        return {setting_name(keys, name): values for name, values in names.items()}
+    return setting_name(keys, names) if isinstance(names, str) else [setting_name(keys, name) for name in listed(names)]
+
+
+def resolve_options(keys: Collection[Key], options: Options, *fields: str) -> Options:
+    """Return a dataclass of options with the settings in these fields `resolved`."""
+    given = {name: vars(options)[name] for name in fields}
+    return replace(options, **{name: resolved(keys, one) for name, one in given.items() if one and one is not True})
+
+
+def selection(keys: Collection[Key], settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a filter with the names and values that the keys have. One that no key has stays as it is."""
+    found: dict[str, Any] = {}
+    for spelling, wanted in settings.items():
+        if (name := setting_name(keys, spelling)) in found:
+            raise bad_value(spelling, wanted, f"one spelling of the setting {name}, not two")
+        values = [value for key in keys for own, value in key.settings if own == name]
+        found[name] = wanted if wanted in values else next((one for one in values if _means(wanted, one)), wanted)
+    return found
+
+
+def no_run_with(keys: Collection[Key], settings: Mapping[str, Any]) -> str:
+    """Return the message for a filter that selects no run."""
+    got = f"got no run with {Key(**settings)}"
+    for name, wanted in selection(keys, settings).items():
+        values = [*dict.fromkeys(as_typed(value) for key in keys for own, value in key.settings if own == name)]
+        if not values:
+            return got + _expected_setting(keys, name, [own for key in keys for own, _ in key.settings])
+        if as_typed(wanted) not in values:
+            return f"{got}{did_you_mean(wanted, values)}; expected a value of {name}: {', '.join(values)}"
+    return f"{got}; expected settings of one of {len(keys)} runs"
+
+
+def _expected_setting(keys: Collection[Key], given: str, known: Collection[str]) -> str:
+    """Return the end of the message for an unknown setting: the closest spelling, and then all settings."""
+    spellings = [*known, *FULL_PATHS, *(path.removesuffix(".name") for key in keys for _, path in key.paths)]
+    hint = did_you_mean(given, [one for one in dict.fromkeys(spellings) if setting_name(keys, one) in known])
+    return f"{hint}; expected a setting in which the runs differ: {', '.join(dict.fromkeys(known)) or 'none does'}"
+
+
 def arms_of(results: Mapping[Key, History], **asked: Names) -> Arms:
-    """Return the runs that have the values asked for. Each keyword is an option that names settings.
+    """Return the runs that have the values asked for. Each keyword is an option with `resolved` settings.
 
     Raises:
         KnobError: An option names a setting or a value that no run has, or a setting that another option has.
     """
     spelled = _spelled_as_asked([*results], asked.values())
-    runs = [(dict(key.following + key.settings + key.shown), key) for key in spelled]
+    runs = [(settings_of(key), key) for key in spelled]
     known = dict.fromkeys(name for settings, _ in runs for name in settings)
     orders = {name: _in_order(settings.get(name) for settings, _ in runs) for name in known}
     taken: dict[str, str] = {}
     for option, names in asked.items():
         for name in listed(names):
             if name not in known:
-                raise bad_value(option, name, f"a setting in which the runs differ: {', '.join(known) or 'none does'}")
+                raise KnobError(option, f"got {name!r}{_expected_setting(spelled, name, known)}")
             if name in taken:
                 raise bad_value(option, name, f"a setting that is not in {taken[name]} already")
             taken[name] = option
@@ -156,6 +202,21 @@ def _in_order(values: Iterable[Any]) -> list[Any]:
 def _among(values: Sequence[Any], wanted: Any, option: str, name: str) -> Any:
     """Return the setting's value that is meant; the command line gives it as text."""
     for value in values:
-        if value == wanted or wanted in (value_text(value), as_typed(value)):
+        if _means(wanted, value):
             return value
-    raise bad_value(option, wanted, f"a value of {name}: {', '.join(map(as_typed, values))}")
+    texts = [*map(as_typed, values)]
+    raise KnobError(
+        option, f"got {wanted!r}{did_you_mean(wanted, texts)}; expected a value of {name}: {', '.join(texts)}"
+    )
+
+
+def _means(wanted: Any, value: Any) -> bool:
+    """True if `wanted` is the value, or spells it as a table or an override does: 1e-1, true, null, [64,32]."""
+    from dsgd.storage.safe_yaml import read_text
+
+    if isinstance(wanted, str) and not isinstance(value, str):
+        if wanted in (value_text(value), as_typed(value)):
+            return True
+        with suppress(ValueError):
+            wanted = read_text(wanted, "")
+    return value == wanted or (isinstance(wanted, list) and as_typed(wanted) == as_typed(value))

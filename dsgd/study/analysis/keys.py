@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
 from typing import Any
+
+# The spellings of a configuration, or of `Run`, that stand for a longer path.
+FULL_PATHS = {"topology": "topology.graph", "graph": "topology.graph", "n": "topology.n"}
+FULL_PATHS |= dict.fromkeys(("lr", "learning_rate"), "learning_rate.lr")
 
 
 @dataclass(frozen=True, init=False)
@@ -24,6 +28,8 @@ class Key:
     following: tuple[tuple[str, Any], ...] = field(compare=False, repr=False)
     # Those of `shown` that stand for a whole part, as "top_k 0.01" does, each with the settings that it replaces.
     joined: tuple[tuple[str, tuple[tuple[str, Any], ...]], ...] = field(compare=False, repr=False)
+    # The path in the configuration of each short name, such as task.partition.alpha of alpha. A grid's keys have none.
+    paths: tuple[tuple[str, str], ...] = field(default=(), compare=False, repr=False)
 
     def __init__(self, **settings: Any) -> None:
         object.__setattr__(self, "settings", tuple(settings.items()))
@@ -53,6 +59,11 @@ class Key:
         object.__setattr__(key, "joined", tuple((name, tuple(own.items())) for name, own in parts.items()))
         return key
 
+    def _with_paths(self, paths: Iterable[tuple[str, str]]) -> Key:
+        key = copy(self)
+        object.__setattr__(key, "paths", tuple(paths))
+        return key
+
     def spelled_out(self, part: str) -> Key:
         """Return an equal key that shows the single settings of a part in place of its short name."""
         # A parameter that follows from the kind of part adds nothing to its name.
@@ -80,7 +91,12 @@ class Key:
         return Key(**{name: value for name, value in self.settings if name not in following and value is not None})
 
     def __getitem__(self, name: str) -> Any:
-        return dict(self.settings)[name]
+        settings = dict(self.settings)
+        return settings[name if name in settings else setting_name([self], name)]
+
+    def keys(self) -> list[str]:
+        """Return the names of the settings, so that `dict(key)` and `**key` work."""
+        return [name for name, _ in self.settings]
 
     def fits(self, settings: Mapping[str, Any]) -> bool:
         """Return True if the key has all these settings."""
@@ -89,7 +105,34 @@ class Key:
     def without(self, names: Sequence[str]) -> Key:
         """Return the key without the settings of these names."""
         key = Key(**{name: value for name, value in self.settings if name not in names})
+        key = key._with_paths(self.paths) if self.paths else key
         return key.followed_by(dict(self.following)) if self.following else key
 
     def __str__(self) -> str:
         return " ".join(f"{name}={value}" for name, value in self.settings)
+
+
+def settings_of(key: Key) -> dict[str, Any]:
+    """Return all settings that a reader can name, with their values as tables show them."""
+    return dict(key.following + key.settings + key.shown)
+
+
+def setting_name(keys: Iterable[Key], spelling: str) -> str:
+    """Return the name that the keys have for a setting; the spelling itself if it means none of them, or several.
+
+    >>> keys = [Key(graph="ring", alpha=0.1)]
+    >>> setting_name(keys, "topology"), setting_name(keys, "task.partition.alpha")
+    ('graph', 'alpha')
+    """
+    paths = {name: dict(key.paths).get(name) for key in keys for name in settings_of(key)}
+    if spelling in paths or not isinstance(spelling, str):
+        return spelling
+    asked = FULL_PATHS.get(spelling, spelling).removesuffix(".name")
+    full = {name: (path or FULL_PATHS.get(name, name)).removesuffix(".name") for name, path in paths.items()}
+    found = (
+        [name for name, path in full.items() if path == asked]
+        or [name for name, path in full.items() if path.endswith(f".{asked}")]
+        # A grid names a setting freely, most often by the end of its path. Its seed is the run's, not the graph's.
+        or [name for name, path in full.items() if not paths[name] and name != "seed" and asked.endswith(f".{path}")]
+    )
+    return found[0] if len(found) == 1 else spelling

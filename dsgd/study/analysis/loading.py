@@ -202,8 +202,10 @@ def results_of(records: Sequence[Record]) -> Results:
         others = {name: values for name, values in named.items() if name != "twins"}
         arms = [repr([one[i] for name, one in others.items() if name != "seed"]) for i in range(len(records))]
         named = others if len({*zip(arms, map(repr, named["twins"]), strict=True)}) == len({*arms}) else named
+    paths = {short(path, among): path for among in (named, differing) for path in among}
     found = {
-        key.shown_as(shown)
+        key._with_paths(paths.items())
+        .shown_as(shown)
         .followed_by({name: values[i] for name, values in following.items()})
         .joining(_joined(named, differing, i)): records[i]
         for i, (key, shown) in enumerate(zip(_keys(records, differing), _keys(records, named), strict=True))

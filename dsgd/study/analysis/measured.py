@@ -11,7 +11,7 @@ from typing import Any
 from dsgd.errors import InputError
 from dsgd.reports.plots import Series
 from dsgd.study.analysis.histories import Sample, band, cell, mean, one_a_seed, power, sample
-from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.keys import Key, setting_name
 
 
 @dataclass(frozen=True)
@@ -117,6 +117,7 @@ class Measured:
 
     def _along(self, setting: str) -> dict[Key, dict[Any, float | None]]:
         """Return the values over a setting, by the settings that are left."""
+        setting = setting_name(self.values, setting)
         left = {key: key.without([setting]) for key in self.values}
         # A rate that was tuned for each value of the setting must not give each value a line of its own.
         if len({one.chosen() for one in left.values()}) < len({*left.values()}):

@@ -10,7 +10,8 @@ from dsgd.errors import InputError
 from dsgd.quantities import LOWER, Quantity, number_in
 from dsgd.quantities import MAIN_COLUMNS as MAIN
 from dsgd.reports.measurements import in_words
-from dsgd.targets import COSTS, Target, check_measured, quantity_in
+from dsgd.targets import Target, check_measured, quantity_in
+from dsgd.targets import column_of as column_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -64,6 +65,7 @@ class Outcome:
 
 def outcome(runs: Collection[History], asked: str, percent: bool | Sequence[str] = False) -> Outcome:
     """Read a column's name, or "COLUMN until COLUMN >= VALUE". Raise InputError unless the runs have the columns."""
+    percent = percent if isinstance(percent, bool) else [column_of(runs, name) for name in percent]
 
     def in_percent(column: str) -> bool:
         return quantity_in([*runs], column).unit == "share" if percent is True else column in (percent or ())
@@ -75,7 +77,7 @@ def outcome(runs: Collection[History], asked: str, percent: bool | Sequence[str]
     if not (found := TARGET.fullmatch(asked.strip())):
         raise InputError(f"got {asked!r}; expected a target such as 'step until test_accuracy_mean_model >= 0.9'")
     cost, column, relation, number, per_cent = found.groups()
-    check_columns(runs, [cost := column_of(runs, cost), column])
+    check_columns(runs, [cost := column_of(runs, cost), column := column_of(runs, column)])
     value, known = float(number) / (100 if per_cent else 1), quantity_in([*runs], column)
     if not known.least <= value <= known.most:
         raise InputError(f"got {asked!r}; expected a target from {known.least:g} to {known.most:g}, or one with %")
@@ -90,11 +92,6 @@ def goal_in_print(target: Target, percent: bool) -> str:
     """Return a target for the head of a table, such as "test accuracy ≥ 80 %"."""
     shown = f"{100 * target.value:g} %" if percent else f"{target.value:g}"
     return f"{in_print(target.column)} {'≥' if target.sign > 0 else '≤'} {shown}"
-
-
-def column_of(runs: Collection[History], name: str) -> str:
-    """Return the column that `seconds`, `bytes` or `steps` stands for, unless the runs have one of that very name."""
-    return name if any(name in row for rows in runs for row in rows) else COSTS.get(name, name)
 
 
 def names_epochs(*asked: str) -> bool:

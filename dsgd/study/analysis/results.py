@@ -24,13 +24,13 @@ from dsgd.reports.paper import USUAL_WIDTH, drawn, save
 from dsgd.reports.plots import Series, curves
 from dsgd.statistics import mean_interval
 from dsgd.storage.run_folder import read_summary
-from dsgd.study.analysis.arms import Names, listed
+from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.outcomes import diverged as has_diverged
 from dsgd.study.analysis.outcomes import names_epochs
-from dsgd.targets import target_of
+from dsgd.targets import column_of, target_of
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
@@ -132,19 +132,21 @@ class Results(Mapping[Key, History]):
         return found
 
     def _fitting(self, settings: Mapping[str, Any]) -> Results:
-        histories = {key: history for key, history in self.items() if key.fits(settings)}
+        wanted, skipped = selection(self, settings), selection(self._unsupported, settings)
+        histories = {key: history for key, history in self.items() if key.fits(wanted)}
         found = self._with(histories, self._fallback and self._fallback._fitting(settings))
         found._unsupported = {
             key: why
             for key, why in self._unsupported.items()
-            if key.fits(settings) or Key(**dict(key.shown)).fits(settings)
+            if key.fits(skipped) or Key(**dict(key.shown)).fits(wanted)
         }
         return found
 
     def _differing_in(self, *options: Names) -> Results:
         """Return the runs, together with the replaced ones if only these differ in a setting that an option names."""
         own, wider = ({name for key in runs for name, _ in key.settings} for runs in (self, self._fallback or ()))
-        if self._fallback and (names := (wider - own) & {name for option in options for name in listed(option)}):
+        asked = {name for option in options for name in listed(resolved(self._fallback or (), option))}
+        if self._fallback and (names := (wider - own) & asked):
             warnings.warn(f"using replaced runs too, since only they differ in {min(names)}", stacklevel=3)
             return self._fallback
         return self
@@ -178,7 +180,7 @@ class Results(Mapping[Key, History]):
         return f"Results({len(self)} run{'s' * (len(self) != 1)}{' by ' * bool(names)}{', '.join(names)})"
 
     def select(self, **settings: Any) -> Results:
-        """Return the runs with these settings.
+        """Return the runs with these settings, in any spelling that trains them: `topology="ring"` or `graph="ring"`.
 
         Raises:
             InputError: There are none.
@@ -192,7 +194,7 @@ class Results(Mapping[Key, History]):
                 f"got no run with {Key(**settings)}, which is not supported: {min(found._unsupported.values())}"
             )
         if not found:
-            raise InputError(f"got no run with {Key(**settings)}; expected settings of one of {len(self)} runs")
+            raise InputError(no_run_with(self, settings))
         return found
 
     def after_start(self) -> Results:
@@ -236,14 +238,15 @@ class Results(Mapping[Key, History]):
             of: Returns the value of a run's history.
             settings: Use only the runs with these settings.
         """
-        return Measured({key.without([*settings]): of(rows) for key, rows in self.select(**settings).items()})
+        names = [*selection(runs := self.select(**settings), settings)]
+        return Measured({key.without(names): of(rows) for key, rows in runs.items()})
 
     def final(self, column: str, **settings: Any) -> Measured:
         """Return the last value of a column in each run, of those with these settings.
 
         A diverged run has None, with a warning, so means and pairs leave it out. It keeps `diverged` and `step`.
         """
-        if column in ("diverged", "step"):
+        if (column := column_of(self.values(), column)) in ("diverged", "step"):
             return self.measure(lambda rows: _last(column, rows), **settings)
         (runs := self.select(**settings))._warn_of_divergence()
         # A loss can overflow while the parameters are still finite.
@@ -257,6 +260,7 @@ class Results(Mapping[Key, History]):
 
         With None they are left out without a warning.
         """
+        column = column_of(self.values(), column)
         return self.measure(lambda rows: diverged if has_diverged(rows) else _last(column, rows), **settings)
 
     def means(self, *columns: str) -> list[float | None]:
@@ -270,8 +274,9 @@ class Results(Mapping[Key, History]):
     def course(self, column: str, **settings: Any) -> Measured:
         """Return all values of a column in the runs with these settings; `step` becomes one of their settings."""
         values: dict[Key, float | None] = {}
-        for key, rows in self.select(**settings).items():
-            left = dict(key.without([*settings]).settings)
+        column, names = column_of(self.values(), column), [*selection(runs := self.select(**settings), settings)]
+        for key, rows in runs.items():
+            left = dict(key.without(names).settings)
             values |= {Key(**left, step=row["step"]): row[column] for row in rows if column in row}
         return Measured(values)
 
@@ -299,6 +304,7 @@ class Results(Mapping[Key, History]):
 
     def curves(self, title: str, by: str, column: str, xlabel: str = "step") -> Figure:
         """Return a figure of a column over the steps: the mean with its 95 % interval for each value of `by`."""
+        column = column_of(self.values(), column)
         series = [_mean_curve(str(value), self.select(**{by: value}), column) for value in self.values_of(by)]
         self._warn_of_divergence()
         return curves(title, series, xlabel, column, self._caption("a mean ends with its shortest run"))

@@ -22,6 +22,7 @@ from dsgd.study.analysis.arms import (
     arms_of,
     listed,
     named_value,
+    resolve_options,
     unset,
     value_text,
 )
@@ -133,7 +134,7 @@ def table(
     symptoms: Mapping[Key, Sequence[Symptom]] | None = None,
 ) -> PaperTable:
     """Return the last values as means with their spread; `Results.tabulate` explains the options."""
-    layout = layout or Layout()
+    layout = resolve_options(results, layout or Layout(), "rows", "columns", "bold", "show", "over")
     grid = _grid(results, layout)
     arms, percent = grid.arms, layout.percent if isinstance(layout.percent, bool) else listed(layout.percent)
     main = main_column(arms.histories)
@@ -323,7 +324,9 @@ def _directions(outcomes: Sequence[Outcome], layout: Layout, beside_costs: bool)
     """Return for each quantity 1 if higher is better, -1 if lower is, and 0 if that is not known."""
     asked, said = [one.asked for one in outcomes], {}
     for option, names, sign in (("maximize", layout.maximize, HIGHER), ("minimize", layout.minimize, LOWER)):
-        for name in listed(names):
+        for given in listed(names):
+            same = (one.asked for one in outcomes if not one.target and one.column in (given, f"{given}_mean_model"))
+            name = given if given in asked else next(same, given)
             if name not in asked or name in said:
                 raise bad_value(option, name, f"a quantity of the table, with one direction: {', '.join(asked)}")
             said[name] = sign

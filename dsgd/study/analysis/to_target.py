@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom
 from dsgd.errors import InputError
+from dsgd.study.analysis.arms import no_run_with, selection
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.outcomes import column_of
 from dsgd.study.analysis.tabulation import Layout, table
@@ -55,9 +56,10 @@ class Arrivals(Mapping[Key, Arrival]):
         Raises:
             InputError: There is no such run, or one has not measured the cost.
         """
-        runs = [rows for key, rows in self._runs.items() if key.fits(settings)]
+        wanted = selection(self._runs, settings)
+        runs = [rows for key, rows in self._runs.items() if key.fits(wanted)]
         if not runs:
-            raise InputError(f"got no run with {Key(**settings)}; expected settings of one of {len(self)} runs")
+            raise InputError(no_run_with(self._runs, settings))
         check_measured(runs, column := column_of(runs, cost))
         if found := median_of([self.target.arrival(rows).cost(column) for rows in runs]):
             return found

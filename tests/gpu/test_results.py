@@ -105,3 +105,12 @@ def test_stacked_runs_continue_after_a_signal_and_for_more_steps(tmp_path):
     assert found.final(LOSS).available == pytest.approx(
         dsgd.sweep(runs, tmp_path, backend=on_gpu).final(LOSS).available
     )
+
+
+@pytest.mark.parametrize("model", ["built in", "batch norm"])
+def test_a_metric_function_gets_the_module_on_the_gpu(model):
+    def mine(module):
+        return F.cross_entropy(module(TEST[0].cuda()), TEST[1].cuda())
+
+    for row in dsgd.train(run_of(MODELS[model], steps=2, metrics=[mine]), device="cuda").history:
+        assert row["mine"] == pytest.approx(row[LOSS], rel=1e-5)

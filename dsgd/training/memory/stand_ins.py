@@ -23,6 +23,7 @@ from dsgd.gossip.shared_part import is_local
 from dsgd.gradients import Plain
 from dsgd.introspection.purity import is_pure
 from dsgd.metrics import Explained, Metric, StabilityEdge
+from dsgd.metrics.module_function import ModuleFunction
 from dsgd.metrics.peers import by_workers
 from dsgd.models.model import is_users
 from dsgd.models.own import Own, own_model
@@ -99,7 +100,8 @@ def small_run(run: Run, layout: Layout, frozen: int, buffers: int, normalizes: b
 
 def is_tried(metric: Metric) -> bool:
     """True for the metrics that the miniature measures: those that workers share, and those of the equivalence."""
-    return is_built_in(type(metric)) and (by_workers(metric) or isinstance(metric, Explained | StabilityEdge))
+    ours = is_built_in(type(metric)) and not isinstance(metric, ModuleFunction)
+    return ours and (by_workers(metric) or isinstance(metric, Explained | StabilityEdge))
 
 
 def _shortened(metric: Metric, run: Run) -> Metric:

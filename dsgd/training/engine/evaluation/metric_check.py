@@ -17,6 +17,7 @@ from dsgd.errors import KnobError, UserError
 from dsgd.introspection.purity import is_pure
 from dsgd.metrics import Equivalence, Explained, Metric, Preconditioned, Smoothing, Snapshot, Split, Values
 from dsgd.metrics.metric import MetricTraits
+from dsgd.metrics.module_function import ModuleFunction
 from dsgd.models import MODELS
 from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.evaluation.measuring import columns_of, snapshot_here
@@ -103,6 +104,8 @@ def try_metrics(simulation: Simulation, world: World, places: Sequence[int], tak
 def refusal(place: int, metric: Metric, error: Exception) -> KnobError:
     """Return the error for the run's metric at `place`, which has failed before the first step with `error`."""
     remedy = "change what it fails on in the model or the loss" if is_built_in(type(metric)) else "mend it"
+    if isinstance(metric, ModuleFunction):
+        remedy = "mend it; its only argument is the torch module, on the run's device"
     wanted = f"a metric that works on this run: leave it out, or {remedy}"
     return KnobError(f"metrics[{place}]", f"{_got(metric, error)}; expected {wanted}")
 
@@ -110,7 +113,8 @@ def refusal(place: int, metric: Metric, error: Exception) -> KnobError:
 def _got(metric: Metric, error: Exception) -> str:
     cause = ": ".join([type(error).__name__, *str(error).strip().splitlines()[:1]])
     where = f", in {location}" if (location := place_of(error)) else ""
-    return f"got {name_of(metric)}, which fails before step 1 ({cause}{where})"
+    name = metric.of if isinstance(metric, ModuleFunction) else name_of(metric)
+    return f"got {name}, which fails before step 1 ({cause}{where})"
 
 
 def _invented(simulation: Simulation, world: World, metric: Metric, few: bool) -> Snapshot:

@@ -170,7 +170,7 @@ track-check: $(VENV)/installed-dev
 	$(TRACK)/bin/python -m pip install --quiet --no-compile --no-build-isolation --constraint constraints.txt \
 		--editable ".[track,train]" datasets pillow transformers accelerate lightning
 	OMP_NUM_THREADS=1 $(TRACK)/bin/python -m pytest -rs tests/models/test_hugging_face.py tests/training/test_trackers.py tests/cli/test_tracking.py tests/data/test_own_data.py tests/data/test_data_files.py tests/docs/test_extending.py \
-		tests/models/test_hugging_face_loss.py tests/data/test_hugging_face_texts.py tests/data/test_lazy_hugging_face.py
+		tests/models/test_hugging_face_loss.py tests/data/test_hugging_face_texts.py tests/data/test_lazy_hugging_face.py tests/study/test_data_frames.py
 	$(TRACK)/bin/python -m pytest -rs -m "cluster and not thorough" tests/parallel $(WITH_TRAINERS)
 
 # loralib, peft, the trainers and pretrained models, which are downloaded, in such an environment.

@@ -201,6 +201,11 @@ def quantity_in(runs: Sequence[Sequence[Row]], column: str) -> Quantity:
     return known if fits else Quantity(known.better)
 
 
+def clipped(limit: float | None, quantity: Quantity) -> float | None:
+    """Clip a confidence limit to a quantity's range. The true mean lies in it, so the coverage stays the same."""
+    return None if limit is None else float(min(max(limit, quantity.least), quantity.most))
+
+
 def column_of(runs: Collection[Sequence[Row]], name: str) -> str:
     """Return the column that a short name such as `test_accuracy` or `bytes` stands for, unless it is a column."""
     measured = (one for one in (name, f"{name}_mean_model") if any(one in row for rows in runs for row in rows))
@@ -215,6 +220,12 @@ def did_you_mean(given: Any, names: Collection[str]) -> str:
     return f" (did you mean {' or '.join(close[:3])}?)" if close else ""
 
 
+def column_hint(runs: Collection[Sequence[Row]], column: str) -> str:
+    """Return a hint at the columns with numbers that a wrong name may mean."""
+    names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}
+    return did_you_mean(column, sorted(names | {name.removesuffix("_mean_model") for name in names}))
+
+
 def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
     """Raise InputError, naming the columns that there are, unless a run has this one with numbers."""
     if any(number_in(row.get(column)) is not None for rows in runs for row in rows):
@@ -226,8 +237,7 @@ def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
         raise InputError(f"got seconds for runs without a network; expected a network to simulate them on: {ways}")
     names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}
     there = ", ".join(sorted(names - {*BESIDE_METRICS}))
-    hint = did_you_mean(column, sorted(names | {name.removesuffix("_mean_model") for name in names}))
-    raise InputError(f"got {column!r}{hint}, which no run has measured; expected one of {there}")
+    raise InputError(f"got {column!r}{column_hint(runs, column)}, which no run has measured; expected one of {there}")
 
 
 def _short(value: float) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -72,6 +72,7 @@ class PaperTable:
         compared: The cells among which a bold one is the best; empty without bold.
         texts: The texts that labels can replace.
         costs: For each cell and target, its settings and the medians as plain values.
+        constant: The indices of the columns with a setting that all runs share. LaTeX has a note in their place.
     """
 
     heads: Sequence[tuple[str, ...]]
@@ -81,6 +82,7 @@ class PaperTable:
     compared: str = ""
     texts: Sequence[str] = ()
     costs: Sequence[Mapping[str, Any]] = ()
+    constant: Sequence[int] = ()
 
     @property
     def columns(self) -> list[str]:
@@ -96,6 +98,13 @@ class PaperTable:
 
     def latex(self) -> str:
         """Return a tabular for the package booktabs, with the notes as comments above it."""
+        if self.constant:
+            kept = [i for i in range(len(self.heads)) if i not in self.constant]
+            shared = [
+                f"All runs have {self.columns[i]} = {text}." for i in self.constant if (text := self.entries[0][i].text)
+            ]
+            narrow = replace(self, heads=[self.heads[i] for i in kept], notes=[*self.notes, *shared], constant=())
+            return replace(narrow, entries=[[row[i] for i in kept] for row in self.entries]).latex()
         aligned = "".join("r" if numeric else "l" for numeric in self._numeric())
         heads = [line for level in range(len(self.heads[0])) for line in self._latex_head(level)]
         body = [" & ".join(map(_in_latex, row)) + r" \\" for row in self.entries]

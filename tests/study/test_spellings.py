@@ -102,3 +102,8 @@ def test_a_key_converts_to_a_dict(found):
     key = pickle.loads(pickle.dumps(next(iter(found))))
     assert dict(key) == {**key} == {name: values[0] for name, values in VALUES.items()}
     assert key["task.partition.alpha"] == 0.1
+
+
+def test_final_warns_of_a_misspelt_column(found):
+    with pytest.warns(UserWarning, match="did you mean test_accuracy"):
+        assert found.final("test_acc").mean is None

@@ -11,6 +11,7 @@ from scipy import stats
 
 import dsgd
 from dsgd.algorithms import QgDsgdm
+from dsgd.cli.results.sweep_tables import in_print, table_of
 from dsgd.errors import InputError
 from dsgd.quantities import quantity_of
 from dsgd.reports.digits import printed
@@ -210,3 +211,32 @@ def test_a_folder_of_an_earlier_release_gets_epochs_unless_its_data_have_changed
     summary.write_text(summary.read_text().replace('"data_sha256": "6', '"data_sha256": "7'))
     with pytest.raises(InputError, match="got 'epoch' for runs whose data"):
         dsgd.load_runs(folder).plot(x="epoch")
+
+
+def test_printed_intervals_stay_in_the_range_of_an_accuracy():
+    found = results({("a", "ring"): [0.1, 0.2, 0.39], ("b", "ring"): [0.9, 0.99, 0.99]})
+    low, high = (found.final(ACCURACY, method=method) for method in "ab")
+    assert str(found.final("mine", method="a")) == "0.230 [-0.136, 0.596]"
+    assert str(low) == "0.230 [0.000, 0.596]"
+    assert str(high.percent).endswith(", 100.000]")
+    assert str(low.minus(high)).startswith("-0.730 [-1.0")
+    rows = [{"values": dict(key), "status": "ok", "metrics": rows[-1]} for key, rows in found.items()]
+    text = in_print({"table": table_of(rows), "runs": rows, "folder": ""})
+    assert "0.23 [0.00, 0.60]" in text
+    assert "0.960 [0.831, 1.000]" in text
+
+
+@pytest.mark.parametrize("layout", [{}, {"rows": "method", "columns": "graph"}])
+def test_latex_has_a_note_in_place_of_a_constant_column(layout):
+    found = Results({key.followed_by({"lr": 0.3}): rows for key, rows in results().items()})
+    assert found.latex(**layout).replace("% All runs have lr = 0.3.\n", "") == results().latex(**layout)
+    assert "lr = 0.3" in found.latex(**layout)
+    assert "& lr &" in found.latex(**layout, show="lr")
+    assert "lr" in found.tabulate(**layout).columns
+
+
+@pytest.mark.parametrize("layout", [{}, {"rows": "batch_size"}])
+@pytest.mark.parametrize("names", [[], ["full"]])
+def test_rows_are_in_numeric_order(layout, names):
+    found = Results({Key(batch_size=size): history(0.5) for size in (16, 4, 64, *names)})
+    assert [row[0] for row in found.tabulate(**layout).rows] == ["4", "16", "64", *names]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.output import cell, columns, symptom_fields, with_warnings
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose_folder
-from dsgd.quantities import SWEEP_COLUMNS
+from dsgd.quantities import SWEEP_COLUMNS, Quantity
 from dsgd.reports.export import csv_text
 from dsgd.reports.formatting import written
 from dsgd.reports.settings import as_typed
@@ -17,6 +17,7 @@ from dsgd.storage.run_record import Record
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import results_of
 from dsgd.study.run_store import RESULTS, Contents, RunStore, StoredRun, read_contents, read_store
+from dsgd.targets import clipped, quantity_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -129,12 +130,13 @@ def in_print(summary: Mapping[str, Any]) -> str:
     table, names = summary["table"], _shown(summary["table"])
     skipped = [_setting(row) for row in summary["runs"] if row["status"] == "unsupported"]
     keys = next(([*row["values"]] for row in table if row["values"] not in skipped), [])
+    ranges = {name: quantity_in([[row["metrics"] for row in summary["runs"]]], name) for name in names}
     heads = [*keys, "runs", *names, "warning" if any("warning" in row for row in table) else ""]
     lines = [
         [
             *(_value(row["values"].get(key)) for key in keys),
             "unsupported" if row["values"] in skipped and not row["ok"] else _count(row),
-            *(_cell(row, name) for name in names),
+            *(_cell(row, name, ranges[name]) for name in names),
             row.get("warning", ""),
         ]
         for row in table
@@ -168,14 +170,14 @@ def _count(row: Row) -> str:
     return str(row["runs"]) if row["ok"] == row["runs"] else f"{row['ok']} of {row['runs']}"
 
 
-def _cell(row: Row, name: str) -> str:
+def _cell(row: Row, name: str, quantity: Quantity) -> str:
     found = row["metrics"].get(name)
     if found is None:
         return "-"
     fewer = f" ({found['n']} of {row['runs']})" if found["n"] < row["ok"] else ""
     if found["lo"] is None:
         return cell(found["mean"]) + fewer
-    text = written({"estimate": found["mean"], "ci": [found["lo"], found["hi"]]})
+    text = written({"estimate": found["mean"], "ci": [clipped(found[end], quantity) for end in ("lo", "hi")]})
     return f"{text['estimate']} {text['interval']}{fewer}"
 
 

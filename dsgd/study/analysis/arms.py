@@ -92,6 +92,12 @@ class Arms:
         orders = [self.orders[name] for name in names]
         return sorted(self.groups(names), key=lambda values: [o.index(v) for o, v in zip(orders, values, strict=True)])
 
+    def as_listed(self, names: Sequence[str]) -> list[Values]:
+        """Return the combinations as the runs come, unless that leaves numbers unsorted, as folder names do."""
+        chosen = (self.groups([name]) for name in names if name not in self.following)
+        numbers = ([value for (value,) in values if number_in(value) is not None] for values in chosen)
+        return [*self.groups(names)] if all(some == sorted(some) for some in numbers) else self.ordered(names)
+
     def decide(self, names: Sequence[str], other: str) -> bool:
         """True if runs that agree in these settings agree in the other one too."""
         return len(self.groups([*names, other])) == len(self.groups(names))
@@ -195,7 +201,9 @@ def _spelled_as_asked(keys: Sequence[Key], asked: Iterable[Names]) -> Sequence[K
 def _in_order(values: Iterable[Any]) -> list[Any]:
     found = [*dict.fromkeys(values)]
     if any(value is not None and number_in(value) is None for value in found):
-        return found
+        # Names, such as the batch size "full", keep their places.
+        numbers = iter(sorted(value for value in found if number_in(value) is not None))
+        return [value if number_in(value) is None else next(numbers) for value in found]
     return sorted(found, key=lambda value: (value is not None, value or 0))
 
 

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from itertools import zip_longest
 from statistics import fmean, median
 from typing import Any
 
 from dsgd.errors import InputError
+from dsgd.quantities import Quantity
 from dsgd.reports.plots import Series
+from dsgd.statistics import mean_interval, shown
 from dsgd.study.analysis.histories import Sample, band, cell, mean, one_a_seed, power, sample
 from dsgd.study.analysis.keys import Key, setting_name
+from dsgd.targets import clipped
 
 
 @dataclass(frozen=True)
@@ -20,9 +23,11 @@ class Measured:
 
     Args:
         values: The values by the settings that still differ, most often the seed alone. None if one is unavailable.
+        quantity: Their range, to which the printed confidence interval is clipped.
     """
 
     values: Mapping[Key, float | None]
+    quantity: Quantity = field(default=Quantity(), compare=False, repr=False)
 
     @property
     def sample(self) -> Sample:
@@ -85,7 +90,8 @@ class Measured:
     @property
     def percent(self) -> Measured:
         """Return shares in percent, and differences of shares in percentage points."""
-        return self.map(lambda share: 100 * share)
+        scaled = Quantity(least=100 * self.quantity.least, most=100 * self.quantity.most)
+        return replace(self.map(lambda share: 100 * share), quantity=scaled)
 
     def minus(self, other: Measured | float) -> Measured:
         """Subtract a number, or the values of the runs with the same settings."""
@@ -134,7 +140,13 @@ class Measured:
 
     def __str__(self) -> str:
         """Format the mean with its 95 % interval."""
-        return cell(list(self.values.values()), digits=3)
+        return self._cell(3)
+
+    def _cell(self, digits: int) -> str:
+        if not self.available:
+            return cell([])
+        found = mean_interval(self.available)
+        return shown(replace(found, lo=clipped(found.lo, self.quantity), hi=clipped(found.hi, self.quantity)), digits)
 
 
 def _aligned(several: Sequence[Measured]) -> dict[Key, list[float] | None]:

@@ -12,6 +12,8 @@ import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
+from io import BytesIO
 from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -25,12 +27,12 @@ from dsgd.reports.plots import Series, curves
 from dsgd.statistics import mean_interval
 from dsgd.storage.run_folder import read_summary
 from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
-from dsgd.study.analysis.histories import History, cell
+from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.keys import Key as Key
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.outcomes import diverged as has_diverged
 from dsgd.study.analysis.outcomes import names_epochs
-from dsgd.targets import column_of, target_of
+from dsgd.targets import column_hint, column_of, quantity_in, target_of
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
@@ -253,6 +255,10 @@ class Results(Mapping[Key, History]):
         values = [_last(column, rows) for rows in runs.values() if not has_diverged(rows)]
         if 0 < (lacking := values.count(None)) < len(values):
             warnings.warn(f"{column}: left out {lacking} of {len(runs)} runs, which have no finite value", stacklevel=2)
+        if not any(column in row for rows in self.values() for row in rows) and (
+            hint := column_hint(self.values(), column)
+        ):
+            warnings.warn(f"got {column!r}{hint}, which no run has measured", stacklevel=2)
         return runs.final_or(None, column, **settings)
 
     def final_or(self, diverged: float | None, column: str, **settings: Any) -> Measured:
@@ -261,7 +267,8 @@ class Results(Mapping[Key, History]):
         With None they are left out without a warning.
         """
         column = column_of(self.values(), column)
-        return self.measure(lambda rows: diverged if has_diverged(rows) else _last(column, rows), **settings)
+        found = self.measure(lambda rows: diverged if has_diverged(rows) else _last(column, rows), **settings)
+        return replace(found, quantity=quantity_in([[{column: value} for value in found.available]], column))
 
     def means(self, *columns: str) -> list[float | None]:
         """Return the mean of each column's last values, for a row of a table; None if no run has one."""
@@ -287,6 +294,16 @@ class Results(Mapping[Key, History]):
         self._warn_of_divergence()  # their last rows have no measurements
         return pd.DataFrame([{**dict(key.settings), **rows[-1]} for key, rows in self.items()])
 
+    def to_dataframe(self) -> pd.DataFrame:
+        """Return the curves as a tidy pandas DataFrame, with one row per run and evaluated step.
+
+        The columns are `run`, the settings in which the runs differ, `diverged`, `step`, and the metrics that are no
+        lists. A metric with a setting's name gets a prefix: beside the setting `lr`, a step's rate is `current_lr`.
+        """
+        from dsgd.study.analysis.data_frames import curves_frame
+
+        return curves_frame(self)
+
     def summary(self, title: str, by: str, columns: Sequence[str], digits: int = 3) -> Table:
         """Return a table of means with their 95 % intervals, for a report.
 
@@ -297,7 +314,7 @@ class Results(Mapping[Key, History]):
             digits: The digits after the point.
         """
         rows = [
-            (str(value), *(cell(list(self.final(name, **{by: value}).values.values()), digits) for name in columns))
+            (str(value), *(self.final(name, **{by: value})._cell(digits) for name in columns))
             for value in self.values_of(by)
         ]
         return Table(title, (by, *columns), rows, self._caption("their last measurements count"))
@@ -415,6 +432,8 @@ class Results(Mapping[Key, History]):
         drawing = drawn(panels(found, columns, x, look, found.networks), width, height, labels)
         if out is not None:
             save(drawing, Path(out))
+        # Jupyter can display a matplotlib figure only after pyplot has drawn one.
+        vars(drawing)["_repr_png_"] = partial(_notebook_png, drawing)
         return drawing
 
     def tabulate(
@@ -481,6 +500,11 @@ class Results(Mapping[Key, History]):
     def markdown(self, *columns: str, **layout: Any) -> str:
         """Return the table of `tabulate`, which has the same arguments, in Markdown."""
         return self.tabulate(*columns, **layout).markdown()
+
+
+def _notebook_png(drawing: Drawing) -> tuple[bytes, dict[str, int]]:
+    drawing.savefig(png := BytesIO(), format="png", dpi=240, facecolor="white")
+    return png.getvalue(), {"width": round(120 * drawing.get_figwidth())}
 
 
 def _last(column: str, rows: History) -> float | None:

@@ -118,6 +118,11 @@ class _Grid:
         return {place: self.runs(place) for place in self.cells}
 
     @property
+    def left(self) -> list[str]:
+        """Return the settings with one value in each row, which stand on the left; others stand beside the numbers."""
+        return [*self.rows, *(name for name in self.shown if self.arms.decide(self.rows, name))]
+
+    @property
     def usual(self) -> int:
         """Return the number of runs that most cells have."""
         counts = Counter(map(len, self.cells.values()))
@@ -180,16 +185,17 @@ def table(
         notes.append(f"Not supported: {'; '.join(dict.fromkeys(str(key.without([SEED])) for key in unsupported))}.")
     compared = compared.removeprefix("mean ") if costs else compared
     spread = SPREADS.get(layout.spread or "", "")
-    return PaperTable(heads, body, notes, spread, compared * marked, _texts(grid, outcomes), _costs(grid, costs))
+    asked = [*listed(layout.rows), *listed(layout.show or ())]
+    constant = [i for i, name in enumerate(grid.left) if name not in asked and len(arms.groups([name])) == 1]
+    texts = _texts(grid, outcomes)
+    return PaperTable(heads, body, notes, spread, compared * marked, texts, _costs(grid, costs), constant)
 
 
 def _arranged(
     grid: _Grid, numbers: Sequence[Block], layout: Layout, counts_runs: bool
 ) -> tuple[list[tuple[str, ...]], list[list[Entry]]]:
     """Return the heads and the rows of a table: the settings, and then the numbers."""
-    arms = grid.arms
-    # A setting that has one value in each row stands once, on the left; the others stand beside their numbers.
-    left = [*grid.rows, *(name for name in grid.shown if arms.decide(grid.rows, name))]
+    arms, left = grid.arms, grid.left
     blocks: list[Block] = [
         (layout.label(name), {place: _setting(arms, runs[0], name, layout) for place, runs in grid.cells.items()})
         for name in grid.shown
@@ -281,7 +287,7 @@ def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
         rows, shown = [name for name in arms.names if name in (*rows, *shown)], []
     cells = {(at[: len(rows)], at[len(rows) :]): runs for at, runs in arms.groups([*rows, *columns]).items()}
     return _Grid(
-        arms, rows, columns, shown, over, [*arms.groups(rows)] if layout.is_list else arms.ordered(rows), cells
+        arms, rows, columns, shown, over, arms.as_listed(rows) if layout.is_list else arms.ordered(rows), cells
     )
 
 

@@ -25,6 +25,7 @@ from dsgd.training.settings.registry import name_of
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
     import torch
+    from matplotlib.figure import Figure
     from torch import Tensor, nn
 
 MAIN = RESULT_COLUMNS  # its name in 0.2.0
@@ -222,6 +223,26 @@ class Result:
         import pandas as pd
 
         return pd.DataFrame(self.history).set_index("step")
+
+    def to_dataframe(self) -> pd.DataFrame:
+        """Return the curves as a pandas DataFrame with one row per evaluated step, without columns that hold lists."""
+        from dsgd.study.analysis.results import Key, Results
+
+        return Results({Key(): self.history}).to_dataframe().drop(columns=["run", "diverged"])
+
+    def plot(self, *columns: str, **options: Any) -> Figure:
+        """Plot columns side by side, by default the test accuracy, and return the matplotlib figure.
+
+        Args:
+            *columns: The columns, such as "train_loss" and "consensus_distance".
+            **options: Those of `Results.plot`, such as `x="epoch"` and `out="curves.pdf"`.
+        """
+        from dsgd.study.analysis.results import Key, Results
+
+        # With a run, its epochs and network are found without reading a folder.
+        recorded = {Key(): (self.folder or Path(), self.run)} if self.folder or self.run else None
+        wide: dict[str, Any] = {"width": 3.25 * len(columns)} if columns else {}
+        return Results({Key(): self.history}, recorded).plot(*columns, **wide | options)
 
     def __repr__(self) -> str:
         values = ", ".join(f"{name} {value:.4g}" for name, value in self._last().items())

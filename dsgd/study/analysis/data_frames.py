@@ -1,0 +1,48 @@
+"""The curves of runs as a tidy pandas DataFrame: one row per run and step."""
+
+from __future__ import annotations
+
+from numbers import Integral, Real
+from typing import TYPE_CHECKING, Any
+
+from dsgd.reports.settings import as_typed
+from dsgd.study.analysis.arms import unset
+from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.outcomes import diverged
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    import pandas as pd  # type: ignore[import-untyped]  # its types are another package
+
+    from dsgd.study.analysis.histories import History
+
+
+def curves_frame(results: Mapping[Key, History]) -> pd.DataFrame:
+    """Return the frame that `Results.to_dataframe` describes."""
+    try:
+        import pandas as pd
+    except ModuleNotFoundError as error:
+        raise ModuleNotFoundError("to_dataframe() needs pandas: pip install pandas", name="pandas") from error
+
+    # The last row of a diverged run has no measurements.
+    rows = [(run, row) for run, history in enumerate(results.values()) for row in history if "diverged" not in row]
+    lists = {name for _, row in rows for name, value in row.items() if isinstance(value, list | tuple)}
+    measured = pd.DataFrame([row for _, row in rows]).drop(columns=[*lists])
+    measured = measured.astype({name: float for name in measured if measured[name].isna().all()})
+
+    settings = [dict(key.settings + key.shown) if isinstance(key, Key) else {} for key in results]
+    columns: dict[str, Any] = {"run": [*map(str, results)]}
+    for name in dict.fromkeys(name for one in settings for name in one):
+        values = [one.get(name) for one in settings]
+        given = [value for value in values if value is not None]
+        if not all(isinstance(value, Real) for value in given):
+            # seaborn and groupby would drop the runs with a missing value.
+            columns[name] = [unset(name) if value is None else as_typed(value) for value in values]
+        elif len(given) < len(values) and all(isinstance(value, Integral) for value in given):
+            columns[name] = pd.array(values)  # Int64 or boolean
+        else:
+            columns[name] = values
+    columns["diverged"] = [*map(diverged, results.values())]
+    runs = pd.DataFrame(columns).iloc[[run for run, _ in rows]].reset_index(drop=True)
+    return runs.join(measured.rename(columns={name: f"current_{name}" for name in columns}))

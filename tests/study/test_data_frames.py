@@ -1,0 +1,64 @@
+"""Tidy data frames of runs, and the figure of a single result."""
+
+import sys
+
+import pytest
+
+import dsgd
+from dsgd.study import Key, Results
+
+ROWS = [{"step": step, "lr": 0.1 / (1 + step), "loss": 2.0 - step, "each": [1, 2], "never": None} for step in (0, 1)]
+
+
+@pytest.fixture(scope="module")
+def result():
+    return dsgd.train(dsgd.Run(n=2, steps=4, measure_every=2, model={"widths": [4]}, network="lan"))
+
+
+def test_a_frame_has_a_row_per_run_and_step():
+    pytest.importorskip("pandas")
+    first = Key(lr=0.1, n=4, plain=True, rank=2, rho=0.5, compressor="sign", widths=(8, 4), batch_size=8)
+    second = Key(lr=1, n=8, plain=False, rank=None, rho=None, compressor=None, widths=(8,), batch_size="full")
+    frame = Results({first: ROWS, second: [ROWS[0], {"step": 1, "diverged": 1.0}]}).to_dataframe()
+    assert [*frame] == ["run", *dict(first), "diverged", "step", "current_lr", "loss", "never"]
+    types = {"lr": "float64", "n": "int64", "plain": "bool", "rank": "Int64", "rho": "float64", "never": "float64"}
+    assert {name: str(frame[name].dtype) for name in types} == types
+    assert frame[["lr", "current_lr", "compressor", "widths", "batch_size", "diverged", "step"]].values.tolist() == [
+        [0.1, 0.1, "sign", "[8, 4]", "8", False, 0],
+        [0.1, 0.05, "sign", "[8, 4]", "8", False, 1],
+        [1.0, 0.1, "none", "[8]", "full", True, 0],
+    ]
+    assert Results({"mine": ROWS}).to_dataframe()["run"].tolist() == ["mine", "mine"]
+    assert Results({}).to_dataframe().empty
+
+
+def test_the_frame_of_a_result_has_its_history(result):
+    pytest.importorskip("pandas")
+    scalars = [{name: value for name, value in row.items() if not isinstance(value, list)} for row in result.history]
+    assert result.to_dataframe().to_dict("records") == scalars
+
+
+def test_without_pandas_the_error_says_what_to_install(result, monkeypatch):
+    monkeypatch.setitem(sys.modules, "pandas", None)
+    with pytest.raises(ImportError, match="pip install pandas"):
+        result.to_dataframe()
+
+
+@pytest.mark.parametrize("x", ["step", "epoch", "seconds"])
+def test_a_result_plots_its_curves(result, x):
+    (axes,) = result.plot("train_loss", x=x).axes
+    assert [*axes.lines[0].get_ydata()] == [row["train_loss_mean_model"] for row in result.history]
+    assert x in axes.get_xlabel()
+
+
+@pytest.mark.slow
+def test_a_notebook_shows_the_figure_once_with_and_without_pyplot(tmp_path, monkeypatch):
+    from nbclient import NotebookClient
+    from nbformat.v4 import new_code_cell, new_notebook
+
+    for name in ("IPYTHONDIR", "JUPYTER_CONFIG_DIR", "JUPYTER_RUNTIME_DIR", "JUPYTER_DATA_DIR"):
+        monkeypatch.setenv(name, str(tmp_path / name))
+    start = f"import dsgd; result = dsgd.Result({{}}, {ROWS}, 0, '')"
+    cells = [start, "result.plot('loss')", "%matplotlib inline", "result.plot('loss')"]
+    notebook = NotebookClient(new_notebook(cells=[*map(new_code_cell, cells)]), startup_timeout=600).execute()
+    assert [sum("image/png" in one.get("data", {}) for one in cell.outputs) for cell in notebook.cells] == [0, 1, 0, 1]

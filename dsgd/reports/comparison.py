@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -119,6 +119,24 @@ class Comparison:
         return measurements.trace(title, column.quantity, curves, said, self.axis)
 
 
+@dataclass
+class Overview:
+    """The contents of a sweep's page.
+
+    `details` has a sentence and blocks of text for each row of `runs`. `best` has the row and column of each bold cell
+    of `means`, and `exported` has the means with all digits. `costs` are the figures over bytes and simulated seconds.
+    """
+
+    runs: Table
+    details: Sequence[tuple[str, Sequence[str]]]
+    warnings: Sequence[str]
+    means: Table | None = None
+    best: set[tuple[int, int]] = field(default_factory=set)
+    exported: Sequence[Table] = ()
+    figures: list[Figure] = field(default_factory=list)
+    costs: list[Figure] = field(default_factory=list)
+
+
 def comparison(records: Sequence[Record], networks: Sequence[str] = ()) -> Comparison:
     """Compare runs. Each is labelled by its differing settings, or else by its folder."""
     differing, same = differences([record.config for record in records])
@@ -163,17 +181,17 @@ def render(found: Comparison) -> str:
     return without_controls(page)
 
 
-def render_sweep(name: str, headline: Sequence[str], states: Table, found: Comparison | None, refresh: int) -> str:
-    """Return the HTML page of a sweep: the states of its runs, and the comparison of those that have measurements."""
-    boards, tables = (sections(found.figures, found.constant), found.tables) if found else ([], [])
-    page = template("compare.html.j2").render(
+def render_sweep(name: str, headline: str, sweep: Overview, refresh: int = 0, found: Comparison | None = None) -> str:
+    """Return the HTML page of a sweep. For `dsgd compare` it ends with all curves and tables of the comparison."""
+    page = template("sweep.html.j2").render(
         name=name,
-        kicker="dsgd report",
+        kicker="dsgd compare" if found else "dsgd report",
         headline=headline,
-        boards=boards,
-        tables=[states, *tables],
+        sweep=sweep,
+        opening=sections([("", sweep.figures), (COSTS, sweep.costs)], {}),
+        boards=sections([board for board in found.figures if board[0] != COSTS], found.constant) if found else [],
+        tables=found.tables if found else [],
         refresh=refresh,
-        warnings=count_symptoms(found.symptoms) if found else [],
     )
     return without_controls(page)
 

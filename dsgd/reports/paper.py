@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import pairwise
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError
 from dsgd.reports.digits import PLAIN, Unit
-from dsgd.reports.figures import INK, STYLE
+from dsgd.reports.figures import INK, STYLE, Figure, rendered
 from dsgd.reports.formatting import symbols, without_controls
 from dsgd.reports.plots import (
     MARKERS,
@@ -23,6 +24,7 @@ from dsgd.reports.plots import (
     look,
     plain_log_ticks,
     power_of_ten,
+    thinned,
 )
 from dsgd.storage.files import replacing
 
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure as Drawing
 
     from dsgd.reports.plots import Series
+
+Limits = tuple[float | None, float | None]
 
 COLUMN, PAGE = 3.25, 6.75  # inches of one of two columns, and of both
 ENDINGS = (".pdf", ".svg", ".png")
@@ -96,7 +100,7 @@ class Panel:
     If `ticks` are names, the values of x count them from 0, and the series are points with error bars. If they are
     numbers, the x-axis is labelled there alone. The ticks of x and y count in `units`, while the series stay as they
     are. `incomplete` names the curves that lack runs, with their counts, for a line above the figure. Panels of one
-    `group` have the same y-axis.
+    `group` have the same y-axis. `place` is the row and column in a grid; by default panels stand side by side.
     """
 
     xlabel: str
@@ -109,6 +113,8 @@ class Panel:
     incomplete: Sequence[str] = ()
     title: str = ""
     group: str = ""
+    place: tuple[int, int] | None = None
+    limits: tuple[Limits | None, Limits | None] = (None, None)
 
     @property
     def named(self) -> bool:
@@ -122,7 +128,7 @@ class Panel:
         curves = [one.label for one in self.series]
         if self.scheme:
             curves = [*self.scheme.titles, *self.scheme.names[0], *self.scheme.names[1]]
-        parts = [part for text in curves for part in _remarked(text)[0].split(", ")]
+        parts = [part for text in (*curves, self.title) for part in _remarked(text)[0].split(", ")]
         return [text for text in dict.fromkeys((self.xlabel, self.ylabel, self.title, *curves, *parts, *ticks)) if text]
 
 
@@ -132,7 +138,7 @@ def drawn(
     height: float | None = None,
     labels: Mapping[str, str] | None = None,
 ) -> Drawing:
-    """Draw the panels side by side with one legend below them, or two if colours and dashes have their own meanings.
+    """Draw the panels with one legend below them, or two if colours and dashes have their own meanings.
 
     Args:
         panels: The panels from left to right. The legend names the curves of all, which have the same scheme.
@@ -148,9 +154,12 @@ def drawn(
     from matplotlib.figure import Figure as Drawing
 
     labels, scheme = labels or {}, panels[0].scheme
+    places = [panel.place or (0, i) for i, panel in enumerate(panels)]
+    rows, columns = (max(indices) + 1 for indices in zip(*places, strict=True))
     if width is None or isinstance(width, _Usual):
-        width = PAGE if panels[0].group else COLUMN
-    tall = min(WIDEST, max(LOWEST * width / len(panels), min(FLATTEST, LOWEST * width)))
+        width = PAGE if panels[0].group and columns > 1 else COLUMN
+    tall = min(WIDEST, max(LOWEST * width / columns, min(FLATTEST, LOWEST * width)))
+    tall = tall if rows == 1 else rows * min(tall, FLATTEST)
     curves = dict.fromkeys(one.label for panel in panels for one in panel.series if one.label)
     styles = {
         label: (_style(scheme, label, panels[0].named) if scheme else look(place, ""))
@@ -163,9 +172,12 @@ def drawn(
         settings.update(PRINTED)
         drawing = Drawing(figsize=(width, 1.0), layout="constrained")
         FigureCanvasAgg(drawing)
-        for axes, panel in zip(drawing.subplots(1, len(panels), squeeze=False)[0], panels, strict=True):
-            _fill(axes, panel, labels, styles)
+        grid = drawing.add_gridspec(rows, columns)
+        for place, panel in zip(places, panels, strict=True):
+            _fill(drawing.add_subplot(grid[place]), panel, labels, styles)
         _join_groups(drawing.axes, panels)
+        for axes, panel in zip(drawing.axes, panels, strict=True):
+            axes.set(**{name: ends for name, ends in zip(("xlim", "ylim"), panel.limits, strict=True) if ends})
         lines = 0
         if scheme:
             lines = _add_legends(drawing, scheme, labels, panels[0].named)
@@ -180,27 +192,45 @@ def drawn(
             drawing.suptitle(note, fontsize=6.5)
             lines += len(note.splitlines())
         drawing.set_figheight(height or tall + LINE * lines)
-        room = int((drawing.get_figheight() - LINE * lines - AXIS) / LETTER)
-        _wrap_labels(drawing.axes, int((width / len(panels) - AXIS) / LETTER), room)
+        room = int(((drawing.get_figheight() - LINE * lines) / rows - AXIS) / LETTER)
+        _wrap_labels(drawing.axes, int((width / columns - AXIS) / LETTER), room)
     return drawing
+
+
+def draw_for_page(panels: Sequence[Panel], title: str, caption: str) -> Figure:
+    """Draw the panels for an HTML page, where two fit across a phone. Long curves are thinned to keep it small."""
+    import matplotlib as mpl
+
+    columns = 1 + max(panel.place[1] for panel in panels if panel.place)
+    panels = [replace(panel, series=[thinned(curve, 120) for curve in panel.series]) for panel in panels]
+    style: Any = PRINTED | {"svg.fonttype": "none"}
+    with mpl.rc_context(style):
+        return rendered(drawn(panels, min(7.4, 2.2 + 1.6 * columns)), title, caption.strip())
 
 
 def _wrap_labels(every: Sequence[Axes], across: int, upright: int) -> None:
     """Break the labels of the axes into lines, given the letters that fit along each."""
     for axes in every:
         axes.set_xlabel(fill(axes.get_xlabel(), max(across, 24), break_long_words=False))
+        axes.set_title(fill(axes.get_title("left").replace(" = ", "\0"), max(across, 24)).replace("\0", " = "))
         axes.set_ylabel(fill(axes.get_ylabel(), max(upright, 10), break_long_words=False))
 
 
 def _join_groups(every: Sequence[Axes], panels: Sequence[Panel]) -> None:
-    """Give the panels of a group one y-axis that holds all their curves, labelled on the first."""
+    """Give the panels of a group one y-axis that holds all their curves, labelled on the first of each row."""
     for group in {panel.group for panel in panels} - {""}:
-        first, *others = (axes for axes, panel in zip(every, panels, strict=True) if panel.group == group)
-        limits = [limit for axes in (first, *others) for limit in axes.get_ylim()]
-        for axes in others:
+        rows = {axes: (one.place or (0,))[0] for axes, one in zip(every, panels, strict=True) if one.group == group}
+        first = next(iter(rows))
+        # A panel whose runs all diverged has arbitrary limits.
+        filled = [axes for axes in rows if math.isfinite(axes.dataLim.y0)] or [first]
+        limits = [limit for axes in filled for limit in axes.get_ylim()]
+        for before, axes in pairwise(rows):
             axes.sharey(first)
-            axes.set_ylabel("")
-            axes.tick_params(which="both", labelleft=False)
+            if rows[axes] == rows[before]:
+                axes.set_ylabel("")
+                axes.tick_params(which="both", labelleft=False)
+        for axes in rows.keys() - filled:
+            axes.set_xlim(filled[0].get_xlim())
         first.set_ylim(min(limits), max(limits))
 
 

@@ -51,6 +51,14 @@ def plot(
         typer.Option("--hue", metavar="SETTING", help="Colours by this setting; graph=ring,star selects and orders."),
     ] = None,
     style: Annotated[list[str] | None, typer.Option("--style", metavar="SETTING", help="Dashes, likewise.")] = None,
+    col: Annotated[
+        list[str] | None, typer.Option("--col", metavar="SETTING", help="A column of panels for each value, likewise.")
+    ] = None,
+    row: Annotated[list[str] | None, typer.Option("--row", metavar="SETTING", help="A row of panels for each.")] = None,
+    xlim: Annotated[str | None, typer.Option("--xlim", metavar="LOW,HIGH", help="Limits of the x-axis.")] = None,
+    ylim: Annotated[
+        str | None, typer.Option("--ylim", metavar="LOW,HIGH", help="Limits of the y-axis; one end may be empty.")
+    ] = None,
     band: Annotated[
         str, typer.Option("--band", metavar="KIND", help="ci for the 95 % interval, std, range or none.")
     ] = "ci",
@@ -65,12 +73,13 @@ def plot(
 ) -> None:
     """Draw a figure for a paper.
 
-    One panel a column. Runs that differ in the seed alone become one curve, their mean with its 95 % interval.
+    Each --y has a panel. Runs that differ in the seed alone become one curve, their mean with its 95 % interval.
     With --network the x-axis has simulated seconds, and each network has a panel.
     """
     from dsgd.cli.results.paper import plotted
 
     look = {"hue": hue, "style": style, "band": band, "percent": percent, "log": log, "over": over}
+    look |= {"col": col, "row": row, "xlim": xlim, "ylim": ylim}
     along = x or ("seconds" if network else "step")
     written = plotted(runs, y or [], along, out, (width, height), label or [], look, network or [], replaced)
     output.show(written, output.pairs(written), as_json)

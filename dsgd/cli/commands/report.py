@@ -35,10 +35,10 @@ def report(
     plugin: Plugin = None,
     as_json: Json = False,
 ) -> None:
-    """Write the HTML report of a run.
+    """Write the HTML report of a run or a sweep.
 
     One self-contained file shows the main numbers, the curves, the network and the configuration. For a study, print
-    the path of its report. For a sweep, the page has the state of each run and compares the runs so far.
+    the path of its report. The page of a sweep has means over seeds as a table and as curves, and then each run.
     """
     from dsgd.cli.results.report import Outputs, reported
 

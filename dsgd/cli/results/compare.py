@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli import output
-from dsgd.cli.results.report import Outputs, export, network_in, record_of, write_page
+from dsgd.cli.results.report import Outputs, export, finished_runs, network_in, record_of, write_page
 from dsgd.config import ConfigError
 from dsgd.quantities import SUMMARY_COLUMNS
-from dsgd.study.analysis.loading import Reading, all_comparable
+from dsgd.study.analysis.loading import Reading, all_comparable, count_states
 from dsgd.study.run_store import State, holds_runs
 from dsgd.targets import SECONDS
 
@@ -35,19 +35,26 @@ def compared(
     Raises:
         ConfigError: There are fewer than two runs, a run is given twice, a folder holds no run, or a file is refused.
     """
-    from dsgd.reports.comparison import comparison, render
+    from dsgd.cli.results.sweep_page import overview, table_of_means
+    from dsgd.reports.comparison import comparison, render, render_sweep
 
-    folders = [run for folder in folders for run in _runs_in(folder, replaced)]
+    given, folders = folders, [run for folder in folders for run in _runs_in(folder, replaced)]
     _check_folders(folders)
     outputs = Outputs(out, csv, svg)
     outputs.check()
     records = all_comparable([record_of(folder, network) for folder in folders])
     found = comparison(records, [network_in(record) for record in records])
-    if out is not None:
+    means = None
+    if all(map(holds_runs, given)):
+        means = table_of_means(finished := finished_runs(reading := Reading(given, replaced), network))
+        if out is not None:
+            sweep, headline = overview(reading, finished, finished), f"Runs: {count_states(reading.runs)}."
+            write_page(render_sweep(f"{len(records)} runs compared", headline, sweep, found=found), out)
+    elif out is not None:
         write_page(render(found), out)
     figures = [figure for _, figures in found.figures for figure in figures] if svg else []
     written = ({} if out is None else {"report": str(out)}) | export(figures, found.tables, outputs, out)
-    return _values(found) | written, _text(found, written)
+    return _values(found) | written, f"{means}\n\n" * bool(means) + _text(found, written)
 
 
 def _runs_in(folder: Path, replaced: bool) -> list[Path]:

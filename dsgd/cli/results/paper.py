@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.results import Results
 
 NARROWEST, WIDEST = 1.0, 40.0  # inches
-OF_SETTINGS = ("rows", "columns", "hue", "style", "over", "show")
+OF_SETTINGS = ("rows", "columns", "hue", "style", "over", "show", "col", "row")
 NONE: dict[str, Any] = {"band": None, "spread": None, "log": "", "bold": False, "show": ()}  # what "none" stands for
 
 
@@ -43,7 +43,8 @@ def plotted(
         ConfigError: A folder, column or option is wrong, or the file cannot be written.
     """
     from dsgd.reports.paper import ENDINGS, check_ending, drawn, save
-    from dsgd.study.analysis.panels import Look, panels
+    from dsgd.study.analysis.arms import arms_of
+    from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, swept_settings
 
     with _naming("--out"):
         check_ending(out, ENDINGS)
@@ -51,11 +52,12 @@ def plotted(
     for option, inches in zip(("--width", "--height"), size, strict=True):
         if inches is not None and not NARROWEST <= inches <= WIDEST:
             refuse(option, f"got {inches:g}; expected inches from {NARROWEST:g} to {WIDEST:g}")
-    reading, look = Reading(runs, replaced), _in_python(options)
-    named = [x, *(name for option in ("hue", "style", "over") for name in look.get(option, ()))]
+    look, reading = _in_python(options), Reading(runs, replaced)
+    named = [x, *(name for option in OF_SETTINGS for name in look.get(option, ()))]
     found = reading.results(states := (*RESULTS, *UNFINISHED))._differing_in(named)
     # An unfinished run has no final value to plot against a setting, and no record of its traffic for a network.
-    if networks or any(x in dict(key.settings + key.shown) for key in found):
+    against_setting = any(x in dict(key.settings + key.shown) for key in found)
+    if networks or against_setting:
         found = reading.results(states := RESULTS)._differing_in(named)
     elif unfinished := len(reading.used(UNFINISHED)):
         warnings.warn(f"{unfinished} of {len(found)} runs are unfinished; the figure shows them so far", stacklevel=1)
@@ -68,6 +70,13 @@ def plotted(
     drawing = drawn(parts, *size, _labels(labels, [text for one in parts for text in one.texts]))
     with told_as("out", out):
         save(drawing, out)
+    if (bands := max(sum(bool(curve.lo) for curve in one.series) for one in parts)) > MOST_BANDS and not parts[0].named:
+        swept = [",".join(names) for names in swept_settings(arms_of(found)) if x not in names]
+        split = zip(("hue", "col", "row"), [*swept[:2], ",".join(swept[2:])], strict=False)
+        remedy = (" ".join(f"--{option} {names}" for option, names in split if names) + ", or ") * (len(swept) > 1)
+        warnings.warn(f"{bands} bands share one panel; try {remedy}--band none", stacklevel=1)
+    if not against_setting and (hint := few_points(parts)):
+        warnings.warn(hint, stacklevel=1)
     return {"runs": len(found), "y": [*shown], "x": x, "figure": str(out)}
 
 
@@ -142,6 +151,12 @@ def _in_python(options: Mapping[str, Any]) -> dict[str, Any]:
     for name, given in options.items():
         if given in ("none", ["none"]) and name in NONE:
             found[name] = NONE[name]
+        elif given is not None and name in ("xlim", "ylim"):
+            try:
+                low, high = (float(end) if end.strip() else None for end in given.strip("[]()").split(","))
+            except ValueError:
+                refuse(f"--{name}", f"got {given}; expected LOW,HIGH with a comma, such as --{name} 0.5,1")
+            found[name] = low, high
         elif given is not None:
             found[name] = _settings(given) if name in OF_SETTINGS else given
     return found

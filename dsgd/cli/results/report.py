@@ -18,7 +18,7 @@ from dsgd.config.program_parts import program_parts
 from dsgd.config.spelling import words
 from dsgd.storage.run_folder import refuse_occupied
 from dsgd.storage.run_record import Record, is_running, read_record
-from dsgd.study.analysis.loading import UNFINISHED, Reading, all_comparable, count_states
+from dsgd.study.analysis.loading import UNFINISHED, Reading, count_states
 from dsgd.study.run_store import RESULTS, holds_runs, is_sweep
 from dsgd.training.provenance.plugins import named
 from dsgd.training.settings.named_topology import read_topology
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from dsgd.reports.figures import Figure
     from dsgd.reports.pages import Table
     from dsgd.reports.run import RunReport
+    from dsgd.study.analysis.results import Results
 
 PAGE = "report.html"
 SECONDS_BETWEEN_PAGES = 5
@@ -237,8 +238,8 @@ def _sleep_while_running(folder: Path) -> None:
 
 def _of_sweep(folder: Path, outputs: Outputs, page: Path, watch: bool, network: str | None) -> dict[str, Any]:
     """Write the page of a sweep; with `watch` again and again, until no process trains its runs."""
-    from dsgd.reports.comparison import comparison, render_sweep
-    from dsgd.reports.pages import Table
+    from dsgd.cli.results.sweep_page import overview
+    from dsgd.reports.comparison import render_sweep
 
     if watch:
         say(f"watching {folder} until the sweep ends; the page: {page}")
@@ -246,13 +247,11 @@ def _of_sweep(folder: Path, outputs: Outputs, page: Path, watch: bool, network: 
     try:
         while True:
             running, reading = is_running(folder), Reading([folder])
-            runs = reading.used(RESULTS if network else (*RESULTS, *UNFINISHED))
-            records = all_comparable([record_of(r.path, network) if network else reading.records[r.path] for r in runs])
-            found = comparison(records, [*map(network_in, records)]) if records else None
-            rows = [(run.entry.label, run.state, run.replaced or run.contents.reason) for run in reading.runs]
-            states = Table("Runs", ("run", "state", "reason"), rows, names=True)
-            headline = [f"Runs: {count_states(reading.runs) or 'none'}.", *reading.warnings]
-            render = partial(render_sweep, folder.resolve().name, headline, states, found)
+            finished = finished_runs(reading, network)
+            # An unfinished run has no record of its traffic, which a network needs.
+            started = finished if network or not reading.used(UNFINISHED) else reading.results((*RESULTS, *UNFINISHED))
+            found, headline = overview(reading, finished, started), f"Runs: {count_states(reading.runs) or 'none'}."
+            render = partial(render_sweep, folder.resolve().name, headline, found)
             if not (watch and running):
                 break
             write_page(render(SECONDS_BETWEEN_PAGES), page)
@@ -260,10 +259,16 @@ def _of_sweep(folder: Path, outputs: Outputs, page: Path, watch: bool, network: 
     finally:  # also after Ctrl-C, the last page must not reload
         if render:
             write_page(render(0), page)
-    say(*map(one_line, headline))
-    figures = [figure for _, some in found.figures for figure in some] if found else []
+    say(*map(one_line, [headline, *reading.warnings]))
     written = {"sweep_dir": str(folder), "report": str(page)}
-    return written | export(figures, [states, *(found.tables if found else ())], outputs, page)
+    return written | export([*found.figures, *found.costs], [*found.exported, found.runs], outputs, page)
+
+
+def finished_runs(reading: Reading, network: str | None) -> Results:
+    """Return the runs that need no more training, on the network if one is given."""
+    found = reading.results(RESULTS)
+    with naming_network():
+        return found.on(network) if network else found
 
 
 def _of_study(folder: Path, outputs: Outputs, command: str) -> dict[str, Any]:

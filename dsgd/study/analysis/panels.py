@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import warnings
 from dataclasses import dataclass, replace
+from itertools import product
 from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +13,7 @@ from dsgd.errors import InputError, bad_value
 from dsgd.quantities import number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, summarised
 from dsgd.reports.measurements import is_wide
-from dsgd.reports.paper import DASHES, Panel, Scheme
+from dsgd.reports.paper import DASHES, Limits, Panel, Scheme
 from dsgd.reports.part_names import NETWORK
 from dsgd.reports.plots import Series
 from dsgd.reports.seconds import Points, at_common_seconds, end_far_apart, seconds_label
@@ -27,6 +29,10 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.keys import Key
 
 MOST_TICKS = 6  # with more values of a setting the axis has ticks of its own
+MOST_BANDS = 5  # more blend into grey
+MOST_ACROSS = 4  # more panels of `col` continue in the next row
+FEW_POINTS = 5
+COMPARED = ("graph", "topology", "algorithm", "gradient", "compressor")  # the settings that papers give colours to
 
 
 @dataclass(frozen=True)
@@ -39,55 +45,111 @@ class Look:
     percent: bool | Sequence[str] = False
     log: str | None = None
     over: str | Sequence[str] = ()
+    col: Names = ()
+    row: Names = ()
+    xlim: Limits | None = None
+    ylim: Limits | None = None
 
     def __post_init__(self) -> None:
         check_spread("band", self.band)
         if self.log not in (None, "", "x", "y", "xy"):
             raise bad_value("log", self.log, "x, y, xy or none")
 
+    @property
+    def settings(self) -> dict[str, Names]:
+        """Return the options that name settings."""
+        return {"hue": self.hue, "style": self.style, "over": self.over, "col": self.col, "row": self.row}
+
+
+def swept_settings(arms: Arms) -> list[list[str]]:
+    """Return the settings that vary beside the seed, first the one that suits colours best.
+
+    Nested settings stay together, such as a partition and its alpha; the last of them decides the others.
+    """
+    swept: list[list[str]] = []
+    for name in arms.splitting([], [SEED, "state"]):
+        outer = next((names for names in swept if arms.decide([name], names[-1])), [])
+        swept = [*(names for names in swept if names is not outer), [*outer, name]]
+    return sorted(swept, key=lambda names: (names[0] not in COMPARED, names[0] == NETWORK, -len(arms.groups(names))))
+
+
+def few_points(parts: Sequence[Panel]) -> str:
+    """Return the remedy if the runs were evaluated too rarely for curves; otherwise an empty text."""
+    most = max((len(curve.x) for part in parts for curve in part.series), default=0)
+    text = f"the curves have only {most} point{'s' * (most > 1)}; for more, train with a smaller measure_every"
+    return text * (0 < most < FEW_POINTS)
+
 
 def panels(
     results: Mapping[Key, History], columns: Sequence[str], x: str, look: Look, networks: Networks = dict
 ) -> list[Panel]:
-    """Return a panel for each column; without columns one for the main column.
+    """Return a panel for each column, by default the main one, and for each value of `look.col` and `look.row`.
 
-    Over seconds there is one for each of the runs' `networks` too, unless colours or dashes tell these apart.
+    Over seconds there is one for each of the runs' `networks` too, unless an option tells these apart.
     """
     shown = columns or [main_column(results.values())]
-    if not over_seconds(results, x):
-        return [panel(results, name, x, look) for name in shown]
-    arms = arms_of(results, hue=look.hue, style=look.style, over=look.over)
-    names = arms.networks(networks)
+    arms, col, row = arms_of(results, **look.settings), listed(look.col), listed(look.row)
+    timed = over_seconds(results, x)
+    names = arms.networks(networks) if timed else [""] * len(arms.keys)
+    # These settings change with the network. No legend has them, so they stand above the panel.
     telling = [name for name in arms.names if len(arms.groups([name])) > 1 and _is_of_network(arms, name, names)]
-    if len({*names} - {""}) < 2 or {*telling} & {*listed(look.hue), *listed(look.style), *listed(look.over)}:
-        label = seconds_label([*filter(None, names)])
-        return [replace(panel(results, name, x, look), xlabel=label) for name in shown]
-    return [one for column in shown for one in _by_network(results, column, x, look, arms, names, telling)]
-
-
-def _by_network(
-    results: Mapping[Key, History],
-    column: str,
-    x: str,
-    look: Look,
-    arms: Arms,
-    networks: Sequence[str],
-    telling: Sequence[str],
-) -> list[Panel]:
-    """Return a column's panel for each network, with one y-axis. The settings `telling` change with the network."""
-    runs = {name: [run for run, own in enumerate(networks) if own == name] for name in networks if name}
-    drawn = {name: panel(results, column, x, look, some, telling) for name, some in runs.items()}
-    wide = any("y" in one.logarithmic for one in drawn.values())
-    units = max((one.units for one in drawn.values()), key=lambda pair: pair[1].size)
-    # No legend has these settings, so they stand above the panel.
+    asked = {name for option in look.settings.values() for name in listed(option)}
+    split: list[str | None] = [*dict.fromkeys(filter(None, names))]
+    if len(split) < 2 or asked & {*telling}:
+        split, telling = [None], []
     said = [name for name in telling if name.partition(".")[0] != NETWORK and name not in arms.following]
+
+    lines, across = arms.ordered(row), [(values, network) for values in arms.ordered(col) for network in split]
+    wrap = len(across) if row or not col else math.ceil(len(across) / math.ceil(len(across) / MOST_ACROSS))
+    height, groups = len(lines) * math.ceil(len(across) / wrap), arms.groups([*row, *col])
+    found: list[Panel] = []
+    for number, column in enumerate(shown):
+        parts = []
+        for cell, (line, (values, network)) in enumerate(product(lines, across)):
+            if not (runs := [run for run in groups.get((*line, *values), ()) if network in (None, names[run])]):
+                continue
+            one = panel(results, column, x, look, runs, [*row, *col, *telling])
+            title = ", ".join(
+                filter(None, (named_value(k, arms.settings[runs[0]].get(k)) for k in (*row, *col, *said)))
+            )
+            title = title or ", ".join(f"{name} = {unset(name)}" for name in (*row, *col))
+            xlabel = seconds_label([names[run] for run in runs if names[run]]) if timed else one.xlabel
+            # Several metrics stand side by side, unless `col` takes that direction.
+            down, right = divmod(cell, wrap)
+            place = (down + number * height, right) if col else (down, right + number * wrap)
+            parts.append(replace(one, xlabel=xlabel, title=title * (title != network), place=place))
+        found += _with_common_axes(parts, column, "y" if timed else "xy") if len(parts) > 1 else parts
+    limits = _checked_limits("x", look.xlim, found), _checked_limits("y", look.ylim, found)
+    return [replace(one, limits=limits) for one in found]
+
+
+def _with_common_axes(parts: Sequence[Panel], group: str, axes: str) -> list[Panel]:
+    """Return the panels as one group with the same units. Each of these `axes` is logarithmic in all or in none."""
+    x, y = (max((one.units[axis] for one in parts), key=lambda unit: unit.size) for axis in (0, 1))
+    wide = {axis for one in parts for axis in one.logarithmic if axis in axes}
     found = []
-    for name, one in drawn.items():
-        log = "x" * ("x" in one.logarithmic) + "y" * wide
-        title = ", ".join(filter(None, map(named_value, said, arms.values(runs[name][0], said))))
-        shared = replace(one, series=[_positive(curve, log) for curve in one.series], logarithmic=log, units=units)
-        found.append(replace(shared, xlabel=seconds_label([name]), title=title * (title != name), group=column))
+    for one in parts:
+        log = "".join(sorted({*wide, *one.logarithmic}))
+        series = [_positive(curve, log) for curve in one.series]
+        found.append(replace(one, series=series, logarithmic=log, units=(x, y), group=group))
     return found
+
+
+def _checked_limits(axis: str, limits: Limits | None, parts: Sequence[Panel]) -> Limits | None:
+    """Return the limits of an axis. Raise KnobError if they are malformed or would leave the figure empty."""
+    if limits is None:
+        return None
+    option = f"{axis}lim"
+    ends = [end for end in limits if end is not None] if isinstance(limits, tuple | list) and len(limits) == 2 else []
+    if not ends or any(number_in(end) is None for end in ends) or ends != sorted({*ends}):
+        raise bad_value(option, limits, "a lower and a higher number, of which one may be missing")
+    if ends[0] <= 0 and any(axis in one.logarithmic for one in parts):
+        raise bad_value(option, limits, "positive limits on a logarithmic axis; or choose the axes with log")
+    low, high = limits
+    values = [at for one in parts for c in one.series for at in (c.x if axis == "x" else c.y) if at is not None]
+    if values and ((low is not None and low > max(values)) or (high is not None and high < min(values))):
+        raise bad_value(option, limits, f"limits that show some of the values, {min(values):.4g} to {max(values):.4g}")
+    return low, high
 
 
 def over_seconds(results: Mapping[Key, History], x: str) -> bool:
@@ -118,7 +180,7 @@ def panel(
     """
     look = look or Look()
     own = {name for key in results for name, _ in key.shown + key.settings}
-    arms = arms_of(results, hue=look.hue, style=look.style, over=look.over, x=[x] * (x in own))
+    arms = arms_of(results, **look.settings, x=[x] * (x in own))
     percent = look.percent if isinstance(look.percent, bool) else listed(look.percent)
     y = outcome(arms.histories, column, percent)
     hidden = set(arms.following) - {name for key in results for name, _ in key.settings}
@@ -142,7 +204,12 @@ def panel(
         raise bad_value("log", log, f"y or none, since the values of {x} are names")
     series = [_positive(one, log) for one in series]
     units = _unit(along, [at for one in series for at in one.x]), _unit(y, [at for one in series for at in one.y])
-    short = [f"{name} {count}".strip() for name, count in counts.items() if count and scheme]
+    where = [named_value(k, arms.settings[min(only or [0])].get(k)) for k in (*listed(look.row), *listed(look.col))]
+    short = [
+        f"{', '.join(filter(None, [*where, name]))} {count}".strip()
+        for name, count in counts.items()
+        if count and scheme
+    ]
     return Panel(in_print(along.column if along else x), y.name, series, log, ticks, units, scheme, short)
 
 
@@ -150,12 +217,15 @@ def _curves(arms: Arms, look: Look, x: str, hidden: set[str]) -> tuple[dict[str,
     """Return the runs of each curve by its name, and the meaning of colours and dashes if the user gave them one."""
     hue, style, along = listed(look.hue), listed(look.style), [x] * bool(x)
     over = [name for name in (SEED, *listed(look.over)) if name not in (*hue, *style, x)]
-    further = arms.splitting([*hue, *style, *along], over)
+    facets = [*listed(look.col), *listed(look.row)]
+    further = arms.splitting([*hue, *style, *along, *facets], over)
+    if facets and not hue and not style:  # labels that count diverged runs would differ between the panels
+        hue, further = further, []
 
     def name_of(names: Sequence[str], values: Sequence[Any]) -> str:
         return ", ".join(filter(None, map(named_value, names, values)))
 
-    if not hue and not style:
+    if not hue and not style and not facets:
         # A setting that changes along a curve, as a tuned rate does with n, neither names nor splits it.
         said = [name for name in arms.names if name not in (*over, x, *hidden) and arms.decide(further, name)]
         names = [name for name in arms.names if name in said or name in further]

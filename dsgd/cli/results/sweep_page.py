@@ -1,0 +1,143 @@
+"""The page of a sweep: choose its table of means and its figures, which the code of `table` and `plot` then makes."""
+
+from __future__ import annotations
+
+import csv
+import io
+import math
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from dsgd.cli import output
+from dsgd.cli.results.next_commands import argument
+from dsgd.diagnosis import count_symptoms, diagnose
+from dsgd.quantities import BESIDE_METRICS, MAIN_COLUMNS, SWEEP_COLUMNS, number_in
+from dsgd.reports.comparison import Overview
+from dsgd.reports.measurements import axis_of
+from dsgd.reports.pages import Table
+from dsgd.reports.paper import draw_for_page
+from dsgd.reports.plots import MOST_NAMED
+from dsgd.reports.seconds import BYTES, end_far_apart
+from dsgd.study.analysis.arms import arms_of, value_text
+from dsgd.study.analysis.outcomes import diverged, in_print, outcome
+from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, swept_settings
+from dsgd.targets import SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from dsgd.reports.figures import Figure
+    from dsgd.reports.paper_table import PaperTable
+    from dsgd.study.analysis.loading import Reading
+    from dsgd.study.analysis.results import Results
+
+MOST_PANELS = 8  # of one metric
+MOST_EVALUATIONS = 10  # of a single run, after the first
+
+
+def metrics_of(results: Results) -> list[str]:
+    """Return the columns to show, the main one first.
+
+    The averaged model is often equally good on all topologies. The worst replica and the consensus distance differ.
+    """
+    measured = {name: 0 for rows in results.values() for row in rows for name in row if number_in(row[name])}
+    main = [name for name in MAIN_COLUMNS if name in measured][:1]
+    worst = [name for kind in ("accuracy", "loss") if (name := f"test_{kind}_replicas_worst") in measured][:1]
+    known = [*main, "own_test_accuracy_replicas_mean", *worst, "consensus_distance", *SWEEP_COLUMNS]
+    metrics = [name for name in measured if name not in (*BESIDE_METRICS, "epoch", "lr", BYTES, SECONDS)]
+    shown = [name for name in dict.fromkeys(known) if name in metrics] or metrics[:3]
+    return shown + [name for name in (BYTES, SECONDS) if name in measured]
+
+
+def table_of_means(finished: Results) -> PaperTable | None:
+    """Return the final values, with the curves of one panel in adjacent rows; None if no run has any."""
+    if not (metrics := metrics_of(finished)):
+        return None
+    swept = swept_settings(arms_of(finished))
+    rows = [name for names in reversed(swept) for name in names]
+    ranked = swept and outcome(finished.values(), metrics[0]).quantity.better
+    return finished.tabulate(*metrics, rows=rows, percent=True, bold=swept[0][-1] if ranked else False, flag=True)
+
+
+def overview(reading: Reading, finished: Results, started: Results) -> Overview:
+    """Return the contents of the page. The table has the `finished` runs; the figures have all `started` ones."""
+    metrics = metrics_of(started)
+    found = _single_runs(reading, started, metrics)
+    if means := table_of_means(finished):
+        caption = " ".join(means._notes("Bold")).replace("95 % intervals", "95 % confidence intervals")
+        found.means = Table("Final values", means.columns, means.rows, caption, names=True)
+        found.best = {(i, j) for i, row in enumerate(means.entries) for j, cell in enumerate(row) if cell.best}
+        heads, *rows = csv.reader(io.StringIO(means.csv()))
+        found.exported = [Table("Final values", heads, rows)]
+    curves = [name for name in metrics if name not in (BYTES, SECONDS)][:3]
+    if not curves or all(map(diverged, started.values())):
+        return found
+    look, caption = _choose_look(started, curves[0])
+
+    def figure(title: str, columns: Sequence[str], x: str) -> Figure:
+        parts = panels(started, columns, x, look, started.networks)
+        series = [curve for part in parts for curve in part.series]
+        if x == BYTES and end_far_apart(series):
+            parts = panels(started, columns, x, replace(look, log="x" + parts[0].logarithmic))
+        bands = "Means over seeds, with 95 % confidence intervals. " * any(curve.lo for curve in series)
+        hint = "" if found.figures else few_points(parts)
+        return draw_for_page(parts, title, bands + caption + f"{hint.capitalize()}." * bool(hint))
+
+    x = axis_of(reading.records[path].config for path, _ in started._recorded.values())
+    # A run by epochs evaluates some metrics only at its end.
+    curves[1:] = [name for name in curves[1:] if any(sum(name in row for row in h) > 1 for h in started.values())]
+    for some in [[name] for name in curves] if look.row else [curves]:
+        found.figures.append(figure(in_print(some[0]).capitalize() if look.row else "Training curves", some, x))
+    for word, cost in (("bytes", BYTES), ("seconds", SECONDS)):
+        if cost in metrics:
+            found.costs.append(figure(f"{in_print(curves[0]).capitalize()} over {word}", curves[:1], cost))
+    return found
+
+
+def _choose_look(results: Results, metric: str) -> tuple[Look, str]:
+    """Give the swept settings to colours, columns and rows. Also return a sentence on the values that do not fit."""
+    arms, final = arms_of(results), outcome(results.values(), metric)
+    scores = [-math.inf if (y := final.of(rows)) is None else y * final.quantity.better for rows in arms.histories]
+    runs = sorted(range(len(scores)), key=lambda run: -scores[run])
+    options: list[dict[str, Any]] = [{}, {}, {}]
+    room, colours, limited = MOST_PANELS, 1, []
+    for place, names in enumerate(swept_settings(arms)):
+        # The last name decides the others. If it has too many values, those of the best runs stay.
+        name, option = names[-1], options[min(place, 2)]
+        values = [*dict.fromkeys(arms.settings[run].get(name) for run in runs)]
+        kept = [value for value in arms.orders[name] if value in values[: room if place else MOST_NAMED]]
+        runs = [run for run in runs if arms.settings[run].get(name) in kept]
+        option |= dict.fromkeys(names)
+        if len(kept) < len(values):
+            option[name] = kept
+            limited.append(f"{name} = {', '.join(map(value_text, kept))}")
+        room, colours = (room // len(kept), colours) if place else (room, len(kept))
+    caption = f"Only {'; '.join(limited)}, as in the best runs; dsgd plot draws the others. " * bool(limited)
+    band = "ci" if colours <= MOST_BANDS else None
+    return Look(options[0], band=band, percent=True, col=options[1], row=options[2]), caption
+
+
+def _single_runs(reading: Reading, started: Results, metrics: Sequence[str]) -> Overview:
+    """Return a row and a text for each run in any state, and the warnings about the runs."""
+    keys = {path: key for key, (path, _) in started._recorded.items()}
+    finals = [outcome(started.values(), name) for name in metrics]
+    rows, details, symptoms = [], [], []
+    for run in reading.runs:
+        key, reason = keys.get(run.path), run.replaced or run.contents.reason
+        history = run.contents.rows if key is None else started[key]
+        own = [] if key is None else diagnose(history, reading.records[run.path].config)
+        symptoms += [own] * (key is not None)
+        shown = [f"{k}={value_text(v)}" for k, v in (key.shown if key else ()) if v is not None and k != "state"]
+        # The label of an earlier command, or of a list of runs, may lack settings that tell the runs apart.
+        label = " ".join(shown) or run.entry.label
+        rows.append([label, run.state, *(one.of(history) for one in finals), ", ".join(one.name for one in own)])
+        every = max(1, math.ceil((len(history) - 1) / MOST_EVALUATIONS))
+        lines = [[output.cell(row.get(k)) for k in ("step", *metrics)] for row in (*history[:-1:every], *history[-1:])]
+        text = [output.columns([["step", *map(in_print, metrics)], *lines]), f"dsgd report {argument(run.path)}"]
+        details.append((". ".join(filter(None, [run.state, reason, *map(str, own)])), text * bool(history)))
+    caption = "Click a run for its evaluations, and for the command that writes its full report."
+    table = Table("Runs", ["run", "state", *map(in_print, metrics), "warning"], rows, caption, names=True)
+    lost = [run for run in reading.runs if run.state in ("diverged", "failed", "damaged", "unsupported")]
+    first = {run.state: f"{run.state}, such as {run.entry.label}: {run.contents.reason}" for run in reversed(lost)}
+    ended = [f"{sum(run.state == state for run in lost)} of {len(rows)} runs {text}" for state, text in first.items()]
+    return Overview(table, details, [*reading.warnings, *ended, *count_symptoms(symptoms)])

@@ -176,8 +176,15 @@ def drawn(
         for place, panel in zip(places, panels, strict=True):
             _fill(drawing.add_subplot(grid[place]), panel, labels, styles)
         _join_groups(drawing.axes, panels)
-        for axes, panel in zip(drawing.axes, panels, strict=True):
+        at = dict(zip(places, panels, strict=True))
+        for axes, ((row, column), panel) in zip(drawing.axes, at.items(), strict=True):
+            # A column of panels needs its title only at the top, and its x-label only at the bottom.
+            if (above := at.get((row - 1, column))) and above.title == panel.title:
+                axes.set_title("")
+            if (below := at.get((row + 1, column))) and below.xlabel == panel.xlabel:
+                axes.set_xlabel("")
             axes.set(**{name: ends for name, ends in zip(("xlim", "ylim"), panel.limits, strict=True) if ends})
+        drawing.align_ylabels()
         lines = 0
         if scheme:
             lines = _add_legends(drawing, scheme, labels, panels[0].named)
@@ -212,7 +219,8 @@ def _wrap_labels(every: Sequence[Axes], across: int, upright: int) -> None:
     """Break the labels of the axes into lines, given the letters that fit along each."""
     for axes in every:
         axes.set_xlabel(fill(axes.get_xlabel(), max(across, 24), break_long_words=False))
-        axes.set_title(fill(axes.get_title("left").replace(" = ", "\0"), max(across, 24)).replace("\0", " = "))
+        # A title breaks only between its settings.
+        axes.set_title("\n".join(re.findall(rf"(.{{1,{max(across, 1)}}}|.+?)(?:, |$)", axes.get_title("left"), re.S)))
         axes.set_ylabel(fill(axes.get_ylabel(), max(upright, 10), break_long_words=False))
 
 
@@ -231,6 +239,7 @@ def _join_groups(every: Sequence[Axes], panels: Sequence[Panel]) -> None:
                 axes.tick_params(which="both", labelleft=False)
         for axes in rows.keys() - filled:
             axes.set_xlim(filled[0].get_xlim())
+            axes.text(0.5, 0.5, "no values", ha="center", transform=axes.transAxes)
         first.set_ylim(min(limits), max(limits))
 
 
@@ -308,7 +317,8 @@ def _fill(axes: Axes, panel: Panel, labels: Mapping[str, str], styles: Mapping[s
         if sum(y is not None for y in one.y) == 1:  # its band would have no width
             axes.errorbar(one.x, floats(one.y), yerr=bars(one), capsize=2, color=style["color"], linestyle="")
         elif one.lo is not None and one.hi is not None:
-            axes.fill_between(one.x, floats(one.lo), floats(one.hi), color=style["color"], alpha=0.15, linewidth=0)
+            alpha = 0.1 if panel.group and panel.scheme else 0.15
+            axes.fill_between(one.x, floats(one.lo), floats(one.hi), color=style["color"], alpha=alpha, linewidth=0)
     if "x" not in panel.logarithmic:
         axes.locator_params(axis="x", nbins=6, steps=(1, 2, 5, 10))
     if "y" in panel.logarithmic:

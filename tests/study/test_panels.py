@@ -6,10 +6,11 @@ import numpy as np
 import pytest
 
 from dsgd.errors import InputError
+from dsgd.reports.paper import drawn
 from dsgd.reports.paper_table import escaped
 from dsgd.statistics import t_interval
 from dsgd.study import Key, Results
-from dsgd.study.analysis.panels import Look, panel
+from dsgd.study.analysis.panels import Look, panel, panels
 
 
 def history(graph, n, seed):
@@ -165,3 +166,36 @@ def test_a_curve_whose_runs_all_diverged_is_named():
     found = Results({Key(lr=1): [{"step": 5, "loss": 2.0}], Key(lr=9): [{"step": 3, "diverged": 1.0}]})
     assert [one.label for one in panel(found, "loss").series] == ["lr = 1", "lr = 9 (diverged)"]
     assert found.plot("loss", hue="lr").get_suptitle() == "Runs that count: lr = 9 (diverged)"
+
+
+def test_col_and_row_give_each_value_a_panel(found):
+    parts = panels(found, ["loss"], "step", Look(col="topology.n", row={"topology": ["star", "ring"]}))
+    assert {one.place: (one.title, *(curve.y[-1] for curve in one.series)) for one in parts} == {
+        (0, 0): ("star, n = 4", 5),
+        (0, 1): ("star, n = 8", 9),
+        (1, 0): ("ring, n = 4", 15),
+        (1, 1): ("ring, n = 8", 19),
+    }
+    assert [one.series[0].y for one in panels(found, ["loss"], "topology", Look(col="n"))] == [[15, 5], [19, 9]]
+
+
+def test_panels_share_colours_legend_and_limits_although_runs_are_missing(found):
+    runs = {key: rows for key, rows in found.items() if not key.fits({"graph": "ring", "n": 8})}
+    runs[Key(graph="star", n=8, seed=0)] = [{"step": 3, "diverged": 1.0}]
+    drawing = drawn(panels(runs, ["loss"], "step", Look(col="n", xlim=(5, 15), ylim=(2, None))))
+    (left, right), (legend,) = drawing.axes, drawing.legends
+    assert [text.get_text() for text in legend.get_texts()] == ["ring", "star"]
+    assert right.lines[0].get_color() == left.lines[1].get_color() != left.lines[0].get_color()
+    assert (right.get_xlim(), right.get_ylim()) == ((5, 15), (2, left.get_ylim()[1]))
+    assert "n = 8, star (2 of 3)" in drawing.get_suptitle()
+
+
+def test_a_rate_tuned_for_each_panel_splits_no_curve(found):
+    runs = {key.followed_by({"lr": key["n"] / 10}): rows for key, rows in found.items()}
+    assert panels(runs, ["loss"], "step", Look(col="n"))[0].scheme.titles == ("graph", "")
+
+
+@pytest.mark.parametrize("limits", [(2, 1), (1, 1), 5, ("a", 2), (1, float("nan")), (50, 100), (0, 10)])
+def test_limits_that_show_nothing_are_refused(found, limits):
+    with pytest.raises(InputError, match=r"^ylim"):
+        panels(found, ["loss"], "step", Look(ylim=limits, log="y"))

@@ -44,7 +44,7 @@ def plotted(
     """
     from dsgd.reports.paper import ENDINGS, check_ending, drawn, save
     from dsgd.study.analysis.arms import arms_of
-    from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, swept_settings
+    from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, setting_on_x, swept_settings
 
     with _naming("--out"):
         check_ending(out, ENDINGS)
@@ -56,7 +56,7 @@ def plotted(
     named = [x, *(name for option in OF_SETTINGS for name in look.get(option, ()))]
     found = reading.results(states := (*RESULTS, *UNFINISHED))._differing_in(named)
     # An unfinished run has no final value to plot against a setting, and no record of its traffic for a network.
-    against_setting = any(x in dict(key.settings + key.shown) for key in found)
+    against_setting = setting_on_x(found, x)
     if networks or against_setting:
         found = reading.results(states := RESULTS)._differing_in(named)
     elif unfinished := len(reading.used(UNFINISHED)):
@@ -71,7 +71,7 @@ def plotted(
     with told_as("out", out):
         save(drawing, out)
     if (bands := max(sum(bool(curve.lo) for curve in one.series) for one in parts)) > MOST_BANDS and not parts[0].named:
-        swept = [",".join(names) for names in swept_settings(arms_of(found)) if x not in names]
+        swept = [",".join(names) for names in swept_settings(arms_of(found)) if against_setting not in names]
         split = zip(("hue", "col", "row"), [*swept[:2], ",".join(swept[2:])], strict=False)
         remedy = (" ".join(f"--{option} {names}" for option, names in split if names) + ", or ") * (len(swept) > 1)
         warnings.warn(f"{bands} bands share one panel; try {remedy}--band none", stacklevel=1)

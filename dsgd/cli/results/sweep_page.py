@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.loading import Reading
     from dsgd.study.analysis.results import Results
 
-MOST_PANELS = 8  # of one metric
+MOST_PANELS = 12  # of one metric
 MOST_EVALUATIONS = 10  # of a single run, after the first
 
 
@@ -41,7 +41,7 @@ def metrics_of(results: Results) -> list[str]:
     The averaged model is often equally good on all topologies. The worst replica and the consensus distance differ.
     """
     measured = {name: 0 for rows in results.values() for row in rows for name in row if number_in(row[name])}
-    main = [name for name in MAIN_COLUMNS if name in measured][:1]
+    main = [name for name in ("perplexity_mean_model", *MAIN_COLUMNS) if name in measured][:1]
     worst = [name for kind in ("accuracy", "loss") if (name := f"test_{kind}_replicas_worst") in measured][:1]
     known = [*main, "own_test_accuracy_replicas_mean", *worst, "consensus_distance", *SWEEP_COLUMNS]
     metrics = [name for name in measured if name not in (*BESIDE_METRICS, "epoch", "lr", BYTES, SECONDS)]
@@ -64,7 +64,8 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
     metrics = metrics_of(started)
     found = _single_runs(reading, started, metrics)
     if means := table_of_means(finished):
-        caption = " ".join(means._notes("Bold")).replace("95 % intervals", "95 % confidence intervals")
+        caption = " ".join(means._notes("Bold")).replace("95 % interval", "95 % confidence interval")
+        caption = f"{len(means.rows)} rows. " * (len(means.rows) > 10) + caption  # a long table scrolls
         found.means = Table("Final values", means.columns, means.rows, caption, names=True)
         found.best = {(i, j) for i, row in enumerate(means.entries) for j, cell in enumerate(row) if cell.best}
         heads, *rows = csv.reader(io.StringIO(means.csv()))
@@ -73,6 +74,8 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
     if not curves or all(map(diverged, started.values())):
         return found
     look, caption = _choose_look(started, curves[0])
+    shown = arms_of(started, **look.settings).histories
+    caption += "Unfinished runs are drawn so far, apart from finished ones. " * (len(started) > len(finished))
 
     def figure(title: str, columns: Sequence[str], x: str) -> Figure:
         parts = panels(started, columns, x, look, started.networks)
@@ -81,15 +84,16 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
             parts = panels(started, columns, x, replace(look, log="x" + parts[0].logarithmic))
         bands = "Means over seeds, with 95 % confidence intervals. " * any(curve.lo for curve in series)
         hint = "" if found.figures else few_points(parts)
+        hint += "for simulated time, add --network wan" * (x == BYTES and SECONDS not in metrics)
         return draw_for_page(parts, title, bands + caption + f"{hint.capitalize()}." * bool(hint))
 
     x = axis_of(reading.records[path].config for path, _ in started._recorded.values())
     # A run by epochs evaluates some metrics only at its end.
-    curves[1:] = [name for name in curves[1:] if any(sum(name in row for row in h) > 1 for h in started.values())]
+    curves[1:] = [name for name in curves[1:] if any(sum(name in row for row in h) > 1 for h in shown)]
     for some in [[name] for name in curves] if look.row else [curves]:
         found.figures.append(figure(in_print(some[0]).capitalize() if look.row else "Training curves", some, x))
     for word, cost in (("bytes", BYTES), ("seconds", SECONDS)):
-        if cost in metrics:
+        if any(row.get(cost) for history in shown for row in history):
             found.costs.append(figure(f"{in_print(curves[0]).capitalize()} over {word}", curves[:1], cost))
     return found
 
@@ -124,12 +128,13 @@ def _single_runs(reading: Reading, started: Results, metrics: Sequence[str]) -> 
     rows, details, symptoms = [], [], []
     for run in reading.runs:
         key, reason = keys.get(run.path), run.replaced or run.contents.reason
-        history = run.contents.rows if key is None else started[key]
+        # The seconds of a run that does not count may be those of another network.
+        history = [row | {SECONDS: None} for row in run.contents.rows] if key is None else started[key]
         own = [] if key is None else diagnose(history, reading.records[run.path].config)
         symptoms += [own] * (key is not None)
         shown = [f"{k}={value_text(v)}" for k, v in (key.shown if key else ()) if v is not None and k != "state"]
         # The label of an earlier command, or of a list of runs, may lack settings that tell the runs apart.
-        label = " ".join(shown) or run.entry.label
+        label = " ".join(shown) if key and shown and "folder" not in dict(key.shown) else run.entry.label
         rows.append([label, run.state, *(one.of(history) for one in finals), ", ".join(one.name for one in own)])
         every = max(1, math.ceil((len(history) - 1) / MOST_EVALUATIONS))
         lines = [[output.cell(row.get(k)) for k in ("step", *metrics)] for row in (*history[:-1:every], *history[-1:])]

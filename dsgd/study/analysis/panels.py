@@ -18,7 +18,19 @@ from dsgd.reports.part_names import NETWORK
 from dsgd.reports.plots import Series
 from dsgd.reports.seconds import Points, at_common_seconds, end_far_apart, seconds_label
 from dsgd.reports.settings import as_typed
-from dsgd.study.analysis.arms import SEED, Arms, Names, Networks, arms_of, listed, named_value, unset, value_text
+from dsgd.study.analysis.arms import (
+    SEED,
+    Arms,
+    Names,
+    Networks,
+    arms_of,
+    listed,
+    named_value,
+    resolve_options,
+    unset,
+    value_text,
+)
+from dsgd.study.analysis.keys import setting_name
 from dsgd.study.analysis.outcomes import Outcome, check_columns, column_of, diverged, in_print, main_column, outcome
 from dsgd.targets import SECONDS
 
@@ -88,7 +100,9 @@ def panels(
     Over seconds there is one for each of the runs' `networks` too, unless an option tells these apart.
     """
     shown = columns or [main_column(results.values())]
-    arms, col, row = arms_of(results, **look.settings), listed(look.col), listed(look.row)
+    look, along = resolve_options(results, look, *look.settings), setting_on_x(results, x)
+    x, col, row = along or x, listed(look.col), listed(look.row)
+    arms = arms_of(results, **look.settings, x=[x] * bool(along))
     timed = over_seconds(results, x)
     names = arms.networks(networks) if timed else [""] * len(arms.keys)
     # These settings change with the network. No legend has them, so they stand above the panel.
@@ -109,9 +123,8 @@ def panels(
             if not (runs := [run for run in groups.get((*line, *values), ()) if network in (None, names[run])]):
                 continue
             one = panel(results, column, x, look, runs, [*row, *col, *telling])
-            title = ", ".join(
-                filter(None, (named_value(k, arms.settings[runs[0]].get(k)) for k in (*row, *col, *said)))
-            )
+            named = [*row, *col, *said]
+            title = ", ".join(filter(None, map(named_value, named, arms.values(runs[0], named))))
             title = title or ", ".join(f"{name} = {unset(name)}" for name in (*row, *col))
             xlabel = seconds_label([names[run] for run in runs if names[run]]) if timed else one.xlabel
             # Several metrics stand side by side, unless `col` takes that direction.
@@ -150,6 +163,13 @@ def _checked_limits(axis: str, limits: Limits | None, parts: Sequence[Panel]) ->
     if values and ((low is not None and low > max(values)) or (high is not None and high < min(values))):
         raise bad_value(option, limits, f"limits that show some of the values, {min(values):.4g} to {max(values):.4g}")
     return low, high
+
+
+def setting_on_x(results: Mapping[Key, History], x: str) -> str:
+    """Return the keys' name of the setting that `x` spells; empty if `x` is none, such as the step."""
+    measured = any(x in row for rows in results.values() for row in rows)
+    name = x if measured else setting_name(results, x)
+    return name if any(name in dict(key.settings + key.shown) for key in results) else ""
 
 
 def over_seconds(results: Mapping[Key, History], x: str) -> bool:

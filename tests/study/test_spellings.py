@@ -107,3 +107,8 @@ def test_a_key_converts_to_a_dict(found):
 def test_final_warns_of_a_misspelt_column(found):
     with pytest.warns(UserWarning, match="did you mean test_accuracy"):
         assert found.final("test_acc").mean is None
+
+
+def test_a_figure_has_panels_and_limits(found):
+    figure = found.plot("test_accuracy", hue="topology", col="task.partition.alpha", row="n", xlim=(0, 9), ylim=(0, 2))
+    assert [(axes.get_xlim(), axes.get_ylim()) for axes in figure.axes] == [((0, 9), (0, 2))] * 4

@@ -140,13 +140,10 @@ class Measured:
 
     def __str__(self) -> str:
         """Format the mean with its 95 % interval."""
-        return self._cell(3)
-
-    def _cell(self, digits: int) -> str:
         if not self.available:
             return cell([])
         found = mean_interval(self.available)
-        return shown(replace(found, lo=clipped(found.lo, self.quantity), hi=clipped(found.hi, self.quantity)), digits)
+        return shown(replace(found, lo=clipped(found.lo, self.quantity), hi=clipped(found.hi, self.quantity)), 3)
 
 
 def _aligned(several: Sequence[Measured]) -> dict[Key, list[float] | None]:

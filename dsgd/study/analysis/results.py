@@ -22,12 +22,12 @@ from dsgd.diagnosis import Symptom, diagnose_folder
 from dsgd.errors import InputError, UserError
 from dsgd.reports.figures import Figure
 from dsgd.reports.pages import Table
-from dsgd.reports.paper import USUAL_WIDTH, drawn, save
+from dsgd.reports.paper import USUAL_WIDTH, Limits, drawn, save
 from dsgd.reports.plots import Series, curves
 from dsgd.statistics import mean_interval
 from dsgd.storage.run_folder import read_summary
 from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
-from dsgd.study.analysis.histories import History
+from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.outcomes import diverged as has_diverged
@@ -314,7 +314,7 @@ class Results(Mapping[Key, History]):
             digits: The digits after the point.
         """
         rows = [
-            (str(value), *(self.final(name, **{by: value})._cell(digits) for name in columns))
+            (str(value), *(cell(list(self.final(name, **{by: value}).values.values()), digits) for name in columns))
             for value in self.values_of(by)
         ]
         return Table(title, (by, *columns), rows, self._caption("their last measurements count"))
@@ -397,6 +397,10 @@ class Results(Mapping[Key, History]):
         percent: bool | Sequence[str] = False,
         log: str | None = None,
         over: str | Sequence[str] = (),
+        col: Names = (),
+        row: Names = (),
+        xlim: Limits | None = None,
+        ylim: Limits | None = None,
     ) -> Drawing:
         """Plot columns side by side, for a paper. Runs that differ in the seed alone become a mean and its band.
 
@@ -417,6 +421,10 @@ class Results(Mapping[Key, History]):
             percent: Show accuracies and other shares in per cent; or the names of the columns to show so.
             log: The logarithmic axes: "x", "y", "xy" or "". By default those whose values have a wide range.
             over: Settings to average over, beside the seed.
+            col: The setting whose values get a panel each, side by side.
+            row: The same for panels below each other.
+            xlim: The limits of the x-axis, such as `(0, 500)`; None leaves one of them automatic.
+            ylim: The same for the y-axis.
 
         Returns:
             The matplotlib figure, whose labels and axes can be changed.
@@ -426,9 +434,9 @@ class Results(Mapping[Key, History]):
         """
         from dsgd.study.analysis.panels import Look, panels
 
-        found = self._differing_in(hue, style, over, x)
+        found = self._differing_in(hue, style, over, x, col, row)
         found = found.with_epochs() if names_epochs(*columns, x) else found
-        look = Look(hue, style, band, percent, log, over)
+        look = Look(hue, style, band, percent, log, over, col, row, xlim, ylim)
         drawing = drawn(panels(found, columns, x, look, found.networks), width, height, labels)
         if out is not None:
             save(drawing, Path(out))

@@ -12,8 +12,6 @@ import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
-from io import BytesIO
 from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -22,7 +20,7 @@ from dsgd.diagnosis import Symptom, diagnose_folder
 from dsgd.errors import InputError, UserError
 from dsgd.reports.figures import Figure
 from dsgd.reports.pages import Table
-from dsgd.reports.paper import USUAL_WIDTH, Limits, drawn, save
+from dsgd.reports.paper import USUAL_WIDTH, Limits
 from dsgd.reports.plots import Series, curves
 from dsgd.statistics import mean_interval
 from dsgd.storage.run_folder import read_summary
@@ -153,6 +151,10 @@ class Results(Mapping[Key, History]):
             return self._fallback
         return self
 
+    def _has(self, column: str) -> bool:
+        column = column_of(self.values(), column)
+        return any(column in row for rows in self.values() for row in rows)
+
     def _stopped_early(self) -> set[Key]:
         found = set()
         for key in self.keys() & self._recorded.keys():
@@ -255,9 +257,7 @@ class Results(Mapping[Key, History]):
         values = [_last(column, rows) for rows in runs.values() if not has_diverged(rows)]
         if 0 < (lacking := values.count(None)) < len(values):
             warnings.warn(f"{column}: left out {lacking} of {len(runs)} runs, which have no finite value", stacklevel=2)
-        if not any(column in row for rows in self.values() for row in rows) and (
-            hint := column_hint(self.values(), column)
-        ):
+        if not self._has(column) and (hint := column_hint(self.values(), column)):
             warnings.warn(f"got {column!r}{hint}, which no run has measured", stacklevel=2)
         return runs.final_or(None, column, **settings)
 
@@ -272,11 +272,11 @@ class Results(Mapping[Key, History]):
 
     def means(self, *columns: str) -> list[float | None]:
         """Return the mean of each column's last values, for a row of a table; None if no run has one."""
-        return [self.final(column).mean for column in columns]
+        return [self.final(column).mean if self._has(column) else None for column in columns]
 
     def medians(self, *columns: str) -> list[float | None]:
         """Return the median of each column's last values, for a row of a table; None if no run has one."""
-        return [self.final(column).median for column in columns]
+        return [self.final(column).median if self._has(column) else None for column in columns]
 
     def course(self, column: str, **settings: Any) -> Measured:
         """Return all values of a column in the runs with these settings; `step` becomes one of their settings."""
@@ -432,17 +432,13 @@ class Results(Mapping[Key, History]):
         Raises:
             InputError: No run has a column or setting, an option is wrong, or `out` has another ending.
         """
-        from dsgd.study.analysis.panels import Look, panels
+        from dsgd.study.analysis.figure import plot
+        from dsgd.study.analysis.panels import Look
 
         found = self._differing_in(hue, style, over, x, col, row)
         found = found.with_epochs() if names_epochs(*columns, x) else found
         look = Look(hue, style, band, percent, log, over, col, row, xlim, ylim)
-        drawing = drawn(panels(found, columns, x, look, found.networks), width, height, labels)
-        if out is not None:
-            save(drawing, Path(out))
-        # Jupyter can display a matplotlib figure only after pyplot has drawn one.
-        vars(drawing)["_repr_png_"] = partial(_notebook_png, drawing)
-        return drawing
+        return plot(found, columns, x, out, width, height, labels, found.networks, **vars(look))
 
     def tabulate(
         self,
@@ -508,11 +504,6 @@ class Results(Mapping[Key, History]):
     def markdown(self, *columns: str, **layout: Any) -> str:
         """Return the table of `tabulate`, which has the same arguments, in Markdown."""
         return self.tabulate(*columns, **layout).markdown()
-
-
-def _notebook_png(drawing: Drawing) -> tuple[bytes, dict[str, int]]:
-    drawing.savefig(png := BytesIO(), format="png", dpi=240, facecolor="white")
-    return png.getvalue(), {"width": round(120 * drawing.get_figwidth())}
 
 
 def _last(column: str, rows: History) -> float | None:

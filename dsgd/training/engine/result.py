@@ -226,9 +226,10 @@ class Result:
 
     def to_dataframe(self) -> pd.DataFrame:
         """Return the curves as a pandas DataFrame with one row per evaluated step, without columns that hold lists."""
-        from dsgd.study.analysis.results import Key, Results
+        from dsgd.study.analysis.data_frames import curves_frame
+        from dsgd.study.analysis.keys import Key
 
-        return Results({Key(): self.history}).to_dataframe().drop(columns=["run", "diverged"])
+        return curves_frame({Key(): self.history}).drop(columns=["run", "diverged"])
 
     def plot(self, *columns: str, **options: Any) -> Figure:
         """Plot columns side by side, by default the test accuracy, and return the matplotlib figure.
@@ -237,12 +238,14 @@ class Result:
             *columns: The columns, such as "train_loss" and "consensus_distance".
             **options: Those of `Results.plot`, such as `x="epoch"` and `out="curves.pdf"`.
         """
-        from dsgd.study.analysis.results import Key, Results
+        from dsgd.study.analysis.figure import plot
+        from dsgd.study.analysis.keys import Key
 
-        # With a run, its epochs and network are found without reading a folder.
-        recorded = {Key(): (self.folder or Path(), self.run)} if self.folder or self.run else None
-        wide: dict[str, Any] = {"width": 3.25 * len(columns)} if columns else {}
-        return Results({Key(): self.history}, recorded).plot(*columns, **wide | options)
+        rows = self.history
+        if options.get("x") == "epoch" and not any("epoch" in row for row in rows):
+            rows = [{**row, "epoch": self._known_run().epoch.after(cast("int", row["step"]))} for row in rows]
+        options.setdefault("width", 3.25 * max(1, len(columns)))
+        return plot({Key(): rows}, columns, **options)
 
     def __repr__(self) -> str:
         values = ", ".join(f"{name} {value:.4g}" for name, value in self._last().items())

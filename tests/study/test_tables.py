@@ -229,6 +229,8 @@ def test_printed_intervals_stay_in_the_range_of_an_accuracy():
 @pytest.mark.parametrize("layout", [{}, {"rows": "method", "columns": "graph"}])
 def test_latex_has_a_note_in_place_of_a_constant_column(layout):
     found = Results({key.followed_by({"lr": 0.3}): rows for key, rows in results().items()})
+    assert "& lr &" in found.latex(**layout)
+    layout = layout | {"flag": True}
     assert found.latex(**layout).replace("% All runs have lr = 0.3.\n", "") == results().latex(**layout)
     assert "lr = 0.3" in found.latex(**layout)
     assert "& lr &" in found.latex(**layout, show="lr")

@@ -478,7 +478,8 @@ class Results(Mapping[Key, History]):
             labels: Other texts for heads and values, such as `{"ring": "Ring"}`.
             target: Give the median steps, bytes and seconds to this value, or to several, such as 0.8 or
                 "test_loss_mean_model <= 0.5". `measured` may then choose among these three.
-            flag: Mark cells with † if a run failed to learn or oscillates. Otherwise such runs cause a warning.
+            flag: Annotate as `dsgd table` does. Cells get † if a run failed to learn or oscillates, which otherwise
+                causes a warning, and LaTeX has a note in place of a column with a setting that all runs share.
 
         Returns:
             The table, with the methods `latex`, `markdown`, `csv` and `save`.

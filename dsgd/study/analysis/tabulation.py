@@ -185,7 +185,8 @@ def table(
         notes.append(f"Not supported: {'; '.join(dict.fromkeys(str(key.without([SEED])) for key in unsupported))}.")
     compared = compared.removeprefix("mean ") if costs else compared
     spread = SPREADS.get(layout.spread or "", "")
-    asked = [*listed(layout.rows), *listed(layout.show or ())]
+    # Programs rely on the columns of their LaTeX, too.
+    asked = [*listed(layout.rows), *listed(layout.show or ())] if layout.flag else grid.left
     constant = [i for i, name in enumerate(grid.left) if name not in asked and len(arms.groups([name])) == 1]
     texts = _texts(grid, outcomes)
     return PaperTable(heads, body, notes, spread, compared * marked, texts, _costs(grid, costs), constant)

@@ -20,17 +20,17 @@ from dsgd.diagnosis import Symptom, diagnose_folder
 from dsgd.errors import InputError, UserError
 from dsgd.reports.figures import Figure
 from dsgd.reports.pages import Table
-from dsgd.reports.paper import USUAL_WIDTH, drawn, save
+from dsgd.reports.paper import USUAL_WIDTH, Limits
 from dsgd.reports.plots import Series, curves
 from dsgd.statistics import mean_interval
 from dsgd.storage.run_folder import read_summary
-from dsgd.study.analysis.arms import Names, listed
+from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.outcomes import diverged as has_diverged
 from dsgd.study.analysis.outcomes import names_epochs
-from dsgd.targets import target_of
+from dsgd.targets import column_hint, column_of, quantity_in, target_of
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
@@ -132,22 +132,28 @@ class Results(Mapping[Key, History]):
         return found
 
     def _fitting(self, settings: Mapping[str, Any]) -> Results:
-        histories = {key: history for key, history in self.items() if key.fits(settings)}
+        wanted, skipped = selection(self, settings), selection(self._unsupported, settings)
+        histories = {key: history for key, history in self.items() if key.fits(wanted)}
         found = self._with(histories, self._fallback and self._fallback._fitting(settings))
         found._unsupported = {
             key: why
             for key, why in self._unsupported.items()
-            if key.fits(settings) or Key(**dict(key.shown)).fits(settings)
+            if key.fits(skipped) or Key(**dict(key.shown)).fits(wanted)
         }
         return found
 
     def _differing_in(self, *options: Names) -> Results:
         """Return the runs, together with the replaced ones if only these differ in a setting that an option names."""
         own, wider = ({name for key in runs for name, _ in key.settings} for runs in (self, self._fallback or ()))
-        if self._fallback and (names := (wider - own) & {name for option in options for name in listed(option)}):
+        asked = {name for option in options for name in listed(resolved(self._fallback or (), option))}
+        if self._fallback and (names := (wider - own) & asked):
             warnings.warn(f"using replaced runs too, since only they differ in {min(names)}", stacklevel=3)
             return self._fallback
         return self
+
+    def _has(self, column: str) -> bool:
+        column = column_of(self.values(), column)
+        return any(column in row for rows in self.values() for row in rows)
 
     def _stopped_early(self) -> set[Key]:
         found = set()
@@ -178,7 +184,7 @@ class Results(Mapping[Key, History]):
         return f"Results({len(self)} run{'s' * (len(self) != 1)}{' by ' * bool(names)}{', '.join(names)})"
 
     def select(self, **settings: Any) -> Results:
-        """Return the runs with these settings.
+        """Return the runs with these settings, in any spelling that trains them: `topology="ring"` or `graph="ring"`.
 
         Raises:
             InputError: There are none.
@@ -192,7 +198,7 @@ class Results(Mapping[Key, History]):
                 f"got no run with {Key(**settings)}, which is not supported: {min(found._unsupported.values())}"
             )
         if not found:
-            raise InputError(f"got no run with {Key(**settings)}; expected settings of one of {len(self)} runs")
+            raise InputError(no_run_with(self, settings))
         return found
 
     def after_start(self) -> Results:
@@ -236,20 +242,23 @@ class Results(Mapping[Key, History]):
             of: Returns the value of a run's history.
             settings: Use only the runs with these settings.
         """
-        return Measured({key.without([*settings]): of(rows) for key, rows in self.select(**settings).items()})
+        names = [*selection(runs := self.select(**settings), settings)]
+        return Measured({key.without(names): of(rows) for key, rows in runs.items()})
 
     def final(self, column: str, **settings: Any) -> Measured:
         """Return the last value of a column in each run, of those with these settings.
 
         A diverged run has None, with a warning, so means and pairs leave it out. It keeps `diverged` and `step`.
         """
-        if column in ("diverged", "step"):
+        if (column := column_of(self.values(), column)) in ("diverged", "step"):
             return self.measure(lambda rows: _last(column, rows), **settings)
         (runs := self.select(**settings))._warn_of_divergence()
         # A loss can overflow while the parameters are still finite.
         values = [_last(column, rows) for rows in runs.values() if not has_diverged(rows)]
         if 0 < (lacking := values.count(None)) < len(values):
             warnings.warn(f"{column}: left out {lacking} of {len(runs)} runs, which have no finite value", stacklevel=2)
+        if not self._has(column) and (hint := column_hint(self.values(), column)):
+            warnings.warn(f"got {column!r}{hint}, which no run has measured", stacklevel=2)
         return runs.final_or(None, column, **settings)
 
     def final_or(self, diverged: float | None, column: str, **settings: Any) -> Measured:
@@ -257,21 +266,24 @@ class Results(Mapping[Key, History]):
 
         With None they are left out without a warning.
         """
-        return self.measure(lambda rows: diverged if has_diverged(rows) else _last(column, rows), **settings)
+        column = column_of(self.values(), column)
+        found = self.measure(lambda rows: diverged if has_diverged(rows) else _last(column, rows), **settings)
+        return replace(found, quantity=quantity_in([[{column: value} for value in found.available]], column))
 
     def means(self, *columns: str) -> list[float | None]:
         """Return the mean of each column's last values, for a row of a table; None if no run has one."""
-        return [self.final(column).mean for column in columns]
+        return [self.final(column).mean if self._has(column) else None for column in columns]
 
     def medians(self, *columns: str) -> list[float | None]:
         """Return the median of each column's last values, for a row of a table; None if no run has one."""
-        return [self.final(column).median for column in columns]
+        return [self.final(column).median if self._has(column) else None for column in columns]
 
     def course(self, column: str, **settings: Any) -> Measured:
         """Return all values of a column in the runs with these settings; `step` becomes one of their settings."""
         values: dict[Key, float | None] = {}
-        for key, rows in self.select(**settings).items():
-            left = dict(key.without([*settings]).settings)
+        column, names = column_of(self.values(), column), [*selection(runs := self.select(**settings), settings)]
+        for key, rows in runs.items():
+            left = dict(key.without(names).settings)
             values |= {Key(**left, step=row["step"]): row[column] for row in rows if column in row}
         return Measured(values)
 
@@ -281,6 +293,16 @@ class Results(Mapping[Key, History]):
 
         self._warn_of_divergence()  # their last rows have no measurements
         return pd.DataFrame([{**dict(key.settings), **rows[-1]} for key, rows in self.items()])
+
+    def to_dataframe(self) -> pd.DataFrame:
+        """Return the curves as a tidy pandas DataFrame, with one row per run and evaluated step.
+
+        The columns are `run`, the settings in which the runs differ, `diverged`, `step`, and the metrics that are no
+        lists. A metric with a setting's name gets a prefix: beside the setting `lr`, a step's rate is `current_lr`.
+        """
+        from dsgd.study.analysis.data_frames import curves_frame
+
+        return curves_frame(self)
 
     def summary(self, title: str, by: str, columns: Sequence[str], digits: int = 3) -> Table:
         """Return a table of means with their 95 % intervals, for a report.
@@ -299,6 +321,7 @@ class Results(Mapping[Key, History]):
 
     def curves(self, title: str, by: str, column: str, xlabel: str = "step") -> Figure:
         """Return a figure of a column over the steps: the mean with its 95 % interval for each value of `by`."""
+        column = column_of(self.values(), column)
         series = [_mean_curve(str(value), self.select(**{by: value}), column) for value in self.values_of(by)]
         self._warn_of_divergence()
         return curves(title, series, xlabel, column, self._caption("a mean ends with its shortest run"))
@@ -374,6 +397,10 @@ class Results(Mapping[Key, History]):
         percent: bool | Sequence[str] = False,
         log: str | None = None,
         over: str | Sequence[str] = (),
+        col: Names = (),
+        row: Names = (),
+        xlim: Limits | None = None,
+        ylim: Limits | None = None,
     ) -> Drawing:
         """Plot columns side by side, for a paper. Runs that differ in the seed alone become a mean and its band.
 
@@ -394,6 +421,10 @@ class Results(Mapping[Key, History]):
             percent: Show accuracies and other shares in per cent; or the names of the columns to show so.
             log: The logarithmic axes: "x", "y", "xy" or "". By default those whose values have a wide range.
             over: Settings to average over, beside the seed.
+            col: The setting whose values get a panel each, side by side.
+            row: The same for panels below each other.
+            xlim: The limits of the x-axis, such as `(0, 500)`; None leaves one of them automatic.
+            ylim: The same for the y-axis.
 
         Returns:
             The matplotlib figure, whose labels and axes can be changed.
@@ -401,15 +432,13 @@ class Results(Mapping[Key, History]):
         Raises:
             InputError: No run has a column or setting, an option is wrong, or `out` has another ending.
         """
-        from dsgd.study.analysis.panels import Look, panels
+        from dsgd.study.analysis.figure import plot
+        from dsgd.study.analysis.panels import Look
 
-        found = self._differing_in(hue, style, over, x)
+        found = self._differing_in(hue, style, over, x, col, row)
         found = found.with_epochs() if names_epochs(*columns, x) else found
-        look = Look(hue, style, band, percent, log, over)
-        drawing = drawn(panels(found, columns, x, look, found.networks), width, height, labels)
-        if out is not None:
-            save(drawing, Path(out))
-        return drawing
+        look = Look(hue, style, band, percent, log, over, col, row, xlim, ylim)
+        return plot(found, columns, x, out, width, height, labels, found.networks, **vars(look))
 
     def tabulate(
         self,
@@ -449,7 +478,8 @@ class Results(Mapping[Key, History]):
             labels: Other texts for heads and values, such as `{"ring": "Ring"}`.
             target: Give the median steps, bytes and seconds to this value, or to several, such as 0.8 or
                 "test_loss_mean_model <= 0.5". `measured` may then choose among these three.
-            flag: Mark cells with † if a run failed to learn or oscillates. Otherwise such runs cause a warning.
+            flag: Annotate as `dsgd table` does. Cells get † if a run failed to learn or oscillates, which otherwise
+                causes a warning, and LaTeX has a note in place of a column with a setting that all runs share.
 
         Returns:
             The table, with the methods `latex`, `markdown`, `csv` and `save`.

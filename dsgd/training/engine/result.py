@@ -25,6 +25,7 @@ from dsgd.training.settings.registry import name_of
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
     import torch
+    from matplotlib.figure import Figure
     from torch import Tensor, nn
 
 MAIN = RESULT_COLUMNS  # its name in 0.2.0
@@ -222,6 +223,29 @@ class Result:
         import pandas as pd
 
         return pd.DataFrame(self.history).set_index("step")
+
+    def to_dataframe(self) -> pd.DataFrame:
+        """Return the curves as a pandas DataFrame with one row per evaluated step, without columns that hold lists."""
+        from dsgd.study.analysis.data_frames import curves_frame
+        from dsgd.study.analysis.keys import Key
+
+        return curves_frame({Key(): self.history}).drop(columns=["run", "diverged"])
+
+    def plot(self, *columns: str, **options: Any) -> Figure:
+        """Plot columns side by side, by default the test accuracy, and return the matplotlib figure.
+
+        Args:
+            *columns: The columns, such as "train_loss" and "consensus_distance".
+            **options: Those of `Results.plot`, such as `x="epoch"` and `out="curves.pdf"`.
+        """
+        from dsgd.study.analysis.figure import plot
+        from dsgd.study.analysis.keys import Key
+
+        rows = self.history
+        if options.get("x") == "epoch" and not any("epoch" in row for row in rows):
+            rows = [{**row, "epoch": self._known_run().epoch.after(cast("int", row["step"]))} for row in rows]
+        options.setdefault("width", 3.25 * max(1, len(columns)))
+        return plot({Key(): rows}, columns, **options)
 
     def __repr__(self) -> str:
         values = ", ".join(f"{name} {value:.4g}" for name, value in self._last().items())

@@ -266,7 +266,8 @@ def _style(scheme: Scheme, label: str, points: bool) -> dict[str, Any]:
     """Return a curve's style. Markers go with colours, for print in grey; for mere points they replace dashes."""
     hue, dashes = (names.index(name) for names, name in zip(scheme.names, scheme.of_curve[label], strict=True))
     marker = {"marker": MARKERS[dashes]} if points and any(scheme.names[1]) else {}
-    return look(hue, "") | {"linestyle": DASHES[dashes]} | marker
+    # Dashes without a meaning of their own tell repeated colours apart.
+    return look(hue, "") | ({"linestyle": DASHES[dashes]} if any(scheme.names[1]) else {}) | marker
 
 
 def _add_legends(drawing: Drawing, scheme: Scheme, labels: Mapping[str, str], points: bool) -> int:
@@ -274,7 +275,8 @@ def _add_legends(drawing: Drawing, scheme: Scheme, labels: Mapping[str, str], po
     from matplotlib.lines import Line2D
 
     def handle(kind: int, place: int) -> Artist:
-        own = look(place, "") | {"linestyle": "-"} if kind == 0 else {"color": INK, "linestyle": DASHES[place]}
+        solid = {"linestyle": "-"} if points or any(scheme.names[1]) else {}
+        own = look(place, "") | solid if kind == 0 else {"color": INK, "linestyle": DASHES[place]}
         if points and any(scheme.names[1]):
             own |= {"linestyle": "-", "marker": ""} if kind == 0 else {"linestyle": "", "marker": MARKERS[place]}
         return Line2D([], [], **own)

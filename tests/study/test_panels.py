@@ -199,3 +199,9 @@ def test_a_rate_tuned_for_each_panel_splits_no_curve(found):
 def test_limits_that_show_nothing_are_refused(found, limits):
     with pytest.raises(InputError, match=r"^ylim"):
         panels(found, ["loss"], "step", Look(ylim=limits, log="y"))
+
+
+def test_repeated_colours_get_dashes():
+    drawing = Results({Key(n=n): history("ring", n, 0) for n in range(8)}).plot("loss", hue="n")
+    for lines in (drawing.axes[0].lines, drawing.legends[0].legend_handles[:8]):
+        assert len({(line.get_color(), line.get_linestyle()) for line in lines}) == 8

@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 
 from dsgd.errors import InputError
-from dsgd.reports.paper import drawn
 from dsgd.reports.paper_table import escaped
 from dsgd.statistics import t_interval
 from dsgd.study import Key, Results
@@ -182,7 +181,7 @@ def test_col_and_row_give_each_value_a_panel(found):
 def test_panels_share_colours_legend_and_limits_although_runs_are_missing(found):
     runs = {key: rows for key, rows in found.items() if not key.fits({"graph": "ring", "n": 8})}
     runs[Key(graph="star", n=8, seed=0)] = [{"step": 3, "diverged": 1.0}]
-    drawing = drawn(panels(runs, ["loss"], "step", Look(col="n", xlim=(5, 15), ylim=(2, None))))
+    drawing = Results(runs).plot("loss", col="n", xlim=(5, 15), ylim=(2, None))
     (left, right), (legend,) = drawing.axes, drawing.legends
     assert [text.get_text() for text in legend.get_texts()] == ["ring", "star"]
     assert right.lines[0].get_color() == left.lines[1].get_color() != left.lines[0].get_color()

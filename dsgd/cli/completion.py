@@ -17,9 +17,9 @@ def studies(incomplete: str) -> list[str]:
 
 def tables(incomplete: str) -> list[str]:
     """Complete the tables of `dsgd list`."""
-    from dsgd.cli.info.list import TABLES
+    from dsgd.cli.info.list import LISTED
 
-    return _starting(TABLES, incomplete)
+    return _starting(LISTED, incomplete)
 
 
 def names_of(*tables: str) -> Complete:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
-from textwrap import fill
+from shutil import get_terminal_size
+from textwrap import fill, wrap
 from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom
@@ -108,22 +109,28 @@ def of_studies(found: Mapping[str, Mapping[str, str]]) -> str:
     return columns(lines)
 
 
+def wrapped(rows: Sequence[tuple[str, str]]) -> str:
+    """Align names and texts in two columns, with the texts wrapped to the terminal. Empty texts are left out."""
+    width = max(20, get_terminal_size().columns - max(len(name) for name, _ in rows) - 2)
+    lines = [(name, wrap(one_line(text), width, break_on_hyphens=False)) for name, text in rows]
+    return columns([("" if i else name, line) for name, some in lines for i, line in enumerate(some)])
+
+
 def of_table(entries: Sequence[Entry]) -> str:
-    """Format a table of parts: name, summary, parameters and defaults."""
-    facts = max((len(e.facts) for e in entries), default=0)  # a user's own part may leave them out
-    costed = any(e.cost for e in entries)
-    rows = [
-        (e.name, *_known(e, costed, facts), e.summary, " ".join([*e.required, *map(_spelled, e.knobs.items())]))
-        for e in entries
-    ]
-    return columns(rows)
+    """Format a table of parts: name, summary, cost, parameters and defaults."""
+    rows = [("name", "description, parameters and defaults")]
+    for entry in entries:
+        rows += [(entry.name, (entry.summary or "-") + f" (cost {entry.cost})" * bool(entry.cost))]
+        rows += [("", " ".join([*entry.required, *map(_spelled, entry.knobs.items())]))]
+    return wrapped(rows)
 
 
-def _known(entry: Entry, costed: bool, facts: int) -> tuple[str, ...]:
-    """Return the paper, and the cost or the facts, if entries of the table have them."""
-    if facts:
-        return (entry.paper, *entry.facts, *[""] * (facts - len(entry.facts)))
-    return (entry.paper, f"cost {entry.cost}" if entry.cost else "") if costed else ()
+def of_entry(entry: Entry, description: str) -> str:
+    """Format all that is known of one component."""
+    known = {"name": [entry.name], "description": description.splitlines(), "required": entry.required}
+    known |= {"defaults": [*map(_spelled, entry.knobs.items())], "paper": [entry.paper]}
+    known |= {"cost": [entry.cost], "properties": entry.facts}
+    return wrapped([("" if i else name, line) for name, lines in known.items() for i, line in enumerate(lines)])
 
 
 def _spelled(knob: tuple[str, Any]) -> str:

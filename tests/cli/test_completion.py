@@ -36,7 +36,7 @@ def test_names_of_studies_and_parts_are_completed(complete):
     assert complete("dsgd study equi") == ["equivalence"]
     assert set(complete("dsgd study ")) == set(list_studies())
     assert complete("dsgd list learn") == ["learning_rates"]
-    assert complete("dsgd list ") == list(TABLES)
+    assert complete("dsgd list ") == [*TABLES, "topologies"]
     assert complete("dsgd topology show hyper") == ["hypercube"]
     assert complete("dsgd landscape a --kind e") == ["eigenvectors"]
 

@@ -49,10 +49,29 @@ def test_topology_takes_knobs_and_draws(dsgd_command, tmp_path):
 )
 def test_every_table_is_listed_with_its_knobs(dsgd_command, table, name, knob):
     status, out, _ = dsgd_command("list", table)
-    (line,) = (line for line in out.splitlines() if line.split()[0] == name)
-    assert (status, knob in line) == (0, True)
+    (row,) = re.findall(rf"^{name} .*(?:\n .*)*", out, re.MULTILINE)
+    assert (status, knob in " ".join(row.split())) == (0, True)
     entries = {entry["name"]: entry for entry in json.loads(dsgd_command("list", table, "--json")[1])}
     assert entries[name]["summary"]
+
+
+@pytest.mark.parametrize("width", [60, 100])
+def test_lists_have_a_header_and_fit_the_terminal(dsgd_command, monkeypatch, width):
+    monkeypatch.setenv("COLUMNS", str(width))
+    for words in ([], ["topologies"], ["algorithms", "choco"], *([table] for table in TABLES if width == 60)):
+        status, out, _ = dsgd_command("list", *words)
+        assert (status, out.split()[0]) == (0, "name" if words else "table")
+        assert width - 15 < max(map(len, out.splitlines())) <= width
+
+
+def test_one_name_has_its_details(dsgd_command):
+    out = " ".join(dsgd_command("list", "algorithms", "choco")[1].split())
+    assert all(text in out for text in ("1902.00340", "compressor=top_k", "memory 2", "step size of the consensus"))
+    assert json.loads(dsgd_command("list", "topologies", "base_k", "--json")[1])["knobs"] == {"k": 1}
+    names = [entry["name"] for entry in json.loads(dsgd_command("list", "topologies", "--json")[1])]
+    assert names == [*TABLES["graphs"], *TABLES["schedules"]]
+    assert "dsgd list algorithms choco" in dsgd_command("list", "choco")[2]
+    assert "did you mean choco" in dsgd_command("list", "algorithms", "choko")[2]
 
 
 def test_studies_are_listed(dsgd_command):
@@ -66,7 +85,7 @@ def test_studies_are_listed(dsgd_command):
 
 def test_a_list_of_nothing_names_the_tables(dsgd_command):
     status, out, _ = dsgd_command("list")
-    assert (status, len(out.splitlines())) == (0, len(TABLES))
+    assert (status, re.findall(r"^(\w+)  ", out, re.MULTILINE)) == (0, ["table", *TABLES])
     assert "weights         auto, metropolis_hastings, " in out
     assert json.loads(dsgd_command("list", "--json")[1])["tasks"] == list(TABLES["tasks"])
 

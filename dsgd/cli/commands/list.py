@@ -17,25 +17,34 @@ def list_table(
         str | None,
         typer.Argument(
             metavar="[TABLE]",
-            help="Such as graphs or models; by default list all names.",
+            help="Such as topologies or models; by default list all names.",
             autocompletion=completion.tables,
         ),
     ] = None,
+    name: Annotated[str | None, typer.Argument(metavar="[NAME]", help="Show the details of this entry.")] = None,
     plugin: Plugin = None,
     as_json: Json = False,
 ) -> None:
     """List the parts available in a configuration."""
-    from dsgd.cli.info.list import TABLES, entries
+    from dsgd.cli.info.list import LISTED, TABLES, description, entries
     from dsgd.config import ConfigError
     from dsgd.training.settings.problems import choice
 
     if table is None:
         names = {name: list(rows) for name, rows in TABLES.items()}
-        output.show(names, output.pairs(names), as_json)
+        text = output.wrapped([("table", "names"), *((key, output.cell(some)) for key, some in names.items())])
+        output.show(names, f"{text}\n\nDetails: dsgd list TABLE [NAME]", as_json)
+        return
+    if table in ("runs", "studies"):
+        raise ConfigError(f"TABLE: got {table!r}; expected a table of parts: the command dsgd {table} lists {table}")
+    if table not in LISTED and (homes := [f"dsgd list {key} {table}" for key in TABLES if table in TABLES[key]]):
+        raise ConfigError(f"TABLE: got {table!r}; expected a table before the name: {' or '.join(homes)}")
+    found = [(one, entry) for one in LISTED[choice(LISTED, table, "TABLE")] for entry in entries(one)]
+    if name is None:
+        text = f"{output.of_table([entry for _, entry in found])}\n\nDetails: dsgd list {table} NAME"
+        output.show([asdict(entry) for _, entry in found], text, as_json)
     else:
-        if table in ("runs", "studies"):
-            raise ConfigError(
-                f"TABLE: got {table!r}; expected a table of parts: the command dsgd {table} lists {table}"
-            )
-        found = entries(choice(TABLES, table, "TABLE"))
-        output.show([asdict(entry) for entry in found], output.of_table(found), as_json)
+        choice([entry.name for _, entry in found], name, "NAME")
+        home, entry = next(pair for pair in found if pair[1].name == name)
+        text = description(home, name)
+        output.show(asdict(entry) | {"description": text}, output.of_entry(entry, text), as_json)

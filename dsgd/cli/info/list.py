@@ -26,6 +26,7 @@ TABLES: dict[str, Mapping[str, Any]] = {
     "twins": {**TWINS, "spectral_sam": SpectralSam},
     "backends": BACKENDS,
 }
+LISTED = {name: [name] for name in TABLES} | {"topologies": ["graphs", "schedules"]}
 AUTHORS = r"[A-Z]\w+(?:, [A-Z]\w+)*(?: & [A-Z]\w+)?(?: et al\.)?"
 NOT_KNOBS = {
     "graphs": ("n",),
@@ -55,6 +56,12 @@ class Entry:
 def entries(table: str) -> list[Entry]:
     """Return the rows of one of TABLES."""
     return [_entry(name, part, NOT_KNOBS.get(table, ())) for name, part in TABLES[table].items()]
+
+
+def description(table: str, name: str) -> str:
+    """Return a component's docstring without its examples, with one line for each paragraph or list item."""
+    text = (getdoc(TABLES[table][name]) or "").partition(">>>")[0].strip()
+    return re.sub(r"(?<=\S)\n(?!\n|- | +\w+: ) *", " ", text)
 
 
 def _entry(name: str, part: Any, hidden: tuple[str, ...]) -> Entry:

@@ -3,11 +3,13 @@
 import json
 import re
 
+import numpy as np
 import pytest
 
+import dsgd
 from dsgd.cli.info.topology import described, draw, facts, named_topology
 from dsgd.config import ConfigError
-from topologies import Topology
+from topologies import BaseK, OnePeerExponential, Topology
 
 
 def test_a_drawing_is_told_on_stderr(tmp_path, capsys):
@@ -91,3 +93,48 @@ def test_a_wrong_schedule_gets_a_sentence(dsgd_command, arguments, sentence):
     status, _, err = dsgd_command("topology", "show", *arguments.split())
     assert status == 2
     assert re.search(sentence, err)
+
+
+def test_several_topologies_have_a_row_each_with_the_seconds_to_mix(dsgd_command):
+    words = ["topology", "show", "ring,torus,exponential,one_peer_exponential", "-n", "16,64", "--network", "wan"]
+    rows = json.loads(dsgd_command(*words, "--json")[1])["table"]
+    assert [(row["n"], row["topology"]) for row in rows] == [(n, one) for n in (16, 64) for one in words[2].split(",")]
+    for row in rows:
+        n, eye, side = row["n"], np.eye(row["n"]), np.eye(round(row["n"] ** 0.5))
+        hops = [np.roll(eye, 2**k, 0) for k in range(n.bit_length() - 1)]
+        cycle = np.roll(side, 1, 0) + np.roll(side, -1, 0)
+        edges = {
+            "ring": [hops[0] + hops[0].T],
+            "torus": [np.kron(cycle, side) + np.kron(side, cycle)],
+            "exponential": [sum(hops)],
+            "one_peer_exponential": hops,
+        }[row["topology"]]
+        degree, x, steps = edges[0][0].sum(), eye - 1 / n, 0
+        while np.linalg.norm(x, 2) > 0.25:
+            x, steps = (eye + edges[steps % len(edges)]) @ x / (1 + degree), steps + 1
+        assert (row["mixing_time"], row["most_heard"], row["messages_a_step"]) == (steps, degree, n * degree)
+        # 45 MB per neighbour at 100 Mbit/s, and 45 ms for latency and computation.
+        assert row["seconds_to_mix"] == pytest.approx(steps * (3.6 * degree + 0.045))
+
+
+def test_options_go_to_the_topologies_that_have_them(dsgd_command):
+    words = ["topology", "show", "ring,base_k,static", "-n", "9"]
+    status, out, _ = dsgd_command(*words, "-p", "k=2", "--graph", "torus", "--weights", "lazy")
+    assert (status, [line.split()[3] for line in out.splitlines()[:4]]) == (0, ["degree", "2", "2", "4"])
+    ring, _, static = json.loads(dsgd_command(*words, "--json")[1])["table"]
+    assert static["spectral_gap"] == pytest.approx(ring["spectral_gap"])
+    for wrong in (["-p", "degree=2"], ["-n", "9,x"], ["--plot", "a.svg"]):
+        assert dsgd_command(*words, *wrong)[0] == 2
+
+
+def test_a_schedule_is_named_like_a_graph():
+    def read(*words):
+        return dsgd.load_config(None, ["task=digits", "n=8", *words]).topology
+
+    name = "one_peer_exponential"
+    assert read(f"topology={name}") == dsgd.Run(topology=name, n=8).topology == OnePeerExponential(8)
+    assert (
+        read("topology=base_k", "topology.schedule.k=2") == read("topology=base_k", "topology.graph.k=2") == BaseK(8, 2)
+    )
+    with pytest.raises(ConfigError, match=r"topology\.schedule: got it beside base_k"):
+        read("topology=base_k", "topology.schedule=permuted")

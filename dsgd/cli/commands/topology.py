@@ -1,5 +1,9 @@
 """Arguments and help of `dsgd topology show`."""
 
+import os
+import re
+from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Annotated
 
@@ -18,11 +22,11 @@ def topology_show(
         str,
         typer.Argument(
             metavar="NAME",
-            help="Name from `dsgd list graphs` or `dsgd list schedules`, or a graph file.",
+            help="Name from `dsgd list topologies`, or a graph file. Separate several by commas.",
             autocompletion=completion.names_of("graphs", "schedules"),
         ),
     ],
-    n: Annotated[int | None, typer.Option("-n", metavar="N", help="Number of nodes.")] = None,
+    n: Annotated[str | None, typer.Option("-n", metavar="N", help="Number of nodes, or several: 16,64.")] = None,
     weights: Annotated[
         str, typer.Option(metavar="RULE", help="Weight rule from `dsgd list weights`, or a file.")
     ] = "auto",
@@ -49,19 +53,39 @@ def topology_show(
         ),
     ] = None,
 ) -> None:
-    """Show the properties of a graph or schedule.
+    """Show the properties of a graph or schedule, or compare several.
 
     Print a graph's mixing matrix, spectral gap, mixing time, effective neighbours and stationary consensus distance; or
     a schedule's messages and rate a step. With --network or --size, also print the seconds of a step beside those of an
     all-reduce.
+
+    dsgd topology show ring,torus,one_peer_exponential -n 64 --network wan prints one row each, with the seconds to mix.
     """
-    from dsgd.cli.info import schedule, topology
+    from dsgd.cli.info import schedule, topology, topology_table
+    from dsgd.errors import ConfigError
 
-    shown, found = schedule.with_facts(name, n, graph, weights, knobs or [], seed, allow_disconnected)
-    if networks or size:
-        from dsgd.cli.info.networks import graph_seconds
+    names = [name] if os.path.isfile(name) else [one.strip() for one in name.split(",")]
+    try:
+        sizes = [None] if n is None else [*map(int, n.split(","))]
+    except ValueError:
+        raise ConfigError(f"-n: got {n!r}; expected a number of nodes, or several such as 16,64") from None
+    several, rows = len(names) * len(sizes) > 1, []
+    if several and plot is not None:
+        raise ConfigError("--plot: got several topologies or sizes; expected one to draw")
+    for nodes, one in product(sizes, names):
+        takes = partial(topology_table.applies, name=one, names=names)
+        own = [knob for knob in knobs or () if takes(re.split("[.=]", knob)[0])]
+        rule, disconnected = (weights, allow_disconnected) if takes("weights") else ("auto", False)
+        shown, found = schedule.with_facts(one, nodes, graph if takes("graph") else None, rule, own, seed, disconnected)
+        if networks or size:
+            from dsgd.cli.info.networks import graph_seconds
 
-        found |= graph_seconds(shown, seed, networks or [], size)
+            found |= graph_seconds(shown, seed, networks or [], size)
+        rows += topology_table.rows_of(one, shown, found) if several else []
+    if several:
+        sent = found.get("message_bytes")
+        output.show({"message_bytes": sent, "table": rows}, topology_table.described(rows, sent), as_json)
+        return
     if plot is not None:
         topology.draw(shown, plot)
     output.show(found, (schedule if schedule.names_schedule(name) else topology).described(found), as_json)

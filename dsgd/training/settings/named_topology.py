@@ -37,6 +37,13 @@ def read_topology(given: Any, path: str) -> Schedule:
     """Create the schedule from graph, weights and the schedule's own parameters."""
     knobs = dict(given) if isinstance(given, Mapping) else {"graph": given}
     schedule, at = knobs.pop("schedule", {}), dotted(path, "schedule")
+    # A schedule may be named in the place of a graph, so that one sweep can list both.
+    graph = knobs["graph"] if isinstance(knobs.get("graph"), Mapping) else {"name": knobs.get("graph")}
+    if is_schedule_name(graph.get("name")):
+        if not isinstance(schedule, Mapping) or "name" in schedule:
+            refuse(at, f"got it beside {graph['name']}, which is a schedule too; expected one, or a graph as {path}")
+        schedule = {**graph, **schedule}
+        del knobs["graph"]
     ground = _graph if "topology" in _names(_innermost(schedule, at)) else _size
     values, problems = attempted({"ground": partial(ground, knobs, path)})
     # Replace an invalid graph by a valid one, so that errors in the schedule are found too.
@@ -46,6 +53,11 @@ def read_topology(given: Any, path: str) -> Schedule:
         raise ConfigError(*problems, *more)
     result: Schedule = values["schedule"]
     return result
+
+
+def is_schedule_name(name: object) -> bool:
+    """True for the name of a schedule. A graph of the same name comes first."""
+    return isinstance(name, str) and name in ALL_SCHEDULES and name not in ALL_GRAPHS
 
 
 def _innermost(given: Any, path: str) -> type[Any]:

@@ -26,15 +26,15 @@ from dsgd.study.sweeps.placement import place
 from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.training.engine.observers import as_observers
 from dsgd.training.provenance.own_parts import own_parts
+from dsgd.training.run import Run
 from dsgd.training.validation.same_graphs import same_graphs_lines
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend, Observer
-    from dsgd.training.run import Run
 
 
 def sweep(
-    runs: Mapping[Key, Run] | Sequence[Run],
+    runs: Mapping[Key, Run] | Sequence[Run] | Mapping[str, Any],
     out: str | Path,
     *,
     backend: Backend | Mapping[str, Any] | str | None = None,
@@ -55,6 +55,8 @@ def sweep(
 
     Args:
         runs: The runs by their keys, as `dsgd.grid` returns them. In a list they get the keys `Key(run=0)` and so on.
+            Or a dict of settings, named as for `dsgd.train` or the command line, whose lists are swept:
+            `{"lr": [0.1, 0.01], "optimizer.momentum": [0, 0.9], "steps": 100}`.
         out: The folder for all runs.
         backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
         workers: The processes that train at the same time, on GPUs or from 32 runs on. A script that sets it needs
@@ -76,7 +78,11 @@ def sweep(
     Raises:
         StudyError: Some runs failed or diverged. The others are finished, and the next call trains the missing ones.
     """
-    named = dict(runs) if isinstance(runs, Mapping) else {Key(run=i): run for i, run in enumerate(runs)}
+    named: dict[Any, Any] = dict(runs) if isinstance(runs, Mapping) else {Key(run=i): run for i, run in enumerate(runs)}
+    if named and all(isinstance(key, str) and not isinstance(one, Run | Exception) for key, one in named.items()):
+        from dsgd.study.sweeps.settings_grid import runs_of  # it imports YAML
+
+        named = runs_of(named)
     keys = {str(key): key for key in named}
     shared = () if callable(observers) else as_observers(observers)
     how: dict[str, Any] = {

@@ -1,0 +1,82 @@
+"""Create the runs of `dsgd.sweep` from a dict of settings, in which lists are swept."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import reduce
+from itertools import product
+from operator import getitem
+from typing import Any
+
+import numpy as np
+
+from dsgd.config.checks import check_run
+from dsgd.config.overrides import with_override
+from dsgd.data import PARTITIONS
+from dsgd.errors import KnobError, bad_value
+from dsgd.reports.settings import as_typed
+from dsgd.study.analysis.keys import Key
+from dsgd.training.run import Run
+from dsgd.training.settings.description import describe
+from dsgd.training.settings.parts import PLAIN, part, plain, type_hints
+from dsgd.training.settings.registry import PARTS
+from dsgd.training.settings.run_fields import LISTS
+from dsgd.training.task import Task
+
+
+def runs_of(settings: Mapping[str, Any]) -> dict[Key, Run]:
+    """Return a run for each combination of the lists, ranges and vectors; the last one changes fastest."""
+    swept = {}
+    for name, given in settings.items():
+        if not (isinstance(given, list | range) or (isinstance(given, np.ndarray) and given.ndim == 1)):
+            continue
+        values = [one.item() if isinstance(one, np.generic) else one for one in given]
+        if name in (*LISTS, "local_parameters") and not any(isinstance(one, list | tuple) for one in values):
+            raise bad_value(name, given, "a list of lists: [[a, b]] gives every run both, and [[a], [b]] sweeps them")
+        swept[name] = dict(zip(_labels(values), values, strict=True))
+        if not values or len(swept[name]) < len(values):
+            raise bad_value(name, given, "one or more values, each once")
+    keys = [Key(**dict(zip(swept, labels, strict=True))) for labels in product(*swept.values())]
+    return {key: _run({**settings, **{name: swept[name][label] for name, label in key.settings}}) for key in keys}
+
+
+def _labels(values: Sequence[Any]) -> list[Any]:
+    """Return hashable labels that are the same in every process. Objects get their name, numbered if it repeats."""
+
+    def label(one: Any) -> Any:
+        if isinstance(one, Mapping):
+            return as_typed({name: label(inner) for name, inner in one.items()})
+        if isinstance(one, list | tuple):
+            return tuple(map(label, one))
+        if isinstance(one, PLAIN) or type(one) in PARTS:
+            return one
+        return getattr(getattr(one, "func", one), "__name__", type(one).__name__)
+
+    labels = [*map(label, values)]
+    return [
+        f"{one} #{i + 1}" if labels.count(one) > 1 and one is not values[i] else one for i, one in enumerate(labels)
+    ]
+
+
+def _run(settings: Mapping[str, Any]) -> Run:
+    """Create a run from the arguments of `Run` and from dotted keys, in any order."""
+    given: dict[str, Any] = {"task": "digits"} | {name: value for name, value in settings.items() if "." not in name}
+    task, paths = given["task"], sorted((name for name in settings if "." in name), key=len)
+    # Data from the program have no name, but their partition can have one.
+    if custom := not isinstance(task, PLAIN) and any(path.startswith("task.") for path in paths):
+        given["task"] = {"partition": describe(task.partition)} if isinstance(task, Task) else {}
+    for path in paths:
+        *above, name = path.split(".")
+        given = with_override(given, f"{path}=null")  # copies the mappings on the way; the value may be any object
+        reduce(getitem, above, given)[name] = settings[path]
+    if custom:
+        if others := given["task"].keys() - {"partition"}:
+            raise KnobError(f"task.{min(others)}", "got it beside an object as the task; expected only task.partition")
+        partition = part(PARTITIONS, "iid", given["task"]["partition"], "task.partition")
+        given["task"] = Task(task.data if isinstance(task, Task) else task, partition)
+    # The command line reads epochs=2 as 2.0, and a run's digest depends on that type.
+    for name, hint in type_hints(Run).items():
+        if hint in (int, float, float | None) and type(given.get(name)) in (int, float):
+            given[name] = plain(hint, given[name], name)
+    check_run(run := Run(**given))
+    return run

@@ -1,0 +1,55 @@
+"""`dsgd.sweep` takes a dict of lists."""
+
+import json
+
+import numpy as np
+import pytest
+from torch import nn
+
+import dsgd
+from dsgd.data import Digits, Dirichlet
+from dsgd.study.sweeps.settings_grid import runs_of
+
+
+@pytest.mark.slow
+def test_a_dict_gives_the_runs_of_the_command_line(dsgd_command):
+    settings = {"task.partition.alpha": [1, 10], "task.partition": "dirichlet", "topology": ["ring", "base_k"]}
+    found = dsgd.sweep(settings | {"n": 4, "lr": 1, "epochs": 1, "clip_norm": 1, "model.widths": (8,)}, "out")
+    assert str(next(iter(found))) == "task.partition.alpha=1 topology=ring"
+    words = "task=digits task.partition=dirichlet task.partition.alpha=1,10 topology=ring,base_k n=4 lr=1 epochs=1"
+    summary = json.loads(
+        dsgd_command("run", *words.split(), "clip_norm=1", "model.widths=[8]", "--out=out", "--json")[1]
+    )
+    assert (summary["trained"], len(summary["runs"])) == (0, 4)
+    assert [*dsgd.sweep({"lr": dsgd.Run(n=3, steps=1)}, "named")] == ["lr"]
+    assert len(dsgd.sweep({"n": 3, "steps": 1}, "single")) == 1
+
+
+def test_objects_mix_with_dotted_keys():
+    nets = [nn.Sequential(nn.Flatten(), nn.Linear(64, 10, bias)) for bias in (True, False)]
+    data, optimizer = Digits(256, 8), {"name": "sgd"}
+    settings = {"model": nets, "task.partition.alpha": np.array([2.0]), "seed": range(1, 2), "n": 3}
+    settings |= {"optimizer": [optimizer], "optimizer.momentum": 0.5}
+    same = {"n": 3, "seed": 1, "optimizer": {"momentum": 0.5}}
+    for task in ({"task": data, "task.partition": "dirichlet"}, {"task": dsgd.Task(data, Dirichlet(9))}):
+        runs = runs_of(settings | task)
+        assert [*runs.values()] == [dsgd.Run(dsgd.Task(data, Dirichlet(2.0)), net, **same) for net in nets]
+    assert ([key["model"] for key in runs], optimizer) == (["Sequential #1", "Sequential #2"], {"name": "sgd"})
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"lr": []},
+        {"lr": [0.1, 0.1]},
+        {"metrics": ["consensus", "accuracy"]},
+        {"model.widths": [64, 32]},
+        {"optimizer.momentun": [0.9]},
+        {"task.train_size": 64, "task": Digits()},
+        {"batch_size": [8, 9999]},
+    ],
+)
+def test_a_wrong_setting_is_named_before_anything_is_written(settings, tmp_path):
+    with pytest.raises(ValueError, match=f"^{next(iter(settings))}"):
+        dsgd.sweep(settings, tmp_path / "out")
+    assert not (tmp_path / "out").exists()

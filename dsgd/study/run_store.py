@@ -32,6 +32,7 @@ RESULTS: tuple[State, ...] = ("finished", "stopped early", "diverged")  # the st
 LENGTHS = ("steps", "epochs", "seconds")
 EXTENT = (*LENGTHS, "metrics", "measure_every", "snapshot_every")  # runs that differ in these alone are one run
 SWEEP = "sweep.json"  # the table of the last `dsgd run` with several values
+TUNING = "tuning"  # a folder of their own keeps validation scores out of the tables of a sweep with the same `out`
 NOT_LISTED = "the last command of an earlier release did not list it"
 
 
@@ -83,7 +84,8 @@ def refuse_foreign(folder: Path, mark: str, expected: str) -> None:
         try:
             refuse_occupied(folder)
         except FileExistsError:
-            if folder.is_symlink() or not (is_sweep(folder) if mark == SWEEP else (folder / mark).is_file()):
+            tuned = (folder / TUNING / INDEX).is_dir()
+            if folder.is_symlink() or not (tuned or is_sweep(folder) if mark == SWEEP else (folder / mark).is_file()):
                 raise
     except OSError as error:
         raise ConfigError(f"out: {error}, or that of {expected}") from None
@@ -287,9 +289,15 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
     # Requests with the same key, apart from the seed, should agree in all settings that do not vary with the seed.
     counted = [run for run in runs if run.state in RESULTS and run.entry.key]
     groups: dict[str, dict[int, list[dict[str, Any]]]] = defaultdict(dict)
+    # Commands that type other settings for the same seeds are the arms of a comparison, as after `dsgd tune`.
+    seeds = defaultdict(set)
+    for run in counted:
+        seeds[_text(run.request.fixed | {"seed": None})].add(str(run.entry.config.get("seed")))
+    arms = all(run.request.command for run in counted) and len({*map(frozenset, seeds.values())}) == 1
     for run in counted if len({id(run.request) for run in counted}) > 1 else ():
         settings = flat(_completed(run.entry.config)) | {"plug-ins": run.entry.config.get("plugins")}
-        groups[_without_seed(run)].setdefault(id(run.request), []).append(settings)
+        arm = _text(run.request.fixed | {"seed": None}) if arms else ""
+        groups[arm + _without_seed(run)].setdefault(id(run.request), []).append(settings)
     differing = set[str]()
     for by_request in groups.values():
         within = (name for some in by_request.values() for name in _differing(some))

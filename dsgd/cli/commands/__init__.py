@@ -24,10 +24,12 @@ from dsgd.cli.commands.studies import studies
 from dsgd.cli.commands.study import study
 from dsgd.cli.commands.table import table
 from dsgd.cli.commands.topology import topology_show
+from dsgd.cli.commands.tune import tune
 
 COMMANDS: Mapping[str, Callable[..., Any]] = {
     "run": run,
     "resume": resume,
+    "tune": tune,
     "equivalence": equivalence,
     "study": study,
     "studies": studies,

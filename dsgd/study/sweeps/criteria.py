@@ -12,7 +12,7 @@ from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.quantities import HIGHER, LOWER, number_in
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.outcomes import outcome
-from dsgd.study.sweeps.tuning import Choice, choose_rate, scores_of
+from dsgd.study.sweeps.tuning import RATES, Choice, Scores, choose_rate, scores_of
 
 if TYPE_CHECKING:
     from dsgd.study.analysis.results import Results
@@ -25,7 +25,7 @@ ACCURACY, LOSS = "test_accuracy_mean_model", "test_loss_mean_model"
 
 @dataclass(frozen=True)
 class Criterion:
-    """The number by which learning rates are compared.
+    """The number by which the values of a tuned setting are compared.
 
     Args:
         name: Its name in print.
@@ -41,17 +41,27 @@ class Criterion:
     target: Target | None = None
     cost: str = ""
 
-    def choice(self, runs: Results, room: int) -> Choice:
-        """Choose among the runs of one arm; `room` rates may still be added."""
+    def choice(self, runs: Results, room: int, setting: str = "lr") -> Choice:
+        """Choose among the runs of one arm; `room` learning rates may still be added."""
+        failed = None
         if function := self.function:
-            return choose_rate(scores_of(runs, lambda rows: _signed(self.sign, function(rows))), -math.inf, room)
-        if not (target := self.target):
-            return _by_last(runs, self.name, self.sign, room)
-        # A rate that misses the target has not failed by that. It has if it falls back towards the untrained model.
-        failed = _by_last(runs, target.column, target.sign, 0).failed
-        spent = max((number_in(row.get(self.cost)) or 0.0 for rows in runs.values() for row in rows), default=0.0)
-        scores = scores_of(runs, lambda rows: _signed(LOWER, _cost_or_more(rows, target, self.cost)))
-        return choose_rate(scores, -2 * spent, room, failed=failed)
+            scores, worst = scores_of(runs, lambda rows: _signed(self.sign, function(rows)), setting), -math.inf
+        elif target := self.target:
+            # A rate has not failed by missing the target. It has if it falls back towards the untrained model.
+            failed = choose_rate(*_last_scores(runs, target.column, target.sign, setting)).failed
+            costs = (number_in(row.get(self.cost)) or 0.0 for rows in runs.values() for row in rows)
+            worst = -2 * max(costs, default=0.0)
+            scores = scores_of(runs, lambda rows: _signed(LOWER, _cost_or_more(rows, target, self.cost)), setting)
+        else:
+            scores, worst = _last_scores(runs, self.name, self.sign, setting)
+        if setting in RATES:
+            return choose_rate(scores, worst, room, failed=failed)
+        # Other settings need not grow unstable as they rise: only divergence fails, and it bars no neighbour.
+        means = choose_rate(scores, worst).means
+        failed = tuple(value for value in means if None in scores[value])
+        return Choice(
+            max((one for one in means if one not in failed), key=means.__getitem__, default=None), means, failed
+        )
 
     def missed(self, runs: Results) -> int:
         """Return the number of runs that have not reached the target; 0 without one."""
@@ -66,6 +76,8 @@ def criterion_of(found: Results, maximize: Compared | None, minimize: Compared |
         return Criterion(ACCURACY, HIGHER) if ACCURACY in columns else Criterion(LOSS, LOWER)
     if callable(asked):
         return Criterion(getattr(asked, "__name__", "score"), sign, asked)
+    if asked not in columns and not any(name.startswith("validation_") for name in columns):
+        asked = asked.replace("validation_", "test_")  # tuning runs have the validation set as their test set
     if " until " in asked:
         try:
             one = outcome([*found.values()], asked)
@@ -77,13 +89,13 @@ def criterion_of(found: Results, maximize: Compared | None, minimize: Compared |
     return Criterion(asked, sign)
 
 
-def _by_last(runs: Results, column: str, sign: int, room: int) -> Choice:
+def _last_scores(runs: Results, column: str, sign: int, setting: str) -> tuple[Scores, float]:
     def score(rows: History) -> float | None:
         return _signed(sign, rows[-1].get(column))
 
     starts = [one for rows in runs.values() if rows[0]["step"] == 0 and (one := score(rows[:1])) is not None]
     # A metric that is measured at the end only does not say what an untrained model scores. Then only divergence fails.
-    return choose_rate(scores_of(runs, score), fmean(starts) if starts else -math.inf, room)
+    return scores_of(runs, score, setting), fmean(starts) if starts else -math.inf
 
 
 def _signed(sign: int, value: float | None) -> float | None:

@@ -1,11 +1,11 @@
-"""`dsgd.tune`: give each arm of a comparison its own learning rate, chosen on held-out examples."""
+"""`dsgd.tune`: give each arm of a comparison its own learning rate or other setting, chosen on held-out examples."""
 
 from __future__ import annotations
 
 import math
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from numbers import Integral, Real
@@ -24,17 +24,18 @@ from dsgd.recording.train_run import named_backend
 from dsgd.storage.mirror import mirrored
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.results import Key, Results, grid
+from dsgd.study.run_store import TUNING
 from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
+from dsgd.study.sweeps.placement import digest_of
 from dsgd.study.sweeps.sweep import train_runs
 from dsgd.study.sweeps.trainer import KeptRuns
-from dsgd.study.sweeps.tuning import Choice
+from dsgd.study.sweeps.tuning import RATES, Choice, values_beyond
 from dsgd.training.run import Run
 from dsgd.training.settings.run_fields import stopping_rule
+from dsgd.training.validation.fit import check as check_run
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend
-
-TUNING = "tuning"  # a folder of their own keeps validation scores out of the tables of a sweep with the same `out`
 
 
 class Tuned(Mapping[Key, Run]):
@@ -45,10 +46,16 @@ class Tuned(Mapping[Key, Run]):
         choices: The tuning of each arm, by the key of its settings. Its scores are negated if lower is better.
         column: The measurement that was compared.
         sign: 1 if higher values of the column are better, else -1.
+        setting: The name of the tuned setting.
     """
 
-    def __init__(self, runs: Mapping[Key, Run], choices: Mapping[Key, Choice], column: str, sign: int) -> None:
+    _setting = "lr"  # for the pickles of dsgd 0.3
+
+    def __init__(
+        self, runs: Mapping[Key, Run], choices: Mapping[Key, Choice], column: str, sign: int, setting: str = "lr"
+    ) -> None:
         self._runs, self.choices, self.column, self._sign = dict(runs), dict(choices), column, sign
+        self._setting = setting
 
     def __getitem__(self, key: Key) -> Run:
         return self._runs[key]
@@ -60,7 +67,7 @@ class Tuned(Mapping[Key, Run]):
         return len(self._runs)
 
     def rate(self, **arm: Any) -> float:
-        """Return the learning rate of the arm with these settings. Raise InputError unless they name exactly one."""
+        """Return the tuned value of the arm with these settings. Raise InputError unless they name exactly one."""
         found = [choice.rate for key, choice in self.choices.items() if key.fits(arm)]
         if len(found) != 1:
             arms = "; ".join(map(str, self.choices))
@@ -68,22 +75,25 @@ class Tuned(Mapping[Key, Run]):
         return found[0]
 
     def __repr__(self) -> str:
-        lines = [f"{self.column} on held-out examples, by learning rate"]
+        lines = [
+            f"{self.column} on held-out examples, by {'learning rate' if self._setting in RATES else self._setting}"
+        ]
         for arm, choice in self.choices.items():
-            lines.append(f"{arm} lr={choice.rate:g}  ({_format_scores(choice, self._sign)})".strip())
+            lines.append(f"{arm} {self._setting}={choice.rate:g}  ({format_scores(choice, self._sign)})".strip())
         return "\n".join(lines)
 
 
-def _format_scores(choice: Choice, sign: int) -> str:
+def format_scores(choice: Choice, sign: int) -> str:
+    """List the mean score of each value that was tried."""
     scores = {rate: "failed" if rate in choice.failed else f"{sign * mean:.4g}" for rate, mean in choice.means.items()}
     text = ", ".join(f"{rate:g}: {score}" for rate, score in scores.items())
-    return f"{text}; with confirm_on {_format_scores(choice.confirmation, sign)}" if choice.confirmation else text
+    return f"{text}; with confirm_on {format_scores(choice.confirmation, sign)}" if choice.confirmation else text
 
 
 def tune(
     make: Callable[..., Run],
     *,
-    lr: Iterable[float],
+    lr: Iterable[float] | None = None,
     validation: int | float,
     by: Sequence[str] = (),
     tune_on: Mapping[str, Sequence[Any]] | None = None,
@@ -97,6 +107,7 @@ def tune(
     checkpoint_every: int = 0,
     storage: str | Path | None = None,
     confirm_on: Mapping[str, Sequence[Any]] | None = None,
+    search: str = "lr",
     **values: Sequence[Any],
 ) -> Tuned:
     """Return the runs of `dsgd.grid(make, **values)`, each with the best learning rate of its arm.
@@ -104,6 +115,9 @@ def tune(
     The rates are compared on examples that are held out of the training set; the test set has no part in it. A rate
     next to one that failed is skipped, with a warning if it scores best, unless `confirm_on` confirms it. If the best
     rate lies at an end of the grid, the grid is widened.
+
+    `search` tunes another numeric setting. Its best value is taken unless one of its runs diverged. The grid grows only
+    by values for which `make` raises no ValueError, and by integers if all given values are integers.
 
     Args:
         make: Returns the run for `lr` and one of each of the `values`, given by name.
@@ -126,6 +140,7 @@ def tune(
             call continues on any machine.
         confirm_on: New values, such as `{"seed": [102, 103, 104]}`, on which a skipped best rate and the cautious
             choice are both trained. The skipped rate is taken if none of its runs fails and it scores higher again.
+        search: The argument of `make` to tune, as in `search="momentum", momentum=[0.5, 0.9]`.
         values: The values of the other arguments of `make`.
 
     Returns:
@@ -135,30 +150,33 @@ def tune(
         ValueError: An argument is wrong, or an arm has no rate that can be taken.
         StudyError: Some runs failed, other than by diverging.
     """
-    rates, arms = _rates(lr), _arms(by, values, tune_on=tune_on or {}, confirm_on=confirm_on or {})
+    given: dict[str, Any] = values | ({} if lr is None else {"lr": lr})
+    if not isinstance(search, str) or search not in given:
+        raise bad_value("search", search, f"the name of the argument with the values to try; {_given(given)}")
+    tried, values = checked_values(search, given.pop(search)), given
+    arms = _arms(by, values, tune_on=tune_on or {}, confirm_on=confirm_on or {})
     others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
     if confirm_on and all(any(value in others[name] for value in some) for name, some in confirm_on.items()):
         raise bad_value("confirm_on", confirm_on, "values that the tuning does not use, such as new seeds")
-    trials = _Trials(make, others, validation, maximize, minimize, widen)
+    trials = Trials(make, others, validation, maximize, minimize, widen, search)
     with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(Path(out) / TUNING) as folder:
         how: dict[str, Any] = {"keeping": Keeping(checkpoint_every, final_state_mb=0), "temporary": out is None}
         kept = KeptRuns(Path(folder), named_backend(backend), workers, accepts_divergence=True, **how)
         with mirrored(Path(out or folder), storage, "sweep"), reusing_workers():
             train = partial(train_runs, kept=kept, progress=progress)
-            choices, criterion, found = trials.tuned(arms, rates, train)
-            if confirm_on:
-                choices |= replace(trials, others=others | dict(confirm_on)).confirm(choices, criterion, train)
-    _check(choices, criterion.sign)
-    _warn_of_misses(choices, criterion, found)
+            choices, criterion, found = trials.choose(dict.fromkeys(arms, tried), confirm_on or {}, train)
+    trials.check(choices)
+    for sentence in trials.warnings(choices, criterion, found, "widen", "confirm_on={'seed': [...]}"):
+        warnings.warn(sentence, stacklevel=2)
     each: dict[Key, dict[str, Any]] = grid(dict, **values)
-    best = {key: one | {"lr": choices[Key(**{name: one[name] for name in by})].rate} for key, one in each.items()}
+    best = {key: one | {search: choices[Key(**{name: one[name] for name in by})].rate} for key, one in each.items()}
     # Tables show the rate. Keys that differed in it would not pair the arms' runs by seed.
     runs = {key.shown_as(Key(**one)): make(**one) for key, one in best.items()}
-    return Tuned(runs, choices, criterion.name, criterion.sign)
+    return Tuned(runs, choices, criterion.name, criterion.sign, search)
 
 
 @dataclass(frozen=True)
-class _Trials:
+class Trials:
     """The user's runs as they are trained for tuning; scores are means over the values of the `others`."""
 
     make: Callable[..., Run]
@@ -167,6 +185,7 @@ class _Trials:
     maximize: Compared | None
     minimize: Compared | None
     widen: int
+    setting: str = "lr"
 
     def __post_init__(self) -> None:
         if self.maximize and self.minimize:
@@ -182,20 +201,81 @@ class _Trials:
             raise KnobError("make", f"got a {type(self.make).__name__}; expected a function from lr to a dsgd.Run")
         _check_validation(self.validation)
 
-    def tuned(
-        self, arms: Sequence[Key], rates: Sequence[float], train: Callable[[Mapping[Key, Run]], Results]
+    def choose(
+        self,
+        wanted: Mapping[Key, Sequence[float]],
+        confirm_on: Mapping[str, Sequence[Any]],
+        train: Callable[[Mapping[Key, Run]], Results],
     ) -> tuple[dict[Key, Choice], Criterion, Results]:
-        """Train the rates, then those that the rule asks for. Return the choices, their criterion and all runs."""
+        """Train each arm's values, then those that the rule asks for. Return the choices, criterion and runs."""
         histories: dict[Key, History] = {}
-        wanted: Mapping[Key, Sequence[float]] = dict.fromkeys(arms, rates)
+        arms = [*wanted]
         for room in range(self.widen, -1, -1):
             histories |= train({key: run for arm, some in wanted.items() for key, run in self._of(arm, some).items()})
             found = Results(histories)
             criterion = criterion_of(found, self.maximize, self.minimize)
-            choices = {arm: criterion.choice(found.select(**dict(arm.settings)), room) for arm in arms}
-            if not (wanted := {arm: [one.wanted] for arm, one in choices.items() if one.wanted}):
+            choices = {arm: criterion.choice(found.select(**dict(arm.settings)), room, self.setting) for arm in arms}
+            if room and self.setting not in RATES:
+                choices = {arm: replace(one, wanted=self._next_value(arm, one)) for arm, one in choices.items()}
+            if not (wanted := {arm: [one.wanted] for arm, one in choices.items() if one.wanted is not None}):
                 break
+        if confirm_on:
+            choices |= replace(self, others={**self.others, **confirm_on}).confirm(choices, criterion, train)
         return choices, criterion, found
+
+    def _next_value(self, arm: Key, choice: Choice) -> float | None:
+        """Return a value that the runs support beyond the end of the grid, if the best one lies there."""
+        tried = [*choice.means] if choice.best == min(choice.means) else [*reversed(choice.means)]
+        for value in values_beyond(*tried[:2]) if choice.best == tried[0] and len(tried) > 1 else ():
+            with suppress(ValueError):
+                for run in self._of(arm, [value]).values():
+                    check_run(run)
+                return value
+        return None
+
+    def check(self, choices: Mapping[Key, Choice]) -> None:
+        """Raise InputError for an arm without a value that can be taken."""
+        for arm, choice in choices.items():
+            if choice.best is None:
+                tried = ", ".join(f"{one:g}{' (failed)' * (one in choice.failed)}" for one in choice.means)
+                named = f" for {arm}" if arm.settings else ""
+                wanted = f"a value that trains{named}; try other values, or a lower learning rate"
+                if self.setting in RATES:
+                    wanted = f"a rate that trains, with no failed one next to it{named}; begin with lower ones"
+                raise InputError(f"{self.setting}: got {tried}; expected {wanted}")
+
+    def warnings(
+        self, choices: Mapping[Key, Choice], criterion: Criterion, found: Results, widen: str, confirm_on: str
+    ) -> Iterator[str]:
+        """Yield a warning for each choice that is at an end of the grid, is not the best one, or misses the target.
+
+        `widen` and `confirm_on` are these options as the user types them.
+        """
+        name, noun = self.setting, "rate" if self.setting in RATES else "value"
+        for arm, choice in choices.items():
+            if (best := choice.best) is None:
+                continue
+            named = f" for {arm}" if arm.settings else ""
+            if best in (min(choice.means), max(choice.means)):
+                grows = name in RATES or self._next_value(arm, choice) is not None
+                remedy = f"raise {widen}, or begin with other {noun}s" if grows else "the grid cannot grow beyond it"
+                yield f"{name}: the {noun} {best:g} is at an end of those tried{named}; {remedy}"
+            top = choice.skipped or max(choice.means, key=choice.means.__getitem__)
+            if choice.means[top] > choice.means[best]:
+                if top in choice.failed:
+                    reason = "some of its runs failed"
+                elif choice.confirmation:
+                    reason = "confirm_on did not confirm it"
+                else:
+                    reason = "a neighbouring rate failed. This can reverse a ranking; "
+                    reason += f"test it on more seeds with {confirm_on}"
+                got = f"chose {best:g}{named} ({format_scores(choice, criterion.sign)})"
+                yield f"{name}: {got}; {top:g} scores better, but {reason}"
+            # The score of a run that has missed the target is no measured cost.
+            runs = found.select(**dict(arm.settings), **{name: best})
+            if missed := criterion.missed(runs):
+                got = f"a target that {missed} of {len(runs)} runs miss at the best {noun}{named}"
+                yield f"minimize: got {got}; they count by how close they come, so train longer"
 
     def confirm(
         self, choices: Mapping[Key, Choice], criterion: Criterion, train: Callable[[Mapping[Key, Run]], Results]
@@ -208,16 +288,22 @@ class _Trials:
         confirmed = {}
         for arm, (cautious, skipped) in pairs.items():
             # Only the new runs count: the tuning runs selected the skipped rate, so they are biased in its favour.
-            again = criterion.choice(found.select(**dict(arm.settings)), 0)
+            again = criterion.choice(found.select(**dict(arm.settings)), 0, self.setting)
             best = skipped if skipped not in again.failed and again.means[skipped] > again.means[cautious] else cautious
             confirmed[arm] = replace(choices[arm], best=best, confirmation=replace(again, best=best))
         return confirmed
 
     def _of(self, arm: Key, rates: Sequence[float]) -> dict[Key, Run]:
         """Return an arm's runs at these rates. Raise ValueError if the rate makes no difference to them."""
-        runs = grid(self._run, **{name: [value] for name, value in arm.settings}, **self.others, lr=rates)
+        values = {**{name: [value] for name, value in arm.settings}, **self.others, self.setting: rates}
+        runs = grid(self._run, **values)
         first = [*runs.values()][: len(rates)]
-        if len(first) > 1 and len({tuple(run.when(t).lr for t in range(run.steps)) for run in first}) == 1:
+        if self.setting not in RATES:
+            if len(first) > 1 and len({(repr(run), digest_of(run)) for run in first}) == 1:
+                raise KnobError(
+                    self.setting, "got the same tuning run for every value; expected a setting that it uses"
+                )
+        elif len(first) > 1 and len({tuple(run.when(t).lr for t in range(run.steps)) for run in first}) == 1:
             wanted = "a run with lr=lr, and with it in a scheduler's own rates, such as max_lr"
             raise KnobError("make", f"got the same learning rates for every lr; expected {wanted}")
         return runs
@@ -243,13 +329,19 @@ class _Trials:
         return replace(run, **changes, twins=(), borrow_preconditioner=False, metrics=(accuracy,))
 
 
-def _rates(lr: Iterable[float]) -> list[float]:
-    rates = list(lr) if isinstance(lr, Iterable) and not isinstance(lr, str) else []
-    if len(rates) < 2 or not all(isinstance(rate, Real) and 0 < rate < math.inf for rate in rates):
-        raise bad_value("lr", lr, "a list of two or more rates above 0")
-    if len(set(rates)) < len(rates):
-        raise bad_value("lr", rates, "each rate once")
-    return sorted(map(float, rates))
+def checked_values(setting: str, given: Iterable[float]) -> list[float]:
+    """Return the values to try in ascending order, as integers only if all are. Raise KnobError for wrong ones."""
+    values, is_rate = (
+        list(given) if isinstance(given, Iterable) and not isinstance(given, str) else [],
+        setting in RATES,
+    )
+    least = 0 if is_rate else -math.inf
+    if len(values) < 2 or not all(isinstance(one, Real) and least < one < math.inf for one in values):
+        raise bad_value(setting, given, f"a list of two or more {'rates above 0' if is_rate else 'numbers'}")
+    if len(set(values)) < len(values):
+        raise bad_value(setting, values, "each value once")
+    whole = not is_rate and all(isinstance(one, Integral) for one in values)
+    return sorted(int(one) if whole else float(one) for one in values)
 
 
 def _arms(by: Sequence[str], values: Mapping[str, Any], **replacements: Mapping[str, Any]) -> list[Key]:
@@ -275,37 +367,3 @@ def _check_validation(validation: int | float) -> None:
     is_number = isinstance(validation, Real) and not isinstance(validation, bool)
     if not is_number or not (0 < validation < 1 or (isinstance(validation, Integral) and validation >= 1)):
         raise bad_value("validation", validation, "a number of examples, or a share between 0 and 1")
-
-
-def _check(choices: Mapping[Key, Choice], sign: int) -> None:
-    """Raise InputError for an arm without a rate. Warn if its rate is at an end of the grid, or not the best one."""
-    for arm, choice in choices.items():
-        named = f" for {arm}" if arm.settings else ""
-        try:
-            rate = choice.rate
-        except InputError as error:
-            raise InputError(f"{error}{named}; begin with lower ones") from None
-        if rate in (min(choice.means), max(choice.means)):
-            warnings.warn(f"lr: {choice.remark}{named}; raise widen, or begin with other rates", stacklevel=3)
-        top = choice.skipped or max(choice.means, key=choice.means.__getitem__)
-        if choice.means[top] > choice.means[rate]:
-            if top in choice.failed:
-                reason = "some of its runs failed"
-            elif choice.confirmation:
-                reason = "confirm_on did not confirm it"
-            else:
-                reason = "a neighbouring rate failed. This can reverse a ranking; "
-                reason += "test it on more seeds with confirm_on={'seed': [...]}"
-            got = f"chose {rate:g}{named} ({_format_scores(choice, sign)})"
-            warnings.warn(f"lr: {got}; {top:g} scores better, but {reason}", stacklevel=3)
-
-
-def _warn_of_misses(choices: Mapping[Key, Choice], criterion: Criterion, found: Results) -> None:
-    """Warn of an arm whose best rate has missed the target, since its score is then no measured cost."""
-    for arm, choice in choices.items():
-        runs = found.select(**dict(arm.settings), lr=choice.rate)
-        if missed := criterion.missed(runs):
-            got = (
-                f"a target that {missed} of {len(runs)} runs miss at the best rate{f' for {arm}' * bool(arm.settings)}"
-            )
-            warnings.warn(f"minimize: got {got}; they count by how close they come, so train longer", stacklevel=3)

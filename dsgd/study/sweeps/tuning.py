@@ -23,6 +23,7 @@ from dsgd.study.analysis.results import Results
 
 Scores = Mapping[float, Sequence[float | None]]
 
+RATES = ("lr", "learning_rate", "learning_rate.lr")  # the settings that follow the rule above
 WIDEST_MARGIN = 2.0  # a ratio of neighbouring rates; to step back further from a failure would give away too much
 KEPT = 0.5  # a run has failed if it keeps less than this share of the best rate's gain over the untrained model
 
@@ -100,9 +101,9 @@ def choose_rate(
     return Choice(best, means, failed, _wanted(means, failed, best) if room > 0 and len(rates) > 1 else None)
 
 
-def scores_of(runs: Results, score: Callable[[History], float | None]) -> Scores:
-    """Return the scores of one arm's runs by their setting `lr`; None for runs that diverged."""
-    by_rate = runs.groups("lr").items()
+def scores_of(runs: Results, score: Callable[[History], float | None], setting: str = "lr") -> Scores:
+    """Return the scores of one arm's runs by the tuned setting; None for runs that diverged."""
+    by_rate = runs.groups(setting).items()
     return {lr: [None if "diverged" in rows[-1] else score(rows) for rows in some.values()] for (lr,), some in by_rate}
 
 
@@ -124,6 +125,24 @@ def _wanted(means: Mapping[float, float], failed: Sequence[float], best: float |
     if best == rates[-1]:
         return _rounded(rates[-1] ** 2 / rates[-2], rates[-1] / rates[-2])
     return None
+
+
+def values_beyond(end: float, inner: float) -> list[float]:
+    """Return the values that may extend a grid of any setting past `end`, whose neighbour is `inner`; the best first.
+
+    >>> values_beyond(8, 4), values_beyond(1, 2), values_beyond(0.0, 0.5), values_beyond(0.9, 0.5)
+    ([16], [], [], [1.6, 1.0, 0.98])
+    """
+    if min(end, inner) <= 0:
+        found = [round(2 * end - inner, 12)] if end else []
+    elif isinstance(end, int):
+        found = [max(1, round(end**2 / inner))]
+    else:
+        found = [_rounded(end**2 / inner, max(end / inner, inner / end))]
+    # A fraction ends at 1. A momentum only approaches it, so its distance from 1 shrinks by the last ratio.
+    if 0 <= inner < end < 1 <= found[0]:
+        found += [1.0, round(1 - _rounded((1 - end) ** 2 / (1 - inner), (1 - inner) / (1 - end)), 12)]
+    return [value for value in found if (value - end) * (end - inner) > 0]
 
 
 def _rounded(rate: float, ratio: float) -> float:

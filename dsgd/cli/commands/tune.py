@@ -1,0 +1,57 @@
+"""Arguments and help of `dsgd tune`."""
+
+from typing import Annotated
+
+import typer
+
+from dsgd.cli import completion
+from dsgd.cli.options import Device, Insecure, Json, Out, Plugin, Storage, config_and_overrides, overrides_of
+from dsgd.cli.plugins import known_parts
+
+
+def tune(
+    arguments: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="[CONFIG] [key=value]...", help="As for dsgd run.", autocompletion=completion.configurations
+        ),
+    ],
+    search: Annotated[
+        str | None, typer.Option(metavar="KEY", help="Setting to tune; by default lr, or the only list of numbers.")
+    ] = None,
+    validation: Annotated[float, typer.Option(help="Fraction or number of training examples to hold out.")] = 0.1,
+    maximize: Annotated[
+        str | None, typer.Option(metavar="COLUMN", help="Metric to compare; by default the averaged model's accuracy.")
+    ] = None,
+    minimize: Annotated[
+        str | None, typer.Option(metavar="COLUMN", help="Metric to compare, or 'steps until COLUMN >= VALUE'.")
+    ] = None,
+    widen: Annotated[int, typer.Option(min=0, help="Most values to add if the best one is at the grid's edge.")] = 4,
+    confirm_on: Annotated[
+        str | None, typer.Option(metavar="seed=A,B", help="New seeds for a best learning rate next to a failed one.")
+    ] = None,
+    out: Out = None,
+    device: Device = None,
+    insecure_cluster: Insecure = False,
+    plugin: Plugin = None,
+    workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: one per core or GPU.")] = 0,
+    skip_unsupported: Annotated[
+        bool, typer.Option("--skip-unsupported", help="Leave out the combinations that are not supported.")
+    ] = False,
+    storage: Storage = None,
+    as_json: Json = False,
+) -> None:
+    """Tune a hyperparameter on a validation set.
+
+    dsgd tune task=digits algorithm=dsgd,gradient_tracking lr=0.1,0.2,0.4 seed=0,1 finds each algorithm's best learning
+    rate, by the mean over seeds, and prints the commands that train with it. The test set is not used.
+    """
+    from dsgd.cli.train.sweep import Asked, read_sweep
+    from dsgd.cli.train.tune import conduct
+
+    path, overrides = config_and_overrides(arguments)
+    words = [*overrides, *overrides_of(device, insecure_cluster)]
+    asked = Asked(read_sweep(words), path, out, workers, (), skip_unsupported, storage)
+    size = int(validation) if validation.is_integer() else validation
+    with known_parts(path, "dsgd.tune", words):
+        conduct(asked, search, confirm_on, as_json, validation=size, maximize=maximize, minimize=minimize, widen=widen)

@@ -1,0 +1,139 @@
+"""`dsgd tune` and `dsgd.tune` for any numeric setting."""
+
+import json
+import shlex
+import signal
+from pathlib import Path
+
+import pytest
+
+import dsgd
+from dsgd.data import Digits, HeldOut
+from dsgd.study import Results
+from dsgd.study.run_store import read_store
+from dsgd.study.sweeps.time_left import Remaining
+
+ACCURACY = "test_accuracy_mean_model"
+TUNE = ("tune", "task=digits", "model=linear", "n=4", "steps=3", "--out", "out")
+
+
+@pytest.fixture
+def scoring(monkeypatch):
+    """Replace training by a function from a run's key to its accuracy; None is a divergence."""
+
+    def use(score):
+        def train(named, **_):
+            assert {run.task.data for run in named.values()} == {HeldOut(Digits(), 144)}
+            ends = {key: {"diverged": 1.0} if score(key) is None else {ACCURACY: score(key)} for key in named}
+            return Results({key: [{"step": 0, ACCURACY: 0.0}, {"step": 3} | end] for key, end in ends.items()})
+
+        monkeypatch.setattr("dsgd.cli.train.tune.train_runs", train)
+        monkeypatch.setattr("dsgd.study.sweeps.tune.train_runs", train)
+
+    return use
+
+
+@pytest.mark.parametrize(
+    ("words", "score", "tried", "best", "warning"),
+    [
+        ("optimizer.momentum=0.8,0.9", float, [0.8, 0.9, 0.95, 0.975], 0.975, "raise --widen"),
+        ("optimizer.momentum=0,0.9", lambda x: 1 - x, [0, 0.9], 0, "cannot grow"),
+        ("algorithm=sparta algorithm.share=0.2,0.6", float, [0.2, 0.6, 1], 1, "cannot grow"),
+        ("local_steps=2,4", lambda x: 1 / x, [1, 2, 4], 1, "cannot grow"),
+        ("clip_norm=2,4", lambda x: 1 / x, [0.5, 1, 2, 4], 0.5, "raise --widen"),
+        ("clip_norm=1,2,4", {1: 0.6, 2: 0.7}.get, [1, 2, 4], 2, None),
+        ("learning_rate.lr=1,2,4,8", {1: 0.5, 2: 0.6, 4: 0.7}.get, [1, 2, 4, 8], 2, "--confirm-on"),
+        ("--confirm-on seed=7 lr=1,2,4,8", {1: 0.5, 2: 0.6, 4: 0.7}.get, [1, 2, 4, 8], 4, None),
+    ],
+)
+def test_the_grid_and_the_rule_fit_the_setting(dsgd_command, scoring, words, score, tried, best, warning):
+    scoring(lambda key: score(key.settings[-1][1]))
+    found = json.loads(dsgd_command(*TUNE, *words.split(), "--widen", "2", "--json")[1])
+    (row,) = found["table"]
+    assert ([one["value"] for one in row["scores"]], row["best"]) == (tried, best)
+    assert [warning in one for one in found["warnings"]] == [True] * bool(warning)
+
+
+def test_python_tunes_an_integer_up_to_what_the_data_allow(scoring):
+    scoring(lambda key: key["batch_size"])
+    with pytest.warns(UserWarning, match="batch_size: the value 1024 .* cannot grow"):
+        tuned = dsgd.tune(dsgd.Run, search="batch_size", batch_size=[256, 512], lr=[0.3], validation=0.1)
+    assert [*tuned.values()] == [dsgd.Run(batch_size=1024, lr=0.3)]
+
+
+def test_unsupported_and_diverging_arms_do_not_hide_the_others(dsgd_command, scoring):
+    scoring(lambda key: None if key["algorithm"] == "choco" else 0.5)
+    words = ["algorithm=dsgd,choco", "links=reliable,lossy", "lr=0.1,0.2", "--widen=0", "--skip-unsupported"]
+    status, out, err = dsgd_command(*TUNE, *words)
+    assert (status, out.count("unsupported"), out.count("dsgd run ")) == (1, 1, 2)
+    assert "for algorithm=choco links=reliable; begin with lower" in err
+
+
+@pytest.mark.parametrize(
+    ("words", "start"),
+    [
+        ("seed=0,1", "got nothing to tune"),
+        ("n=4,8 batch_size=4,8", "--search"),
+        ("lr=1,2 --search n", "--search"),
+        ("lr=1,2 --validation 0", "--validation"),
+        ("lr=1,2 --confirm-on seed=0", "--confirm-on"),
+        ("snapshot_every=1,2", "snapshot_every"),
+    ],
+)
+def test_wrong_usage_writes_nothing(dsgd_command, words, start):
+    status, _, err = dsgd_command(*TUNE, *words.split())
+    assert (status, err.startswith(start), Path("out").exists()) == (2, True, False)
+
+
+@pytest.mark.slow
+def test_an_interrupted_tuning_continues_and_its_commands_fill_one_sweep(dsgd_command, monkeypatch):
+    words = [
+        *TUNE,
+        "algorithm=dsgd,diging",
+        "lr=0.5,1",
+        "seed=0,1",
+        "--widen=1",
+        "--minimize=validation_loss_mean_model",
+    ]
+    with monkeypatch.context() as patch:
+        patch.setattr(Remaining, "took", lambda *_: (patch.undo(), signal.raise_signal(signal.SIGINT)))
+        status, _, err = dsgd_command(*words)
+    done = {run.path: run.contents.summary for run in read_store(Path("out/tuning")).runs if run.state == "finished"}
+    assert (status, 0 < len(done) < 8) == (130, True)
+    table = json.loads(dsgd_command(*shlex.split(err.partition("to continue: dsgd ")[2]), "--json")[1])["table"]
+    assert done.items() <= {run.path: run.contents.summary for run in read_store(Path("out/tuning")).runs}.items()
+    whole = json.loads(dsgd_command(*words, "--out=whole", "--json")[1])["table"]
+    assert [row["scores"] for row in table] == [row["scores"] for row in whole]
+
+    assert [dsgd_command(*shlex.split(row["command"])[1:])[0] for row in table] == [0, 0]
+    store = read_store(Path("out"))
+    trained = [(run.entry.config["task"]["name"], run.entry.config["learning_rate"]["lr"]) for run in store.runs]
+    assert (trained, store.warnings) == ([("digits", row["best"]) for row in table for _ in range(2)], [])
+    assert dsgd_command("run", *TUNE[1:], "lr=0.01", "seed=2")[0] == 0
+    assert "also differ in" in read_store(Path("out")).warnings[0]
+
+
+CODE = """
+import torch
+
+def net():
+    return torch.nn.Linear(4, 2)
+
+def load():
+    x = torch.randn(80, 4, generator=torch.Generator().manual_seed(0))
+    y = (x[:, 0] > 0).long()
+    return torch.utils.data.TensorDataset(x, y), torch.utils.data.TensorDataset(x, 1 - y)
+"""
+
+
+@pytest.mark.usefixtures("own_parts")
+@pytest.mark.parametrize(
+    "backend", [pytest.param("local", marks=pytest.mark.slow), pytest.param("ray", marks=pytest.mark.cluster)]
+)
+def test_custom_code_is_tuned_without_its_test_set(dsgd_command, backend):
+    Path("mine.py").write_text(CODE)
+    code = "--model mine.py:net --data mine.py:load"
+    words = f"tune n=3 steps=10 batch_size=8 lr=0.0001,0.5 backend={backend} --widen 0 --validation 20 --json {code}"
+    (row,) = json.loads(dsgd_command(*words.split())[1])["table"]
+    # The test labels are flipped, so the test set would choose the rate that learns nothing.
+    assert (row["best"], code in row["command"]) == (0.5, True)

@@ -111,7 +111,7 @@ def test_a_plug_in_that_cannot_be_run_is_one_line(dsgd_command, tmp_path, words)
 
 def test_a_table_has_the_rows_of_a_plug_in(dsgd_command, sign):
     status, out, _ = dsgd_command("list", "gradients", "--plugin", "sign.py")
-    assert (status, out.splitlines()[-1].split()[0], out.splitlines()[-1].split()[-1]) == (0, "sign", "scale=0.01")
+    assert (status, "\nsign " in out, out.splitlines()[-3].strip()) == (0, True, "scale=0.01")
 
 
 def test_a_sweep_names_the_files_for_who_goes_on_with_it(dsgd_command, sign):

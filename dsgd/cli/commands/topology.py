@@ -68,7 +68,9 @@ def topology_show(
     try:
         sizes = [None] if n is None else [*map(int, n.split(","))]
     except ValueError:
-        raise ConfigError(f"-n: got {n!r}; expected a number of nodes, or several such as 16,64") from None
+        raise typer.BadParameter(
+            f"got {n!r}; expected a number of nodes, or several such as 16,64", param_hint="'-n'"
+        ) from None
     several, rows = len(names) * len(sizes) > 1, []
     if several and plot is not None:
         raise ConfigError("--plot: got several topologies or sizes; expected one to draw")

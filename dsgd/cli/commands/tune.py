@@ -5,17 +5,28 @@ from typing import Annotated
 import typer
 
 from dsgd.cli import completion
-from dsgd.cli.options import Device, Insecure, Json, Out, Plugin, Storage, config_and_overrides, overrides_of
+from dsgd.cli.options import (
+    Data,
+    Device,
+    Insecure,
+    Json,
+    Model,
+    Out,
+    Plugin,
+    Storage,
+    config_and_overrides,
+    overrides_of,
+)
 from dsgd.cli.plugins import known_parts
 
 
 def tune(
     arguments: Annotated[
-        list[str],
+        list[str] | None,
         typer.Argument(
             metavar="[CONFIG] [key=value]...", help="As for dsgd run.", autocompletion=completion.configurations
         ),
-    ],
+    ] = None,
     search: Annotated[
         str | None, typer.Option(metavar="KEY", help="Setting to tune; by default lr, or the only list of numbers.")
     ] = None,
@@ -40,6 +51,8 @@ def tune(
     ] = False,
     storage: Storage = None,
     as_json: Json = False,
+    model: Model = None,
+    data: Data = None,
 ) -> None:
     """Tune a hyperparameter on a validation set.
 
@@ -49,7 +62,7 @@ def tune(
     from dsgd.cli.train.sweep import Asked, read_sweep
     from dsgd.cli.train.tune import conduct
 
-    path, overrides = config_and_overrides(arguments)
+    path, overrides = config_and_overrides(arguments, model, data)
     words = [*overrides, *overrides_of(device, insecure_cluster)]
     asked = Asked(read_sweep(words), path, out, workers, (), skip_unsupported, storage)
     size = int(validation) if validation.is_integer() else validation

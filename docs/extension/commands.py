@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from inspect import cleandoc
+from textwrap import dedent
 from typing import Any
 
 import typer
@@ -26,7 +27,9 @@ def _leaves(name: str, command: Any) -> list[tuple[str, Any]]:
 
 
 def _help(command: Any) -> str:
-    return escaped(cleandoc(command.help))
+    # Click does not wrap a paragraph that starts with \b.
+    paragraphs = cleandoc(command.help).split("\n\n")
+    return "\n\n".join(f"```text{dedent(one[1:])}\n```" if one[0] == "\b" else escaped(one) for one in paragraphs)
 
 
 def _section(name: str, command: Any) -> str:

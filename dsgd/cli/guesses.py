@@ -11,6 +11,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from dsgd.backends import BACKENDS
 from dsgd.cli.info.list import TABLES
 from dsgd.config import BESIDE_RUN, content_of, read
@@ -26,6 +28,7 @@ TRAINING = ("run", "tune", "equivalence")  # the commands that take a configurat
 KEYS = (*signature(Run).parameters, *BESIDE_RUN)
 SETTING = r"[+~]*[A-Za-z][-\w./]*=.*"
 OPTION = r"--?[A-Za-z].*"
+SELECTS = {"plot": "--hue", "table": "--rows"}  # the options that select runs by a setting
 SCALARS = ("lr", "n", "seed", "steps", "epochs", "batch_size", "local_steps", "task.partition.alpha")
 
 
@@ -125,6 +128,8 @@ def _arguments(command_name: str, command: Any, typed: list[str], notes: list[st
         rows = [row for row in rows_for("options", key) if row.ours.partition(" ")[0] in (*options, "")]
         if not name and trains and given[0].startswith("~"):
             notes.append(f"To remove {given[0][1:]}, delete it from the configuration file or set its default.")
+        elif not name and command_name == "tune" and value in KEYS:
+            flags += ["--search", *given]
         elif not name:
             positional += given
         elif command_name == "study" and not name.startswith("-"):
@@ -150,12 +155,22 @@ def _arguments(command_name: str, command: Any, typed: list[str], notes: list[st
             flags += _with_values(options[option], option, value, False) if option and not has_out else []
         elif trains and name == "--track" and value in ("wandb", "tensorboard", "mlflow"):
             flags += [name, *given]
-        elif trains and (own or is_setting or not (name.startswith("--") and closest(name, options))):
+        elif trains and (
+            own or is_setting or rows_for("settings", key) or not (name.startswith("--") and closest(name, options))
+        ):
             guessed[own if own and not is_setting else key] = _plain_values(value) if value is not None else "true"
+        elif command_name in SELECTS and value and (key.partition(".")[0] in KEYS or rows_for("settings", key)):
+            flags += [SELECTS[command_name], f"{key}={value}"]
         else:
             close = own or closest(name, options)
             flags += [close or name, *given] if close or name.startswith("-") else [f"{name}={value}"]
             notes += [] if close else [f"Still wrong: {name}; see dsgd {command_name} --help."]
+    for index, (option, column) in enumerate(pairwise(flags), 1):
+        for row in rows_for("columns", column) if option in ("--x", "--y", "--maximize", "--minimize") else ():
+            flags[index] = row.ours
+            notes += filter(None, [row.note])
+    if command_name in TRAINING and positional and Path(positional[0], "config.yaml").is_file():
+        positional[0] = str(Path(positional[0], "config.yaml"))
     if command_name == "list" and positional and positional[0] != "topologies":
         positional[0] = _table(positional[0])
     if command_name == "topology show" and positional:
@@ -176,8 +191,12 @@ def _with_values(option: Any, name: str, value: str | None, as_typed: bool) -> l
 
 
 def _plain_values(value: str) -> str:
-    """Write Hydra's `range(3)` and `choice(a,b)`, and `0..2`, as values between commas."""
+    """Write Hydra's `range(3)`, `choice(a,b)` and `interval(a,b)`, and `0..2`, as values between commas."""
     numbers = range(0)
+    if found := re.fullmatch(r"(?:log_?uniform|uniform|interval)\((.*),(.*)\)", value):
+        with suppress(ValueError):
+            low, high = map(float, found.groups())
+            return ",".join(f"{one:.2g}" for one in (np.geomspace if low > 0 else np.linspace)(low, high, 4))
     if found := re.fullmatch(r"range\((\d{1,9}(?:, ?\d{1,9})?(?:, ?[1-9]\d{0,8})?)\)", value):
         numbers = range(*map(int, found[1].split(",")))
     elif found := re.fullmatch(r"(\d{1,9})\.\.(\d{1,9})", value):
@@ -202,6 +221,8 @@ def _with_settings(
     for key in {*SCALARS, "topology", "algorithm"} & {*found.settings}:
         if re.fullmatch(r"\[[-\w., ]+\]", found.settings[key]):  # a list for a sweep
             found.settings[key] = found.settings[key][1:-1].replace(" ", "")
+    if command == "tune" and not any(re.search(r"\d,", one) for key, one in found.settings.items() if key != "seed"):
+        found.settings |= {"lr": "0.03,0.1,0.3"} if "--search" not in flags or "lr" in flags else {}
     notes += found.notes
     words = [*files, *found.words(), *flags]
     # Checking a command with the user's own code would run that code.

@@ -78,6 +78,6 @@ def config_and_overrides(
     """
     words, has_code = [*(arguments or ())], (model, data) != (None, None)
     if not words and not has_code:
-        raise ConfigError("dsgd: Missing argument '[CONFIG] [a.b=c]...'. (see dsgd --help)")
+        raise ConfigError("dsgd: Missing argument '[CONFIG] [key=value]...'. (see dsgd run --help)")
     path = Path(words.pop(0)) if words and not re.match(r"[\w.]+=", words[0]) else None
     return path, with_code(path, words, model, data) if has_code else words

@@ -10,6 +10,7 @@ from typing import Any
 from dsgd.config.short_forms import yielding_to
 from dsgd.errors import InputError
 from dsgd.storage.safe_yaml import MAX_DEPTH, read_text
+from dsgd.training.settings.named_topology import is_schedule_name
 
 BARE = {"topology": "graph"}  # the key that a bare string sets, where it is not name
 RIVALS = ("steps", "epochs", "seconds")  # an override of one replaces the others in the file
@@ -62,6 +63,11 @@ def _placed(node: Mapping[str, Any], keys: list[str], value: Any, above: tuple[s
 
 def _opened(value: Any, path: tuple[str, ...], rest: list[str]) -> Mapping[str, Any]:
     """Return `value` as a mapping that can hold the keys in `rest`."""
+    if (*path, rest[0]) == ("topology", "graph"):
+        # A schedule that was named as the topology stays when its graph is set.
+        own = dict(value) if isinstance(value, Mapping) else {"graph": value}
+        if rest[1:] in ([], ["name"]) and is_schedule_name(name := own.pop("graph", None)):
+            return own | {"schedule": {"name": name, **_opened(own.get("schedule"), (*path, "schedule"), rest)}}
     if value is None or isinstance(value, str):
         return {} if value is None else {BARE.get(".".join(path), "name"): value}
     if not isinstance(value, Mapping):

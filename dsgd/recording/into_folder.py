@@ -95,7 +95,8 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
 def result_in(path: Path, run: Run | None) -> Result:
     """Return the result in a folder that is known to be this run's. Raise ConfigError if it is not finished."""
     if not (path / "config.yaml").is_file():
-        raise ConfigError(f"{path}: got no run; expected the folder of a finished run")
+        hint = f" (did you mean dsgd.load_runs({str(path)!r})?)" * (path / "runs").is_dir()
+        raise ConfigError(f"{path}: got no run{hint}; expected the folder of a finished run")
     check_format(path)
     if not _finished(path):
         raise ConfigError(f"{path}: got a run that is not finished; expected a finished run: continue it first")

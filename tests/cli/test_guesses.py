@@ -3,6 +3,7 @@
 import random
 import re
 import shlex
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -51,8 +52,9 @@ train --dataset digits --algorithm dpsgd -> run task=digits algorithm=consensus
 sweep lr=[0.1,0.3] -o a -> run task=digits lr=0.1,0.3 --out a
 rum -> run task=digits
 run --resume a steps=50 -> resume a steps=50
-plot a --metric loss --group-by topology -> plot a --y loss --hue topology --out figure.pdf
+plot a --metric loss --group-by topology -> plot a --y train_loss --hue topology --out figure.pdf
 table a by=topology --format latex -> table a --rows topology --out results.tex
+tune param=lr -> tune task=digits lr=0.03,0.1,0.3 --search lr
 list datasets -> list tasks
 list grafs -> list graphs
 topology rng --nodes 4 -> topology show ring -n 4
@@ -162,5 +164,6 @@ def test_the_python_of_the_glossary_runs(names, tmp_path):
     names |= {"result": result, "run_folder": tmp_path / "run", "folder": tmp_path / "sweep", "net": "mlp"}
     for section in ("names", "result", "results"):
         for row in sections()[section]:
-            assert eval(row.ours, names) is not None
+            if "to_dataframe" not in row.ours or find_spec("pandas"):
+                assert eval(row.ours, names) is not None
         names["results"] = dsgd.load_runs(names["folder"])

@@ -20,7 +20,7 @@ W = np.array([[1, 0, 1], [1, 1, 0], [1, 1, 1]]) / [3, 2, 2]
     ("words", "remedy"),
     [
         ("topology=base_k", "belongs to topology.schedule"),
-        ("aggregation=none", "without a rule is weighted_mean"),
+        ("aggregation=none", "did you mean weighted_mean"),
         ("attack=none,noise attack.attackers=2", "'attack=ONE,{name: OTHER, attackers: VALUE}'"),
         ("topology=w.csv", "belongs in the weights, on the graph complete"),
         ("topology.weights=w.csv", "give n = 3"),

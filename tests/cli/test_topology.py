@@ -138,3 +138,16 @@ def test_a_schedule_is_named_like_a_graph():
     )
     with pytest.raises(ConfigError, match=r"topology\.schedule: got it beside base_k"):
         read("topology=base_k", "topology.schedule=permuted")
+    for between in ([], ["topology.schedule.seed=0"]):
+        assert read("topology=permuted", *between, "topology.graph=star") == read(
+            "topology=star", "topology.schedule=permuted"
+        )
+
+
+@pytest.mark.slow
+def test_schedules_are_labelled_like_the_graphs_of_their_sweep(dsgd_command):
+    names = ["ring", "one_peer_exponential", "random_matching"]
+    assert dsgd_command("run", "task=digits", "n=4", "steps=1", f"topology={','.join(names)}", "--out", "out")[0] == 0
+    found = dsgd.load_runs("out")
+    assert [dict(key.shown) for key in found] == [{"graph": name} for name in names]
+    assert [len(found.select(topology=name)) for name in names] == [1, 1, 1]

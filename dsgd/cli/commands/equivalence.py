@@ -26,7 +26,7 @@ def equivalence(
     arguments: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[CONFIG] [a.b=c]...",
+            metavar="[CONFIG] [key=value]...",
             help="YAML configuration file, then overrides, as for dsgd run. Several values make a sweep.",
             autocompletion=completion.configurations,
         ),

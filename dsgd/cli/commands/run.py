@@ -25,8 +25,8 @@ def run(
     arguments: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[CONFIG] [a.b=c]...",
-            help="YAML configuration file, then overrides.",
+            metavar="[CONFIG] [key=value]...",
+            help="YAML configuration file, then settings that override it.",
             autocompletion=completion.configurations,
         ),
     ] = None,
@@ -54,9 +54,22 @@ def run(
 ) -> None:
     """Train a run, or a sweep of runs.
 
-    Start from a file: dsgd run ring.yaml lr=0.3. Or use overrides alone: dsgd run task=digits steps=100.
-    Several values make a sweep: dsgd run ring.yaml n=8,16 seed=0,1,2 trains every combination and prints means
-    over seeds.
+    Settings are key=value pairs, alone or after a YAML file: dsgd run task=digits lr=0.3. Several values make a sweep:
+    n=8,16 seed=0,1,2 trains every combination and prints means over seeds. The ten main settings, with their defaults:
+
+    \b
+      task=digits          data set; required unless --data gives one
+      task.partition=iid   dirichlet is non-IID, with task.partition.alpha=0.1
+      model=mlp            or --model FILE.py:NAME
+      topology=ring        graph or time-varying topology
+      n=16                 number of nodes
+      algorithm=consensus  D-SGD; or gradient_tracking, choco, diloco, ...
+      lr=0.1               learning rate
+      batch_size=32        examples per node and step
+      steps=1000           or epochs=5
+      seed=0               random seed
+
+    dsgd list names the possible values, and --dry-run prints all settings.
     """
     from dsgd.cli.train import dry_run as dry_runs
     from dsgd.cli.train import sweep

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.output import say
+from dsgd.cli.plugins import recorded_options
 from dsgd.cli.results.browser import chromium, print_pdf
 from dsgd.cli.results.next_commands import argument
 from dsgd.cli.results.run_status import is_program_sweep, kind_of
@@ -179,7 +180,7 @@ def _with_command(record: Record) -> RunReport:
     from dsgd.reports.run import run_report
 
     file = record.path / "config.yaml"
-    by_file = " ".join(["dsgd run", argument(file), *map(shlex.quote, named())])
+    by_file = " ".join(["dsgd run", argument(file), *map(shlex.quote, named() or recorded_options(record.config))])
     try:
         content = content_of(file)
         topology = read_topology(content.get("topology", {}), "topology")

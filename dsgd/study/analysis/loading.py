@@ -12,7 +12,7 @@ from dsgd.errors import one_line
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
 from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, with_whole_lists
 from dsgd.storage.run_index import Entry, Request
-from dsgd.storage.run_record import CONFIG, Record, read_record
+from dsgd.storage.run_record import CONFIG, Record, flat, read_record
 from dsgd.study.analysis.arms import RATE, rate_in
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.run_store import (
@@ -31,6 +31,7 @@ from dsgd.training.settings.problems import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+GRAPH, SCHEDULE = "topology.graph.name", "topology.schedule.name"
 UNFINISHED: tuple[State, ...] = ("running", "waiting")
 INCLUDE_REPLACED = "; to include replaced runs: --replaced (table, plot, compare) or load_runs(..., replaced=True)"
 EQUIVALENCE = "equivalence.json"  # marks that of `dsgd equivalence`, and holds its findings at the end
@@ -128,7 +129,7 @@ class Reading:
         return found
 
     def _results(self, runs: Sequence[StoredRun]) -> Results:
-        records = [replace(self.records[run.path], rows=run.contents.rows) for run in runs]
+        records = [replace(_as_requested(self.records[run.path], run), rows=run.contents.rows) for run in runs]
         if any(run.state in UNFINISHED for run in runs):
             states = ({"state": "unfinished" if run.state in UNFINISHED else "finished"} for run in runs)
             records = [replace(one, config=one.config | state) for one, state in zip(records, states, strict=True)]
@@ -137,6 +138,15 @@ class Reading:
         skipped = (run for run in self.runs if run.state == "unsupported")
         found._unsupported = {_unsupported_key(run.entry.key, known): run.contents.reason for run in skipped}
         return found
+
+
+def _as_requested(record: Record, run: StoredRun) -> Record:
+    """Return the record with its schedule's name as the graph, if the sweep has listed the schedule among graphs."""
+    typed, name = flat(run.request.fixed | run.entry.key), flat(record.config).get(SCHEDULE)
+    graphs = [typed[key] for key in ("topology", "topology.graph", GRAPH) if key in typed]
+    if graphs != [name]:
+        return record
+    return replace(record, config=record.config | {"topology": {**record.config["topology"], "graph": {"name": name}}})
 
 
 def count_states(runs: Sequence[StoredRun]) -> str:
@@ -197,6 +207,10 @@ def results_of(records: Sequence[Record]) -> Results:
     # Programs select runs by single parts, as in flip="flip". A reader wants one column for the list.
     whole, following = with_whole_lists(differing, configs), _following(differing, configs)
     named = _with_networks_in_full(with_named_parts(whole, configs), configs)
+    if {GRAPH, SCHEDULE} <= {*named} and all(
+        one in ("static", named[GRAPH][i]) for i, one in enumerate(named[SCHEDULE])
+    ):
+        del named[SCHEDULE]  # the column of graphs names the schedules too
     # `dsgd equivalence` adds the baseline only to the settings where it applies. Those settings name the runs.
     if "spectral_sam" in repr(named.get("twins")):
         others = {name: values for name, values in named.items() if name != "twins"}

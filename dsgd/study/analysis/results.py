@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from dsgd.diagnosis import Symptom, diagnose_folder
 from dsgd.errors import InputError, UserError
+from dsgd.glossary import attribute_hint
 from dsgd.reports.figures import Figure
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import USUAL_WIDTH, Limits
@@ -120,6 +121,13 @@ class Results(Mapping[Key, History]):
         self._histories, self._recorded = dict(histories), recorded or {}
         self._networks, self._unsupported = networks or {}, unsupported or {}
         self._fallback: Results | None = None  # these runs together with replaced ones, from `load_runs`
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            if hint := attribute_hint("results", name):
+                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{hint}")
+            return object.__getattribute__(self, name)  # raises the usual error
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update(

@@ -37,6 +37,7 @@ from dsgd.study.setting import setting_line
 from dsgd.study.sweeps.placement import Placed, place, plain_settings
 from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.training.run import Run, twin_names
+from dsgd.training.settings.guessed_calls import corrects_calls
 from dsgd.training.validation.data_line import data_lines
 from dsgd.training.validation.fit import check, rehearse
 
@@ -49,6 +50,7 @@ PDF, LATEX = "answer.pdf", "answer.tex"
 Plans = Mapping[Key, Plan]  # by the swept settings
 
 
+@corrects_calls("dsgd.equivalence(dsgd.Run({settings}), {own})", Run)
 def equivalence(
     run: Run | Mapping[Key, Run],
     *,

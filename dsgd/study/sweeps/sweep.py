@@ -27,12 +27,14 @@ from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.training.engine.observers import as_observers
 from dsgd.training.provenance.own_parts import own_parts
 from dsgd.training.run import Run
+from dsgd.training.settings.guessed_calls import corrects_calls
 from dsgd.training.validation.same_graphs import same_graphs_lines
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend, Observer
 
 
+@corrects_calls("dsgd.sweep({grid}, {own})", Run, out="runs/sweep")
 def sweep(
     runs: Mapping[Key, Run] | Sequence[Run] | Mapping[str, Any],
     out: str | Path,
@@ -100,7 +102,7 @@ def sweep(
             error.args = (f"{error}. With accepts_divergence=True, dsgd.sweep returns the other runs",)
         raise
     for sentence in count_symptoms(results._symptoms().values()):
-        warnings.warn(sentence, stacklevel=2)
+        warnings.warn(sentence, stacklevel=3)
     return results
 
 
@@ -148,6 +150,6 @@ def _warn_of_late_binding(runs: Mapping[str, Run]) -> None:
                 warnings.warn(
                     f"{part.place}: got a function that reads a variable which has changed since the runs were made, "
                     f"so that {other} and {label} now have the same; bind the value by functools.partial",
-                    stacklevel=4,
+                    stacklevel=5,
                 )
                 return

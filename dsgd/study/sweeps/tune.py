@@ -31,6 +31,7 @@ from dsgd.study.sweeps.sweep import train_runs
 from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.study.sweeps.tuning import RATES, Choice, values_beyond
 from dsgd.training.run import Run
+from dsgd.training.settings.guessed_calls import corrects_calls
 from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.validation.fit import check as check_run
 
@@ -90,6 +91,7 @@ def format_scores(choice: Choice, sign: int) -> str:
     return f"{text}; with confirm_on {format_scores(choice.confirmation, sign)}" if choice.confirmation else text
 
 
+@corrects_calls("dsgd.tune(lambda lr: dsgd.Run({settings}, lr=lr), {own})", Run, lr=[0.03, 0.1, 0.3], validation=0.1)
 def tune(
     make: Callable[..., Run],
     *,
@@ -167,7 +169,7 @@ def tune(
             choices, criterion, found = trials.choose(dict.fromkeys(arms, tried), confirm_on or {}, train)
     trials.check(choices)
     for sentence in trials.warnings(choices, criterion, found, "widen", "confirm_on={'seed': [...]}"):
-        warnings.warn(sentence, stacklevel=2)
+        warnings.warn(sentence, stacklevel=3)
     each: dict[Key, dict[str, Any]] = grid(dict, **values)
     best = {key: one | {search: choices[Key(**{name: one[name] for name in by})].rate} for key, one in each.items()}
     # Tables show the rate. Keys that differed in it would not pair the arms' runs by seed.

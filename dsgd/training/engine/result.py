@@ -13,6 +13,7 @@ from dsgd.data.changes import files_of
 from dsgd.diagnosis import diagnose, diagnose_folder
 from dsgd.ensemble.ledger import Ledger
 from dsgd.errors import InputError
+from dsgd.glossary import attribute_hint
 from dsgd.metrics import Equivalence, Explained, Metric, Values
 from dsgd.quantities import OWN_TEST_COLUMNS, RESULT_COLUMNS
 from dsgd.targets import SECONDS, Arrival, target_of
@@ -104,6 +105,13 @@ class Result:
     traffic: Ledger | None = None
     folder: Path | None = field(default=None, compare=False)
     stopped_early: str = ""
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            if hint := attribute_hint("result", name):
+                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{hint}")
+            return object.__getattribute__(self, name)  # raises the usual error
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         # A pickle of 0.2.0 lacks the later fields, and the class has no default for one with a factory.

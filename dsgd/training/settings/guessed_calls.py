@@ -18,8 +18,11 @@ T = TypeVar("T")
 DATA = "dsgd.data.from_torch(train, test)"
 
 
-def corrects_calls(usage: str, run: type[Any]) -> Callable[[Callable[P, T]], Callable[P, T]]:
-    """Give a function's TypeError for wrong arguments the corrected call. See `unexpected` for `usage`."""
+def corrects_calls(usage: str, run: type[Any], **examples: Any) -> Callable[[Callable[P, T]], Callable[P, T]]:
+    """Give a function's TypeError for wrong arguments the corrected call.
+
+    See `unexpected` for `usage`. `examples` are values for the arguments that the function needs.
+    """
 
     def decorate(function: Callable[P, T]) -> Callable[P, T]:
         own = signature(function)
@@ -30,7 +33,7 @@ def corrects_calls(usage: str, run: type[Any]) -> Callable[[Callable[P, T]], Cal
                 own.bind(*values, **keywords)
             except TypeError as error:
                 problem = f"{function.__name__}(): {error}"
-                raise unexpected(problem, usage, values, keywords, run, own.parameters) from None
+                raise unexpected(problem, usage, values, examples | keywords, run, own.parameters) from None
             return function(*values, **keywords)
 
         return checked
@@ -70,7 +73,9 @@ def unexpected(
         if argument := next((one for one in meant[: 1 if name in keys else None] if one in own), None):
             arguments[argument] = _source(_text(value))
         elif not re.match("(test|val|eval)_?(data|set|loader)", name):  # DATA names the test set
-            inner = value if name in ("grid", "config", "params") and isinstance(value, Mapping) else {name: value}
+            inner = (
+                value if name in ("grid", "config", "params", "space") and isinstance(value, Mapping) else {name: value}
+            )
             guessed |= {key: _text(one, "{grid}" in usage) for key, one in flattened(inner).items()}
     found = Translation(guessed, keys)
     settings: dict[str, str] = {}
@@ -82,8 +87,6 @@ def unexpected(
             found.notes.append(f"{name} is no setting of a run; help(dsgd.Run) and help(dsgd.train) list all.")
         else:
             settings[name] = DATA if (name, text) == ("task", "...") else _source(text)
-    if "{grid}" in usage:
-        arguments.setdefault("out", "'runs/sweep'")
     call = usage.format(
         settings=", ".join(f"{key}={text}" for key, text in _nested(settings).items()),
         grid=_dict(settings),

@@ -91,6 +91,8 @@ class Translation:
     def _given(self, key: str) -> str | None:
         spellings = (key, f"{key}.name", OTHER_KEY.get(key, key))
         sources = (self.context, self.settings, self.base)
+        if key == "topology.schedule" and {*(self._given("topology") or "").split(",")} & {*self.components[key]}:
+            return self._given("topology")
         return next((source[one] for source in sources for one in spellings if one in source), None)
 
     def _owners(self, key: str, parameter: str) -> list[str]:
@@ -206,7 +208,7 @@ class Translation:
         """Add a valid key, and correct its value if that names a component."""
         at = "topology.graph" if key == "topology" else key.removesuffix(".name")
         names = [*self.components.get(at, ()), *(self.components["topology.schedule"] if key == "topology" else ())]
-        if at in ("model", "task") and re.search(r"\.py(:|$)", value):
+        if at in ("model", "task") and re.search(r"\.py(:|$)", value) and ".py:" not in self.base.get(at, ""):
             key = "--model" if at == "model" else "--data"
         elif at == "task" and value.endswith((".csv", ".tsv", ".parquet")):
             self.settings[key], key = "table", "task.file"

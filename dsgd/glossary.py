@@ -35,7 +35,8 @@ def stem(word: str) -> str:
 
 def rows_for(section: str, word: str) -> list[Row]:
     """Return the rows of a section that have the word among their terms."""
-    return [row for row in sections()[section] if same_word(word, row.terms.split())]
+    rows = [row for row in sections()[section] if same_word(word, row.terms.split())]
+    return sorted(rows, key=lambda row: not word.endswith(tuple(row.terms.split())))  # devices is not device
 
 
 def same_word(word: str, names: Iterable[str]) -> str | None:

@@ -8,6 +8,7 @@ import os
 import sys
 import warnings
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -68,7 +69,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if status == 2:
             from dsgd.cli.guesses import hint_lines
 
-            lines = [*hint_lines(typer.main.get_command(app), sys.argv[1:] if arguments is None else arguments), *lines]
+            typed = sys.argv[1:] if arguments is None else arguments
+            with suppress(Exception):  # a correction that fails must not hide the error
+                lines = [*hint_lines(typer.main.get_command(app), typed, "\n".join(lines)), *lines]
         output.say(*lines)
         return status
 

@@ -5,6 +5,8 @@ import re
 import shlex
 from importlib.util import find_spec
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import torch
@@ -46,6 +48,11 @@ optimizer=sam rho=0.1 -> gradient=sam gradient.rho=0.1
 trainer.max_epochs=3 modle=cnn -> epochs=3 model=cnn
 latency=50 -> network=wan network.latency=50ms
 --ray num_workers=4 -> backend=ray backend.actors=4
+--mode ring --trainer.devices 2 -> topology=ring --device cuda
+clients_per_round=4 n=20 -> links=participation links.probability=0.2 n=20
+step_size=3 scheduler=step -> learning_rate=multistep 'learning_rate.milestone_epochs=[3]'
+compression=randk k=0.1 -> algorithm=choco algorithm.compressor=random_k algorithm.compressor.share=0.1
+optim=adamw adam_beta1=0.8 non_iid=false -> optimizer=adamw optimizer.beta1=0.8 task.partition=iid
 """
 COMMANDS = """
 train --dataset digits --algorithm dpsgd -> run task=digits algorithm=consensus
@@ -59,6 +66,11 @@ list datasets -> list tasks
 list grafs -> list graphs
 topology rng --nodes 4 -> topology show ring -n 4
 help train -> run --help
+train --help -> run --help
+run --verbose my.yaml -> run my.yaml
+run --resume a --storage b -> resume a --storage b
+compare task=digits algorithm=dsgd,sam --out a -> equivalence task=digits --out a
+tune task=digits lr=1,2 --metric val_loss -> tune task=digits lr=1,2 --minimize test_loss
 """
 GUESSES = [[f"run task=digits {side}" for side in line.split(" -> ")] for line in SETTINGS.strip().splitlines()]
 GUESSES += [line.split(" -> ") for line in COMMANDS.strip().splitlines()]
@@ -76,6 +88,49 @@ def test_a_hint_names_what_it_cannot_correct(dsgd_command):
     first, second, *_ = dsgd_command("run", "task=digits", "nodes=4", "colour=blue")[2].splitlines()
     assert first.endswith("n=4 colour=blue")
     assert second == "Still wrong: colour: unknown key; dsgd run --help lists the settings"
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "plot runs/alpha=0.1 --y accuracy --out a.pdf",
+        "compare runs/a runs/with-sam",
+        "run task=digits a.b.c.d.e.f.g.h.lr=1",
+        "probe a --no-orders",
+        "run missing.yaml gradient.rho=0.1",
+        "run task=digits optimizer.alpha=0.9",
+        "run task=digits use_gpu=false",
+    ],
+)
+def test_no_hint_changes_the_meaning(typed):
+    assert hint_lines(GROUP, typed.split(), "another problem") == []
+
+
+@pytest.mark.parametrize(
+    ("typed", "note"),
+    [
+        ("drop_prob=0.1 online_prob=0.9", "links=participation is left out, since it conflicts with links=lossy."),
+        ("--early_stopping", "Still wrong: early_stopping: got True"),
+        ("rounds=10 local_steps=1,4", "Still wrong: steps: got 'STEPS'; expected a whole number"),
+    ],
+)
+def test_no_guess_is_lost_silently(typed, note):
+    assert note in "\n".join(hint_lines(GROUP, ["run", *typed.split()]))
+
+
+def test_the_folder_of_a_sweep_leads_to_the_right_command(dsgd_command, tmp_path):
+    (run := tmp_path / "my sweep" / "runs" / "one").mkdir(parents=True)
+    (run / "config.yaml").write_text("task: digits")
+    first = dsgd_command("equivalence", str(tmp_path / "my sweep"))[2].splitlines()[0]
+    assert shlex.split(first)[-2:] == ["equivalence", str(run)]
+    assert hint_lines(GROUP, ["equivalence", str(run)]) == []
+    assert hint_lines(GROUP, ["sweep", "--resume", "a"]) == ["Did you mean: dsgd resume a"]
+
+
+def test_a_failed_correction_does_not_hide_the_error(dsgd_command, monkeypatch):
+    monkeypatch.setattr("dsgd.cli.guesses.hint_lines", lambda *_: 1 / 0)
+    status, _, err = dsgd_command("run", "task=digits", "nodes=4")
+    assert (status, err[:18]) == (2, "nodes: unknown key")
 
 
 def test_a_hint_keeps_the_components_of_the_file_and_runs_no_code(dsgd_command, tmp_path):
@@ -140,6 +195,12 @@ def names():
         ("dsgd.train(algorithm='fedavg')", "algorithm=adapt_then_combine topology=complete"),
         ("dsgd.sweep(lr=[0.1, 0.3], seeds=2)", "dsgd.sweep({'lr': [0.1, 0.3], 'seed': [0, 1]}, out='runs/sweep')"),
         ("dsgd.equivalence(nodes=4, seeds=2)", "dsgd.equivalence(dsgd.Run(n=4), seeds=2)"),
+        ("dsgd.Run(optimizer='adam')", "dsgd.Run(optimizer={'name': 'adamw', 'weight_decay': 0})"),
+        ("dsgd.train(topology={'name': 'ring'}, device='cpu')", "dsgd.train(topology='ring', device='cpu')"),
+        ("dsgd.train(nodes=4, device='cpu', out='a,b')", "dsgd.train(n=4, device='cpu', out='a,b')"),
+        ("dsgd.train('my.yaml', 'a')", "dsgd.train(dsgd.load_config('my.yaml'), out='a')"),
+        ("dsgd.train(dsgd.Run(), num_epochs=4)", "dsgd.train(epochs=4)? Add the other settings of your run."),
+        ("dsgd.sweep({'num_clients': [4, 8]}, 'a')", "dsgd.sweep({'n': [4, 8]}, out='a')"),
         ("topologies.ring(8)", "Topology('ring', n)"),
         ("dsgd.simulate()", "dsgd.train("),
         ("from dsgd import Trainer", "dsgd.train("),
@@ -149,6 +210,20 @@ def names():
 def test_a_wrong_call_names_the_right_one(names, typed, hint):
     with pytest.raises((TypeError, ValueError, AttributeError, ImportError), match=re.escape(f"did you mean {hint}")):
         exec(typed, names)
+
+
+def test_a_function_as_a_callback_gets_a_remedy_that_works():
+    rows = []
+    with pytest.warns(UserWarning, match=r"write types.SimpleNamespace\(measured=f\)"):
+        dsgd.train(n=2, steps=1, observers=[print, SimpleNamespace(measured=rows.append)])
+    assert rows[-1]["step"] == 1
+
+
+def test_train_takes_a_wrapped_run():
+    wrapped = Mock(wraps=dsgd.Run())
+    backend = SimpleNamespace(train=lambda run, _: SimpleNamespace(run=run, warnings=()))
+    wrapped.network_decides = False
+    assert dsgd.train(wrapped, backend=backend).run is wrapped
 
 
 def test_the_corrected_call_trains_what_was_meant(names):

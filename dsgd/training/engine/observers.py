@@ -77,6 +77,7 @@ def warn_of_hookless(observers: Iterable[Observer]) -> None:
         if not any(callable(getattr(observer, hook, None)) for hook in hooks):
             name = getattr(observer, "__name__", type(observer).__name__)
             wanted = f"an object with one of the methods {', '.join(hooks)}"
+            wanted += "; for a function f(row), write types.SimpleNamespace(measured=f)" if callable(observer) else ""
             warnings.warn(f"observers: got {name}, which is never called; expected {wanted}", stacklevel=4)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import wraps
 from inspect import signature
 from typing import Any, ParamSpec, TypeVar
@@ -19,40 +20,47 @@ DATA = "dsgd.data.from_torch(train, test)"
 
 
 def corrects_calls(usage: str, run: type[Any], **examples: Any) -> Callable[[Callable[P, T]], Callable[P, T]]:
-    """Give a function's TypeError for wrong arguments the corrected call.
+    """Add the corrected call to a function's errors about its arguments.
 
-    See `unexpected` for `usage`. `examples` are values for the arguments that the function needs.
+    See `add_call` for `usage`. `examples` are values for the arguments that the function needs.
     """
 
     def decorate(function: Callable[P, T]) -> Callable[P, T]:
-        own = signature(function)
+        own = [name for name, one in signature(function).parameters.items() if one.kind != one.VAR_KEYWORD]
 
         @wraps(function)
         def checked(*values: P.args, **keywords: P.kwargs) -> T:
             try:
-                own.bind(*values, **keywords)
-            except TypeError as error:
-                problem = f"{function.__name__}(): {error}"
-                raise unexpected(problem, usage, values, examples | keywords, run, own.parameters) from None
-            return function(*values, **keywords)
+                return function(*values, **keywords)
+            except (TypeError, ValueError) as error:
+                given = examples | keywords
+                first = [given.pop(own[0])] if own[0] in given else []
+                add_call(error, usage, [*first, *values], given, run, own[1:])
+                raise
 
         return checked
 
     return decorate
 
 
-def unexpected(
-    problem: str,
+def unexpected(problem: str, usage: str, values: Sequence[Any], keywords: Mapping[str, Any], run: type) -> TypeError:
+    """Return the error for a wrong call, with the corrected call if there is one."""
+    add_call(error := TypeError(problem), usage, values, keywords, run)
+    return error
+
+
+def add_call(
+    error: Exception,
     usage: str,
     values: Sequence[Any],
     keywords: Mapping[str, Any],
     run: type[Any],
     own: Collection[str] = (),
-) -> TypeError:
-    """Return the error for a wrong call, with the corrected call if there is one.
+) -> None:
+    """Add the corrected call to an error about its arguments, in place of that of an inner call.
 
     Args:
-        problem: The start of the message.
+        error: Any error of the call. One with another cause stays as it is.
         usage: The right call. In it {settings} stands for the run's settings as keywords, {grid} for them as a dict of
             lists, and {own} for the function's other arguments.
         values: The positional arguments that were given.
@@ -60,23 +68,49 @@ def unexpected(
         run: The class `Run`.
         own: The names of the function's other arguments.
     """
+    name, message = re.split(r"\W", usage)[1], str(error)
+    is_own = message.startswith(f"{name}() ") and "dataclasses.replace" not in message
+    if not (is_own or re.search(r"did you mean (dsgd\.Run\(|[\w.]+=)", message)):
+        return
+    first = values[0] if values else None
+    items = first.values() if isinstance(first, Mapping) else first if isinstance(first, list | tuple) else ()
+    makes_runs = "lambda" in usage and callable(first) and not hasattr(first, "forward")
+    if makes_runs or any(isinstance(one, run) for one in items) or (isinstance(first, run) and not is_own):
+        return  # the settings are not among the arguments
+    with suppress(Exception):  # a correction that fails must not hide the error
+        hint = _corrected(usage, values, keywords, run, own)
+        if isinstance(error, TypeError):
+            error.args = (f"{message.partition('; did you mean')[0]}; did you mean {hint}",)
+        else:  # the command line shows this message too, but only a traceback shows notes
+            error.__notes__ = [f"In Python, did you mean {hint}"]
+
+
+def _corrected(
+    usage: str, values: Sequence[Any], keywords: Mapping[str, Any], run: type[Any], own: Collection[str]
+) -> str:
+    """Return the corrected call as a question, with notes on it."""
     keys = signature(run).parameters
-    given: dict[str, Any] = {}
-    for value in values:
+    given, whole_run = dict[str, Any](), ""
+    for index, value in enumerate(values):
         if isinstance(value, Mapping):
-            given |= {key: one for key, one in value.items() if isinstance(key, str)}
-        elif not isinstance(value, run):
+            given |= value
+        elif isinstance(value, run) or str(value).endswith((".yaml", ".yml")):
+            whole_run = "run" if isinstance(value, run) else f"dsgd.load_config({str(value)!r})"
+        elif index and (whole_run or isinstance(values[0], Mapping)):
+            keywords = {**keywords, "out": value}
+        else:
             given["topology" if hasattr(value, "edges") else "model" if callable(value) else "task"] = value
-    arguments, guessed = dict[str, str](), dict[str, str]()
+    arguments, guessed, notes = dict[str, str](), dict[str, str](), list[str]()
     for name, value in (given | dict(keywords)).items():
-        meant = [name, *(row.ours[2:].partition(" ")[0] for row in rows_for("options", name)), closest(name, own)]
-        if argument := next((one for one in meant[: 1 if name in keys else None] if one in own), None):
-            arguments[argument] = _source(_text(value))
+        options = {row.ours[2:].partition(" ")[0]: row.note for row in rows_for("options", name)}
+        meant = [name] if name in keys else [name, *options, closest(name, own) or name]
+        if argument := next((one for one in meant if one in own), None):
+            arguments[argument] = _literal(value)
+            notes.append(options.get(argument, "").replace("--", ""))
         elif not re.match("(test|val|eval)_?(data|set|loader)", name):  # DATA names the test set
-            inner = (
-                value if name in ("grid", "config", "params", "space") and isinstance(value, Mapping) else {name: value}
-            )
-            guessed |= {key: _text(one, "{grid}" in usage) for key, one in flattened(inner).items()}
+            is_group = name in ("grid", "config", "params", "space") and isinstance(value, Mapping)
+            inner = flattened(value if is_group else {name: value})
+            guessed |= {key: _text(one, "{grid}" in usage) for key, one in inner.items()}
     found = Translation(guessed, keys)
     settings: dict[str, str] = {}
     for key, text in found.settings.items():
@@ -84,23 +118,35 @@ def unexpected(
         if name in own:
             arguments[name] = f"[{text!r}]" if name == "track" else _source(text)
         elif name.partition(".")[0] not in keys:
-            found.notes.append(f"{name} is no setting of a run; help(dsgd.Run) and help(dsgd.train) list all.")
+            notes.append(f"{name} is no setting of a run; help(dsgd.Run) and help(dsgd.train) list all.")
         else:
-            settings[name] = DATA if (name, text) == ("task", "...") else _source(text)
+            settings[name] = DATA if (name, text) == ("task", "...") and name not in keywords else _source(text)
+    if whole_run and not settings and not re.search("lambda|grid", usage):
+        usage = re.sub(r"dsgd\.Run\((.*?)\)", r"\1", usage)
+    elif whole_run:
+        whole_run, notes = "", [*notes, "Add the other settings of your run."]
     call = usage.format(
-        settings=", ".join(f"{key}={text}" for key, text in _nested(settings).items()),
+        settings=whole_run or ", ".join(f"{key}={text}" for key, text in _nested(settings).items()),
         grid=_dict(settings),
         own=", ".join(f"{key}={text}" for key, text in arguments.items()),
     )
-    call = call.replace("dsgd.Run()", "run").replace("(, ", "(").replace(", )", ")")
-    return TypeError(" ".join([f"{problem}; did you mean {call}?", *found.notes]))
+    return " ".join(filter(None, [call.replace("(, ", "(").replace(", )", ")") + "?", *found.notes, *notes]))
+
+
+def _literal(value: Any) -> str:
+    """Write a value as Python, and an object as three dots."""
+    if isinstance(value, list | tuple | range) and len(value) <= 20:
+        return f"[{', '.join(map(_literal, value))}]"
+    if isinstance(value, Mapping):
+        return _dict({key: _literal(one) for key, one in value.items()})
+    return repr(value) if value is None or isinstance(value, str | int | float) else "..."
 
 
 def _text(value: Any, swept: bool = False) -> str:
-    """Write a value as on the command line, and an object as three dots."""
-    if isinstance(value, list | tuple | range) and len(value) <= 20:
-        return ",".join(map(_text, value)) if swept else f"[{', '.join(_source(_text(one)) for one in value)}]"
-    return str(value) if value is None or isinstance(value, str | int | float) else "..."
+    """Write a value as on the command line."""
+    if swept and isinstance(value, list | range) and all(isinstance(one, str | int | float) for one in value):
+        return ",".join(map(str, value))
+    return value if isinstance(value, str) else _literal(value)
 
 
 def _source(text: str) -> str:
@@ -124,7 +170,7 @@ def _nested(settings: Mapping[str, str]) -> dict[str, str]:
     for head in dict.fromkeys(key.partition(".")[0] for key in settings):
         inner = {key.removeprefix(f"{head}."): text for key, text in settings.items() if key.startswith(f"{head}.")}
         name = settings.get(head, "'digits'" if head == "task" else "")
-        if name == DATA and "partition" in inner:
+        if name in (DATA, "...") and "partition" in inner:
             kind = inner.pop("partition").strip("'").title().replace("_", "")
             parameters = ", ".join(f"{key.rpartition('.')[2]}={text}" for key, text in inner.items())
             nested[head] = f"dsgd.Task({DATA}, dsgd.data.{kind}({parameters}))"

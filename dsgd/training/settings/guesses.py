@@ -6,7 +6,7 @@ The result is only ever shown as a hint. Settings that are valid stay as they ar
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, is_dataclass
 from typing import Any
 
@@ -76,9 +76,10 @@ class Translation:
         self.context: dict[str, str] = {}
         for _ in range(2):
             self.context, self.settings, self.notes = self.settings, {}, []
+            self.implied: set[str] = set()  # settings that only accompany another one, and yield to the user's
             for key, value in guessed.items():
-                if not self._translate(key, value):
-                    self.settings[key] = value
+                self._translate(key, value)
+        self.notes = list(dict.fromkeys(filter(None, self.notes)))
         self.context, translated, self.settings = self.settings, self.settings, {}
         for key, value in translated.items():
             self._add_with_component(key, value)
@@ -115,49 +116,64 @@ class Translation:
         is_custom = ".py:" in chosen and parameter not in ("_target_", "class_path", "init_args")
         return is_custom or self._has(above, parameter)  # the parameters of custom code are unknown here
 
-    def _translate(self, key: str, value: str, fuzzy: bool = True) -> bool:
-        """Add the settings that a guess stands for. Return False if there are none."""
-        if key.startswith("--") or self._is_valid(key):
-            return self._set(key, value)
-        key = re.sub(r"\.(init_args|params|kwargs|args)\b", "", key.replace("-", "_").replace("/", "."))
-        if key.endswith(("._target_", ".class_path")):
-            module, _, name = value.rpartition(".")
-            key = key.rpartition(".")[0]
-            value = f"{module.replace('.', '/')}.py:{name}" if key == "model" or "data" in key else name
-        if same_word(key.rpartition(".")[2], ["iid"]) and value.lower() == "false":
-            key, value = "non_iid", "true"
-        if value.lower() == "true" and not same_word(key, self.keys) and (row := self._value_row("", key)):
-            return self._apply(row, value)
-        if rows := rows_for("settings", key):
-            # Of several meanings, take that of a chosen component: `workers` are actors beside `backend=ray`.
-            chosen = [row for row in rows if self._has(*row.ours.partition("=")[0].rpartition(".")[::2])]
-            return self._apply((chosen or rows)[0], value)
-        if own := same_word(key, self.keys):
-            return self._set(own, value)
-        if (short := re.sub(r"[._](name|type|kind|method|enabled)$", "", key)) != key:
-            return self._translate(short, value)
-        # A parameter behind the name of its component, as in `sam.rho`, `topology.p` or `attack_scale`.
+    def _translate(self, typed: str, value: str) -> None:
+        """Add the settings that a guess stands for, or else the guess itself."""
+        key, text = _normalized(typed, value)
+        stays = self._is_valid(typed) or len(re.findall("[._]", key)) > 7  # the search is slow for so many words
+        row = None if stays else self._meaning(key, text) or self._misspelling(key)
+        if row and (text.lower() != "false" or "{" in row.ours):  # use_gpu=false must not choose the GPU
+            self._apply(row, text)
+        else:
+            self._set(typed, value)
+
+    def _meaning(self, key: str, value: str) -> Row | None:
+        """Return the settings that a key stands for. The rules go from the most certain to the least."""
+        is_switch = value.lower() == "true" and not same_word(key, self.keys)  # --non-iid
+        short = re.sub(r"[._](name|type|kind|method|enabled)$", "", key)
+        return (
+            (self._value_row("", key) if is_switch else None)
+            or self._term(key)
+            or _renamed(key if self._is_valid(key) else same_word(key, self.keys))
+            or (self._meaning(short, value) if short != key else None)
+            or self._prefixed_parameter(key)
+            or _renamed(self._place(key))
+            or self._without_group(key, value)
+        )
+
+    def _term(self, key: str) -> Row | None:
+        """Look up a term. Prefer the meaning for a chosen component: `workers` are actors beside `backend=ray`."""
+        rows = rows_for("settings", key)
+        places = {row: row.ours.partition("=")[0].rpartition(".")[::2] for row in rows}
+        chosen = [row for row, (above, name) in places.items() if self._given(above) and self._has(above, name)]
+        return next(iter(chosen or rows), None)
+
+    def _prefixed_parameter(self, key: str) -> Row | None:
+        """Find a parameter behind the name of its component, as in `sam.rho`, `topology.p` or `attack_scale`."""
         for dot in re.finditer(r"[._]", key):
             head, parameter = key[: dot.start()], key[dot.end() :]
-            row = next(iter(rows_for("settings", head)), None) or self._value_row("", head)
-            above = same_word(head, self.keys) or (row.ours.partition("=")[0] if row else head)
-            if place := self._place(parameter, above):
-                if row and "{" not in row.ours and not self._given(above):
-                    self._apply(row, value)
-                return self._set(place, value)
-        if place := self._place(key):
-            return self._set(place, value)
+            row = self._term(head) or self._value_row("", head) or Row(head, f"{head}={{}}")
+            above = same_word(head, self.keys) or row.ours.partition("=")[0]
+            if above and (place := self._place(parameter, above)):
+                component = "" if "{" in row.ours or above in self.base else row.ours.split()[0]
+                return Row(key, f"{place}={{}} {component}")
+        return None
+
+    def _without_group(self, key: str, value: str) -> Row | None:
+        """Drop the first word of a key, as in `trainer.max_epochs` or `optimizer.lr`."""
+        (group, _, rest), (above, _, last) = key.partition("."), key.rpartition(".")
+        row = self._meaning(rest, value) if rest and not self._owners(above, last) else None
+        if not row or above not in self.components or rest in self.keys or row.ours.startswith(group):
+            return row
+        # Only an unambiguous term moves to another component: links.latency does, but optimizer.alpha does not.
+        others = [at for at in self.components if self._owners(at, last) and f"{at}." not in row.ours]
+        return row if not others and (self._term(rest) or same_word(rest, self.keys)) else None
+
+    def _misspelling(self, key: str) -> Row | None:
         above, _, last = key.rpartition(".")
-        # Drop a group that dsgd does not have, as in `trainer.max_epochs`. A parameter that the chosen component
-        # lacks must not move to an unrelated one.
-        rest = key.partition(".")[2]
-        moves = above not in self.components or rows_for("settings", rest) or same_word(rest, self.keys)
-        if rest and moves and not self._owners(above, last) and self._translate(rest, value, fuzzy=False):
-            return True
         names = [one for group in self.components.get(above, {}).values() for one in group]
         names += [one.rpartition(".")[2] for one in self.keys if one.rpartition(".")[0] == above]
-        close = closest(last, names) if fuzzy else None
-        return close is not None and self._set(f"{above}.{close}".lstrip("."), value)
+        close = closest(last, names)
+        return _renamed(close and f"{above}.{close}".lstrip("."))
 
     def _place(self, parameter: str, above: str = "") -> str | None:
         """Return the full key of a parameter: that of a chosen component, or else its only possible one."""
@@ -173,72 +189,82 @@ class Translation:
         fitting = [row for row in rows if re.split("[= ]", row.ours)[0] == key.removesuffix(".graph")]
         return next(iter(fitting or rows), None)
 
-    def _apply(self, row: Row, value: str) -> bool:
-        """Add the settings of a row of the glossary. Its fixed ones yield to those that the user gives."""
-        self.notes += [row.note] * (bool(row.note) and row.note not in self.notes)
-        if row.ours.startswith("--"):
-            option, _, template = row.ours.partition(" ")
-            return self._set(option, template.replace("{}", value))
-        for word in row.ours.split():
+    def _apply(self, row: Row, value: str) -> None:
+        """Add the settings of a row. Fixed ones after the first yield to those that the user gives."""
+        self.notes.append(row.note)
+        for index, word in enumerate(re.sub(r"^(--\S+) ", r"\1=", row.ours).split()):
             key, _, template = word.partition("=")
-            if not (field := re.search(r"\{(\w*)\}", template)):
-                self.settings.setdefault(key, template)
-            elif key.rpartition(".")[0] in self.components and re.fullmatch(r"[A-Za-z][-\w]*", value):
-                self._set(key if key in self.components else key.rpartition(".")[0], value)  # non_iid=dirichlet
-            elif re.fullmatch(NUMBERS, value):
-                values = [self._compute(field[1], one, "," not in value) for one in value.split(",")]
-                self._set(key, ",".join(template.replace(field[0], one) for one in values))
-            else:
-                self._set(key, value)
-        return True
+            above = key.rpartition(".")[0]
+            if "{" in template:
+                names_component = key not in self.components and value in self.components.get(above, ())
+                self._set(above if names_component else key, self._filled(template, value))  # non_iid=dirichlet
+            elif index == 0 and not self._put(key, template):
+                return
+            elif key not in self.settings:
+                self.settings[key] = template
+                self.implied.add(key)
 
-    def _compute(self, field: str, value: str, alone: bool) -> str:
-        try:
-            if field == "seeds" and alone and 0 < int(value) <= 100:
-                return ",".join(map(str, range(int(value))))
-            if field == "steps":
-                return str(int(value) * int(self._given("local_steps") or 1))
-            if field == "nodes" and float(value) < 1:
-                return str(round(float(value) * int(self._given("n") or 16)))
-            return f"{1 - float(value):g}" if field == "rest" else value
-        except (ValueError, OverflowError):  # such as when n or local_steps is swept
+    def _filled(self, template: str, value: str) -> str:
+        """Put numbers into a template such as `{}ms` or `{steps}`. Any other value stays as it is."""
+        formulas: dict[str, Callable[[float], object]] = {
+            "seeds": lambda x: ",".join(map(str, range(int(x)))) if "," not in value and 1 <= x <= 100 else int(x),
+            "steps": lambda x: int(x) * int(self._given("local_steps") or 1),
+            "nodes": lambda x: round(x * int(self._given("n") or 16) if x < 1 else x),
+            "fraction": lambda x: f"{x / int(self._given('n') or 16) if x >= 1 else x:g}",
+            "rest": lambda x: f"{1 - x:g}",
+        }
+        before, name, after = re.split("[{}]", template, maxsplit=2)
+        if not re.fullmatch(NUMBERS, value):
             return value
+        try:
+            return ",".join(f"{before}{formulas[name](float(one)) if name else one}{after}" for one in value.split(","))
+        except (ValueError, ArithmeticError):  # n or local_steps is swept, so no single number is right
+            return name.upper()
 
-    def _set(self, key: str, value: str) -> bool:
-        """Add a valid key, and correct its value if that names a component."""
+    def _set(self, key: str, value: str) -> None:
+        """Add a setting, and correct its value."""
         at = "topology.graph" if key == "topology" else key.removesuffix(".name")
-        names = [*self.components.get(at, ()), *(self.components["topology.schedule"] if key == "topology" else ())]
         if at in ("model", "task") and re.search(r"\.py(:|$)", value) and ".py:" not in self.base.get(at, ""):
-            key = "--model" if at == "model" else "--data"
+            self._put(OTHER_KEY[at], value)
         elif at == "task" and value.endswith((".csv", ".tsv", ".parquet")):
-            self.settings[key], key = "table", "task.file"
-        elif key in ("--device", "backend.device", "--track"):
-            value = next((row.ours.split()[1] for row in rows_for("values", value) if row.ours[0] == "-"), value)
-        elif key in UNITS and value.isdigit() and not self._given(f"network.{UNITS[key][0]}"):
-            value += UNITS[key][1] * (value != "0")
-        elif key == "network.stragglers" and re.fullmatch(r"[1-9]\d?", value):
-            value = str(list(range(int(value)))).replace(" ", "")
-        elif key == "task.split" and not re.fullmatch(NUMBERS, value):  # which is a seed
-            return self._set("task.partition", value)
-        elif names and (call := re.fullmatch(rf"([-\w]+)[:(](?:(\w+)=)?({NUMBERS})\)?", value)):  # dirichlet(0.1)
+            self._apply(Row(key, "task=table task.file={}"), value)
+        elif key == "task.split" and not re.fullmatch(NUMBERS, value):  # a number is the seed of the split
+            self._set("task.partition", value)
+        elif key in UNITS and re.fullmatch(r"[1-9]\d*", value) and not self._given(f"network.{UNITS[key][0]}"):
+            self._put(key, value + UNITS[key][1])
+        elif at in self.components and re.fullmatch(r"[-\w,]+", value) and value != "null":
+            self._set_names(key, at, value.split(","))
+        elif at in self.components and (call := re.fullmatch(rf"(\w+)[:(](?:(\w+)=)?({NUMBERS})\)?", value)):
+            parameter = call[2] or next(iter(self.components[at].get(call[1], ())), "PARAMETER")  # dirichlet(0.1)
             self._set(key, call[1])
-            parameters = self.components[at].get(self.settings.get(key, ""), ())
-            key, value = (f"{at}.{call[2] or parameters[0]}", call[3]) if parameters else (key, value)
-        elif names and re.fullmatch(r"[-\w,]+", value) and value != "null":
-            corrected = []
-            for word in value.split(","):
-                row = None if word in names else self._value_row(at, word)
-                if row and "," not in value:
-                    return self._apply(row, word)
-                if row and " " not in row.ours and row.ours.startswith(f"{at.removesuffix('.graph')}="):
-                    self._apply(row._replace(ours=""), word)
-                    word = row.ours.partition("=")[2]
-                elif row:
-                    self.notes.append(f"{word} needs a command of its own, with {row.ours} and the same --out.")
-                    continue
+            self._put(f"{at}.{parameter}", call[3])
+        else:
+            self._put(key, option_value(key, value))
+
+    def _set_names(self, key: str, at: str, words: list[str]) -> None:
+        """Add the name of a component of the kind `at`, or several for a sweep."""
+        names = [*self.components[at], *(self.components["topology.schedule"] if key == "topology" else ())]
+        corrected = []
+        for word in words:
+            if word in names or not (row := self._value_row(at, word)):
                 corrected.append(word if word in names else closest(word, names) or word)
-            value = ",".join(corrected) or value
+            elif len(words) == 1:
+                self._apply(row, word)
+                return
+            elif same_key := re.fullmatch(rf"{at.removesuffix('.graph')}=(\w+)", row.ours):
+                corrected.append(same_key[1])
+                self.notes.append(row.note)
+            else:
+                self.notes.append(f"{word} needs a command of its own, with {row.ours} and the same --out.")
+        self._put(key, ",".join(corrected or words))
+
+    def _put(self, key: str, value: str) -> bool:
+        """Add a corrected setting. Return False, with a note, if another guess has given its key another value."""
+        if key not in self.implied and self.settings.get(key, value) != value:
+            self.notes.append(f"{key}={value} is left out, since it conflicts with {key}={self.settings[key]}.")
+            return False
         self.settings[key] = value
+        self.implied.discard(key)
         return True
 
     def _add_with_component(self, key: str, value: str) -> None:
@@ -252,6 +278,29 @@ class Translation:
         if owners and not (self._given(above) or implied or inline):
             self._add_with_component(above, USUAL[above] if USUAL.get(above) in owners else owners[0])
         self.settings.setdefault(key, value)
+
+
+def _normalized(key: str, value: str) -> tuple[str, str]:
+    """Remove the syntax of Hydra and Lightning from a guess."""
+    key = re.sub(r"\.(init_args|params|kwargs|args)\b", "", key.replace("-", "_").replace("/", "."))
+    above, _, last = key.rpartition(".")
+    if last in ("_target_", "class_path"):
+        module, _, name = value.rpartition(".")
+        return above, f"{module.replace('.', '/')}.py:{name}" if above == "model" or "data" in above else name
+    if value.lower() == "false" and (switch := same_word(last, ["iid", "non_iid"])):
+        return "non_iid" if switch == "iid" else "iid", "true"
+    return key, value
+
+
+def _renamed(key: str | None) -> Row | None:
+    """Return the row that gives a guess's value to this key."""
+    return Row(key, f"{key}={{}}") if key and re.fullmatch(r"[\w.]+", key) else None
+
+
+def option_value(option: str, value: str) -> str:
+    """Return the value of an option in dsgd's spelling, such as cuda for `--device gpu`."""
+    rows = rows_for("values", value) if option.startswith("--") else []
+    return next((row.ours.split()[1] for row in rows if row.ours.startswith(f"{option} ")), value)
 
 
 def _parameters(key: str, name: str, component: Any) -> tuple[str, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from traceback import extract_tb
 from typing import Any
@@ -102,4 +103,7 @@ def cut(sentence: str) -> str:
     """Shorten a message to a few lines: names and lists in it can have any length."""
     if len(sentence) <= LONGEST_SENTENCE:
         return sentence
-    return f"{sentence[: LONGEST_SENTENCE - 205]} ... {sentence[-200:]}"
+    # Half a name would look like a whole one.
+    start = re.sub(r" \S{0,50}$", "", sentence[: LONGEST_SENTENCE - 205])
+    end = re.sub(r"^\S{0,50} ", "", sentence[-200:])
+    return f"{start} ... {end}"

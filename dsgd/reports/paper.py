@@ -183,7 +183,10 @@ def drawn(
                 axes.set_title("")
             if (below := at.get((row + 1, column))) and below.xlabel == panel.xlabel:
                 axes.set_xlabel("")
-            axes.set(**{name: ends for name, ends in zip(("xlim", "ylim"), panel.limits, strict=True) if ends})
+            limits = {name: ends for name, ends in zip(("xlim", "ylim"), panel.limits, strict=True) if ends}
+            axes.set(**limits)
+            _set_ticks(axes, panel, labels)
+            axes.set(**limits)  # ticks at a setting's values widen the axis
         drawing.align_ylabels()
         lines = 0
         if scheme:
@@ -325,6 +328,10 @@ def _fill(axes: Axes, panel: Panel, labels: Mapping[str, str], styles: Mapping[s
         axes.locator_params(axis="x", nbins=6, steps=(1, 2, 5, 10))
     if "y" in panel.logarithmic:
         _limit_log_axis(axes, panel.series)
+
+
+def _set_ticks(axes: Axes, panel: Panel, labels: Mapping[str, str]) -> None:
+    """Set the ticks. Those of a logarithmic axis depend on its final limits."""
     plain_log_ticks(axes)
     for axis, unit in zip((axes.xaxis, axes.yaxis), panel.units, strict=True):
         _count_in(axis, unit)

@@ -5,7 +5,7 @@ import re
 import numpy as np
 import pytest
 
-from dsgd.errors import InputError
+from dsgd.errors import InputError, cut
 from dsgd.reports.paper_table import escaped
 from dsgd.statistics import t_interval
 from dsgd.study import Key, Results
@@ -204,3 +204,31 @@ def test_repeated_colours_get_dashes():
     drawing = Results({Key(n=n): history("ring", n, 0) for n in range(8)}).plot("loss", hue="n")
     for lines in (drawing.axes[0].lines, drawing.legends[0].legend_handles[:8]):
         assert len({(line.get_color(), line.get_linestyle()) for line in lines}) == 8
+
+
+def two_panels(left, right):
+    curves = {0.5: left, 1.0: right}
+    return Results({Key(alpha=a): [{"step": i, "mine": y} for i, y in enumerate(ys)] for a, ys in curves.items()})
+
+
+@pytest.mark.parametrize(("right", "left", "log"), [([1e6, 2e6], [1, 2], "y"), ([0, 1, 1e6], [-1, 2], "")])
+def test_the_shared_axis_suits_the_values_of_all_panels(left, right, log):
+    parts = panels(two_panels(left, right), ["mine"], "step", Look(col="alpha"))
+    found = [(one.title, one.logarithmic, one.series[0].y) for one in parts]
+    assert found == [("alpha = 0.5", log, left), ("alpha = 1", log, right)]
+
+
+@pytest.mark.parametrize(("left", "ylim"), [([1, 2], None), ([1, 1e9], (1.5, 8))])
+def test_a_logarithmic_axis_has_ticks_within_its_final_limits(left, ylim):
+    axes = two_panels(left, [1, 1e20]).plot("mine", col="alpha", ylim=ylim).axes[0]
+    low, high = axes.get_ylim()
+    assert 2 <= sum(low <= tick <= high for tick in axes.get_yticks()) <= 9
+
+
+def test_a_long_list_of_columns_is_cut_between_names():
+    names = [f"test_accuracy_of_twin_{i}," for i in range(50)]
+    assert {*cut(" ".join(names)).split()} - {*names} == {"..."}
+
+
+def test_a_seed_without_metrics_does_not_erase_the_curve():
+    assert panel({Key(seed=0): [{"step": 1, "loss": 2.0}], Key(seed=1): []}, "loss").series[0].y == [2.0]

@@ -123,29 +123,35 @@ def panels(
             if not (runs := [run for run in groups.get((*line, *values), ()) if network in (None, names[run])]):
                 continue
             one = panel(results, column, x, look, runs, [*row, *col, *telling])
-            named = [*row, *col, *said]
-            title = ", ".join(filter(None, map(named_value, named, arms.values(runs[0], named))))
+            others = map(named_value, said, arms.values(runs[0], said))
+            title = ", ".join(filter(None, [*_facet_names(arms, look, runs[0]), *others]))
             title = title or ", ".join(f"{name} = {unset(name)}" for name in (*row, *col))
             xlabel = seconds_label([names[run] for run in runs if names[run]]) if timed else one.xlabel
             # Several metrics stand side by side, unless `col` takes that direction.
             down, right = divmod(cell, wrap)
             place = (down + number * height, right) if col else (down, right + number * wrap)
             parts.append(replace(one, xlabel=xlabel, title=title * (title != network), place=place))
-        found += _with_common_axes(parts, column, "y" if timed else "xy") if len(parts) > 1 else parts
+        if len(parts) > 1:
+            # One y-axis must suit the values of all panels: it may hide no negative ones, and flatten no small ones.
+            wide = is_wide(outcome(arms.histories, column).column, [curve for one in parts for curve in one.series])
+            log = "x" * (not timed and any("x" in one.logarithmic for one in parts)) + "y" * wide
+            parts = _with_common_axes(parts, column, log if look.log is None else look.log)
+        found += [replace(one, series=[_positive(curve, one.logarithmic) for curve in one.series]) for one in parts]
     limits = _checked_limits("x", look.xlim, found), _checked_limits("y", look.ylim, found)
     return [replace(one, limits=limits) for one in found]
 
 
-def _with_common_axes(parts: Sequence[Panel], group: str, axes: str) -> list[Panel]:
-    """Return the panels as one group with the same units. Each of these `axes` is logarithmic in all or in none."""
+def _facet_names(arms: Arms, look: Look, run: int) -> list[str]:
+    """Name the row and the column of a run's panel, with numbers as the rows of a table have them."""
+    values = {name: arms.settings[run].get(name) for name in (*listed(look.row), *listed(look.col))}
+    return [f"{k} = {value_text(v)}" if isinstance(v, float) else named_value(k, v) for k, v in values.items()]
+
+
+def _with_common_axes(parts: Sequence[Panel], group: str, log: str) -> list[Panel]:
+    """Return the panels as one group with the same units. The axes in `log` are logarithmic in all."""
     x, y = (max((one.units[axis] for one in parts), key=lambda unit: unit.size) for axis in (0, 1))
-    wide = {axis for one in parts for axis in one.logarithmic if axis in axes}
-    found = []
-    for one in parts:
-        log = "".join(sorted({*wide, *one.logarithmic}))
-        series = [_positive(curve, log) for curve in one.series]
-        found.append(replace(one, series=series, logarithmic=log, units=(x, y), group=group))
-    return found
+    scales = ("".join(sorted({*log, *one.logarithmic.replace("y", "")})) for one in parts)
+    return [replace(one, logarithmic=own, units=(x, y), group=group) for one, own in zip(parts, scales, strict=True)]
 
 
 def _checked_limits(axis: str, limits: Limits | None, parts: Sequence[Panel]) -> Limits | None:
@@ -222,9 +228,10 @@ def panel(
     log = wide + "y" * is_wide(y.column, series) if look.log is None else look.log
     if "x" in log and any(isinstance(tick, str) for tick in ticks):
         raise bad_value("log", log, f"y or none, since the values of {x} are names")
-    series = [_positive(one, log) for one in series]
+    if only is None:  # otherwise `panels` chooses the scale
+        series = [_positive(one, log) for one in series]
     units = _unit(along, [at for one in series for at in one.x]), _unit(y, [at for one in series for at in one.y])
-    where = [named_value(k, arms.settings[min(only or [0])].get(k)) for k in (*listed(look.row), *listed(look.col))]
+    where = _facet_names(arms, look, min(only or [0]))
     short = [
         f"{', '.join(filter(None, [*where, name]))} {count}".strip()
         for name, count in counts.items()
@@ -303,7 +310,7 @@ def _over_column(arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: Out
         warnings.warn(f"x: got {x.column!r}, which {lacking} of {runs} runs lack; step shows all", stacklevel=2)
     found = {}
     for name, numbers in curves.items():
-        ended = [rows for run in numbers if not diverged(rows := arms.histories[run])]
+        ended = [rows for run in numbers if (rows := arms.histories[run]) and not diverged(rows)]
         if x.column == SECONDS:
             found[name] = at_common_seconds(ended, y.column)
             continue

@@ -237,7 +237,8 @@ def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
         raise InputError(f"got seconds for runs without a network; expected a network to simulate them on: {ways}")
     names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}
     there = ", ".join(sorted(names - {*BESIDE_METRICS}))
-    raise InputError(f"got {column!r}{column_hint(runs, column)}, which no run has measured; expected one of {there}")
+    wanted = f"one of {there}" if there else "runs with metrics"
+    raise InputError(f"got {column!r}{column_hint(runs, column)}, which no run has measured; expected {wanted}")
 
 
 def _short(value: float) -> str:

@@ -6,6 +6,7 @@ import pytest
 
 import dsgd
 from dsgd.study import Key, Results
+from dsgd.study.analysis.data_frames import _settings
 
 ROWS = [{"step": step, "lr": 0.1 / (1 + step), "loss": 2.0 - step, "each": [1, 2], "never": None} for step in (0, 1)]
 
@@ -62,3 +63,39 @@ def test_a_notebook_shows_the_figure_once_with_and_without_pyplot(tmp_path, monk
     cells = [start, "result.plot('loss')", "%matplotlib inline", "result.plot('loss')"]
     notebook = NotebookClient(new_notebook(cells=[*map(new_code_cell, cells)]), startup_timeout=600).execute()
     assert [sum("image/png" in one.get("data", {}) for one in cell.outputs) for cell in notebook.cells] == [0, 1, 0, 1]
+
+
+def test_loaded_runs_have_the_columns_that_trained_them(tmp_path):
+    fixed = {"n": 3, "steps": 1, "model.widths": (4,), "task.partition": "dirichlet"}
+    swept = {"topology": ["ring", "star"], "task.partition.alpha": [9], "network": ["lan"]}
+    found = dsgd.sweep(fixed | swept, tmp_path)
+    expected = {"topology": ["ring", "star"], "task.partition.alpha": [9, 9], "network": ["lan", "lan"]}
+    assert _settings([*found]) == _settings(sorted(dsgd.load_runs(tmp_path), key=str)) == expected
+    assert _settings([*dsgd.load_runs(tmp_path).on("wan", "lan")])["network"] == ["wan", "wan", "lan", "lan"]
+
+    dsgd.sweep(
+        fixed | {"topology.graph": ["complete"], "task.partition.alpha": 5, "lr": 0.5, "network": "lan"}, tmp_path
+    )
+    expected = {
+        "topology.graph": ["complete", "ring", "star"],
+        "task.partition.alpha": [5, 9, 9],
+        "lr": [0.5, 0.1, 0.1],
+    }
+    assert _settings(sorted(dsgd.load_runs(tmp_path), key=str)) == expected
+
+
+@pytest.mark.parametrize(
+    ("method", "keywords", "hint"),
+    [
+        ("plot", {"metric": "acc", "by": "n", "x": "epoch"}, "plot('test_accuracy', hue='n', x='epoch')?"),
+        ("plot", {"y": ["a", "b"], "logy": True}, "plot('a', 'b', log='y')?"),
+        ("tabulate", {"group_by": "n", "std": True}, "tabulate(..., rows='n', spread='std')?"),
+        ("tabulate", {"zzz": 1}, "expected one of rows, columns"),
+        ("summary", {}, "results.tabulate()"),
+    ],
+)
+def test_wrong_keywords_get_the_corrected_call(result, method, keywords, hint):
+    for found in [Results({Key(): ROWS}), *[result] * (method == "plot")]:
+        with pytest.raises(TypeError) as caught:
+            getattr(found, method)(**keywords)
+        assert hint in str(caught.value)

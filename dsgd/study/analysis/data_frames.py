@@ -6,12 +6,12 @@ from numbers import Integral, Real
 from typing import TYPE_CHECKING, Any
 
 from dsgd.reports.settings import as_typed
-from dsgd.study.analysis.arms import unset
-from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.arms import unset, value_text
+from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.study.analysis.outcomes import diverged
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
 
@@ -31,10 +31,8 @@ def curves_frame(results: Mapping[Key, History]) -> pd.DataFrame:
     measured = pd.DataFrame([row for _, row in rows]).drop(columns=[*lists])
     measured = measured.astype({name: float for name in measured if measured[name].isna().all()})
 
-    settings = [dict(key.settings + key.shown) if isinstance(key, Key) else {} for key in results]
     columns: dict[str, Any] = {"run": [*map(str, results)]}
-    for name in dict.fromkeys(name for one in settings for name in one):
-        values = [one.get(name) for one in settings]
+    for name, values in _settings([key if isinstance(key, Key) else Key() for key in results]).items():
         given = [value for value in values if value is not None]
         if not all(isinstance(value, Real) for value in given):
             # seaborn and groupby would drop the runs with a missing value.
@@ -46,3 +44,19 @@ def curves_frame(results: Mapping[Key, History]) -> pd.DataFrame:
     columns["diverged"] = [*map(diverged, results.values())]
     runs = pd.DataFrame(columns).iloc[[run for run, _ in rows]].reset_index(drop=True)
     return runs.join(measured.rename(columns={name: f"current_{name}" for name in columns}))
+
+
+def _settings(keys: Sequence[Key]) -> dict[str, list[Any]]:
+    """Return the values of each setting: first under the names that trained the runs, then all others that differ."""
+    own, typed = [dict(key.settings + key.shown) for key in keys], [dict(key.typed) for key in keys]
+    others = {name: [one.get(name) for one in own] for name in dict.fromkeys(name for one in own for name in one)}
+    found = {}
+    for spelling in dict.fromkeys(name for one in typed for name in one):
+        recorded = others.pop(setting_name(keys, spelling), None)
+        values = [one[spelling] for one in typed if spelling in one]
+        # Another command may have used the default or another spelling, and `dsgd tune` records numbers as text.
+        if len(values) == len(keys) and values != [*map(value_text, recorded or ())]:
+            found[spelling] = values
+        elif recorded:
+            found[spelling] = recorded
+    return found | others

@@ -30,6 +30,8 @@ class Key:
     joined: tuple[tuple[str, tuple[tuple[str, Any], ...]], ...] = field(compare=False, repr=False)
     # The path in the configuration of each short name, such as task.partition.alpha of alpha. A grid's keys have none.
     paths: tuple[tuple[str, str], ...] = field(default=(), compare=False, repr=False)
+    # The settings of a loaded run as its sweep spelled them, for data frames.
+    typed: tuple[tuple[str, Any], ...] = field(default=(), compare=False, repr=False)
 
     def __init__(self, **settings: Any) -> None:
         object.__setattr__(self, "settings", tuple(settings.items()))
@@ -59,9 +61,10 @@ class Key:
         object.__setattr__(key, "joined", tuple((name, tuple(own.items())) for name, own in parts.items()))
         return key
 
-    def _with_paths(self, paths: Iterable[tuple[str, str]]) -> Key:
+    def _with_paths(self, paths: Iterable[tuple[str, str]], typed: Iterable[tuple[str, Any]] = ()) -> Key:
         key = copy(self)
         object.__setattr__(key, "paths", tuple(paths))
+        object.__setattr__(key, "typed", tuple(typed))
         return key
 
     def spelled_out(self, part: str) -> Key:
@@ -105,7 +108,8 @@ class Key:
     def without(self, names: Sequence[str]) -> Key:
         """Return the key without the settings of these names."""
         key = Key(**{name: value for name, value in self.settings if name not in names})
-        key = key._with_paths(self.paths) if self.paths else key
+        typed = (one for one in self.typed if setting_name([self], one[0]) not in names)
+        key = key._with_paths(self.paths, typed) if self.paths else key
         return key.followed_by(dict(self.following)) if self.following else key
 
     def __str__(self) -> str:

@@ -84,7 +84,7 @@ class Reading:
                 runs = [StoredRun(folder, Entry(folder.name, folder.name), Request(), read_contents(folder))]
             for i, run in enumerate(runs):
                 try:
-                    if run.contents.rows or run.path == folder:
+                    if run.contents.rows or run.state == "finished" or run.path == folder:
                         self.records[run.path] = read_record(run.path)
                 except (OSError, ValueError) as error:
                     if run.path == folder:
@@ -94,8 +94,8 @@ class Reading:
         self.runs = [run for _, runs in self.folders for run in runs]
 
     def used(self, states: Sequence[State]) -> list[StoredRun]:
-        """Return the runs in these states that have measurements."""
-        return [run for run in self.runs if run.state in states and run.contents.rows]
+        """Return the runs in these states that have measurements, or have finished with `metrics=[]`."""
+        return [run for run in self.runs if run.state in states and (run.contents.rows or run.state == "finished")]
 
     def check(self, states: Sequence[State]) -> None:
         """Warn about the runs in other states. Raise ConfigError for a folder that has only such runs."""
@@ -133,11 +133,19 @@ class Reading:
         if any(run.state in UNFINISHED for run in runs):
             states = ({"state": "unfinished" if run.state in UNFINISHED else "finished"} for run in runs)
             records = [replace(one, config=one.config | state) for one, state in zip(records, states, strict=True)]
-        found, swept = results_of(records), {run.path: run.entry.key for run in runs}
+        found, swept = results_of(records, _typed_settings(runs)), {run.path: run.entry.key for run in runs}
         known = [(swept[path], dict(key.shown)) for key, (path, _) in found._recorded.items()]
         skipped = (run for run in self.runs if run.state == "unsupported")
         found._unsupported = {_unsupported_key(run.entry.key, known): run.contents.reason for run in skipped}
         return found
+
+
+def _typed_settings(runs: Sequence[StoredRun]) -> list[dict[str, Any]]:
+    """Return each run's settings that were swept, or that differ between commands, as the user spelled them."""
+    typed = [run.request.fixed | run.entry.key for run in runs]
+    swept = {name for run in runs for name in run.entry.key}
+    swept |= {name for name in set().union(*typed) if len({repr(one.get(name)) for one in typed}) > 1}
+    return [{name: _value(value) for name, value in one.items() if name in swept} for one in typed]
 
 
 def _as_requested(record: Record, run: StoredRun) -> Record:
@@ -200,7 +208,7 @@ def all_comparable(records: Sequence[Record]) -> list[Record]:
     ]
 
 
-def results_of(records: Sequence[Record]) -> Results:
+def results_of(records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = ()) -> Results:
     """Return the histories of the runs. Runs with equal settings are told apart by `folder`."""
     configs = [record.config for record in all_comparable(records)]
     differing = of_the_run(differences(configs)[0])
@@ -218,7 +226,7 @@ def results_of(records: Sequence[Record]) -> Results:
         named = others if len({*zip(arms, map(repr, named["twins"]), strict=True)}) == len({*arms}) else named
     paths = {short(path, among): path for among in (named, differing) for path in among}
     found = {
-        key._with_paths(paths.items())
+        key._with_paths(paths.items(), typed[i].items() if typed else ())
         .shown_as(shown)
         .followed_by({name: values[i] for name, values in following.items()})
         .joining(_joined(named, differing, i)): records[i]

@@ -26,6 +26,7 @@ from dsgd.reports.plots import Series, curves
 from dsgd.statistics import mean_interval
 from dsgd.storage.run_folder import read_summary
 from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
+from dsgd.study.analysis.call_hints import hints_calls
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
 from dsgd.study.analysis.measured import Measured as Measured
@@ -305,13 +306,14 @@ class Results(Mapping[Key, History]):
     def to_dataframe(self) -> pd.DataFrame:
         """Return the curves as a tidy pandas DataFrame, with one row per run and evaluated step.
 
-        The columns are `run`, the settings in which the runs differ, `diverged`, `step`, and the metrics that are no
+        The columns are `run`, the settings as the sweep spelled them, `diverged`, `step`, and the metrics that are no
         lists. A metric with a setting's name gets a prefix: beside the setting `lr`, a step's rate is `current_lr`.
         """
         from dsgd.study.analysis.data_frames import curves_frame
 
         return curves_frame(self)
 
+    @hints_calls("print(results.tabulate())")
     def summary(self, title: str, by: str, columns: Sequence[str], digits: int = 3) -> Table:
         """Return a table of means with their 95 % intervals, for a report.
 
@@ -391,6 +393,7 @@ class Results(Mapping[Key, History]):
 
         return Arrivals(self, target_of(column, value, [*self.values()]), self.networks, self._symptoms)
 
+    @hints_calls()
     def plot(
         self,
         *columns: str,
@@ -448,6 +451,7 @@ class Results(Mapping[Key, History]):
         look = Look(hue, style, band, percent, log, over, col, row, xlim, ylim)
         return plot(found, columns, x, out, width, height, labels, found.networks, **vars(look))
 
+    @hints_calls()
     def tabulate(
         self,
         *measured: str,

@@ -160,7 +160,7 @@ def table(
     by_run = [(symptoms or {}).get(key, ()) for key in arms.keys]
     if not layout.flag:  # programs rely on the text of the cells
         for sentence in count_symptoms(by_run):
-            warnings.warn(sentence, stacklevel=3)
+            warnings.warn(sentence, stacklevel=4)
         by_run = [()] * len(by_run)
     flagged = {place for place, runs in grid.cells.items() if any(by_run[run] for run in runs)}
     blocks = [(head, {at: replace(one, flagged=at in flagged) for at, one in cells.items()}) for head, cells in blocks]

@@ -246,9 +246,12 @@ class Result:
             *columns: The columns, such as "train_loss" and "consensus_distance".
             **options: Those of `Results.plot`, such as `x="epoch"` and `out="curves.pdf"`.
         """
+        from dsgd.study.analysis.call_hints import check_keywords
         from dsgd.study.analysis.figure import plot
         from dsgd.study.analysis.keys import Key
+        from dsgd.study.analysis.panels import Look
 
+        check_keywords("plot", options, ["x", "out", "width", "height", "labels", *vars(Look())])
         rows = self.history
         if options.get("x") == "epoch" and not any("epoch" in row for row in rows):
             rows = [{**row, "epoch": self._known_run().epoch.after(cast("int", row["step"]))} for row in rows]

@@ -23,7 +23,10 @@ PICTURES = Path(__file__).parent / "pictures"
 RUN = ("task=digits", "topology.n=16", "steps=400", "batch_size=16", "measure_every=20", "learning_rate.lr=0.2")
 METRICS = "metrics=[consensus, accuracy, {name: curvature, every: 40, examples: 200}]"
 GRAPHS = "topology.graph=ring,exponential,complete"
-SWEEP = "task=digits topology=ring,torus,exponential,complete task.partition=dirichlet task.partition.alpha=0.1,1.0"
+SWEEP = (  # that of README.md
+    "task=digits task.partition=dirichlet task.partition.alpha=0.1,1 topology=ring,torus,exponential,complete "
+    "algorithm=adapt_then_combine seed=0,1,2 steps=200 measure_every=20"
+)
 WIDTH = 1100
 LIGHT = "--blink-settings=preferredColorScheme=1"
 
@@ -42,7 +45,7 @@ SHOTS = (
     Shot("run", "runs/ring/report.html", 0, 790),
     Shot("run-network", "runs/ring/report.html", 1562, 2152),
     Shot("compare", "graphs.html", 0, 870),
-    Shot("sweep", "runs/topologies/report.html", 0, 1410),
+    Shot("sweep", "runs/topologies/report.html", 0, 1375),
     Shot("study", "study/report.html", 0, 1700),
 )
 
@@ -53,7 +56,7 @@ def write_pages() -> None:
     _dsgd("report", "runs/ring")
     _dsgd("run", *RUN, GRAPHS, "task.partition=dirichlet", "--out", "runs/graphs")
     _dsgd("compare", *sorted(map(str, Path("runs/graphs/runs").iterdir())), "--out", "graphs.html")
-    _dsgd("run", *SWEEP.split(), "seed=0,1,2", "steps=200", "measure_every=20", "--out", "runs/topologies")
+    _dsgd("run", *SWEEP.split(), "--out", "runs/topologies")
     _dsgd("report", "runs/topologies")
     _dsgd("study", "global_merging", "--preset", "standard", "--out", "study")
 

@@ -9,6 +9,7 @@ import pytest
 
 import dsgd
 from dsgd import cli
+from dsgd.cli.results import sweep_page
 from dsgd.cli.results.sweep_page import _choose_look, metrics_of
 from dsgd.study import Key, Results
 from tests.cli.test_report import BROWSER, Reader, in_chromium
@@ -135,3 +136,39 @@ def test_in_chromium_each_label_opens_its_run_after_sorting(swept, dsgd_command,
         }).length + " opened, overflow " + (document.documentElement.scrollWidth > innerWidth);"""
     Path("b.html").write_text(text.replace("</body>", f"<script>{clicks}</script></body>"), "utf-8")
     assert "<title>12 opened, overflow false" in in_chromium(tmp_path / "b.html", tmp_path / "profile")[0]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_networks_get_panels_only_over_seconds(dsgd_command, monkeypatch):
+    titles, draw = [], sweep_page.draw_for_page
+    monkeypatch.setattr(
+        sweep_page,
+        "draw_for_page",
+        lambda parts, *texts: titles.append({p.title for p in parts}) or draw(parts, *texts),
+    )
+    dsgd_command("run", *SMALL, "topology.graph=ring,star", "network=wan,lan", "--out", "a")
+    assert dsgd_command("report", "a")[0] == 0
+    assert titles == [{""}, {""}, {"wan", "lan"}]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_captions_explain_short_and_missing_curves(dsgd_command):
+    words = "task=digits n=4 steps=9 measure_every=1 algorithm=adapt_then_combine topology=ring,complete lr=1e-5,0.1"
+    stop = "early_stopping={monitor: train_loss_mean_model, patience: 1, min_delta: 9}"
+    dsgd_command("run", *words.split(), stop, "--out", "a")
+    assert dsgd_command("report", "a")[0] == 0
+    assert all(text in read("a/report.html")[1] for text in ("its shortest run", "curves that stay at 0"))
+
+
+def test_runs_without_metrics_are_not_called_unfinished(dsgd_command):
+    dsgd_command("run", *SMALL, "metrics=[]", "seed=0,1", "--out", "a")
+    assert [dsgd_command(command, "a", "--out", "a.html")[0] for command in ("compare", "report")] == [0, 0]
+    assert dsgd.load_runs("a").result(seed=1).params
+    assert "expected runs with metrics" in dsgd_command("table", "a")[2]
+
+
+def test_the_table_of_topologies_names_the_graph_of_a_schedule(dsgd_command):
+    out = dsgd_command("topology", "show", "star,base_k,static", "-n", "4")[1]
+    assert re.findall(r"(\w+) uses --graph (\w+)", " ".join(out.split())) == [("static", "ring")]

@@ -33,8 +33,9 @@ def rows_of(name: str, schedule: Schedule, found: Mapping[str, Any]) -> list[dic
         # The rate is that of the squared distance, which for a symmetric W is the square of 1 - gap.
         found = {**found, "spectral_gap": None if found["spread_kept"] is None else 1 - found["spread_kept"] ** 0.5}
     else:
-        found = {**facts(schedule, name), **found}
+        found = {**facts(schedule, name), **found, "graph": None}
     row = {"topology": name} | {key: found[key] for key in HEADS if key in found}
+    row["graph"] = found.get("graph")  # of a schedule, the graph whose edges it uses
     row["estimated"], steps = bool(found["spread_kept_error"]), found["mixing_time"]
     return [
         row
@@ -58,5 +59,7 @@ def described(rows: Sequence[Mapping[str, Any]], message_bytes: int | None) -> s
     )
     notes += " (~ is an estimate)" * any(row["estimated"] for row in rows)
     notes += ". To mix is to shrink the distance to consensus to a quarter."
+    graphs = {row["topology"]: row["graph"] for row in rows if row["graph"]}
+    notes += "".join(f" {name} uses --graph {graph}." for name, graph in graphs.items())
     notes += f" Seconds are simulated, for messages of {message_bytes / 1e6:g} MB." if message_bytes else ""
     return f"{output.columns([[HEADS[key] for key in keys], *lines])}\n\n{fill(notes, 80)}"

@@ -19,8 +19,10 @@ from dsgd.reports.paper import draw_for_page
 from dsgd.reports.plots import MOST_NAMED
 from dsgd.reports.seconds import BYTES, end_far_apart
 from dsgd.study.analysis.arms import arms_of, value_text
+from dsgd.study.analysis.networks import without_networks
 from dsgd.study.analysis.outcomes import diverged, in_print, outcome
 from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, swept_settings
+from dsgd.study.analysis.results import Results
 from dsgd.targets import SECONDS
 
 if TYPE_CHECKING:
@@ -29,7 +31,6 @@ if TYPE_CHECKING:
     from dsgd.reports.figures import Figure
     from dsgd.reports.paper_table import PaperTable
     from dsgd.study.analysis.loading import Reading
-    from dsgd.study.analysis.results import Results
 
 MOST_PANELS = 12  # of one metric
 MOST_EVALUATIONS = 10  # of a single run, after the first
@@ -73,16 +74,25 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
     curves = [name for name in metrics if name not in (BYTES, SECONDS)][:3]
     if not curves or all(map(diverged, started.values())):
         return found
-    look, caption = _choose_look(started, curves[0])
-    shown = arms_of(started, **look.settings).histories
-    caption += "Unfinished runs are drawn so far, apart from finished ones. " * (len(started) > len(finished))
+    # Runs that differ only in their network have the same curves, except over seconds.
+    untimed = Results({short: started[key] for key, short in without_networks(started).items()})
+    untimed = untimed if len(untimed) < len(started) else started
+    layout = _choose_look(untimed, curves[0])[0]
+    shown = arms_of(untimed, **layout.settings).histories
+    stopped = bool(reading.used(["stopped early"]))
 
     def figure(title: str, columns: Sequence[str], x: str) -> Figure:
-        parts = panels(started, columns, x, look, started.networks)
+        runs = started if x == SECONDS else untimed
+        look, caption = _choose_look(runs, curves[0])
+        caption += "Unfinished runs are drawn so far, apart from finished ones. " * (len(started) > len(finished))
+        parts = panels(runs, columns, x, look, runs.networks)
         series = [curve for part in parts for curve in part.series]
         if x == BYTES and end_far_apart(series):
-            parts = panels(started, columns, x, replace(look, log="x" + parts[0].logarithmic))
+            parts = panels(runs, columns, x, replace(look, log="x" + parts[0].logarithmic))
         bands = "Means over seeds, with 95 % confidence intervals. " * any(curve.lo for curve in series)
+        caption += "A mean ends with its shortest run. " * stopped
+        if any(c.x and {*c.y} == {None} for part in parts if part.logarithmic for c in part.series):
+            caption += "A logarithmic axis cannot show the curves that stay at 0. "
         hint = "" if found.figures else few_points(parts)
         hint += "for simulated time, add --network wan" * (x == BYTES and SECONDS not in metrics)
         return draw_for_page(parts, title, bands + caption + f"{hint.capitalize()}." * bool(hint))
@@ -90,8 +100,8 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
     x = axis_of(reading.records[path].config for path, _ in started._recorded.values())
     # A run by epochs evaluates some metrics only at its end.
     curves[1:] = [name for name in curves[1:] if any(sum(name in row for row in h) > 1 for h in shown)]
-    for some in [[name] for name in curves] if look.row else [curves]:
-        found.figures.append(figure(in_print(some[0]).capitalize() if look.row else "Training curves", some, x))
+    for some in [[name] for name in curves] if layout.row else [curves]:
+        found.figures.append(figure(in_print(some[0]).capitalize() if layout.row else "Training curves", some, x))
     for word, cost in (("bytes", BYTES), ("seconds", SECONDS)):
         if any(row.get(cost) for history in shown for row in history):
             found.costs.append(figure(f"{in_print(curves[0]).capitalize()} over {word}", curves[:1], cost))

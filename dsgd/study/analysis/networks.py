@@ -55,7 +55,7 @@ def on_networks(
     """
     if any(key not in recorded for key in histories):
         raise InputError("got runs without folders; expected those of dsgd.sweep, dsgd.load_runs or a study")
-    keys = _without_networks(histories)
+    keys = without_networks(histories)
     setting = BESIDE if any(NETWORK in dict(key.settings + key.shown) for key in keys.values()) else NETWORK
     timed, folders, names = dict[Key, "History"](), dict[Key, "tuple[Path, Run | None]"](), dict[Key, str]()
     records = {key: read_record(recorded[key][0]) for key in keys}
@@ -67,7 +67,7 @@ def on_networks(
     return timed, folders, names
 
 
-def _without_networks(histories: Mapping[Key, History]) -> dict[Key, Key]:
+def without_networks(histories: Mapping[Key, History]) -> dict[Key, Key]:
     """Return one of all runs that differ only in their network, with its key without the network's settings.
 
     The keys stay as they are if their `network` stands for more than the clock, such as failing links.

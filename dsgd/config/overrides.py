@@ -63,11 +63,14 @@ def _placed(node: Mapping[str, Any], keys: list[str], value: Any, above: tuple[s
 
 def _opened(value: Any, path: tuple[str, ...], rest: list[str]) -> Mapping[str, Any]:
     """Return `value` as a mapping that can hold the keys in `rest`."""
-    if (*path, rest[0]) == ("topology", "graph"):
-        # A schedule that was named as the topology stays when its graph is set.
-        own = dict(value) if isinstance(value, Mapping) else {"graph": value}
-        if rest[1:] in ([], ["name"]) and is_schedule_name(name := own.pop("graph", None)):
-            return own | {"schedule": {"name": name, **_opened(own.get("schedule"), (*path, "schedule"), rest)}}
+    if (*path, *rest) in (("topology", "graph"), ("topology", "graph", "name")):
+        if is_schedule_name(value):
+            return {"schedule": value}
+        # Under `graph`, a schedule's name leaves open whether the new graph replaces the schedule or is used by it.
+        graph = value.get("graph") if isinstance(value, Mapping) else None
+        if is_schedule_name(name := graph.get("name") if isinstance(graph, Mapping) else graph):
+            wanted = f"topology=GRAPH, followed by topology.schedule={name} to keep the schedule"
+            raise InputError(f"topology.graph: got it after the schedule {name}; expected {wanted}")
     if value is None or isinstance(value, str):
         return {} if value is None else {BARE.get(".".join(path), "name"): value}
     if not isinstance(value, Mapping):

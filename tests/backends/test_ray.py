@@ -56,6 +56,7 @@ from tests.helpers.own_algorithms import Median, Weighed
 from tests.helpers.own_modules import HEALTHY, TASK
 from tests.helpers.tiers import in_turn
 from tests.helpers.waiting import DEADLINE, alive, until
+from tests.metrics.test_module_function import check_metric_functions
 from tests.models.test_any_module import MODULES
 from tests.test_security import listening, tree
 from tests.training.test_plugins import SIGN
@@ -377,6 +378,12 @@ def _port_of_gcs(folder):
 @pytest.mark.parametrize("words", [["backend.actors=2"], ["seed=0,1"]], ids=["actors", "tasks"])
 def test_nodes_need_no_files_of_model_and_data(dsgd_command, words):
     check_workers_without_files(dsgd_command, ["backend=ray", f"backend.timeout={DEADLINE}", *words])
+
+
+@pytest.mark.cluster
+@pytest.mark.usefixtures("cluster")
+def test_actors_evaluate_a_function_of_the_module():
+    check_metric_functions("ray")
 
 
 @pytest.mark.cluster

@@ -1,8 +1,10 @@
 """`--model` and `--data` take plain PyTorch files, and give the numbers of the Python interface."""
 
 import json
+import pickle
 import runpy
 import shlex
+import shutil
 import sys
 from pathlib import Path
 
@@ -122,6 +124,51 @@ def test_a_file_in_a_package_imports_its_sibling(command, sibling):
     assert "layers.py" in [Path(module.file).name for module in plugins.loaded()[0].imports]
 
 
+@pytest.mark.parametrize(
+    ("cwd", "file", "imported", "others"),
+    [
+        (".", "one/nets/net", "..layers", ["one/layers"]),
+        (".", "two/two", ".layers", ["two/layers"]),
+        (".", "three/__init__", ".layers", ["three/layers"]),
+        ("four", "net", ".layers", ["four/layers"]),
+        ("five/nets", "net", "five.layers", ["five/layers", "five/__init__"]),
+    ],
+)
+def test_packages_load_from_any_folder_and_on_a_worker(command, monkeypatch, cwd, file, imported, others):
+    root, path = Path.cwd(), Path(cwd, file)
+    path.parent.mkdir(parents=True)
+    write(**{str(path): MODEL.replace("blocks", imported)}, **dict.fromkeys(others, BLOCKS))
+    monkeypatch.chdir(cwd)
+    plugins.load(f"{file}.py", (("model", "Net"),))
+    sent = pickle.dumps(plugins._CARRIED.popitem()[1])
+    monkeypatch.chdir(root)
+    shutil.rmtree(path.parts[0])
+    for name in [name for name in sys.modules if name.split(".")[0] == path.parts[0]]:
+        del sys.modules[name]
+    assert sys.modules[pickle.loads(sent).name].Net(3)(torch.ones(6)).shape == (3,)
+
+
+@pytest.mark.parametrize("stray", ["stray", "run/stray"])
+def test_imports_search_no_folder_outside_the_project(command, monkeypatch, stray):
+    for folder in ("project", "run"):
+        Path(folder).mkdir()
+    write(**{"project/net": "import stray", stray: ""})
+    monkeypatch.chdir("run")
+    assert "No module named 'stray'" in command("run", "--model", "../project/net.py:Net", status=2)
+
+
+def test_argparse_in_the_files_gets_its_defaults(command, monkeypatch):
+    source = """import argparse
+parser = argparse.ArgumentParser()
+parser.add_argument("--data", default=50)
+SIZE = parser.parse_known_args()[0].data
+"""
+    write(data=source + DATA.replace("randn(size", "randn(SIZE + parser.parse_args().data"))
+    monkeypatch.setattr(sys, "argv", ["dsgd", "run", *CODE])
+    assert len(run_of().task.data.load().train) == 80
+    assert sys.argv == ["dsgd", "run", *CODE]
+
+
 def test_the_options_replace_the_parts_of_a_configuration(command):
     Path("a.yaml").write_text("task: {name: digits, train_size: 64, partition: dirichlet}\nmodel: {width: 7}")
     run = run_of("a.yaml")
@@ -138,8 +185,16 @@ def test_seeds_differ_and_an_edited_file_trains_again(command):
     assert len({read_history(run["folder"])[0]["test_loss_mean_model"] for run in first["runs"]}) == 2
     assert command(*shlex.split(first["command"])[1:], "--json")["trained"] == 0
     for name, source in {"model": MODEL, "blocks": BLOCKS, "data": DATA}.items():
-        write(**{name: source + "EDITED = 1\n"})
+        Path(f"{name}.py").write_text(source + "EDITED = 1\n")
         assert command(*words)["trained"] == 2
+
+
+@pytest.mark.slow
+def test_other_examples_behind_the_same_code_train_again(command):
+    write(data=DATA.replace("torch.randn(size, 6)", "torch.load('x.pt')"))
+    for seed, trained in ((0, 1), (0, 0), (1, 1)):
+        torch.save(torch.randn(100, 6, generator=torch.Generator().manual_seed(seed)), "x.pt")
+        assert command("run", *CODE, *SHORT, "--sweep", "--workers=1", "--out", "s", "--json")["trained"] == trained
 
 
 @pytest.mark.parametrize(
@@ -167,6 +222,7 @@ def test_the_commands_for_a_finished_run(command):
     for words in (["report", "a"], ["table", "a"], ["plot", "a", "--out", "a.svg"]):
         command(*words)
         assert not plugins.loaded()
+    assert f"config.yaml {shlex.join(CODE)}" in Path("a/report.html").read_text(encoding="utf-8")
     assert shlex.join(CODE) in command("run", "a/config.yaml", status=2)
     assert not plugins.loaded()
     command("run", "a/config.yaml", "model=mlp", *CODE[2:], "--out", "b")
@@ -184,6 +240,8 @@ def test_the_commands_for_a_finished_run(command):
         ({"model": MODEL + "Net = Net(3)"}, [], "an instance of Net"),
         ({}, ["model=mlp"], "beside model=mlp"),
         ({}, ["model.width=-1"], "blocks.py, line 2"),
+        ({"model": MODEL.replace("num_classes,", "num_classes=2,")}, [], "; set model.num_classes=3"),
+        ({"data": DATA.replace("x =", "raise SystemExit; x =")}, [], "data.py, line 4"),
         ({}, ["task.size=-1"], "data.py, line 4"),
         ({"blocks": BLOCKS + "1 / 0"}, [], "blocks.py, line 3"),
         ({"data": DATA + "def"}, [], "data.py, line 6"),

@@ -138,10 +138,10 @@ def test_a_schedule_is_named_like_a_graph():
     )
     with pytest.raises(ConfigError, match=r"topology\.schedule: got it beside base_k"):
         read("topology=base_k", "topology.schedule=permuted")
-    for between in ([], ["topology.schedule.seed=0"]):
-        assert read("topology=permuted", *between, "topology.graph=star") == read(
-            "topology=star", "topology.schedule=permuted"
-        )
+    assert read("topology=permuted", "topology.graph=star") == read("topology=star", "topology.schedule=permuted")
+    for ambiguous in (["topology.graph=permuted"], ["topology=permuted", "topology.graph.seed=3"]):
+        with pytest.raises(ConfigError, match=r"topology\.graph: got it after the schedule permuted"):
+            read(*ambiguous, "topology.graph.name=star")
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ from torch import nn
 from torch.nn import functional as F
 
 import dsgd
+from tests.cli.test_plain_code import CODE, DATA, MODEL, write
 from tests.helpers.own_modules import ODD, TEST, around, run_of
 from tests.helpers.sweeps import Signals, resumed_at, seeded
 
@@ -114,3 +115,15 @@ def test_a_metric_function_gets_the_module_on_the_gpu(model):
 
     for row in dsgd.train(run_of(MODELS[model], steps=2, metrics=[mine]), device="cuda").history:
         assert row["mine"] == pytest.approx(row[LOSS], rel=1e-5)
+
+
+@pytest.mark.usefixtures("own_parts")
+def test_plain_files_may_move_their_model_and_data_to_the_gpu(dsgd_command):
+    losses = []
+    for device in ("cpu", "cuda"):
+        model = MODEL.replace("    def forward", f"        self.to({device!r})\n    def forward")
+        write(model=model, data=DATA.replace("size, 6)", f"size, 6).to({device!r})"))
+        status, _, err = dsgd_command("run", *CODE, "n=4", "steps=2", "--device", device, "--out", device)
+        assert status == 0, err
+        losses.append(dsgd.load_runs(device).final(LOSS).mean)
+    assert losses[1] == pytest.approx(losses[0], rel=1e-5)

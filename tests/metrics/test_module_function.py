@@ -97,8 +97,12 @@ def test_each_run_of_a_sweep_has_its_own_model(tmp_path):
 
 @pytest.mark.slow
 def test_workers_give_the_numbers_of_one_process():
+    check_metric_functions("processes")
+
+
+def check_metric_functions(backend):
     run = run_of(normalised, metrics=[careless, lambda model: {"mine": my_loss(model)}])
-    alone, shared = dsgd.train(run), dsgd.train(run, backend={"name": "processes", "actors": 2})
+    alone, shared = dsgd.train(run), dsgd.train(run, backend={"name": backend, "actors": 2})
     assert shared.places == 2
     for name in ("mine", "drawn"):
         assert column(shared.history, name) == pytest.approx(column(alone.history, name), rel=1e-5)

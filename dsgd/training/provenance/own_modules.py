@@ -91,24 +91,45 @@ class _Finder(MetaPathFinder):
 _FINDER = _Finder()
 
 
-def modules_of(name: str, file: str | Path, source: bytes, roots: Sequence[Path] = ()) -> tuple[Module, ...]:
+def package_of(file: str | Path, source: bytes) -> tuple[Path, str]:
+    """Return the folder of a file's outermost package, and the package of its relative imports; empty without any."""
+    level = max((node.level for node in _nodes(source) if isinstance(node, ast.ImportFrom)), default=0)
+    top = folder = Path(os.path.abspath(file)).parent
+    for depth, above in enumerate(folder.parents, start=2):
+        if depth > level and not (above / "__init__.py").is_file():
+            break
+        top = above
+    return top, ".".join(folder.relative_to(top.parent).parts) if level else ""
+
+
+def modules_of(name: str, file: str | Path, source: bytes, top: Path | None = None) -> tuple[Module, ...]:
     """Return the user's own modules that module `name` imports, directly or indirectly, sorted by name.
 
-    Run none of them. `roots` are further folders to search; a package there may import the file itself again.
+    Run none of them. With `top`, from `package_of`, also search the file's project, which may import the file again.
     """
     start = Path(file).absolute()
-    home = [str(folder) for folder in (start.parent, *roots)]
+    folders = [start.parent]
+    if top:  # other folders, such as /tmp above the project or a run as the working directory, may be a stranger's
+        folders += [top.parent] * (top / "__init__.py").is_file()
+        folders += [Path.cwd()] * Path(os.path.abspath(file)).is_relative_to(Path.cwd())
+
+    def home(wanted: str) -> list[str]:
+        first, second, *_ = f"{wanted}.".split(".")
+        if top and first == top.name and second and PathFinder.find_spec(second, [str(top)]):
+            return [str(top.parent)]  # unet.blocks is in the folder unet, even if that has a unet.py
+        return [*map(str, folders)]
+
     found: dict[str, Module] = {}
     waiting, possible = [(name, start, source)], list[tuple[str, Path, bytes]]()
     while waiting or possible:
         named = bool(waiting)  # certain imports come first, with their own imports
         importing, path, text = (waiting or possible).pop()
         package = importing if path.name == "__init__.py" else importing.rpartition(".")[0]
-        wanted = (module for one in _imported(text, package) for module in _along(one, home, path.parent))
+        wanted = (module for one in _imported(text, package) for module in _along(one, home(one), path.parent))
         for module in (*wanted, *_opened(text, path.parent, start.parent)):
             surely = named and module.named
             known = module.name in found and (found[module.name].named or not surely)
-            if not known and ((roots and surely) or (module.name != name and Path(module.file) != start)):
+            if not known and ((top and surely) or (module.name != name and Path(module.file) != start)):
                 found[module.name] = replace(module, named=surely)
                 if module.file.endswith(".py"):
                     more = waiting if surely else possible

@@ -17,6 +17,7 @@ import numpy as np
 from dsgd.data.adapters.returned import data_set_of
 from dsgd.data.examples import DataSet
 from dsgd.ensemble.kernels.draws import own_draws
+from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.errors import ConfigError, InputError, describe_error, with_place
 from dsgd.introspection.signatures import signature
 from dsgd.models.model import ModelTraits
@@ -34,7 +35,7 @@ def run_and_register(plugin: Plugin, module: ModuleType, execute: Callable[[Modu
     """Run the file with seeded generators, so that every command gets the same random data, and register its parts."""
     import torch
 
-    with own_draws(torch.device("cpu")) as seed, redirect_stdout(sys.stderr):  # stdout may have to be JSON
+    with own_draws(torch.device("cpu")) as seed, _as_script():
         seed(0)
         execute(module)
         generators = torch.get_rng_state(), random.getstate(), np.random.get_state()  # noqa: NPY002  # the global one
@@ -87,12 +88,23 @@ def _task(function: Callable[..., Any], label: str) -> type:
 
 
 @contextmanager
-def _calling(label: str) -> Iterator[None]:
-    """Keep the user's prints off stdout, and name the part and the user's line in errors."""
-    try:
-        with redirect_stdout(sys.stderr):
+def _as_script() -> Iterator[None]:
+    """Hide dsgd's arguments from the user's argparse, and keep prints off stdout, which may have to be JSON."""
+    with PROCESS_STATE, redirect_stdout(sys.stderr):
+        arguments, sys.argv = sys.argv, sys.argv[:1]
+        try:
             yield
-    except Exception as error:
+        finally:
+            sys.argv = arguments
+
+
+@contextmanager
+def _calling(label: str) -> Iterator[None]:
+    """Run the user's function as in a script, and name the part and the user's line in errors."""
+    try:
+        with _as_script():
+            yield
+    except (Exception, SystemExit) as error:
         said = with_place(str(error), error) if isinstance(error, InputError) else describe_error(error)
         raise InputError(f"{label}: {said}") from error
 

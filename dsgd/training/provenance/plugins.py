@@ -20,7 +20,7 @@ from typing import Any
 from dsgd.errors import USER_FILES, ConfigError, InputError, describe_error
 from dsgd.errors import place_of as place_of
 from dsgd.storage.files import check_plain
-from dsgd.training.provenance.own_modules import Loader, Module, importable, modules_of
+from dsgd.training.provenance.own_modules import Loader, Module, importable, modules_of, package_of
 
 ROOM = "dsgd_plugins."  # the prefix of their module names
 SETTINGS = {"model": "model", "data": "task"}  # the setting that each of --model and --data chooses
@@ -42,6 +42,7 @@ class Plugin:
     source: bytes
     imports: tuple[Module, ...] = ()
     parts: Parts = ()
+    package: str = ""  # of its relative imports; a worker may lack the folders that decide it
 
     @classmethod
     def read(cls, name: str, file: str | Path, parts: Parts = ()) -> Plugin:
@@ -62,13 +63,15 @@ class Plugin:
 
     def with_imports(self) -> Plugin:
         """Return the plug-in with its current imports: after it has run, more modules may be found."""
-        name, path, roots = self.name, Path(self.file), list[Path]()
-        if self.parts:  # models/net.py may import its sibling as blocks, models.blocks or .blocks
-            name, roots = f"{path.parent.name}.{path.stem}", [Path.cwd(), path.parent.parent.absolute()]
-        return replace(self, imports=modules_of(name, self.file, self.source, roots))
+        if not self.parts:
+            return replace(self, imports=modules_of(self.name, self.file, self.source))
+        # models/net.py may import its sibling as blocks, models.blocks or .blocks
+        (top, package), stem = package_of(self.file, self.source), Path(self.file).stem
+        name = package if stem == "__init__" else f"{package}.{stem}"
+        return replace(self, package=package, imports=modules_of(name, self.file, self.source, top))
 
     def __reduce__(self) -> tuple[Callable[..., Any], tuple[Any, ...]]:
-        return _arrived, (self.name, self.file, self.source, self.imports, self.parts)
+        return _arrived, (self.name, self.file, self.source, self.imports, self.parts, self.package)
 
 
 def load(file: str | Path, parts: Parts = ()) -> ModuleType:
@@ -114,7 +117,7 @@ def _run(plugin: Plugin) -> ModuleType:
             if plugin.parts:
                 from dsgd.training.provenance.plain_code import run_and_register  # too slow for `dsgd --help`
 
-                module.__package__, module.__spec__ = Path(plugin.file).parent.name, None
+                module.__package__, module.__spec__ = plugin.package, None
                 run_and_register(plugin, module, loader.exec_module)
             else:
                 loader.exec_module(module)
@@ -182,8 +185,8 @@ def _note_files(plugin: Plugin) -> None:
     USER_FILES[str(Path(plugin.file).absolute())] = plugin.file
 
 
-def _arrived(name: str, file: str, source: bytes, imports: tuple[Module, ...], parts: Parts = ()) -> Plugin:
-    plugin = Plugin(name, file, source, imports, parts)
+def _arrived(name: str, *fields: Any) -> Plugin:
+    plugin = Plugin(name, *fields)
     if _CARRIED.get(name) != plugin:
         _run(plugin)
         _CARRIED[name] = plugin

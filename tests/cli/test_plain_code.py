@@ -108,7 +108,7 @@ def mlp(shape, depth, hidden=[1], p=0, num_classes=10, root=Path("a"), name="n",
     module.got = shape, depth, hidden, p, num_classes, root, name
     return module
 """
-    write(both=DATA + source)
+    Path("both.py").write_text(DATA + source, encoding="utf-8-sig", newline="\r\n")  # as Windows editors save it
     words = "model.depth=2", "model.hidden=[3,4]", "model.p=0.5", "model.root=b"
     run = run_of(*words, model="both.py:mlp", data="./both.py:load")
     assert run.model.build((6,), 3).got == ((6,), 2, [3, 4], 0.5, 10, Path("b"), "n")
@@ -129,7 +129,7 @@ def test_a_file_in_a_package_imports_its_sibling(command, sibling):
     [
         (".", "one/nets/net", "..layers", ["one/layers"]),
         (".", "two/two", ".layers", ["two/layers"]),
-        (".", "three/__init__", ".layers", ["three/layers"]),
+        ("three", "__init__", ".layers", ["three/layers"]),
         ("four", "net", ".layers", ["four/layers"]),
         ("five/nets", "net", "five.layers", ["five/layers", "five/__init__"]),
     ],

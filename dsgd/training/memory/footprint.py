@@ -21,19 +21,15 @@ from dsgd.ensemble.modules.tensors import tensors_of
 from dsgd.ensemble.params import Layout
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.threads import usable_cores
-from dsgd.errors import UserError
 from dsgd.gossip.links.links import loses_one_way
 from dsgd.gossip.links.one_way import Places
 from dsgd.metrics import Explained, StabilityEdge
-from dsgd.models.own import sharing
 from dsgd.training.constraints.baseline import uses_baseline
-from dsgd.training.memory.allocations import harmless
 from dsgd.training.memory.miniature import Course, Stage, course_of
 from dsgd.training.memory.passes import Passes, passes_of
 from dsgd.training.memory.stand_ins import Work, untried
 from dsgd.training.run import FULL, Run
 from dsgd.training.spec import is_baseline
-from dsgd.training.task import module_for
 from dsgd.training.validation.module_check import proposed_for
 from dsgd.training.validation.weightless import weightless
 
@@ -172,13 +168,7 @@ def module_bytes(run: Run) -> int:
 
 def _network_of(run: Run, data: DataSet, cuda: bool) -> Network:
     """Return the run's network without weights, with the way of its check if that has been made."""
-    try:
-        module = weightless(run)
-    except UserError as error:
-        if "meta" not in str(error).lower():  # else its function reads the weights that it has drawn
-            raise
-        with harmless():
-            module = module_for(sharing(run.model), data)
+    module = weightless(run)
     start_training(module)
     network = proposed_for(run, data, module, None)
     if verdict := run.checks.verdicts.get("cuda" if cuda else "cpu"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.modules import tensors
 from dsgd.ensemble.modules.modes import start_training
 from dsgd.ensemble.params import Layout, Params
@@ -22,17 +23,22 @@ MOST_NUMBERS = 2**56  # the limit up to which torch can count the bytes
 
 
 def weightless(run: Run) -> nn.Module:
-    """Build the run's model without memory for its parameters. Raise ValueError naming the model if that fails."""
+    """Build the run's model, if possible on the meta device. Raise ValueError naming the model if that fails."""
     import torch
 
     data = run.task.data.load()
-    with about("model"), torch.device("meta"), filtered_warnings("ignore"):  # weights read from a file are discarded
+    with about("model"), filtered_warnings("ignore"):  # weights read from a file are discarded
         try:
-            return module_for(sharing(run.model), data)
-        except RuntimeError as error:
-            if "overflow" not in str(error):  # the size exceeds what torch can count in bytes
+            with torch.device("meta"):
+                return module_for(sharing(run.model), data)
+        except Exception as error:
+            if isinstance(error, RuntimeError) and "overflow" in str(error):  # more bytes than torch can count
+                raise InputError(" ".join(str(error).split("\n")[0].split())) from None
+            if "meta" not in str(error).lower():
                 raise
-            raise InputError(" ".join(str(error).split("\n")[0].split())) from None
+        # Some functions need real tensors: those that read the weights they have drawn, and `from_pretrained`.
+        with drawing(0, torch.device("cpu")):
+            return module_for(sharing(run.model), data)
 
 
 def layout_of(run: Run) -> Layout:

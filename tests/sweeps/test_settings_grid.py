@@ -37,12 +37,30 @@ def test_objects_mix_with_dotted_keys():
     assert ([key["model"] for key in runs], optimizer) == (["Sequential #1", "Sequential #2"], {"name": "sgd"})
 
 
+@pytest.mark.parametrize("settings", [{"metrics": ["consensus", lambda model: 1.0]}, {"twins": ["sam"]}, {"twins": []}])
+def test_an_unambiguous_list_of_components_is_one_value(settings):
+    assert [*runs_of(settings).values()] == [dsgd.Run(**settings)]
+
+
+@pytest.mark.parametrize(
+    ("settings", "remedy"),
+    [
+        ({"model.widths": [64, 32]}, r"write \[\[64, 32\]\]"),
+        ({"task": (np.zeros(4), np.zeros(4)), "task.partition": "dirichlet"}, "from_torch"),
+    ],
+)
+def test_a_near_miss_names_its_remedy(settings, remedy):
+    with pytest.raises(ValueError, match=remedy):
+        runs_of(settings)
+
+
 @pytest.mark.parametrize(
     "settings",
     [
         {"lr": []},
         {"lr": [0.1, 0.1]},
-        {"metrics": ["consensus", "accuracy"]},
+        {"twins": ["plain", "sam"]},
+        {"seed": (0, 1)},
         {"model.widths": [64, 32]},
         {"optimizer.momentun": [0.9]},
         {"task.train_size": 64, "task": Digits()},

@@ -13,7 +13,7 @@ import numpy as np
 from dsgd.config.checks import check_run
 from dsgd.config.overrides import with_override
 from dsgd.data import PARTITIONS
-from dsgd.errors import KnobError, bad_value
+from dsgd.errors import ConfigError, KnobError, bad_value
 from dsgd.reports.settings import as_typed
 from dsgd.study.analysis.keys import Key
 from dsgd.training.run import Run
@@ -32,12 +32,20 @@ def runs_of(settings: Mapping[str, Any]) -> dict[Key, Run]:
             continue
         values = [one.item() if isinstance(one, np.generic) else one for one in given]
         if name in (*LISTS, "local_parameters") and not any(isinstance(one, list | tuple) for one in values):
+            # Runs that differ only in their metrics are one run, and a single item has only one reading.
+            if name == "metrics" or len(values) < 2:
+                continue
             raise bad_value(name, given, "a list of lists: [[a, b]] gives every run both, and [[a], [b]] sweeps them")
         swept[name] = dict(zip(_labels(values), values, strict=True))
         if not values or len(swept[name]) < len(values):
             raise bad_value(name, given, "one or more values, each once")
     keys = [Key(**dict(zip(swept, labels, strict=True))) for labels in product(*swept.values())]
-    return {key: _run({**settings, **{name: swept[name][label] for name, label in key.settings}}) for key in keys}
+    try:
+        return {key: _run({**settings, **{name: swept[name][label] for name, label in key.settings}}) for key in keys}
+    except ConfigError as error:
+        if (name := str(error).partition(":")[0]) in swept and "expected a list" in str(error):
+            raise ConfigError(f"{error}. A list is swept; write [{settings[name]}] for a single value") from None
+        raise
 
 
 def _labels(values: Sequence[Any]) -> list[Any]:
@@ -63,7 +71,7 @@ def _run(settings: Mapping[str, Any]) -> Run:
     given: dict[str, Any] = {"task": "digits"} | {name: value for name, value in settings.items() if "." not in name}
     task, paths = given["task"], sorted((name for name in settings if "." in name), key=len)
     # Data from the program have no name, but their partition can have one.
-    if custom := not isinstance(task, PLAIN) and any(path.startswith("task.") for path in paths):
+    if custom := not isinstance(task, str | Mapping) and any(path.startswith("task.") for path in paths):
         given["task"] = {"partition": describe(task.partition)} if isinstance(task, Task) else {}
     for path in paths:
         *above, name = path.split(".")
@@ -76,7 +84,7 @@ def _run(settings: Mapping[str, Any]) -> Run:
         given["task"] = Task(task.data if isinstance(task, Task) else task, partition)
     # The command line reads epochs=2 as 2.0, and a run's digest depends on that type.
     for name, hint in type_hints(Run).items():
-        if hint in (int, float, float | None) and type(given.get(name)) in (int, float):
+        if hint in (int, float, float | None) and type(given.get(name)) in (int, float, tuple):
             given[name] = plain(hint, given[name], name)
     check_run(run := Run(**given))
     return run

@@ -22,6 +22,7 @@ from dsgd.storage.files import json_in, write_atomically
 from dsgd.storage.locks import LOCK, Busy, refuse_busy
 
 INDEX, REQUEST = "run_index", "request.json"
+TUNING = "tuning"  # a folder of their own keeps validation scores out of the tables of a sweep with the same `out`
 
 
 @dataclass(frozen=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,7 +22,7 @@ from dsgd.storage.run_folder import (
     read_history,
     read_summary,
 )
-from dsgd.storage.run_index import refuse_reserved
+from dsgd.storage.run_index import TUNING, refuse_reserved
 from dsgd.storage.safe_yaml import read_file
 
 if TYPE_CHECKING:
@@ -101,6 +102,9 @@ def read_record(path: Path) -> Record:
     if not path.is_dir():
         raise FileNotFoundError(f"{path}: no such folder; expected that of a run")
     if lacking := [name for name in (CONFIG, "metrics.jsonl") if not (path / name).is_file()]:
+        if (path / TUNING / "runs").is_dir() and not (path / "runs").is_dir():
+            remedy = f"for the next step: dsgd show {shlex.quote(str(path))}"
+            raise FileNotFoundError(f"{path}: got only tuning runs; expected runs with the best values; {remedy}")
         raise FileNotFoundError(f"{path}: got a folder without {' and '.join(lacking)}; expected that of a run")
     check_format(path)
     summary = _summary(path)  # before the log, which is then complete even if the run ends meanwhile

@@ -7,6 +7,7 @@ reader asks this module, so that all count the same runs.
 from __future__ import annotations
 
 import json
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -21,7 +22,7 @@ from dsgd.storage.files import json_in, writable
 from dsgd.storage.locks import is_locked, refuse_busy
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import Row, check_format, read_events, read_history, read_summary, refuse_occupied
-from dsgd.storage.run_index import INDEX, REQUEST, Entry, Request, live_requests, read_request
+from dsgd.storage.run_index import INDEX, REQUEST, TUNING, Entry, Request, live_requests, read_request
 from dsgd.storage.run_record import CONFIG
 from dsgd.storage.safe_yaml import flat, read_file
 
@@ -32,7 +33,6 @@ RESULTS: tuple[State, ...] = ("finished", "stopped early", "diverged")  # the st
 LENGTHS = ("steps", "epochs", "seconds")
 EXTENT = (*LENGTHS, "metrics", "measure_every", "snapshot_every")  # runs that differ in these alone are one run
 SWEEP = "sweep.json"  # the table of the last `dsgd run` with several values
-TUNING = "tuning"  # a folder of their own keeps validation scores out of the tables of a sweep with the same `out`
 NOT_LISTED = "the last command of an earlier release did not list it"
 
 
@@ -70,6 +70,11 @@ class RunStore:
     runs: list[StoredRun]
     warnings: list[str]
 
+    def commands(self) -> list[str]:
+        """Return the command lines whose runs count, the latest last. Anybody may have written them."""
+        newest = sorted((run.request for run in self.runs if not run.replaced), key=lambda one: -one.order)
+        return [*dict.fromkeys(one.command for one in newest if one.command)][::-1]
+
 
 def holds_runs(folder: Path) -> bool:
     """Return True for a folder of many runs, also before the first of them has started."""
@@ -98,6 +103,18 @@ def is_sweep(folder: Path) -> bool:
     if any((folder / mark).is_file() for mark in (CONFIG, "study.json", "equivalence.json")):
         return False
     return (folder / INDEX).is_dir() or (folder / SWEEP).is_file() or any(folder.glob(f"runs/{'[0-9a-f]' * 20}"))
+
+
+def is_tuning_run(path: Path, config: Mapping[str, Any]) -> bool:
+    """Return True if the `test_*` columns of a run hold the validation scores of a tuning."""
+    # A user may name any sweep "tuning", so the data must be a `HeldOut` or `HeldOutRows` too.
+    return path.resolve().parent.parent.name == TUNING and bool(re.search("held_out|HeldOut", str(config.get("task"))))
+
+
+def is_only_tuned(folder: Path) -> bool:
+    """Return True for the folder of `dsgd tune` or `dsgd.tune` until a sweep adds the final runs."""
+    requests = () if holds_runs(folder) or (folder / CONFIG).is_file() else read_requests(folder / TUNING)[0]
+    return any(is_tuning_run(folder / TUNING / "runs" / e.name, e.config) for one in requests for e in one.entries)
 
 
 def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] | None = None) -> Contents:
@@ -153,6 +170,8 @@ def read_store(folder: Path) -> RunStore:
             found.append(replace(run, contents=contents, replaced=replaced.get(name, "")))
         elif name not in replaced:
             found.append(replace(run, contents=Contents("unsupported", run.entry.excluded)))
+    if found and is_tuning_run(found[0].path, found[0].entry.config):
+        warnings.append(f"{folder} holds tuning runs: their test_* columns are validation scores")
     return RunStore(folder, found, [*warnings, *_ambiguities(folder, found)])
 
 

@@ -72,7 +72,7 @@ def test_unsupported_and_diverging_arms_do_not_hide_the_others(dsgd_command, sco
 @pytest.mark.parametrize(
     ("words", "start"),
     [
-        ("seed=0,1", "got nothing to tune"),
+        ("seed=0,1", "Did you mean: dsgd tune"),
         ("n=4,8 batch_size=4,8", "--search"),
         ("lr=1,2 --search n", "--search"),
         ("lr=1,2 --validation 0", "--validation"),
@@ -100,17 +100,52 @@ def test_an_interrupted_tuning_continues_and_its_commands_fill_one_sweep(dsgd_co
         status, _, err = dsgd_command(*words)
     done = {run.path: run.contents.summary for run in read_store(Path("out/tuning")).runs if run.state == "finished"}
     assert (status, 0 < len(done) < 8) == (130, True)
-    table = json.loads(dsgd_command(*shlex.split(err.partition("to continue: dsgd ")[2]), "--json")[1])["table"]
+    (listed,) = json.loads(dsgd_command("runs", ".", "--json")[1])
+    again = err.partition("to continue: ")[2].strip()
+    assert (listed["kind"], listed["status"], listed["next"]) == ("tuning", "unfinished", [again])
+    table = json.loads(dsgd_command("resume", "out", "--json")[1])["table"]
     assert done.items() <= {run.path: run.contents.summary for run in read_store(Path("out/tuning")).runs}.items()
     whole = json.loads(dsgd_command(*words, "--out=whole", "--json")[1])["table"]
     assert [row["scores"] for row in table] == [row["scores"] for row in whole]
 
     assert [dsgd_command(*shlex.split(row["command"])[1:])[0] for row in table] == [0, 0]
+    assert json.loads(dsgd_command("show", "out", "--json")[1])["next"] == [row["command"] for row in table]
     store = read_store(Path("out"))
     trained = [(run.entry.config["task"]["name"], run.entry.config["learning_rate"]["lr"]) for run in store.runs]
     assert (trained, store.warnings) == ([("digits", row["best"]) for row in table for _ in range(2)], [])
     assert dsgd_command("run", *TUNE[1:], "lr=0.01", "seed=2")[0] == 0
     assert "also differ in" in read_store(Path("out")).warnings[0]
+
+
+def test_a_dry_run_lists_the_runs_and_writes_nothing(dsgd_command):
+    status, out, _ = dsgd_command(*TUNE, "lr=0.1,0.2", "--dry-run")
+    assert (status, out.split(), Path("out").exists()) == (0, ["lr=0.1", "lr=0.2"], False)
+
+
+@pytest.mark.slow
+def test_validation_scores_are_not_shown_as_test_scores(dsgd_command, monkeypatch):
+    monkeypatch.setattr("dsgd.recording.display.progress.SECONDS_BETWEEN_LINES", 0)
+    monkeypatch.setattr("dsgd.recording.display.progress.SECONDS_BETWEEN_LOOKS", 0)
+    progress = dsgd_command(*TUNE, "lr=0.1,0.2", "--widen=0")[2]
+    run = str(next(Path("out/tuning/runs").iterdir()))
+    for text in (progress, dsgd_command("runs", "out")[1], dsgd_command("show", run)[1].replace("_", " ")):
+        assert ("validation accuracy" in text, "test accuracy" in text) == (True, False)
+    with pytest.warns(UserWarning, match="validation scores"):
+        dsgd_command("table", "out/tuning")
+    for reader in ("table", "report"):
+        assert dsgd_command(reader, "out")[2].endswith("dsgd show out\n")
+
+    # The name of a folder alone does not make a tuning.
+    dsgd.sweep({"n": 3, "steps": 1}, "mine/tuning")
+    assert "test accuracy" in dsgd_command("runs", "mine")[1]
+
+
+@pytest.mark.slow
+def test_a_tuning_from_python_names_its_call(dsgd_command):
+    with pytest.warns(UserWarning, match="at an end"):
+        dsgd.tune(dsgd.Run, lr=[0.1, 0.2], n=[3], steps=[2], validation=0.1, widen=0, out="out")
+    assert "dsgd.tune(make, out='out')" in dsgd_command("show", "out")[1]
+    assert "dsgd.tune(make, out='out')" in dsgd_command("resume", "out")[2]
 
 
 CODE = """
@@ -137,3 +172,13 @@ def test_custom_code_is_tuned_without_its_test_set(dsgd_command, backend):
     (row,) = json.loads(dsgd_command(*words.split())[1])["table"]
     # The test labels are flipped, so the test set would choose the rate that learns nothing.
     assert (row["best"], code in row["command"]) == (0.5, True)
+
+
+@pytest.mark.slow
+def test_resume_runs_no_file_that_only_the_tuning_names(dsgd_command):
+    dsgd_command(*TUNE, "lr=0.1,0.2", "--widen=0")
+    Path("theirs.py").write_text("open('ran', 'w').close()")
+    (file,) = Path("out/tuning").rglob("request.json")
+    file.write_text(file.read_text().replace("model=linear", "--model theirs.py:net"))
+    status, _, err = dsgd_command("resume", "out")
+    assert (status, "if you trust that code" in err, Path("ran").exists()) == (2, True, False)

@@ -19,7 +19,9 @@ from dsgd.cli.plugins import load_code
 
 def resume(
     context: typer.Context,
-    run_dir: Annotated[Path, folder_argument("RUN_DIR", "Folder of a run, a sweep, an equivalence or a study.")],
+    run_dir: Annotated[
+        Path, folder_argument("RUN_DIR", "Folder of a run, a sweep, a tuning, an equivalence or a study.")
+    ],
     overrides: Annotated[
         list[str] | None,
         typer.Argument(
@@ -48,13 +50,13 @@ def resume(
     from dsgd.cli.train.resume_all import resume_all
     from dsgd.cli.train.run import as_options, go_on
     from dsgd.storage.mirror import mirrored
-    from dsgd.study.run_store import holds_runs
+    from dsgd.study.run_store import holds_runs, is_only_tuned
 
     typed = [*(overrides or ()), *["--strict"] * strict, *["--other-version"] * other_version, *["--json"] * as_json]
     typed += [*(f"--track={name}" for name in track or ()), *[f"--storage={storage}"] * bool(storage)]
     with suggesting_code(run_dir, typed), as_options(), mirrored(run_dir, storage):
         load_code(model, data, run_dir)
-        if not holds_runs(run_dir):
+        if not (holds_runs(run_dir) or is_only_tuned(run_dir)):
             go_on(run_dir, overrides or [], strict, other_version, as_json, track or ())
         elif strict or other_version:
             option = "--strict" if strict else "--other-version"

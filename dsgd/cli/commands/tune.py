@@ -53,6 +53,9 @@ def tune(
     as_json: Json = False,
     model: Model = None,
     data: Data = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="List the runs and the cost of one. Do not train.")
+    ] = False,
 ) -> None:
     """Tune a hyperparameter on a validation set.
 
@@ -67,4 +70,14 @@ def tune(
     asked = Asked(read_sweep(words), path, out, workers, (), skip_unsupported, storage)
     size = int(validation) if validation.is_integer() else validation
     with known_parts(path, "dsgd.tune", words):
-        conduct(asked, search, confirm_on, as_json, validation=size, maximize=maximize, minimize=minimize, widen=widen)
+        conduct(
+            asked,
+            search,
+            confirm_on,
+            as_json,
+            dry_run,
+            validation=size,
+            maximize=maximize,
+            minimize=minimize,
+            widen=widen,
+        )

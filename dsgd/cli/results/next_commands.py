@@ -10,7 +10,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-BEGUN_BY = {"sweep": "run", "study": "study", "equivalence": "equivalence"}  # the subcommand of each kind of folder
+# The subcommand of each kind of folder.
+BEGUN_BY = {"sweep": "run", "study": "study", "equivalence": "equivalence", "tuning": "tune"}
 
 
 def argument(path: Path) -> str:

@@ -25,11 +25,11 @@ from dsgd.storage.files import json_in
 from dsgd.storage.locks import is_locked
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import METRICS, read_history, read_summary, steps_of
-from dsgd.storage.run_index import INDEX
+from dsgd.storage.run_index import INDEX, TUNING
 from dsgd.storage.run_record import is_running
 from dsgd.storage.safe_yaml import read_file
 from dsgd.study.analysis.loading import EQUIVALENCE, SWEEP, left_out
-from dsgd.study.run_store import RESULTS, is_sweep, read_requests, read_store
+from dsgd.study.run_store import RESULTS, is_only_tuned, is_sweep, is_tuning_run, read_requests, read_store
 from dsgd.study.runner import MARK as STUDY
 from dsgd.study.runner import command_of, how_begun
 from dsgd.training.settings.problems import ConfigError, one_line
@@ -78,7 +78,7 @@ def listed(root: Path) -> list[Facts]:
 
 def _folders(folder: Path, depth: int) -> Iterator[Path]:
     """Yield the folders of runs, sweeps and studies, without those inside another one. Follow no links."""
-    if kind_of(folder):
+    if kind_of(folder) or (depth < DEEPEST and is_only_tuned(folder) and read_store(folder / TUNING).commands()):
         yield folder
     elif depth:
         for inside in sorted(os.scandir(folder), key=lambda entry: entry.name):
@@ -93,8 +93,9 @@ def facts(
 
     Set `busy` if a process that trains its runs has locked a parent folder. `of_whole` returns that folder's facts.
     """
-    kind = kind_of(folder) or ("sweep" if is_program_sweep(folder) else None)
+    kind = kind_of(folder) or ("sweep" if is_program_sweep(folder) else "tuning" if is_only_tuned(folder) else None)
     known = {"run": _of_run, "sweep": _of_sweep, "study": _of_study, "equivalence": _of_equivalence}
+    known["tuning"] = _of_tuning
     if kind is None:
         raise ConfigError(
             f"{folder}: got no run, sweep or study; expected the folder of one (dsgd runs lists those that are there)"
@@ -121,7 +122,7 @@ def _of_run(folder: Path) -> Facts:
     measured = [row for row in rows if "diverged" not in row]
     total = asked["steps"] or steps_of(folder)
     found: Facts = {"config": asked, "of_steps": total, "metrics": measured[-1] if measured else {}}
-    found |= symptom_fields(diagnose(rows, asked))
+    found |= symptom_fields(diagnose(rows, asked)) | ({"validation": True} if is_tuning_run(folder, asked) else {})
     if is_running(folder) or not ended:
         return {"status": "unfinished", "steps": rows[-1]["step"] if rows else 0} | found
     check_log(folder, summary := read_summary(folder), rows)
@@ -141,7 +142,14 @@ def _of_sweep(folder: Path) -> Facts:
     found: Facts = {"status": "ok" if summary["finished"] else "unfinished", "runs": len(summary["runs"])}
     left = [run for run in store.runs if run.state not in RESULTS]
     said = store.warnings + left_out(folder, left, len(store.runs))
-    return found | {"metrics": {}, "summary": summary} | ({"warnings": said} if said else {})
+    return found | {"metrics": {}, "summary": summary, "next": store.commands()} | ({"warnings": said} if said else {})
+
+
+def _of_tuning(folder: Path) -> Facts:
+    store = read_store(folder / TUNING)
+    states = [run.state for run in store.runs if not run.replaced]
+    status = "running" if "running" in states else "ok" if {*states} <= {*RESULTS} else "unfinished"
+    return {"status": status, "runs": len(states), "metrics": {}, "next": store.commands()}
 
 
 def is_program_sweep(folder: Path) -> bool:
@@ -154,7 +162,9 @@ def _is_digest(run: Path) -> bool:
 
 
 def call_for_all(folder: Path) -> str | None:
-    """Return the Python call that continues a sweep or an equivalence that a program began."""
+    """Return the Python call that continues a sweep, a tuning or an equivalence that a program began."""
+    if is_only_tuned(folder):
+        return f"dsgd.tune(make, out={str(folder)!r})  # with the same other arguments"
     if is_program_sweep(folder):
         return f"dsgd.sweep(runs, out={str(folder)!r})"
     with suppress(OSError, ValueError, KeyError, TypeError):
@@ -186,6 +196,9 @@ def _next(folder: Path, found: Facts, of_whole: Callable[[Path], Facts]) -> tupl
     if found["status"] == "running":
         return [], []
     if found["kind"] != "run":
+        indexed = [one for text in found.get("next", ()) if (one := stored_command(text, found["kind"], folder))]
+        if indexed and (found["status"] == "ok" or found["kind"] == "tuning"):
+            return indexed, []
         begun = command_of(folder) if found["kind"] == "study" else None
         command = begun or stored_command(found.get("summary", {}).get("command"), found["kind"], folder)
         if found["kind"] == "sweep" and found["status"] == "unfinished":
@@ -195,7 +208,7 @@ def _next(folder: Path, found: Facts, of_whole: Callable[[Path], Facts]) -> tupl
             if any(r.order for r in requests) and not needs_program and (len(requests) > 1 or not command):
                 config = next((entry.config for entry in requests[-1].entries if entry.config), {})
                 command = f"dsgd resume {argument(folder)}{_plugins({'config': config})}"
-        call = None if command or found["status"] == "ok" else call_for_all(folder)
+        call = None if command or (found["status"] == "ok" and found["kind"] != "tuning") else call_for_all(folder)
         return [command] if command else [], [call] if call else []
     if found["status"] == "ok":
         return _closer(folder, found)

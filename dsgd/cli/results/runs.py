@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -42,8 +43,9 @@ def in_lines(found: Sequence[Facts], root: Path) -> str:
     """Format a line each: folder, status, steps or runs, main metrics, and age."""
     if not found:
         return ""
-    names = [name for name in LISTING_COLUMNS if any(name in one["metrics"] for one in found)]
-    heads = ["folder", "status", "steps", *(LISTING_COLUMNS[name] for name in names), "age"]
+    columns = {"validation_accuracy_mean_model": "validation accuracy"} | LISTING_COLUMNS
+    names = [name for name in columns if any(name in _metrics(one) for one in found)]
+    heads = ["folder", "status", "steps", *(columns[name] for name in names), "age"]
     heads.append("warning" if any("symptoms" in one for one in found) else "")
     lines = [
         [
@@ -54,13 +56,19 @@ def in_lines(found: Sequence[Facts], root: Path) -> str:
             if "stopped_early" in one
             else one["status"],
             _extent(one),
-            *(output.cell(one["metrics"].get(name)) for name in names),
+            *(output.cell(_metrics(one).get(name)) for name in names),
             age(one["age_seconds"]),
             ", ".join(symptom["name"] for symptom in one.get("symptoms", ())),
         ]
         for one in found
     ]
     return output.columns([heads, *lines])
+
+
+def _metrics(one: Facts) -> dict[str, Any]:
+    """Return the last evaluation, with the scores of a tuning run named for the validation set."""
+    split = "validation_" if one.get("validation") else "test_"
+    return {re.sub("^test_", split, name): value for name, value in one["metrics"].items()}
 
 
 def _inside(folder: str, root: Path) -> str:
@@ -113,7 +121,7 @@ def _of_run(found: Facts) -> str:
     head |= {name: found[name] for name in told if name in found}
     asked = {name: _spelled(found["config"][name]) for name in ASKED if name in found.get("config", {})}
     asked |= _surroundings(found.get("config", {}))
-    measured = {name: value for name, value in found["metrics"].items() if not isinstance(value, list | dict)}
+    measured = {name: value for name, value in _metrics(found).items() if not isinstance(value, list | dict)}
     return "\n\n".join(
         output.pairs(part) for part in (head | {"age": age(found["age_seconds"])}, asked, measured) if part
     )
@@ -148,6 +156,8 @@ def _onward(found: Mapping[str, Any]) -> list[str]:
     """Return the next commands, and the next calls for a run that only its program can load."""
     head = "to look closer" if found["kind"] == "run" and found["status"] == "ok" else "to go on"
     head = "to repeat" if found["kind"] != "run" and found["status"] == "ok" else head
+    if found["kind"] == "tuning" and found["status"] == "ok":
+        head = "to get the best values from the stored runs"
     cautions = [
         f"{file} runs as a program with your rights: read it first, unless it is your own"
         for file in (*programs_in(found["next"]), *code_in(found["next"]))

@@ -37,8 +37,6 @@ def suggesting_code(folder: Path, typed: Sequence[str]) -> Iterator[None]:
 def finished(path: Path) -> dict[str, Any] | None:
     """Return the summary of a finished run, else None. Raise ConfigError if the folder is damaged or holds no run."""
     if not (path / "config.yaml").is_file():
-        if (path / "tuning" / "runs").is_dir():
-            raise ConfigError(f"{path}: got the folder of dsgd.tune; to continue, repeat that call")
         what = "has no config.yaml" if path.is_dir() else "is no folder"
         raise ConfigError(f"{path} {what}; expected the folder of a run")
     try:

@@ -25,7 +25,7 @@ from dsgd.storage import host
 from dsgd.storage.files import json_in
 from dsgd.storage.locks import refuse_busy
 from dsgd.storage.run_folder import jsonable, unit_of
-from dsgd.storage.run_index import refuse_reserved
+from dsgd.storage.run_index import TUNING, refuse_reserved
 from dsgd.study.analysis.keys import Key
 from dsgd.study.discovery import study_files
 from dsgd.study.run_store import LENGTHS, RESULTS, StoredRun, is_sweep, read_store
@@ -40,7 +40,7 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
 
     Returns:
         The arguments of the dsgd command that has to do this instead: it writes the report of an equivalence or a
-        study, and it alone knows the runs of a sweep of dsgd 0.3. Empty if all is done.
+        study, and it alone knows the runs of a tuning or of a sweep of dsgd 0.3. Empty if all is done.
     """
     began, sweep, longer = time.perf_counter(), is_sweep(folder), any(key_of(word) in LENGTHS for word in overrides)
     refuse_other_settings(overrides, [key for key in CHANGEABLE if key != "network" and (sweep or key not in LENGTHS)])
@@ -128,7 +128,8 @@ def _command(folder: Path) -> list[str]:
         ConfigError: The command runs Python files that the user has not named. A folder never runs code by itself.
     """
     kind = next((kind for kind in BEGUN_BY if (folder / f"{kind}.json").is_file()), None)
-    if not kind or not (command := stored_command(json_in(folder / f"{kind}.json").get("command"), kind, folder)):
+    texts = [json_in(folder / f"{kind}.json").get("command")] if kind else read_store(folder / TUNING).commands()
+    if not texts or not (command := stored_command(texts[-1], kind or "tuning", folder)):
         return []
     words = [*shlex.split(command), f"--out={folder}"]
     # A study that is not one of dsgd's own is a Python file, whatever its name.

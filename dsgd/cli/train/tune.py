@@ -13,14 +13,16 @@ from dsgd.backends.session import reusing_workers
 from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.results.next_commands import argument
+from dsgd.cli.train.dry_run import tell_cost
 from dsgd.cli.train.run import as_options, check_machine
 from dsgd.cli.train.sweep import MARK, Asked, ending_sweep, points_of, trainer_for
 from dsgd.config import load
 from dsgd.config.sweeps import Sweep, read_sweep
 from dsgd.errors import ConfigError, KnobError
 from dsgd.storage.mirror import mirrored
+from dsgd.storage.run_index import TUNING
 from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import TUNING, refuse_foreign
+from dsgd.study.run_store import refuse_foreign
 from dsgd.study.sweeps.sweep import train_runs
 from dsgd.study.sweeps.tune import Trials, checked_values, format_scores
 from dsgd.study.sweeps.tuning import RATES
@@ -28,7 +30,9 @@ from dsgd.training.run import Run
 
 
 @as_options()
-def conduct(asked: Asked, search: str | None, confirm_on: str | None, as_json: bool, **options: Any) -> None:
+def conduct(
+    asked: Asked, search: str | None, confirm_on: str | None, as_json: bool, dry_run: bool, **options: Any
+) -> None:
     """Train the missing tuning runs, and print the best values. The `options` are those of `dsgd.tune`."""
     sweep, (points, skipped) = asked.sweep, points_of(asked)
     name, config = _searched(sweep, search), points[0].config
@@ -61,13 +65,20 @@ def conduct(asked: Asked, search: str | None, confirm_on: str | None, as_json: b
     refuse_foreign(folder, MARK, "a sweep")
     warn_of_gpu(config.backend)
     kept = trainer_for(folder / TUNING, config, asked.workers, ())
-    train = partial(train_runs, kept=replace(kept, keeping=replace(kept.keeping, final_state_mb=0)), progress=True)
+    kept = replace(kept, keeping=replace(kept.keeping, final_state_mb=0))
     flags = {"search": search, **options, "confirm-on": confirm_on}
-    again = asked.command().replace("dsgd run", "dsgd tune", 1)
+    again = replace(asked, out=folder).command().replace("dsgd run", "dsgd tune", 1)
     again += "".join(f" --{flag} {shlex.quote(str(given))}" for flag, given in flags.items() if given is not None)
+    train = partial(train_runs, kept=kept, progress=True, command=again)
     storage = f" --storage {shlex.quote(asked.storage)}" if asked.storage else ""
     try:
         trials = Trials(make, seeds, setting=name, **options)
+        if dry_run:
+            planned = [{"label": point.label, "values": sweep.values(point.choice)} for point in points]
+            output.show(planned, "\n".join(point.label for point in points), as_json)
+            output.say(f"{len(points)} runs tune {name}, before --widen adds any; the first, on all training examples:")
+            tell_cost(config, in_study=True)
+            return
         with ending_sweep(kept.folder, again + storage), mirrored(folder, asked.storage, "sweep"), reusing_workers():
             supported = {arm: grid for arm, grid in grids.items() if grid}
             choices, criterion, found = trials.choose(supported, {"seed": new_seeds} if new_seeds else {}, train)

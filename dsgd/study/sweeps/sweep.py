@@ -106,7 +106,9 @@ def sweep(
     return results
 
 
-def train_runs(named: Mapping[Key, Run], kept: KeptRuns, progress: bool, keyed: bool = True) -> Results:
+def train_runs(
+    named: Mapping[Key, Run], kept: KeptRuns, progress: bool, keyed: bool = True, command: str = ""
+) -> Results:
     """Train the runs that a folder lacks, as `sweep` does. Keys that only number a list are not `keyed`."""
     keys = {str(key): key for key in named}
     skipped = {key: str(run) for key, run in named.items() if isinstance(run, Exception)}
@@ -116,7 +118,7 @@ def train_runs(named: Mapping[Key, Run], kept: KeptRuns, progress: bool, keyed: 
     say(*(f"skipped {key}: {reason}" for key, reason in skipped.items()), *same_graphs_lines(labels.values()))
     say_workload(labels.values())
     refuse_busy(kept.folder)
-    placed = place(kept.folder, labels, keys if keyed else None)
+    placed = place(kept.folder, labels, keys if keyed else None, command=command)
     placed = placed.with_unsupported({str(key): reason for key, reason in skipped.items()}, keys)
     with study_progress() if progress else nullcontext(kept.progress) as count:
         replace(kept, progress=count).train_missing(placed)

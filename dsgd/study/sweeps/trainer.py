@@ -38,7 +38,7 @@ from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import describe_error, name_like
 from dsgd.storage.run_index import Request, live_requests
 from dsgd.storage.run_record import CONFIG
-from dsgd.study.run_store import RESULTS, Contents, read_contents, replacements
+from dsgd.study.run_store import RESULTS, Contents, is_tuning_run, read_contents, replacements
 from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
 from dsgd.study.sweeps.network_copies import Sources, copy_run, retime
 from dsgd.study.sweeps.placement import Placed, start_from_shorter
@@ -217,13 +217,16 @@ class KeptRuns:
         left, done = Remaining({label: placed.runs[label] for label in missing}), len(labels) - len(missing)
         errors, latest, warned = dict[str, str](), dict[str, str](), set[object]()
 
+        tuning = any(is_tuning_run(self.folder / "runs" / one.name, one.config) for one in placed.request.entries[:1])
+        split = "validation" if tuning else "test"
+
         def stepped(label: str, step: int) -> None:
             left.stepped(label, step)
             if isinstance(self.progress, Together) and self.progress.is_due():
                 self.progress.advanced(left.share(), left.seconds(), label + latest.get(label, ""))
 
         def measured(label: str, row: Mapping[str, Any]) -> None:
-            latest[label] = in_words(dict(row)) or latest.get(label, "")
+            latest[label] = in_words(dict(row)).replace(" test ", f" {split} ") or latest.get(label, "")
 
         def event(name: str, sentence: object = "", **details: object) -> None:
             if name in (NOT_KEPT, "place_lost", "scaling") and sentence not in warned:

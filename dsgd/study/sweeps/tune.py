@@ -22,9 +22,9 @@ from dsgd.metrics import Accuracy
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.train_run import named_backend
 from dsgd.storage.mirror import mirrored
+from dsgd.storage.run_index import TUNING
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.results import Key, Results, grid
-from dsgd.study.run_store import TUNING
 from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
 from dsgd.study.sweeps.placement import digest_of
 from dsgd.study.sweeps.sweep import train_runs

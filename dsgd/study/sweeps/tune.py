@@ -29,7 +29,7 @@ from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
 from dsgd.study.sweeps.placement import digest_of
 from dsgd.study.sweeps.sweep import train_runs
 from dsgd.study.sweeps.trainer import KeptRuns
-from dsgd.study.sweeps.tuning import RATES, Choice, values_beyond
+from dsgd.study.sweeps.tuning import RATES, Choice, _values_beyond
 from dsgd.training.run import Run
 from dsgd.training.settings.guessed_calls import corrects_calls
 from dsgd.training.settings.run_fields import stopping_rule
@@ -228,7 +228,7 @@ class Trials:
     def _next_value(self, arm: Key, choice: Choice) -> float | None:
         """Return a value that the runs support beyond the end of the grid, if the best one lies there."""
         tried = [*choice.means] if choice.best == min(choice.means) else [*reversed(choice.means)]
-        for value in values_beyond(*tried[:2]) if choice.best == tried[0] and len(tried) > 1 else ():
+        for value in _values_beyond(*tried[:2]) if choice.best == tried[0] and len(tried) > 1 else ():
             with suppress(ValueError):
                 for run in self._of(arm, [value]).values():
                     check_run(run)

@@ -127,10 +127,10 @@ def _wanted(means: Mapping[float, float], failed: Sequence[float], best: float |
     return None
 
 
-def values_beyond(end: float, inner: float) -> list[float]:
+def _values_beyond(end: float, inner: float) -> list[float]:
     """Return the values that may extend a grid of any setting past `end`, whose neighbour is `inner`; the best first.
 
-    >>> values_beyond(8, 4), values_beyond(1, 2), values_beyond(0.0, 0.5), values_beyond(0.9, 0.5)
+    >>> _values_beyond(8, 4), _values_beyond(1, 2), _values_beyond(0.0, 0.5), _values_beyond(0.9, 0.5)
     ([16], [], [], [1.6, 1.0, 0.98])
     """
     if min(end, inner) <= 0:

@@ -29,7 +29,7 @@ NOT_RUN = {
     r"dsgd resume ": "needs a run that was interrupted: tests/resume",
     r"dsgd .* --track ": "needs trackers: tests/cli/test_tracking.py",
     r"dsgd run task=table ": "needs the files: tests/data/test_public_tables.py",
-    r"dsgd .* --plugin ": "tests/docs/test_extending.py",
+    r"dsgd .* --(plugin|model) ": "tests/docs/test_extending.py",
 }
 ELSEWHERE = {
     r"# \w+\.py\n": "a file of docs/extending.md: tests/docs/test_extending.py",

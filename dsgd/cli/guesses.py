@@ -43,6 +43,8 @@ def hint_lines(root: Any, typed: Sequence[str], error: str = "") -> list[str]:
         typed: The words after `dsgd`.
         error: The message with which the command failed.
     """
+    if "" in typed:  # likely an unset variable of the shell, which no spelling corrects
+        return []
     commands = {**root.commands, "topology show": root.commands["topology"].commands["show"]}
     del commands["topology"]
     name, words, note = _command(commands, list(typed))

@@ -103,7 +103,7 @@ def test_equal_runs_are_told_apart_by_their_folders(tmp_path, small):
     [
         (["--out", "a.txt"], "--out"),
         (["--out", "none/a.pdf"], "--out"),
-        (["--out", "a.pdf", "--y", "consensus"], "--y"),
+        (["--out", "a.pdf", "--y", "colour"], "--y"),
         (["--out", "a.pdf", "--band", "sem"], "--band"),
         (["--out", "a.pdf", "--width", "900"], "--width"),
         (["--out", "a.pdf", "--label", "rng=R"], "--label"),

@@ -78,7 +78,7 @@ def warn_of_hookless(observers: Iterable[Observer]) -> None:
             name = getattr(observer, "__name__", type(observer).__name__)
             wanted = f"an object with one of the methods {', '.join(hooks)}"
             wanted += "; for a function f(row), write types.SimpleNamespace(measured=f)" if callable(observer) else ""
-            warnings.warn(f"observers: got {name}, which is never called; expected {wanted}", stacklevel=4)
+            warnings.warn(f"observers: got {name}, which is never called; expected {wanted}", stacklevel=3)
 
 
 def complete(observers: Iterable[Observer]) -> tuple[Observer, ...]:

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
 from collections.abc import Iterator, Mapping, Sequence  # typer reads the types of what it calls
 from contextlib import contextmanager
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -87,13 +85,6 @@ def recorded_options(config: Mapping[str, Any]) -> list[str]:
     files = (one for one in config.get("plugins", ()) if isinstance(one, dict) and "file" in one)
     each = (options_for(str(one["file"]), [(key, one[key]) for key in SETTINGS if key in one]) for one in files)
     return [word for words in each for word in words]
-
-
-def code_in(commands: Sequence[str]) -> list[str]:
-    """Return the values of `--model` and `--data` in the commands."""
-    pairs = (pair for command in commands for pair in pairwise([*shlex.split(command), ""]))
-    found = (word.partition("=")[2] or after for word, after in pairs if re.match("--(model|data)(=|$)", word))
-    return [*dict.fromkeys(found)]
 
 
 def warn_of_changes(config: Path) -> None:

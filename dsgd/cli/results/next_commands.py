@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 # The subcommand of each kind of folder.
+CODE_OPTIONS = ("--plugin", "--model", "--data")
 BEGUN_BY = {"sweep": "run", "study": "study", "equivalence": "equivalence", "tuning": "tune"}
 
 
@@ -31,10 +32,13 @@ def stored_command(text: object, kind: str, folder: Path) -> str | None:
 
 
 def programs_in(commands: Sequence[str]) -> list[str]:
-    """Return the files that the commands would run as Python: plug-ins, and a study given by its path."""
+    """Return the files that the commands would run as Python: plug-ins, models, data, and a study given by its path."""
     files = []
     for words in map(shlex.split, commands):
         for before, word in pairwise(words):
-            if before == "--plugin" or word.startswith("--plugin=") or (words[1] == "study" and word.endswith(".py")):
-                files.append(word.removeprefix("--plugin="))
+            option, _, value = word.partition("=")
+            if option in CODE_OPTIONS and value:
+                files.append(value)
+            elif before in CODE_OPTIONS or (words[1] == "study" and word.endswith(".py")):
+                files.append(word)
     return list(dict.fromkeys(files))

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli import output
-from dsgd.cli.plugins import code_in
 from dsgd.cli.results.next_commands import programs_in
 from dsgd.cli.results.run_status import Facts, facts, listed
 from dsgd.diagnosis import Symptom
@@ -160,7 +159,7 @@ def _onward(found: Mapping[str, Any]) -> list[str]:
         head = "to get the best values from the stored runs"
     cautions = [
         f"{file} runs as a program with your rights: read it first, unless it is your own"
-        for file in (*programs_in(found["next"]), *code_in(found["next"]))
+        for file in programs_in(found["next"])
     ]
     ways = {f"{head}:": found["next"], f"{head}, in the Python program that began it:": found["next_in_python"]}
     return ["\n".join(cautions), *("\n  ".join([title, *lines]) for title, lines in ways.items() if lines)]

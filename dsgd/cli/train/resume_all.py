@@ -10,7 +10,6 @@ from typing import Any
 
 from dsgd.backends.session import reusing_workers
 from dsgd.cli import output
-from dsgd.cli.plugins import code_in
 from dsgd.cli.results.next_commands import BEGUN_BY, programs_in, stored_command
 from dsgd.cli.results.run_status import call_for_all
 from dsgd.cli.results.sweep_tables import summary_of
@@ -50,6 +49,9 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
         runs = [run for run in read_store(folder).runs if run.state not in ("replaced", "unsupported")]
         indexed = any(run.entry.digest for run in runs)
         if not (sweep and indexed) and (words := _command(folder)):
+            # A new `backend=` discards the stored `backend.device=`, which need not warn.
+            replaced = tuple(f"{key_of(word)}." for word in overrides)
+            words = [word for word in words if not ("=" in word and word.startswith(replaced))]
             return [*words, *overrides, *(f"--track={name}" for name in track), *["--json"] * as_json]
         if not indexed:
             raise ConfigError(f"{folder}: got no list of its runs; {_repeat_call(folder)}")
@@ -134,7 +136,7 @@ def _command(folder: Path) -> list[str]:
     words = [*shlex.split(command), f"--out={folder}"]
     # A study that is not one of dsgd's own is a Python file, whatever its name.
     programs = {*programs_in([command]), *({*words[2:3]} - {*study_files()} if kind == "study" else ())}
-    if programs := {*programs, *code_in([command])} - {*named()[1::2]}:
+    if programs := programs - {*named()[1::2]}:
         runs = f"a command that runs {', '.join(sorted(programs))}"
         raise ConfigError(f"{folder}: got {runs}; if you trust that code, continue by: {shlex.join(words)}")
     return words[1:]

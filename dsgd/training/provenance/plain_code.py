@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import random
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, redirect_stdout
 from dataclasses import MISSING, field, fields, make_dataclass
 from pathlib import Path
@@ -22,7 +22,6 @@ from dsgd.errors import ConfigError, InputError, describe_error, with_place
 from dsgd.introspection.signatures import signature
 from dsgd.models.model import ModelTraits
 from dsgd.models.own import BESIDE, model_class
-from dsgd.training.provenance.plugins import SETTINGS, Plugin, part_name
 from dsgd.training.settings.parts import plain
 from dsgd.training.settings.registry import KINDS, PARTS
 
@@ -31,8 +30,13 @@ ANY = bool | int | float | str | tuple[int, ...] | tuple[float, ...] | tuple[str
 HINTS: dict[type, Any] = {bool: bool, int: int | float, float: float}  # by the default's type; dropout=0 may become 0.5
 
 
-def run_and_register(plugin: Plugin, module: ModuleType, execute: Callable[[ModuleType], None]) -> None:
-    """Run the file with seeded generators, so that every command gets the same random data, and register its parts."""
+def run_and_register(
+    file: str, parts: Iterable[tuple[str, str, str]], module: ModuleType, execute: Callable[[ModuleType], None]
+) -> None:
+    """Run the file with seeded generators, so that every command gets the same random data, and register its parts.
+
+    Each part is its option (model or data), its name in the file, and the name to register.
+    """
     import torch
 
     with own_draws(torch.device("cpu")) as seed, _as_script():
@@ -40,17 +44,17 @@ def run_and_register(plugin: Plugin, module: ModuleType, execute: Callable[[Modu
         execute(module)
         generators = torch.get_rng_state(), random.getstate(), np.random.get_state()  # noqa: NPY002  # the global one
     vars(module).update(__dsgd_generators__=generators, __dsgd_data__={})
-    for option, name in plugin.parts:
-        function, label = vars(module).get(name), part_name(plugin.file, name)
+    for option, name, label in parts:
+        function = vars(module).get(name)
         if not callable(function) or isinstance(function, torch.nn.Module):
             defined = inspect.getmembers(module, lambda one: inspect.isclass(one) or inspect.isfunction(one))
-            names = ", ".join(key for key, one in defined if one.__module__ == plugin.name) or "it has none"
+            names = ", ".join(key for key, one in defined if one.__module__ == module.__name__) or "it has none"
             got = "which is not defined" if function is None else f"an instance of {type(function).__name__}"
-            raise ConfigError(f"--{option}: got {name}, {got}; expected a class or function of {plugin.file}: {names}")
-        part = _model(function, label) if option == "model" else _task(function, label)
+            raise ConfigError(f"--{option}: got {name}, {got}; expected a class or function of {file}: {names}")
+        kind, part = ("model", _model(function, label)) if option == "model" else ("task", _task(function, label))
         # Pickle and the fingerprint find the class in the plug-in. The colon keeps it apart from all other names.
-        part.__module__, part.__qualname__ = plugin.name, f"{option}:{name}"
-        vars(module)[part.__qualname__] = KINDS[SETTINGS[option]].table[label] = part
+        part.__module__, part.__qualname__ = module.__name__, f"{option}:{name}"
+        vars(module)[part.__qualname__] = KINDS[kind].table[label] = part
         PARTS[part] = label
 
 

@@ -118,7 +118,8 @@ def _run(plugin: Plugin) -> ModuleType:
                 from dsgd.training.provenance.plain_code import run_and_register  # too slow for `dsgd --help`
 
                 module.__package__, module.__spec__ = plugin.package, None
-                run_and_register(plugin, module, loader.exec_module)
+                parts = [(option, name, part_name(plugin.file, name)) for option, name in plugin.parts]
+                run_and_register(plugin.file, parts, module, loader.exec_module)
             else:
                 loader.exec_module(module)
     except KeyboardInterrupt:

@@ -237,8 +237,9 @@ def test_latex_has_a_note_in_place_of_a_constant_column(layout):
     assert "lr" in found.tabulate(**layout).columns
 
 
-@pytest.mark.parametrize("layout", [{}, {"rows": "batch_size"}])
+@pytest.mark.parametrize("layout", [{"flag": True}, {"rows": "batch_size"}])
 @pytest.mark.parametrize("names", [[], ["full"]])
 def test_rows_are_in_numeric_order(layout, names):
     found = Results({Key(batch_size=size): history(0.5) for size in (16, 4, 64, *names)})
     assert [row[0] for row in found.tabulate(**layout).rows] == ["4", "16", "64", *names]
+    assert [row[0] for row in found.tabulate().rows] == ["16", "4", "64", *names]  # as released programs index them

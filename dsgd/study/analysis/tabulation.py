@@ -287,9 +287,8 @@ def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
     if layout.is_list:
         rows, shown = [name for name in arms.names if name in (*rows, *shown)], []
     cells = {(at[: len(rows)], at[len(rows) :]): runs for at, runs in arms.groups([*rows, *columns]).items()}
-    return _Grid(
-        arms, rows, columns, shown, over, arms.as_listed(rows) if layout.is_list else arms.ordered(rows), cells
-    )
+    as_list = arms.as_listed(rows) if layout.flag else [*arms.groups(rows)]  # programs rely on the order of rows
+    return _Grid(arms, rows, columns, shown, over, as_list if layout.is_list else arms.ordered(rows), cells)
 
 
 def _setting(arms: Arms, run: int, name: str, layout: Layout) -> Entry:

@@ -309,15 +309,17 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
     counted = [run for run in runs if run.state in RESULTS and run.entry.key]
     groups: dict[str, dict[int, list[dict[str, Any]]]] = defaultdict(dict)
     # Commands that type other settings for the same seeds are the arms of a comparison, as after `dsgd tune`.
-    seeds = defaultdict(set)
+    seeds, data = defaultdict(set), defaultdict(set)
     for run in counted:
         seeds[_text(run.request.fixed | {"seed": None})].add(str(run.entry.config.get("seed")))
     arms = all(run.request.command for run in counted) and len({*map(frozenset, seeds.values())}) == 1
     for run in counted if len({id(run.request) for run in counted}) > 1 else ():
         settings = flat(_completed(run.entry.config)) | {"plug-ins": run.entry.config.get("plugins")}
+        if digest := run.contents.summary.get("data_sha256"):
+            data[_text(run.entry.config.get("task"))].add(digest)
         arm = _text(run.request.fixed | {"seed": None}) if arms else ""
         groups[arm + _without_seed(run)].setdefault(id(run.request), []).append(settings)
-    differing = set[str]()
+    differing = {"the contents of the data" for digests in data.values() if len(digests) > 1}
     for by_request in groups.values():
         within = (name for some in by_request.values() for name in _differing(some))
         differing |= _differing([some[0] for some in by_request.values()]) - {*within}

@@ -18,6 +18,7 @@ from dsgd.cli.options import config_and_overrides
 from dsgd.data import Dirichlet, from_torch
 from dsgd.data.adapters.returned import data_set_of
 from dsgd.storage.run_folder import read_history
+from dsgd.study.run_store import read_store
 from dsgd.training import Task
 from dsgd.training.provenance import plugins
 from dsgd.training.settings.registry import KINDS
@@ -282,3 +283,17 @@ def check_workers_without_files(dsgd_command, words):
 def test_workers_need_no_files(dsgd_command, words):
     with forking():
         check_workers_without_files(dsgd_command, words)
+
+
+@pytest.mark.usefixtures("own_parts")
+def test_a_seed_that_is_added_after_the_data_changed_is_not_averaged_silently(dsgd_command):
+    Path("drawn.py").write_text(
+        "import pathlib, torch\n\ndef load():\n    x = torch.randn(40, 3) * int(pathlib.Path('scale').read_text())\n"
+        "    return torch.utils.data.TensorDataset(x, torch.arange(40) % 2)\n"
+    )
+    for seed, scale in enumerate("112"):
+        Path("scale").write_text(scale)
+        plugins._CARRIED.clear()  # as in a new process
+        words = ["--data", "drawn.py:load", "n=2", "steps=1", "batch_size=4", f"seed={seed}", "--sweep", "--out", "out"]
+        assert dsgd_command("run", *words)[0] == 0
+        assert ("contents of the data" in " ".join(read_store(Path("out")).warnings)) == (scale == "2")

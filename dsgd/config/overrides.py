@@ -8,7 +8,7 @@ from itertools import permutations
 from typing import Any
 
 from dsgd.config.short_forms import yielding_to
-from dsgd.errors import InputError
+from dsgd.errors import InputError, cut, one_line
 from dsgd.storage.safe_yaml import MAX_DEPTH, read_text
 from dsgd.training.settings.named_topology import is_schedule_name
 
@@ -23,7 +23,8 @@ def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple
     for index, key in enumerate(overridden):
         later = overridden[index + 1 :]
         if key not in later and (outer := next((one for one in later if key.startswith(f"{one}.")), None)):
-            warnings.warn(f"{key} has no effect, since {outer}= comes after it; put {outer}= first", stacklevel=1)
+            sentence = f"{key} has no effect, since {outer}= comes after it; put {outer}= first"
+            warnings.warn(cut(one_line(sentence)), stacklevel=1)
     for key, rival in permutations(RIVALS, 2):
         if key in overridden and rival not in overridden and result.get(key) is not None:
             result.pop(rival, None)

@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import io
 import os
+import re
 import signal
 import stat
 import traceback
@@ -19,6 +20,7 @@ from dsgd.recording import signals
 
 LONGEST_LINE = 500
 MOST_LINES = 40
+ADVICE = r"twins: got |gradient: |lr: got none|algorithm: got d2 with a W|.* has no effect, since "
 MOST_HASHED = 2**24  # bytes of a file
 MOST_SECONDS = 120.0  # of this process's time on a processor; a command that has not ended then hangs
 
@@ -86,7 +88,7 @@ def _steady():
 
 def _ours(caught):
     """Of a plain user's warnings: those that Python shows by default, but for dsgd's advice on a run that it trains."""
-    if caught.category is UserWarning and str(caught.message).startswith(("twins: got ", "gradient: ", "lr: got none")):
+    if caught.category is UserWarning and re.match(ADVICE, str(caught.message)):
         return False
     return not issubclass(caught.category, DeprecationWarning | PendingDeprecationWarning | ResourceWarning)
 

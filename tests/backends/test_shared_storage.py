@@ -65,6 +65,7 @@ def at_row(step, action):
 
 
 @pytest.mark.parametrize("count", [0, 1, 3])
+@pytest.mark.slow
 def test_any_number_of_workers_resumes_without_the_drivers_folder(resume, fleet, count):
     assert len(shards(12)) == 4 + 1
     assert resume(backend=on_workers(fleet, count) if count else None, checkpoint_every=2) == 12
@@ -175,6 +176,7 @@ def test_a_shard_that_cannot_be_read_now_does_not_count_as_damaged(resume):
 
 
 @pytest.mark.parametrize("failing", ["metrics.jsonl", "state.json", "MANIFEST.json"])
+@pytest.mark.slow
 def test_the_stored_checkpoint_stays_while_no_newer_one_is_committed(resume, fleet, monkeypatch, capsys, failing):
     def write(self, name, *others, real=Storage.write):
         if name.endswith(failing) and shards(13):

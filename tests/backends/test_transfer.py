@@ -37,6 +37,7 @@ def watched(workers, note):
     return [*map(one, workers)]
 
 
+@pytest.mark.slow
 def test_no_message_is_larger_than_a_piece_and_reports_have_no_tensors(fleet, small, monkeypatch):
     monkeypatch.setattr(transfer, "PIECE", 2**16)
     run, messages = small(n=5, model=Mlp((300,)), **RICH), []

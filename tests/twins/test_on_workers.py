@@ -67,6 +67,7 @@ def assert_equal_to_one_process(run, blocks, work):
 
 @pytest.mark.parametrize("blocks", [ONE_EACH, UNEQUAL], ids=["one each", "unequal"])
 @pytest.mark.parametrize("name", SETTINGS)
+@pytest.mark.slow
 def test_workers_equal_one_process_and_gather_no_model(small, name, blocks):
     run = small(**{"n": 7, "steps": 4, "batch_size": 8, "optimizer": {"name": "sgd", "momentum": 0.9}} | SETTINGS[name])
 
@@ -104,6 +105,7 @@ def test_workers_that_may_make_different_calls_get_all_rows(small, settings):
 
 
 @pytest.mark.parametrize("model", [{"name": "mlp", "widths": [4]}, {"name": "mlp", "widths": [4], "norm": "batch"}])
+@pytest.mark.slow
 def test_the_baseline_gives_each_worker_one_mini_batch_to_read_and_to_differentiate(small, monkeypatch, model):
     run = small(n=16, steps=2, model=model, task=DIRICHLET | {"train_size": 800}, twins=["spectral_sam"])
     blocks = [[j] for j in range(16)]

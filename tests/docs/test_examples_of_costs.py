@@ -20,7 +20,7 @@ def test_methods_are_compared_over_bytes_epochs_and_seconds(tmp_path, monkeypatc
     labels = []
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(
-        "dsgd.study.analysis.results.save", lambda drawing, _: labels.append(drawing.axes[0].get_xlabel())
+        "dsgd.study.analysis.figure.save", lambda drawing, _: labels.append(drawing.axes[0].get_xlabel())
     )
     main_of("compare_methods.py")(["qg_dsgdm"], ["ring"], rates=(0.1, 0.3), seeds=2, epochs=0.25)
     assert labels == ["bytes sent (MB)", "epoch", "simulated seconds on wan"]

@@ -114,13 +114,14 @@ def _through(chain: Chain, p: Params, x: Tensor, into: tuple[Tensor, Params] | N
         if isinstance(layer, nn.Flatten):
             x = x.flatten(2)
         elif isinstance(layer, nn.Linear):
-            x = _linear(p, f"{name}.weight", f"{name}.bias", x, into)
+            x = linear(p, f"{name}.weight", f"{name}.bias", x, into)
         else:
             x = layer(x)
     return x
 
 
-def _linear(p: Params, weight: str, bias: str, x: Tensor, into: tuple[Tensor, Params] | None) -> Tensor:
+def linear(p: Params, weight: str, bias: str, x: Tensor, into: tuple[Tensor, Params] | None) -> Tensor:
+    """Return a linear layer's outputs for inputs x (rows, B, features); `weight` and `bias` are names in p."""
     w, b = p[weight], p[bias] if bias in p.layout.spans else None
     if into is None:
         return _product(x, w, b)

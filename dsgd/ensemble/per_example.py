@@ -1,0 +1,142 @@
+"""Sum the clipped gradients of single examples, for DP-SGD: Abadi et al. 2016, arXiv 1607.00133, Algorithm 1.
+
+`by_loop` takes one pass per example; it works for every module, and is the reference. `by_vmap` takes many such passes
+at once. `by_layers` needs no per-example gradients in a chain of linear layers (Goodfellow 2015, arXiv 1510.01799). In
+all three, a module or loss that could mix examples sees batches of one, so an example moves the sum by at most C.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
+from dataclasses import replace
+from itertools import groupby
+from typing import TYPE_CHECKING
+
+from dsgd.ensemble.allocator import new_matrix
+from dsgd.ensemble.kernels.linear_layers import EXAMPLES_AT_ONCE, chain_of, linear
+from dsgd.ensemble.objective import Batch, Network
+from dsgd.ensemble.params import Params
+from dsgd.ensemble.threads import over_parts, side_by_side, thread_count
+from dsgd.ensemble.transfers import to_device
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+NORM_OFFSET = 1e-6  # added to the norm that divides, as in Opacus
+SQUARES_AT_ONCE = 2**20  # per gradient
+
+
+def clipped_sum(batch: Batch, p: Params, max_norm: float, sizes: Sequence[int]) -> tuple[Tensor, Params]:
+    """Return each row's sum of example losses (rows,), and its sum of clipped per-example gradients, a new tensor.
+
+    An example's loss is its own mean over tokens: `Batch.example_weights` would depend on the other examples.
+
+    Args:
+        batch: The examples of all rows, padded to one width.
+        p: The parameters (rows, d).
+        max_norm: C, which may be inf. A gradient g is multiplied by min(1, C / (|g| + 1e-6)).
+        sizes: The number of examples in each row. Those after them are padding, and have no effect.
+    """
+    network, x, y = batch.network, batch.x, batch.y
+    if batch.shared:
+        x, y = x.expand(p.rows, *x.shape), y.expand(p.rows, *y.shape)
+    chain = network.way in ("stacked", "captured") and isinstance(network.criterion, str)
+    return (by_layers if chain and any(sizes) else by_loop)(network, p, x, y, max_norm, sizes)
+
+
+def by_loop(
+    network: Network, p: Params, x: Tensor, y: Tensor, max_norm: float, sizes: Sequence[int]
+) -> tuple[Tensor, Params]:
+    """Compute `clipped_sum` of x and y (rows, B, ...) by the network's kernels, with one gradient per thread."""
+    losses, total = p.matrix.new_zeros(p.rows), new_matrix(p.rows, p.matrix).zero_()
+    threads = 1 if p.matrix.is_cuda else thread_count()
+    for first in range(0, p.rows, threads):
+        block = range(first, min(first + threads, p.rows))
+        for k in range(max(sizes[i] for i in block)):
+            # Adjacent rows that have a k-th example share a call: their parameters are a view, not a copy.
+            for _, group in groupby(enumerate(i for i in block if k < sizes[i]), lambda pair: pair[1] - pair[0]):
+                members = [i for _, i in group]
+                rows = slice(members[0], members[-1] + 1)
+                inputs, labels = network.inputs(x[rows, k, None], y[rows, k, None]), y[rows, k, None]
+                kernels = _for_example(network, members, k).kernels
+                # A row that is left alone would get all of torch's threads, which round differently.
+                with side_by_side(len(members)) if p.rows > 1 else nullcontext():
+                    loss, grads = kernels.loss_and_grad(p.like(p.matrix[rows]), inputs, labels, False, None)
+                    total[rows].addcmul_(grads, _clip_factors(_squared_norms([grads]), max_norm)[:, None])
+                losses[rows] += loss
+                del grads  # the next example's take their memory
+    return losses, p.like(total)
+
+
+def _for_example(network: Network, rows: Sequence[int], k: int) -> Network:
+    """Return the network for the k-th example of some rows. It draws the random numbers of `Batch.part(k, k + 1)`."""
+    import torch
+
+    if not (during := network.during):
+        return network
+    own = [i % len(during.rows) for i in rows]
+    buffers = None if (kept := during.buffers) is None else torch.stack([kept[i % len(kept)] for i in rows])
+    return network.within(
+        replace(during, rows=[during.rows[i] for i in own], buffers=buffers, whole=False, part=during.part + k)
+    )
+
+
+def by_layers(
+    network: Network, p: Params, x: Tensor, y: Tensor, max_norm: float, sizes: Sequence[int]
+) -> tuple[Tensor, Params]:
+    """Compute `clipped_sum` for a chain of linear layers, in one forward and one backward pass.
+
+    With input a and error e, an example's gradient is e a^T for a weight and e for a bias. So a layer adds
+    |e|^2 (|a|^2 + 1) to the squared norm, and clipping scales e.
+    """
+    import torch
+
+    chain, width = chain_of(network.module) or (), y.shape[1]
+    losses, total = p.matrix.new_zeros(p.rows), new_matrix(p.rows, p.matrix)
+    counted = torch.arange(width, device=x.device) < to_device(sizes, x.device)[:, None]
+    examples = min(width, network.arithmetic.micro_batch_size or width)
+    at_once = max(1, EXAMPLES_AT_ONCE // examples)
+
+    def add(rows: slice, part: slice) -> None:
+        own, into, h = p.like(p.matrix[rows]), p.like(total[rows]), x[rows, part]
+        names, inputs, outputs = [], [], []
+        with torch.enable_grad():
+            for name, layer in chain:
+                if isinstance(layer, torch.nn.Linear):
+                    names.append((f"{name}.weight", f"{name}.bias"))
+                    inputs.append(h.detach())
+                    outputs.append(h := linear(own, *names[-1], h, None).requires_grad_())
+                elif isinstance(layer, torch.nn.Flatten):
+                    h = h.flatten(2)
+                else:  # a ReLU in place would overwrite the output whose error is needed
+                    h = h.relu() if isinstance(layer, torch.nn.ReLU) else layer(h)
+            each = network.criterion_of(network.call.layout.with_both_classes(h), y[rows, part])
+            layers = [*zip(names, inputs, torch.autograd.grad(each.sum(), outputs), strict=True)]
+        squares = [_squared_norms([e]) * (_squared_norms([a]) + (bias in p.layout.spans)) for (_, bias), a, e in layers]
+        factors = _clip_factors(sum(squares[1:], squares[0]), max_norm)
+        losses[rows] += each.detach().where(counted[rows, part], 0.0).sum(dim=1)
+        for (weight, bias), a, e in layers:
+            clipped = (e * factors[..., None]).where(counted[rows, part, None], 0.0)
+            into[weight].baddbmm_(clipped.mT, a, beta=1 if part.start else 0)  # 0 ignores what the memory holds
+            if bias in p.layout.spans:
+                into[bias].copy_(clipped.sum(dim=1) + (into[bias] if part.start else 0))
+
+    def take(start: int, stop: int) -> None:
+        for low in range(start, stop, at_once):
+            for k in range(0, width, examples):
+                add(slice(low, min(stop, low + at_once)), slice(k, k + examples))
+
+    over_parts(take, p.rows, together=p.matrix.is_cuda)
+    return losses, p.like(total)
+
+
+def _squared_norms(tensors: Iterable[Tensor]) -> Tensor:
+    """Return the sum of squares over the last axes. On a CPU, torch's `norm` is too small for long float32 vectors."""
+    first, *others = (part.square().sum(dim=-1) for one in tensors for part in one.split(SQUARES_AT_ONCE, dim=-1))
+    return sum(others, first)
+
+
+def _clip_factors(squared_norms: Tensor, max_norm: float) -> Tensor:
+    factors: Tensor = max_norm / (squared_norms.sqrt() + NORM_OFFSET)
+    return factors.clamp(max=1.0)

@@ -10,13 +10,21 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.allocator import new_matrix
+from dsgd.ensemble.kernels.batched_network import called
+from dsgd.ensemble.kernels.check import KINK_TOLERANCE, agree
 from dsgd.ensemble.kernels.linear_layers import EXAMPLES_AT_ONCE, chain_of, linear
+from dsgd.ensemble.kernels.module_copies import is_plain
+from dsgd.ensemble.kernels.sequential import free_worker
+from dsgd.ensemble.modules.tensors import row_of, trained
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Params
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.threads import over_parts, side_by_side, thread_count
 from dsgd.ensemble.transfers import to_device
 
@@ -25,6 +33,7 @@ if TYPE_CHECKING:
 
 NORM_OFFSET = 1e-6  # added to the norm that divides, as in Opacus
 SQUARES_AT_ONCE = 2**20  # per gradient
+NUMBERS_AT_ONCE, NUMBERS_AT_ONCE_ON_GPU = 2**24, 2**27  # in the per-example gradients of one thread
 
 
 def clipped_sum(batch: Batch, p: Params, max_norm: float, sizes: Sequence[int]) -> tuple[Tensor, Params]:
@@ -41,8 +50,22 @@ def clipped_sum(batch: Batch, p: Params, max_norm: float, sizes: Sequence[int]) 
     network, x, y = batch.network, batch.x, batch.y
     if batch.shared:
         x, y = x.expand(p.rows, *x.shape), y.expand(p.rows, *y.shape)
-    chain = network.way in ("stacked", "captured") and isinstance(network.criterion, str)
-    return (by_layers if chain and any(sizes) else by_loop)(network, p, x, y, max_norm, sizes)
+    if any(sizes) and network.free.vmap_examples is not False:
+        # vmap warns when it loops over one operation of a user's module or loss. `by_loop` would loop over all.
+        may_warn = network.real or callable(network.criterion)
+        try:
+            with filtered_warnings("ignore", "There is a performance drop") if may_warn else nullcontext():
+                if network.way in ("stacked", "captured") and chain_of(network.module):
+                    return by_layers(network, p, x, y, max_norm, sizes)
+                if network.free.vmap_examples is None:
+                    network.free.vmap_examples = _suits_vmap(network, p, x, y, sizes)
+                if network.free.vmap_examples:
+                    return by_vmap(network, p, x, y, max_norm, sizes)
+        except Exception as error:  # vmap refuses a module or loss that branches on numbers; the loop reports faults
+            if ran_out(error):
+                raise
+            network.free.vmap_examples = False
+    return by_loop(network, p, x, y, max_norm, sizes)
 
 
 def by_loop(
@@ -50,7 +73,7 @@ def by_loop(
 ) -> tuple[Tensor, Params]:
     """Compute `clipped_sum` of x and y (rows, B, ...) by the network's kernels, with one gradient per thread."""
     losses, total = p.matrix.new_zeros(p.rows), new_matrix(p.rows, p.matrix).zero_()
-    threads = 1 if p.matrix.is_cuda else thread_count()
+    threads = thread_count() if network.way == "in_turn" and not p.matrix.is_cuda else 1
     for first in range(0, p.rows, threads):
         block = range(first, min(first + threads, p.rows))
         for k in range(max(sizes[i] for i in block)):
@@ -61,7 +84,7 @@ def by_loop(
                 inputs, labels = network.inputs(x[rows, k, None], y[rows, k, None]), y[rows, k, None]
                 kernels = _for_example(network, members, k).kernels
                 # A row that is left alone would get all of torch's threads, which round differently.
-                with side_by_side(len(members)) if p.rows > 1 else nullcontext():
+                with side_by_side(len(members)) if min(threads, p.rows) > 1 else nullcontext():
                     loss, grads = kernels.loss_and_grad(p.like(p.matrix[rows]), inputs, labels, False, None)
                     total[rows].addcmul_(grads, _clip_factors(_squared_norms([grads]), max_norm)[:, None])
                 losses[rows] += loss
@@ -75,11 +98,61 @@ def _for_example(network: Network, rows: Sequence[int], k: int) -> Network:
 
     if not (during := network.during):
         return network
-    own = [i % len(during.rows) for i in rows]
+    own = [during.rows[i % len(during.rows)] for i in rows]
     buffers = None if (kept := during.buffers) is None else torch.stack([kept[i % len(kept)] for i in rows])
-    return network.within(
-        replace(during, rows=[during.rows[i] for i in own], buffers=buffers, whole=False, part=during.part + k)
-    )
+    return network.within(replace(during, rows=own, buffers=buffers, whole=False, part=during.part + k))
+
+
+def by_vmap(
+    network: Network, p: Params, x: Tensor, y: Tensor, max_norm: float, sizes: Sequence[int]
+) -> tuple[Tensor, Params]:
+    """Compute `clipped_sum` row by row, with `torch.func.vmap` over batches of one example."""
+    from torch.func import grad_and_value, vmap
+
+    losses, total = p.matrix.new_zeros(p.rows), new_matrix(p.rows, p.matrix).zero_()
+    at_once = _gradients_at_once(network, p)
+
+    def take(start: int, stop: int) -> None:
+        worker = free_worker(network, p.matrix)
+
+        def loss_of(leaves: dict[str, Tensor], x: Tensor, y: Tensor) -> Tensor:
+            outputs = network.outputs(partial(called, worker.module, leaves), network.inputs(x, y))
+            return network.criterion_of(outputs, y).sum()
+
+        for i in range(start, stop):
+            leaves = p.layout.leaves(p.matrix[i].clone())  # the rounding of products depends on a row's alignment
+            for k in range(0, sizes[i], at_once):
+                part = i, slice(k, min(k + at_once, sizes[i])), None
+                grads, each = vmap(grad_and_value(loss_of), (None, 0, 0))(leaves, x[part], y[part])
+                grads = [grads.pop(name).detach().reshape(len(each), -1) for name in p]
+                factors = _clip_factors(_squared_norms(grads), max_norm)
+                for place in total[i].split(p.layout.sizes):
+                    place.add_(factors @ grads.pop(0))
+                losses[i] += each.detach().sum()
+        network.free[p.matrix.dtype].put(worker)
+
+    over_parts(take, p.rows, together=p.matrix.is_cuda)
+    return losses, p.like(total)
+
+
+def _gradients_at_once(network: Network, p: Params) -> int:
+    most = (NUMBERS_AT_ONCE_ON_GPU if p.matrix.is_cuda else NUMBERS_AT_ONCE) // network.size
+    return min(most, network.arithmetic.micro_batch_size or most)
+
+
+def _suits_vmap(network: Network, p: Params, x: Tensor, y: Tensor, sizes: Sequence[int]) -> bool:
+    """True if `by_vmap` can replace the loop. For a user's module, compare the two on up to two examples."""
+    # vmap would draw other dropout masks than the loop, and skip the compiler and the parameters' hooks.
+    pure = not (network.way == "plain" or network.random or network.statistics_layout.d) and is_plain(network.module)
+    if not pure or network.arithmetic.compiled or network.arithmetic.precision == "bf16":
+        return False
+    if not (fits := _gradients_at_once(network, p) >= 4) or not network.real:  # fewer do not repay vmap's overhead
+        return fits
+    # At the module's initial parameters: after a resume, a fitted example's gradient may be mere rounding error.
+    start = p.like(row_of(trained(network.module), p.layout, p.matrix)[None])
+    i = max(range(p.rows), key=sizes.__getitem__)
+    trial = network, start, x[i, None], y[i, None], 1.0, [min(2, sizes[i])]
+    return agree(by_vmap(*trial)[1], by_loop(*trial)[1], KINK_TOLERANCE)
 
 
 def by_layers(
@@ -111,7 +184,11 @@ def by_layers(
                     h = h.flatten(2)
                 else:  # a ReLU in place would overwrite the output whose error is needed
                     h = h.relu() if isinstance(layer, torch.nn.ReLU) else layer(h)
-            each = network.criterion_of(network.call.layout.with_both_classes(h), y[rows, part])
+            h, labels = network.call.layout.with_both_classes(h), y[rows, part]
+            if isinstance(network.criterion, str):
+                each = network.criterion_of(h, labels)
+            else:  # a user's loss may mix the examples that it gets together
+                each = torch.vmap(torch.vmap(network.criterion_of))(h[:, :, None], labels[:, :, None])[..., 0]
             layers = [*zip(names, inputs, torch.autograd.grad(each.sum(), outputs), strict=True)]
         squares = [_squared_norms([e]) * (_squared_norms([a]) + (bias in p.layout.spans)) for (_, bias), a, e in layers]
         factors = _clip_factors(sum(squares[1:], squares[0]), max_norm)

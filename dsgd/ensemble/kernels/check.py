@@ -189,9 +189,6 @@ def _agreements(network: Network, trial: Trial) -> Iterator[bool]:
     """Yield for each quantity of the trial's last pass, and of the evaluation after it, if channels last gives it."""
     import torch
 
-    def agree(found: Mapping[str, Tensor], wanted: Mapping[str, Tensor], tolerance: float = TOLERANCE) -> bool:
-        return all(gap <= tolerance for gap, _ in _relative(found, wanted))
-
     taken, layout, buffers = trial.steps[-1][-1], network.layout, network.statistics_layout
     row = taken.before.row
     before, after = (row_of(replica.tensors, buffers, row) for replica in (taken.before, taken.after))
@@ -262,6 +259,11 @@ def _gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
 
 def _named(prefix: str, layout: Layout, row: Tensor) -> dict[str, Tensor]:
     return {prefix + name: leaf for name, leaf in layout.leaves(row).items()}
+
+
+def agree(found: Mapping[str, Tensor], wanted: Mapping[str, Tensor], tolerance: float = TOLERANCE) -> bool:
+    """True if every tensor's relative error is within the tolerance."""
+    return all(gap <= tolerance for gap, _ in _relative(found, wanted))
 
 
 def _relative(found: Mapping[str, Tensor], wanted: Mapping[str, Tensor]) -> Iterator[tuple[float, str]]:

@@ -40,10 +40,12 @@ class Copies(defaultdict["torch.dtype", SimpleQueue[Any]]):
 
     They are `spoiled` for threads once a pass has needed the process's generators of random numbers.
     `take_float64` says if module and loss work in float64; it is None until a measurement has tried that.
+    `vmap_examples` says if vmap can take them over single examples; it is None until that has been tried.
     """
 
     spoiled = False
     take_float64: bool | None = None
+    vmap_examples: bool | None = None
 
     @cached_property
     def graphs(self) -> list[Any]:

@@ -115,7 +115,7 @@ class InTurn:
             take(worker, i)
 
         def block(draws: Draws, start: int, stop: int) -> None:
-            worker = self._free_worker(p.matrix)
+            worker = free_worker(network, p.matrix)
             with draws() as seeded:
                 for i in range(start, stop):
                     worker.in_either_order(partial(one_row, worker, seeded, i))
@@ -132,11 +132,13 @@ class InTurn:
         if moved is not None and during:
             during.moved.append(moved)
 
-    def _free_worker(self, like: Tensor) -> Worker:
-        try:
-            return self.network.free[like.dtype].get_nowait()
-        except Empty:
-            return Worker(self.network, like)
+
+def free_worker(network: RowFunction, like: Tensor) -> Worker:
+    """Take an unused copy of the module from `network.free`, or create one."""
+    try:
+        return network.free[like.dtype].get_nowait()
+    except Empty:
+        return Worker(network, like)
 
 
 def _over_random_rows(network: RowFunction, block: Callable[[Draws, int, int], None], p: Params) -> None:

@@ -7,6 +7,7 @@ shuffled anew. Examples with weights are drawn with replacement instead, as torc
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -82,6 +83,10 @@ class Sampler:
         mini_batches: Indices = self.table(chunk)[row]
         return mini_batches
 
+    def indices_of(self, replica: int, step: int) -> Indices:
+        """Return the indices of one replica's mini-batch."""
+        return self.indices(step)[replica, : self.size_of(replica)]
+
     def table(self, chunk: int) -> Indices:
         """Return the indices of chunk_steps steps from chunk * chunk_steps on, shape (chunk_steps, n, batch_size).
 
@@ -93,6 +98,56 @@ class Sampler:
             self._latest.clear()
             self._latest[chunk] = table
         return table
+
+
+@dataclass(frozen=True, eq=False)
+class PoissonSampler(Sampler):
+    """Poisson sampling: each example is in a mini-batch independently, with probability batch size / shard size.
+
+    A step's mini-batches are padded to the largest, so that all replicas share a pass. `sizes` tells where they end.
+    They have no common `table`: ask `indices_of`.
+    """
+
+    shards: tuple[Indices, ...]
+
+    @classmethod
+    def like(cls, other: Sampler) -> PoissonSampler:
+        """Return a sampler with the same shards, whose expected batch size is that of `other`."""
+        shards = other.shards or (np.arange(other.examples),) * other.n
+        return cls(other.examples, shards, other.n, other.batch_size, other.seed)
+
+    @cached_property
+    def _shard_sizes(self) -> Indices:
+        return np.array([len(shard) for shard in self.shards])
+
+    @property
+    def expected_sizes(self) -> Indices:
+        """Return each replica's expected batch size, (n,)."""
+        return np.minimum(self.batch_size, self._shard_sizes)
+
+    @property
+    def rates(self) -> Weights:
+        """Return each replica's sampling rate, (n,)."""
+        return self.expected_sizes / self._shard_sizes
+
+    def size_of(self, replica: int) -> int:
+        """Return the nominal batch size, since padding makes all mini-batches alike."""
+        return self.batch_size
+
+    def sizes(self, step: int) -> Indices:
+        """Return each replica's batch size in a step, (n,); it may be 0."""
+        if (sizes := self._latest.get(step)) is None:
+            sizes = generator(self.seed, "batch sizes", step).binomial(self._shard_sizes, self.rates)
+            self._latest.clear()
+            self._latest[step] = sizes
+        return sizes
+
+    def indices_of(self, replica: int, step: int) -> Indices:
+        """Return the indices of one replica's mini-batch, repeated up to the size of the step's largest."""
+        # A binomial size and then a uniform subset equal a coin for each example, without a pass over the shard.
+        sizes, stream = self.sizes(step), generator(self.seed, "poisson batches", step, replica)
+        chosen = stream.choice(self.shards[replica], max(1, sizes[replica]), replace=False)
+        return np.resize(chosen, max(1, sizes.max()))
 
 
 def _drawn(source: Sampler, start: int, stop: int) -> Indices:

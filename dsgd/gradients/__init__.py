@@ -8,6 +8,8 @@ from dsgd.gradients.average_direction import AverageDirection
 from dsgd.gradients.average_direction_sam import AverageDirectionSam
 from dsgd.gradients.covariance import SOURCES, Isotropic, Replay, Replicas, Source, Stationary
 from dsgd.gradients.csam import Csam
+from dsgd.gradients.decor import Decor
+from dsgd.gradients.dp_sgd import DpSgd
 from dsgd.gradients.fisher_sam import FisherSam
 from dsgd.gradients.gradient import Estimate, Gradient, GradientTraits
 from dsgd.gradients.gsam import Gsam
@@ -49,7 +51,7 @@ GRADIENTS: dict[str, type[Gradient]] = {
     "rsgs": Rsgs,
 }
 # Programs loop over `GRADIENTS`, and expect methods that work for each replica and in `dsgd.wrap`.
-ALL_GRADIENTS = ChainMap(GRADIENTS, {**GRADIENTS, "spectral_sam": SpectralSam})
+ALL_GRADIENTS = ChainMap(GRADIENTS, {**GRADIENTS, "spectral_sam": SpectralSam, "dp_sgd": DpSgd, "decor": Decor})
 
 __all__ = [
     "ALL_GRADIENTS",
@@ -59,6 +61,8 @@ __all__ = [
     "AverageDirection",
     "AverageDirectionSam",
     "Csam",
+    "Decor",
+    "DpSgd",
     "Estimate",
     "FisherSam",
     "Gradient",

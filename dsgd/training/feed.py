@@ -15,6 +15,7 @@ from dsgd.data import Augmentation, DataSet, Draws, Examples, Sampler
 from dsgd.data.examples import InputTraits
 from dsgd.data.lazy.rows import LazyRows
 from dsgd.data.lazy.steps import Steps
+from dsgd.data.sampling import PoissonSampler
 from dsgd.declarations import declared
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.transfers import to_device
@@ -209,6 +210,8 @@ class Feed:
 
     def _indices(self, step: int) -> Tensor:
         """Return indices (rows, B) on the device; they are moved there for several steps at a time."""
+        if isinstance(self.sampler, PoissonSampler):  # B changes with the step
+            return to_device(np.array([self.sampler.indices_of(row, step) for row in self.rows]), self.x.device)
         if self._steps:
             own = [self._own_indices(*one) for one in zip(self.rows, self._steps, strict=True)]
             return to_device(np.array(own)[:, : self.size], self.x.device)

@@ -77,7 +77,7 @@ class Steps:
             self._keep(missing, self.source.reader.read(self._requests(self.sampler, missing, step)))
         if replicas in self._together:
             return self._together[replicas]
-        size = max(map(self.sampler.size_of, replicas))
+        size = max(len(self._each[replica][1]) for replica in replicas)
         each = [(x, y, np.arange(size) % len(y)) for x, y in map(self._each.__getitem__, replicas)]
         return torch.stack([x[places] for x, _, places in each]), np.stack([y[places] for _, y, places in each])
 
@@ -93,16 +93,15 @@ class Steps:
         self._keep(replicas, next(stream.reads))
 
     def _requests(self, sampler: Sampler, replicas: Sequence[int], step: int) -> list[Request]:
-        indices = sampler.indices(step)
         return [
-            Request(self.rows[indices[j, : sampler.size_of(j)]], stream_key(sampler.seed, "transforms", j, step))
+            Request(self.rows[sampler.indices_of(j, step)], stream_key(sampler.seed, "transforms", j, step))
             for j in replicas
         ]
 
     def _keep(self, replicas: tuple[int, ...], read: Read) -> None:
         """Divide what was read for the current step among the replicas."""
-        indices, sizes = self.sampler.indices(self._step), [*map(self.sampler.size_of, replicas)]
-        places = np.concatenate([indices[j, :size] for j, size in zip(replicas, sizes, strict=True)])
+        indices = [self.sampler.indices_of(j, self._step) for j in replicas]
+        places, sizes = np.concatenate(indices), [*map(len, indices)]
         x, y = read[0], self._labels(places, read[1])
         for j, (start, stop) in zip(replicas, pairwise(accumulate(sizes, initial=0)), strict=True):
             self._each[j] = x[start:stop], y[start:stop]

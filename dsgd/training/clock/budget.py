@@ -42,7 +42,7 @@ def steps_within(run: RunSpec, seconds: float) -> int:
     vars(probe).update(steps=FIRST_STEPS, learning_rate=Constant(), rates=Constant())
     _check(probe)
     modifiers.require(probe, modifiers.Keeps.PLANNING, "a budget of seconds")
-    watch, layouts, steps = stopwatch_of(probe, run.network), _layouts(probe), FIRST_STEPS * run.local_steps
+    watch, layouts, steps = stopwatch_of(probe, run.network), layouts_of(probe), FIRST_STEPS * run.local_steps
     warned = False
     while True:
         try:
@@ -82,7 +82,7 @@ def _check(run: RunSpec) -> None:
             fits(run.n)
 
 
-def _layouts(run: RunSpec) -> tuple[Layout, Layout]:
+def layouts_of(run: RunSpec) -> tuple[Layout, Layout]:
     """Return the layouts of a replica's parameters and running statistics, without a pass through its module."""
     with about("task"):
         data = run.task.data.load()

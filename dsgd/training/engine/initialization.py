@@ -18,6 +18,7 @@ from dsgd.ensemble.objective import Network
 from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.gossip.shared_part import check_patterns
 from dsgd.models.own import kept_by, sharing
+from dsgd.training import modifiers
 from dsgd.training.recipe.pretraining import Pretrained, Pretraining, Saved, Scratch
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import check_fit
@@ -57,6 +58,7 @@ def start_network(
             warn_of_evaluation(module, left)
             check_fit(run, data, module, real)
         network = checked(run, data, network, torch.empty(0, dtype=dtype, device=device))
+        modifiers.check_model(run, lambda: network)
         if run.local_parameters:  # only the check has found all buffers that training changes
             check_patterns(run.local_parameters, network.layout.names, network.statistics_layout.names)
         if kept and real:

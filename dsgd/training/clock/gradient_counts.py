@@ -1,0 +1,41 @@
+"""Count each replica's gradients without training. Churn and asynchrony make the counts differ."""
+
+from __future__ import annotations
+
+from copy import copy
+from functools import cached_property
+
+import numpy as np
+
+from dsgd.declarations import declared
+from dsgd.gossip.links import LinksTraits
+from dsgd.gossip.links.links import present_in
+from dsgd.training.clock.budget import layouts_of
+from dsgd.training.clock.event_clock import events_of, pair_messages
+from dsgd.training.spec import RunSpec
+from topologies.events import Events
+
+
+class GradientCounts:
+    """Returns the gradients (n,) of each replica in a run's first steps. A call continues from the previous one."""
+
+    def __init__(self, run: RunSpec) -> None:
+        self.run = copy(run)  # the run keeps this object, and a cycle would keep its data in memory
+        self._latest = 0, np.zeros(run.n, np.int64)
+
+    def __call__(self, steps: int) -> np.ndarray:
+        run = self.run
+        if run.steps_by_events:
+            return self._events.gradients(steps)
+        if not declared(LinksTraits, run.links).absences:
+            return np.full(run.n, steps)
+        start, counts = self._latest if self._latest[0] <= steps else (0, np.zeros(run.n, np.int64))
+        for step in range(start, steps):
+            present = present_in(run.links, run.moment(step))
+            counts = counts + (1 if present is None else present)
+        self._latest = steps, counts
+        return counts
+
+    @cached_property
+    def _events(self) -> Events:
+        return events_of(self.run, pair_messages(self.run, *layouts_of(self.run)))

@@ -1,0 +1,195 @@
+"""Fit dp_sgd and decor to a run, and refuse every run whose epsilon would be false.
+
+Epsilon covers the noisy gradients, and so everything that is computed from them alone. The checks close the other ways
+in which training data could reach a model or a message.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import NoReturn
+
+import numpy as np
+
+from dsgd.algorithms import Algorithm, Centralized, Step
+from dsgd.algorithms.traits import is_built_in
+from dsgd.data import DataSet, Sampler
+from dsgd.data.augmentation import Crop, Cutout, Flip, Transform
+from dsgd.data.examples import InputTraits
+from dsgd.data.sampling import PoissonSampler
+from dsgd.declarations import declared
+from dsgd.ensemble.kernels.simplified_batch_norm import normalises
+from dsgd.ensemble.modules.verdict import Habits, listed
+from dsgd.ensemble.objective import Network
+from dsgd.ensemble.params import Params
+from dsgd.ensemble.state import Memory, State
+from dsgd.errors import KnobError, bad_value
+from dsgd.gossip.links import LinksTraits
+from dsgd.gradients import Gradient
+from dsgd.gradients.accountant import OUTSIDE_A_RUN
+from dsgd.gradients.decor import Decor, DecorMechanism
+from dsgd.gradients.dp_sgd import DpSgd, DpSgdMechanism
+from dsgd.training.modifiers.modifier import Keeps, Modifier
+from dsgd.training.recipe.pretraining import Pretrained
+from dsgd.training.settings.choices import FULL
+from dsgd.training.settings.registry import name_of
+from dsgd.training.settings.twins import gradient_of, is_fair, twin_name
+from dsgd.training.spec import RunSpec
+from dsgd.training.task import mini_batches
+
+# The accountant diagonalises the Laplacian once, or once for each curious node.
+MOST_NODES = {"eavesdropper": 4096, "curious_node": 256}
+PUBLIC_WORDS = {"validation", "test", "epsilon", "consensus", "bytes", "seconds"}  # of columns without training data
+
+
+def _mechanism(run: RunSpec, settings: Gradient) -> Gradient:
+    """Return the gradient method that takes the run's private steps."""
+    if isinstance(settings, DpSgd):
+        return DpSgdMechanism(settings, PoissonSampler.like(_sampler(run)), run.gradient_counts, run.steps)
+    assert isinstance(settings, Decor)
+    edges = np.empty((0, 2), np.int64)
+    if settings.edge_noise_std != 0 and settings.threat_model != "central":
+        if run.n > (most := MOST_NODES[settings.threat_model]):
+            raise bad_value("topology.n", run.n, f"at most {most} for the accountant of {settings.threat_model}")
+        linked = run.topology(0).sparse().toarray() != 0
+        if run.topology.period != 1 or (linked != linked.T).any():
+            why = "the accountant of edge noise knows one undirected graph"
+            _refuse(run, "topology", "a directed or time-varying graph", why, "such a graph, or edge_noise_std=0")
+        edges = np.argwhere(np.triu(linked, 1))
+    return DecorMechanism(settings, run.n, edges, run.gradient_counts, run.steps)
+
+
+def _sampler(run: RunSpec) -> Sampler:
+    batch_size = None if run.batch_size == FULL else int(run.batch_size)
+    return mini_batches(run.task, run.task.data.load(), run.n, batch_size, run.seed)
+
+
+def _columns(run: RunSpec, step: int) -> dict[str, float]:
+    assert isinstance(run.method, DpSgdMechanism | DecorMechanism)
+    return run.method.columns(step)
+
+
+def _refuse(run: RunSpec, key: str, got: str, why: str, expected: str) -> NoReturn:
+    raise KnobError(key, f"got {got} with {name_of(run.gradient)}, but {why}; expected {expected}")
+
+
+def _check_settings(run: RunSpec) -> None:
+    if any(isinstance(twin, DpSgd | Decor) for twin in run.twins):
+        raise KnobError("twins", OUTSIDE_A_RUN)
+    if not PRIVACY.active(run):
+        return
+    if run.gradient_noise:
+        _refuse(run, "gradient_noise", "noise", "it would be clipped, and adds no privacy", "0")
+    monitors = {"keep_best": run.keep_best, "early_stopping": run.early_stopping.monitor if run.early_stopping else ""}
+    for key, column in monitors.items():
+        if column and PUBLIC_WORDS.isdisjoint(column.rpartition(":")[2].split("_")):
+            _refuse(run, key, column, "epsilon does not cover a choice by the training data", "a validation column")
+    if isinstance(run.gradient, Decor):
+        _check_shared_noise(run, run.gradient)
+        return
+    for one in run.augment:
+        if type(one) not in (Crop, Cutout, Flip, Transform):
+            why = "it may mix examples, so that one changes several clipped gradients"
+            _refuse(run, "augment", name_of(one), why, "crop, flip, cutout, or a function of one input")
+    for twin in run.twins:
+        if gradient_of(twin) or not is_fair(twin, run.fair_twins):
+            expected = "twins that take the run's private step, such as centralized with fair_twins=true"
+            _refuse(run, "twins", twin_name(twin), "that twin cannot train on Poisson batches", expected)
+
+
+def _check_shared_noise(run: RunSpec, settings: Decor) -> None:
+    """Refuse settings that take away the other nodes' noise, on which a node's epsilon relies."""
+    if settings.threat_model == "central":
+        why = "threat_model=central covers only the exact mean of the noisy gradients"
+        if type(run.scheme) is not Centralized:
+            _refuse(run, "algorithm", name_of(run.scheme), why, "centralized")
+        for key, value in {"clip_norm": run.clip_norm, "local_parameters": run.local_parameters}.items():
+            if value:
+                _refuse(run, key, str(value), why, "none")
+    elif settings.edge_noise_std == 0:
+        return
+    why = "a node's epsilon relies on the secret noise of all other nodes in every step"
+    local = "or local noise alone: edge_noise_std=0 against an eavesdropper"
+    if declared(LinksTraits, run.links).absences:
+        _refuse(run, "links", "absent nodes", why, f"no churn, {local}")
+    if run.steps_by_events:
+        _refuse(run, "algorithm", "ad_psgd", why, f"a synchronous algorithm, {local}")
+    if run.attacking_nodes:
+        _refuse(run, "attack", "Byzantine nodes", why, f"none, {local}")
+    if run.not_finite == "quarantine":
+        _refuse(run, "not_finite", "quarantine", why, f"stop, {local}")
+
+
+def _check_data(run: RunSpec, data: DataSet) -> None:
+    sampler = _sampler(run)
+    uses = run.n if sampler.shards is None else np.bincount(np.concatenate(sampler.shards)).max()
+    if uses > 1:
+        got = f"{name_of(run.task.partition)}, which uses an example {uses} times,"
+        _refuse(run, "task.partition", got, "epsilon counts it once", "disjoint shards, such as task.partition=shards")
+    if isinstance(run.pretraining, Pretrained) and run.pretraining.data == run.task.data:
+        _refuse(run, "pretraining", "the run's own data", "pre-training adds no noise", "public data")
+    if isinstance(run.gradient, DpSgd):
+        if sampler.weights is not None:
+            _refuse(run, "task", "a weighted sampler", "epsilon assumes one sampling rate per shard", "no weights")
+        if declared(InputTraits, data.train.x).softens:
+            why = "one example would change several clipped gradients"
+            _refuse(run, "task", "a collator that mixes examples", why, "transforms of single examples")
+    _columns(run, 0)  # a missing accountant and an unreachable target fail here, before the training
+
+
+def _check_model(run: RunSpec, network: Network) -> None:
+    habits = network.verdict.habits if network.verdict else Habits()
+    names = [*network.statistics_layout.names, *habits.rewrites, *(() if habits.only_counts else habits.remembered)]
+    if names or normalises(network.module):
+        got = f"state that may learn from the data ({listed(names) or 'the statistics of sim_bn'})"
+        _refuse(run, "model", got, "only gradients get noise", "none, such as GroupNorm in place of BatchNorm")
+
+
+@dataclass(frozen=True)
+class _OneGradient:
+    """A user's algorithm that is refused if it takes a second gradient in a step."""
+
+    inner: Algorithm
+
+    def init(self, p: Params) -> Memory:
+        return self.inner.init(p)
+
+    def advance(self, state: State, step: Step) -> State:
+        taken = False
+
+        def estimate(at: State) -> tuple[State, Params]:
+            nonlocal taken
+            if taken:
+                got = "got two private gradients in a step, whose difference has no noise"
+                raise KnobError("algorithm", f"{got}; expected one call of step.estimate")
+            taken = True
+            return step.estimate(at)
+
+        return self.inner.advance(state, replace(step, estimate=estimate))
+
+
+PRIVACY = Modifier(
+    "gradient",
+    "differential privacy",
+    lambda run: type(run.gradient) in (DpSgd, Decor),
+    keeps=(
+        Keeps.GOSSIP
+        | Keeps.UPDATE
+        | Keeps.SHORTCUTS
+        | Keeps.IN_PLACE
+        | Keeps.CORRECTIONS
+        | Keeps.TWINS
+        | Keeps.ABSENCE
+        | Keeps.ASYNCHRONY
+        | Keeps.STRAGGLERS
+        | Keeps.PLANNING
+    ),
+    check=_check_settings,
+    check_data=_check_data,
+    check_model=_check_model,
+    sampler=lambda run, sampler: PoissonSampler.like(sampler) if isinstance(run.gradient, DpSgd) else sampler,
+    gradient=_mechanism,
+    algorithm=lambda run, inner: inner if is_built_in(type(run.scheme)) else _OneGradient(inner),
+    columns=_columns,
+    caveat=lambda run: {},  # the assumptions name every gradient method but plain
+)

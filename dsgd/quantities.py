@@ -25,6 +25,7 @@ RESULT_COLUMNS = (  # a printed `Result`
     "test_loss_mean_model",
     "test_accuracy_mean_model",
     "consensus_distance",
+    "epsilon",
 )
 OWN_TEST_COLUMNS = (  # added with `own_tests`
     "own_test_loss_replicas_mean",
@@ -56,6 +57,7 @@ SUMMARY_COLUMNS = (  # the summary of a run or a comparison on the command line
     "own_test_accuracy_replicas_worst",
     "consensus_distance",
     "trace_xi",
+    "epsilon",
     "bytes_sent",
 )
 SWEEP_COLUMNS = (  # the table of a sweep
@@ -65,6 +67,7 @@ SWEEP_COLUMNS = (  # the table of a sweep
     "test_accuracy_replicas_worst",
     "consensus_distance",
     "lambda_max",
+    "epsilon",
     "simulated_seconds",
 )
 LISTING_COLUMNS = {  # `dsgd runs`
@@ -125,7 +128,7 @@ QUANTITIES = {
     "bytes": Quantity(LOWER, 0, unit="bytes"),
     "span_overlap|xi_in_top|tail_share|replicas_share": Quantity(0, 0, 1, "share"),
     "cosine": Quantity(0, -1, 1),
-    "step|epoch|lr|seconds|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(0, 0),
+    "step|epoch|epsilon|lr|seconds|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(0, 0),
 }
 
 

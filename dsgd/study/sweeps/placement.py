@@ -26,6 +26,7 @@ from dsgd.storage.snapshots import BEST, ENSEMBLE
 from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import LENGTHS, read_requests, settings_text
 from dsgd.study.sweeps.network_copies import folder_name
+from dsgd.training import modifiers
 from dsgd.training.constraints.baseline import uses_baseline
 from dsgd.training.provenance import fingerprint, plugins
 from dsgd.training.provenance.own_parts import described, mutable_parts, own_parts
@@ -188,6 +189,8 @@ def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path, k
         return "the learning rate schedule depends on the length of the run"
     if uses_baseline(run):
         return "the bands of spectral_sam depend on the length of the run"
+    if reason := modifiers.fixes_length(run):
+        return reason
     if mutable := mutable_parts(run):
         return f"its {mutable[0]} is no frozen dataclass, and may have state that no checkpoint holds"
     if is_running(source):

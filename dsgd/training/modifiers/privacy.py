@@ -69,6 +69,11 @@ def _columns(run: RunSpec, step: int) -> dict[str, float]:
     return run.method.columns(step)
 
 
+def _fixes_length(run: RunSpec) -> str:
+    assert isinstance(run.gradient, DpSgd | Decor)
+    return "the noise for a target epsilon depends on the length of the run" if run.gradient.epsilon else ""
+
+
 def _refuse(run: RunSpec, key: str, got: str, why: str, expected: str) -> NoReturn:
     raise KnobError(key, f"got {got} with {name_of(run.gradient)}, but {why}; expected {expected}")
 
@@ -191,5 +196,6 @@ PRIVACY = Modifier(
     gradient=_mechanism,
     algorithm=lambda run, inner: inner if is_built_in(type(run.scheme)) else _OneGradient(inner),
     columns=_columns,
+    fixes_length=_fixes_length,
     caveat=lambda run: {},  # the assumptions name every gradient method but plain
 )

@@ -16,10 +16,6 @@ import numpy as np
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError, bad_value
 
-OUTSIDE_A_RUN = (
-    "got a private method that is not a run's gradient method; expected dsgd.Run(gradient=...) with dp_sgd or decor "
-    "itself. dsgd only simulates privacy, since the seed reveals the noise: use Opacus to protect real data"
-)
 NOISE_RANGE = 1e-3, 1e6  # searched for a target epsilon, in units of the clipping norm
 DIGITS = 4
 
@@ -82,18 +78,3 @@ def calibrate(epsilon_of: Callable[[float], float], target: float, unit: float =
     # Rounded up, so that all hosts find the same number, and a user can type it.
     last = math.floor(exponent) + 1 - DIGITS
     return float(f"{math.ceil(10 ** (exponent - last))}e{last}")
-
-
-def check_budget(max_grad_norm: float, epsilon: float | None, delta: float, **noises: float | None) -> None:
-    """Raise ValueError for impossible parameters of a private method. `epsilon` replaces the first of the `noises`."""
-    for name, value in {"max_grad_norm": max_grad_norm, "epsilon": epsilon}.items():
-        if value is not None and not 0 < value < math.inf:
-            raise bad_value(name, value, "a finite number greater than 0")
-    if not 0 < delta < 1:
-        raise bad_value("delta", delta, "a number between 0 and 1, such as 1e-5")
-    for name, value in noises.items():
-        if value is not None and not 0 <= value < math.inf:
-            raise bad_value(name, value, "a finite number, at least 0")
-    name, value = next(iter(noises.items()))
-    if epsilon is not None and value is not None:
-        raise KnobError("epsilon", f"got {epsilon:g} with {name}={value:g}; expected only one, which decides the other")

@@ -19,9 +19,10 @@ from dsgd.ensemble.objective import Batch, Objective
 from dsgd.ensemble.params import Params, norm
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
-from dsgd.errors import KnobError, bad_value
-from dsgd.gradients.accountant import OUTSIDE_A_RUN, calibrate, check_budget, largest_epsilon
+from dsgd.errors import bad_value
+from dsgd.gradients.accountant import calibrate, largest_epsilon
 from dsgd.gradients.gradient import Estimate, check_choice
+from dsgd.gradients.private import Private
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -30,7 +31,7 @@ ThreatModel = Literal["eavesdropper", "curious_node", "central"]
 
 
 @dataclass(frozen=True)
-class Decor:
+class Decor(Private):
     """Decor: node-level differential privacy, with correlated noise that cancels between neighbours.
 
     g_i = clip(grad L_B(w_i), C) + s z_i + c (sum of z_ij over neighbours j), with z_ji = -z_ij. It adds the column
@@ -55,19 +56,10 @@ class Decor:
     threat_model: ThreatModel = "eavesdropper"
 
     def __post_init__(self) -> None:
-        noises = {"noise_std": self.noise_std, "edge_noise_std": self.edge_noise_std}
-        check_budget(self.max_grad_norm, self.epsilon, self.delta, **noises)
+        self._check(noise_std=self.noise_std, edge_noise_std=self.edge_noise_std)
         check_choice("threat_model", self.threat_model, ThreatModel)
         if self.threat_model == "central" and self.edge_noise_std:
             raise bad_value("edge_noise_std", self.edge_noise_std, "none with threat_model=central, where it cancels")
-
-    def init(self, p: Params) -> Memory:
-        """Refuse: a run replaces these settings by a mechanism that knows its graph."""
-        raise KnobError("gradient", OUTSIDE_A_RUN)
-
-    def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
-        """Refuse, as `init` does."""
-        raise KnobError("gradient", OUTSIDE_A_RUN)
 
 
 @dataclass(frozen=True, eq=False)

@@ -19,13 +19,13 @@ from dsgd.ensemble.per_example import clipped_sum
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
 from dsgd.ensemble.transfers import to_device
-from dsgd.errors import KnobError
-from dsgd.gradients.accountant import OUTSIDE_A_RUN, calibrate, check_budget, largest_epsilon
+from dsgd.gradients.accountant import calibrate, largest_epsilon
 from dsgd.gradients.gradient import Estimate
+from dsgd.gradients.private import Private
 
 
 @dataclass(frozen=True)
-class DpSgd:
+class DpSgd(Private):
     """DP-SGD: example-level differential privacy, with per-example clipping and Poisson sampling.
 
     g = (sum of clip(g_e, C) + sigma C z) / B, z ~ N(0, I), where B is the expected batch size. It adds the column
@@ -45,15 +45,7 @@ class DpSgd:
     delta: float = 1e-5
 
     def __post_init__(self) -> None:
-        check_budget(self.max_grad_norm, self.epsilon, self.delta, noise_multiplier=self.noise_multiplier)
-
-    def init(self, p: Params) -> Memory:
-        """Refuse: a run replaces these settings by a mechanism that knows its shards."""
-        raise KnobError("gradient", OUTSIDE_A_RUN)
-
-    def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
-        """Refuse, as `init` does."""
-        raise KnobError("gradient", OUTSIDE_A_RUN)
+        self._check(noise_multiplier=self.noise_multiplier)
 
 
 @dataclass(frozen=True, eq=False)

@@ -7,7 +7,7 @@ import torch
 from torch import nn
 
 import dsgd
-from dsgd.data import Digits, EmergingClasses, NoData, Text, Xor
+from dsgd.data import Digits, EmergingClasses, NoData, Shards, Text, Xor
 from dsgd.ensemble import Noise, as_rows
 from dsgd.gossip import Local
 from dsgd.metrics import Drift
@@ -32,6 +32,8 @@ NEEDS = {  # beside the part's name
     "transformer": {"task": TEXT},
     "gpt": {"task": replace(TEXT, labels="each")},
     "resnet18": {"n": 1},
+    "dp_sgd": {"task": dsgd.Task(Digits(train_size=128), Shards())},
+    "decor": {"task": dsgd.Task(Digits(train_size=128), Shards())},
     "d2": {"graph": "path"},
     "relay_sgd": {"graph": "path"},
     "streaming_diloco": {"algorithm": {"name": "streaming_diloco", "fragments": 1, "delay": 1}, "local_steps": 2},

@@ -345,6 +345,25 @@ def share_of(chosen):
     return lambda logits, y: cross_entropy(logits, y, reduction="none")[chosen].sum() / len(y)
 
 
+def clip(g, limit):
+    return g * min(1, limit / (g.norm() + 1e-6))
+
+
+def dp_sgd(s, r, w, max_grad_norm, noise_multiplier, **_):
+    """Abadi et al. 2016, algorithm 1. The mini-batch's padding comes last."""
+    i = s.replicas.index(r)
+    each = (r.grad(w, lambda out, y, k=k: cross_entropy(out[k], y[k])) for k in range(s.sampler.sizes(s.t)[i]))
+    noise = noise_multiplier * max_grad_norm * s.normal("privacy", i)
+    return (sum(clip(g, max_grad_norm) for g in each) + noise) / s.sampler.batch_size
+
+
+def decor(s, r, w, max_grad_norm, noise_std, edge_noise_std, **_):
+    """Allouah et al. 2024, algorithm 1."""
+    i, edges = s.replicas.index(r), s.graph.triu(1).nonzero().tolist()
+    shared = sum(((i == a) - (i == b)) * s.normal("edge noise", k) for k, (a, b) in enumerate(edges))
+    return clip(r.grad(w), max_grad_norm) + noise_std * s.normal("privacy", i) + edge_noise_std * shared
+
+
 def m_sam(s, r, w, rho, m):
     """Foret et al. 2021, section 4.1."""
     return sum(sam(s, r, w, rho, loss=share_of(part)) for part in torch.arange(len(r.y)).split(m))

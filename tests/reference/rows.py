@@ -64,6 +64,8 @@ def _imb_sam(s, r, w, eta, counts, **knobs):
     return eq.imb_sam(s, r, w, tail=[2], **knobs)  # the one class of the test's data with fewer than eta examples
 
 
+BUDGET = {"epsilon": None, "delta": 1e-3}
+DECOR = {"max_grad_norm": 0.7, "noise_std": 0.03, "threat_model": "eavesdropper", **BUDGET}
 ADAM = {"beta1": 0.8, "beta2": 0.9, "eps": 1e-3, "weight_decay": 0.1}
 ADAMW = row("adamw", eq.adamw, **ADAM, decay="all")
 MOMENTUM = row("sgd/momentum", eq.sgd, momentum=0.6, weight_decay=0.05)
@@ -117,11 +119,14 @@ ROWS = {
     ],
     "gradient": [
         row("plain", eq.plain),
-        # The reference takes no random numbers from dsgd, so it has no method that draws some.
+        # Of the methods that draw random numbers, the reference has only the private ones.
         row("random_direction", None, rho=0.2, samples=2),
         row("average_direction", None, rho=0.2, samples=2),
         row("weight_diversity", None, NOT_STACKED, source="replicas", samples=1),
         row("average_direction_sam", None, NOT_STACKED, "no graph", **SPREAD),
+        row("dp_sgd", eq.dp_sgd, NOT_STACKED, max_grad_norm=1.5, noise_multiplier=0.2, **BUDGET),
+        row("decor", eq.decor, NOT_STACKED, **DECOR, edge_noise_std=0.05),
+        row("decor/local", eq.decor, NOT_STACKED, **DECOR, edge_noise_std=0.0),
         row("sam", eq.sam, rho=0.1, milestones=[5], rhos=[0.2]),
         row("usam", eq.usam, rho=0.2),
         row("unified_sam", eq.unified_sam, rho=0.2, lam="1-1/t"),

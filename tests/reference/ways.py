@@ -13,6 +13,7 @@ from torch import nn
 
 import dsgd
 from dsgd.backends.local import LocalBackend
+from dsgd.ensemble import Noise
 from dsgd.gossip import mixing
 from dsgd.gossip.aggregation import quick
 from dsgd.training.engine.fast.shortcuts import Shortcuts
@@ -36,7 +37,8 @@ def by_reference(case, run):
     """Return the reference's last parameters (n, d). It takes the initial weights, the mini-batches and W from dsgd."""
     data = run.task.data.load()
     x, y, sampler = torch.from_numpy(data.train.x).double(), torch.from_numpy(data.train.y), sampler_of(run, data)
-    batches = [[(x[own], y[own]) for own in sampler.indices(t)] for t in range(run.steps)]
+    indices = [[sampler.indices_of(j, t) for j in range(run.n)] for t in range(run.steps)]
+    batches = [[(x[own], y[own]) for own in step] for step in indices]
     fragments = case["algorithm"].knobs.get("fragments", 1)  # all of a round have its W
     local = [torch.eye(run.n, dtype=torch.float64)] * (run.local_steps // fragments - 1)
     rounds = range(run.steps // run.local_steps + 2)
@@ -44,6 +46,8 @@ def by_reference(case, run):
     settings = "gradient", "optimizer", "gossip", "links", "attack", "aggregation"
     parts = {setting: case[setting].reference for setting in settings}
     simulator = Simulator(first_module(run), batches, matrices, case["learning_rate"].reference(run.steps), **parts)
+    simulator.sampler, simulator.graph = sampler, torch.from_numpy(run.topology(0).toarray())
+    simulator.normal = lambda key, k: Noise(simulator.t, ((run.seed, k),)).normal(simulator.start[:1], key)[0]
     simulator.attackers = run.attackers
     simulator.mask = lambda t: run.scheme.mask(simulator.start.shape[1], run.seed, t)
     simulator.events = Events(equal_speeds(run.n, run.seed), run.topology, 0, run.local_steps).step

@@ -26,9 +26,9 @@ from dsgd.ensemble.state import Memory, State
 from dsgd.errors import KnobError, bad_value
 from dsgd.gossip.links import LinksTraits
 from dsgd.gradients import Gradient
-from dsgd.gradients.accountant import OUTSIDE_A_RUN
 from dsgd.gradients.decor import Decor, DecorMechanism
 from dsgd.gradients.dp_sgd import DpSgd, DpSgdMechanism
+from dsgd.gradients.private import OUTSIDE_A_RUN, Private
 from dsgd.training.modifiers.modifier import Keeps, Modifier
 from dsgd.training.recipe.pretraining import Pretrained
 from dsgd.training.settings.choices import FULL
@@ -70,7 +70,7 @@ def _columns(run: RunSpec, step: int) -> dict[str, float]:
 
 
 def _fixes_length(run: RunSpec) -> str:
-    assert isinstance(run.gradient, DpSgd | Decor)
+    assert isinstance(run.gradient, Private)
     return "the noise for a target epsilon depends on the length of the run" if run.gradient.epsilon else ""
 
 
@@ -79,7 +79,7 @@ def _refuse(run: RunSpec, key: str, got: str, why: str, expected: str) -> NoRetu
 
 
 def _check_settings(run: RunSpec) -> None:
-    if any(isinstance(twin, DpSgd | Decor) for twin in run.twins):
+    if any(isinstance(twin, Private) for twin in run.twins):
         raise KnobError("twins", OUTSIDE_A_RUN)
     if not PRIVACY.active(run):
         return

@@ -151,6 +151,19 @@ class TestNumbers:
     def test_with_asynchronous_events_the_numbers_are_the_local_ones(self, four_actors, small):
         compared(four_actors, small(n=5, steps=4, algorithm="ad_psgd", network="mobile"), 4)
 
+    @pytest.mark.parametrize(
+        "settings",
+        [
+            {"gradient": "dp_sgd", "links": "participation", "model": "cnn"},
+            {"gradient": "dp_sgd", "algorithm": "ad_psgd", "network": "mobile"},
+            {"gradient": {"name": "decor", "epsilon": 100}, "twins": ["antithetic_rotation"]},
+        ],
+    )
+    def test_private_runs_have_the_local_numbers_and_epsilon(self, four_actors, two_processes, small, settings):
+        run = small(n=5, steps=4, task={"name": "digits", "partition": "dirichlet"}, **settings)
+        compared(four_actors, run, 4)
+        compared(two_processes, run, 2)
+
     def test_under_attack_the_numbers_are_the_local_ones(self, four_actors, small):
         compared(
             four_actors,

@@ -95,7 +95,7 @@ DRIFT = {
     "model": Cosine(Mlp((8,), "relu", "batch")),
     "metrics": [Drift(method="rsgs", batch_size=16, examples=32, replicas=2)],
 }
-DRAW = ("random_direction", "average_direction", "tram", "qsgd", "noise")
+DRAW = ("random_direction", "average_direction", "tram", "qsgd", "noise", "dp_sgd", "decor")
 DECIDE_BY_NUMBERS = ("until", "quarantine", "torch's optimizer", *RULES, *(set(KINDS["attack"].table) - {"none"}))
 
 

@@ -40,7 +40,9 @@ def test_epsilon_of_decor(graph, eavesdropper, expected, curious):
     run = private_run(Decor(1, 20, 100), topology=graph, n=16, steps=1000)
     assert rho(run) == pytest.approx(eavesdropper, rel=1e-6)
     assert final_epsilon(run) == pytest.approx(expected, abs=5e-6)
-    assert rho(replace(run, gradient=Decor(1, 20, 100, threat_model="curious_node"))) == pytest.approx(curious, rel=1e-6)
+    assert rho(replace(run, gradient=Decor(1, 20, 100, threat_model="curious_node"))) == pytest.approx(
+        curious, rel=1e-6
+    )
 
 
 def test_edge_noise_leads_from_local_to_central_privacy():
@@ -79,7 +81,7 @@ def test_a_target_gets_the_least_noise_that_meets_it(method, noise):
     [
         {"links": {"name": "table", "absent_in": [[0, 0, 9], [1, 1, 3], [2, 2], [3, 4, 11]]}},
         {"links": {"name": "on_off", "on": 3, "off": 4, "lengths": "random"}, "local_steps": 3},
-        {"algorithm": "ad_psgd", "network": {"name": "custom", "step_time": [1, 2, 3, 7]}},
+        {"algorithm": "ad_psgd", "network": {"name": "custom", "step_time": [1, 2, 3, 7], "time_unit": "s"}},
     ],
 )
 def test_epsilon_counts_the_gradients_that_each_replica_took(settings, monkeypatch):

@@ -4,12 +4,14 @@ import networkx as nx
 import numpy as np
 import pytest
 import torch
+from torch.utils.data import DataLoader
 
 import dsgd
 from dsgd.data import Dirichlet, Shards, from_torch
 from dsgd.gradients import Decor, DpSgd
 from dsgd.training.validation.fit import check
 from tests.helpers.privacy import examples, gradients, private_run, task_of, trajectory
+from tests.training.test_token_weights import Language, texts
 
 WIDE = {"name": "mlp", "widths": [2000]}  # each parameter is a sample of the noise
 NO_SIGNAL = 1e-9
@@ -27,7 +29,7 @@ def test_one_more_example_moves_the_sum_by_the_clipping_norm(weight):
     """The other replica's shard is larger, so the first one's batch is padded."""
 
     def total(own):
-        task = from_torch([own, examples(12)], examples(6))
+        task = from_torch([DataLoader(own), DataLoader(examples(12))], examples(6))
         loss = torch.nn.CrossEntropyLoss(weight, reduction="none")
         return len(own) * gradients(DpSgd(0.5, 0.0), task=task, n=2, batch_size="full", steps=1, loss=loss)[0, 0]
 
@@ -63,7 +65,7 @@ def test_every_batch_gets_the_same_noise_even_an_empty_one():
 
 def test_the_noise_of_decor_has_the_laplacians_covariance_and_none_between_steps():
     graph = nx.lollipop_graph(4, 1)
-    noise = gradients(Decor(NO_SIGNAL, 0.5, 0.7), model=WIDE, topology=graph, n=5, steps=2)
+    noise = gradients(Decor(NO_SIGNAL, 0.5, 0.7), model=WIDE, topology=graph, n=None, steps=2)
     expected = 0.25 * np.eye(5) + 0.49 * nx.laplacian_matrix(graph).toarray()
     np.testing.assert_allclose(noise.flatten(0, 1).cov(), np.kron(np.eye(2), expected), atol=0.07)
 
@@ -97,3 +99,11 @@ def test_a_fair_twin_has_the_runs_batches_clipping_and_noise(method):
 def test_lazy_data_give_the_same_poisson_batches():
     task = dsgd.Task(from_torch(examples(), examples(6), lazy=True), Shards())
     assert torch.equal(trajectory(private_run(DpSgd(), task=task)), trajectory(private_run(DpSgd())))
+
+
+@pytest.mark.parametrize("method", [DpSgd(1e9, 0.0), Decor(1e9, 0.0)])
+def test_a_gradient_does_not_depend_on_the_tokens_of_other_nodes(method):
+    """Without privacy, a centralized run weighs each node by its share of all tokens."""
+    settings = {"task": dsgd.Task(texts(), Shards()), "model": Language(), "n": 3, "batch_size": 2, "steps": 1}
+    before, after = trajectory(private_run(method, algorithm="centralized", lr=1.0, **settings))
+    torch.testing.assert_close((before - after)[0], gradients(method, **settings)[0].mean(dim=0))

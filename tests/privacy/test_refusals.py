@@ -112,7 +112,7 @@ def test_an_example_may_not_be_listed_twice(lists, tmp_path):
 def test_a_users_own_loop_gets_no_false_privacy(method):
     module = nn.Linear(5, 3)
     with pytest.raises(KnobError, match="seed reveals the noise"):
-        dsgd.wrap(module, torch.optim.SGD(module.parameters(), lr=0.1), method)
+        dsgd.wrap(method, module, torch.optim.SGD(module.parameters(), lr=0.1))
 
 
 @pytest.mark.parametrize(

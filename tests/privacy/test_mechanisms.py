@@ -4,10 +4,9 @@ import networkx as nx
 import numpy as np
 import pytest
 import torch
-from torch.utils.data import DataLoader
 
 import dsgd
-from dsgd.data import Dirichlet, Shards, from_torch
+from dsgd.data import Dirichlet, IndexLists, Shards, from_torch
 from dsgd.gradients import Decor, DpSgd
 from dsgd.training.validation.fit import check
 from tests.helpers.privacy import examples, gradients, private_run, task_of, trajectory
@@ -25,11 +24,12 @@ def test_without_noise_clipping_and_sampling_it_is_plain_training(method):
 
 
 @pytest.mark.parametrize("weight", [None, torch.tensor([1.0, 30.0, 0.1])])
-def test_one_more_example_moves_the_sum_by_the_clipping_norm(weight):
+def test_one_more_example_moves_the_sum_by_the_clipping_norm(weight, tmp_path):
     """The other replica's shard is larger, so the first one's batch is padded."""
 
     def total(own):
-        task = from_torch([DataLoader(own), DataLoader(examples(12))], examples(6))
+        (file := tmp_path / f"{len(own)}.json").write_text(str([[*range(12, 12 + len(own))], [*range(12)]]))
+        task = dsgd.Task(from_torch(examples(12) + own, examples(6)), IndexLists(str(file)))
         loss = torch.nn.CrossEntropyLoss(weight, reduction="none")
         return len(own) * gradients(DpSgd(0.5, 0.0), task=task, n=2, batch_size="full", steps=1, loss=loss)[0, 0]
 

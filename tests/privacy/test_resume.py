@@ -5,6 +5,7 @@ import pytest
 import dsgd
 from dsgd.gossip import Local
 from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
 from tests.helpers.fleets import Keeping
 from tests.helpers.interrupted import assert_same_run
 from tests.helpers.privacy import private_run
@@ -31,8 +32,8 @@ def test_a_run_with_given_noise_continues_to_the_same_bits(dsgd_command, tmp_pat
 
 def test_a_run_with_a_target_resumes_within_its_length():
     first, again = (private_run({"name": "dp_sgd", "epsilon": 3}) for _ in range(2))
-    whole = simulate(first, Local(4), CPU, keeper=(keeper := Keeping(2)))
-    assert simulate(again, Local(4), CPU, world=keeper.worlds[0]).history == whole.history[-1:]
+    whole = simulate(Simulation(first, Local(4), CPU), keeper=(keeper := Keeping(2)))
+    assert simulate(Simulation(again, Local(4), CPU), world=keeper.worlds[0]).history == whole.history[-1:]
 
 
 def test_a_run_with_a_target_is_not_lengthened(dsgd_command):

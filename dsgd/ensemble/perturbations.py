@@ -180,6 +180,6 @@ class Noise:
         most = 1 + max(replica for _, replica in self.rows)
         draws = {
             seed: generator(seed, *self.path, purpose, self.step, sample).standard_normal((most, size))
-            for seed, _ in dict.fromkeys(self.rows)
+            for seed in {seed for seed, _ in self.rows}
         }
         return np.stack([draws[seed][replica] for seed, replica in self.rows])

@@ -43,3 +43,10 @@ def test_steps_samples_and_purposes_are_independent_draws():
 
 def test_generators_of_one_key_agree():
     assert generator(0, "x").integers(1 << 40) == generator(0, "x").integers(1 << 40)
+
+
+def test_coefficients_are_drawn_once_for_each_seed(monkeypatch):
+    seeds = []
+    monkeypatch.setattr("dsgd.ensemble.perturbations.generator", lambda seed, *_: seeds.append(seed) or generator(seed))
+    Noise(2, tuple((seed, j) for seed in (1, 2) for j in range(4))).coefficients(5, "diversity")
+    assert sorted(seeds) == [1, 2]

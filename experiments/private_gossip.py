@@ -9,7 +9,7 @@ Claim      Allouah et al. 2024 (Decor, arXiv 2405.01031): correlated noise beats
 Measured   Test accuracy, losses and tr H of the averaged model: a small tanh MLP on Fashion-MNIST, in 64 IID shards on
            a hypercube. DP-SGD, which protects one example, is shown for comparison.
 Tuning     One rule for every arm and epsilon, on validation images and separate seeds: extend the grid until the best
-           point has a worse neighbour on every side. It tunes the learning rate, and the edge noise where there is any.
+           point has worse neighbours on every side. It tunes the learning rate, and the edge noise where there is any.
 Controls   With exact averaging, edge noise flattens nothing. Without privacy noise, the replica covariance falls with
            the batch size.
 Expect     Correlated noise lies between local and central noise. It flattens as the twin predicts, and that costs
@@ -54,8 +54,8 @@ CENTRAL_SGD, LOCAL_SGD = "central DP-SGD", "local DP-SGD"
 # Ablations of the correlated arm, at its learning rate. They do not have its epsilon.
 NO_EDGE, NO_NOISE = "no edge noise", "clipping alone"
 EXACT, EXACT_NO_EDGE = "exact averaging", "exact averaging, no edge noise"
-# Tuning starts near lr = factor * epsilon^power. A good start only saves runs.
-STARTS = {PLAIN: (0.5, 0), CENTRAL: (0.018, 0.75), CORRELATED: (0.007, 0.75), LOCAL: (0.005, 0.75)}
+# Tuning starts near lr = factor * epsilon^power. The search is local, so the starts come from pilots.
+STARTS = {PLAIN: (0.5, 0), CENTRAL: (0.018, 0.75), CORRELATED: (0.007, 0.75), LOCAL: (0.0015, 0.75)}
 STARTS |= {CENTRAL_SGD: (4, 0.25), LOCAL_SGD: (1, 0.5)}
 BEATS, NEAR, USEFUL = "correlated beats local", "correlated is near central", "correlated is useful"
 FLATTENS, AT_EQUAL_LOSS = "edge noise flattens", "it flattens at equal loss"
@@ -94,7 +94,7 @@ Point = tuple[int, int]  # (i, j) of the tuning grid: lr = 2^i, and c = 2^(j / 4
 class Settings:
     """What a preset fixes. The controls and other `batch_sizes` run at the largest of the node-level `epsilons`."""
 
-    seeds: int = 8
+    seeds: int = 10
     seed: int = 5700
     looks: int = 1
     data: DataSource = field(default_factory=FashionMnist)
@@ -191,7 +191,8 @@ class Tuning:
     def missing(self) -> list[Point]:
         """Return those of the best point and its neighbours that were not tried."""
         i, j = self.best
-        around = {(i, j), (i - 1, j), (i + 1, j), *([(i, j - 1), (i, j + 1)] if self.arm == CORRELATED else [])}
+        # Two learning rates on each side, because accuracies near chance have spurious local maxima.
+        around = {(i + k, j) for k in range(-2, 3)} | {(i, j + k) for k in (-1, 1) if self.arm == CORRELATED}
         return sorted(around - self.scores.keys())
 
     def noise_std(self, point: Point) -> float:

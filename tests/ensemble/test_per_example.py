@@ -10,6 +10,7 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
+import dsgd
 from dsgd.ensemble import per_example
 from dsgd.ensemble.kernels import criteria
 from dsgd.ensemble.kernels.arithmetic import Arithmetic
@@ -18,7 +19,9 @@ from dsgd.ensemble.objective import Batch, network
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.per_example import clipped_sum
 from dsgd.ensemble.threads import side_by_side
+from dsgd.gossip import Local
 from dsgd.models import Cnn, Gpt, Mlp
+from dsgd.training.engine.simulation import Simulation
 
 SHAPE, CLASSES, SIZES = (1, 4, 4), 4, [5, 0, 2]
 ROWS = [(0, 0), (0, 1), (0, 2)]
@@ -205,3 +208,24 @@ def test_clipped_gradients_equal_those_of_opacus(model):
     wanted = parameters_to_vector(leaf.summed_grad for leaf in module.parameters())
     for _, total in (clipped_sum(Batch(found, x, y), p, 1.0, [32]), per_example.by_loop(found, p, x, y, 1.0, [32])):
         torch.testing.assert_close(total.matrix[0], wanted, rtol=0, atol=1e-6)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:Full backward hook")
+@pytest.mark.parametrize("model", ["mlp", "cnn"])
+def test_five_steps_on_poisson_batches_equal_those_of_opacus(model):
+    pytest.importorskip("opacus")
+    gradient = {"name": "dp_sgd", "max_grad_norm": 1.0, "noise_multiplier": 0.0}
+    result = dsgd.train(model=model, gradient=gradient, n=1, steps=5, batch_size=16, learning_rate=0.5, metrics=())
+    simulation = Simulation(result.run, Local(1), torch.device("cpu"))
+    module, start = deepcopy(simulation.network.module), simulation.start().ensemble.params.matrix[0]
+    vector_to_parameters(start.clone(), module.parameters())
+    wrapped, optimizer = private(module, 1.0, 16, lr=0.5)
+    for step in range(5):
+        batch = simulation.feed.batch(step)  # a single replica has no padding
+        optimizer.zero_grad()
+        cross_entropy(wrapped(batch.x[0]), batch.y[0]).backward()
+        optimizer.step()
+    assert start.dtype == torch.float32
+    found = {name: leaf[0] for name, leaf in result.params.items()}
+    torch.testing.assert_close(found, dict(module.named_parameters()), rtol=0, atol=1e-6)

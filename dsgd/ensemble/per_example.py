@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 NORM_OFFSET = 1e-6  # added to the norm that divides, as in Opacus
 SQUARES_AT_ONCE = 2**20  # per gradient
 NUMBERS_AT_ONCE, NUMBERS_AT_ONCE_ON_GPU = 2**24, 2**27  # in the per-example gradients of one thread
+MOST_ON_CPU = 64  # examples in one vmap, which limits the activations
 
 
 def clipped_sum(batch: Batch, p: Params, max_norm: float, sizes: Sequence[int]) -> tuple[Tensor, Params]:
@@ -136,7 +137,8 @@ def by_vmap(
 
 
 def _gradients_at_once(network: Network, p: Params) -> int:
-    most = (NUMBERS_AT_ONCE_ON_GPU if p.matrix.is_cuda else NUMBERS_AT_ONCE) // network.size
+    size = network.size
+    most = NUMBERS_AT_ONCE_ON_GPU // size if p.matrix.is_cuda else min(MOST_ON_CPU, NUMBERS_AT_ONCE // size)
     return min(most, network.arithmetic.micro_batch_size or most)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from inspect import getattr_static
-from typing import Any
+from typing import Any, Literal
 
 from dsgd.algorithms.algorithm import Facts
 from dsgd.algorithms.needs import Needs, Settings
@@ -22,13 +22,16 @@ class Streaming:
     Args:
         gossips_in_round: The gossips in a round of `local_steps`, at equal distances and with the same W.
         delay: The steps of computing that hide a transfer: what it mixes in a step was ready so many steps earlier.
+            With "round" it was ready when the previous gossip ended.
     """
 
     gossips_in_round: int = 1
-    delay: int = 0
+    delay: int | Literal["round"] = 0
 
     def __post_init__(self) -> None:
-        check_least(self, gossips_in_round=1, delay=0)
+        check_least(self, gossips_in_round=1)
+        if self.delay != "round":
+            check_least(self, delay=0)
 
 
 @dataclass(frozen=True)

@@ -9,12 +9,16 @@ The rule for D-SGD is our own. Consider a mode of the replicas along which W has
 `consensus` W is not applied to the gradient, and a step multiplies the mode by mu - lr lambda. The mode with the
 smallest mu therefore becomes unstable first, at lr lambda = 1 + mu. In the other orders the factor is mu (1 - lr
 lambda), and the mean, mu = 1, is first.
+
+A round of H steps of overlapped gossip multiplies the mode by (1 - lr lambda)^H + mu - 1. For mu < 0 that passes -1 at
+lr lambda = 1 - |mu|^(1/H). With momentum there is no closed form, so the threshold is searched for.
 """
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Literal
 
 import numpy as np
@@ -40,6 +44,7 @@ class StepRule:
         mixing: W (n, n), for plain gradients without momentum. With `around` it gives the step of all replicas: it has
             the eigenvalues of W - lr A H A, where H is block-diagonal with each replica's own Hessian. None if unknown.
         around: A (n, n), or None.
+        delay: The number of updates between the parameters that W mixes and the end of their round.
     """
 
     lr: float
@@ -52,6 +57,7 @@ class StepRule:
     mode: float = 1.0
     mixing: npt.NDArray[np.float64] | None = None
     around: npt.NDArray[np.float64] | None = None
+    delay: int = 1
 
     def uphill(self, length: float) -> float:
         """Return the distance uphill, in gradients of this length, at which the gradient is taken."""
@@ -66,8 +72,35 @@ class StepRule:
         """
         mode = self.mode if mode is None else mode
         turns = 1 + 2 * self.momentum if self.nesterov else 1.0
-        effective = (1 + mode) * (1 + self.momentum) / turns / self.lr - self.weight_decay
+        limit = (1 + mode) * (1 + self.momentum) / turns
+        if self.delay > 1:
+            limit = _delayed_limit(mode, self.delay, self.momentum, self.nesterov, 2 * (1 + self.momentum) / turns)
+        effective = limit / self.lr - self.weight_decay
         return _solved(self.uphill(length), max(0.0, effective) / gamma)
+
+
+@lru_cache(16)
+def _delayed_limit(mode: float, delay: int, momentum: float, nesterov: bool, of_mean: float) -> float:
+    """Return the least s = lr lambda above which a round of overlapped gossip amplifies a mode; at most `of_mean`."""
+
+    def grows(s: npt.NDArray[np.float64]) -> npt.NDArray[np.bool_]:
+        # A step maps (w, lr m) by a 2 x 2 matrix. A round is its power, plus mode - 1 in the entry from w to w.
+        beta = np.full_like(s, momentum)
+        to_w = [1 - s * (1 + beta), -(beta**2)] if nesterov else [1 - s, -beta]
+        step = np.stack([*to_w, s, beta], axis=1).reshape(-1, 2, 2)
+        a, b, c, d = np.linalg.matrix_power(step, delay).reshape(-1, 4).T
+        # Jury's test for an eigenvalue below -1, one above 1, and a complex pair outside the unit circle. It is linear
+        # in the mode, so all modes between two stable ones are stable.
+        return ((a + mode) * (d + 1) < b * c) | ((a + mode - 2) * (d - 1) < b * c) | ((a + mode - 1) * d - b * c > 1)
+
+    # Stable and unstable intervals alternate, so bisection could miss the first. Scan, then refine the first crossing.
+    grid = of_mean * np.geomspace(1e-10, 1, 2**15)
+    if (unstable := grows(grid))[0] or not unstable.any():
+        return 0.0 if unstable[0] else of_mean
+    for _ in range(4):
+        first = unstable.argmax()
+        unstable = grows(grid := np.linspace(grid[first - 1], grid[first], 256))
+    return float(grid[unstable.argmax()])
 
 
 def _solved(c: float, effective: float) -> float:

@@ -129,4 +129,5 @@ def test_broken_assumptions_are_named(small, settings, names):
 @pytest.mark.parametrize("name", ALL_ALGORITHMS)
 def test_every_algorithm_but_the_plain_orders_has_memory(small, name):
     plain = name in ("consensus", "adapt_then_combine", "combine_then_adapt", "centralized", "dsgd", "sparta")
+    plain |= name == "overlapped_gossip"  # its mean takes the mean update
     assert ("an algorithm with memory" in broken(small("path", **fitting(name)), "")) == (not plain)

@@ -27,6 +27,7 @@ EFFECT = 1e-5
 # With these the replicas spread even on the complete graph, unless they have the same examples.
 APART = {
     "algorithm=consensus": "the update is added after the average",
+    "algorithm=overlapped_gossip": "the update is added after the average",
     "algorithm=extra": "the update is added after the average",
     "algorithm=diging": "the update is added after the average",
     "algorithm=momentum_tracking": "the update is added after the average",

@@ -52,7 +52,7 @@ class Rehearsal:
             every, rounds = run.gossip_every(step), run.gossip.plan(run.when(step)).rounds
             turn = step // every
             kind = (step + 1) % every == 0 and (
-                every == 1,
+                every,
                 turn % ledger.gossips_in_round,
                 turn % CENTRED == CENTRED - 1,
             )

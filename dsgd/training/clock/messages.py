@@ -32,7 +32,8 @@ def messages_of(channel: Channel[Any], traits: AlgorithmTraits, n: int) -> Messa
 
     `traits` are those that the algorithm declares, not those that the shortcuts are left with.
     """
-    found, first, marks, delay = [], True, channel.marks, traits.streaming.delay
+    found, first, marks = [], True, channel.marks
+    delay = channel.every if traits.streaming.delay == "round" else traits.streaming.delay
     for place, (size, route, rounds, group, dense) in enumerate(channel.sent):
         when: Phase = "after"
         if place in marks.of_optimizer:

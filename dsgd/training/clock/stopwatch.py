@@ -6,6 +6,7 @@ lost message as long as it would have taken, and then knows that it is lost. So 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import groupby, pairwise
@@ -100,10 +101,14 @@ class Stopwatch:
     def at(self, ledger: Ledger, step: int) -> float:
         """Return the seconds after so many steps of the ledger."""
         if step >= len(self.seconds) == 1:
-            self._clock = Clock(self.speeds, max(ledger.earliest, self.run.algorithm_traits.streaming.delay))
+            # The ledger may still grow, and the last rounds of a schedule are its longest.
+            delay = self.run.algorithm_traits.streaming.delay
+            longest = self.run.gossip_every(sys.maxsize) if delay == "round" else delay
+            self._clock = Clock(self.speeds, max(ledger.earliest, longest))
         for t in range(len(self.seconds) - 1, step):
             met = meeting_of(self.run, t, self._matrix(t))
             stages, sent = self._stages(ledger[t], met, ledger.all_reduces)
+            stages = [self._within_round(one, t) if one.early else one for one in stages]
             self.seconds.append(self._clock.advance(stages, met.present))
             self.bytes_sent.append(self.bytes_sent[-1] + sent)
         return self.seconds[step]
@@ -112,6 +117,14 @@ class Stopwatch:
         """Return the seconds and bytes of the ledger's first steps."""
         self.at(ledger, steps)
         return Timeline(np.array(self.seconds[: steps + 1]), np.array(self.bytes_sent[: steps + 1]), self.network)
+
+    def _within_round(self, stage: Stage, step: int) -> Stage:
+        """Shorten a whole round's delay in the first long round of `post_local`, which may lack some steps."""
+        early, every = stage.early, self.run.gossip_every(step)
+        if early == every - 1:
+            while self.run.gossip_every(max(0, step - early)) != every:
+                early -= 1
+        return stage._replace(early=early)
 
     def _matrix(self, step: int) -> MixingMatrix:
         if self._period is None:

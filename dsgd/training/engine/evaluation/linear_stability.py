@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from dsgd.algorithms import AdaptThenCombine, Centralized, CombineThenAdapt, Consensus
+from dsgd.algorithms import AdaptThenCombine, Centralized, CombineThenAdapt, Consensus, OverlappedGossip
 from dsgd.gossip.strategies import Once
 from dsgd.gradients import Gradient
 from dsgd.gradients.plain import Plain
@@ -21,6 +21,7 @@ from dsgd.training.recipe.optimizers import Sgd
 from dsgd.training.run import Run
 from topologies.eigenvalues import is_symmetric
 from topologies.matrices import as_csr
+from topologies.schedules import Schedule, gossips
 
 MOST_REPLICAS = 1024  # the largest W that is decomposed
 ROUNDING = 1e-12
@@ -32,23 +33,27 @@ def step_rule(run: Run, step: int) -> StepRule | None:
     """Return the rule of the next step, for SGD with plain, SAM, USAM or SSAM gradients and one gossip a step.
 
     For all other runs, also those whose modifiers change a part of the step, return None. The same holds in the
-    order consensus if W changes, is not symmetric, or is very large.
+    order consensus and for overlapped gossip if W changes, is not symmetric, or is very large.
     """
     looking = _uphill(run.gradient, step)
-    known = isinstance(run.scheme, Consensus | AdaptThenCombine | CombineThenAdapt | Centralized)
+    overlaps = type(run.scheme) is OverlappedGossip
+    known = overlaps or isinstance(run.scheme, Consensus | AdaptThenCombine | CombineThenAdapt | Centralized)
     if looking is None or not known or not isinstance(run.optimizer, Sgd) or type(run.gossip) is not Once:
         return None
     if run.optimizer.decay != "all" or modifiers.breaking(run, Keeps.GRADIENT | Keeps.UPDATE | Keeps.GOSSIP):
         return None
     own = {name: getattr(run.optimizer, name) for name in ("momentum", "nesterov", "weight_decay")}
     lr = run.when(min(step, run.steps - 1)).lr
-    W = _mixing(run)
-    if run.algorithm == "consensus":
+    W = _mixing(run, gossips(run.schedule, step)[1] if overlaps else run.schedule)
+    if mixes_first := overlaps or run.algorithm == "consensus":
         if W is None:
             return None
         own["mode"] = float(np.linalg.eigvalsh(W).min())
+    if overlaps and (delay := run.gossip_every(step)) > 1:
+        # The threshold has the H-th root of the eigenvalue, which would magnify the rounding error of a 0.
+        return StepRule(lr, **own | {"mode": round(own["mode"], 12)}, **looking, delay=delay)
     if W is not None and not looking and not any(own[name] for name in ("momentum", "weight_decay")):
-        own |= {"mixing": W, "around": np.eye(run.n) if run.algorithm == "consensus" else _root(W)}
+        own |= {"mixing": W, "around": np.eye(run.n) if mixes_first else _root(W)}
     return StepRule(lr, **own, **looking)
 
 
@@ -65,15 +70,15 @@ def _uphill(gradient: Gradient, step: int) -> dict[str, Any] | None:
     return None
 
 
-def _mixing(run: Run) -> Matrix | None:
+def _mixing(run: Run, schedule: Schedule) -> Matrix | None:
     """Return the symmetric W of every step; None if it changes or is not symmetric."""
     if run.n > MOST_REPLICAS:
         return None
     if run.algorithm == "centralized":
         return np.full((run.n, run.n), 1 / run.n)
-    if run.schedule.period != 1:
+    if schedule.period != 1:
         return None
-    W: Matrix = as_csr(run.schedule(0)).toarray()
+    W: Matrix = as_csr(schedule(0)).toarray()
     return W if is_symmetric(W) else None
 
 

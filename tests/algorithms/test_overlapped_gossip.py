@@ -115,6 +115,11 @@ def test_baselines_that_predict_plain_gossip_are_refused(small, gradient):
         dsgd.train(small(algorithm=NAME, gradient=gradient))
 
 
+def test_a_rule_that_swaps_values_warns_with_local_steps_too(small):
+    with pytest.warns(UserWarning, match=f"swap values.*algorithm={NAME} amplifies"):
+        dsgd.train(small("hypercube", 8, algorithm=NAME, local_steps=5, aggregation="median", steps=1))
+
+
 RING = Static(Topology("ring", 4))
 # Steps take 1 s, a round has three, and a node sends two messages of 32 bytes. The last round is incomplete.
 TIMELINES = {

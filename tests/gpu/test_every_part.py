@@ -39,6 +39,7 @@ NEEDS = {  # beside the part's name
     "streaming_diloco": {"algorithm": {"name": "streaming_diloco", "fragments": 1, "delay": 1}, "local_steps": 2},
     "sparse_loco": {"graph": "complete"},
     "partial": {"gossip": {"name": "partial", "share": 0.5}},
+    "overlapped_gossip": {"algorithm": "overlapped_gossip", "local_steps": 2},
     "adaptive": {"learning_rate": "cosine"},
     "repeated": {"gossip": {"name": "repeated", "times": 2}},
     "until": {"gossip": {"name": "until", "trace_xi": 1e-6}},

@@ -28,6 +28,17 @@ def adapt_then_combine(s, x):
     return x
 
 
+def overlapped_gossip(s, x):
+    """OLDSGD: the mixed old models, plus each replica's updates since it last took part in a gossip."""
+    old, updates = x, 0 * x
+    for _ in s.steps():
+        updates = updates + s.update(x, s.gradients(x))
+        if s.gossips:
+            old, updates = s.kept(s.mix(old) + updates, old), s.kept(0 * x, updates)
+        x = old + updates
+    return x
+
+
 def sparta(s, x, share):
     """Beton et al. 2025. The mask of a step is dsgd's, as the mini-batches are."""
     for t in s.steps():

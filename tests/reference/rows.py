@@ -114,6 +114,7 @@ ROWS = {
         row("choco/sign", eq.choco, compressor=row("sign", eq.signs), gamma=0.4, order="consensus", start="zero"),
         row("relay_sgd", eq.relay_sgd, NOT_STACKED),
         row("ad_psgd", eq.ad_psgd, NOT_STACKED, equal_weights=False),
+        row("overlapped_gossip", eq.overlapped_gossip),
         row("push_sum", eq.push_sum, least_mass=0.7),
         row("dsgd", lambda s, x, **_: eq.gradient_tracking(s, x), order="adapt_then_combine", correction="tracking"),
     ],

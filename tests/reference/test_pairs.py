@@ -136,6 +136,10 @@ def test_the_runs_tell_all_values_of_a_setting_apart(setting):
             assert all(refusal(case) for case in cases if case not in accepted)
             assert_right(accepted, ways.alone, ways.stacked)
             one, other = (ways.by_reference(case, run_of(case)) for case in cases)
+        if pair == ("consensus", "overlapped_gossip"):  # they differ only with local steps
+            cases = [FIRST | {setting: rows[name], "local_steps": ROWS["local_steps"][1]} for name in pair]
+            assert_right(cases, ways.alone, ways.stacked)
+            one, other = (ways.by_reference(case, run_of(case)) for case in cases)
         if (one - other).abs().max() < 1e-4:
             alike.append(pair)
     assert alike == []

@@ -7,14 +7,17 @@ of the round. At its end, delta = s - W w is what the round changed, averaged wi
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from dsgd.algorithms.algorithm import Facts, Step
+from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback, inherited
+from dsgd.algorithms.needs import Needs
 from dsgd.algorithms.tracking import zeros
 from dsgd.algorithms.traits import BuiltIn
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.state import Memory, State, When
 from dsgd.errors import bad_value, check_below_one
+from dsgd.gossip.compression import Compressor
 
 
 def check_outer_lr(outer_lr: float) -> None:
@@ -53,9 +56,13 @@ class _OuterStep(BuiltIn, ABC):
         if not step.gossips:
             return state.at(fast)
         slow = state.recall("slow")
-        delta = slow + Scaled(step.mix(fast), -1.0, spare=True)
+        state, delta = self._delta(state, slow, fast, step)
         new, momentum = self._step(slow, delta, state.recall("momentum"), step)
         return state.keep(slow=new, momentum=momentum).at(new)
+
+    def _delta(self, state: State, slow: Params, fast: Params, step: Step) -> tuple[State, Params]:
+        """Return the state and the round's averaged change. Nobody reads `fast` again."""
+        return state, slow + Scaled(step.mix(fast), -1.0, spare=True)
 
     @abstractmethod
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:
@@ -68,15 +75,41 @@ class Diloco(_OuterStep):
 
     Douillard et al. 2023, arXiv 2311.08105, algorithm 1, whose workers average with all others: take the complete
     graph, local_steps=500 and the optimizer adamw. With outer_lr 1 and momentum 0 it is Local SGD.
+
+    - `compressor`: compresses each replica's change, with error feedback; it needs the complete graph
+    - `decay`: the fraction of the compression error that enters the next round; None is 0.9, and 0 is no feedback
     """
 
     outer_lr: float = 0.7
     momentum: float = 0.9
+    compressor: Compressor | None = field(default=None, kw_only=True)
+    decay: float | None = field(default=None, kw_only=True)
 
     facts = Facts(
         "Douillard et al. 2023, arXiv 2311.08105", "any W; complete in the paper", memory=2, checked="laws, torchft"
     )
     all_reduces = True
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        check_feedback(inherited(self, "compressor"), inherited(self, "decay"))
+
+    @property
+    def needs(self) -> Needs:
+        return NEEDS if inherited(self, "compressor") else Needs()
+
+    @property
+    def linear(self) -> bool:  # type: ignore[override]  # traits are only read
+        return self.compressor is None
+
+    def init(self, p: Params) -> Memory:
+        return {**super().init(p), **({"error": zeros(p)} if inherited(self, "compressor") else {})}
+
+    def _delta(self, state: State, slow: Params, fast: Params, step: Step) -> tuple[State, Params]:
+        if not (compressor := inherited(self, "compressor")):
+            return super()._delta(state, slow, fast, step)
+        delta, error = average_compressed(compressor, inherited(self, "decay"), slow, fast, state.recall("error"), step)
+        return state.keep(error=error), delta
 
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:
         return nesterov_step(slow, delta, m, self.outer_lr, self.momentum)

@@ -10,16 +10,15 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dsgd.algorithms.algorithm import Facts, Step
-from dsgd.algorithms.needs import Needs
-from dsgd.algorithms.outer_step import check_outer_lr
+from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback, inherited
+from dsgd.algorithms.outer_step import check_outer_lr, nesterov_step
 from dsgd.algorithms.tracking import zeros
 from dsgd.algorithms.traits import BuiltIn
 from dsgd.ensemble.params import Params, Scaled
-from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, State
-from dsgd.errors import bad_value
+from dsgd.errors import check_below_one
 from dsgd.gossip.compression import Compressor, QuantizedTopK
-from dsgd.gossip.compression.compressor import check_compressor, compress
+from dsgd.gossip.compression.compressor import check_compressor
 
 
 @dataclass(frozen=True)
@@ -32,26 +31,28 @@ class SparseLoco(BuiltIn):
 
     - `compressor`: Q; by default 128 of every 4,096 numbers of a tensor, with two bits each
     - `decay`: the share of the error e that the next round finds; with 1 nothing is lost
+    - `momentum`: the Nesterov momentum of the outer step, as in diloco; it takes one more vector of memory
     """
 
     compressor: Compressor = field(default_factory=QuantizedTopK)
     decay: float = 0.95
     outer_lr: float = 1.0
+    momentum: float = field(default=0.0, kw_only=True)
 
     name = "sparse_loco"
     facts = Facts("Sarfi et al. 2025, arXiv 2508.15706", "the complete graph, every message", "compressed", memory=2)
-    # Replicas that have different s once never come together again.
-    needs = Needs("complete", gossip="once", every_message=True, same_start=True, instead="sparta or diloco")
+    needs = NEEDS
     all_reduces = plain_between = row_wise = True
 
     def __post_init__(self) -> None:
         check_compressor("compressor", self.compressor)
-        if not 0 <= self.decay <= 1:
-            raise bad_value("decay", self.decay, "a number in [0, 1]")
+        check_feedback(self.compressor, self.decay)
+        check_below_one(momentum=inherited(self, "momentum") or 0.0)
         check_outer_lr(self.outer_lr)
 
     def init(self, p: Params) -> Memory:
-        return {"slow": p.matrix.clone(), "error": zeros(p)}
+        momentum = {"momentum": zeros(p)} if inherited(self, "momentum") else {}
+        return {"slow": p.matrix.clone(), "error": zeros(p), **momentum}
 
     def advance(self, state: State, step: Step) -> State:
         state, grads = step.estimate(state)
@@ -60,8 +61,10 @@ class SparseLoco(BuiltIn):
         if not step.gossips:
             return state.at(fast)
         slow = state.recall("slow")
-        delta = slow + Scaled(fast, -1.0, spare=True)
-        error = delta + Scaled(state.recall("error"), self.decay, room=delta.matrix)
-        q = compress(self.compressor, error, Noise(step.at.step, step.rows))
-        slow = slow + Scaled(step.average(q), -self.outer_lr)
-        return state.keep(slow=slow, error=error + Scaled(q, -1.0)).at(slow)
+        delta, error = average_compressed(self.compressor, self.decay, slow, fast, state.recall("error"), step)
+        if inherited(self, "momentum"):
+            slow, m = nesterov_step(slow, delta, state.recall("momentum"), self.outer_lr, self.momentum)
+            state = state.keep(momentum=m)
+        else:
+            slow = slow + Scaled(delta, -self.outer_lr)
+        return state.keep(slow=slow, error=error).at(slow)

@@ -2,18 +2,20 @@
 
 Douillard et al. 2025, arXiv 2501.18512, with the timing of torchft's `local_sgd.py`: a fragment leaves
 `delay` steps before its round ends. As in `diloco`, replicas mix their parameters, not their changes. That is the same
-on the complete graph, and on any other, or after an absence, it draws the slow parameters together.
+on the complete graph, and on any other, or after an absence, it draws the slow parameters together. With a compressor
+they send changes.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from dsgd.algorithms.algorithm import Facts, Step
+from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback, inherited
 from dsgd.algorithms.needs import Needs, Settings
 from dsgd.algorithms.outer_step import check_outer_lr, nesterov_step
 from dsgd.algorithms.traits import BuiltIn, Streaming
@@ -21,6 +23,7 @@ from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.params import Layout, Params, Scaled, as_rows
 from dsgd.ensemble.state import Memory, State
 from dsgd.errors import KnobError, bad_value, check_below_one, check_least
+from dsgd.gossip.compression import Compressor
 from topologies import Periodic, PostLocal
 
 if TYPE_CHECKING:
@@ -37,6 +40,8 @@ class StreamingDiloco(BuiltIn):
     - `fragments`: the number of parts; each has whole, consecutive tensors, and the largest is as small as can be
     - `delay`: a fragment is sent so many steps before its round ends, and these steps hide the transfer
     - `keep`: the share of the local model that an outer step leaves; with 0 the steps of the delay are thrown away
+    - `compressor`: compresses the change of each fragment, with error feedback; it needs the complete graph
+    - `decay`: the fraction of the compression error that enters the next round; None is 0.9, and 0 is no feedback
     """
 
     fragments: int = 2
@@ -44,6 +49,8 @@ class StreamingDiloco(BuiltIn):
     keep: float = 0.0
     outer_lr: float = 0.7
     momentum: float = 0.9
+    compressor: Compressor | None = field(default=None, kw_only=True)
+    decay: float | None = field(default=None, kw_only=True)
 
     name = "streaming_diloco"
     facts = Facts(
@@ -53,7 +60,6 @@ class StreamingDiloco(BuiltIn):
         memory=2,
         checked="laws, torchft",
     )
-    needs = Needs(gossip="planned")
     all_reduces = row_wise = True
 
     def __post_init__(self) -> None:
@@ -62,6 +68,11 @@ class StreamingDiloco(BuiltIn):
             raise bad_value("keep", self.keep, "a number in [0, 1]")
         check_outer_lr(self.outer_lr)
         check_below_one(momentum=self.momentum)
+        check_feedback(inherited(self, "compressor"), inherited(self, "decay"))
+
+    @property
+    def needs(self) -> Needs:
+        return NEEDS if inherited(self, "compressor") else Needs(gossip="planned")
 
     @property
     def streaming(self) -> Streaming:
@@ -85,6 +96,8 @@ class StreamingDiloco(BuiltIn):
         parts = [p.matrix[:, columns] for columns in fragments_of(p.layout, self.fragments)]
         memory = {f"slow_{k}": part.clone().contiguous() for k, part in enumerate(parts)}
         memory |= {f"momentum_{k}": part.new_zeros(part.shape) for k, part in enumerate(parts)}
+        if inherited(self, "compressor"):
+            memory |= {f"error_{k}": part.new_zeros(part.shape) for k, part in enumerate(parts)}
         if self.delay:
             memory["sent"] = p.matrix.new_zeros(p.rows, max(part.shape[1] for part in parts))
             memory["sent_for"] = p.matrix.new_full((p.rows, 1), -1).long()
@@ -96,7 +109,8 @@ class StreamingDiloco(BuiltIn):
         state = state.at(state.params + update)
         turn, waited = divmod(step.at.step, step.every)
         k = turn % self.fragments
-        w = state.params.matrix[:, fragments_of(state.params.layout, self.fragments)[k]]
+        columns = fragments_of(state.params.layout, self.fragments)[k]
+        w = state.params.matrix[:, columns]
         memory = state.memory["algorithm"]
         if self.delay and waited + 1 + self.delay == step.every:
             return state.remember("algorithm", {**memory, **_sending(memory, w, turn)})
@@ -104,13 +118,25 @@ class StreamingDiloco(BuiltIn):
             return state
         sent = _sent(memory, w, turn) if self.delay else new_matrix(len(w), w).copy_(w)
         slow, m = as_rows(memory[f"slow_{k}"]), as_rows(memory[f"momentum_{k}"])
-        delta = slow + Scaled(step.mix(as_rows(sent)), -1.0, spare=True)
+        if compressor := inherited(self, "compressor"):
+            # Neither s nor e changes during the delay, so this is the message that would have left before it.
+            slow, error = Params(slow.matrix, _layout_of(state.params.layout, columns)), as_rows(memory[f"error_{k}"])
+            delta, error = average_compressed(compressor, inherited(self, "decay"), slow, as_rows(sent), error, step)
+            state = state.keep(**{f"error_{k}": error})
+        else:
+            delta = slow + Scaled(step.mix(as_rows(sent)), -1.0, spare=True)
         slow, m = nesterov_step(slow, delta, m, self.outer_lr, self.momentum)
         if self.keep:
             w.lerp_(slow.matrix, 1 - self.keep)
         else:
             w.copy_(slow.matrix)
         return state.keep(**{f"slow_{k}": slow, f"momentum_{k}": m})
+
+
+def _layout_of(layout: Layout, columns: slice) -> Layout:
+    """Return the layout of a fragment, since a compressor may treat each tensor by itself."""
+    shapes = {name: shape for name, (start, _, shape) in layout.spans.items() if columns.start <= start < columns.stop}
+    return Layout(tuple(shapes), tuple(shapes.values()))
 
 
 def _sending(memory: Memory, w: Tensor, turn: int) -> Memory:

@@ -73,6 +73,13 @@ MORE = {
         "network": "wan",
     },
     "gathered": {"algorithm": "sparse_loco", "topology": SCHEDULES["complete"], "not_finite": "quarantine"},
+    "compressed diloco": {"algorithm": {"name": "diloco", "compressor": "qsgd"}, "topology": SCHEDULES["complete"]},
+    "compressed fragments": {
+        "algorithm": {"name": "streaming_diloco", "delay": 1, "compressor": "quantized_top_k"},
+        "topology": SCHEDULES["complete"],
+        "local_steps": 4,
+        "not_finite": "quarantine",
+    },
     "attackers": {"attack": {"name": "noise", "attackers": [0, 1], "deviation": 0.01, "centred": True}},
     "epidemic": {"topology": EpidemicLocal(7, 1), "network": "wan"},
     "base_k": {"topology": BaseK(7), "local_steps": 2},

@@ -81,6 +81,12 @@ CASES |= {
     "unequal batches": {"task": {"name": "digits", "train_size": 62, "partition": "shards"}, "batch_size": "full"},
     "neighbours": {"algorithm": Median(), "graph": "star"},
     "unequal speeds": {"algorithm": "ad_psgd", "network": {"name": "lan", "spread": 1}, "model": "cnn"},
+    "compressed diloco": {"algorithm": {"name": "diloco", "compressor": "sign"}, "graph": "complete"},
+    "compressed fragments": {
+        "algorithm": {"name": "streaming_diloco", "fragments": 1, "delay": 1, "compressor": "quantized_top_k"},
+        "graph": "complete",
+        "local_steps": 3,
+    },
     "a scalar": {"algorithm": Weighed()},
     "quarantine": {"not_finite": "quarantine"},
     "lossy": {"links": {"name": "lossy", "probability": 0.4}},

@@ -87,6 +87,14 @@ CASES = {
     "clipped": {"aggregation": {"name": "clipped_gossip", "radius": 0.05}, "links": "lossy"},
     "trimmed": {"aggregation": "trimmed_mean", "algorithm": "adapt_then_combine", "topology": COMPLETE, "links": SOME},
     "a scalar": {"algorithm": Weighed()},
+    **{
+        f"compressed {name}": {
+            "algorithm": {"name": name, "compressor": {"share": 0.2, "per_tensor": True}, "momentum": 0.5, **more},
+            "topology": {"graph": "complete"},
+            "local_steps": 6,
+        }
+        for name, more in {"diloco": {}, "streaming_diloco": {"fragments": 3, "delay": 1, "keep": 0.5}}.items()
+    },
     "all-reduce": {"algorithm": "diloco", "local_steps": 3, "topology": {"graph": "complete"}},
     "local statistics": {"running_statistics": "local"},
     "SAM": {"gradient": Sam(), "optimizer": Sgd(0.9, weight_decay=0.01)},

@@ -201,7 +201,7 @@ def comparable(record: Record) -> Record:
 def all_comparable(records: Sequence[Record]) -> list[Record]:
     """Return comparable records. A folder names a compressing algorithm by a word if it has the default compressor."""
     algorithms = [record.config.get("algorithm") for record in records]
-    spelled = [one.get("name") for one in algorithms if isinstance(one, dict) and "compressor" in one]
+    spelled = [one.get("name") for one in algorithms if isinstance(one, dict) and one.get("compressor")]
     return [
         comparable(replace(record, config=record.config | {"algorithm": {"name": one}}) if one in spelled else record)
         for record, one in zip(records, algorithms, strict=True)

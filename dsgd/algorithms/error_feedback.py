@@ -1,0 +1,51 @@
+"""Compress the pseudo-gradient of an outer step, with error feedback.
+
+    e = decay e + (s - w);  q = Q(e);  e = e - q;  delta = mean of q
+
+Sarfi et al. 2025, arXiv 2508.15706, and Thérien et al. 2025, arXiv 2505.23725. The latter's code multiplies by the
+outer learning rate before Q. Here the outer step does so, as it does without compression.
+"""
+
+from __future__ import annotations
+
+from inspect import get_annotations
+from typing import Any
+
+from dsgd.algorithms.algorithm import Step
+from dsgd.algorithms.needs import Needs
+from dsgd.algorithms.traits import is_built_in
+from dsgd.ensemble.params import Params, Scaled
+from dsgd.ensemble.perturbations import Noise
+from dsgd.errors import KnobError, bad_value
+from dsgd.gossip.compression.compressor import Compressor, check_compressor, compress
+
+DECAY = 0.9
+# Only changes are sent, so replicas that have different s once never come together again.
+NEEDS = Needs("complete", gossip="once", every_message=True, same_start=True, instead="sparta or uncompressed diloco")
+
+
+def average_compressed(
+    compressor: Compressor, decay: float | None, slow: Params, fast: Params, error: Params, step: Step
+) -> tuple[Params, Params]:
+    """Return the mean of the replicas' messages, and their new errors. It may overwrite `fast`."""
+    delta = slow + Scaled(fast, -1.0, spare=True)
+    error = delta + Scaled(error, DECAY if decay is None else decay, room=delta.matrix)
+    q = compress(compressor, error, Noise(step.at.step, step.rows))
+    return step.average(q), error + Scaled(q, -1.0)
+
+
+def check_feedback(compressor: Compressor | None, decay: float | None) -> None:
+    """Raise KnobError for an invalid compressor or decay, or a decay that would have no effect."""
+    if compressor is not None:
+        check_compressor("compressor", compressor)
+    elif decay is not None:
+        raise KnobError("decay", f"got {decay} without a compressor; expected algorithm.compressor too, or no decay")
+    if decay is not None and not 0 <= decay <= 1:
+        raise bad_value("decay", decay, "a number in [0, 1]")
+
+
+def inherited(algorithm: object, name: str) -> Any:
+    """Return a parameter that dsgd 0.3 lacked; None if a subclass defines that name for an `advance` of its own."""
+    subclasses = (base for base in type(algorithm).__mro__ if not is_built_in(base))
+    own = {key for base in subclasses for key in (*vars(base), *get_annotations(base))}
+    return None if {name, "advance"} <= own else getattr(algorithm, name)

@@ -178,8 +178,8 @@ def test_a_twin_without_the_compression_warns(small):
 @pytest.mark.slow
 def test_a_fair_twin_compresses_too_and_no_stability_threshold_is_predicted(small):
     """Without local steps the replicas never spread, so the twin is the run."""
-    run = small("complete", algorithm=DILOCO, twins=["centralized"], fair_twins=True, metrics=["stability_edge"])
-    last = dsgd.train(replace(run, steps=4)).history[-1]
+    run = small("complete", algorithm=DILOCO, twins=["centralized"], fair_twins=True)
+    last = dsgd.train(replace(run, steps=4, metrics=["consensus", "stability_edge"])).history[-1]
     assert last["centralized_distance"] < 1e-12
     assert last["edge_predicted"] is None
 

@@ -36,12 +36,12 @@ def average_compressed(
 
 def check_feedback(compressor: Compressor | None, decay: float | None) -> None:
     """Raise KnobError for an invalid compressor or decay, or a decay that would have no effect."""
+    if decay is not None and not 0 <= decay <= 1:
+        raise bad_value("decay", decay, "a number in [0, 1]")
     if compressor is not None:
         check_compressor("compressor", compressor)
     elif decay is not None:
         raise KnobError("decay", f"got {decay} without a compressor; expected algorithm.compressor too, or no decay")
-    if decay is not None and not 0 <= decay <= 1:
-        raise bad_value("decay", decay, "a number in [0, 1]")
 
 
 def inherited(algorithm: object, name: str) -> Any:

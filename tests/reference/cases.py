@@ -79,6 +79,9 @@ def completed(some):
 
     The other settings have their first rows, but for one that lifts a refusal.
     """
+    if "algorithm" in some and {"fragments", "compressor"} <= some["algorithm"].knobs.keys():
+        # Compressed fragments need two settings: an even round, and the complete graph as the third.
+        some = {"local_steps": next(row for row in ROWS["local_steps"] if int(row.name) % 2 == 0)} | some
     thirds = [{setting: row} for setting in ROWS if setting not in some for row in ROWS[setting][1:]]
     if "schedule" in some:  # a run that uses no graph accepts every one, and shows none
         thirds = [third for third in thirds if "no graph" not in limits(third)]

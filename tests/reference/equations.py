@@ -189,34 +189,48 @@ def step_present(s, outer, theta):
     outer.state[theta]["momentum_buffer"] = s.kept(outer.state[theta]["momentum_buffer"], momentum)
 
 
-def diloco(s, x, outer_lr, momentum):
+def pseudo_gradients(s, compressor, decay):
+    """Return the function that gives a round's mean change; compressed as in Thérien et al. 2025."""
+    error = 0
+
+    def compressed(slow, fast):
+        nonlocal error
+        error = decay * error + slow - fast
+        error = error - (sent := compressor(error))
+        return sent.mean(0).repeat(len(sent), 1)
+
+    return compressed if compressor else lambda slow, fast: slow - s.mix(fast)
+
+
+def diloco(s, x, outer_lr, momentum, compressor=None, decay=None):
     """Douillard et al. 2023, algorithm 1: the outer optimizer is torch's SGD with Nesterov momentum."""
     theta = x.clone()
     outer = torch.optim.SGD([theta], outer_lr, momentum, nesterov=True)
+    change = pseudo_gradients(s, compressor, decay)
 
     def outer_step(slow, fast):
-        theta.grad = slow - s.mix(fast)
+        theta.grad = change(slow, fast)
         step_present(s, outer, theta)
         return theta.clone()
 
     return in_rounds(s, x, outer_step)
 
 
-def streaming_diloco(s, x, fragments, delay, keep, outer_lr, momentum):
+def streaming_diloco(s, x, fragments, delay, keep, outer_lr, momentum, compressor=None, decay=None):
     """Douillard et al. 2025. Of two fragments, one is the first weight and the other all the rest."""
     parts = torch.arange(x.shape[1]).split([20, 19] if fragments == 2 else 39)
     thetas = [x[:, part] for part in parts]
     turns = cycle(
         zip(parts, thetas, [torch.optim.SGD([one], outer_lr, momentum, nesterov=True) for one in thetas], strict=True)
     )
-    past = []
+    past, changes = [], cycle([pseudo_gradients(s, compressor, decay) for _ in parts])
     for _ in s.steps():
         x = x + s.update(x, s.gradients(x))
         past.append(s.kept(x, torch.nan))
         if s.gossips:
             part, theta, outer = next(turns)
             sent = x.where(past[-1 - delay].isnan(), past[-1 - delay])  # who was absent then sends what it has now
-            theta.grad = theta - s.mix(sent[:, part])
+            theta.grad = next(changes)(theta, sent[:, part])
             step_present(s, outer, theta)
             x = s.kept(x.index_copy(1, part, keep * x[:, part] + (1 - keep) * theta), x)
     return x

@@ -80,6 +80,7 @@ ON_OFF = row("on_off", failures.on_off, on=3, off=2, lengths="fixed")
 AWAY = [[0, 0, 2], [1, 3, 6], [0, 5, 6], [2, 5, 6], [3, 5, 7]]
 THERE = [[0, 0, 9], [1, 1, 9], [2, 0, 3], [2, 6, 9], [3, 0, 9]]
 LARGEST = row("top_k", eq.largest, share=0.3)
+FEEDBACK = {"compressor": LARGEST, "decay": 0.8, "outer_lr": 0.6, "momentum": 0.4}
 TREE = {  # symmetric, with unequal weights
     "rows": [0, 0, 1, 1, 1, 2, 2, 2, 3, 3],
     "columns": [0, 2, 1, 2, 3, 0, 1, 2, 1, 3],
@@ -109,6 +110,20 @@ ROWS = {
         row("streaming_diloco", eq.streaming_diloco, fragments=2, delay=0, keep=0.3, outer_lr=0.6, momentum=0.4),
         row("streaming_diloco/delay", eq.streaming_diloco, fragments=1, delay=1, keep=0.3, outer_lr=0.6, momentum=0.4),
         row("sparse_loco", eq.sparse_loco, "exact mean", compressor=LARGEST, decay=0.8, outer_lr=0.6),
+        row("sparse_loco/momentum", eq.diloco, "exact mean", **FEEDBACK | {"momentum": 0.2}),
+        row("diloco/compressed", eq.diloco, "exact mean", **FEEDBACK),
+        row(
+            "streaming_diloco/compressed", eq.streaming_diloco, "exact mean", fragments=2, delay=0, keep=0.3, **FEEDBACK
+        ),
+        row(
+            "streaming_diloco/compressed_delay",
+            eq.streaming_diloco,
+            "exact mean",
+            fragments=1,
+            delay=1,
+            keep=0.3,
+            **FEEDBACK,
+        ),
         row("sparta", eq.sparta, share=0.4),
         row("choco", eq.choco, compressor=LARGEST, gamma=0.4, order="adapt_then_combine", start="common"),
         row("choco/sign", eq.choco, compressor=row("sign", eq.signs), gamma=0.4, order="consensus", start="zero"),

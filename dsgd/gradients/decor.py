@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, ClassVar, Literal
 import numpy as np
 
 from dsgd.ensemble.objective import Batch, Objective
-from dsgd.ensemble.params import Params, norm
+from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
 from dsgd.errors import bad_value
 from dsgd.gradients.accountant import calibrate, largest_epsilon
 from dsgd.gradients.gradient import Estimate, check_choice
-from dsgd.gradients.private import Private
+from dsgd.gradients.private import Private, refuse_rewrites
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -84,10 +84,15 @@ class DecorMechanism:
         return {}
 
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
+        import torch
+
         assert isinstance(objective, Batch)
         # A centralized run scales a replica's loss by the tokens of all replicas, which would leak the others' data.
         loss, grads = replace(objective, scale=None).loss_and_grad(p)
-        grads.matrix.mul_((self.settings.max_grad_norm / (norm(grads) + 1e-6)).clamp(max=1)[:, None])
+        refuse_rewrites(objective, p)
+        # In parts: on a CPU, torch's norm of millions of float32 numbers is too small, so the clipping would exceed C.
+        norms = torch.stack([part.norm(dim=1) for part in grads.matrix.split(2**18, dim=1)], dim=1).norm(dim=1)
+        grads.matrix.mul_((self.settings.max_grad_norm / (norms + 1e-6)).clamp(max=1)[:, None])
         grads.matrix.add_(noise.normal(p.matrix, "privacy").mul_(self.calibration[0]))
         self._add_edge_noise(grads.matrix, noise)
         return Estimate(loss, grads, memory)

@@ -1,11 +1,11 @@
-"""The common part of the settings of dp_sgd and decor."""
+"""The common part of dp_sgd and decor."""
 
 from __future__ import annotations
 
 import math
 from typing import Self
 
-from dsgd.ensemble.objective import Objective
+from dsgd.ensemble.objective import Batch, Objective
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
@@ -17,6 +17,15 @@ OUTSIDE_A_RUN = (
     "got a private method that is not a run's gradient method; expected dsgd.Run(gradient=...) with dp_sgd or decor "
     "itself. dsgd only simulates privacy, since the seed reveals the noise: use Opacus to protect real data"
 )
+
+
+def refuse_rewrites(batch: Batch, p: Params) -> None:
+    """Refuse a module that writes to its parameters in this step, though it did not in the trial before the run."""
+    if (during := batch.network.during) and during.rewritten.possible:
+        if not during.moved:  # the step would take this pass next, and keep what it writes
+            batch.logits(p)
+        if during.rewritten.matrix is not None:
+            raise KnobError("model", "got a pass that writes to parameters; expected none, as only gradients get noise")
 
 
 class Private:

@@ -4,6 +4,7 @@ import networkx as nx
 import numpy as np
 import pytest
 import torch
+from torch.utils.data import DataLoader, default_collate
 
 import dsgd
 from dsgd.data import Dirichlet, IndexLists, Shards, from_torch
@@ -35,6 +36,25 @@ def test_one_more_example_moves_the_sum_by_the_clipping_norm(weight, tmp_path):
 
     outlier = np.full(5, 1e3, np.float32), np.int64(1)
     assert 0.4999 < (total([*examples(7), outlier]) - total(examples(7))).norm() <= 0.5
+
+
+@pytest.mark.parametrize("width", [4, pytest.param(2500, marks=pytest.mark.slow)])
+def test_decor_clips_to_the_norm_in_float32(width):
+    settings = {"model": {"name": "mlp", "widths": [width] * 2}, "dtype": "float32", "n": 1, "steps": 1}
+    assert gradients(Decor(0.1, 0.0), **settings).double().norm() == pytest.approx(0.1, rel=1e-5)
+
+
+def test_a_collator_cannot_mix_the_examples_of_a_poisson_batch():
+    def centre(items):
+        x, y = default_collate(items)
+        return x - 0.5 * x.mean(dim=0), y
+
+    def total(own):
+        data = from_torch(DataLoader(own, batch_size=4, collate_fn=centre), examples(6), lazy=True)
+        return len(own) * gradients(DpSgd(0.5, 0.0), task=dsgd.Task(data), n=1, batch_size="full", steps=1)
+
+    outlier = np.full(5, 1e3, np.float32), np.int64(1)
+    assert 0.4999 < (total([*examples(20), outlier]) - total(examples(20))).norm() <= 0.5
 
 
 def test_each_example_is_sampled_independently():

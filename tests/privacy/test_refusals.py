@@ -10,6 +10,8 @@ from torch.utils.data import DataLoader, WeightedRandomSampler
 
 import dsgd
 from dsgd.data import Digits, Iid, Shards, from_torch
+from dsgd.data.derived.input_noise import InputNoise
+from dsgd.data.derived.validation import Validated
 from dsgd.errors import KnobError
 from dsgd.gradients import Decor, DpSgd
 from dsgd.training.recipe.pretraining import Pretrained
@@ -28,6 +30,25 @@ class Centring(nn.Linear):
         if self.training:
             self.centre.lerp_(x.mean(dim=0), 0.1)
         return super().forward(x - self.centre)
+
+
+def centring_in_a_closure():
+    centre = torch.zeros(5, dtype=torch.float64)
+
+    class Module(nn.Linear):
+        def forward(self, x):
+            return super().forward(x - centre.lerp_(x.mean(dim=0).double(), 0.1).to(x))
+
+    return Module(5, 3)
+
+
+class WritingLate(nn.Linear):
+    """Writes only once the noise has made its weights large, which the trial does not see."""
+
+    def forward(self, x):
+        if self.weight.abs().max() > 5:
+            self.bias.data.copy_(x[0, :3])
+        return super().forward(x)
 
 
 @dataclass(frozen=True)
@@ -57,6 +78,11 @@ def assert_refused(method, settings, key, reason):
         ({"model": {"name": "mlp", "norm": "batch"}}, "model", "running_mean"),
         ({"model": Centring}, "model", "centre"),
         ({"task": dsgd.Task(Digits(), Shards()), "pretraining": Pretrained(Digits())}, "pretraining", "no noise"),
+        ({"model": centring_in_a_closure}, "model", "a closure"),
+        ({"model": lambda: nn.Sequential(nn.BatchNorm1d(5), nn.Linear(5, 3))}, "model", "running_mean"),
+        ({"model": lambda: WritingLate(5, 3), "plain": True, "lr": 100.0}, "model", "writes to parameters"),
+        ({"keep_best": "own_test_loss_replicas_mean", "own_tests": True}, "keep_best", "training data"),
+        ({"keep_best": "sam_test_loss", "twins": ["sam"]}, "keep_best", "training data"),
         ({"keep_best": "train_loss_mean_model"}, "keep_best", "training data"),
         ({"early_stopping": {"monitor": "running_loss", "patience": 1}}, "early_stopping", "training data"),
         ({"gradient_noise": 0.1}, "gradient_noise", "clipped"),
@@ -66,6 +92,25 @@ def assert_refused(method, settings, key, reason):
 )
 def test_both_methods_refuse(method, settings, key, reason):
     assert_refused(method, settings, key, reason)
+
+
+def test_pretraining_is_refused_on_the_same_examples_in_another_form():
+    data, public = task_of().data, from_torch(examples(128)[64:], examples(6))
+    wrapped = InputNoise(Validated(data, 8))
+    for own, other in ((wrapped, data), (data, wrapped), (data, from_torch(examples(32), examples(9)))):
+        settings = {"task": dsgd.Task(own, Shards()), "pretraining": Pretrained(other, steps=1)}
+        assert_refused(LOCAL, settings, "pretraining", "no noise")
+    assert dsgd.train(private_run(LOCAL, pretraining=Pretrained(public, steps=1))).history[-1]["epsilon"] > 0
+
+
+def test_a_frozen_batch_norm_trains_and_keeps_its_statistics():
+    module = nn.Sequential(nn.Linear(5, 4), nn.BatchNorm1d(4).eval(), nn.Linear(4, 3))
+    assert not dsgd.train(private_run(DpSgd(), model=module, steps=2)).model()[1].running_mean.any()
+
+
+def test_real_time_may_not_decide_which_messages_count():
+    with pytest.raises(ValueError, match=r"straggler_timeout: .*differential privacy"):
+        dsgd.train(private_run(DpSgd()), backend={"name": "processes", "straggler_timeout": 1.0})
 
 
 def test_an_own_algorithm_with_one_gradient_trains():

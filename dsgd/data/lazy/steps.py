@@ -14,7 +14,7 @@ from dsgd.data.conversion.labels import Array, converted
 from dsgd.data.lazy.reader import Read, Request
 from dsgd.data.lazy.rows import LazyRows
 from dsgd.data.lazy.workers import Workers
-from dsgd.data.sampling import Sampler
+from dsgd.data.sampling import PoissonSampler, Sampler
 from dsgd.ensemble.rng import stream_key
 from dsgd.errors import InputError, KnobError
 
@@ -93,6 +93,9 @@ class Steps:
         self._keep(replicas, next(stream.reads))
 
     def _requests(self, sampler: Sampler, replicas: Sequence[int], step: int) -> list[Request]:
+        if isinstance(sampler, PoissonSampler):  # one by one, so that no collator or batched transform mixes examples
+            each = ((j, k, i) for j in replicas for k, i in enumerate(sampler.indices_of(j, step)))
+            return [Request(self.rows[[i]], stream_key(sampler.seed, "transforms", j, step, k)) for j, k, i in each]
         return [
             Request(self.rows[sampler.indices_of(j, step)], stream_key(sampler.seed, "transforms", j, step))
             for j in replicas

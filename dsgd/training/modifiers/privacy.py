@@ -13,7 +13,7 @@ import numpy as np
 
 from dsgd.algorithms import Algorithm, Centralized, Step
 from dsgd.algorithms.traits import is_built_in
-from dsgd.data import DataSet, Sampler
+from dsgd.data import DataSet, DataSource, Sampler
 from dsgd.data.augmentation import Crop, Cutout, Flip, Transform
 from dsgd.data.examples import InputTraits
 from dsgd.data.sampling import PoissonSampler
@@ -39,7 +39,8 @@ from dsgd.training.task import mini_batches
 
 # The accountant diagonalises the Laplacian once, or once for each curious node.
 MOST_NODES = {"eavesdropper": 4096, "curious_node": 256}
-PUBLIC_WORDS = {"validation", "test", "epsilon", "consensus", "bytes", "seconds"}  # of columns without training data
+# Columns without training data begin so. A twin may train without noise, and `own_test_` follows a shard's labels.
+PUBLIC_COLUMNS = "validation_", "test_", "perplexity_mean_model", "epsilon", "consensus_", "bytes_", "simulated_seconds"
 
 
 def _mechanism(run: RunSpec, settings: Gradient) -> Gradient:
@@ -87,7 +88,7 @@ def _check_settings(run: RunSpec) -> None:
         _refuse(run, "gradient_noise", "noise", "it would be clipped, and adds no privacy", "0")
     monitors = {"keep_best": run.keep_best, "early_stopping": run.early_stopping.monitor if run.early_stopping else ""}
     for key, column in monitors.items():
-        if column and PUBLIC_WORDS.isdisjoint(column.rpartition(":")[2].split("_")):
+        if column and not column.rpartition(":")[2].startswith(PUBLIC_COLUMNS):
             _refuse(run, key, column, "epsilon does not cover a choice by the training data", "a validation column")
     if isinstance(run.gradient, Decor):
         _check_shared_noise(run, run.gradient)
@@ -125,13 +126,19 @@ def _check_shared_noise(run: RunSpec, settings: Decor) -> None:
         _refuse(run, "not_finite", "quarantine", why, f"stop, {local}")
 
 
+def _first_inputs(data: DataSource) -> bytes:
+    """Identify a training set, whatever its size, its test set, and wrappers such as `validated` or `input_noise`."""
+    source: DataSource | None = getattr(data, "source", None)
+    return _first_inputs(source) if source and is_built_in(type(data)) else data.load().train.x[:16].tobytes()
+
+
 def _check_data(run: RunSpec, data: DataSet) -> None:
     sampler = _sampler(run)
     uses = run.n if sampler.shards is None else np.bincount(np.concatenate(sampler.shards)).max()
     if uses > 1:
         got = f"{name_of(run.task.partition)}, which uses an example {uses} times,"
         _refuse(run, "task.partition", got, "epsilon counts it once", "disjoint shards, such as task.partition=shards")
-    if isinstance(run.pretraining, Pretrained) and run.pretraining.data == run.task.data:
+    if isinstance(run.pretraining, Pretrained) and _first_inputs(run.pretraining.data) == _first_inputs(run.task.data):
         _refuse(run, "pretraining", "the run's own data", "pre-training adds no noise", "public data")
     if isinstance(run.gradient, DpSgd):
         if sampler.weights is not None:
@@ -143,8 +150,12 @@ def _check_data(run: RunSpec, data: DataSet) -> None:
 
 
 def _check_model(run: RunSpec, network: Network) -> None:
+    if network.real and not network.verdict:  # only the trial tells if a user's BatchNorm is frozen
+        return
     habits = network.verdict.habits if network.verdict else Habits()
     names = [*network.statistics_layout.names, *habits.rewrites, *(() if habits.only_counts else habits.remembered)]
+    if not habits.repeats:
+        names += habits.outside or ["a global, a closure or unseeded random numbers"]
     if names or normalises(network.module):
         got = f"state that may learn from the data ({listed(names) or 'the statistics of sim_bn'})"
         _refuse(run, "model", got, "only gradients get noise", "none, such as GroupNorm in place of BatchNorm")
@@ -177,6 +188,7 @@ PRIVACY = Modifier(
     "gradient",
     "differential privacy",
     lambda run: type(run.gradient) in (DpSgd, Decor),
+    # Not STRAGGLERS: a worker's time, and so whether it is skipped, depends on its mini-batches.
     keeps=(
         Keeps.GOSSIP
         | Keeps.UPDATE
@@ -186,7 +198,6 @@ PRIVACY = Modifier(
         | Keeps.TWINS
         | Keeps.ABSENCE
         | Keeps.ASYNCHRONY
-        | Keeps.STRAGGLERS
         | Keeps.PLANNING
     ),
     check=_check_settings,

@@ -180,7 +180,7 @@ def by_layers(
             for name, layer in chain:
                 if isinstance(layer, torch.nn.Linear):
                     names.append((f"{name}.weight", f"{name}.bias"))
-                    inputs.append(h.detach())
+                    inputs.append(h.detach().where(counted[rows, part, None], 0.0))  # padding may be infinite
                     outputs.append(h := linear(own, *names[-1], h, None).requires_grad_())
                 elif isinstance(layer, torch.nn.Flatten):
                     h = h.flatten(2)

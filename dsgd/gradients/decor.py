@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, reduce
 from typing import TYPE_CHECKING, ClassVar, Literal
 
 import numpy as np
@@ -22,7 +22,7 @@ from dsgd.ensemble.state import Memory, When
 from dsgd.errors import bad_value
 from dsgd.gradients.accountant import calibrate, largest_epsilon
 from dsgd.gradients.gradient import Estimate, check_choice
-from dsgd.gradients.private import Private, refuse_rewrites
+from dsgd.gradients.private import Private, refusing_rewrites
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -84,14 +84,12 @@ class DecorMechanism:
         return {}
 
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
-        import torch
-
         assert isinstance(objective, Batch)
         # A centralized run scales a replica's loss by the tokens of all replicas, which would leak the others' data.
-        loss, grads = replace(objective, scale=None).loss_and_grad(p)
-        refuse_rewrites(objective, p)
+        with refusing_rewrites(objective, p):
+            loss, grads = replace(objective, scale=None).loss_and_grad(p)
         # In parts: on a CPU, torch's norm of millions of float32 numbers is too small, so the clipping would exceed C.
-        norms = torch.stack([part.norm(dim=1) for part in grads.matrix.split(2**18, dim=1)], dim=1).norm(dim=1)
+        norms = reduce(lambda a, b: (a**2 + b**2).sqrt(), (x.norm(dim=1) for x in grads.matrix.split(2**18, dim=1)))
         grads.matrix.mul_((self.settings.max_grad_norm / (norms + 1e-6)).clamp(max=1)[:, None])
         grads.matrix.add_(noise.normal(p.matrix, "privacy").mul_(self.calibration[0]))
         self._add_edge_noise(grads.matrix, noise)

@@ -21,7 +21,7 @@ from dsgd.ensemble.state import Memory, When
 from dsgd.ensemble.transfers import to_device
 from dsgd.gradients.accountant import calibrate, largest_epsilon
 from dsgd.gradients.gradient import Estimate
-from dsgd.gradients.private import Private, refuse_rewrites
+from dsgd.gradients.private import Private, refusing_rewrites
 
 
 @dataclass(frozen=True)
@@ -63,8 +63,8 @@ class DpSgdMechanism:
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
         assert isinstance(objective, Batch)
         replicas, limit = [replica for _, replica in noise.rows], self.settings.max_grad_norm
-        loss, total = clipped_sum(objective, p, limit, self.sampler.sizes(at.step)[replicas].tolist())
-        refuse_rewrites(objective, p)
+        with refusing_rewrites(objective, p):
+            loss, total = clipped_sum(objective, p, limit, self.sampler.sizes(at.step)[replicas].tolist())
         total.matrix.add_(noise.normal(p.matrix, "privacy").mul_(self.multiplier * limit))
         # The actual batch size depends on who is in the data, so dividing by it would leak.
         expected = to_device(self.sampler.expected_sizes[replicas], p.matrix.device, p.matrix.dtype)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Self
 
 from dsgd.ensemble.objective import Batch, Objective
@@ -19,13 +21,16 @@ OUTSIDE_A_RUN = (
 )
 
 
-def refuse_rewrites(batch: Batch, p: Params) -> None:
-    """Refuse a module that writes to its parameters in this step, though it did not in the trial before the run."""
-    if (during := batch.network.during) and during.rewritten.possible:
-        if not during.moved:  # the step would take this pass next, and keep what it writes
-            batch.logits(p)
-        if during.rewritten.matrix is not None:
-            raise KnobError("model", "got a pass that writes to parameters; expected none, as only gradients get noise")
+@contextmanager
+def refusing_rewrites(batch: Batch, p: Params) -> Iterator[None]:
+    """Refuse a user's module that writes to its parameters in this step, though it did not in the trial."""
+    during, sums = batch.network.during, p.matrix.sum(dim=1).nan_to_num() if batch.network.real else None
+    yield
+    if during and during.rewritten.possible and not during.moved:
+        batch.logits(p)  # the step would take this pass next, and keep what it writes
+    in_place = sums is not None and not sums.equal(p.matrix.sum(dim=1).nan_to_num())
+    if in_place or (during and during.rewritten.matrix is not None):
+        raise KnobError("model", "got a pass that writes to parameters; expected none, since only gradients get noise")
 
 
 class Private:

@@ -45,11 +45,25 @@ def test_epsilon_of_decor(graph, eavesdropper, expected, curious):
     )
 
 
+@pytest.mark.parametrize("method", [DpSgd(1, 3.0, delta=1e-8), Decor(1, 6.0, 0.0, delta=1e-8)])
+def test_epsilon_follows_delta_and_absences(method):
+    run = private_run(
+        method, batch_size="full", links={"name": "table", "absent_in": [[i, i, i + 2] for i in range(4)]}
+    )
+    found = final_epsilon(run)
+    from opacus.accountants import RDPAccountant
+
+    accountant = RDPAccountant()
+    accountant.history = [(3.0, 1.0, run.steps - 2)]
+    assert found == pytest.approx(accountant.get_epsilon(1e-8))
+
+
 def test_edge_noise_leads_from_local_to_central_privacy():
     local = 2 * 3**2 / 5**2
     assert rho(private_run(Decor(3, 5, 0))) == pytest.approx(local)
     assert rho(private_run(Decor(3, 5, 1e12))) == pytest.approx(local / 4)
     assert rho(private_run(Decor(3, 5, threat_model="central"), algorithm="centralized")) == pytest.approx(local / 4)
+    assert rho(private_run(Decor(3, 5))) == rho(private_run(Decor(3, 5, 10)))
     # The hub of a star knows all edge noise.
     assert rho(private_run(Decor(3, 5, 1e12, threat_model="curious_node"), topology="star")) == pytest.approx(local)
 

@@ -8,7 +8,10 @@ from torch.utils.data import DataLoader, default_collate
 
 import dsgd
 from dsgd.data import Dirichlet, IndexLists, Shards, from_torch
+from dsgd.ensemble.per_example import clipped_sum
+from dsgd.gossip import Local
 from dsgd.gradients import Decor, DpSgd
+from dsgd.training.engine.simulation import Simulation
 from dsgd.training.validation.fit import check
 from tests.helpers.privacy import examples, gradients, private_run, task_of, trajectory
 from tests.training.test_token_weights import Language, texts
@@ -55,6 +58,14 @@ def test_a_collator_cannot_mix_the_examples_of_a_poisson_batch():
 
     outlier = np.full(5, 1e3, np.float32), np.int64(1)
     assert 0.4999 < (total([*examples(20), outlier]) - total(examples(20))).norm() <= 0.5
+
+
+def test_infinite_padding_has_no_effect():
+    simulation = Simulation(private_run(DpSgd()), Local(4), torch.device("cpu"))
+    batch, p = simulation.feed.batch(0), simulation.start().ensemble.params
+    expected = clipped_sum(batch, p, 1.0, [1] * 4)[1].matrix
+    batch.x[:, 1:] = torch.inf
+    assert torch.equal(clipped_sum(batch, p, 1.0, [1] * 4)[1].matrix, expected)
 
 
 def test_each_example_is_sampled_independently():

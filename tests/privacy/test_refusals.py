@@ -6,10 +6,10 @@ from dataclasses import dataclass
 import pytest
 import torch
 from torch import nn
-from torch.utils.data import DataLoader, WeightedRandomSampler
+from torch.utils.data import DataLoader, WeightedRandomSampler, default_collate
 
 import dsgd
-from dsgd.data import Digits, Iid, Shards, from_torch
+from dsgd.data import Digits, Iid, Shards, Xor, from_torch
 from dsgd.data.derived.input_noise import InputNoise
 from dsgd.data.derived.validation import Validated
 from dsgd.errors import KnobError
@@ -29,6 +29,16 @@ class Centring(nn.Linear):
     def forward(self, x):
         if self.training:
             self.centre.lerp_(x.mean(dim=0), 0.1)
+        return super().forward(x - self.centre)
+
+
+class Remembering(nn.Linear):
+    def __init__(self):
+        super().__init__(5, 3)
+        self.centre = 0.0
+
+    def forward(self, x):
+        self.centre += float(x.mean())
         return super().forward(x - self.centre)
 
 
@@ -81,6 +91,9 @@ def assert_refused(method, settings, key, reason):
         ({"model": centring_in_a_closure}, "model", "a closure"),
         ({"model": lambda: nn.Sequential(nn.BatchNorm1d(5), nn.Linear(5, 3))}, "model", "running_mean"),
         ({"model": lambda: WritingLate(5, 3), "plain": True, "lr": 100.0}, "model", "writes to parameters"),
+        ({"model": lambda: WritingLate(5, 3), "lr": 100.0}, "model", "writes to parameters"),
+        ({"model": Remembering}, "model", "centre"),
+        ({"task": dsgd.Task(Xor(), Shards()), "model": "sim_bn"}, "model", "sim_bn"),
         ({"keep_best": "own_test_loss_replicas_mean", "own_tests": True}, "keep_best", "training data"),
         ({"keep_best": "sam_test_loss", "twins": ["sam"]}, "keep_best", "training data"),
         ({"keep_best": "train_loss_mean_model"}, "keep_best", "training data"),
@@ -117,6 +130,14 @@ def test_an_own_algorithm_with_one_gradient_trains():
     torch.testing.assert_close(trajectory(private_run(DpSgd(), algorithm=Own(1))), trajectory(private_run(DpSgd())))
 
 
+def blended():
+    def mixup(items):
+        x, y = default_collate(items)
+        return [(one + one.roll(1, 0)) / 2 for one in (x, torch.eye(3)[y])]
+
+    return dsgd.Task(from_torch(DataLoader(examples(), 4, collate_fn=mixup), examples(6), lazy=True), Shards())
+
+
 def weighted():
     loader = DataLoader(examples(), batch_size=4, sampler=WeightedRandomSampler(range(1, 65), 64))
     return dsgd.Task(from_torch(loader, examples(6), lazy=True), Shards())
@@ -126,6 +147,7 @@ def weighted():
     ("method", "settings", "key", "reason"),
     [
         (DpSgd(), {"augment": ["mixup"]}, "augment", "mix examples"),
+        (DpSgd(), {"task": blended()}, "task", "mixes examples"),
         (DpSgd(), {"task": weighted()}, "task", "sampling rate"),
         (DpSgd(), {"twins": ["sam"]}, "twins", "Poisson"),
         (DpSgd(), {"twins": ["centralized"]}, "twins", "fair_twins=true"),

@@ -154,8 +154,7 @@ def _check_model(run: RunSpec, network: Network) -> None:
         return
     habits = network.verdict.habits if network.verdict else Habits()
     names = [*network.statistics_layout.names, *habits.rewrites, *(() if habits.only_counts else habits.remembered)]
-    if not habits.repeats:
-        names += habits.outside or ["a global, a closure or unseeded random numbers"]
+    names += [] if habits.repeats else habits.outside or ["a global, a closure or unseeded random numbers"]
     if names or normalises(network.module):
         got = f"state that may learn from the data ({listed(names) or 'the statistics of sim_bn'})"
         _refuse(run, "model", got, "only gradients get noise", "none, such as GroupNorm in place of BatchNorm")
@@ -188,8 +187,7 @@ PRIVACY = Modifier(
     "gradient",
     "differential privacy",
     lambda run: type(run.gradient) in (DpSgd, Decor),
-    # Not STRAGGLERS: a worker's time, and so whether it is skipped, depends on its mini-batches.
-    keeps=(
+    keeps=(  # not STRAGGLERS: a worker's time, and so whether it is skipped, depends on its mini-batches
         Keeps.GOSSIP
         | Keeps.UPDATE
         | Keeps.SHORTCUTS

@@ -1,11 +1,13 @@
-"""The common part of the settings of dp_sgd and decor."""
+"""The common part of dp_sgd and decor."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Self
 
-from dsgd.ensemble.objective import Objective
+from dsgd.ensemble.objective import Batch, Objective
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, When
@@ -17,6 +19,18 @@ OUTSIDE_A_RUN = (
     "got a private method that is not a run's gradient method; expected dsgd.Run(gradient=...) with dp_sgd or decor "
     "itself. dsgd only simulates privacy, since the seed reveals the noise: use Opacus to protect real data"
 )
+
+
+@contextmanager
+def refusing_rewrites(batch: Batch, p: Params) -> Iterator[None]:
+    """Refuse a user's module that writes to its parameters in this step, though it did not in the trial."""
+    during, sums = batch.network.during, p.matrix.sum(dim=1).nan_to_num() if batch.network.real else None
+    yield
+    if during and during.rewritten.possible and not during.moved:
+        batch.logits(p)  # the step would take this pass next, and keep what it writes
+    in_place = sums is not None and not sums.equal(p.matrix.sum(dim=1).nan_to_num())
+    if in_place or (during and during.rewritten.matrix is not None):
+        raise KnobError("model", "got a pass that writes to parameters; expected none, since only gradients get noise")
 
 
 class Private:

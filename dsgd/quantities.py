@@ -85,6 +85,7 @@ REPORT_CARDS = (  # the top of a run's report: label, column and caption
     ("consensus distance", "consensus_distance", "root mean square"),
     ("train loss", "train_loss_mean_model", "mean model"),
     ("generalization gap", "generalization_gap_mean_model", "test loss less train loss"),
+    ("epsilon", "epsilon", "largest of any node"),
 )
 MAIN_COLUMNS = (  # where only one column is shown, it is the first of these that a run has
     "test_accuracy_mean_model",

@@ -75,6 +75,8 @@ def plotted(
         split = zip(("hue", "col", "row"), [*swept[:2], ",".join(swept[2:])], strict=False)
         remedy = (" ".join(f"--{option} {names}" for option, names in split if names) + ", or ") * (len(swept) > 1)
         warnings.warn(f"{bands} bands share one panel; try {remedy}--band none", stacklevel=1)
+    if against_setting and (lacking := sum(one.get(against_setting) is None for one in arms_of(found).settings)):
+        warnings.warn(f"x: got {x!r}, which {lacking} of {len(found)} runs lack; dsgd table shows all", stacklevel=1)
     if not against_setting and (hint := few_points(parts)):
         warnings.warn(hint, stacklevel=1)
     return {"runs": len(found), "y": [*shown], "x": x, "figure": str(out)}

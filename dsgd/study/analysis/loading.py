@@ -212,8 +212,10 @@ def results_of(records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = (
     """Return the histories of the runs. Runs with equal settings are told apart by `folder`."""
     configs = [record.config for record in all_comparable(records)]
     differing = of_the_run(differences(configs)[0])
+    # The column `epsilon` is the privacy spent so far. Beside it, the target keeps its full name, gradient.epsilon.
+    taken = ["epsilon"] * any("epsilon" in row for record in records for row in record.rows[:1])
     # Programs select runs by single parts, as in flip="flip". A reader wants one column for the list.
-    whole, following = with_whole_lists(differing, configs), _following(differing, configs)
+    whole, following = with_whole_lists(differing, configs), _following(differing, configs, taken)
     named = _with_networks_in_full(with_named_parts(whole, configs), configs)
     if {GRAPH, SCHEDULE} <= {*named} and all(
         one in ("static", named[GRAPH][i]) for i, one in enumerate(named[SCHEDULE])
@@ -224,13 +226,13 @@ def results_of(records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = (
         others = {name: values for name, values in named.items() if name != "twins"}
         arms = [repr([one[i] for name, one in others.items() if name != "seed"]) for i in range(len(records))]
         named = others if len({*zip(arms, map(repr, named["twins"]), strict=True)}) == len({*arms}) else named
-    paths = {short(path, among): path for among in (named, differing) for path in among}
+    paths = {short(path, [*among, *taken]): path for among in (named, differing) for path in among}
     found = {
         key._with_paths(paths.items(), typed[i].items() if typed else ())
         .shown_as(shown)
         .followed_by({name: values[i] for name, values in following.items()})
         .joining(_joined(named, differing, i)): records[i]
-        for i, (key, shown) in enumerate(zip(_keys(records, differing), _keys(records, named), strict=True))
+        for i, (key, shown) in enumerate(zip(*(_keys(records, one, taken) for one in (differing, named)), strict=True))
     }
     return Results(
         {key: record.rows for key, record in found.items()}, {key: (record.path, None) for key, record in found.items()}
@@ -264,7 +266,9 @@ def _joined(
     }
 
 
-def _following(differing: Mapping[str, Sequence[Any]], configs: Sequence[Mapping[str, Any]]) -> dict[str, list[Any]]:
+def _following(
+    differing: Mapping[str, Sequence[Any]], configs: Sequence[Mapping[str, Any]], taken: Sequence[str]
+) -> dict[str, list[Any]]:
     """Return the settings that others decide, by their short names, with a value for each run.
 
     These are the learning rate if each arm has only one, and a part's parameter if each kind of part has only one.
@@ -280,14 +284,14 @@ def _following(differing: Mapping[str, Sequence[Any]], configs: Sequence[Mapping
     for name, values in differing.items():
         parts = [part for part in differing if part.endswith(".name") and name.startswith(part.removesuffix("name"))]
         if not name.endswith(".name") and is_decided(name, arm if name in rates else parts):
-            found[short(name, differing)] = [*map(_value, values)]
+            found[short(name, [*differing, *taken])] = [*map(_value, values)]
     if configs and RATE not in differing and (rate := rate_in(configs[0])) is not None:
         found[short(RATE, [*differing, RATE])] = [rate] * len(configs)
     return found
 
 
-def _keys(records: Sequence[Record], differing: Mapping[str, Sequence[Any]]) -> list[Key]:
-    names = {name: short(name, differing) for name in differing}
+def _keys(records: Sequence[Record], differing: Mapping[str, Sequence[Any]], taken: Sequence[str]) -> list[Key]:
+    names = {name: short(name, [*differing, *taken]) for name in differing}
     keys = [Key(**{names[name]: _value(values[i]) for name, values in differing.items()}) for i in range(len(records))]
     if len(set(map(str, keys))) < len(keys):
         keys = [Key(**dict(key.settings), folder=str(record.path)) for key, record in zip(keys, records, strict=True)]

@@ -305,7 +305,8 @@ def _over_column(arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: Out
     if x.target or y.target:
         raise InputError(f"got a target against {x.asked!r}; expected it on the y-axis, against a setting such as n")
     check_columns(arms.histories, [x.column])
-    if lacking := sum(not any(x.column in row for row in rows) for rows in arms.histories if rows):
+    later = [rows[1:] or rows for rows in arms.histories if rows and not diverged(rows)]  # every epsilon starts at 0
+    if lacking := sum(all(number_in(row.get(x.column)) is None for row in rows) for rows in later):
         runs = len(arms.histories)
         warnings.warn(f"x: got {x.column!r}, which {lacking} of {runs} runs lack; step shows all", stacklevel=2)
     found = {}

@@ -17,11 +17,13 @@ from dsgd.ensemble.allocator import LARGE
 from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.modules.tensors import SMALL, tensors_of
 from dsgd.ensemble.params import NUMBERS_IN_CACHE, Layout
+from dsgd.ensemble.per_example import MOST_ON_CPU, NUMBERS_AT_ONCE
 from dsgd.ensemble.state import State, World, mapped
 from dsgd.gossip import Local
 from dsgd.gossip.distributed.messages import HEADER
 from dsgd.gossip.mixing import LARGE_MATRIX, SMALL_PRODUCT
 from dsgd.gossip.shared_part import shared_part
+from dsgd.gradients import DpSgd
 from dsgd.gradients.spectral_sam import POINTS
 from dsgd.metrics import Explained, Metric, Snapshot, Split, StabilityEdge
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE
@@ -33,7 +35,7 @@ from dsgd.training.engine.twins.together import by_replica
 from dsgd.training.memory.allocations import Allocations, Kind, harmless, recorded
 from dsgd.training.memory.lone_worker import LoneWorker, snapshot_for
 from dsgd.training.memory.stand_ins import BUFFERS, IdleNetwork, Work, is_tried, small_run
-from dsgd.training.run import Run
+from dsgd.training.run import FULL, Run
 from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
@@ -105,6 +107,9 @@ def course_of(run: Run, network: Network, replicas: int, workers: int, most: flo
     try:
         with harmless(), recorded(ledger.allocations):
             small = small_run(run, layout, min(fixed, FROZEN), buffers, any(norm_modes(network.module)))
+            if isinstance(run.gradient, DpSgd):  # examples beyond one vmap would only repeat its work
+                at_once = max(2, min(MOST_ON_CPU, NUMBERS_AT_ONCE // network.layout.d))
+                small = replace(small, batch_size=at_once if run.batch_size == FULL else min(run.batch_size, at_once))
             ledger.course.given = ledger.settle()
             inputs = max(1, math.prod(run.task.data.load().train.shape))
             _measure(run, *_train(small, network, inputs, buffers, workers, ledger), ledger)
@@ -149,6 +154,9 @@ def _train(
         if worker:
             ledger.course.sent = max(ledger.course.sent, worker.transport.sent * ledger.scale.ratio)
         ledger.allocations.repeating = True
+    if network.free.vmap_examples:  # this bypasses the kernels, which note all other work
+        rows, steps = world.ensemble.params.rows if real.way == "in_turn" else 1, ledger.course.stages["steps"]
+        steps.beside[Work(rows, run.micro_batch_size or int(run.batch_size), 1, ledger.scale.item)] = steps.peak
 
     def of_all(rows: Tensor) -> Tensor:
         return rows[:1].expand(run.n, *rows.shape[1:])

@@ -5,6 +5,7 @@ Exit status: 0 done (whatever a study's verdicts), 1 a run failed, 2 bad usage, 
 
 import io
 import os
+import re
 import sys
 import warnings
 from collections.abc import Sequence
@@ -71,7 +72,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
             typed = sys.argv[1:] if arguments is None else arguments
             with suppress(Exception):  # a correction that fails must not hide the error
-                lines = [*hint_lines(typer.main.get_command(app), typed, "\n".join(lines)), *lines]
+                if hints := hint_lines(typer.main.get_command(app), typed, "\n".join(lines)):
+                    # An error's own hint knows only one setting, and may contradict the corrected command.
+                    lines = hints + [re.sub(r"(?<=unknown key) \(did you mean \S+=.*?\?\)", "", one) for one in lines]
         output.say(*lines)
         return status
 

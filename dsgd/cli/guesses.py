@@ -270,6 +270,8 @@ def _with_settings(
         found.settings = dict(guessed)  # the file that cannot be read may choose the components
     if not (files or "task" in base or {"task", "task.name", "--data"} & {*found.settings}) and command in TRAINING:
         found.settings = {"task": "digits", **found.settings}
+    if found.settings != guessed and "task" in found.settings and found.settings.get("gradient") in ("dp_sgd", "decor"):
+        found.settings |= {} if "partition" in str(found.settings) else {"task.partition": "shards"}  # iid is refused
     for key in {*SCALARS, "topology", "algorithm"} & {*found.settings}:
         if re.fullmatch(r"\[[-\w., ]+\]", found.settings[key]):  # a list for a sweep
             found.settings[key] = found.settings[key][1:-1].replace(" ", "")

@@ -53,6 +53,13 @@ clients_per_round=4 n=20 -> links=participation links.probability=0.2 n=20
 step_size=3 scheduler=step -> learning_rate=multistep 'learning_rate.milestone_epochs=[3]'
 compression=randk k=0.1 -> algorithm=choco algorithm.compressor=random_k algorithm.compressor.share=0.1
 optim=adamw adam_beta1=0.8 non_iid=false -> optimizer=adamw optimizer.beta1=0.8 task.partition=iid
+gradient=decor max_grad_norm=3 -> gradient=decor gradient.max_grad_norm=3 task.partition=shards
+epsilon=3 gradient=decor -> gradient=decor gradient.epsilon=3 task.partition=shards
+alpha=0.1 --epsilon 3 -> task.partition=dirichlet task.partition.alpha=0.1 gradient=dp_sgd gradient.epsilon=3
+noise_multiplier=2 clip=3 -> gradient=dp_sgd gradient.noise_multiplier=2 gradient.max_grad_norm=3 task.partition=shards
+algorithm=dp_sgd -> gradient=dp_sgd task.partition=shards
+optimizer=adamw optimizer.epsilon=0.1 max_grad_norm=3 -> optimizer=adamw optimizer.eps=0.1 clip_norm=3
+overlap=true -> algorithm=overlapped_gossip topology.weights=lazy local_steps=5
 """
 COMMANDS = """
 train --dataset digits --algorithm dpsgd -> run task=digits algorithm=consensus
@@ -82,6 +89,15 @@ def test_the_corrected_command_comes_first(dsgd_command, tmp_path, typed, correc
     assert (status, out, err.splitlines()[0]) == (2, "", f"Did you mean: dsgd {corrected}")
     assert "Still wrong" not in err
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("typed", "wrong"), [("gradient=decor max_grad_norm=1", "clip_norm"), ("algorithm=diloco bits=2", "choco")]
+)
+def test_no_error_contradicts_the_corrected_command(dsgd_command, typed, wrong):
+    err = dsgd_command("run", "task=digits", "topology=complete", *typed.split())[2]
+    assert "unknown key" in err
+    assert wrong not in err
 
 
 def test_a_hint_names_what_it_cannot_correct(dsgd_command):

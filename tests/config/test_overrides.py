@@ -72,6 +72,8 @@ def test_a_parameter_of_a_compressor_leaves_the_others_as_they_are():
         ("network=wan network.loss=0.1", "links=lossy links.probability=0.1"),
         ("compressor=sign", "algorithm=choco algorithm.compressor=sign"),
         ("algorithm=noloco algorithm.compressor=sign", "algorithm=choco algorithm.compressor=sign"),
+        ("algorithm=diloco algorithm.compressor.bits=2", "did you mean algorithm.compressor=quantized "),
+        ("algorithm=diloco algorithm.compressor=quantised", "did you mean quantized"),
         ("links=lossy links.probability=10%", "such as 0.1 for 10 %"),
         ("links=participation links.probability=80%", "such as 0.1 for 10 %"),
     ],

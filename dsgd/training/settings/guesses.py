@@ -185,7 +185,8 @@ class Translation:
     def _value_row(self, key: str, word: str) -> Row | None:
         """Return what a word stands for as a value, preferably as one of this key."""
         own = [(at, same_word(word, names)) for at, names in self.components.items()]
-        rows = [Row(word, f"{at.removesuffix('.graph')}={name}") for at, name in own if name] + rows_for("values", word)
+        rows = [Row(name, f"{at.removesuffix('.graph')}={name}") for at, name in own if name] + rows_for("values", word)
+        rows = [row for row in rows if word in row.terms.split()] or rows  # dp_sgd is not d_psgd
         fitting = [row for row in rows if re.split("[= ]", row.ours)[0] == key.removesuffix(".graph")]
         return next(iter(fitting or rows), None)
 

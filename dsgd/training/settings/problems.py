@@ -126,7 +126,7 @@ def shown(given: Any) -> str:
 def name_hint(given: str, allowed: Collection[str], path: str) -> str:
     """Return the question whether another name or other settings were meant; empty if there are none."""
     key = re.sub(r"(\[\d+\])?(\.name)?$", "", path)
-    meant = same_word(given, allowed) or _translated(key, given) or closest(given, allowed) or ""
+    meant = same_word(given, allowed) or _translated(key, given, is_name=True) or closest(given, allowed) or ""
     name = meant.partition("=")[2]
     return _hint(name if name in allowed else meant)
 
@@ -135,11 +135,13 @@ def _hint(meant: str | None) -> str:
     return f" (did you mean {meant}?)" if meant else ""
 
 
-def _translated(key: str, value: Any, keys: Iterable[str] = ()) -> str | None:
+def _translated(key: str, value: Any, keys: Iterable[str] = (), is_name: bool = False) -> str | None:
     """Return a wrong setting in dsgd's spelling; None if the glossary does not help."""
     from dsgd.training.settings.guesses import Translation, flattened
 
     plain = (str, int, float)
     guessed = {at: str(one) if isinstance(one, plain) else "..." for at, one in flattened({key: value}).items()}
-    found = Translation(guessed, keys)
+    # A compressor's own name and parameters are read only under an algorithm that takes one, so suggest no other.
+    compresses = key.startswith("algorithm.compressor.") or (is_name and key == "algorithm.compressor")
+    found = Translation(guessed, keys, base={"algorithm": "choco"} if compresses else None)
     return " ".join(found.words()) if found.settings != guessed and key[:1].islower() else None

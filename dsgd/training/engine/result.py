@@ -301,4 +301,5 @@ class Result:
         row = self.history[-1] if self.history else {}
         numbers = {name: value for name, value in row.items() if isinstance(value, int | float) and name != "step"}
         main = (*RESULT_COLUMNS, *OWN_TEST_COLUMNS) if self.run and self.run.own_tests else RESULT_COLUMNS
-        return {name: numbers[name] for name in main if name in numbers} or numbers
+        shown = {name: numbers[name] for name in main if name in numbers}
+        return shown if shown.keys() - {"epsilon"} else numbers  # a privacy budget alone is no result

@@ -8,12 +8,8 @@ outer learning rate before Q. Here the outer step does so, as it does without co
 
 from __future__ import annotations
 
-from inspect import get_annotations
-from typing import Any
-
 from dsgd.algorithms.algorithm import Step
 from dsgd.algorithms.needs import Needs
-from dsgd.algorithms.traits import is_built_in
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.perturbations import Noise
 from dsgd.errors import KnobError, bad_value
@@ -42,10 +38,3 @@ def check_feedback(compressor: Compressor | None, decay: float | None) -> None:
         check_compressor("compressor", compressor)
     elif decay is not None:
         raise KnobError("decay", f"got {decay} without a compressor; expected algorithm.compressor too, or no decay")
-
-
-def inherited(algorithm: object, name: str) -> Any:
-    """Return a parameter that dsgd 0.3 lacked; None if a subclass defines that name for an `advance` of its own."""
-    subclasses = (base for base in type(algorithm).__mro__ if not is_built_in(base))
-    own = {key for base in subclasses for key in (*vars(base), *get_annotations(base))}
-    return None if {name, "advance"} <= own else getattr(algorithm, name)

@@ -9,9 +9,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from dataclasses import dataclass, field, replace
 
+from dsgd._compat.later_parameters import LATER, LaterParameters
 from dsgd.algorithms.algorithm import Facts, Step
-from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback, inherited
-from dsgd.algorithms.needs import Needs
+from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback
 from dsgd.algorithms.tracking import zeros
 from dsgd.algorithms.traits import BuiltIn
 from dsgd.ensemble.params import Params, Scaled
@@ -70,7 +70,7 @@ class _OuterStep(BuiltIn, ABC):
 
 
 @dataclass(frozen=True)
-class Diloco(_OuterStep):
+class Diloco(_OuterStep, LaterParameters):
     """s - outer_lr (delta + momentum m), m = momentum m + delta: an outer step of SGD with Nesterov momentum.
 
     Douillard et al. 2023, arXiv 2311.08105, algorithm 1, whose workers average with all others: take the complete
@@ -82,8 +82,8 @@ class Diloco(_OuterStep):
 
     outer_lr: float = 0.7
     momentum: float = 0.9
-    compressor: Compressor | None = field(default=None, kw_only=True)
-    decay: float | None = field(default=None, kw_only=True)
+    compressor: Compressor | None = field(default=None, **LATER)
+    decay: float | None = field(default=None, **LATER)
 
     facts = Facts(
         "Douillard et al. 2023, arXiv 2311.08105", "any W; complete in the paper", memory=2, checked="laws, torchft"
@@ -92,23 +92,17 @@ class Diloco(_OuterStep):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        check_feedback(inherited(self, "compressor"), inherited(self, "decay"))
-
-    @property
-    def needs(self) -> Needs:
-        return NEEDS if inherited(self, "compressor") else Needs()
-
-    @property
-    def linear(self) -> bool:  # type: ignore[override]  # traits are only read
-        return self.compressor is None
+        check_feedback(self._later("compressor"), self._later("decay"))
+        if self._later("compressor"):  # no properties, since programs read these traits from the class
+            vars(self).update(needs=NEEDS, linear=False)
 
     def init(self, p: Params) -> Memory:
-        return {**super().init(p), **({"error": zeros(p)} if inherited(self, "compressor") else {})}
+        return {**super().init(p), **({"error": zeros(p)} if self._later("compressor") else {})}
 
     def _delta(self, state: State, slow: Params, fast: Params, step: Step) -> tuple[State, Params]:
-        if not (compressor := inherited(self, "compressor")):
+        if not (compressor := self._later("compressor")):
             return super()._delta(state, slow, fast, step)
-        delta, error = average_compressed(compressor, inherited(self, "decay"), slow, fast, state.recall("error"), step)
+        delta, error = average_compressed(compressor, self._later("decay"), slow, fast, state.recall("error"), step)
         return state.keep(error=error), delta
 
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from dsgd._compat.later_parameters import LATER, LaterParameters
 from dsgd.algorithms.algorithm import Facts, Step
-from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback, inherited
+from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback
 from dsgd.algorithms.outer_step import check_outer_lr, nesterov_step
 from dsgd.algorithms.tracking import zeros
 from dsgd.algorithms.traits import BuiltIn
@@ -22,7 +23,7 @@ from dsgd.gossip.compression.compressor import check_compressor
 
 
 @dataclass(frozen=True)
-class SparseLoco(BuiltIn):
+class SparseLoco(BuiltIn, LaterParameters):
     """s - outer_lr (mean of q), q = Q(e), e = decay e + delta - q: each replica keeps what it has not sent.
 
     Sarfi et al. 2025, arXiv 2508.15706. delta = s - w is what a replica's round of `local_steps` changed. Only changes
@@ -37,7 +38,7 @@ class SparseLoco(BuiltIn):
     compressor: Compressor = field(default_factory=QuantizedTopK)
     decay: float = 0.95
     outer_lr: float = 1.0
-    momentum: float = field(default=0.0, kw_only=True)
+    momentum: float = field(default=0.0, **LATER)
 
     name = "sparse_loco"
     facts = Facts("Sarfi et al. 2025, arXiv 2508.15706", "the complete graph, every message", "compressed", memory=2)
@@ -47,11 +48,11 @@ class SparseLoco(BuiltIn):
     def __post_init__(self) -> None:
         check_compressor("compressor", self.compressor)
         check_feedback(self.compressor, self.decay)
-        check_below_one(momentum=inherited(self, "momentum") or 0.0)
+        check_below_one(momentum=self._later("momentum") or 0.0)
         check_outer_lr(self.outer_lr)
 
     def init(self, p: Params) -> Memory:
-        momentum = {"momentum": zeros(p)} if inherited(self, "momentum") else {}
+        momentum = {"momentum": zeros(p)} if self._later("momentum") else {}
         return {"slow": p.matrix.clone(), "error": zeros(p), **momentum}
 
     def advance(self, state: State, step: Step) -> State:
@@ -62,7 +63,7 @@ class SparseLoco(BuiltIn):
             return state.at(fast)
         slow = state.recall("slow")
         delta, error = average_compressed(self.compressor, self.decay, slow, fast, state.recall("error"), step)
-        if inherited(self, "momentum"):
+        if self._later("momentum"):
             slow, m = nesterov_step(slow, delta, state.recall("momentum"), self.outer_lr, self.momentum)
             state = state.keep(momentum=m)
         else:

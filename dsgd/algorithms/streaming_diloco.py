@@ -14,8 +14,9 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
+from dsgd._compat.later_parameters import LATER, LaterParameters
 from dsgd.algorithms.algorithm import Facts, Step
-from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback, inherited
+from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback
 from dsgd.algorithms.needs import Needs, Settings
 from dsgd.algorithms.outer_step import check_outer_lr, nesterov_step
 from dsgd.algorithms.traits import BuiltIn, Streaming
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
-class StreamingDiloco(BuiltIn):
+class StreamingDiloco(BuiltIn, LaterParameters):
     """DiLoCo's outer step on one fragment after another, then w = keep w + (1 - keep) s on that fragment.
 
     Douillard et al. 2025, arXiv 2501.18512. A round has `local_steps`, and every local_steps / fragments steps that of
@@ -49,8 +50,8 @@ class StreamingDiloco(BuiltIn):
     keep: float = 0.0
     outer_lr: float = 0.7
     momentum: float = 0.9
-    compressor: Compressor | None = field(default=None, kw_only=True)
-    decay: float | None = field(default=None, kw_only=True)
+    compressor: Compressor | None = field(default=None, **LATER)
+    decay: float | None = field(default=None, **LATER)
 
     name = "streaming_diloco"
     facts = Facts(
@@ -60,6 +61,7 @@ class StreamingDiloco(BuiltIn):
         memory=2,
         checked="laws, torchft",
     )
+    needs = Needs(gossip="planned")
     all_reduces = row_wise = True
 
     def __post_init__(self) -> None:
@@ -68,11 +70,9 @@ class StreamingDiloco(BuiltIn):
             raise bad_value("keep", self.keep, "a number in [0, 1]")
         check_outer_lr(self.outer_lr)
         check_below_one(momentum=self.momentum)
-        check_feedback(inherited(self, "compressor"), inherited(self, "decay"))
-
-    @property
-    def needs(self) -> Needs:
-        return NEEDS if inherited(self, "compressor") else Needs(gossip="planned")
+        check_feedback(self._later("compressor"), self._later("decay"))
+        if self._later("compressor"):  # no property, since programs read `needs` from the class
+            vars(self).update(needs=NEEDS)
 
     @property
     def streaming(self) -> Streaming:
@@ -96,7 +96,7 @@ class StreamingDiloco(BuiltIn):
         parts = [p.matrix[:, columns] for columns in fragments_of(p.layout, self.fragments)]
         memory = {f"slow_{k}": part.clone().contiguous() for k, part in enumerate(parts)}
         memory |= {f"momentum_{k}": part.new_zeros(part.shape) for k, part in enumerate(parts)}
-        if inherited(self, "compressor"):
+        if self._later("compressor"):
             memory |= {f"error_{k}": part.new_zeros(part.shape) for k, part in enumerate(parts)}
         if self.delay:
             memory["sent"] = p.matrix.new_zeros(p.rows, max(part.shape[1] for part in parts))
@@ -118,10 +118,10 @@ class StreamingDiloco(BuiltIn):
             return state
         sent = _sent(memory, w, turn) if self.delay else new_matrix(len(w), w).copy_(w)
         slow, m = as_rows(memory[f"slow_{k}"]), as_rows(memory[f"momentum_{k}"])
-        if compressor := inherited(self, "compressor"):
+        if compressor := self._later("compressor"):
             # Neither s nor e changes during the delay, so this is the message that would have left before it.
             slow, error = Params(slow.matrix, _layout_of(state.params.layout, columns)), as_rows(memory[f"error_{k}"])
-            delta, error = average_compressed(compressor, inherited(self, "decay"), slow, as_rows(sent), error, step)
+            delta, error = average_compressed(compressor, self._later("decay"), slow, as_rows(sent), error, step)
             state = state.keep(**{f"error_{k}": error})
         else:
             delta = slow + Scaled(step.mix(as_rows(sent)), -1.0, spare=True)

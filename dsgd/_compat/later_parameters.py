@@ -4,13 +4,12 @@ from dataclasses import Field, fields
 from inspect import get_annotations, isfunction
 from typing import Any, ClassVar
 
-MARK = "dsgd.later"
-LATER: dict[str, Any] = {"kw_only": True, "metadata": {MARK: True}}  # the options of such a parameter's field
+LATER = {"dsgd.later": True}  # the metadata of such a parameter, which is keyword-only
 
 
 def recorded_fields(part: Any) -> list[Field[Any]]:
     """Return the fields that enter configurations and digests. A later parameter does so only if it is set."""
-    return [f for f in fields(part) if MARK not in f.metadata or getattr(part, f.name) != f.default]
+    return [f for f in fields(part) if f.metadata != LATER or getattr(part, f.name) != f.default]
 
 
 class LaterParameters:
@@ -22,7 +21,7 @@ class LaterParameters:
         # A frozen class sets an attribute by object.__setattr__(self, "name", value).
         code = (one.__code__ for one in vars(cls).values() if isfunction(one))
         names = [*vars(cls), *(name for one in code if "__setattr__" in one.co_names for name in one.co_consts)]
-        own = {name for name, f in known.items() if MARK in f.metadata and name in names}
+        own = {name for name, f in known.items() if f.metadata == LATER and name in names}
         if own and "__dataclass_fields__" not in vars(cls):  # `slots=True` creates a finished dataclass again
             # The decorator `dataclass`, if it follows, collects the fields again by these annotations.
             cls.__annotations__ = typed | dict.fromkeys(own - typed.keys(), ClassVar[Any])
@@ -35,5 +34,5 @@ class LaterParameters:
                 vars(self).pop(name, None)  # the default of an inherited __init__ hides the subclass's attribute
             return None
         own = (vars(base).keys() for base in type(self).__mro__ if not base.__module__.startswith("dsgd."))
-        namesake = MARK not in found[0].metadata and any(names & {"init", "advance", "_step"} for names in own)
+        namesake = found[0].metadata != LATER and any(names & {"init", "advance", "_step"} for names in own)
         return None if namesake else getattr(self, name)

@@ -82,8 +82,8 @@ class Diloco(_OuterStep, LaterParameters):
 
     outer_lr: float = 0.7
     momentum: float = 0.9
-    compressor: Compressor | None = field(default=None, **LATER)
-    decay: float | None = field(default=None, **LATER)
+    compressor: Compressor | None = field(default=None, kw_only=True, metadata=LATER)
+    decay: float | None = field(default=None, kw_only=True, metadata=LATER)
 
     facts = Facts(
         "Douillard et al. 2023, arXiv 2311.08105", "any W; complete in the paper", memory=2, checked="laws, torchft"

@@ -38,7 +38,7 @@ class SparseLoco(BuiltIn, LaterParameters):
     compressor: Compressor = field(default_factory=QuantizedTopK)
     decay: float = 0.95
     outer_lr: float = 1.0
-    momentum: float = field(default=0.0, **LATER)
+    momentum: float = field(default=0.0, kw_only=True, metadata=LATER)
 
     name = "sparse_loco"
     facts = Facts("Sarfi et al. 2025, arXiv 2508.15706", "the complete graph, every message", "compressed", memory=2)

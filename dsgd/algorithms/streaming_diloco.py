@@ -50,8 +50,8 @@ class StreamingDiloco(BuiltIn, LaterParameters):
     keep: float = 0.0
     outer_lr: float = 0.7
     momentum: float = 0.9
-    compressor: Compressor | None = field(default=None, **LATER)
-    decay: float | None = field(default=None, **LATER)
+    compressor: Compressor | None = field(default=None, kw_only=True, metadata=LATER)
+    decay: float | None = field(default=None, kw_only=True, metadata=LATER)
 
     name = "streaming_diloco"
     facts = Facts(

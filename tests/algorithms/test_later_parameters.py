@@ -78,7 +78,7 @@ def test_another_subclass_inherits_the_parameter(kind, name, value, slots):
 
 @pytest.mark.slow
 def test_readers_show_a_later_parameter_only_if_a_run_sets_it(small, tmp_path):
-    for momentum, expected in ((0.0, {None, 0.9}),):
+    for momentum, expected in ((0.0, {None, 0.9}), (0.5, {0.0, 0.5, 0.9})):
         algorithms = Diloco(0.5), SparseLoco(), SparseLoco(decay=0.5, momentum=momentum)
         runs = {str(k): small("complete", algorithm=one, steps=1) for k, one in enumerate(algorithms)}
         dsgd.sweep(runs, folder := tmp_path / str(momentum))

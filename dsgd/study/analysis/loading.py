@@ -200,10 +200,14 @@ def comparable(record: Record) -> Record:
 
 def all_comparable(records: Sequence[Record]) -> list[Record]:
     """Return comparable records. A folder names a compressing algorithm by a word if it has the default compressor."""
-    algorithms = [record.config.get("algorithm") for record in records]
+    algorithms: list[Any] = [record.config.get("algorithm") for record in records]
     spelled = [one.get("name") for one in algorithms if isinstance(one, dict) and one.get("compressor")]
+    algorithms = [{"name": one} if one in spelled else one for one in algorithms]
+    sparse = [one for one in algorithms if isinstance(one, dict) and one.get("name") == "sparse_loco"]
+    if any("momentum" in one for one in sparse):  # a folder has this later parameter only if it is set
+        algorithms = [one | {"momentum": one.get("momentum", 0.0)} if one in sparse else one for one in algorithms]
     return [
-        comparable(replace(record, config=record.config | {"algorithm": {"name": one}}) if one in spelled else record)
+        comparable(replace(record, config=record.config | {"algorithm": one}) if one else record)
         for record, one in zip(records, algorithms, strict=True)
     ]
 

@@ -19,7 +19,7 @@ from .workloads import Workload
 
 SECONDS = 6.0  # for each algorithm
 # The baseline, and those that refuse a ring with gossip in every step
-OTHERS = ("consensus", "centralized", "d2", "relay_sgd", "dsgd", "streaming_diloco", "sparse_loco")
+OTHERS = ("consensus", "centralized", "d2", "relay_sgd", "dsgd", "streaming_diloco", "sparse_loco", "compressed_diloco")
 HEAVY = ("momentum_tracking", "qg_dsgdm", "decentlam")
 
 

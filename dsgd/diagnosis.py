@@ -72,8 +72,6 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
         found.append(Symptom(OSCILLATES, evidence, remedy))
 
     evidence = f"{column} went from {first:.4g} to {last:.4g} in {step} step{'s' * (step != 1)}"
-    if number_in(rows[-1].get("epsilon")):
-        remedy += ", or less privacy noise (a larger epsilon)"
     if rose:
         if column == LOSSES[1] and _curve(rows, LOSSES[0]).get(step, last) < (1 - EXCESS) * first:
             remedy = "the training loss is low, so try early_stopping against overfitting"

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal
@@ -129,7 +130,7 @@ QUANTITIES = {
     "bytes": Quantity(LOWER, 0, unit="bytes"),
     "span_overlap|xi_in_top|tail_share|replicas_share": Quantity(0, 0, 1, "share"),
     "cosine": Quantity(0, -1, 1),
-    "step|epoch|epsilon|lr|seconds|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(0, 0),
+    "step|epoch|^epsilon$|lr|seconds|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(0, 0),
 }
 
 
@@ -137,6 +138,12 @@ def quantity_of(column: str) -> Quantity:
     """Return what the name of a column says of its numbers; no direction and no limits for an unknown one."""
     fitting = (found for words, found in QUANTITIES.items() if re.search(rf"(?<![^_])(?:{words})(?![^_])", column))
     return next(fitting, Quantity())
+
+
+def main_columns(wanted: Iterable[str], measured: Container[str]) -> list[str]:
+    """Return the wanted columns that were measured. A privacy budget alone is no result, and gives none."""
+    found = [name for name in dict.fromkeys(wanted) if name in measured]
+    return [] if found == ["epsilon"] else found
 
 
 def number_in(value: Any) -> float | None:

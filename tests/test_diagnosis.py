@@ -57,8 +57,6 @@ def test_the_remedy_fits_the_run():
     assert REMEDY in diagnose(log(VALLEY), {"algorithm": "consensus"})[0].remedy
     assert diagnose(log(VALLEY), {"algorithm": {"name": "choco"}})[0].remedy == "try a lower lr"
     assert "aggregation" in diagnose(log({LOSS: 3.0}), {"attack": {"name": "sign_flip"}})[0].remedy
-    assert "privacy noise" in diagnose(log({LOSS: 3.0, "epsilon": 1.0}), {})[0].remedy
-    assert diagnose(log({LOSS: 3.0, "epsilon": None}), {})[0].remedy == "try a lower lr"
     exploded = log({LOSS: 3.0, "consensus_distance": 2.0})
     assert diagnose(exploded, {"algorithm": "consensus"})[0].remedy == f"try {REMEDY} and a lower lr"
     overfitted = [{"step": 0, "test_loss_mean_model": 2.0}, {"step": 9, "test_loss_mean_model": 3.0, LOSS: 0.1}]

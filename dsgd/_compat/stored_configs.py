@@ -10,7 +10,6 @@ from dataclasses import MISSING, fields, is_dataclass
 from functools import cache
 from typing import Any, cast, get_args, get_type_hints
 
-from dsgd._compat.later_parameters import LATER
 from dsgd.data import PARTITIONS
 from dsgd.storage.run_folder import jsonable
 from dsgd.training.settings.description import describe
@@ -53,7 +52,7 @@ def completed_part(stored: Any, table: Table) -> Any:
     for name, f in parameters.items():
         if isinstance(stored.get(name), dict | list):
             found[name] = completed_part(stored[name], _table_of(_hints(cast("type", kind))[name]))
-        elif name not in stored and f.metadata != LATER:
+        elif name not in stored:
             default = f.default if f.default_factory is MISSING else f.default_factory()
             found |= {} if default is MISSING else {name: jsonable(describe(default))}
     return found

@@ -12,29 +12,25 @@ from dsgd.algorithms.algorithm import Step
 from dsgd.algorithms.needs import Needs
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.perturbations import Noise
-from dsgd.errors import KnobError, bad_value
+from dsgd.errors import bad_value
 from dsgd.gossip.compression.compressor import Compressor, check_compressor, compress
 
-DECAY = 0.9
 # Only changes are sent, so replicas that have different s once never come together again.
-NEEDS = Needs("complete", gossip="once", every_message=True, same_start=True, instead="sparta or uncompressed diloco")
+NEEDS = Needs("complete", gossip="once", every_message=True, same_start=True, instead="sparta or diloco")
 
 
 def average_compressed(
-    compressor: Compressor, decay: float | None, slow: Params, fast: Params, error: Params, step: Step
+    compressor: Compressor, decay: float, slow: Params, fast: Params, error: Params, step: Step
 ) -> tuple[Params, Params]:
     """Return the mean of the replicas' messages, and their new errors. It may overwrite `fast`."""
     delta = slow + Scaled(fast, -1.0, spare=True)
-    error = delta + Scaled(error, DECAY if decay is None else decay, room=delta.matrix)
+    error = delta + Scaled(error, decay, room=delta.matrix)
     q = compress(compressor, error, Noise(step.at.step, step.rows))
     return step.average(q), error + Scaled(q, -1.0)
 
 
-def check_feedback(compressor: Compressor | None, decay: float | None) -> None:
-    """Raise KnobError for an invalid compressor or decay, or a decay that would have no effect."""
-    if decay is not None and not 0 <= decay <= 1:
+def check_feedback(compressor: Compressor, decay: float) -> None:
+    """Raise KnobError for an invalid compressor or decay."""
+    check_compressor("compressor", compressor)
+    if not 0 <= decay <= 1:
         raise bad_value("decay", decay, "a number in [0, 1]")
-    if compressor is not None:
-        check_compressor("compressor", compressor)
-    elif decay is not None:
-        raise KnobError("decay", f"got {decay} without a compressor; expected algorithm.compressor too, or no decay")

@@ -173,7 +173,7 @@ def _check_tree(run: Settings, name: str) -> None:
 def _check_complete(run: Settings, name: str) -> None:
     schedule = gossips(run.topology, 0)[1]
     if schedule.period != 1 or not _is_mean(schedule(0)):
-        wanted = f"the complete graph with {name}, or sparta or uncompressed diloco, which work with every W"
+        wanted = f"the complete graph with {name} (topology=complete), or sparta or diloco, which work with every W"
         raise KnobError("topology", f"got a graph on which replicas hear only some others; expected {wanted}")
 
 

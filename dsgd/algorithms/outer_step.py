@@ -7,17 +7,14 @@ of the round. At its end, delta = s - W w is what the round changed, averaged wi
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
-from dsgd._compat.later_parameters import LATER, LaterParameters
 from dsgd.algorithms.algorithm import Facts, Step
-from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback
 from dsgd.algorithms.tracking import zeros
 from dsgd.algorithms.traits import BuiltIn
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.state import Memory, State, When
 from dsgd.errors import bad_value, check_below_one
-from dsgd.gossip.compression import Compressor
 
 
 def check_outer_lr(outer_lr: float) -> None:
@@ -56,13 +53,9 @@ class _OuterStep(BuiltIn, ABC):
         if not step.gossips:
             return state.at(fast)
         slow = state.recall("slow")
-        state, delta = self._delta(state, slow, fast, step)
+        delta = slow + Scaled(step.mix(fast), -1.0, spare=True)
         new, momentum = self._step(slow, delta, state.recall("momentum"), step)
         return state.keep(slow=new, momentum=momentum).at(new)
-
-    def _delta(self, state: State, slow: Params, fast: Params, step: Step) -> tuple[State, Params]:
-        """Return the state and the round's averaged change. Nobody reads `fast` again."""
-        return state, slow + Scaled(step.mix(fast), -1.0, spare=True)
 
     @abstractmethod
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:
@@ -70,40 +63,20 @@ class _OuterStep(BuiltIn, ABC):
 
 
 @dataclass(frozen=True)
-class Diloco(_OuterStep, LaterParameters):
+class Diloco(_OuterStep):
     """s - outer_lr (delta + momentum m), m = momentum m + delta: an outer step of SGD with Nesterov momentum.
 
     Douillard et al. 2023, arXiv 2311.08105, algorithm 1, whose workers average with all others: take the complete
     graph, local_steps=500 and the optimizer adamw. With outer_lr 1 and momentum 0 it is Local SGD.
-
-    - `compressor`: compresses each replica's change, with error feedback; it needs the complete graph
-    - `decay`: the fraction of the compression error that enters the next round; None is 0.9, and 0 is no feedback
     """
 
     outer_lr: float = 0.7
     momentum: float = 0.9
-    compressor: Compressor | None = field(default=None, kw_only=True, metadata=LATER)
-    decay: float | None = field(default=None, kw_only=True, metadata=LATER)
 
     facts = Facts(
         "Douillard et al. 2023, arXiv 2311.08105", "any W; complete in the paper", memory=2, checked="laws, torchft"
     )
     all_reduces = True
-
-    def __post_init__(self) -> None:
-        super().__post_init__()
-        check_feedback(self._later("compressor"), self._later("decay"))
-        if self._later("compressor"):  # no properties, since programs read these traits from the class
-            vars(self).update(needs=NEEDS, linear=False)
-
-    def init(self, p: Params) -> Memory:
-        return {**super().init(p), **({"error": zeros(p)} if self._later("compressor") else {})}
-
-    def _delta(self, state: State, slow: Params, fast: Params, step: Step) -> tuple[State, Params]:
-        if not (compressor := self._later("compressor")):
-            return super()._delta(state, slow, fast, step)
-        delta, error = average_compressed(compressor, self._later("decay"), slow, fast, state.recall("error"), step)
-        return state.keep(error=error), delta
 
     def _step(self, slow: Params, delta: Params, m: Params, step: Step) -> tuple[Params, Params]:
         return nesterov_step(slow, delta, m, self.outer_lr, self.momentum)

@@ -9,21 +9,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from dsgd._compat.later_parameters import LATER, LaterParameters
 from dsgd.algorithms.algorithm import Facts, Step
 from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback
-from dsgd.algorithms.outer_step import check_outer_lr, nesterov_step
+from dsgd.algorithms.outer_step import check_outer_lr
 from dsgd.algorithms.tracking import zeros
 from dsgd.algorithms.traits import BuiltIn
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.state import Memory, State
-from dsgd.errors import check_below_one
 from dsgd.gossip.compression import Compressor, QuantizedTopK
-from dsgd.gossip.compression.compressor import check_compressor
 
 
 @dataclass(frozen=True)
-class SparseLoco(BuiltIn, LaterParameters):
+class SparseLoco(BuiltIn):
     """s - outer_lr (mean of q), q = Q(e), e = decay e + delta - q: each replica keeps what it has not sent.
 
     Sarfi et al. 2025, arXiv 2508.15706. delta = s - w is what a replica's round of `local_steps` changed. Only changes
@@ -32,13 +29,11 @@ class SparseLoco(BuiltIn, LaterParameters):
 
     - `compressor`: Q; by default 128 of every 4,096 numbers of a tensor, with two bits each
     - `decay`: the share of the error e that the next round finds; with 1 nothing is lost
-    - `momentum`: the Nesterov momentum of the outer step, as in diloco; it takes one more vector of memory
     """
 
     compressor: Compressor = field(default_factory=QuantizedTopK)
     decay: float = 0.95
     outer_lr: float = 1.0
-    momentum: float = field(default=0.0, kw_only=True, metadata=LATER)
 
     name = "sparse_loco"
     facts = Facts("Sarfi et al. 2025, arXiv 2508.15706", "the complete graph, every message", "compressed", memory=2)
@@ -46,14 +41,11 @@ class SparseLoco(BuiltIn, LaterParameters):
     all_reduces = plain_between = row_wise = True
 
     def __post_init__(self) -> None:
-        check_compressor("compressor", self.compressor)
         check_feedback(self.compressor, self.decay)
-        check_below_one(momentum=self._later("momentum") or 0.0)
         check_outer_lr(self.outer_lr)
 
     def init(self, p: Params) -> Memory:
-        momentum = {"momentum": zeros(p)} if self._later("momentum") else {}
-        return {"slow": p.matrix.clone(), "error": zeros(p), **momentum}
+        return {"slow": p.matrix.clone(), "error": zeros(p)}
 
     def advance(self, state: State, step: Step) -> State:
         state, grads = step.estimate(state)
@@ -63,9 +55,5 @@ class SparseLoco(BuiltIn, LaterParameters):
             return state.at(fast)
         slow = state.recall("slow")
         delta, error = average_compressed(self.compressor, self.decay, slow, fast, state.recall("error"), step)
-        if self._later("momentum"):
-            slow, m = nesterov_step(slow, delta, state.recall("momentum"), self.outer_lr, self.momentum)
-            state = state.keep(momentum=m)
-        else:
-            slow = slow + Scaled(delta, -self.outer_lr)
+        slow = slow + Scaled(delta, -self.outer_lr)
         return state.keep(slow=slow, error=error).at(slow)

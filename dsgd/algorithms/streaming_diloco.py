@@ -2,21 +2,18 @@
 
 Douillard et al. 2025, arXiv 2501.18512, with the timing of torchft's `local_sgd.py`: a fragment leaves
 `delay` steps before its round ends. As in `diloco`, replicas mix their parameters, not their changes. That is the same
-on the complete graph, and on any other, or after an absence, it draws the slow parameters together. With a compressor
-they send changes.
+on the complete graph, and on any other, or after an absence, it draws the slow parameters together.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import lru_cache
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from dsgd._compat.later_parameters import LATER, LaterParameters
 from dsgd.algorithms.algorithm import Facts, Step
-from dsgd.algorithms.error_feedback import NEEDS, average_compressed, check_feedback
 from dsgd.algorithms.needs import Needs, Settings
 from dsgd.algorithms.outer_step import check_outer_lr, nesterov_step
 from dsgd.algorithms.traits import BuiltIn, Streaming
@@ -24,7 +21,6 @@ from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.params import Layout, Params, Scaled, as_rows
 from dsgd.ensemble.state import Memory, State
 from dsgd.errors import KnobError, bad_value, check_below_one, check_least
-from dsgd.gossip.compression import Compressor
 from topologies import Periodic, PostLocal
 
 if TYPE_CHECKING:
@@ -32,7 +28,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
-class StreamingDiloco(BuiltIn, LaterParameters):
+class StreamingDiloco(BuiltIn):
     """DiLoCo's outer step on one fragment after another, then w = keep w + (1 - keep) s on that fragment.
 
     Douillard et al. 2025, arXiv 2501.18512. A round has `local_steps`, and every local_steps / fragments steps that of
@@ -41,8 +37,6 @@ class StreamingDiloco(BuiltIn, LaterParameters):
     - `fragments`: the number of parts; each has whole, consecutive tensors, and the largest is as small as can be
     - `delay`: a fragment is sent so many steps before its round ends, and these steps hide the transfer
     - `keep`: the share of the local model that an outer step leaves; with 0 the steps of the delay are thrown away
-    - `compressor`: compresses the change of each fragment, with error feedback; it needs the complete graph
-    - `decay`: the fraction of the compression error that enters the next round; None is 0.9, and 0 is no feedback
     """
 
     fragments: int = 2
@@ -50,8 +44,6 @@ class StreamingDiloco(BuiltIn, LaterParameters):
     keep: float = 0.0
     outer_lr: float = 0.7
     momentum: float = 0.9
-    compressor: Compressor | None = field(default=None, kw_only=True, metadata=LATER)
-    decay: float | None = field(default=None, kw_only=True, metadata=LATER)
 
     name = "streaming_diloco"
     facts = Facts(
@@ -70,9 +62,6 @@ class StreamingDiloco(BuiltIn, LaterParameters):
             raise bad_value("keep", self.keep, "a number in [0, 1]")
         check_outer_lr(self.outer_lr)
         check_below_one(momentum=self.momentum)
-        check_feedback(self._later("compressor"), self._later("decay"))
-        if self._later("compressor"):  # no property, since programs read `needs` from the class
-            vars(self).update(needs=NEEDS)
 
     @property
     def streaming(self) -> Streaming:
@@ -82,10 +71,10 @@ class StreamingDiloco(BuiltIn, LaterParameters):
         """Refuse a run whose rounds have no room for the fragments and the delay."""
         super().check(run)
         if isinstance(run.topology, Periodic | PostLocal):
-            wanted = "another with streaming_diloco, whose rounds are set by local_steps"
+            wanted = f"another with {self.name}, whose rounds are set by local_steps"
             raise KnobError("topology", f"got the schedule periodic or post_local; expected {wanted}")
         if run.local_steps % self.fragments:
-            wanted = f"a multiple of the {self.fragments} fragments of streaming_diloco, such as {10 * self.fragments}"
+            wanted = f"a multiple of the {self.fragments} fragments of {self.name}, such as {10 * self.fragments}"
             raise bad_value("local_steps", run.local_steps, wanted)
         if self.delay >= (between := run.local_steps // self.fragments):
             wanted = f"less than local_steps / fragments = {between}: a fragment arrives before the next one leaves"
@@ -96,8 +85,6 @@ class StreamingDiloco(BuiltIn, LaterParameters):
         parts = [p.matrix[:, columns] for columns in fragments_of(p.layout, self.fragments)]
         memory = {f"slow_{k}": part.clone().contiguous() for k, part in enumerate(parts)}
         memory |= {f"momentum_{k}": part.new_zeros(part.shape) for k, part in enumerate(parts)}
-        if self._later("compressor"):
-            memory |= {f"error_{k}": part.new_zeros(part.shape) for k, part in enumerate(parts)}
         if self.delay:
             memory["sent"] = p.matrix.new_zeros(p.rows, max(part.shape[1] for part in parts))
             memory["sent_for"] = p.matrix.new_full((p.rows, 1), -1).long()
@@ -109,8 +96,7 @@ class StreamingDiloco(BuiltIn, LaterParameters):
         state = state.at(state.params + update)
         turn, waited = divmod(step.at.step, step.every)
         k = turn % self.fragments
-        columns = fragments_of(state.params.layout, self.fragments)[k]
-        w = state.params.matrix[:, columns]
+        w = state.params.matrix[:, fragments_of(state.params.layout, self.fragments)[k]]
         memory = state.memory["algorithm"]
         if self.delay and waited + 1 + self.delay == step.every:
             return state.remember("algorithm", {**memory, **_sending(memory, w, turn)})
@@ -118,13 +104,7 @@ class StreamingDiloco(BuiltIn, LaterParameters):
             return state
         sent = _sent(memory, w, turn) if self.delay else new_matrix(len(w), w).copy_(w)
         slow, m = as_rows(memory[f"slow_{k}"]), as_rows(memory[f"momentum_{k}"])
-        if compressor := self._later("compressor"):
-            # Neither s nor e changes during the delay, so this is the message that would have left before it.
-            slow, error = Params(slow.matrix, _layout_of(state.params.layout, columns)), as_rows(memory[f"error_{k}"])
-            delta, error = average_compressed(compressor, self._later("decay"), slow, as_rows(sent), error, step)
-            state = state.keep(**{f"error_{k}": error})
-        else:
-            delta = slow + Scaled(step.mix(as_rows(sent)), -1.0, spare=True)
+        state, delta = self._mean_change(state, k, slow, as_rows(sent), step)
         slow, m = nesterov_step(slow, delta, m, self.outer_lr, self.momentum)
         if self.keep:
             w.lerp_(slow.matrix, 1 - self.keep)
@@ -132,11 +112,9 @@ class StreamingDiloco(BuiltIn, LaterParameters):
             w.copy_(slow.matrix)
         return state.keep(**{f"slow_{k}": slow, f"momentum_{k}": m})
 
-
-def _layout_of(layout: Layout, columns: slice) -> Layout:
-    """Return the layout of a fragment, since a compressor may treat each tensor by itself."""
-    shapes = {name: shape for name, (start, _, shape) in layout.spans.items() if columns.start <= start < columns.stop}
-    return Layout(tuple(shapes), tuple(shapes.values()))
+    def _mean_change(self, state: State, k: int, slow: Params, sent: Params, step: Step) -> tuple[State, Params]:
+        """Return the state, and the averaged change of fragment k in its round. Nobody reads `sent` again."""
+        return state, slow + Scaled(step.mix(sent), -1.0, spare=True)
 
 
 def _sending(memory: Memory, w: Tensor, turn: int) -> Memory:

@@ -52,7 +52,7 @@ def largest_epsilon(multiplier: float, rates: np.ndarray, gradients: np.ndarray,
         delta: The delta of (epsilon, delta)-differential privacy.
     """
     if not multiplier:
-        return math.inf if gradients.any() else 0.0
+        return math.inf  # also at step 0: JSON stores null, and readers would fall back on that 0
     analysis, orders = _opacus()
     largest, most = 0.0, 0
     # Epsilon grows with rate and count, so a replica with a lower rate matters only if it has taken more gradients.

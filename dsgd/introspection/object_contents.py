@@ -9,7 +9,7 @@ import sys
 import weakref
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterator
-from dataclasses import is_dataclass
+from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import cached_property, partial
 from types import (
@@ -26,7 +26,6 @@ from typing import Any
 
 import numpy as np
 
-from dsgd._compat.later_parameters import recorded_fields
 from dsgd._compat.moved import digest_name
 from dsgd.introspection import own_code
 from dsgd.introspection.torch_contents import Named
@@ -143,7 +142,7 @@ def attributes_of(value: Any, logs: bool) -> Named:
         return
     # What a dataclass holds beside its fields is a cache, if it is a part of a run.
     if is_dataclass(kind) and (not logs or kind.__module__.startswith(("dsgd.", "topologies."))):
-        yield from ((f.name, getattr(value, f.name)) for f in recorded_fields(value) if f.init)
+        yield from ((f.name, getattr(value, f.name)) for f in fields(kind) if f.init)
         return
     if issubclass(kind, weakref.ref):
         yield "referent", value()

@@ -84,8 +84,7 @@ class Record:
         found: dict[str, tuple[Any, int]] = {}
         for row in self.rows:
             new = {name: (value, row["step"]) for name, value in row.items() if name not in BESIDE_METRICS}
-            # An infinite epsilon is stored as null, and must replace the 0 of step 0.
-            found |= {at: one for at, one in new.items() if one[0] is not None or at not in found or at == "epsilon"}
+            found |= {name: pair for name, pair in new.items() if pair[0] is not None or name not in found}
         return found
 
     def newest(self, column: str) -> float | None:

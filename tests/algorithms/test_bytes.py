@@ -75,7 +75,7 @@ def test_stacked_runs_count_by_their_own_graphs(small):
 
 @pytest.mark.parametrize("algorithm", [*(name for name in ALL_ALGORITHMS if name != "dsgd"), Weighed()], ids=str)
 def test_a_dry_run_knows_the_bytes(small, algorithm):
-    graph = "complete" if algorithm in ("diloco", "noloco", "sparse_loco") else "path"
+    graph = "complete" if algorithm in ("diloco", "noloco", "sparse_loco", "compressed_diloco") else "path"
     every = 1 if algorithm == "centralized" else 2
     run = small(graph, algorithm=algorithm, local_steps=every, steps=5, model=Mlp((8,), norm="batch"))
     simulation = Simulation(run, Local(run.n), torch.device("cpu"))

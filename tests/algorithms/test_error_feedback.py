@@ -1,15 +1,14 @@
 """Compressed outer steps: a plain PyTorch loop, the invariants, the traffic, and unsupported combinations."""
 
-import pickle
 from copy import deepcopy
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import numpy as np
 import pytest
 import torch
 
 import dsgd
-from dsgd.algorithms import Diloco, SparseLoco, StreamingDiloco
+from dsgd.algorithms import CompressedDiloco, Diloco, SparseLoco, StreamingDiloco
 from dsgd.backends.local import LocalBackend
 from dsgd.ensemble.params import stack
 from dsgd.ensemble.perturbations import Noise
@@ -25,9 +24,8 @@ from tests.resume.test_begun_again import assert_goes_on
 from tests.training.test_clock import exactly, network, rate
 
 SIGN = Sign(per_tensor=True)
-DILOCO, STREAMING = Diloco(compressor=SIGN), StreamingDiloco(delay=2, keep=0.5, compressor=SIGN)
-SPARSE = SparseLoco(SIGN, 0.9, 0.7, momentum=0.9)
-ALL_THREE = pytest.mark.parametrize("algorithm", [DILOCO, STREAMING, SPARSE], ids=["diloco", "streaming", "sparse"])
+DILOCO, STREAMING = CompressedDiloco(compressor=SIGN), CompressedDiloco(2, delay=2, keep=0.5, compressor=SIGN)
+BOTH = pytest.mark.parametrize("algorithm", [DILOCO, STREAMING], ids=["diloco", "streaming"])
 
 
 def plain_loop(run, model, fragments, delay=0, keep=0.0, decay=0.9):
@@ -62,10 +60,9 @@ def plain_loop(run, model, fragments, delay=0, keep=0.0, decay=0.9):
     [
         (DILOCO, {}),
         (replace(DILOCO, decay=0.0), {"decay": 0}),
-        (SPARSE, {}),
         (replace(STREAMING, decay=0.5), {"fragments": [[0], [1, 2, 3]], "delay": 2, "keep": 0.5, "decay": 0.5}),
     ],
-    ids=["diloco", "no feedback", "sparse", "streaming"],
+    ids=["diloco", "no feedback", "streaming"],
 )
 def test_training_equals_a_plain_loop(small, algorithm, loop):
     torch.manual_seed(0)
@@ -78,19 +75,17 @@ def test_training_equals_a_plain_loop(small, algorithm, loop):
 def test_identity_is_no_compression_for_every_decay(plain):
     expected = end(quadratic(algorithm=plain, local_steps=4), 12)
     for decay in (0.0, 0.5, 1.0):
-        algorithm = replace(plain, compressor=Uncompressed(), decay=decay)
+        algorithm = CompressedDiloco(**vars(plain), compressor=Uncompressed(), decay=decay)
         assert_close(end(quadratic(algorithm=algorithm, local_steps=4), 12), expected)
 
 
 def test_without_momentum_it_is_sparse_loco_to_the_bit():
-    both = SparseLoco(SIGN), Diloco(1.0, 0.0, compressor=SIGN, decay=0.95)
+    both = SparseLoco(SIGN), replace(DILOCO, outer_lr=1.0, momentum=0.0, decay=0.95)
     sparse, diloco = (worlds(quadratic(algorithm=one, local_steps=3), 12)[-1] for one in both)
     assert_close(matrix(sparse), matrix(diloco), 0)
-    assert sparse.ensemble.memory["algorithm"].keys() == {"slow", "error"}
 
 
-@pytest.mark.parametrize("kind", [Diloco, SparseLoco])
-def test_decay_one_loses_nothing_and_replicas_end_a_round_equal(kind):
+def test_decay_one_loses_nothing_and_replicas_end_a_round_equal():
     messages = []
 
     class Recording:
@@ -98,8 +93,8 @@ def test_decay_one_loses_nothing_and_replicas_end_a_round_equal(kind):
             messages.append(TopK(0.25).compress(p, noise))
             return messages[-1]
 
-    found = worlds(quadratic(algorithm=kind(compressor=Recording(), decay=1.0, momentum=0.5), local_steps=3), 12)
-    error = found[-1].ensemble.memory["algorithm"]["error"]
+    found = worlds(quadratic(algorithm=CompressedDiloco(compressor=Recording(), decay=1.0), local_steps=3), 12)
+    error = found[-1].ensemble.memory["algorithm"]["error_0"]
     assert error.abs().max() > 0.1
     assert_close(sum(q.matrix for q in messages) + error, sum(LR * gradients(matrix(one)) for one in found[:-1]))
     assert [step for step, one in enumerate(found) if not np.ptp(matrix(one), axis=0).any()] == [0, 3, 6, 9, 12]
@@ -130,14 +125,14 @@ def test_history_and_clock_count_the_packed_bytes(small, name):
 
 
 @pytest.mark.slow
-@ALL_THREE
+@BOTH
 def test_it_resumes_within_a_round_and_a_delay(small, algorithm, tmp_path):
     run = small("complete", algorithm=replace(algorithm, compressor=RandomK(0.3)), local_steps=6)
     assert_goes_on(run, tmp_path / "run", [7, 11, 12])
 
 
 @pytest.mark.slow
-@ALL_THREE
+@BOTH
 @pytest.mark.parametrize(("compressor", "n"), [(RandomK(0.3), 4), (Uncompressed(), 4), (Uncompressed(), 1)], ids=str)
 def test_stacked_runs_and_steps_in_place_agree(small, algorithm, compressor, n):
     algorithm = replace(algorithm, compressor=compressor)
@@ -148,7 +143,6 @@ def test_stacked_runs_and_steps_in_place_agree(small, algorithm, compressor, n):
         assert_same(alone, LocalBackend("cpu").train_pack(runs, [(), ()])[1])
 
 
-@pytest.mark.parametrize("name", ["diloco", "streaming_diloco"])
 @pytest.mark.parametrize(
     ("parameters", "settings", "key"),
     [
@@ -160,19 +154,18 @@ def test_stacked_runs_and_steps_in_place_agree(small, algorithm, compressor, n):
         ({}, {"attack": "sign_flip"}, "attack"),
         ({}, {"aggregation": "median"}, "aggregation"),
         ({"decay": 2}, {}, "algorithm.decay"),
-        ({"decay": 0.5, "compressor": None}, {}, "algorithm.decay"),
         ({"compressor": Sign}, {}, "algorithm.compressor"),
     ],
 )
-def test_unsupported_settings_are_refused(small, name, parameters, settings, key):
-    algorithm = {"name": name, "compressor": "sign"} | parameters
+def test_unsupported_settings_are_refused(small, parameters, settings, key):
+    algorithm = {"name": "compressed_diloco"} | parameters
     with pytest.raises(UserError, match=f"^{key}: "):
         dsgd.train(small(**{"graph": "complete", "algorithm": algorithm, "local_steps": 2} | settings))
 
 
 def test_a_twin_without_the_compression_warns(small):
-    with pytest.warns(UserWarning, match="without the outer step of diloco"):
-        worlds(small("complete", algorithm=Diloco(1.0, 0.0, compressor=SIGN), twins=["centralized"]), 0)
+    with pytest.warns(UserWarning, match="without the outer step of compressed_diloco"):
+        worlds(small("complete", algorithm=replace(DILOCO, outer_lr=1.0, momentum=0.0), twins=["centralized"]), 0)
 
 
 @pytest.mark.slow
@@ -182,25 +175,3 @@ def test_a_fair_twin_compresses_too_and_no_stability_threshold_is_predicted(smal
     last = dsgd.train(replace(run, steps=4, metrics=["consensus", "stability_edge"])).history[-1]
     assert last["centralized_distance"] < 1e-12
     assert last["edge_predicted"] is None
-
-
-def test_a_configuration_names_a_compressor_or_none(small):
-    for given, expected in (("sign", Sign()), ({"share": 0.1}, TopK(0.1)), (None, None), ("none", None)):
-        run = small("complete", algorithm={"name": "diloco", "compressor": given})
-        assert small("complete", algorithm=run.describe()["algorithm"]).scheme == Diloco(compressor=expected)
-
-
-@pytest.mark.parametrize("kind", [Diloco, StreamingDiloco])
-def test_older_pickles_and_subclasses_are_uncompressed(kind):
-    @dataclass(frozen=True)
-    class Custom(kind):
-        compressor: object = SIGN
-        decay: float = 5.0
-
-        def advance(self, state, step):
-            return super().advance(state, step)
-
-    old = kind()
-    del vars(old)["compressor"], vars(old)["decay"]
-    both = Custom(), pickle.loads(pickle.dumps(old))
-    assert_close(*(end(quadratic("ring", algorithm=one, local_steps=2), 4) for one in both))

@@ -20,7 +20,7 @@ from topologies import Periodic, PostLocal, Static, Topology
 ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="workers read each other's memory on Linux alone")
 CPU = torch.device("cpu")
 NAMES = [name for name in ALL_ALGORITHMS if name not in ("consensus", "combine_then_adapt", "centralized", "dsgd")]
-GRAPHS = {"relay_sgd": "binary_tree", "d2": "path", "sparse_loco": "complete"}
+GRAPHS = {"relay_sgd": "binary_tree", "d2": "path", "sparse_loco": "complete", "compressed_diloco": "complete"}
 UNSTACKED = ("relay_sgd", "ad_psgd")
 STREAMING = {"algorithm": StreamingDiloco(fragments=2, delay=1, keep=0.5), "local_steps": 4}  # in flight after 7 steps
 

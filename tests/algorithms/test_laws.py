@@ -18,7 +18,8 @@ from topologies import OnePeerExponential, RandomMatching, Topology
 STEPS = 1000
 ON = {"relay_sgd": "path", "d2": "path"}
 HEAVY = {"momentum_tracking", "qg_dsgdm", "decentlam"}  # ten times the step at the same learning rate
-OUTER = {"diloco", "noloco", "slowmo", "streaming_diloco", "sparse_loco", "dsgd"}  # dsgd is one of the others
+OUTER = {"diloco", "noloco", "slowmo", "streaming_diloco", "sparse_loco", "compressed_diloco"}
+OUTER |= {"dsgd"}  # it is one of the others
 
 
 def quadratic(*graph, **settings):

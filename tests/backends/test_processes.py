@@ -73,9 +73,9 @@ MORE = {
         "network": "wan",
     },
     "gathered": {"algorithm": "sparse_loco", "topology": SCHEDULES["complete"], "not_finite": "quarantine"},
-    "compressed diloco": {"algorithm": {"name": "diloco", "compressor": "qsgd"}, "topology": SCHEDULES["complete"]},
+    "compressed diloco": {"algorithm": "compressed_diloco", "topology": SCHEDULES["complete"]},
     "compressed fragments": {
-        "algorithm": {"name": "streaming_diloco", "delay": 1, "compressor": "quantized_top_k"},
+        "algorithm": {"name": "compressed_diloco", "fragments": 2, "delay": 1, "compressor": "quantized_top_k"},
         "topology": SCHEDULES["complete"],
         "local_steps": 4,
         "not_finite": "quarantine",

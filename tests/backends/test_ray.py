@@ -164,9 +164,15 @@ class TestNumbers:
         compared(four_actors, run, 4)
         compared(two_processes, run, 2)
 
-    @pytest.mark.parametrize("algorithm", [{"name": "diloco"}, {"name": "streaming_diloco", "delay": 1}], ids=str)
+    @pytest.mark.parametrize("algorithm", [{}, {"fragments": 2, "delay": 1}], ids=str)
     def test_compressed_outer_steps_have_the_local_numbers(self, four_actors, small, algorithm):
-        run = small("complete", 5, steps=9, local_steps=4, algorithm=algorithm | {"compressor": "qsgd"})
+        run = small(
+            "complete",
+            5,
+            steps=9,
+            local_steps=4,
+            algorithm=algorithm | {"name": "compressed_diloco", "compressor": "qsgd"},
+        )
         compared(four_actors, run, 4)
 
     def test_under_attack_the_numbers_are_the_local_ones(self, four_actors, small):

@@ -59,6 +59,7 @@ alpha=0.1 --epsilon 3 -> task.partition=dirichlet task.partition.alpha=0.1 gradi
 noise_multiplier=2 clip=3 -> gradient=dp_sgd gradient.noise_multiplier=2 gradient.max_grad_norm=3 task.partition=shards
 algorithm=dp_sgd -> gradient=dp_sgd task.partition=shards
 optimizer=adamw optimizer.epsilon=0.1 max_grad_norm=3 -> optimizer=adamw optimizer.eps=0.1 clip_norm=3
+n=3 algorithm=diloco compressor=sign -> n=3 algorithm=compressed_diloco algorithm.compressor=sign
 overlap=true -> algorithm=overlapped_gossip topology.weights=lazy local_steps=5
 """
 COMMANDS = """
@@ -92,7 +93,8 @@ def test_the_corrected_command_comes_first(dsgd_command, tmp_path, typed, correc
 
 
 @pytest.mark.parametrize(
-    ("typed", "wrong"), [("gradient=decor max_grad_norm=1", "clip_norm"), ("algorithm=diloco bits=2", "choco")]
+    ("typed", "wrong"),
+    [("gradient=decor max_grad_norm=1", "clip_norm"), ("algorithm=compressed_diloco bits=2", "choco")],
 )
 def test_no_error_contradicts_the_corrected_command(dsgd_command, typed, wrong):
     err = dsgd_command("run", "task=digits", "topology=complete", *typed.split())[2]

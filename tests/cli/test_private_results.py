@@ -38,3 +38,15 @@ def test_an_infinite_epsilon_is_not_reported_as_zero(folder):
 def test_a_plot_warns_of_runs_without_a_finite_epsilon(dsgd_command, folder, tmp_path, x):
     with pytest.warns(UserWarning, match="1 of 3 runs lack"):
         assert dsgd_command("plot", *map(str, folder.iterdir()), "--x", x, "--out", str(tmp_path / "a.svg"))[0] == 0
+
+
+def test_a_custom_column_epsilon_hides_no_other(small):
+    result = dsgd.train(small(metrics=[Custom()], steps=1))
+    assert "epsilon 1, margin 2" in repr(result)
+
+
+class Custom:
+    every = 0
+
+    def __call__(self, probe):
+        return {"epsilon": 1.0, "margin": 2.0}

@@ -37,6 +37,7 @@ NEEDS = {  # beside the part's name
     "d2": {"graph": "path"},
     "relay_sgd": {"graph": "path"},
     "streaming_diloco": {"algorithm": {"name": "streaming_diloco", "fragments": 1, "delay": 1}, "local_steps": 2},
+    "compressed_diloco": {"graph": "complete"},
     "sparse_loco": {"graph": "complete"},
     "partial": {"gossip": {"name": "partial", "share": 0.5}},
     "overlapped_gossip": {"algorithm": "overlapped_gossip", "local_steps": 2},
@@ -84,9 +85,8 @@ CASES |= {
     "unequal batches": {"task": {"name": "digits", "train_size": 62, "partition": "shards"}, "batch_size": "full"},
     "neighbours": {"algorithm": Median(), "graph": "star"},
     "unequal speeds": {"algorithm": "ad_psgd", "network": {"name": "lan", "spread": 1}, "model": "cnn"},
-    "compressed diloco": {"algorithm": {"name": "diloco", "compressor": "sign"}, "graph": "complete"},
     "compressed fragments": {
-        "algorithm": {"name": "streaming_diloco", "fragments": 1, "delay": 1, "compressor": "quantized_top_k"},
+        "algorithm": {"name": "compressed_diloco", "delay": 1, "compressor": "quantized_top_k"},
         "graph": "complete",
         "local_steps": 3,
     },

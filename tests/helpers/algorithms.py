@@ -10,6 +10,7 @@ assert {*ANYWHERE} < {*ALL_ALGORITHMS}
 
 
 OWN_NEEDS = {"streaming_diloco": {"local_steps": 2}, "sparse_loco": {"topology": Static(Topology("complete", 4))}}
+OWN_NEEDS["compressed_diloco"] = OWN_NEEDS["sparse_loco"]
 
 
 def fitting(name, **settings):

@@ -30,7 +30,7 @@ from tests.helpers.waiting import DEADLINE, until
 STEPS = 12
 SIX = ("consensus", "adapt_then_combine", "gradient_tracking", "qg_dsgdm", "momentum_tracking", "diloco")
 GRAPH = {"d2": {"graph": "ring", "weights": "lazy"}, "relay_sgd": {"graph": "path"}}
-GRAPH |= {"sparse_loco": {"graph": "complete"}}
+GRAPH |= {"sparse_loco": {"graph": "complete"}, "compressed_diloco": {"graph": "complete"}}
 COMPLETE, SOME = {"graph": "complete"}, {"name": "participation", "probability": 0.6, "per": "step"}
 LEAVING = {"name": "table", "absent_in": [[0, 0, 2], [1, 4, 7], [2, 9], *([node, 6, 7] for node in (0, 2, 3))]}
 # In these cases every byte that a step counts is handed to torch.distributed, and no other.
@@ -87,13 +87,10 @@ CASES = {
     "clipped": {"aggregation": {"name": "clipped_gossip", "radius": 0.05}, "links": "lossy"},
     "trimmed": {"aggregation": "trimmed_mean", "algorithm": "adapt_then_combine", "topology": COMPLETE, "links": SOME},
     "a scalar": {"algorithm": Weighed()},
-    **{
-        f"compressed {name}": {
-            "algorithm": {"name": name, "compressor": {"share": 0.2, "per_tensor": True}, "momentum": 0.5, **more},
-            "topology": {"graph": "complete"},
-            "local_steps": 6,
-        }
-        for name, more in {"diloco": {}, "streaming_diloco": {"fragments": 3, "delay": 1, "keep": 0.5}}.items()
+    "compressed fragments": {
+        "algorithm": {"name": "compressed_diloco", "fragments": 3, "delay": 1, "keep": 0.5, "compressor": "top_k"},
+        "topology": {"graph": "complete"},
+        "local_steps": 6,
     },
     "all-reduce": {"algorithm": "diloco", "local_steps": 3, "topology": {"graph": "complete"}},
     "local statistics": {"running_statistics": "local"},

@@ -68,6 +68,7 @@ def test_infinite_padding_has_no_effect():
     assert torch.equal(clipped_sum(batch, p, 1.0, [1] * 4)[1].matrix, expected)
 
 
+@pytest.mark.slow
 def test_each_example_is_sampled_independently():
     sampler, steps = check(private_run(DpSgd(1, 0.0), task=task_of(partition=Dirichlet(1.0, 6)), n=2))[1], 2000
     taken, rates = np.zeros((steps, 64)), np.zeros(64)
@@ -113,6 +114,7 @@ def test_an_exact_average_removes_the_edge_noise(graph, same):
     assert torch.allclose(*map(trajectory, runs), atol=1e-12, rtol=0) == same
 
 
+@pytest.mark.slow
 def test_the_spread_on_a_ring_follows_from_the_spectrum():
     model = {"name": "mlp", "widths": [200]}
     run = private_run(Decor(NO_SIGNAL, 0.3, 0.4), model=model, n=16, steps=60, algorithm="adapt_then_combine")
@@ -121,6 +123,7 @@ def test_the_spread_on_a_ring_follows_from_the_spectrum():
 
 
 @pytest.mark.parametrize("method", [DpSgd(), Decor()])
+@pytest.mark.slow
 def test_a_fair_twin_has_the_runs_batches_clipping_and_noise(method):
     settings = {"topology": "complete", "algorithm": "adapt_then_combine", "fair_twins": True}
     last = dsgd.train(private_run(method, twins=["centralized"], **settings)).history[-1]
@@ -133,6 +136,7 @@ def test_lazy_data_give_the_same_poisson_batches():
 
 
 @pytest.mark.parametrize("method", [DpSgd(1e9, 0.0), Decor(1e9, 0.0)])
+@pytest.mark.slow
 def test_a_gradient_does_not_depend_on_the_tokens_of_other_nodes(method):
     """Without privacy, a centralized run weighs each node by its share of all tokens."""
     settings = {"task": dsgd.Task(texts(), Shards()), "model": Language(), "n": 3, "batch_size": 2, "steps": 1}

@@ -79,7 +79,7 @@ def completed(some):
 
     The other settings have their first rows, but for one that lifts a refusal.
     """
-    if "algorithm" in some and {"fragments", "compressor"} <= some["algorithm"].knobs.keys():
+    if "algorithm" in some and some["algorithm"].name.startswith("compressed_diloco/"):
         # Compressed fragments need two settings: an even round, and the complete graph as the third.
         some = {"local_steps": next(row for row in ROWS["local_steps"] if int(row.name) % 2 == 0)} | some
     thirds = [{setting: row} for setting in ROWS if setting not in some for row in ROWS[setting][1:]]

@@ -202,14 +202,13 @@ def pseudo_gradients(s, compressor, decay):
     return compressed if compressor else lambda slow, fast: slow - s.mix(fast)
 
 
-def diloco(s, x, outer_lr, momentum, compressor=None, decay=None):
+def diloco(s, x, outer_lr, momentum):
     """Douillard et al. 2023, algorithm 1: the outer optimizer is torch's SGD with Nesterov momentum."""
     theta = x.clone()
     outer = torch.optim.SGD([theta], outer_lr, momentum, nesterov=True)
-    change = pseudo_gradients(s, compressor, decay)
 
     def outer_step(slow, fast):
-        theta.grad = change(slow, fast)
+        theta.grad = slow - s.mix(fast)
         step_present(s, outer, theta)
         return theta.clone()
 

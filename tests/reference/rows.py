@@ -110,20 +110,9 @@ ROWS = {
         row("streaming_diloco", eq.streaming_diloco, fragments=2, delay=0, keep=0.3, outer_lr=0.6, momentum=0.4),
         row("streaming_diloco/delay", eq.streaming_diloco, fragments=1, delay=1, keep=0.3, outer_lr=0.6, momentum=0.4),
         row("sparse_loco", eq.sparse_loco, "exact mean", compressor=LARGEST, decay=0.8, outer_lr=0.6),
-        row("sparse_loco/momentum", eq.diloco, "exact mean", **FEEDBACK | {"momentum": 0.2}),
-        row("diloco/compressed", eq.diloco, "exact mean", **FEEDBACK),
-        row(
-            "streaming_diloco/compressed", eq.streaming_diloco, "exact mean", fragments=2, delay=0, keep=0.3, **FEEDBACK
-        ),
-        row(
-            "streaming_diloco/compressed_delay",
-            eq.streaming_diloco,
-            "exact mean",
-            fragments=1,
-            delay=1,
-            keep=0.3,
-            **FEEDBACK,
-        ),
+        row("compressed_diloco", eq.streaming_diloco, "exact mean", fragments=1, delay=0, keep=0.0, **FEEDBACK),
+        row("compressed_diloco/halves", eq.streaming_diloco, "exact mean", fragments=2, delay=0, keep=0.3, **FEEDBACK),
+        row("compressed_diloco/delay", eq.streaming_diloco, "exact mean", fragments=1, delay=1, keep=0.3, **FEEDBACK),
         row("sparta", eq.sparta, share=0.4),
         row("choco", eq.choco, compressor=LARGEST, gamma=0.4, order="adapt_then_combine", start="common"),
         row("choco/sign", eq.choco, compressor=row("sign", eq.signs), gamma=0.4, order="consensus", start="zero"),

@@ -152,6 +152,7 @@ def test_a_ring_waits_less_than_an_all_reduce(small, spread, n, expected):
 FITTING = {
     "relay_sgd": {"graph": "star"},
     "d2": {"graph": "complete"},
+    "compressed_diloco": {"graph": "complete"},
     "sparse_loco": {"graph": "complete"},
     "streaming_diloco": {"local_steps": 4},
 }

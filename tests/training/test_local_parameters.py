@@ -119,7 +119,8 @@ class WithoutOptimizer:
         return state.at(step.mix(state.params + Scaled(grads, -step.at.lr)))
 
 
-IN_PIECES = ("sparta", "streaming_diloco", "sparse_loco", "choco")  # they choose among the numbers that they are given
+# They choose among the numbers that they are given.
+IN_PIECES = ("sparta", "streaming_diloco", "sparse_loco", "choco", "compressed_diloco")
 
 
 @pytest.mark.sampled(12)

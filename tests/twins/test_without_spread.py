@@ -37,6 +37,8 @@ APART = {
     "algorithm=sparta": "it mixes a share of the parameters",
     "algorithm=streaming_diloco": "it mixes one fragment at a time",
     "algorithm=streaming_diloco/delay": "replicas keep a share of their local steps",
+    "algorithm=compressed_diloco/halves": "it mixes one fragment at a time",
+    "algorithm=compressed_diloco/delay": "replicas keep a share of their local steps",
     "gossip=partial": "it mixes a share",
     "gossip=adaptive": "it mixes a share as the learning rate falls",
     "gossip=phases": "one phase mixes a share",
@@ -61,7 +63,7 @@ def cases():
         for row in ROWS[setting]
     }
     found["algorithm=relay_sgd"] |= {"graph": "path", "n": 2}  # the only tree on which no message is late
-    for name in ("streaming_diloco", "streaming_diloco/delay"):
+    for name in ("streaming_diloco", "streaming_diloco/delay", "compressed_diloco/halves", "compressed_diloco/delay"):
         found[f"algorithm={name}"] |= {"local_steps": 2}
     for name in ASYNCHRONOUS:
         del found[f"algorithm={name}"]
@@ -120,7 +122,8 @@ def assert_twins_are_the_run(run, evaluated=TWINS):
 
 
 CASES = cases()
-METHODS = [row for row in ROWS["gradient"] if row.part not in ("plain", *TWINS)]  # as twins these names mean others
+# As twins the first names mean others, and the private methods are refused.
+METHODS = [row for row in ROWS["gradient"] if row.part not in ("plain", *TWINS, "dp_sgd", "decor")]
 QUICK = ("everything", "algorithm=decentlam", "unequal batches")
 LONG = ("model=resnet18", "model=resnet20")  # resnet8 has their layers
 SYNCHRONOUS = [row for row in ROWS["algorithm"] if row.name not in ASYNCHRONOUS]

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
 from dsgd.diagnosis import count_symptoms, diagnose
-from dsgd.quantities import BESIDE_METRICS, MAIN_COLUMNS, SWEEP_COLUMNS, number_in
+from dsgd.quantities import BESIDE_METRICS, MAIN_COLUMNS, SWEEP_COLUMNS, main_columns, number_in
 from dsgd.reports.comparison import Overview
 from dsgd.reports.measurements import axis_of
 from dsgd.reports.pages import Table
@@ -46,7 +46,7 @@ def metrics_of(results: Results) -> list[str]:
     worst = [name for kind in ("accuracy", "loss") if (name := f"test_{kind}_replicas_worst") in measured][:1]
     known = [*main, "own_test_accuracy_replicas_mean", *worst, "consensus_distance", *SWEEP_COLUMNS]
     metrics = [name for name in measured if name not in (*BESIDE_METRICS, "epoch", "lr", BYTES, SECONDS)]
-    shown = [name for name in dict.fromkeys(known) if name in metrics] or metrics[:3]
+    shown = main_columns(known, metrics) or metrics[:3]
     return shown + [name for name in (BYTES, SECONDS) if name in measured]
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.output import cell, columns, symptom_fields, with_warnings
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose_folder
-from dsgd.quantities import SWEEP_COLUMNS, Quantity
+from dsgd.quantities import SWEEP_COLUMNS, Quantity, main_columns
 from dsgd.reports.export import csv_text
 from dsgd.reports.formatting import written
 from dsgd.reports.settings import as_typed
@@ -163,7 +163,7 @@ def _value(value: Any) -> str:
 def _shown(table: Sequence[Row]) -> list[str]:
     """Choose the main metrics that were measured, or else the first ones."""
     there = dict.fromkeys(name for row in table for name in row["metrics"])
-    return [name for name in SWEEP_COLUMNS if name in there] or list(there)[:MOST_SHOWN]
+    return main_columns(SWEEP_COLUMNS, there) or list(there)[:MOST_SHOWN]
 
 
 def _count(row: Row) -> str:

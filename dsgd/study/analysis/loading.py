@@ -200,14 +200,10 @@ def comparable(record: Record) -> Record:
 
 def all_comparable(records: Sequence[Record]) -> list[Record]:
     """Return comparable records. A folder names a compressing algorithm by a word if it has the default compressor."""
-    algorithms: list[Any] = [record.config.get("algorithm") for record in records]
-    spelled = [one.get("name") for one in algorithms if isinstance(one, dict) and one.get("compressor")]
-    algorithms = [{"name": one} if one in spelled else one for one in algorithms]
-    sparse = [one for one in algorithms if isinstance(one, dict) and one.get("name") == "sparse_loco"]
-    if any("momentum" in one for one in sparse):  # a folder has this later parameter only if it is set
-        algorithms = [one | {"momentum": one.get("momentum", 0.0)} if one in sparse else one for one in algorithms]
+    algorithms = [record.config.get("algorithm") for record in records]
+    spelled = [one.get("name") for one in algorithms if isinstance(one, dict) and "compressor" in one]
     return [
-        comparable(replace(record, config=record.config | {"algorithm": one}) if one else record)
+        comparable(replace(record, config=record.config | {"algorithm": {"name": one}}) if one in spelled else record)
         for record, one in zip(records, algorithms, strict=True)
     ]
 
@@ -217,7 +213,8 @@ def results_of(records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = (
     configs = [record.config for record in all_comparable(records)]
     differing = of_the_run(differences(configs)[0])
     # The column `epsilon` is the privacy spent so far. Beside it, the target keeps its full name, gradient.epsilon.
-    taken = ["epsilon"] * any("epsilon" in row for record in records for row in record.rows[:1])
+    methods = [config.get("gradient") for config in configs]
+    taken = ["epsilon"] * any(isinstance(one, dict) and one.get("name") in ("dp_sgd", "decor") for one in methods)
     # Programs select runs by single parts, as in flip="flip". A reader wants one column for the list.
     whole, following = with_whole_lists(differing, configs), _following(differing, configs, taken)
     named = _with_networks_in_full(with_named_parts(whole, configs), configs)

@@ -305,8 +305,7 @@ def _over_column(arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: Out
     if x.target or y.target:
         raise InputError(f"got a target against {x.asked!r}; expected it on the y-axis, against a setting such as n")
     check_columns(arms.histories, [x.column])
-    later = [rows[1:] or rows for rows in arms.histories if rows and not diverged(rows)]  # every epsilon starts at 0
-    if lacking := sum(all(number_in(row.get(x.column)) is None for row in rows) for rows in later):
+    if lacking := sum(all(number_in(row.get(x.column)) is None for row in rows) for rows in arms.histories if rows):
         runs = len(arms.histories)
         warnings.warn(f"x: got {x.column!r}, which {lacking} of {runs} runs lack; step shows all", stacklevel=2)
     found = {}

@@ -15,7 +15,7 @@ from dsgd.ensemble.ledger import Ledger
 from dsgd.errors import InputError
 from dsgd.glossary import attribute_hint
 from dsgd.metrics import Equivalence, Explained, Metric, Values
-from dsgd.quantities import OWN_TEST_COLUMNS, RESULT_COLUMNS
+from dsgd.quantities import OWN_TEST_COLUMNS, RESULT_COLUMNS, main_columns
 from dsgd.targets import SECONDS, Arrival, target_of
 from dsgd.training.engine.evaluation.finished_run import current_device, measure_saved, probe_saved
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot, trained_module
@@ -301,5 +301,4 @@ class Result:
         row = self.history[-1] if self.history else {}
         numbers = {name: value for name, value in row.items() if isinstance(value, int | float) and name != "step"}
         main = (*RESULT_COLUMNS, *OWN_TEST_COLUMNS) if self.run and self.run.own_tests else RESULT_COLUMNS
-        shown = {name: numbers[name] for name in main if name in numbers}
-        return shown if shown.keys() - {"epsilon"} else numbers  # a privacy budget alone is no result
+        return {name: numbers[name] for name in main_columns(main, numbers)} or numbers

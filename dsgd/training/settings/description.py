@@ -7,7 +7,6 @@ from dataclasses import asdict, fields, is_dataclass
 from pathlib import Path
 from typing import Any
 
-from dsgd._compat.later_parameters import recorded_fields
 from dsgd.declarations import declared
 from dsgd.training.settings.early_stopping import EarlyStopping
 from dsgd.training.settings.length import COPIED
@@ -41,7 +40,7 @@ def describe(value: Any) -> Any:
         return asdict(value)
     if not is_dataclass(value):
         return value
-    shown = (f.name for f in recorded_fields(value) if f.repr)  # a user's arrays are identified by their hash
+    shown = (f.name for f in fields(value) if f.repr)  # a user's arrays are identified by their hash
     return {"name": _name_of(value)} | {name: describe(getattr(value, name)) for name in shown}
 
 

@@ -29,6 +29,12 @@ NESTED = {
 USUAL = {"network": "wan", "gradient": "sam", "algorithm": "choco", "learning_rate": "cosine", "backend": "ray"}
 DEFAULTS = {"model": "mlp", "optimizer": "sgd", "learning_rate": "constant", "topology.graph": "ring"}
 DEFAULTS |= {"backend": "local", "algorithm.compressor": "top_k", "pretraining": "scratch"}
+# A parameter that these algorithms lack, and the settings with which compressed_diloco is the same algorithm with it.
+LACKING = {
+    "diloco": ("compressor", ""),
+    "streaming_diloco": ("compressor", "algorithm.fragments=2"),
+    "sparse_loco": ("momentum", "algorithm.compressor=quantized_top_k algorithm.decay=0.95 algorithm.outer_lr=1"),
+}
 OTHER_KEY = {"topology.graph": "topology", "n": "topology.n", "model": "--model", "task": "--data"}
 UNITS = {"network.latency": ("time_unit", "ms"), "network.bandwidth": ("rate_unit", "Mbit/s")}
 NUMBERS = r"[-+]?\.?\d[-+.,\de]*"
@@ -79,6 +85,10 @@ class Translation:
             self.implied: set[str] = set()  # settings that only accompany another one, and yield to the user's
             for key, value in guessed.items():
                 self._translate(key, value)
+        parameter, same = LACKING.get(self.settings.get("algorithm", ""), ("", ""))
+        if parameter and any(key.startswith(f"algorithm.{parameter}") for key in self.settings):
+            self.implied.add("algorithm")
+            self._apply(Row("", f"algorithm=compressed_diloco {same}"), "")
         self.notes = list(dict.fromkeys(filter(None, self.notes)))
         self.context, translated, self.settings = self.settings, self.settings, {}
         for key, value in translated.items():

@@ -9,7 +9,7 @@ from types import UnionType
 from typing import TYPE_CHECKING, Any, NoReturn, Union, get_args, get_origin, get_type_hints
 
 from dsgd.errors import dotted
-from dsgd.gossip.compression import Compressor, TopK
+from dsgd.gossip.compression import Compressor
 from dsgd.training.settings.problems import (
     REFUSALS,
     choice,
@@ -129,18 +129,11 @@ def reader(hint: Any, knob: Field[Any]) -> Read:
     """Return the function that reads a value of the type `hint`."""
     if hint is Compressor and type(default := _default(knob)) in PARTS:
         return partial(_changed_part, TABLES[hint], default)
-    if hint == Compressor | None:
-        return _optional_compressor
     if table := _table(hint):
         return partial(part, table, PARTS.get(type(_default(knob))))
     if get_origin(hint) is tuple and (table := _table(get_args(hint)[0])):
         return partial(part_list, table)
     return partial(plain, hint) if sayable(hint) else _refuse_object
-
-
-def _optional_compressor(given: Any, path: str) -> Any:
-    """Create a compressor, or None for no compression. Parameters without a name are those of top_k, as in choco."""
-    return None if given in (None, "none") else _changed_part(TABLES[Compressor], TopK(), given, path)
 
 
 def _changed_part(table: Mapping[str, type[Any]], default: Any, given: Any, path: str) -> Any:

@@ -4,10 +4,14 @@ import networkx as nx
 import numpy as np
 import pytest
 import torch
+from torch.utils.data import DataLoader, default_collate
 
 import dsgd
 from dsgd.data import Dirichlet, IndexLists, Shards, from_torch
+from dsgd.ensemble.per_example import clipped_sum
+from dsgd.gossip import Local
 from dsgd.gradients import Decor, DpSgd
+from dsgd.training.engine.simulation import Simulation
 from dsgd.training.validation.fit import check
 from tests.helpers.privacy import examples, gradients, private_run, task_of, trajectory
 from tests.training.test_token_weights import Language, texts
@@ -37,6 +41,34 @@ def test_one_more_example_moves_the_sum_by_the_clipping_norm(weight, tmp_path):
     assert 0.4999 < (total([*examples(7), outlier]) - total(examples(7))).norm() <= 0.5
 
 
+@pytest.mark.parametrize("width", [4, pytest.param(2500, marks=pytest.mark.slow)])
+def test_decor_clips_to_the_norm_in_float32(width):
+    settings = {"model": {"name": "mlp", "widths": [width] * 2}, "dtype": "float32", "n": 1, "steps": 1}
+    assert gradients(Decor(0.1, 0.0), **settings).double().norm() == pytest.approx(0.1, rel=1e-5)
+
+
+def test_a_collator_cannot_mix_the_examples_of_a_poisson_batch():
+    def centre(items):
+        x, y = default_collate(items)
+        return x - 0.5 * x.mean(dim=0), y
+
+    def total(own):
+        data = from_torch(DataLoader(own, batch_size=4, collate_fn=centre), examples(6), lazy=True)
+        return len(own) * gradients(DpSgd(0.5, 0.0), task=dsgd.Task(data), n=1, batch_size="full", steps=1)
+
+    outlier = np.full(5, 1e3, np.float32), np.int64(1)
+    assert 0.4999 < (total([*examples(20), outlier]) - total(examples(20))).norm() <= 0.5
+
+
+def test_infinite_padding_has_no_effect():
+    simulation = Simulation(private_run(DpSgd()), Local(4), torch.device("cpu"))
+    batch, p = simulation.feed.batch(0), simulation.start().ensemble.params
+    expected = clipped_sum(batch, p, 1.0, [1] * 4)[1].matrix
+    batch.x[:, 1:] = torch.inf
+    assert torch.equal(clipped_sum(batch, p, 1.0, [1] * 4)[1].matrix, expected)
+
+
+@pytest.mark.slow
 def test_each_example_is_sampled_independently():
     sampler, steps = check(private_run(DpSgd(1, 0.0), task=task_of(partition=Dirichlet(1.0, 6)), n=2))[1], 2000
     taken, rates = np.zeros((steps, 64)), np.zeros(64)
@@ -82,6 +114,7 @@ def test_an_exact_average_removes_the_edge_noise(graph, same):
     assert torch.allclose(*map(trajectory, runs), atol=1e-12, rtol=0) == same
 
 
+@pytest.mark.slow
 def test_the_spread_on_a_ring_follows_from_the_spectrum():
     model = {"name": "mlp", "widths": [200]}
     run = private_run(Decor(NO_SIGNAL, 0.3, 0.4), model=model, n=16, steps=60, algorithm="adapt_then_combine")
@@ -90,6 +123,7 @@ def test_the_spread_on_a_ring_follows_from_the_spectrum():
 
 
 @pytest.mark.parametrize("method", [DpSgd(), Decor()])
+@pytest.mark.slow
 def test_a_fair_twin_has_the_runs_batches_clipping_and_noise(method):
     settings = {"topology": "complete", "algorithm": "adapt_then_combine", "fair_twins": True}
     last = dsgd.train(private_run(method, twins=["centralized"], **settings)).history[-1]
@@ -102,6 +136,7 @@ def test_lazy_data_give_the_same_poisson_batches():
 
 
 @pytest.mark.parametrize("method", [DpSgd(1e9, 0.0), Decor(1e9, 0.0)])
+@pytest.mark.slow
 def test_a_gradient_does_not_depend_on_the_tokens_of_other_nodes(method):
     """Without privacy, a centralized run weighs each node by its share of all tokens."""
     settings = {"task": dsgd.Task(texts(), Shards()), "model": Language(), "n": 3, "batch_size": 2, "steps": 1}

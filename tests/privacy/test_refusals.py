@@ -6,10 +6,12 @@ from dataclasses import dataclass
 import pytest
 import torch
 from torch import nn
-from torch.utils.data import DataLoader, WeightedRandomSampler
+from torch.utils.data import DataLoader, WeightedRandomSampler, default_collate
 
 import dsgd
-from dsgd.data import Digits, Iid, Shards, from_torch
+from dsgd.data import Digits, Iid, Shards, Xor, from_torch
+from dsgd.data.derived.input_noise import InputNoise
+from dsgd.data.derived.validation import Validated
 from dsgd.errors import KnobError
 from dsgd.gradients import Decor, DpSgd
 from dsgd.training.recipe.pretraining import Pretrained
@@ -28,6 +30,35 @@ class Centring(nn.Linear):
         if self.training:
             self.centre.lerp_(x.mean(dim=0), 0.1)
         return super().forward(x - self.centre)
+
+
+class Remembering(nn.Linear):
+    def __init__(self):
+        super().__init__(5, 3)
+        self.centre = 0.0
+
+    def forward(self, x):
+        self.centre += float(x.mean())
+        return super().forward(x - self.centre)
+
+
+def centring_in_a_closure():
+    centre = torch.zeros(5, dtype=torch.float64)
+
+    class Module(nn.Linear):
+        def forward(self, x):
+            return super().forward(x - centre.lerp_(x.mean(dim=0).double(), 0.1).to(x))
+
+    return Module(5, 3)
+
+
+class WritingLate(nn.Linear):
+    """Writes only once the noise has made its weights large, which the trial does not see."""
+
+    def forward(self, x):
+        if self.weight.abs().max() > 5:
+            self.bias.data.copy_(x[0, :3])
+        return super().forward(x)
 
 
 @dataclass(frozen=True)
@@ -57,6 +88,14 @@ def assert_refused(method, settings, key, reason):
         ({"model": {"name": "mlp", "norm": "batch"}}, "model", "running_mean"),
         ({"model": Centring}, "model", "centre"),
         ({"task": dsgd.Task(Digits(), Shards()), "pretraining": Pretrained(Digits())}, "pretraining", "no noise"),
+        ({"model": centring_in_a_closure}, "model", "a closure"),
+        ({"model": lambda: nn.Sequential(nn.BatchNorm1d(5), nn.Linear(5, 3))}, "model", "running_mean"),
+        ({"model": lambda: WritingLate(5, 3), "plain": True, "lr": 100.0}, "model", "writes to parameters"),
+        ({"model": lambda: WritingLate(5, 3), "lr": 100.0}, "model", "writes to parameters"),
+        ({"model": Remembering}, "model", "centre"),
+        ({"task": dsgd.Task(Xor(), Shards()), "model": "sim_bn"}, "model", "sim_bn"),
+        ({"keep_best": "own_test_loss_replicas_mean", "own_tests": True}, "keep_best", "training data"),
+        ({"keep_best": "sam_test_loss", "twins": ["sam"]}, "keep_best", "training data"),
         ({"keep_best": "train_loss_mean_model"}, "keep_best", "training data"),
         ({"early_stopping": {"monitor": "running_loss", "patience": 1}}, "early_stopping", "training data"),
         ({"gradient_noise": 0.1}, "gradient_noise", "clipped"),
@@ -68,8 +107,35 @@ def test_both_methods_refuse(method, settings, key, reason):
     assert_refused(method, settings, key, reason)
 
 
+def test_pretraining_is_refused_on_the_same_examples_in_another_form():
+    data, public = task_of().data, from_torch(examples(128)[64:], examples(6))
+    wrapped = InputNoise(Validated(data, 8))
+    for own, other in ((wrapped, data), (data, wrapped), (data, from_torch(examples(32), examples(9)))):
+        settings = {"task": dsgd.Task(own, Shards()), "pretraining": Pretrained(other, steps=1)}
+        assert_refused(LOCAL, settings, "pretraining", "no noise")
+    assert dsgd.train(private_run(LOCAL, pretraining=Pretrained(public, steps=1))).history[-1]["epsilon"] > 0
+
+
+def test_a_frozen_batch_norm_trains_and_keeps_its_statistics():
+    module = nn.Sequential(nn.Linear(5, 4), nn.BatchNorm1d(4).eval(), nn.Linear(4, 3))
+    assert not dsgd.train(private_run(DpSgd(), model=module, steps=2)).model()[1].running_mean.any()
+
+
+def test_real_time_may_not_decide_which_messages_count():
+    with pytest.raises(ValueError, match=r"straggler_timeout: .*differential privacy"):
+        dsgd.train(private_run(DpSgd()), backend={"name": "processes", "straggler_timeout": 1.0})
+
+
 def test_an_own_algorithm_with_one_gradient_trains():
     torch.testing.assert_close(trajectory(private_run(DpSgd(), algorithm=Own(1))), trajectory(private_run(DpSgd())))
+
+
+def blended():
+    def mixup(items):
+        x, y = default_collate(items)
+        return [(one + one.roll(1, 0)) / 2 for one in (x, torch.eye(3)[y])]
+
+    return dsgd.Task(from_torch(DataLoader(examples(), 4, collate_fn=mixup), examples(6), lazy=True), Shards())
 
 
 def weighted():
@@ -81,6 +147,7 @@ def weighted():
     ("method", "settings", "key", "reason"),
     [
         (DpSgd(), {"augment": ["mixup"]}, "augment", "mix examples"),
+        (DpSgd(), {"task": blended()}, "task", "mixes examples"),
         (DpSgd(), {"task": weighted()}, "task", "sampling rate"),
         (DpSgd(), {"twins": ["sam"]}, "twins", "Poisson"),
         (DpSgd(), {"twins": ["centralized"]}, "twins", "fair_twins=true"),

@@ -14,7 +14,7 @@ Controls   With exact averaging, edge noise flattens nothing. Without privacy no
            the batch size.
 Expect     Correlated noise lies between local and central noise. It flattens as the twin predicts, and that costs
            accuracy. 64 nodes are too few for a useful model at a node-level epsilon of 10.
-Takes      smoke 6 seconds; standard 25 minutes on a core. Both need the extra dsgd[privacy].
+Takes      smoke 8 seconds; standard half an hour on a core. Both need the extra dsgd[privacy].
 """
 
 from __future__ import annotations
@@ -68,6 +68,8 @@ DEFINITIONS = {
     CENTRAL: "centralized SGD on the nodes' clipped gradients; the adversary sees only their noisy mean",
     LOCAL: "gossip with independent noise alone; the adversary sees all messages",
     CORRELATED: "Decor: gossip with independent and edge noise; the adversary sees all messages, but is no node",
+    PLAIN: "gossip without clipping or noise",
+    "DP-SGD": "central: one model with all data and the total batch size; local: gossip, with DP-SGD on each node",
     NO_EDGE: "the correlated run with the same learning rate and independent noise, but c = 0; its ε is far larger",
     NO_NOISE: "the same with s = 0 too",
     "SAM twin": "one model with the correlated run's batches, clipping and noise, whose gradients are taken at "
@@ -130,8 +132,9 @@ class Settings:
         yield from ((arm, epsilon) for arm in (CENTRAL_SGD, LOCAL_SGD) for epsilon in self.example_epsilons)
 
 
-TINY = Settings(1, 0, data=Digits(), held_out=200, width=2, n=4, steps=2, tuning_seeds=(1,), reach=0, examples=8)
-presets = {"smoke": replace(TINY, epsilons=(10,), example_epsilons=(1,)), "standard": Settings()}
+# Full batches, because calibrating the noise for sampled ones takes seconds.
+TINY = Settings(1, 0, data=Digits(129), held_out=1, width=2, n=4, steps=2, tuning_seeds=(1,), reach=0, examples=8)
+presets = {"smoke": replace(TINY, epsilons=(10,), example_epsilons=(1,), batch_sizes=(2, 8)), "standard": Settings()}
 
 
 def _run(settings: Settings, arm: str, lr: float, seed: int, **noise: float) -> Run:
@@ -247,12 +250,12 @@ def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
         lr, s, c = 2.0 ** best[0], search.noise_std(best), search.edge_noise_std(best)
         add(arm, epsilon, tuned, twins=(WeightDiversity(Isotropic()),), fair_twins=True)
         add(NO_EDGE, epsilon, _run(settings, NO_EDGE, lr, 0, noise_std=s), every=max(1, settings.steps // 4))
-        add(NO_NOISE, epsilon, noiseless := _run(settings, NO_NOISE, lr, 0, noise_std=0.0))
+        add(NO_NOISE, epsilon, _run(settings, NO_NOISE, lr, 0, noise_std=0.0))
         if epsilon == max(settings.epsilons):
             add(EXACT, epsilon, _run(settings, EXACT, lr, 0, noise_std=s, edge_noise_std=c))
             add(EXACT_NO_EDGE, epsilon, _run(settings, EXACT_NO_EDGE, lr, 0, noise_std=s))
             # Clipping rescales a small batch's larger gradients, so the control on the batch size does without it.
-            for name, run in ((CORRELATED, tuned), (PLAIN, replace(noiseless, gradient="plain"))):
+            for name, run in ((CORRELATED, tuned), (PLAIN, _run(settings, PLAIN, lr, 0))):
                 for size in settings.batch_sizes:
                     planned["batch", name, epsilon, size] = replace(run, batch_size=size, metrics=(Consensus(0),))
     return {
@@ -369,8 +372,10 @@ def _answer(useful: Budget, said: Verdicts) -> str:
         f"{said.verb('lower', _at(FLATTENS, e))} tr H by a fifth or more (ratio {said.number(_at(FLATTENS, e))}) and "
         f"changes the accuracy by {said.number(_at(HELPS, e), form='+.1f')} points; the SAM twin "
         f"{said.verb('predict', _at(PREDICTS, e))} tr H to within 10 %.",
-        f"At that ε, correlated noise {said.verb('stay', _at(USEFUL, e))} within 10 points of training without "
-        f"privacy. The replica covariance {said.verb('match', THEORY)} v to within 5 %, and its scaling exponent in "
+        f"At ε = {e:g}, correlated noise {said.verb('stay', _at(USEFUL, e))} within 10 points of training without "
+        f"privacy. Its tr H is {useful.last(CORRELATED, TRACE).mean:.0f}, against "
+        f"{useful.last(CENTRAL, TRACE).mean:.0f} with central noise at that arm's own learning rate.",
+        f"The replica covariance {said.verb('match', THEORY)} v to within 5 %, and its scaling exponent in "
         f"the batch size is {said.number(BATCH)}, against {said.number(FALLS)} without privacy.",
     ]
     for e in sorted({*settings.epsilons}):

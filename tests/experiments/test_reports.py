@@ -53,6 +53,7 @@ DENIALS = {  # a pattern of claims, and words that the answer opens with if and 
     "flatness": ("AD-SAM has its flatness.*", "SAM does not always match"),
     "global_merging": ("skewed, rare: as centralized", "does not come that near after rare gossip"),
     "gradient_smoothing": ("smooth early: along the span", "spread does not"),
+    "private_gossip": ("the twin predicts tr H.*", "twin does not predict"),
     "regularization_tradeoff": ("flatter", "does not go closely with a flatter"),
     "sam_shootout": ("(clean|noisy)(, ring)?: SAM above (D-)?SGD", "SAM does not"),
     "sharpness_and_generalization": ("no bias, 1-SAM: accuracy", "does not exceed 99 %"),
@@ -117,6 +118,7 @@ def _undrawn(monkeypatch):
     for study in STUDIES.values():
         for kind in {"curves", "estimates", "log_log", "surface"} & set(vars(study)):
             monkeypatch.setattr(study, kind, lambda title, *_, **__: Figure(title, "<svg/>"))
+    monkeypatch.setattr(STUDIES["private_gossip"], "_figure", lambda *_: Figure("privacy", "<svg/>"))
     monkeypatch.setattr(EXPLICIT, "measured", MEASURED)
 
 
@@ -253,7 +255,7 @@ def test_the_best_learning_rate_in_tuning_is_trained():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["sam_shootout", "large_batches", "slow_networks"])
+@pytest.mark.parametrize("name", ["sam_shootout", "large_batches", "slow_networks", "private_gossip"])
 def test_tuning_sees_neither_the_verdicts_seeds_nor_its_test_examples(name):
     study = STUDIES[name]
     runs = study.runs(settings(name)) | study.runs_after(settings(name), given(planted(name)))

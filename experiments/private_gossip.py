@@ -74,7 +74,8 @@ DEFINITIONS = {
     NO_NOISE: "the same with s = 0 too",
     "SAM twin": "one model with the correlated run's batches, clipping and noise, whose gradients are taken at "
     "isotropic Gaussian perturbations with the trace of the replica covariance Ξ",
-    "tr H": "the trace of the training loss's Hessian at the averaged model, from 16 random probes",
+    "tr H": "the trace of the Hessian at the averaged model, for the loss on the first training examples, from 16 "
+    "random probes; the runs of one seed and their twins share examples and probes",
     "v": "(lr² / n) Σ λ² (s² + c² μ) / (1 − λ²), over the eigenvalues λ < 1 of W and μ of the graph's Laplacian",
 }
 NOTES = (
@@ -84,7 +85,12 @@ NOTES = (
     "The results are those of one graph and one small tanh network, which has not converged. More nodes lower the "
     "central noise, and a denser graph lowers v. So a gap to central noise does not contradict Allouah et al.",
     "Accuracies are those of the averaged model. A single replica also carries noise of the variance v.",
-    "The twin reads the size of its perturbations from the replicas. The claim on v tests if theory gives that size.",
+    "The twin reads the size of its perturbations from the replicas. The claim on v tests if theory gives that size. "
+    "The noise is isotropic and Gaussian by design, so the twin tests only if fresh perturbations can replace the "
+    "replicas' deviations, which are correlated over steps and nodes. It does not test a penalty on tr H.",
+    "The control with exact averaging checks the implementation: there the edge noise cancels algebraically.",
+    "Far from a minimum, H is indefinite, and tr H also counts the curvature of tanh. Equal loss does not control for "
+    "that, nor for saturated units.",
     "For equal loss, the run without edge noise is interpolated to where it first reaches the correlated run's last "
     "training loss. If it never does, its end counts.",
 )
@@ -319,7 +325,7 @@ def _trace_at(rows: History, loss: float) -> float:
 
 
 def report(settings: Settings, found: Results) -> Report:
-    """Return the claims, the figure, and the tables of accuracy, fit and tuning."""
+    """Return the claims, the figure, and the tables of accuracy, fit, curvature and tuning."""
     budgets = [Budget(settings, found, epsilon) for epsilon in sorted({*settings.epsilons})]
     examples = [Budget(settings, found, epsilon) for epsilon in sorted({*settings.example_epsilons})]
     claims = [*_claims(settings, found, budgets)]
@@ -327,6 +333,7 @@ def report(settings: Settings, found: Results) -> Report:
         _accuracies("Node-level privacy", budgets, (CENTRAL, CORRELATED, LOCAL, PLAIN)),
         _accuracies("Example-level privacy", examples, (CENTRAL_SGD, LOCAL_SGD, PLAIN)),
         _fit_table(budgets),
+        _ratio_table(budgets),
         _tuning_table(settings, found),
     ]
     answer = _answer(Budget(settings, found, settings.useful_epsilon), Verdicts.of(claims))
@@ -374,7 +381,8 @@ def _answer(useful: Budget, said: Verdicts) -> str:
         f"{said.verb('predict', _at(PREDICTS, e))} tr H to within 10 %.",
         f"At ε = {e:g}, correlated noise {said.verb('stay', _at(USEFUL, e))} within 10 points of training without "
         f"privacy. Its tr H is {useful.last(CORRELATED, TRACE).mean:.0f}, against "
-        f"{useful.last(CENTRAL, TRACE).mean:.0f} with central noise at that arm's own learning rate.",
+        f"{useful.last(CENTRAL, TRACE).mean:.0f} with central and {useful.last(LOCAL, TRACE).mean:.0f} with local "
+        "noise, each at its own learning rate.",
         f"The replica covariance {said.verb('match', THEORY)} v to within 5 %, and its scaling exponent in "
         f"the batch size is {said.number(BATCH)}, against {said.number(FALLS)} without privacy.",
     ]
@@ -403,6 +411,19 @@ def _fit_table(budgets: Sequence[Budget]) -> Table:
     caption = "The first four rows of each ε share a learning rate. The first two are ablations, which exceed that ε."
     columns = "ε", "model", "tr H", "training loss", "test loss", "test accuracy, %"
     return Table("Flatness and fit", columns, [*rows, ("", *cells(budgets[0], PLAIN))], caption)
+
+
+def _ratio_table(budgets: Sequence[Budget]) -> Table:
+    rows = []
+    for one in budgets:
+        traces = [one.ratio(arm, CORRELATED) for arm in (TWIN, NO_EDGE, LOCAL, CENTRAL)]
+        rows.append((f"{one.epsilon:g}", *(ratio.sample.cell(2) for ratio in traces)))
+    caption = (
+        "Paired by seed. A twin whose perturbations had no effect would be near the run without edge noise. Local and "
+        "central noise have the correlated run's ε, but their own learning rates and losses. The last three columns "
+        "were chosen after the runs, and have no criterion."
+    )
+    return Table("tr H over that of the correlated run", ("ε", "SAM twin", NO_EDGE, LOCAL, CENTRAL), rows, caption)
 
 
 def _tuning_table(settings: Settings, found: Results) -> Table:

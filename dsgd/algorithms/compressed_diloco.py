@@ -18,20 +18,21 @@ from dsgd.gossip.compression import Compressor, Quantized
 
 @dataclass(frozen=True)
 class CompressedDiloco(StreamingDiloco):
-    """DiLoCo's outer step with the mean of q, q = Q(e), e = decay e + delta - q: compression with error feedback.
+    """DiLoCo's outer step with the mean of q, e = decay e + delta, q = Q(e), e = e - q: compression with error feedback.
 
     Thérien et al. 2025, arXiv 2505.23725. It needs the complete graph. With the compressor `identity` it is diloco, or
-    streaming_diloco if it has several fragments or a delay. With momentum 0 it is sparse_loco.
+    streaming_diloco if it has several fragments or a delay. With momentum 0 it takes sparse_loco's step.
 
     - `fragments`: the number of parts that take their outer steps in turn, as in streaming_diloco
     - `delay`: a fragment is sent so many steps before its round ends
     - `keep`: the fraction of the local model that an outer step leaves
-    - `compressor`: Q; by default two bits per parameter
+    - `compressor`: Q; by default two bits per parameter, in blocks of 128
     - `decay`: the fraction of the error e that enters the next round; 0 is no error feedback
     """
 
     fragments: int = 1
-    compressor: Compressor = field(default_factory=Quantized)
+    # With one range for the whole vector, two bits would round nearly all numbers to 0.
+    compressor: Compressor = field(default_factory=lambda: Quantized(block=128))
     decay: float = 0.9
 
     name = "compressed_diloco"

@@ -18,7 +18,7 @@ from dsgd.gossip.compression import Compressor, Quantized
 
 @dataclass(frozen=True)
 class CompressedDiloco(StreamingDiloco):
-    """DiLoCo's outer step with the mean of q, e = decay e + delta, q = Q(e), e = e - q: compression with error feedback.
+    """DiLoCo's outer step with the mean of q, e = decay e + delta, q = Q(e), e = e - q, which is error feedback.
 
     Thérien et al. 2025, arXiv 2505.23725. It needs the complete graph. With the compressor `identity` it is diloco, or
     streaming_diloco if it has several fragments or a delay. With momentum 0 it takes sparse_loco's step.

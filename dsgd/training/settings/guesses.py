@@ -29,6 +29,7 @@ NESTED = {
 USUAL = {"network": "wan", "gradient": "sam", "algorithm": "choco", "learning_rate": "cosine", "backend": "ray"}
 DEFAULTS = {"model": "mlp", "optimizer": "sgd", "learning_rate": "constant", "topology.graph": "ring"}
 DEFAULTS |= {"backend": "local", "algorithm.compressor": "top_k", "pretraining": "scratch"}
+OWN_COMPRESSORS = {"compressed_diloco": "quantized", "sparse_loco": "quantized_top_k"}  # other defaults than top_k
 # A parameter that these algorithms lack, and the settings with which compressed_diloco is the same algorithm with it.
 LACKING = {
     "diloco": ("compressor", ""),
@@ -111,7 +112,8 @@ class Translation:
 
     def _has(self, key: str, parameter: str) -> bool:
         """True if a component that is chosen for the key has the parameter."""
-        chosen = self._given(key) or DEFAULTS.get(key, "")
+        own = OWN_COMPRESSORS.get(self._given("algorithm") or "") if key == "algorithm.compressor" else None
+        chosen = self._given(key) or own or DEFAULTS.get(key, "")
         return bool({*re.findall(r"\w+", chosen)} & {*self._owners(key, parameter)})
 
     def _is_valid(self, key: str) -> bool:

@@ -137,3 +137,10 @@ def test_the_table_of_the_equivalence_is_that_of_the_committed_claims():
     cells = [with_interval(one, digits) for one, (_, digits) in zip(found, TABLE, strict=True)]
     assert [line.split(" | ")[-1].removesuffix(" |") for line in table.splitlines()] == cells
     assert {one["verdict"] for one in found} == {"supported"}
+
+
+def test_the_speed_in_readme_is_that_of_the_committed_benchmark():
+    rows = json.loads((ROOT / "benchmarks" / "results" / "speed.json").read_text("utf-8"))["rows"]
+    workload = {"model": "mlp", "n": 16, "batch_size": 32, "graph": "ring", "threads": 1}
+    (row,) = (row for row in rows if workload.items() <= row.items())
+    assert f"takes {row['over_centralised']:.1f} times as long" in (ROOT / "README.md").read_text("utf-8")

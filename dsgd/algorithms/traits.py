@@ -60,7 +60,7 @@ class AlgorithmTraits:
         spends_update: It reads neither gradients nor update again after it has mixed them in, so that the result can
             take their memory.
         linear: It takes one gradient, at the parameters of the step's start, and does no more with vectors than add
-            them, multiply them by numbers and mix them once. Large steps are then computed in one pass over memory.
+            them, multiply them by numbers and mix them once. Simulated time then puts its gossip after the gradient.
         plain_between: A step without gossip is the optimizer's alone, so `dsgd.parallel` copies nothing in it.
         updates_once: It calls `update` once, and then reads neither the vector that it passed nor the optimizer's old
             memory. It adds the update once, last of all that reads it, and does not remember it. Large steps then

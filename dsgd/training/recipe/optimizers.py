@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.blocks import is_one_block, over_blocks, over_rows
@@ -39,9 +39,8 @@ class OptimizerTraits:
     """The optional attributes of an optimizer, with their defaults.
 
     Args:
-        linear: The update is linear in gradients, memory and parameters, as that of SGD. Some algorithms need that, and
-            it allows a step in one pass.
-        decay: The parameters that weight decay acts on. A step in one pass needs "all".
+        linear: The update is linear in gradients, memory and parameters, as that of SGD. Some algorithms need that.
+        decay: The parameters that weight decay acts on.
         momentum: The factor of its momentum; None if it has no such parameter.
         divisor: A method `(memory)` of one that scales each parameter's step. It returns what the last direction was
             divided by, (rows, d), for `Snapshot.scales`.
@@ -91,16 +90,18 @@ class Sgd:
             return Scaled(grads, -lr), memory
         import torch
 
-        if not isinstance(p.matrix, torch.Tensor):  # `dsgd.gossip.fused.Linear`, which stands for one
-            direction, v = self._direction(grads.matrix, p.matrix, memory.get("momentum"))
-            return Scaled(p.like(direction), -lr), {"momentum": v} if self.momentum else memory
         # The direction of heavy-ball momentum is the momentum itself.
         out = room(grads.matrix, spare.grads) if self.nesterov or self.weight_decay else grads.matrix
         old = memory["momentum"] if self.momentum else out
         new = room(old, spare.memory) if self.momentum else out
 
         def block(g: Tensor, w: Tensor, v: Tensor, new: Tensor, out: Tensor, *decays: Tensor) -> None:
-            self._direction(g, decaying(w, *decays), v, new, out)
+            if self.weight_decay:
+                g = torch.add(g, decaying(w, *decays), alpha=self.weight_decay, out=out)
+            if self.momentum:
+                torch.add(g, v, alpha=self.momentum, out=new)
+            if self.nesterov:
+                torch.add(g, new, alpha=self.momentum, out=out)
 
         over_blocks(block, grads.matrix, p.matrix, old, new, out, *decay_mask(p, self))
         direction = new if self.momentum and not self.nesterov else out
@@ -113,14 +114,6 @@ class Sgd:
         own = {"momentum": g.add(memory["momentum"], alpha=self.momentum)}
         v = put(own, {}).get("momentum", own["momentum"])
         return Scaled(p.like(g.add_(v, alpha=self.momentum) if self.nesterov else v), -lr), {"momentum": v}
-
-    def _direction(self, g: Any, w: Any, v: Any, new: Any = None, out: Any = None) -> tuple[Any, Any]:
-        """Return the direction and the next momentum. Tensors are written into `out` and `new`."""
-        g = _plus(g, w, self.weight_decay, out) if self.weight_decay else g
-        if not self.momentum:
-            return g, v
-        v = _plus(g, v, self.momentum, new)
-        return _plus(g, v, self.momentum, out) if self.nesterov else v, v
 
 
 @dataclass(frozen=True)
@@ -319,13 +312,6 @@ def _check_decay(optimizer: Sgd | AdamW | Lamb) -> None:
     check_least(optimizer, weight_decay=0)
     if optimizer.decay not in ("all", "weights"):
         raise bad_value("decay", optimizer.decay, "one of all, weights")
-
-
-def _plus(a: Any, b: Any, factor: float, out: Tensor | None) -> Any:
-    """Return a + factor b: of tensors in `out`, and without it of the sums that stand for them."""
-    import torch
-
-    return a.plus(b, factor) if out is None else torch.add(a, b, alpha=factor, out=out)
 
 
 OPTIMIZERS: dict[str, type[Optimizer]] = {

@@ -7,9 +7,9 @@ import pytest
 from torch import nn
 
 import dsgd
-from dsgd._compat.digests_0_2 import former_digests, note_former
 from dsgd._imports import MOVED, MOVED_NAMES
 from dsgd.data.lazy.digest import Contents
+from dsgd.introspection.digests_0_2 import former_digests, note_former
 from dsgd.introspection.object_contents import name_of
 from dsgd.training.provenance.fingerprint import _spelled
 from topologies._imports import MOVED as MOVED_FORMATS

@@ -12,7 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd._compat.old_tables import recorded_config
 from dsgd._imports import lazy as _lazy
 from dsgd.backends import BACKENDS, Backend
 from dsgd.config.checks import check_run
@@ -24,6 +23,7 @@ from dsgd.recording.job import BESIDE_RUN as BESIDE_RUN
 from dsgd.recording.job import Config, resolved
 from dsgd.storage.run_folder import name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
+from dsgd.training.provenance.old_tables import recorded_config
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.settings.optimizer_rate import warn_of_default_rate

@@ -26,9 +26,9 @@ from typing import Any
 
 import numpy as np
 
-from dsgd._compat.digests_0_2 import note_former
-from dsgd._compat.moved import digest_name
+from dsgd._moved import digest_name
 from dsgd.introspection import own_code
+from dsgd.introspection.digests_0_2 import note_former
 from dsgd.introspection.object_contents import ADDRESS, attributes_of, enclosed_by, is_bookkeeping, items_of, name_of
 from dsgd.introspection.torch_contents import entries_of, graph_of, inside_module, inside_tensor
 

@@ -26,7 +26,7 @@ from typing import Any
 
 import numpy as np
 
-from dsgd._compat.moved import digest_name
+from dsgd._moved import digest_name
 from dsgd.introspection import own_code
 from dsgd.introspection.torch_contents import Named
 

@@ -7,13 +7,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dsgd._compat.known_faults import EarlierResult, read_differently, warn_of_faults
-from dsgd._compat.old_tables import recorded_run
 from dsgd.errors import ConfigError
 from dsgd.recording.best_model import read_best
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.job import Config
 from dsgd.recording.kept_traffic import kept_ledger
+from dsgd.recording.known_faults import EarlierResult, read_differently, warn_of_faults
 from dsgd.recording.recorded import Listeners, record, refuse_taken
 from dsgd.recording.resumed import resume as resume_run
 from dsgd.recording.same_run import in_unit_of, refuse_another_model, refuse_another_run, run_in
@@ -30,6 +29,7 @@ from dsgd.storage.run_folder import (
     steps_of,
 )
 from dsgd.training.engine.loop import Result
+from dsgd.training.provenance.old_tables import recorded_run
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import rehearse
 

@@ -13,18 +13,18 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from dsgd._compat.old_tables import recorded_config
-from dsgd._compat.old_traffic import bytes_as_in_0_2, rebuild_ledger
 from dsgd.algorithms import Consensus, Streaming
 from dsgd.ensemble.ledger import Ledger, ledger_from
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError
 from dsgd.recording.checkpoints import STATE, generations
+from dsgd.recording.old_traffic import bytes_as_in_0_2, rebuild_ledger
 from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import TRAFFIC
 from dsgd.storage.run_record import CONFIG, Record
 from dsgd.training.clock.event_clock import PAIRS
 from dsgd.training.clock.stopwatch import Timeline
+from dsgd.training.provenance.old_tables import recorded_config
 from dsgd.training.run import Run
 
 OF_GRAPH = ("topology", "local_steps", "links", "seed")

@@ -7,21 +7,21 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from dsgd._compat.digests_0_2 import former_digests
-from dsgd._compat.known_faults import is_former, read_differently
-from dsgd._compat.later_settings import LATER_SETTINGS
-from dsgd._compat.old_tables import recorded_config
-from dsgd._compat.stored_configs import completed
 from dsgd.data.changes import files_of
 from dsgd.errors import ConfigError, UserError
 from dsgd.introspection.digests import HASHED, UNREADABLE
+from dsgd.introspection.digests_0_2 import former_digests
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import DATA, FILES, SOURCES, Numbers, Parts, agree, numbers_of, parts_of, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
+from dsgd.recording.known_faults import is_former, read_differently
+from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.run_folder import check_format, jsonable, read_summary, steps_of, unit_of
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.fingerprint import own_files, without_network
+from dsgd.training.provenance.old_tables import recorded_config
 from dsgd.training.provenance.own_parts import described, own_parts
+from dsgd.training.provenance.stored_configs import completed
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
 from topologies.networks import EDGES

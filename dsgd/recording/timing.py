@@ -8,7 +8,6 @@ from os import PathLike
 from pathlib import Path
 from typing import Any
 
-from dsgd._compat.old_tables import recorded_config
 from dsgd.errors import ConfigError, InputError, KnobError
 from dsgd.recording.kept_traffic import check_bytes, ledger_and_run
 from dsgd.storage.files import write_atomically
@@ -21,6 +20,7 @@ from dsgd.targets import SECONDS
 from dsgd.training.clock.stopwatch import Stopwatch, Timeline, stopwatch_of
 from dsgd.training.engine.result import Result
 from dsgd.training.engine.traffic import planned_ledger
+from dsgd.training.provenance.old_tables import recorded_config
 from dsgd.training.provenance.own_parts import described
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import check_network, network_files, on_graph, read_network

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from dsgd._compat.later_settings import LATER_SETTINGS
 from dsgd.quantities import number_in
 from dsgd.reports.settings import as_typed
+from dsgd.storage.later_settings import LATER_SETTINGS
 
 NETWORK, LINKS, COMPRESSOR = "network", "links", "algorithm.compressor"
 LONGEST = 24  # characters of a value; a longer one, such as a matrix, is named by its number among the others

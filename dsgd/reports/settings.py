@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dsgd._compat.later_settings import LATER_SETTINGS
+from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.run_record import flat
 
 if TYPE_CHECKING:

@@ -16,9 +16,9 @@ from errno import ENOENT
 from pathlib import Path
 from typing import Any, Literal
 
-from dsgd._compat.later_settings import LATER_SETTINGS
 from dsgd.errors import ConfigError
 from dsgd.storage.files import json_in, writable
+from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.locks import is_locked, refuse_busy
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import Row, check_format, read_events, read_history, read_summary, refuse_occupied
@@ -283,8 +283,8 @@ def settings_text(config: Mapping[str, Any], ignored: Sequence[str] = ()) -> str
 
 def _completed(config: Mapping[str, Any]) -> dict[str, Any]:
     # The registry loads networkx and scipy, which `import dsgd.study` must not.
-    from dsgd._compat.stored_configs import completed
     from dsgd.recording.job import BESIDE_RUN
+    from dsgd.training.provenance.stored_configs import completed
 
     return completed(LATER_SETTINGS | {name: value for name, value in config.items() if name not in BESIDE_RUN})
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from operator import call as call_module
+from typing import TYPE_CHECKING, Any
 
-from dsgd._compat.removed_functions import outputs_of as outputs_of
 from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition, Sampler, sampler
 from dsgd.data.examples import InputTraits
 from dsgd.data.files.table_examples import Rows
@@ -17,6 +18,7 @@ from dsgd.models import Model
 from topologies.arguments import about
 
 if TYPE_CHECKING:
+    import numpy.typing as npt
     from torch import nn
 
 TASKS = DATASETS
@@ -60,3 +62,21 @@ def module_for(model: Model, data: DataSet) -> nn.Module:
             x = torch.from_numpy(data.train.x[:2]).to(next(module.parameters()).device, copy=True)
             data.call(module)(module, x)  # lazy layers draw their weights at the first pass
     return module
+
+
+def outputs_of(module: nn.Module, x: npt.NDArray[Any], call: Callable[..., Any] = call_module) -> tuple[int, ...] | str:
+    """Return the shape of a module's outputs for the inputs x, or the name of their type if they are no tensor.
+
+    The module keeps its state. `call(module, inputs)` computes the outputs. Only users' programs call this.
+    """
+    import torch
+
+    leaf = next(module.parameters(), torch.empty(0))
+    modes = {layer: layer.training for layer in module.modules()}
+    try:
+        with torch.no_grad():
+            outputs = call(module.eval(), torch.from_numpy(x).to(leaf.device, leaf.dtype, copy=True))
+    finally:
+        for layer, training in modes.items():
+            layer.training = training
+    return tuple(outputs.shape) if isinstance(outputs, torch.Tensor) else type(outputs).__name__

@@ -12,7 +12,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd._compat.corrections import corrections
 from dsgd.config import load_config
 from dsgd.data import HeldOut, IndexLists, InputNoise, LabelNoise, Table
 from dsgd.data.described import Column
@@ -20,6 +19,7 @@ from dsgd.data.files import table_files
 from dsgd.errors import UserError
 from dsgd.metrics import Accuracy
 from dsgd.training import Run, Task
+from dsgd.training.provenance.corrections import corrections
 from dsgd.training.validation.fit import sampler_of
 from tests.helpers.tables import AB, V, advised, in_order, write
 from topologies import graph_from_file

@@ -8,7 +8,7 @@ import pytest
 
 from docs.extension import api
 from docs.extension.source import ROOT
-from dsgd._compat.moved import SINCE_0_3
+from dsgd._moved import MOVED, SINCE_0_3, SINCE_0_4
 
 REFERENCE = "".join(page.read_text("utf-8") for page in (ROOT / "docs" / "reference" / "api").rglob("*.md"))
 PACKAGES = sorted(
@@ -96,4 +96,5 @@ def test_no_page_names_the_new_path_of_a_moved_module():
         *(page for kind in ("**/*.md", "**/*.ipynb", "examples/*.py") for page in (ROOT / "docs").glob(kind)),
     ]
     texts = {page.relative_to(ROOT): page.read_text("utf-8") for page in pages}
-    assert [(page, new) for page, text in texts.items() for new in SINCE_0_3.values() if new in text] == []
+    new_paths = {MOVED[old] for old in SINCE_0_3 | SINCE_0_4 if old in MOVED}
+    assert [(page, new) for page, text in texts.items() for new in new_paths if new in text] == []

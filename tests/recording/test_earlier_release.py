@@ -11,11 +11,11 @@ import torch
 from torch.utils.data import DataLoader, SubsetRandomSampler, TensorDataset
 
 import dsgd
-from dsgd._compat.known_faults import fault_warning
-from dsgd._compat.stored_configs import completed
 from dsgd.errors import ConfigError, InputError
+from dsgd.recording.known_faults import fault_warning
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.training.provenance.own_parts import described
+from dsgd.training.provenance.stored_configs import completed
 
 RELEASED = Path(__file__).parents[1] / "released" / "0.2.0" / "folders"
 STORED = read_file(RELEASED / "table" / "config.yaml")

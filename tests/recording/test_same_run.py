@@ -12,9 +12,9 @@ import torch
 from torch import nn
 
 import dsgd
-from dsgd._compat import digests_0_2 as former_identity
 from dsgd.data import from_torch
 from dsgd.errors import ConfigError, InputError
+from dsgd.introspection import digests_0_2 as former_identity
 from dsgd.models import own
 from dsgd.recording.identity import agree
 from dsgd.training.provenance import plugins

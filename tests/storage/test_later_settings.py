@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 import dsgd
-from dsgd._compat.later_settings import LATER_SETTINGS
 from dsgd.reports.settings import differences
+from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.run_record import read_record
 
 FINISHED = sorted((Path(__file__).parents[1] / "released").glob("*/folders/finished"))

@@ -11,8 +11,6 @@ import pytest
 import torch
 
 import dsgd
-from dsgd._compat.corrections import corrections
-from dsgd._compat.known_faults import fault_warning
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.errors import KnobError
@@ -20,6 +18,7 @@ from dsgd.gossip import Local
 from dsgd.gossip.mixers import OneRun
 from dsgd.gradients import Plain
 from dsgd.parallel import Gossip
+from dsgd.recording.known_faults import fault_warning
 from dsgd.reports.part_names import OF_MESSAGES
 from dsgd.study.equivalence.assumptions import broken
 from dsgd.training import modifiers
@@ -27,6 +26,7 @@ from dsgd.training.engine.fast import shortcuts
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.modifiers.aggregation import screened
 from dsgd.training.modifiers.modifier import Modifier
+from dsgd.training.provenance.corrections import corrections
 from tests.helpers.large import as_if_large
 
 # The fields of Run that are no modifier's setting, by the reason.

@@ -9,12 +9,12 @@ import pytest
 import torch
 
 import dsgd
-from dsgd._compat.corrections import corrections
 from dsgd.backends import ProcessesBackend
 from dsgd.ensemble.kernels.compilers import lacking_to_compile
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import KnobError
 from dsgd.training.engine.batched_runs import packs
+from dsgd.training.provenance.corrections import corrections
 from dsgd.training.provenance.fingerprint import key
 
 

@@ -7,7 +7,6 @@ import pytest
 import torch
 
 import dsgd
-from dsgd._compat.corrections import corrections
 from dsgd.config import load
 from dsgd.errors import UserError
 from dsgd.gossip import Local
@@ -20,6 +19,7 @@ from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory import footprint_of, layout_of, needed
 from dsgd.training.memory.footprint import GAPS
+from dsgd.training.provenance.corrections import corrections
 from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.run import twin_names
 from dsgd.training.validation.fit import check

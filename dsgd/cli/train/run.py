@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from dsgd._compat.known_faults import warn_of_faults
 from dsgd.backends import BackendTraits
 from dsgd.backends.devices import gpus_of
 from dsgd.backends.processes import ProcessesBackend
@@ -23,6 +22,7 @@ from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.diagnosis import diagnose_folder
 from dsgd.platforms import on_windows
+from dsgd.recording.known_faults import warn_of_faults
 from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
 from dsgd.recording.resumed import resume
 from dsgd.recording.same_run import changed_data, why_data_differ

@@ -21,7 +21,7 @@ from typing import Any
 
 import numpy as np
 
-from dsgd._compat.moved import digest_name
+from dsgd._moved import digest_name
 from dsgd.data.lazy.parts import is_of_hugging_face
 
 BYTES = 2**26  # of the files in one list, or of one array

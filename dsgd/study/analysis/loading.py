@@ -187,9 +187,9 @@ def _unsupported_key(swept: Mapping[str, Any], known: Sequence[tuple[dict[str, A
 def comparable(record: Record) -> Record:
     """Return the record with the parameters that its parts have gained since, so that they tell no runs apart."""
     # The registry loads networkx and scipy, which `import dsgd.study` must not.
-    from dsgd._compat.old_tables import recorded_config
-    from dsgd._compat.stored_configs import completed, completed_part
     from dsgd.backends import BACKENDS
+    from dsgd.training.provenance.old_tables import recorded_config
+    from dsgd.training.provenance.stored_configs import completed, completed_part
 
     recorded_config(record.path / CONFIG, record.config)  # for its warning of files that dsgd 0.3 has misread
     config = completed(record.config)

@@ -10,7 +10,6 @@ from numbers import Real
 from pathlib import Path
 from typing import Any
 
-from dsgd._compat.stored_configs import completed_part
 from dsgd.declarations import declared
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.introspection.object_contents import ADDRESS
@@ -30,6 +29,7 @@ from dsgd.training import modifiers
 from dsgd.training.constraints.baseline import uses_baseline
 from dsgd.training.provenance import fingerprint, plugins
 from dsgd.training.provenance.own_parts import described, mutable_parts, own_parts
+from dsgd.training.provenance.stored_configs import completed_part
 from dsgd.training.run import Run
 from dsgd.training.settings.twins import gradient_of
 from topologies import NETWORKS

@@ -8,7 +8,6 @@ from html import escape
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from dsgd._compat.run_subclasses import later_setting
 from dsgd.data.changes import files_of
 from dsgd.diagnosis import diagnose, diagnose_folder
 from dsgd.ensemble.ledger import Ledger
@@ -22,6 +21,7 @@ from dsgd.training.engine.evaluation.trained_model import finished_snapshot, tra
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
 from dsgd.training.settings.registry import name_of
+from dsgd.training.settings.run_subclasses import later_setting
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package

@@ -13,11 +13,11 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
-from dsgd._compat.corrections import corrections
-from dsgd._compat.moved import digest_name
-from dsgd._compat.old_tables import reads_differently
+from dsgd._moved import digest_name
 from dsgd.data.groups import column_digest, column_of
 from dsgd.introspection.object_contents import ADDRESS
+from dsgd.training.provenance.corrections import corrections
+from dsgd.training.provenance.old_tables import reads_differently
 from dsgd.training.provenance.own_modules import modules_of
 from dsgd.training.provenance.own_parts import OURS, described, own_parts, undescribed
 from dsgd.training.provenance.plugins import carried

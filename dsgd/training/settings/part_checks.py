@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import MISSING, fields
 from typing import Any
 
-from dsgd._compat.run_subclasses import is_namesake
 from dsgd.errors import KnobError
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.settings.registry import KINDS
 from dsgd.training.settings.run_fields import LISTS
+from dsgd.training.settings.run_subclasses import is_namesake
 from dsgd.training.settings.twins import OwnSpread, Rotated
 
 HAS: dict[str, tuple[str, ...]] = {  # the attributes that a run needs of its parts; a field is named for its kind

@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping, MutableMapping
 from dataclasses import dataclass, fields, is_dataclass
 from typing import Any, TypeVar, get_type_hints
 
-from dsgd._compat.reserved_names import RESERVED
 from dsgd.algorithms import ALL_ALGORITHMS, Algorithm
 from dsgd.data import AUGMENTATIONS, PARTITIONS, Augmentation, DataSource, Partition
 from dsgd.errors import InputError
@@ -23,6 +22,7 @@ from dsgd.training.recipe.learning_rates import LEARNING_RATES, LearningRate
 from dsgd.training.recipe.losses import LOSSES, Loss
 from dsgd.training.recipe.optimizers import OPTIMIZERS, Optimizer
 from dsgd.training.recipe.pretraining import PRETRAININGS, Pretraining
+from dsgd.training.settings.reserved_names import RESERVED
 from dsgd.training.task import TASKS
 from topologies import ALL_GRAPHS, ALL_SCHEDULES, ALL_WEIGHTS, NETWORKS, NetworkProfile, Schedule
 

@@ -6,14 +6,14 @@ from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass
 from typing import TYPE_CHECKING, Any
 
-from dsgd._compat.corrections import GOSSIP_ROUNDED, INDEX_LISTS, faults
-from dsgd._compat.digests_0_2 import former_digests
 from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.errors import ConfigError, InputError
+from dsgd.introspection.digests_0_2 import former_digests
 from dsgd.recording.display.console import say
 from dsgd.storage.run_folder import read_environment, read_events
 from dsgd.storage.run_record import flat
 from dsgd.training.engine.result import Result
+from dsgd.training.provenance.corrections import GOSSIP_ROUNDED, INDEX_LISTS, faults
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -16,7 +16,7 @@ from typing import Any
 
 import numpy as np
 
-from dsgd._compat.moved import digest_name
+from dsgd._moved import digest_name
 
 INSTALLED = ("site-packages", "dist-packages")
 PLAIN = (bool, int, float, complex, str, bytes, type(None))

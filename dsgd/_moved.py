@@ -1,10 +1,12 @@
-"""The import paths of earlier releases."""
+"""The import paths of earlier releases, and the names under which users' digests know what has moved since."""
 
 import re
+from collections.abc import Mapping
 
 from topologies._imports import MOVED as MOVED_TOPOLOGIES
 
-MOVED = {
+# This table and SINCE_0_3 lead to the paths of 0.4.0, and stay as they are. Later moves go into SINCE_0_4.
+BEFORE_0_3 = {
     "dsgd.adaptation": "dsgd.gradients.online_adaptation",
     "dsgd.atomic": "dsgd.storage.files",
     "dsgd.backends.supervision": "dsgd.backends.supervisor",
@@ -235,12 +237,35 @@ SINCE_0_3 = {
     "dsgd.training.validation.links": "dsgd.training.modifiers.links",
     "dsgd.training.validation.moments": "dsgd.training.modifiers.optimizer_state",
 }
-MOVED |= SINCE_0_3
+SINCE_0_4 = {
+    "dsgd._compat.digests_0_2": "dsgd.introspection.digests_0_2",
+    "dsgd._compat.later_settings": "dsgd.storage.later_settings",
+    "dsgd._compat.run_subclasses": "dsgd.training.settings.run_subclasses",
+    "dsgd._compat.subclass_fields": "dsgd.training.settings.subclass_fields",
+    "dsgd._compat.reserved_names": "dsgd.training.settings.reserved_names",
+    "dsgd._compat.corrections": "dsgd.training.provenance.corrections",
+    "dsgd._compat.old_tables": "dsgd.training.provenance.old_tables",
+    "dsgd._compat.stored_configs": "dsgd.training.provenance.stored_configs",
+    "dsgd._compat.known_faults": "dsgd.recording.known_faults",
+    "dsgd._compat.old_traffic": "dsgd.recording.old_traffic",
+}
+MERGED = {  # modules of 0.4.0 that are now part of another: that module, and the classes and functions that it gained
+    "dsgd._compat.removed_functions": ("dsgd.training.task", "outputs_of"),
+}
+
+_TODAY = SINCE_0_4 | {old: home for old, (home, _) in MERGED.items()}
+_PATHS = {old: _TODAY.get(new, new) for old, new in (BEFORE_0_3 | SINCE_0_3).items()} | _TODAY
+# A module may be back at an earlier path, and the private package was never offered for import.
+MOVED = {old: new for old, new in _PATHS.items() if old != new and not old.startswith("dsgd._compat.")}
+
+_IN_0_4 = {new: old for old, new in SINCE_0_4.items()} | {
+    f"{home}.{name}": f"{old}.{name}" for old, (home, names) in MERGED.items() for name in names.split()
+}
 _IN_0_3 = {new: old for old, new in SINCE_0_3.items()}
-_IN_0_2 = {  # 0.2.0 had no other old path of MOVED
+_IN_0_2 = {  # 0.2.0 had no other old path of BEFORE_0_3
     new: old
-    for old, new in (MOVED | MOVED_TOPOLOGIES).items()
-    if old not in SINCE_0_3 and old.startswith(("dsgd.training.", "topologies."))
+    for old, new in (BEFORE_0_3 | MOVED_TOPOLOGIES).items()
+    if old.startswith(("dsgd.training.", "topologies."))
 } | {
     "dsgd.ensemble.kernels.interface.Kernels": "dsgd.ensemble.kernels.batched_network.Kernels",
     "dsgd.ensemble.modules.tensors.trained": "dsgd.ensemble.kernels.batched_network.trained",
@@ -258,12 +283,16 @@ def digest_name(text: str, release: str = "0.3.0") -> str:
 
     The text is the name of a module, class or function, or a repr that contains such names.
     """
-    old_names = _DIGEST_NAMES[release]
 
     def old_name(match: re.Match[str]) -> str:
-        prefix = match[0]
-        while prefix and prefix not in old_names:
-            prefix = prefix.rpartition(".")[0]
-        return old_names.get(prefix, "") + match[0][len(prefix) :]
+        return _renamed(_renamed(match[0], _IN_0_4), _DIGEST_NAMES[release])
 
     return re.sub(r"(?<![\w.])(?:dsgd|topologies)(?:\.\w+)+", old_name, text) if text else text
+
+
+def _renamed(dotted: str, old_names: Mapping[str, str]) -> str:
+    """Replace the longest start of a dotted name that has an old name."""
+    prefix = dotted
+    while prefix and prefix not in old_names:
+        prefix = prefix.rpartition(".")[0]
+    return old_names.get(prefix, "") + dotted[len(prefix) :]

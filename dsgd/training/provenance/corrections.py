@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dsgd._compat.old_tables import reads_differently
 from dsgd.algorithms.outer_step import Slowmo
 from dsgd.algorithms.traits import is_built_in
 from dsgd.data.adapters.custom import Own as OwnData
@@ -18,6 +17,7 @@ from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import ModelTraits, is_users
 from dsgd.models.sim_bn import SimBn
+from dsgd.training.provenance.old_tables import reads_differently
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.validation.module_check import replaces_loss

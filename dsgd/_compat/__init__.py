@@ -1,1 +1,0 @@
-"""Code that exists only for the programs and folders of earlier releases."""

@@ -248,6 +248,12 @@ SINCE_0_4 = {
     "dsgd._compat.stored_configs": "dsgd.training.provenance.stored_configs",
     "dsgd._compat.known_faults": "dsgd.recording.known_faults",
     "dsgd._compat.old_traffic": "dsgd.recording.old_traffic",
+    "dsgd.metrics.numerics.explained_share": "dsgd.metrics.numerics.equivalence.explained_share",
+    "dsgd.metrics.numerics.gaussian_rules": "dsgd.metrics.numerics.equivalence.gaussian_rules",
+    "dsgd.metrics.numerics.gradient_comparison": "dsgd.metrics.numerics.equivalence.gradient_comparison",
+    "dsgd.metrics.numerics.gradient_differences": "dsgd.metrics.numerics.equivalence.gradient_differences",
+    "dsgd.metrics.numerics.scaled_replicas": "dsgd.metrics.numerics.equivalence.scaled_replicas",
+    "dsgd.training.engine.baseline": "dsgd.training.engine.twins.baseline",
 }
 MERGED = {  # modules of 0.4.0 that are now part of another: that module, and the classes and functions that it gained
     "dsgd._compat.removed_functions": ("dsgd.training.task", "outputs_of"),

@@ -15,7 +15,7 @@ from dsgd.metrics.gradient_noise import GradientNoise
 from dsgd.metrics.landscape import Landscape
 from dsgd.metrics.merging import Merging
 from dsgd.metrics.metric import Metric, MetricTraits, Snapshot, Split, Values
-from dsgd.metrics.numerics import gradient_comparison
+from dsgd.metrics.numerics.equivalence import gradient_comparison
 from dsgd.metrics.numerics.hessian import Hessian, Spectrum, largest_ritz_value, top_eigenvalues, trace_samples
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.metrics.preconditioned import Preconditioned

@@ -15,10 +15,10 @@ from dsgd.errors import InputError, bad_value, check_least
 from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.explained import Explained
 from dsgd.metrics.metric import Snapshot, Split, Values, check_every
-from dsgd.metrics.numerics.gradient_comparison import beside_isotropic, measure
+from dsgd.metrics.numerics.equivalence.gradient_comparison import beside_isotropic, measure
+from dsgd.metrics.numerics.equivalence.scaled_replicas import SHOT_NOISE_OCTAVES, LocalGrads, Probe
 from dsgd.metrics.numerics.hessian import Grads
 from dsgd.metrics.numerics.probe_loss import examples_at_once, texts_at_once
-from dsgd.metrics.numerics.scaled_replicas import SHOT_NOISE_OCTAVES, LocalGrads, Probe
 from dsgd.metrics.numerics.training_loss import norm_modes, statistics_of
 
 if TYPE_CHECKING:

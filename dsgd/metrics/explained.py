@@ -22,9 +22,9 @@ from dsgd.ensemble.rng import generator
 from dsgd.errors import check_least, check_most
 from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.metric import Snapshot, Split, Values, check_every
-from dsgd.metrics.numerics.explained_share import Rounding, Terms, columns_of
-from dsgd.metrics.numerics.gaussian_rules import cubature, cubature_points, pairs_of_a_draw, random_rule
-from dsgd.metrics.numerics.gradient_differences import GRADIENTS_OF_ROUNDING, Differences
+from dsgd.metrics.numerics.equivalence.explained_share import Rounding, Terms, columns_of
+from dsgd.metrics.numerics.equivalence.gaussian_rules import cubature, cubature_points, pairs_of_a_draw, random_rule
+from dsgd.metrics.numerics.equivalence.gradient_differences import GRADIENTS_OF_ROUNDING, Differences
 from dsgd.metrics.numerics.spread import Spread
 from dsgd.metrics.numerics.training_loss import Tick, TrainingLoss, norm_modes, silent
 from dsgd.metrics.peers import Peers

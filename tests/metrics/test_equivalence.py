@@ -83,7 +83,7 @@ def test_trace_and_hessian_term_are_those_of_the_dense_matrices():
 
 def test_the_wrong_normaliser_would_be_seen():
     """Replicas stretched by sqrt(n / (n - 1)) no longer share Xi's second moment: a relative error of 1 / (n - 1)."""
-    from dsgd.metrics.numerics.gradient_comparison import Probe, by_cubature
+    from dsgd.metrics.numerics.equivalence.gradient_comparison import Probe, by_cubature
 
     loss, w = polynomial(3), ensemble(6)["w"]
     stretched = w.mean(dim=0) + (w - w.mean(dim=0)) * (6 / 5) ** 0.5
@@ -122,7 +122,7 @@ def test_kinks_break_the_orders():
 
 def test_a_sampled_slope_is_never_fitted_across_the_gap_to_the_natural_scale(monkeypatch):
     """Four of the five small scales are no slope, though s = 1 would make a fifth."""
-    from dsgd.metrics.numerics import gradient_comparison
+    from dsgd.metrics.numerics.equivalence import gradient_comparison
 
     def at(probe, s):
         value = None if s == 2.0**-8 else s
@@ -228,7 +228,7 @@ def test_a_sign_change_above_the_rounding_floor_only_leaves_no_slope():
 
 @pytest.mark.parametrize("order", [1.0, 2.0, 3.5])
 def test_exact_powers_are_fitted_exactly_at_the_smallest_scales_that_have_a_value(order):
-    from dsgd.metrics.numerics.gradient_comparison import fitted_slope
+    from dsgd.metrics.numerics.equivalence.gradient_comparison import fitted_slope
 
     scales = [2.0**-k for k in range(8)]
     values = [None if k == 7 else s**order if k else 100.0 for k, s in enumerate(scales)]
@@ -238,7 +238,7 @@ def test_exact_powers_are_fitted_exactly_at_the_smallest_scales_that_have_a_valu
 
 
 def test_a_window_without_a_stable_order_has_no_slope():
-    from dsgd.metrics.numerics.gradient_comparison import fitted_slope
+    from dsgd.metrics.numerics.equivalence.gradient_comparison import fitted_slope
 
     scales = [2.0**-k for k in range(5)]
     broken = [s**2 if s > 0.2 else s**3 for s in scales]
@@ -272,7 +272,7 @@ def test_replicas_that_differ_by_rounding_only_are_equal():
 @pytest.mark.slow
 def test_isotropic_noise_of_the_same_trace_explains_its_share_of_a_direction():
     """Of a cubic in the one coordinate of d along which the replicas lie: 1 / d, where N(0, Xi) explains all."""
-    from dsgd.metrics.numerics.gradient_comparison import Probe, beside_isotropic
+    from dsgd.metrics.numerics.equivalence.gradient_comparison import Probe, beside_isotropic
 
     rows = torch.zeros(8, 20, dtype=torch.float64)
     rows[:, 0] = torch.linspace(-1, 1, 8)

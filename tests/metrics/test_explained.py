@@ -14,7 +14,7 @@ from torch.utils.checkpoint import checkpoint
 
 from dsgd.data import Digits, Dirichlet, Shards
 from dsgd.metrics import Equivalence, Explained, gradients_needed
-from dsgd.metrics.numerics.explained_share import Rounding, Terms, columns_of
+from dsgd.metrics.numerics.equivalence.explained_share import Rounding, Terms, columns_of
 from dsgd.metrics.numerics.kinks import noting_kinks
 from dsgd.metrics.numerics.spread import Spread
 from dsgd.metrics.numerics.training_loss import TrainingLoss

@@ -13,8 +13,8 @@ from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 from dsgd.data import Digits, Dirichlet, Shards
 from dsgd.metrics import Explained, gradients_needed
-from dsgd.metrics.numerics.explained_share import Rounding, Terms, columns_of
-from dsgd.metrics.numerics.gaussian_rules import cubature, random_rule
+from dsgd.metrics.numerics.equivalence.explained_share import Rounding, Terms, columns_of
+from dsgd.metrics.numerics.equivalence.gaussian_rules import cubature, random_rule
 from dsgd.metrics.numerics.training_loss import TrainingLoss
 from dsgd.models import Mlp
 from dsgd.training import Sgd, Task

@@ -18,7 +18,7 @@ from dsgd.errors import Diverged
 from dsgd.gossip import Local
 from dsgd.metrics import Accuracy, Equivalence, Explained, Snapshot, StabilityEdge
 from dsgd.metrics.accuracy import evaluate
-from dsgd.metrics.numerics.gradient_comparison import gradients_of_orders
+from dsgd.metrics.numerics.equivalence.gradient_comparison import gradients_of_orders
 from dsgd.metrics.numerics.hessian import Hessian, NoHessian
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.metrics.numerics.training_hessian import training_hessian

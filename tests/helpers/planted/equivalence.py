@@ -2,7 +2,7 @@
 
 from random import Random
 
-from dsgd.metrics.numerics.gradient_comparison import SHOT_NOISE_OCTAVES, fitted_slope
+from dsgd.metrics.numerics.equivalence.gradient_comparison import SHOT_NOISE_OCTAVES, fitted_slope
 from dsgd.study.runner import find_study
 from tests.helpers.planted.change import put
 

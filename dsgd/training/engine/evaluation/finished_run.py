@@ -13,7 +13,7 @@ from dsgd.gradients.plain import Plain
 from dsgd.metrics import METRICS, Equivalence, Explained, Metric, Snapshot, Values, gradients_needed
 from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.metric import MetricTraits
-from dsgd.metrics.numerics.gradient_comparison import gradients_of_orders, measure
+from dsgd.metrics.numerics.equivalence.gradient_comparison import gradients_of_orders, measure
 from dsgd.metrics.numerics.training_loss import Tick
 from dsgd.training import modifiers
 from dsgd.training.engine.evaluation.linear_stability import step_rule

@@ -19,10 +19,10 @@ from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.peers import Peers, by_workers
 from dsgd.metrics.running_loss import LOSSES
 from dsgd.training import modifiers
-from dsgd.training.engine.baseline import divisors_of
 from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.gathering import collected
 from dsgd.training.engine.simulation import Simulation
+from dsgd.training.engine.twins.baseline import divisors_of
 from dsgd.training.recipe.optimizers import OptimizerTraits
 from dsgd.training.run import Run
 from dsgd.training.settings.registry import name_of

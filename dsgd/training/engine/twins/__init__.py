@@ -1,1 +1,1 @@
-"""Twins: reference models that train beside the replicas, on their mini-batches, masks and noise."""
+"""Twins and the SAM baseline: reference models that train beside the replicas, on their mini-batches and noise."""

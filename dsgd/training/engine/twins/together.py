@@ -13,7 +13,7 @@ from dsgd.gossip import Communicator, Distributed
 from dsgd.gradients import SpectralSam
 from dsgd.metrics import Split
 from dsgd.metrics.metric import RECALIBRATION
-from dsgd.training.engine.baseline import Baseline
+from dsgd.training.engine.twins.baseline import Baseline
 from dsgd.training.engine.twins.beside import Beside
 from dsgd.training.engine.twins.fair import FairTwin
 from dsgd.training.engine.twins.single import SingleTwin, joins_batches

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dsgd.metrics.numerics.explained_share import Rounding
-from dsgd.metrics.numerics.gaussian_rules import Rule
+from dsgd.metrics.numerics.equivalence.explained_share import Rounding
+from dsgd.metrics.numerics.equivalence.gaussian_rules import Rule
 from dsgd.metrics.numerics.spread import Spread
 from dsgd.metrics.numerics.training_loss import TrainingLoss
 from dsgd.metrics.peers import collective_property

@@ -1,0 +1,1 @@
+"""Measure the equivalence: compare the expected gradient of D-SGD with that of average-direction SAM."""

@@ -257,6 +257,22 @@ SINCE_0_4 = {
 }
 MERGED = {  # modules of 0.4.0 that are now part of another: that module, and the classes and functions that it gained
     "dsgd._compat.removed_functions": ("dsgd.training.task", "outputs_of"),
+    "dsgd.cli.failures": ("dsgd.cli.entry", "told"),
+    "dsgd.data.files.libsvm_files": ("dsgd.data.files.libsvm", "read_sparse"),
+    "dsgd.data.lazy.offered": ("dsgd.data.lazy.data_set", "offered_labels OfferedColumns"),
+    "dsgd.ensemble.modules.writes": ("dsgd.ensemble.modules.real", "numbers_before_writes"),
+    "dsgd.gossip.aggregation.numba_middle": ("dsgd.gossip.aggregation.quick", "compiled_middle middle_of_columns"),
+    "dsgd.gossip.compression.selection": ("dsgd.gossip.compression.sparsifiers", "largest plain_largest"),
+    "dsgd.metrics.ensemble_prediction": ("dsgd.metrics.uncertainty", "Prediction predicted given around offsets"),
+    "dsgd.parallel.absence": ("dsgd.parallel.rank_step", "Absence"),
+    "dsgd.parallel.mean_model": ("dsgd.parallel.gossip", "others_that_differ weights_exposed"),
+    "dsgd.reports.edges": ("dsgd.reports.graphs", "draw_edges"),
+    "dsgd.study.pilots": ("dsgd.study.runner", "pilot_notes"),
+    "dsgd.training.recipe.adam": (
+        "dsgd.training.recipe.optimizers",
+        "Adam moments_at_zero adam_direction adam_direction_with trusted",
+    ),
+    "dsgd.training.recipe.decay": ("dsgd.training.recipe.optimizers", "Decaying decay_mask decaying"),
 }
 
 _TODAY = SINCE_0_4 | {old: home for old, (home, _) in MERGED.items()}

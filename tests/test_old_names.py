@@ -7,7 +7,7 @@ import pytest
 from torch import nn
 
 import dsgd
-from dsgd._imports import MOVED, MOVED_NAMES
+from dsgd._moved import MERGED, MOVED, MOVED_NAMES, SINCE_0_3, digest_name
 from dsgd.data.lazy.digest import Contents
 from dsgd.introspection.digests_0_2 import former_digests, note_former
 from dsgd.introspection.object_contents import name_of
@@ -29,7 +29,7 @@ def test_a_name_that_left_its_module_is_still_found_there(old, home):
 def test_an_old_module_is_an_attribute_of_its_package_without_an_import():
     for old, new in MOVED.items():
         package, _, name = old.rpartition(".")
-        if package != "dsgd" and package not in MOVED:
+        if package != "dsgd" and package not in MOVED and old not in MERGED:  # no release showed a merged module
             # `getattr` would also find what another test has imported.
             assert import_module(package).__getattr__(name).__name__ == new
     assert dsgd.training.__getattr__("optimizers").Sgd is dsgd.training.Sgd
@@ -61,6 +61,15 @@ def test_moved_classes_and_functions_keep_the_digest_of_0_2():
         "moved", [dsgd.training.Sgd, dsgd.training.Cosine, dsgd.Result, import_module("topologies").graph_from_file]
     )
     assert former_digests("moved") == {"33ca333f43fbe2944ba09ea9e5a2ce99f9cf075565bacb1dff9967784e45606a"}
+
+
+@pytest.mark.parametrize("old", MERGED)
+def test_a_merged_module_keeps_its_names_in_digests_and_renames_no_others(old):
+    home, names = MERGED[old]
+    in_0_3 = {new: former for former, new in SINCE_0_3.items()}
+    for name in names.split():
+        assert name_of(getattr(import_module(home), name)) == f"{in_0_3.get(old, old)}.{name}"
+    assert digest_name(f"{home}.other") == f"{in_0_3.get(home, home)}.other"
 
 
 def test_a_repr_in_a_digest_has_the_old_name_of_a_module():

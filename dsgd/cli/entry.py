@@ -3,6 +3,8 @@
 Exit status: 0 done (whatever a study's verdicts), 1 a run failed, 2 bad usage, 130 interrupted, 143 terminated.
 """
 
+from __future__ import annotations
+
 import io
 import os
 import re
@@ -19,11 +21,33 @@ from typer.core import TyperCommand
 from dsgd._version import __version__
 from dsgd.cli import output
 from dsgd.cli.commands import COMMANDS
-from dsgd.cli.failures import told
 from dsgd.ensemble.heap import keep_freed_memory
+from dsgd.ensemble.resources import ran_out
+from dsgd.errors import ConfigError, UserError, cut, one_line
 from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
 from dsgd.training.provenance.plugins import place_of
+
+
+def told(error: BaseException) -> tuple[int, Sequence[str]]:
+    """Return the exit status and the message lines for an error."""
+    if isinstance(error, KeyboardInterrupt | typer.Abort):
+        return INTERRUPTED, ["interrupted"]
+    if isinstance(error, ConfigError) and error.problems:
+        return 2, error.problems
+    # Depending on its version typer has its own copy of click, so usage errors are recognised by their attributes.
+    if hasattr(error, "format_message"):
+        command = getattr(getattr(error, "ctx", None), "command_path", "dsgd")
+        # Click's own suggestions go by spelling alone, and would contradict the corrected command.
+        message = re.sub(r" (Did you mean|\(Possible options|\(Did you mean).*", "", error.format_message())
+        return 2, [f"dsgd: {message} (see {command} --help)"]
+    said = cut(one_line(" ".join(str(error).split()))) or "no message"
+    if ran_out(error):
+        return 1, [f"failed: likely out of memory ({said}); use a smaller topology.n, model or batch_size"]
+    if isinstance(error, FloatingPointError | UserError):
+        return 1, [f"failed: {said}"]
+    where = f"{location}; " if (location := place_of(error)) else ""
+    return 1, [f"{type(error).__name__}: {said} ({where}DSGD_DEBUG=1 shows the traceback)"]
 
 
 class Command(TyperCommand):

@@ -47,7 +47,6 @@ from dsgd.study.discovery import (
     study_folder,
     study_name,
 )
-from dsgd.study.pilots import pilot_notes
 from dsgd.study.report import Table, render_html, render_markdown
 from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
 from dsgd.training.provenance import plugins
@@ -64,6 +63,29 @@ __all__ += ["list_studies", "settings_of", "study_costs", "study_folder"]
 MARK = "study.json"
 # Of an absolute path, up to its last component; the second form is that of Windows.
 FOLDERS = re.compile(r"(?<![\w.:/~-])(?:~?/(?:[^/,\]}\"']*/)*|[A-Za-z]:(?=[\\/])(?:[^\\/,\]}\"']*[\\/])*)")
+
+
+def pilot_notes(study: Study, command: str) -> list[str]:
+    """Return sentences on the pilot in `pilots/NAME.json` beside the study's file; none if `command` is the pilot's.
+
+    Raises:
+        ValueError: The file is damaged.
+    """
+    file = Path(declared(StudyTraits, study).__file__ or "").parent / "pilots" / f"{study_name(study)}.json"
+    if not file.is_file():
+        return []
+    pilot = json_in(file)
+    try:
+        if pilot["command"] == command:
+            return []
+        verdicts = [claim["verdict"] for claim in pilot["claims"] if claim["kind"] == "claim"]
+        found = f"{verdicts.count('supported')} of {len(verdicts)} claims were supported"
+        return [
+            f"The criteria were set on a pilot, in which {found}: {pilot['command']}",
+            *([pilot["note"]] if "note" in pilot else []),
+        ]
+    except (KeyError, TypeError) as error:
+        raise InputError(f"{file}: got a pilot without {error}; expected command and claims") from None
 
 
 def conduct(

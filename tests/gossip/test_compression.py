@@ -28,7 +28,7 @@ from dsgd.gossip.compression import (
 )
 from dsgd.gossip.compression.blocks import cut
 from dsgd.gossip.compression.packing import pack, unpack
-from dsgd.gossip.compression.selection import LONG, largest, plain_largest
+from dsgd.gossip.compression.sparsifiers import LONG, largest, plain_largest
 from dsgd.gossip.mixers import OneRun
 from topologies import Topology
 

@@ -17,7 +17,7 @@ from dsgd.ensemble.perturbations import cloud
 from dsgd.ensemble.rng import generator
 from dsgd.gossip import Local
 from dsgd.gradients.plain import Plain
-from dsgd.metrics import Accuracy, Snapshot, Split, Uncertainty, ensemble_prediction
+from dsgd.metrics import Accuracy, Snapshot, Split, Uncertainty, uncertainty
 from dsgd.metrics.numerics import calibration
 from dsgd.models import Mlp, Quadratic
 from dsgd.training.engine.evaluation.measuring import whole_snapshot
@@ -95,7 +95,7 @@ def test_draws_are_averaged_around_the_mean_model(small):
     snapshot = after(small())
     values, y = FEW(snapshot), snapshot.test.y.numpy()
     mean = snapshot.params.matrix.mean(dim=0)
-    found = ensemble_prediction.offsets(snapshot.params, snapshot.seed, 5)
+    found = uncertainty.offsets(snapshot.params, snapshot.seed, 5)
     assert tuple(found) == DRAWN
     for name, offsets in found.items():
         p = probabilities(snapshot, mean + offsets(0, 5), snapshot.test.x).mean(dim=0).numpy()
@@ -107,7 +107,7 @@ def test_a_scale_is_fitted_on_one_half_and_judged_on_the_other(small):
     values, y = FEW(snapshot), snapshot.test.y.numpy()
     mean, offsets = (
         snapshot.params.matrix.mean(dim=0),
-        ensemble_prediction.offsets(snapshot.params, 0, 5)["isotropic"](0, 5),
+        uncertainty.offsets(snapshot.params, 0, 5)["isotropic"](0, 5),
     )
     first = generator(0, "uncertainty", "halves").permutation(360) < 180
     tables = {
@@ -140,7 +140,7 @@ def test_draws_have_the_covariance_that_they_are_named_for():
         "isotropic": torch.eye(6, dtype=torch.float64) * xi.trace() / 6,
         "leafwise": torch.diag(torch.stack(of_leaves)),
     }
-    for name, offsets in ensemble_prediction.offsets(p, 0, 40_000).items():
+    for name, offsets in uncertainty.offsets(p, 0, 40_000).items():
         drawn = offsets(0, 40_000)
         found = drawn.T @ drawn / 40_000
         assert float((found - expected[name]).norm()) < 0.03 * float(expected[name].norm()), name
@@ -157,8 +157,8 @@ def test_numbering_the_replicas_otherwise_changes_nothing(small):
 def test_blocks_bound_the_memory_and_change_nothing(small, monkeypatch):
     snapshot = after(small())
     whole = FEW(snapshot)
-    monkeypatch.setattr(ensemble_prediction, "ROWS_AT_ONCE", 3)
-    monkeypatch.setattr(ensemble_prediction, "EXAMPLES_AT_ONCE", 50)
+    monkeypatch.setattr(uncertainty, "ROWS_AT_ONCE", 3)
+    monkeypatch.setattr(uncertainty, "EXAMPLES_AT_ONCE", 50)
     sizes = []
     logits = Batch.logits
     monkeypatch.setattr(Batch, "logits", lambda self, p: (sizes.append((p.rows, len(self.x))), logits(self, p))[1])
@@ -203,7 +203,7 @@ def test_models_with_batch_normalisation_are_judged_by_their_running_statistics(
     assert values["nll_mean_model"] == pytest.approx(Accuracy()(snapshot)["test_loss_mean_model"], rel=1e-12)
     d = snapshot.params.layout.d
     rows = judged.mean.matrix.repeat(5, 1)
-    rows[:, :d] += ensemble_prediction.offsets(snapshot.params, 0, 5)["xi"](0, 5)
+    rows[:, :d] += uncertainty.offsets(snapshot.params, 0, 5)["xi"](0, 5)
     p = probabilities(snapshot, rows, snapshot.test.x).mean(dim=0).numpy()
     assert values["nll_xi"] == pytest.approx(calibration.nll(p, snapshot.test.y.numpy()), rel=1e-10)
     assert rows.shape[1] > d

@@ -33,47 +33,8 @@ if TYPE_CHECKING:
     from dsgd.training.settings.registry import register as register
     from dsgd.training.task import Task as Task
 
-__all__ = [
-    "ConfigError",
-    "Diverged",
-    "Result",
-    "Run",
-    "Task",
-    "UserError",
-    "Wrapped",
-    "clock",
-    "equivalence",
-    "grid",
-    "load",
-    "load_config",
-    "load_runs",
-    "probe",
-    "quantity_of",
-    "register",
-    "sweep",
-    "train",
-    "tune",
-    "wrap",
-]
 
-_public = lazy(
-    __name__,
-    {
-        "config": "load_config",
-        "errors": "ConfigError Diverged UserError",
-        "gradients.torch_optimizer": "Wrapped wrap",
-        "metrics": "probe",
-        "quantities": "quantity_of",
-        "recording": "load train",
-        "recording.timing": "clock",
-        "study.analysis.loading": "load_runs",
-        "study.analysis.results": "grid",
-        "study.equivalence.measure": "equivalence",
-        "study.sweeps.sweep": "sweep",
-        "study.sweeps.tune": "tune",
-        "training": "Result Run Task register",
-    },
-)
+_public = lazy(__name__)
 
 
 def __getattr__(name: str) -> Any:
@@ -84,7 +45,7 @@ def __getattr__(name: str) -> Any:
     except AttributeError as error:
         from dsgd.glossary import attribute_hint
 
-        if is_package or name in __all__ or not (hint := attribute_hint("names", name)):
+        if is_package or name in __dir__() or not (hint := attribute_hint("names", name)):
             raise
         # `from dsgd import Trainer` would discard the message of an AttributeError.
         if sys._getframe(1).f_code.co_name == "_handle_fromlist" and not find_spec(f"{__name__}.{name}"):
@@ -93,4 +54,4 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    return __all__
+    return _public("__all__")

@@ -102,4 +102,4 @@ def train(run: Run, *, device: str = "auto", observers: Iterable[Observer] = ())
     return LocalBackend(device).train(run, observers)
 
 
-__getattr__ = _lazy(__name__, {})  # finds the modules that have moved
+__getattr__ = _lazy(__name__)  # finds the modules that have moved

@@ -5,4 +5,4 @@ from dsgd.cli.entry import app, main, script
 
 __all__ = ["app", "main", "script"]
 
-__getattr__ = _lazy(__name__, {})  # finds the modules that have moved
+__getattr__ = _lazy(__name__)  # finds the modules that have moved

@@ -193,4 +193,4 @@ def _refusals(values: Mapping[str, Any]) -> list[str]:
     return []
 
 
-__getattr__ = _lazy(__name__, {})  # finds the modules that have moved
+__getattr__ = _lazy(__name__)  # finds the modules that have moved

@@ -120,4 +120,4 @@ __all__ = [
     "with_validation",
 ]
 
-__getattr__ = _lazy(__name__, {})  # finds the modules that have moved
+__getattr__ = _lazy(__name__)  # finds the modules that have moved

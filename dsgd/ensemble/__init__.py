@@ -27,40 +27,5 @@ if TYPE_CHECKING:
     from dsgd.ensemble.state import State as State
     from dsgd.ensemble.state import When as When
 
-__all__ = [
-    "TINY",
-    "Batch",
-    "Cloud",
-    "Cubature",
-    "Layout",
-    "LossTraits",
-    "Memory",
-    "ModuleTraits",
-    "Noise",
-    "Objective",
-    "ObjectiveTraits",
-    "Params",
-    "Scaled",
-    "State",
-    "When",
-    "as_rows",
-    "batch_norm",
-    "dot",
-    "generator",
-    "moved",
-    "norm",
-]
 
-__getattr__ = lazy(
-    __name__,
-    {
-        "kernels.batch_norm": "batch_norm",
-        "kernels.criteria": "LossTraits",
-        "modules.traits": "ModuleTraits",
-        "objective": "Batch Objective ObjectiveTraits",
-        "params": "TINY Layout Params Scaled as_rows dot moved norm",
-        "perturbations": "Cloud Cubature Noise",
-        "rng": "generator",
-        "state": "Memory State When",
-    },
-)
+__getattr__ = lazy(__name__)

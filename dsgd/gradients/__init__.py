@@ -90,4 +90,4 @@ __all__ = [
     "WeightDiversity",
 ]
 
-__getattr__ = _lazy(__name__, {})  # finds the modules that have moved
+__getattr__ = _lazy(__name__)  # finds the modules that have moved

@@ -90,4 +90,4 @@ __all__ = [
     "trace_samples",
 ]
 
-__getattr__ = _lazy(__name__, {})  # finds the modules that have moved
+__getattr__ = _lazy(__name__)  # finds the modules that have moved

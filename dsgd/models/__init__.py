@@ -58,4 +58,4 @@ __all__ = [
     "from_torch",
 ]
 
-__getattr__ = _lazy(__name__, {})  # finds the modules that have moved
+__getattr__ = _lazy(__name__)  # finds the modules that have moved

@@ -12,16 +12,5 @@ if TYPE_CHECKING:
     from dsgd.parallel.replay import export as export
     from dsgd.parallel.trainer_gossip import TrainerGossip as TrainerGossip
 
-__all__ = ["Gossip", "GossipStrategy", "OutOfStep", "TrainerGossip", "export", "use_gossip"]
 
-__getattr__ = lazy(
-    __name__,
-    {
-        "gossip": "Gossip",
-        "in_hugging_face": "use_gossip",
-        "in_lightning": "GossipStrategy",
-        "ranks": "OutOfStep",
-        "replay": "export",
-        "trainer_gossip": "TrainerGossip",
-    },
-)
+__getattr__ = lazy(__name__)

@@ -9,6 +9,5 @@ if TYPE_CHECKING:
     from dsgd.recording.trackers import track as track
     from dsgd.recording.train_run import train as train
 
-__all__ = ["load", "track", "train"]
 
-__getattr__ = lazy(__name__, {"into_folder": "load", "trackers": "track", "train_run": "train"})
+__getattr__ = lazy(__name__)

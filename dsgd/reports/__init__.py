@@ -14,9 +14,5 @@ if TYPE_CHECKING:
     from dsgd.reports.plots import log_log as log_log
     from dsgd.reports.plots import surface as surface
 
-__all__ = ["Marks", "PaperTable", "Series", "curves", "draw_graph", "draw_spectrum", "log_log", "surface"]
 
-__getattr__ = lazy(
-    __name__,
-    {"graphs": "Marks draw_graph draw_spectrum", "paper_table": "PaperTable", "plots": "Series curves log_log surface"},
-)
+__getattr__ = lazy(__name__)

@@ -14,21 +14,5 @@ if TYPE_CHECKING:
     from dsgd.storage.run_record import Record as Record
     from dsgd.storage.run_record import read_record as read_record
 
-__all__ = [
-    "Record",
-    "RunFolder",
-    "read_ensemble",
-    "read_environment",
-    "read_events",
-    "read_history",
-    "read_record",
-    "read_summary",
-]
 
-__getattr__ = lazy(
-    __name__,
-    {
-        "run_folder": "RunFolder read_ensemble read_environment read_events read_history read_summary",
-        "run_record": "Record read_record",
-    },
-)
+__getattr__ = lazy(__name__)

@@ -3,27 +3,29 @@
 from typing import TYPE_CHECKING
 
 from dsgd._imports import lazy
-from dsgd.study.analysis.results import Key, Measured, Results, grid, parts
-from dsgd.study.runner import (
-    MARK,
-    Claim,
-    Figure,
-    Judged,
-    Report,
-    Study,
-    StudyError,
-    Table,
-    conduct,
-    find_study,
-    judge,
-    list_studies,
-    settings_of,
-    study_costs,
-    study_folder,
-)
+from dsgd.study.analysis.results import Key as Key
+from dsgd.study.analysis.results import Measured as Measured
+from dsgd.study.analysis.results import Results as Results
+from dsgd.study.analysis.results import grid as grid
+from dsgd.study.analysis.results import parts as parts
+from dsgd.study.runner import MARK as MARK
+from dsgd.study.runner import Claim as Claim
+from dsgd.study.runner import Figure as Figure
+from dsgd.study.runner import Judged as Judged
+from dsgd.study.runner import Report as Report
+from dsgd.study.runner import Study as Study
+from dsgd.study.runner import StudyError as StudyError
+from dsgd.study.runner import Table as Table
+from dsgd.study.runner import conduct as conduct
+from dsgd.study.runner import find_study as find_study
+from dsgd.study.runner import judge as judge
+from dsgd.study.runner import list_studies as list_studies
+from dsgd.study.runner import settings_of as settings_of
+from dsgd.study.runner import study_costs as study_costs
+from dsgd.study.runner import study_folder as study_folder
 
 if TYPE_CHECKING:
-    from dsgd.study.analysis import histories as histories  # `lazy` finds it among the moved modules
+    from dsgd.study.analysis import histories as histories
     from dsgd.study.analysis.loading import load_runs as load_runs
     from dsgd.study.answers import Verdicts as Verdicts
     from dsgd.study.claims import at_least as at_least
@@ -38,53 +40,5 @@ if TYPE_CHECKING:
     from dsgd.study.sweeps.tuning import choose_rate as choose_rate
     from dsgd.study.sweeps.tuning import scores_of as scores_of
 
-__all__ = [
-    "MARK",
-    "Choice",
-    "Claim",
-    "Figure",
-    "Judged",
-    "Key",
-    "Measured",
-    "Report",
-    "Results",
-    "SettingsTraits",
-    "Study",
-    "StudyError",
-    "StudyTraits",
-    "Table",
-    "Tuned",
-    "Verdicts",
-    "at_least",
-    "at_most",
-    "between",
-    "choose_rate",
-    "conduct",
-    "find_study",
-    "grid",
-    "histories",
-    "judge",
-    "list_studies",
-    "load_runs",
-    "own_split",
-    "parts",
-    "scores_of",
-    "settings_of",
-    "study_costs",
-    "study_folder",
-    "sweep",
-]
 
-__getattr__ = lazy(
-    __name__,
-    {
-        "analysis.loading": "load_runs",
-        "answers": "Verdicts",
-        "claims": "at_least at_most between",
-        "discovery": "SettingsTraits StudyTraits",
-        "splits": "own_split",
-        "sweeps.sweep": "sweep",
-        "sweeps.tune": "Tuned",
-        "sweeps.tuning": "Choice choose_rate scores_of",
-    },
-)
+__getattr__ = lazy(__name__)

@@ -2,4 +2,4 @@
 
 from dsgd._imports import lazy as _lazy
 
-__getattr__ = _lazy(__name__, {})  # finds the modules that have moved
+__getattr__ = _lazy(__name__)  # finds the modules that have moved

@@ -9,6 +9,5 @@ if TYPE_CHECKING:
     from dsgd.study.equivalence.found import Found as Found
     from dsgd.study.equivalence.measure import equivalence as equivalence
 
-__all__ = ["Arm", "Found", "equivalence"]
 
-__getattr__ = lazy(__name__, {"findings": "Arm", "found": "Found", "measure": "equivalence"})
+__getattr__ = lazy(__name__)

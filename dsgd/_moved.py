@@ -267,6 +267,7 @@ MERGED = {  # modules of 0.4.0 that are now part of another: that module, and th
     "dsgd.parallel.absence": ("dsgd.parallel.rank_step", "Absence"),
     "dsgd.parallel.mean_model": ("dsgd.parallel.gossip", "others_that_differ weights_exposed"),
     "dsgd.reports.edges": ("dsgd.reports.graphs", "draw_edges"),
+    "dsgd.study.analysis.call_hints": ("dsgd.training.settings.guessed_calls", "check_keywords hints_calls"),
     "dsgd.study.pilots": ("dsgd.study.runner", "pilot_notes"),
     "dsgd.training.recipe.adam": (
         "dsgd.training.recipe.optimizers",

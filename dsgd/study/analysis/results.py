@@ -26,13 +26,13 @@ from dsgd.reports.plots import Series, curves
 from dsgd.statistics import mean_interval
 from dsgd.storage.run_folder import read_summary
 from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
-from dsgd.study.analysis.call_hints import hints_calls
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.outcomes import diverged as has_diverged
 from dsgd.study.analysis.outcomes import names_epochs
 from dsgd.targets import column_hint, column_of, quantity_in, target_of
+from dsgd.training.settings.guessed_calls import hints_calls
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package

@@ -20,6 +20,7 @@ from dsgd.training.engine.evaluation.finished_run import current_device, measure
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot, trained_module
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
+from dsgd.training.settings.guessed_calls import check_keywords
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_subclasses import later_setting
 
@@ -246,7 +247,6 @@ class Result:
             *columns: The columns, such as "train_loss" and "consensus_distance".
             **options: Those of `Results.plot`, such as `x="epoch"` and `out="curves.pdf"`.
         """
-        from dsgd.study.analysis.call_hints import check_keywords
         from dsgd.study.analysis.figure import plot
         from dsgd.study.analysis.keys import Key
         from dsgd.study.analysis.panels import Look

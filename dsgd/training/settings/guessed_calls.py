@@ -8,15 +8,22 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import wraps
 from inspect import signature
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, NamedTuple, ParamSpec, TypeVar
 
 from dsgd.glossary import closest, rows_for
-from dsgd.training.settings.guesses import Translation, flattened
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 DATA = "dsgd.data.from_torch(train, test)"
+
+
+class _Keyword(NamedTuple):
+    """A keyword that a function has, the form of its value with {} for the given one, and the glossary's note."""
+
+    name: str
+    value: str = "{}"
+    note: str = ""
 
 
 def corrects_calls(usage: str, run: type[Any], **examples: Any) -> Callable[[Callable[P, T]], Callable[P, T]]:
@@ -41,6 +48,48 @@ def corrects_calls(usage: str, run: type[Any], **examples: Any) -> Callable[[Cal
         return checked
 
     return decorate
+
+
+def hints_calls(instead: str = "") -> Callable[[Callable[P, T]], Callable[P, T]]:
+    """Give a method's TypeError for wrong arguments a hint: the call to use `instead`, or the corrected one."""
+
+    def decorate(method: Callable[P, T]) -> Callable[P, T]:
+        own = signature(method)
+        known = [name for name, one in own.parameters.items() if one.kind is one.KEYWORD_ONLY]
+
+        @wraps(method)
+        def checked(*values: P.args, **keywords: P.kwargs) -> T:
+            if not instead:
+                check_keywords(method.__name__, keywords, known)
+            try:
+                own.bind(*values, **keywords)
+            except TypeError as error:
+                raise TypeError(f"{method.__name__}(): {error}; did you mean {instead}?") from None
+            return method(*values, **keywords)
+
+        return checked
+
+    return decorate
+
+
+def check_keywords(method: str, keywords: Mapping[str, Any], known: Collection[str]) -> None:
+    """Raise TypeError with the corrected call if a keyword is unknown. The metrics, `y`, are positional."""
+    if not (wrong := [name for name in keywords if name not in known]):
+        return
+    metrics, options = list[str](), list[str]()
+    for name, value in keywords.items():
+        meant = _meant_keyword(name, [*known, "y"])
+        if meant is None:
+            raise TypeError(f"{method}(): got the keyword {name!r}; expected one of {', '.join(known)}")
+        if meant.value != "{}":
+            value = meant.value.format(value)
+        if meant.name == "y":
+            for metric in value if isinstance(value, list | tuple) else [value]:
+                metrics.append(repr(next((row.ours for row in rows_for("columns", str(metric))), metric)))
+        else:
+            options.append(f"{meant.name}={value!r}")
+    call = f"{method}({', '.join([*(metrics or ['...']), *options])})"
+    raise TypeError(f"{method}(): got the keyword {wrong[0]!r}; did you mean {call}?")
 
 
 def unexpected(problem: str, usage: str, values: Sequence[Any], keywords: Mapping[str, Any], run: type) -> TypeError:
@@ -85,10 +134,24 @@ def add_call(
             error.__notes__ = [f"In Python, did you mean {hint}"]
 
 
+def _meant_keyword(name: str, own: Collection[str]) -> _Keyword | None:
+    """Return the keyword of `own` that a name stands for: itself, its row in the glossary, or a similar spelling."""
+    if name in own:
+        return _Keyword(name)
+    for row in rows_for("options", name):
+        option, _, value = row.ours.removeprefix("--").partition(" ")
+        if option in own:
+            return _Keyword(option, value, row.note)
+    similar = closest(name, own)
+    return _Keyword(similar) if similar else None
+
+
 def _corrected(
     usage: str, values: Sequence[Any], keywords: Mapping[str, Any], run: type[Any], own: Collection[str]
 ) -> str:
     """Return the corrected call as a question, with notes on it."""
+    from dsgd.training.settings.guesses import Translation, flattened  # reading results must not load the registries
+
     keys = signature(run).parameters
     given, whole_run = dict[str, Any](), ""
     for index, value in enumerate(values):
@@ -102,11 +165,10 @@ def _corrected(
             given["topology" if hasattr(value, "edges") else "model" if callable(value) else "task"] = value
     arguments, guessed, notes = dict[str, str](), dict[str, str](), list[str]()
     for name, value in (given | dict(keywords)).items():
-        options = {row.ours[2:].partition(" ")[0]: row.note for row in rows_for("options", name)}
-        meant = [name] if name in keys else [name, *options, closest(name, own) or name]
-        if argument := next((one for one in meant if one in own), None):
-            arguments[argument] = _literal(value)
-            notes.append(options.get(argument, "").replace("--", ""))
+        meant = _meant_keyword(name, own)
+        if meant and (meant.name == name or name not in keys):
+            arguments[meant.name] = _literal(value)
+            notes.append(meant.note.replace("--", ""))
         elif not re.match("(test|val|eval)_?(data|set|loader)", name):  # DATA names the test set
             is_group = name in ("grid", "config", "params", "space") and isinstance(value, Mapping)
             inner = flattened(value if is_group else {name: value})

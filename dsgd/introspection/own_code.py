@@ -28,18 +28,22 @@ def is_installed(module: str | None) -> bool:
         return True
     if package == "__main__":
         return False
-    file = _file(module or "") or _file(package)
-    return file is not None and _is_in_library(file)
+    file = file_of(module or "") or file_of(package)
+    return file is not None and is_installed_file(file)
 
 
-def _file(module: str) -> str | None:
+def file_of(module: str) -> str | None:
     """Return a module's file. A lazy module would import on an unknown attribute, so none is asked for."""
     return vars(sys.modules[module]).get("__file__") if sys.modules.get(module) is not None else None
 
 
 @cache
-def _is_in_library(file: str) -> bool:
-    return any(part in INSTALLED for part in Path(file).parts) or file.startswith(sysconfig.get_path("stdlib"))
+def is_installed_file(file: str | Path) -> bool:
+    """True for a file or folder of an installed package, or of Python's standard library."""
+    path = Path(file)
+    if any(part in INSTALLED for part in path.parts):
+        return True
+    return any(path.is_relative_to(sysconfig.get_path(name)) for name in ("stdlib", "platstdlib"))
 
 
 def is_importable(value: Any) -> bool:
@@ -103,7 +107,7 @@ def files_imported(code: CodeType, package: str | None) -> list[Path]:
                 module = resolve_name("." * level + name, package)
                 names += [module, *(f"{module}.{member}" for member in members or ())]
     found = (_found(name) for name in names if name.partition(".")[0] not in OURS)
-    return sorted({Path(file) for file in found if file and not _is_in_library(file)})
+    return sorted({Path(file) for file in found if file and not is_installed_file(file)})
 
 
 def _found(module: str) -> str | None:

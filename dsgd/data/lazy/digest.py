@@ -9,8 +9,6 @@ from __future__ import annotations
 import dis
 import math
 import os
-import sys
-import sysconfig
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from enum import Enum
@@ -23,6 +21,7 @@ import numpy as np
 
 from dsgd._moved import digest_name
 from dsgd.data.lazy.parts import is_of_hugging_face
+from dsgd.introspection.own_code import file_of, is_installed_file
 
 BYTES = 2**26  # of the files in one list, or of one array
 FILES = 4096  # of one list whose content counts
@@ -135,10 +134,8 @@ def _acts(method: str) -> bool:
 
 
 def _is_installed(module: str | None) -> bool:
-    loaded = sys.modules.get(module or "")
-    file = (loaded and vars(loaded).get("__file__")) or ""
-    places = "site-packages", "dist-packages", sysconfig.get_path("stdlib")
-    return module == "builtins" or any(place in file for place in places)
+    """True by a module's file alone. Stored digests cover the code of dsgd and torch where these run from sources."""
+    return module == "builtins" or is_installed_file(file_of(module or "") or "")
 
 
 def _read_by(function: FunctionType) -> list[Any]:

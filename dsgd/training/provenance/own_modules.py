@@ -12,7 +12,6 @@ import hashlib
 import os
 import re
 import sys
-import sysconfig
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -26,12 +25,13 @@ from pkgutil import iter_modules
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, cast
 
+from dsgd.introspection.own_code import is_installed_file
+
 if TYPE_CHECKING:
     from importlib.abc import FileLoader
 
 KNOWN = ("dsgd", "topologies", "torch", "numpy")  # also if they run from their sources
 ROOMS = ("dsgd_plugins", "dsgd_experiments")  # packages that dsgd creates for files which the user names
-INSTALLED = ("site-packages", "dist-packages")
 LOADERS = ("import_module", "__import__")  # functions whose first argument names an import
 
 
@@ -256,17 +256,7 @@ def _is_users(spec: ModuleSpec) -> bool:
     if spec.name.partition(".")[0] in KNOWN or (spec.origin and not spec.has_location):
         return False
     paths = [Path(path) for path in ([spec.origin] if spec.origin else spec.submodule_search_locations or ())]
-    return not paths or not all(_is_installed(path) for path in paths)
-
-
-def _is_installed(path: Path) -> bool:
-    return any(part in INSTALLED for part in path.parts) or any(path.is_relative_to(root) for root in _libraries())
-
-
-@cache
-def _libraries() -> tuple[str, ...]:
-    """Return the folders of Python's standard library."""
-    return tuple({sysconfig.get_path("stdlib"), sysconfig.get_path("platstdlib")})
+    return not paths or not all(is_installed_file(path) for path in paths)
 
 
 def _read(name: str, file: str, source: bytes | None = None) -> Module:
@@ -291,7 +281,7 @@ def _opened(source: bytes, folder: Path, home: Path) -> Iterator[Module]:
     """
     for text in _texts(source):
         path = next((path for path in (folder / text, Path(text).absolute()) if path.is_file()), None)
-        if path is not None and not _is_installed(path):
+        if path is not None and not is_installed_file(path):
             digest = hashlib.sha256(_bytes(str(path))).hexdigest()
             yield Module(_relative(path, home), str(path), digest, named=False)
 

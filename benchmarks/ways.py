@@ -1,33 +1,41 @@
-"""What each fast path is worth beside what it replaces, in turns in one process: `python -m benchmarks.ways`."""
+"""What each fast path is worth beside what it replaces, in turns in one process: `python -m benchmarks.ways [WORD]`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import os
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from importlib.util import find_spec
 from statistics import median
 from typing import NamedTuple
+from unittest.mock import patch
 
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 
 from dsgd.backends.local import keep_freed_memory
 from dsgd.data import Xor
+from dsgd.ensemble.kernels.double_backward import cheap_double_backward
 from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Scaled
 from dsgd.ensemble.threads import torch_threads
 from dsgd.gossip import Local
 from dsgd.gossip.mixing import Way, neighbours, operator_by
 from dsgd.gradients import Sam
+from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.models import TwoLayer
 from dsgd.training import Run, Task
+from dsgd.training.engine.evaluation.measuring import snapshot_here
 from dsgd.training.engine.simulation import Simulation
 from topologies import Static, Topology
 
-from .speed import simulation_of, timed
+from .speed import advancing, simulation_of, timed
 from .workloads import LR, Step, Workload
 
 SECONDS = 3.0  # for each comparison
+HESSIAN_EXAMPLES = 128
 MIXING: tuple[Way, ...] = ("sparse", "by_rows", "compiled") if find_spec("numba") else ("sparse", "by_rows")
 
 
@@ -36,6 +44,7 @@ class Comparison(NamedTuple):
 
     title: str
     steps: Mapping[str, Step]
+    threads: int = 1
 
 
 def comparisons() -> Iterator[Comparison]:
@@ -49,6 +58,10 @@ def comparisons() -> Iterator[Comparison]:
         yield Comparison(f"gradients, {model}, n = 16", _gradients(simulation, "vmapped", "in_turn"))
     yield Comparison("rows of the data, n = 64", _rows(simulation_of(Workload(n=64))))
     yield Comparison("SAM of one example, two layers of width 500, n = 10", _sam("vmapped", "stacked", "two_layer"))
+    for model in ("cnn", "resnet8"):
+        yield Comparison(f"a Hessian product, {model}, {HESSIAN_EXAMPLES} examples", _hessian_products(model))
+    for title, module in ("MLP", _dropout_mlp), ("CNN", _dropout_cnn):
+        yield Comparison(f"a step with dropout, {title}, n = 16, two threads", _random_steps(module), threads=2)
 
 
 def _gradients(simulation: Simulation, *ways: str) -> dict[str, Step]:
@@ -97,13 +110,46 @@ def _sam(*ways: str) -> dict[str, Step]:
     return {way: taken(way) for way in ways}
 
 
+def _hessian_products(model: str) -> dict[str, Step]:
+    simulation = simulation_of(Workload(model, n=2))
+    snapshot = snapshot_here(simulation, simulation.start(), range(2))
+
+    def taken(second_derivatives: Callable[[bool], AbstractContextManager[object]]) -> Step:
+        with patch("dsgd.metrics.numerics.probe_loss.cheap_double_backward", second_derivatives):
+            hessian = probe_losses(snapshot, HESSIAN_EXAMPLES, float64=False)[""].hessian
+        direction = torch.randn_like(snapshot.params.matrix[:1])
+        return lambda: hessian.products(direction)
+
+    return {"torch's": taken(nullcontext), "rewritten": taken(cheap_double_backward)}
+
+
+def _dropout_mlp() -> nn.Module:
+    return nn.Sequential(nn.Flatten(), nn.Linear(784, 200), nn.ReLU(), nn.Dropout(0.5), nn.Linear(200, 10))
+
+
+def _dropout_cnn() -> nn.Module:
+    first = nn.Conv2d(1, 16, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2)
+    second = nn.Conv2d(16, 32, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2)
+    return nn.Sequential(*first, *second, nn.Flatten(), nn.Dropout(0.5), nn.Linear(32 * 7 * 7, 10))
+
+
+def _random_steps(module: Callable[[], nn.Module]) -> dict[str, Step]:
+    def taken(setting: str) -> Step:
+        step = advancing(simulation_of(Workload("cnn"), model=module))
+        return patch.dict(os.environ, DSGD_THREAD_GENERATORS=setting)(step)
+
+    return {"one generator": taken("0"), "a generator per thread": taken("1")}
+
+
 def main() -> None:
-    """Prints a line a comparison: the median milliseconds of each way on one thread."""
+    """Print the median milliseconds of each way, for the comparisons whose titles contain all arguments."""
     keep_freed_memory()
-    with torch_threads(1):
-        for title, steps in comparisons():
+    for title, steps, threads in comparisons():
+        if not all(word in title for word in sys.argv[1:]):
+            continue
+        with torch_threads(threads):
             medians = {name: 1e3 * median(taken) for name, taken in timed(steps, SECONDS).items()}
-            print(f"{title}: {', '.join(f'{name} {value:.2f} ms' for name, value in medians.items())}", flush=True)
+        print(f"{title}: {', '.join(f'{name} {value:.2f} ms' for name, value in medians.items())}", flush=True)
 
 
 if __name__ == "__main__":

@@ -8,6 +8,10 @@ from collections import Counter
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.helpers import machine
+
+machine.hide()
+
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # as a shell sets it behind `&`, and commands would inherit it
     signal.signal(signal.SIGINT, signal.default_int_handler)
 

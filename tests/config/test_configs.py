@@ -236,7 +236,6 @@ task.test_each              task={name: long_tail, source: digits, largest: 100,
 def problem(tmp_path, monkeypatch):
     """The one problem of a configuration, beside some graph and matrix files."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("DSGD_DATA", raising=False)
     Path("two.edgelist").write_text("0 1\n2 3\n")
     Path("weights disconnected.edgelist").write_text("0 1\n2 3\n")
     Path("sums.json").write_text("[[0.5, 0.5], [0.6, 0.4]]")

@@ -87,7 +87,7 @@ def test_broken_gzip(folder, content):
         FashionMnist().load()
 
 
-def test_the_published_files():
+def test_the_published_files(installed_data):
     try:
         data = FashionMnist(train_size=1000).load()
     except FileNotFoundError as error:

@@ -52,7 +52,7 @@ def test_the_classifier_learns_and_has_the_loss_of_hugging_face(tmp_path):
 
 
 @pytest.mark.thorough
-def test_the_image_model_learns_and_has_the_accuracy_of_a_loop(tmp_path):
+def test_the_image_model_learns_and_has_the_accuracy_of_a_loop(tmp_path, installed_data):
     pytest.importorskip("transformers")
     pytest.importorskip("torchvision")
     try:

@@ -30,7 +30,6 @@ MOST_PARAMETERS, MOST_OF_A_KNOB = 200_000, 10_000  # of all replicas, of a run t
 def room(tmp_path, monkeypatch):
     """A folder with files that are none, in which costs are hardly timed."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("DSGD_DATA", raising=False)
     (tmp_path / "folder.json").mkdir()
     os.mkfifo(tmp_path / "fifo.json")
     (tmp_path / "loop.npy").symlink_to("loop.npy")

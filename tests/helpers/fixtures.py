@@ -1,5 +1,6 @@
 """The fixtures that all tests share. `tests/conftest.py` loads them into the processes that run tests."""
 
+import os
 import random
 import sys
 from collections import ChainMap
@@ -15,12 +16,15 @@ import typer.main
 from dsgd import cli
 from dsgd.cli.train import cost_estimate
 from dsgd.data import Digits
+from dsgd.data.builtin import fashion_mnist
+from dsgd.data.builtin.fashion_mnist import INSTALLED
 from dsgd.metrics import Consensus
 from dsgd.models import Mlp
 from dsgd.training.provenance import own_modules, plugins
 from dsgd.training.run import PARTS, Run
 from dsgd.training.settings.registry import KINDS
 from dsgd.training.task import Task
+from tests.helpers.machine import REAL_DATA
 from tests.helpers.waiting import DEADLINE
 from topologies import Static, Topology
 
@@ -30,6 +34,20 @@ def _one_parser():
     """Typer builds the parser of all commands anew for every command line, which takes longer than most commands."""
     with patch("typer.main.get_command", cache(typer.main.get_command)):
         yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _no_installed_data(tmp_path_factory):
+    """Debian's Fashion-MNIST is not found. `tests/helpers/machine.py` hides the rest of the machine."""
+    with patch.object(fashion_mnist, "INSTALLED", str(tmp_path_factory.mktemp("no-data"))):
+        yield
+
+
+@pytest.fixture
+def installed_data(monkeypatch):
+    """Data sets are found where the machine has them, for tests of the published files."""
+    monkeypatch.setattr(fashion_mnist, "INSTALLED", INSTALLED)
+    monkeypatch.setenv("DSGD_DATA", os.environ[REAL_DATA])
 
 
 @pytest.fixture(autouse=True)
@@ -72,7 +90,6 @@ def undrawn(monkeypatch):
 def dsgd_command(tmp_path, monkeypatch, capsys):
     """The exit status, stdout and stderr of a command run in an empty folder."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("DSGD_DATA", raising=False)
 
     def command(*arguments):
         capsys.readouterr()

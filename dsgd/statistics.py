@@ -1,16 +1,17 @@
 """Statistics over seeds: confidence intervals, tests of claims, and the Holm correction over several claims.
 
-Below 20 runs intervals are Student's t, because the bootstrap's are too short there (BCa covers 0.75 at n = 3, 0.83 at
-5). From 20 on they are the bias-corrected and accelerated bootstrap (Efron 1987), still short on normal samples: 0.926
-at n = 20, 0.94 at 30 and at 50, by our simulation. Verdicts use t-tests at every n: equivalence two one-sided ones
-(Schuirmann 1987), several claims Holm's step-down (Holm 1979). A study may test twice, since it doubles its seeds once
-for inconclusive verdicts, so each test has Pocock's level (Pocock 1977).
+A study's intervals are Student's t below 20 runs, because the bootstrap's are too short there (BCa covers 0.75 at
+n = 3, 0.83 at 5). From 20 on they are the bias-corrected and accelerated bootstrap (Efron 1987), still short on normal
+samples: 0.926 at n = 20, 0.94 at 30 and at 50, by our simulation. Verdicts use t-tests at every n: equivalence two
+one-sided ones (Schuirmann 1987), several claims Holm's step-down (Holm 1979). A study may test twice, since it doubles
+its seeds once for inconclusive verdicts, so each test has Pocock's level (Pocock 1977).
 """
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Literal, get_args
 
 import numpy as np
@@ -20,10 +21,11 @@ from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
 BOOTSTRAP_FROM = 20
 RESAMPLES = 9999
+ROUNDING = 1e-12  # relative; values that differ by less are the same
 LEVEL = 0.0294  # Pocock's level for two equal looks: together they err in 5 % of studies of one claim
 UNAVAILABLE_LIMIT = 0.1  # a claim that lacks a larger share of its measurements is inconclusive
 
@@ -47,6 +49,14 @@ class Interval:
     @property
     def half_width(self) -> float | None:
         return None if self.lo is None or self.hi is None else (self.hi - self.lo) / 2
+
+
+@dataclass(frozen=True)
+class SeedMean:
+    """A mean over seeds: the `interval` of the `interval.n` runs that were used, and the number of `missing` runs."""
+
+    interval: Interval
+    missing: int
 
 
 @dataclass(frozen=True)
@@ -171,6 +181,24 @@ def judge(claims: Sequence[Claim]) -> list[Judged]:
     return [_judged(*judged) for judged in zip(claims, inside, outside, strict=True)]
 
 
+def mean_over_seeds(
+    values: Iterable[float | None], method: str | None = "ci", statuses: Iterable[str] | None = None
+) -> SeedMean:
+    """Return the mean that every table, plot and page shows. A run is missing unless it is "ok" and has a value.
+
+    Args:
+        values: One for each run, or None.
+        method: The limits: "ci" for Student's 95 % interval, "study" for that of `mean_interval`, "std" for one sample
+            standard deviation to each side, "range" for the extremes, or None. A single value has no limits.
+        statuses: Each run's status, such as "ok" or "diverged". By default all are "ok".
+    """
+    runs = list(values)
+    if statuses is not None:
+        runs = [value if status == "ok" else None for value, status in zip(runs, statuses, strict=True)]
+    used = [value for value in runs if value is not None]
+    return SeedMean(_interval(used, method), len(runs) - len(used))
+
+
 def mean_interval(values: Sequence[float], level: float = 0.95) -> Interval:
     """Return the mean of independent values with its two-sided confidence interval.
 
@@ -183,14 +211,7 @@ def mean_interval(values: Sequence[float], level: float = 0.95) -> Interval:
     >>> round(found.lo, 2), found.estimate, round(found.hi, 2)
     (-0.48, 2.0, 4.48)
     """
-    numbers = finite(values)
-    mean = math.fsum(numbers) / len(numbers)
-    if len(numbers) == 1:
-        return Interval(mean, None, None, 1)
-    if np.ptp(numbers) == 0:
-        return Interval(float(numbers[0]), float(numbers[0]), float(numbers[0]), len(numbers))
-    limits = _t_limits if len(numbers) < BOOTSTRAP_FROM else _bootstrap_limits
-    return Interval(mean, *limits(numbers, level), len(numbers))
+    return _interval(finite(values).tolist(), "study", level)
 
 
 def t_interval(values: Sequence[float], level: float = 0.95) -> Interval:
@@ -312,7 +333,7 @@ def _outside_p(claim: Claim) -> float:
 
 def _judged(claim: Claim, p_inside: float, p_outside: float) -> Judged:
     verdict: Verdict = "supported" if p_inside < LEVEL else "refuted" if p_outside < LEVEL else "inconclusive"
-    interval = mean_interval(claim.values) if claim.values else Interval(None, None, None, 0)
+    interval = mean_over_seeds(claim.values, "study").interval
     tested = (None, None) if claim.incomplete or claim.exact else (p_inside, p_outside)
     return Judged(claim, interval, verdict, _margin(claim), *tested)
 
@@ -339,6 +360,25 @@ def _tails(values: Sequence[float], low: float | None, high: float | None) -> li
     above = [] if low is None else [(numbers.mean() - low) / error]
     below = [] if high is None else [(high - numbers.mean()) / error]
     return [float(stats.t.sf(t, len(numbers) - 1)) for t in above + below]
+
+
+def _interval(values: Sequence[float], method: str | None, level: float = 0.95) -> Interval:
+    if not values:
+        return Interval(None, None, None, 0)
+    mean, count = fmean(values), len(values)
+    if method is None or count == 1:
+        return Interval(mean, None, None, count)
+    numbers = finite(values)
+    least, most = float(numbers.min()), float(numbers.max())
+    # A study's instrument checks measure rounding itself.
+    if math.isclose(least, most, rel_tol=0.0 if method == "study" else ROUNDING):
+        return Interval(float(numbers[0]), float(numbers[0]), float(numbers[0]), count)
+    if method == "range":
+        return Interval(mean, least, most, count)
+    if method == "std":
+        return Interval(mean, mean - stdev(values), mean + stdev(values), count)
+    limits = _bootstrap_limits if method == "study" and count >= BOOTSTRAP_FROM else _t_limits
+    return Interval(mean, *limits(numbers, level), count)
 
 
 def _t_limits(numbers: Numbers, level: float) -> tuple[float, float]:

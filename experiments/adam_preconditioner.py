@@ -164,10 +164,10 @@ def _tables(settings: Settings, found: Results) -> Iterator[Table]:
         ("second moments", *(f"learning rate {lr:g}" for lr in settings.lrs)),
         "Means with 95 % confidence intervals.",
     )
-    rows = [(arm, *(str(_share(found, arm=arm, lr=lr)) for lr in settings.lrs)) for arm in ARMS]
+    rows = [(arm, *(_share(found, arm=arm, lr=lr).cell() for lr in settings.lrs)) for arm in ARMS]
     yield Table("The share that is left unexplained", heads, rows, caption)
     far = partial(found.final, CENTRALIZED, graph=RING)
-    rows = [(arm, *(str(far(arm=arm, lr=lr).map(lambda one: 1000 * one)) for lr in settings.lrs)) for arm in ARMS]
+    rows = [(arm, *(far(arm=arm, lr=lr).map(lambda one: 1000 * one).cell() for lr in settings.lrs)) for arm in ARMS]
     yield Table("The distance from the centralized twin, in thousandths", heads, rows, caption)
 
 

@@ -125,7 +125,7 @@ def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
 
 
 def _table(settings: Settings, found: Results) -> Table:
-    rows = [(name, *(str(_share(found, optimizer=name, lr=lr)) for lr in settings.lrs)) for name in CASES]
+    rows = [(name, *(_share(found, optimizer=name, lr=lr).cell() for lr in settings.lrs)) for name in CASES]
     heads = ("optimizer", *(f"learning rate {lr:g}" for lr in settings.lrs))
     return Table("The share that is left unexplained", heads, rows, "Means over seeds with 95 % confidence intervals.")
 

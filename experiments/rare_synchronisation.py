@@ -153,7 +153,7 @@ def _table(found: Results) -> Table:
         "test_accuracy_mean_model": "test accuracy",
         "consensus_distance": "distance",
     } | SHARPNESS
-    rows = [(method, *(str(found.final(name, method=method)) for name in names)) for method in METHODS]
+    rows = [(method, *(found.final(name, method=method).cell() for name in names)) for method in METHODS]
     return Table("At the end", ("method", *names.values()), rows, "Means over seeds with 95 % confidence intervals.")
 
 
@@ -192,5 +192,5 @@ def _answer(found: Results) -> str:
         for column, name in SHARPNESS.items()
     }
     flatness = " ".join(f"log of {name} over that of one model: {values}." for name, values in shown.items())
-    losses = "; ".join(f"{method} {found.final(LOSS, method=method)}" for method in METHODS)
+    losses = "; ".join(f"{method} {found.final(LOSS, method=method).cell()}" for method in METHODS)
     return f"{flatness}\n\nSharpness changes as a model learns, so read it beside the test loss: {losses}."

@@ -173,8 +173,8 @@ def _table(settings: Settings, found: Results) -> Table:
     plain, rows = _final(found, PLAIN), []
     for method in METHODS:
         accuracy, lr = _final(found, method), _best(found, method)
-        gain = "" if method == PLAIN else str(accuracy.minus(plain).percent)
-        rows.append((method, f"{lr:g}", str(accuracy.percent), gain, f"{_megabytes(settings, found, method):.3g}"))
+        gain = "" if method == PLAIN else accuracy.minus(plain).percent.cell()
+        rows.append((method, f"{lr:g}", accuracy.percent.cell(), gain, f"{_megabytes(settings, found, method):.3g}"))
     columns = ("method", "learning rate", "accuracy, %", "gain over D-SGD, points", "Mbytes a step")
     return Table("Accuracy of the mean model", columns, rows, "Means over seeds with 95 % confidence intervals.")
 
@@ -233,8 +233,8 @@ def _gains(found: Results) -> str:
     plain = _final(found, PLAIN)
     gains = {method: _final(found, method).minus(plain).percent for method in METHODS if method != PLAIN}
     best = max((name for name in gains if "centralized" not in name), key=lambda name: gains[name].mean or 0.0)
-    others = "; ".join(f"{name} {gain}" for name, gain in gains.items() if name != best)
+    others = "; ".join(f"{name} {gain.cell()}" for name, gain in gains.items() if name != best)
     return (
-        f"The highest mean on the ring is that of {best}: {gains[best]} points above plain D-SGD, which has "
-        f"{plain.percent} %. The others' gains, in points: {others}."
+        f"The highest mean on the ring is that of {best}: {gains[best].cell()} points above plain D-SGD, which has "
+        f"{plain.percent.cell()} %. The others' gains, in points: {others}."
     )

@@ -236,7 +236,7 @@ def _details(settings: Settings, found: Results) -> Table:
         choice = _choice(settings, found, shares, method)
         for slow in _slow_or_not(method):
             seconds = judged.final(SECONDS, shares=shares, method=method, slow=slow).mean
-            cells = f"{choice.rate:g}", seconds and round(seconds, 1), str(_at_the_end(judged, shares, method, slow))
+            cells = f"{choice.rate:g}", seconds and round(seconds, 1), _at_the_end(judged, shares, method, slow).cell()
             rows.append((shares, method, "yes" if slow else "no", *cells, choice.remark))
     columns = ("shares", "method", "slow node", "rate", "seconds", "accuracy, %", "tuning")
     return Table("All runs", columns, rows, "Means over seeds, with 95 % confidence intervals.")

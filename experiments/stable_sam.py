@@ -322,14 +322,14 @@ def _tables(settings: Settings, found: Results) -> Iterator[Table]:
         accuracy, worst = _accuracy(runs), _accuracy(runs, "test_accuracy_replicas_worst")
         failed = sum(value < 0.5 for value in accuracy.available)
         diverged = sum("diverged" in history[-1] for history in runs.values())
-        rows.append((place, method, *rate, str(accuracy), str(worst) if place == RING else None, failed, diverged))
+        rows.append((place, method, *rate, accuracy.cell(), worst.cell() if place == RING else None, failed, diverged))
     columns = ("model", "method", "lr", "momentum", "test accuracy", "worst replica's", "below 0.5", "diverged")
     caption = (
         "Means over seeds with 95 % confidence intervals; below 0.5 and diverged are numbers of runs; chance is 0.1."
     )
     yield Table("Learning rates", columns, rows, caption)
     noisy = found.select(part="noise").groups("place", "method")
-    rows = [(*which, str(_accuracy(runs)), str(_accuracy(runs, TRAINING))) for which, runs in noisy.items()]
+    rows = [(*which, _accuracy(runs).cell(), _accuracy(runs, TRAINING).cell()) for which, runs in noisy.items()]
     caption = (
         f"{settings.noise:.0%} of the training labels drawn anew; means over seeds with 95 % confidence intervals."
     )

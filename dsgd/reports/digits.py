@@ -1,20 +1,17 @@
-"""Summarise runs by a mean and its spread, and print such numbers with the digits and the unit that suit them."""
+"""Print means and their spread with the digits and the unit that suit them."""
 
 from __future__ import annotations
 
-import math
 from dataclasses import dataclass
-from statistics import fmean, median_low, stdev
+from statistics import median_low
 from typing import TYPE_CHECKING
 
 from dsgd.errors import bad_value
-from dsgd.statistics import Interval, t_interval
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
 SPREADS = ("ci", "std", "range")
-ROUNDING = 1e-12  # relative; values that differ by less are the same
 SMALLEST, LARGEST = 1e-4, 1e6  # numbers beyond them get a power of ten
 MOST_DIGITS = 6
 
@@ -45,24 +42,6 @@ def check_spread(name: str, spread: str | None, allowed: Sequence[str] = SPREADS
     """Raise KnobError for the parameter `name` unless the spread is allowed or None."""
     if spread is not None and spread not in allowed:
         raise bad_value(name, spread, f"{', '.join(allowed)} or none")
-
-
-def summarised(values: Sequence[float], spread: str | None) -> Interval:
-    """Return the mean of one or more values with the ends of their spread.
-
-    Args:
-        values: One for each run.
-        spread: "ci" for Student's 95 % interval, "std" for one standard deviation (by n - 1) to each side, "range" for
-            the least and the greatest value, None for no ends. A single value has none either.
-    """
-    mean, count = fmean(values), len(values)
-    if spread is None or count == 1:
-        return Interval(mean, None, None, count)
-    if math.isclose(min(values), max(values), rel_tol=ROUNDING):
-        return Interval(values[0], values[0], values[0], count)
-    if spread == "std":
-        return Interval(mean, mean - stdev(values), mean + stdev(values), count)
-    return t_interval(values) if spread == "ci" else Interval(mean, min(values), max(values), count)
 
 
 def printed(numbers: Sequence[tuple[float, float]]) -> list[str]:

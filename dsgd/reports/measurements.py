@@ -8,14 +8,16 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
-from dsgd.quantities import BESIDE_METRICS, number_in
+from dsgd.quantities import BESIDE_METRICS, Quantity, number_in
 from dsgd.reports.plots import Series, traces
-from dsgd.statistics import t_interval
+from dsgd.statistics import mean_over_seeds
+from dsgd.targets import clipped, quantity_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from dsgd.reports.figures import Figure
+    from dsgd.targets import Row
 
 WHOSE = {"_mean_model": "mean model", "_replicas_mean": "replicas", "_replicas": "replicas"}
 WORST = "_replicas_worst"  # the end of a band that starts at the replicas' mean
@@ -52,6 +54,9 @@ PARTS = re.compile(rf"(?<![^_])(?:{'|'.join(sorted(IN_THE_FIELD, key=len, revers
 LINEAR = re.compile(r"accuracy|^lr$|bytes|seconds|share|auroc|cosine|alignment")
 SPAN = 30  # the ratio of maximum and minimum from which an axis is logarithmic
 LONGEST = 100  # characters of a quantity's name in a figure
+UNBOUNDED = Quantity()
+
+Points = list[tuple[float, list[float | None]]]  # the places on the x-axis, each with a value for every run
 
 
 @dataclass(frozen=True)
@@ -115,7 +120,7 @@ def _replicas(name: str, worst: str, drawn: set[str]) -> tuple[str, str]:
 
 def series(rows: Sequence[Mapping[str, Any]], column: Column, label: str, x: str = "step") -> Series:
     """Return a column as a curve over `x`, with a gap if a measurement gave no number."""
-    measured = [row for row in rows if column.name in row and x in row]
+    measured = [row for row in rows if column.name in row and number_in(row.get(x)) is not None]
 
     def values(name: str) -> list[float | None]:
         return [number_in(row.get(name)) for row in measured]
@@ -124,25 +129,58 @@ def series(rows: Sequence[Mapping[str, Any]], column: Column, label: str, x: str
     return Series(label, [float(row[x]) for row in measured], values(column.name), *ends)
 
 
-def over_seeds(runs: Sequence[Sequence[Mapping[str, Any]]], column: Column, label: str, x: str = "step") -> Series:
-    """Return the mean of a column over several runs and its 95 % interval, at the steps where all have a number.
-
-    The interval is always Student's: thousands of bootstraps would take minutes.
-    """
+def over_seeds(runs: Sequence[Sequence[Row]], column: Column, label: str, x: str = "step") -> Series:
+    """Return the mean of a column over several runs with its 95 % interval; a single run has its own band."""
     if len(runs) == 1:
         return series(runs[0], column, label, x)
-    curves = [series(rows, column, label, x) for rows in runs]
-    places = [curve.x for curve in curves]
-    if all(rows and "epoch" in rows[0] for rows in runs) and len(set(map(len, places))) == 1:
-        # An epoch's steps differ with the seed if it deals some replica less than a mini-batch.
-        places = [[fmean(at) if len(set(at)) > 1 else at[0] for at in zip(*places, strict=True)]] * len(runs)
-    found = [dict(zip(at, curve.y, strict=True)) for at, curve in zip(places, curves, strict=True)]
-    steps = [step for step in found[0] if all(step in each for each in found)]
-    values = [[value for each in found if (value := each[step]) is not None] for step in steps]
-    means = [t_interval(some) if len(some) == len(runs) else None for some in values]
-    ends = [(mean.estimate, mean.lo, mean.hi) if mean else (None, None, None) for mean in means]
-    y, lo, hi = zip(*ends, strict=True) if ends else ((), (), ())
-    return Series(label, [float(step) for step in steps], y, lo, hi)
+    points = at_common_steps(runs, column.name, x)
+    return mean_curve(with_count(label, runs, points), points, "ci", quantity_in(runs, column.name))
+
+
+def at_common_steps(runs: Sequence[Sequence[Row]], column: str, x: str) -> Points:
+    """Return every run's value at the measurements that all runs have, placed at the mean of their `x`."""
+    measured = [[row for row in rows if column in row and number_in(row.get(x)) is not None] for rows in runs]
+    points: Points = []
+    for rows in _aligned(measured):
+        places = [row[x] for row in rows]
+        at = fmean(places) if len({*places}) > 1 else float(places[0])  # equal places stay equal to the bit
+        points.append((at, [number_in(row[column]) for row in rows]))
+    return points
+
+
+def _aligned(runs: Sequence[Sequence[Row]]) -> list[Sequence[Row]]:
+    """Return the rows of all runs that belong together: those of one epoch, or else of one step."""
+    if not runs:
+        return []
+    # An epoch's steps differ with the seed if it deals some replica less than a mini-batch.
+    epochs = {tuple(int(row["epoch"]) if "epoch" in row else None for row in rows) for rows in runs}
+    by_step = [{row["step"]: row for row in rows} for rows in runs]
+    if len(epochs) == 1 and None not in (whole := epochs.pop()) and len({*whole}) >= len(whole) - 1:
+        return [*zip(*runs, strict=True)]
+    return [[rows[step] for rows in by_step] for step in by_step[0] if all(step in rows for rows in by_step)]
+
+
+def mean_curve(label: str, points: Points, method: str | None, quantity: Quantity = UNBOUNDED) -> Series:
+    """Return the mean over seeds at each point, with a band that stays within the quantity's range."""
+    x = [at for at, _ in points]
+    means = [mean_over_seeds(values, method).interval for _, values in points]
+    y = [mean.estimate for mean in means]
+    if all(mean.lo is None for mean in means):
+        return Series(label, x, y)
+    # Rounding may leave a mean itself a little outside the range.
+    drawn = [value for value in y if value is not None]
+    bounds = Quantity(least=min(quantity.least, *drawn), most=max(quantity.most, *drawn))
+    lo = [clipped(mean.lo, bounds) for mean in means]
+    hi = [clipped(mean.hi, bounds) for mean in means]
+    return Series(label, x, y, lo, hi)
+
+
+def with_count(label: str, runs: Sequence[Sequence[Row]], points: Points) -> str:
+    """Add "(k of n)" to a curve's label if some runs diverged or lack a value. The point with the fewest decides."""
+    diverged = sum("diverged" in rows[-1] for rows in runs if rows)
+    missing = max((values.count(None) for _, values in points if {*values} != {None}), default=0)
+    used = len(runs) - diverged - missing
+    return label if used == len(runs) else f"{label} ({used} of {len(runs)})".strip()
 
 
 def grouped(found: Iterable[Column]) -> dict[str, list[Column]]:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from dataclasses import replace
-from statistics import fmean
 from typing import TYPE_CHECKING
 
-from dsgd.quantities import MAIN_COLUMNS, number_in
-from dsgd.reports.digits import bytes_unit, summarised
-from dsgd.reports.measurements import SPAN, Column, columns, in_words, is_wide, over_seeds, title
+from dsgd.quantities import MAIN_COLUMNS, Quantity, number_in
+from dsgd.reports import measurements
+from dsgd.reports.digits import bytes_unit
+from dsgd.reports.measurements import SPAN, UNBOUNDED, Points, in_words, is_wide, mean_curve, title, with_count
 from dsgd.reports.plots import Series, traces
-from dsgd.targets import SECONDS
+from dsgd.targets import SECONDS, quantity_in
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from dsgd.targets import Row
 
 BYTES = "bytes_sent"
-
-Points = list[tuple[float, list[float | None]]]  # the places on the x-axis, each with a value for every run
 
 
 def at_common_seconds(runs: Sequence[Sequence[Row]], column: str) -> Points:
@@ -51,20 +49,11 @@ def _between(curve: Sequence[tuple[float, float | None]], at: float) -> float | 
     return None if low is None or high is None else low + (high - low) * (at - start) / (end - start)
 
 
-def over_seconds(label: str, runs: Sequence[Sequence[Row]], column: str) -> Series:
-    """Return the mean of a column over the simulated seconds with Student's 95 % interval, for a report.
-
-    Runs that diverged are left out, and the label then counts the others.
-    """
+def over_seconds(label: str, runs: Sequence[Sequence[Row]], column: str, quantity: Quantity = UNBOUNDED) -> Series:
+    """Return the mean of a column over the simulated seconds with Student's 95 % interval, without diverged runs."""
     ended = [rows for rows in runs if rows and "diverged" not in rows[-1]]
-    x, y, lo, hi = list[float](), list[float | None](), list[float | None](), list[float | None]()
-    for at, values in at_common_seconds(ended, column):
-        mean = None if None in values else summarised([value or 0.0 for value in values], "ci")
-        x.append(at)
-        for ends, end in zip((y, lo, hi), (mean.estimate, mean.lo, mean.hi) if mean else (None,) * 3, strict=True):
-            ends.append(end)
-    counted = label if len(ended) == len(runs) else f"{label} ({len(ended)} of {len(runs)})".strip()
-    return Series(counted, x, y, lo, hi) if len(ended) > 1 else Series(counted, x, y)
+    points = at_common_seconds(ended, column)
+    return mean_curve(with_count(label, runs, points), points, "ci", quantity)
 
 
 def end_far_apart(curves: Sequence[Series]) -> bool:
@@ -87,15 +76,17 @@ def cost_figures(curves: Mapping[str, Sequence[Sequence[Row]]], networks: Sequen
         networks: The names of the runs' networks.
     """
     every = [rows for runs in curves.values() for rows in runs]
-    drawn = {column.name: column for rows in every for column in columns(rows)}
+    drawn = {column.name: column for rows in every for column in measurements.columns(rows)}
     if (column := next((drawn[name] for name in MAIN_COLUMNS if name in drawn), None)) is None:
         return []
     axes = {}
     if SECONDS in drawn:
-        axes["seconds"] = seconds_label(networks), [over_seconds(*one, column.name) for one in curves.items()]
+        found = [over_seconds(*one, column.name, quantity_in(every, column.name)) for one in curves.items()]
+        axes["seconds"] = seconds_label(networks), found
     if any(row.get(BYTES) for rows in every for row in rows):
         unit = bytes_unit(number_in(row.get(BYTES)) for rows in every for row in rows)
-        found = [_over_bytes(label, runs, column, unit.size) for label, runs in curves.items()]
+        found = [measurements.over_seeds(runs, column, label, BYTES) for label, runs in curves.items()]
+        found = [replace(curve, x=[sent / unit.size for sent in curve.x]) for curve in found]
         axes["bytes"] = unit.after("bytes sent by all replicas"), found
     said = "Means over seeds, with 95 % confidence intervals." * any(len(runs) > 1 for runs in curves.values())
     figures = []
@@ -104,10 +95,3 @@ def cost_figures(curves: Mapping[str, Sequence[Sequence[Row]]], networks: Sequen
         head = f"{title(column.quantity)} over {name}"
         figures.append(traces(head, found, xlabel, in_words(column.quantity), said, logarithmic=log))
     return figures
-
-
-def _over_bytes(label: str, runs: Sequence[Sequence[Row]], column: Column, unit: float) -> Series:
-    """Return the mean of a column at the mean bytes of each step, which differ with the seed if nodes are absent."""
-    curve = over_seeds([[row for row in rows if BYTES in row] for rows in runs], column, label)
-    sent = [{row["step"]: number_in(row.get(BYTES)) or 0.0 for row in rows} for rows in runs]
-    return replace(curve, x=[fmean(own.get(step, 0.0) for own in sent) / unit for step in curve.x])

@@ -189,9 +189,9 @@ def test_runs_of_a_sweep_are_drawn_as_means_over_seeds(dsgd_command, runs):
     curve = measurements.over_seeds([record.rows for record in records[:3]], column, "complete")
     expected = [mean_interval([record.rows[k][column.name] for record in records[:3]]) for k in range(3)]
     assert curve.x == [0.0, 2.0, 4.0]
-    assert (curve.y, curve.lo, curve.hi) == tuple(
-        zip(*((one.estimate, one.lo, one.hi) for one in expected), strict=True)
-    )
+    assert curve.y == pytest.approx([one.estimate for one in expected])
+    assert curve.lo == pytest.approx([max(0.0, one.lo) for one in expected])
+    assert curve.hi == pytest.approx([one.hi for one in expected])
     assert [*comparison(records[2:]).curves] == ["graph=complete, seed=2", "graph=ring (3 seeds)"]
     status, _, err = dsgd_command("report", "sweep")
     assert (status, " finished." in err) == (0, True)

@@ -91,6 +91,6 @@ def test_a_curve_over_many_seeds_has_students_interval():
     runs = [[{"step": step, "a": step + i} for step in (0, 10)] for i in range(25)]
     curve = measurements.over_seeds(runs, measurements.Column("a", "a", ""), "25 seeds")
     half = 2.063899 * (650 / 12 / 25) ** 0.5  # t of 24 degrees of freedom; the variance of 0 to 24 is 650 / 12
-    assert (curve.x, curve.y) == ([0.0, 10.0], (12.0, 22.0))
+    assert (curve.x, curve.y) == ([0.0, 10.0], [12.0, 22.0])
     assert curve.lo == pytest.approx([12 - half, 22 - half], abs=1e-5)
     assert curve.hi == pytest.approx([12 + half, 22 + half], abs=1e-5)

@@ -45,9 +45,12 @@ def test_over_a_setting_the_last_values_are_plotted(found):
     assert [one.y for one in over_graph.series] == [[15, 5], [19, 9]]
 
 
-def test_runs_without_a_number_leave_a_gap():
-    histories = {Key(seed=0): [{"step": 0, "loss": 1.0}], Key(seed=1): [{"step": 0, "loss": None}]}
-    assert panel(Results(histories), "loss").series[0].y == [None]
+def test_runs_without_a_number_are_counted_and_only_all_leave_a_gap():
+    histories = {
+        Key(seed=seed): [{"step": 0, "loss": None}, {"step": 1, "loss": last}] for seed, last in enumerate([1.0, None])
+    }
+    (curve,) = panel(Results(histories), "loss").series
+    assert (curve.label, curve.y) == ("(1 of 2)", [None, 1.0])
 
 
 def test_diverged_runs_are_counted_and_not_averaged():

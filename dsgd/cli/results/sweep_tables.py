@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.output import cell, columns, symptom_fields, with_warnings
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose_folder
-from dsgd.quantities import SWEEP_COLUMNS, Quantity, main_columns
+from dsgd.quantities import SWEEP_COLUMNS, Quantity, main_columns, number_in
 from dsgd.reports.export import csv_text
 from dsgd.reports.formatting import written
 from dsgd.reports.settings import as_typed
+from dsgd.statistics import mean_over_seeds
 from dsgd.storage.run_record import Record
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import results_of
@@ -56,7 +56,7 @@ def summary_of(folder: Path, store: RunStore | None = None) -> Row:
         for run, values in zip(runs, _swept_values(runs), strict=True)
     ]
     if not any(run.request.command if run.request.order else run.entry.key for run in runs):  # no order was typed
-        rows.sort(key=lambda row: [(0, v) if _is_number(v) else (1, str(v)) for v in row["values"].values()])
+        rows.sort(key=lambda row: [(0, v) if number_in(v) is not None else (1, str(v)) for v in row["values"].values()])
     finished = bool(runs) and all(run.state in (*RESULTS, "unsupported") for run in runs)
     return {"folder": str(folder), "finished": finished, "table": table_of(rows), "runs": rows}
 
@@ -95,7 +95,12 @@ def table_of(rows: Sequence[Row]) -> list[Row]:
 def _grouped(rows: Sequence[Row]) -> Row:
     ended = [row["metrics"] for row in rows if row["status"] == "ok"]
     names = dict.fromkeys(name for metrics in ended for name in metrics if name not in NOT_MEASURED)
-    found = {name: interval for name in names if (interval := _interval([metrics.get(name) for metrics in ended]))}
+    statuses = [row["status"] for row in rows]
+    found = {}
+    for name in names:
+        mean = mean_over_seeds([number_in(row["metrics"].get(name)) for row in rows], "ci", statuses).interval
+        if mean.n:
+            found[name] = {"mean": mean.estimate, "lo": mean.lo, "hi": mean.hi, "n": mean.n}
     return {"values": _setting(rows[0]), "runs": len(rows), "ok": len(ended), "metrics": found} | _warning(rows)
 
 
@@ -108,21 +113,6 @@ def _warning(rows: Sequence[Row]) -> Row:
 
 def _setting(row: Row) -> dict[str, Any]:
     return {key: value for key, value in row["values"].items() if key != "seed"}
-
-
-def _interval(values: Iterable[Any]) -> dict[str, Any] | None:
-    """Return mean and limits of the finite numbers; None if there are none."""
-    from dsgd.statistics import mean_interval
-
-    numbers = [float(value) for value in values if _is_number(value)]
-    if not numbers:
-        return None
-    found = mean_interval(numbers)
-    return {"mean": found.estimate, "lo": found.lo, "hi": found.hi, "n": found.n}
-
-
-def _is_number(value: Any) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
 
 
 def in_print(summary: Mapping[str, Any]) -> str:

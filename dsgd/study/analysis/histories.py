@@ -14,7 +14,7 @@ from typing import Any, Protocol
 import numpy as np
 
 from dsgd.reports.plots import Series
-from dsgd.statistics import Claim, Judged, Kind, judge, log_slope, mean_interval, shown
+from dsgd.statistics import Claim, Judged, Kind, judge, log_slope, mean_over_seeds, shown
 
 History = Sequence[Mapping[str, Any]]
 Histories = Mapping[str, History]
@@ -121,8 +121,7 @@ def ladders(histories: Histories, start: str, steps: Iterable[object], name: str
 
 def mean(values: Iterable[float | None]) -> float | None:
     """Return the mean of the available values; None if there are none."""
-    found = [value for value in values if value is not None]
-    return fmean(found) if found else None
+    return mean_over_seeds(values, None).interval.estimate
 
 
 def ratios(ones: Measurements, others: Measurements) -> list[float | None]:
@@ -202,8 +201,8 @@ def band(label: str, x: Sequence[float], seeds: Sequence[Measurements]) -> Serie
 
 def cell(values: Measurements, digits: int = 2, missing: str = "not available") -> str:
     """Format the mean of one value a seed and its 95 % interval: "0.42 [0.20, 0.63]"."""
-    found = [value for value in values if value is not None]
-    return shown(mean_interval(found), digits) if found else missing
+    found = mean_over_seeds(values, "study").interval
+    return shown(found, digits) if found.n else missing
 
 
 def judged(claims: Sequence[Claim]) -> dict[str, Judged]:

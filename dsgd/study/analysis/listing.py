@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.reports.formatting import written
 from dsgd.reports.pages import Table
 from dsgd.reports.settings import as_typed
-from dsgd.statistics import t_interval
+from dsgd.statistics import mean_over_seeds
 from dsgd.study.analysis.arms import SEED
 from dsgd.study.analysis.outcomes import Outcome, diverged, main_column, outcome
 
@@ -39,9 +39,8 @@ def listing(results: Mapping[Key, History], measured: Sequence[str]) -> Table:
 
 def _mean(runs: Sequence[History], one: Outcome) -> str:
     """Format the mean with half the width of its 95 % interval, over the runs that have a number."""
-    values = [value for rows in runs if (value := one.of(rows)) is not None]
-    if not values:
+    mean = mean_over_seeds(map(one.of, runs)).interval
+    if not mean.n:
         return "–"
-    mean = t_interval(values)
     text = written({"estimate": mean.estimate, "ci": [mean.lo, mean.hi]})
     return f"{text['estimate']} ± {text['half_width']}" if text["half_width"] else text["estimate"]

@@ -11,8 +11,8 @@ from typing import Any
 from dsgd.errors import InputError
 from dsgd.quantities import Quantity
 from dsgd.reports.plots import Series
-from dsgd.statistics import mean_interval, shown
-from dsgd.study.analysis.histories import Sample, band, cell, mean, one_a_seed, power, sample
+from dsgd.statistics import mean_over_seeds, shown
+from dsgd.study.analysis.histories import Sample, band, mean, one_a_seed, power, sample
 from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.targets import clipped
 
@@ -46,7 +46,7 @@ class Measured:
     @property
     def mean(self) -> float | None:
         """Return the mean of the available values; None if there are none."""
-        return fmean(self.available) if self.available else None
+        return mean(self.values.values())
 
     @property
     def median(self) -> float | None:
@@ -138,11 +138,16 @@ class Measured:
             return Measured.across([self, other], lambda pair: of(*pair))
         return self.map(lambda value: of(value, other))
 
+    def cell(self) -> str:
+        """Format the mean for a study's report: as `str` does, but with the bootstrap's interval from 20 runs on."""
+        return self._shown("study")
+
     def __str__(self) -> str:
-        """Format the mean with its 95 % interval."""
-        if not self.available:
-            return cell([])
-        found = mean_interval(self.available)
+        """Format the mean with Student's 95 % interval."""
+        return self._shown("ci")
+
+    def _shown(self, method: str) -> str:
+        found = mean_over_seeds(self.values.values(), method).interval
         return shown(replace(found, lo=clipped(found.lo, self.quantity), hi=clipped(found.hi, self.quantity)), 3)
 
 

@@ -6,17 +6,16 @@ import math
 import warnings
 from dataclasses import dataclass, replace
 from itertools import product
-from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError, bad_value
-from dsgd.quantities import number_in
-from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, summarised
-from dsgd.reports.measurements import is_wide
+from dsgd.quantities import Quantity, number_in
+from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread
+from dsgd.reports.measurements import Points, at_common_steps, is_wide, mean_curve, with_count
 from dsgd.reports.paper import DASHES, Limits, Panel, Scheme
 from dsgd.reports.part_names import NETWORK
 from dsgd.reports.plots import Series
-from dsgd.reports.seconds import Points, at_common_seconds, end_far_apart, seconds_label
+from dsgd.reports.seconds import at_common_seconds, end_far_apart, seconds_label
 from dsgd.reports.settings import as_typed
 from dsgd.study.analysis.arms import (
     SEED,
@@ -221,7 +220,8 @@ def panel(
     else:
         along, wide = outcome(arms.histories, x, percent), ""
         points = _over_column(arms, curves, y, along)
-    counts = {name: _count([arms.histories[run] for run in runs], y) for name, runs in curves.items()}
+    histories = {name: [arms.histories[run] for run in runs] for name, runs in curves.items()}
+    counts = {name: _count(runs, points[name], y, along) for name, runs in histories.items()}
     labels = {name: name if scheme else f"{name} {count}".strip() for name, count in counts.items()}
     series = [_series(labels[name], some, y, along, look.band) for name, some in points.items()]
     wide = "x" if along and along.column == SECONDS and end_far_apart(series) else wide
@@ -289,15 +289,14 @@ def _distinct(names: Sequence[str], values: Sequence[Any]) -> dict[str, Any]:
     return dict(zip(numbered, values, strict=True))
 
 
-def _counts(rows: History, y: Outcome) -> bool:
-    """True if a run has a part in the mean: it has not diverged, and has reached the target if there is one."""
-    return y.of(rows) is not None if y.target else not diverged(rows)
-
-
-def _count(runs: Sequence[History], y: Outcome) -> str:
-    """Say how many of a curve's runs count; empty if all do."""
-    ended = sum(_counts(rows, y) for rows in runs)
-    return "" if ended == len(runs) else "(diverged)" if all(map(diverged, runs)) else f"({ended} of {len(runs)})"
+def _count(runs: Sequence[History], points: Points, y: Outcome, x: Outcome | None) -> str:
+    """Say how many of a curve's runs count; empty if all do. Against a setting, `x` is None."""
+    if all(map(diverged, runs)):
+        return "(diverged)"
+    if x is not None:
+        return with_count("", runs, points)
+    used = sum(y.of(rows) is not None for rows in runs)
+    return "" if used == len(runs) else f"({used} of {len(runs)})"
 
 
 def _over_column(arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: Outcome) -> dict[str, Points]:
@@ -317,30 +316,10 @@ def _over_column(arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: Out
         measured = [
             [row for row in rows if y.column in row and number_in(row.get(x.column)) is not None] for rows in ended
         ]
-        found[name] = [
-            (_mean([row[x.column] for row in rows]), [number_in(row[y.column]) for row in rows])
-            for rows in _aligned(measured)
-        ]
+        found[name] = at_common_steps(measured, y.column, x.column)
         if len({rows[-1]["step"] for rows in measured if rows}) > 1 and len(found[name]) < max(map(len, measured)):
             warnings.warn("the runs of a curve differ in length; their mean has only the common steps", stacklevel=2)
     return found
-
-
-def _aligned(runs: Sequence[History]) -> list[Sequence[Mapping[str, Any]]]:
-    """Return the rows of all runs that belong together: those of one epoch, or else of one step."""
-    if not runs:
-        return []
-    # An epoch's steps differ with the seed if it deals some replica less than a mini-batch.
-    epochs = {tuple(int(row["epoch"]) if "epoch" in row else None for row in rows) for rows in runs}
-    by_step = [{row["step"]: row for row in rows} for rows in runs]
-    if len(epochs) == 1 and None not in (whole := epochs.pop()) and len({*whole}) >= len(whole) - 1:
-        return [*zip(*runs, strict=True)]
-    return [[rows[step] for rows in by_step] for step in by_step[0] if all(step in rows for rows in by_step)]
-
-
-def _mean(values: Sequence[float]) -> float:
-    """Return the mean, and equal values to the bit."""
-    return fmean(values) if len({*values}) > 1 else float(values[0])
 
 
 def _over_setting(
@@ -354,27 +333,16 @@ def _over_setting(
     points: dict[str, Points] = {}
     for name, runs in curves.items():
         there = [[arms.histories[run] for run in runs if arms.values(run, [x]) == (value,)] for value in values]
-        ends = [[y.of(rows) for rows in some if _counts(rows, y)] for some in there]
-        points[name] = [*zip(numbers, ends, strict=True)]
+        points[name] = [(at, [*map(y.of, some)]) for at, some in zip(numbers, there, strict=True)]
     ticks: Sequence[str | float] = [*map(as_typed, values)] if named else numbers * (len(values) <= MOST_TICKS)
     return points, ticks, "x" * (not named and bool(numbers) and 0 < 10 * min(numbers) <= max(numbers))
 
 
 def _series(label: str, points: Points, y: Outcome, x: Outcome | None, band: str | None) -> Series:
-    """Return the means with a band that stays within the quantity's range; a gap where a run has no number."""
+    """Return the means with their band, in per cent on the axes that ask for it."""
     factor, along = 100 if y.percent else 1, 100 if x and x.percent else 1
-    least, most = factor * y.quantity.least, factor * y.quantity.most
-    means, lo, hi = list[float | None](), list[float | None](), list[float | None]()
-    for _, values in points:
-        numbers = [factor * value for value in values if value is not None]
-        found = summarised(numbers, band) if numbers and len(numbers) == len(values) else None
-        mean = found.estimate if found else None
-        means.append(mean)
-        # Rounding may leave the mean itself a little outside the range.
-        lo.append(None if not found or found.lo is None or mean is None else min(mean, max(least, found.lo)))
-        hi.append(None if not found or found.hi is None or mean is None else max(mean, min(most, found.hi)))
-    banded = any(end is not None for end in lo)
-    return Series(label, [along * at for at, _ in points], means, lo if banded else None, hi if banded else None)
+    scaled = [(along * at, [None if value is None else factor * value for value in values]) for at, values in points]
+    return mean_curve(label, scaled, band, Quantity(least=factor * y.quantity.least, most=factor * y.quantity.most))
 
 
 def _positive(curve: Series, log: str) -> Series:

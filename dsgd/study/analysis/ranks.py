@@ -8,7 +8,7 @@ from statistics import StatisticsError, correlation, fmean
 from dsgd.reports import Series
 from dsgd.reports.estimates import estimates
 from dsgd.reports.figures import Figure
-from dsgd.statistics import Interval, mean_interval
+from dsgd.statistics import Interval, mean_over_seeds
 from dsgd.study.analysis.histories import Sample, one_a_seed
 
 BySeed = Mapping[str, Sequence[float]]  # one value a seed for each method
@@ -76,6 +76,6 @@ def ranking(means: Mapping[str, Mapping[str, Interval]]) -> Figure:
 
 def rank_against_rank(label: str, x: BySeed, y: BySeed) -> Series:
     """Return a point for each method: its mean ranks in two comparisons, with the interval of the second."""
-    intervals = [mean_interval(y[name]) for name in x]
+    intervals = [mean_over_seeds(y[name], "study").interval for name in x]
     limits = [one.lo for one in intervals], [one.hi for one in intervals]
     return Series(label, [fmean(x[name]) for name in x], [fmean(y[name]) for name in x], *limits)

@@ -20,10 +20,10 @@ from dsgd.diagnosis import Symptom, diagnose_folder
 from dsgd.errors import InputError, UserError
 from dsgd.glossary import attribute_hint
 from dsgd.reports.figures import Figure
+from dsgd.reports.measurements import mean_curve
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import USUAL_WIDTH, Limits
 from dsgd.reports.plots import Series, curves
-from dsgd.statistics import mean_interval
 from dsgd.storage.run_folder import read_summary
 from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
 from dsgd.study.analysis.histories import History, cell
@@ -315,7 +315,7 @@ class Results(Mapping[Key, History]):
 
     @hints_calls("print(results.tabulate())")
     def summary(self, title: str, by: str, columns: Sequence[str], digits: int = 3) -> Table:
-        """Return a table of means with their 95 % intervals, for a report.
+        """Return a table of means with their 95 % intervals, for a study's report.
 
         Args:
             title: The table's title.
@@ -330,7 +330,7 @@ class Results(Mapping[Key, History]):
         return Table(title, (by, *columns), rows, self._caption("their last evaluations count"))
 
     def curves(self, title: str, by: str, column: str, xlabel: str = "step") -> Figure:
-        """Return a figure of a column over the steps: the mean with its 95 % interval for each value of `by`."""
+        """Return a figure for a study's report: a column's mean and 95 % interval by step, for each value of `by`."""
         column = column_of(self.values(), column)
         series = [_mean_curve(str(value), self.select(**{by: value}), column) for value in self.values_of(by)]
         self._warn_of_divergence()
@@ -524,7 +524,7 @@ def _last(column: str, rows: History) -> float | None:
 
 
 def _mean_curve(label: str, runs: Results, column: str) -> Series:
-    points: dict[int, list[float]] = {}
+    points: dict[float, list[float | None]] = {}
     ended = [rows for rows in runs.values() if not has_diverged(rows)]
     # Beyond the end of a run that stopped early, the mean would jump to that of the remaining runs.
     common = set.intersection(*({row["step"] for row in rows} for rows in ended)) if runs._stopped_early() else None
@@ -533,6 +533,4 @@ def _mean_curve(label: str, runs: Results, column: str) -> Series:
             points.setdefault(row["step"], []).append(value)
     if common is None and len({max(row["step"] for row in rows) for rows in ended if rows}) > 1:
         warnings.warn(f"the runs of {label} end at different steps, so later means have fewer runs", stacklevel=3)
-    means = {step: mean_interval(values) for step, values in sorted(points.items())}
-    y, lo, hi = ([getattr(one, part) for one in means.values()] for part in ("estimate", "lo", "hi"))
-    return Series(label, list(means), y, lo, hi)
+    return mean_curve(label, sorted(points.items()), "study")

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 from dsgd.diagnosis import Symptom, count_symptoms
 from dsgd.errors import bad_value
 from dsgd.quantities import HIGHER, LOWER, number_in
-from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed, summarised
+from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
 from dsgd.reports.paper_table import Entry, PaperTable
+from dsgd.statistics import mean_over_seeds
 from dsgd.study.analysis.arms import (
     RATES,
     SEED,
@@ -312,16 +313,16 @@ def _head(grid: _Grid, column: Values, name: str, blocks: int, layout: Layout) -
 
 def _numbers(grid: _Grid, one: Outcome, layout: Layout) -> tuple[Unit, dict[Place, Entry]]:
     """Return the unit of a quantity and its cells, which all have the same digits."""
-    values = {at: [value for rows in grid.runs(at) if (value := one.of(rows)) is not None] for at in grid.cells}
-    means = {place: summarised(some, layout.spread) for place, some in values.items() if some}
+    found = {place: mean_over_seeds(map(one.of, grid.runs(place)), layout.spread) for place in grid.cells}
+    means = {place: mean.interval for place, mean in found.items() if mean.interval.n}
     in_bytes = bytes_unit(mean.estimate for mean in means.values()) if one.quantity.unit == "bytes" else PLAIN
     unit = PERCENT if one.percent else in_bytes
     numbers = {at: ((m.estimate or 0.0) / unit.size, (m.half_width or 0.0) / unit.size) for at, m in means.items()}
     entries = {place: Entry(one.why_none(grid.runs(place))) for place in grid.cells}
     for (place, (mean, half)), text in zip(numbers.items(), printed([*numbers.values()]), strict=True):
-        count, runs = len(values[place]), len(grid.cells[place])
+        runs = len(grid.cells[place])
         unusual = f"{runs} run{'s' * (runs > 1)}" if runs != grid.usual and not layout.is_list else ""
-        remark = f"{count} of {runs}" if count < runs else unusual
+        remark = f"{means[place].n} of {runs}" if found[place].missing else unusual
         entries[place] = Entry(text, mean, None if means[place].half_width is None else half, remark)
     return unit, entries
 

@@ -8,7 +8,8 @@ from dataclasses import dataclass, field, replace
 from statistics import fmean
 from typing import Any, Literal
 
-from dsgd.statistics import Interval, log_slope, mean_interval
+from dsgd.statistics import Interval, log_slope, mean_over_seeds
+from dsgd.study.analysis.histories import mean
 from dsgd.study.equivalence.plan import ANTITHETIC, CENTRALIZED, Total, halfway
 
 Row = Mapping[str, Any]
@@ -96,7 +97,7 @@ def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], div
         values[f"sharpness_{model}"] = course[f"sharpness_{model}"][max(at)]
         values |= _of_model(model, ends)
     for order in ("correction", "residual"):
-        slopes = [_mean(row.get(f"equivalence_slope_{order}") for row in rows) for rows in histories]
+        slopes = [mean(row.get(f"equivalence_slope_{order}") for row in rows) for rows in histories]
         values |= {f"order_{order}": interval(slopes)} if "equivalence_slope_residual" in _columns(histories) else {}
     values |= _of_sam_twin(ends, twins[1])
     if ANTITHETIC in twins:
@@ -215,13 +216,12 @@ def power_of(histories: Mapping[Total, Mapping[int, History]]) -> Interval:
 
 def regulariser_of(history: History) -> float | None:
     """Return the mean of E L(w + e) - L(w) over the points of a run."""
-    return _mean(row.get("explained_regulariser") for row in history)
+    return mean(row.get("explained_regulariser") for row in history)
 
 
 def interval(values: Iterable[float | None]) -> Interval:
     """Return the mean of the values that are there, with its interval."""
-    there = [value for value in values if value is not None]
-    return mean_interval(there) if there else MISSING
+    return mean_over_seeds(values, "study").interval
 
 
 def of_positive(values: Iterable[float | None]) -> Interval:
@@ -288,7 +288,7 @@ def _of_sam_twin(ends: Sequence[Row], twin: str) -> dict[str, Interval]:
     logs = [(math.log(own), math.log(sam)) for own, sam in ratios if own and sam]
     # The mean change divides, since that of one seed may be near 0 by chance. Signs are kept, so that the scatter
     # between seeds widens the interval instead of lowering the share.
-    change = fmean(own for own, _ in logs) if logs else 0.0
+    change = mean(own for own, _ in logs)
     missed = interval((own - sam) / change for own, sam in logs) if change else MISSING
     return {"path_share": path, "sharpness_share": _one_less_size(missed)}
 
@@ -320,11 +320,6 @@ def _columns(histories: Sequence[History]) -> set[str]:
 
 def _product(one: float, other: float | None) -> float | None:
     return None if other is None else one * other
-
-
-def _mean(values: Iterable[float | None]) -> float | None:
-    there = [value for value in values if value is not None]
-    return fmean(there) if there else None
 
 
 def _at_most_one(found: Interval) -> Interval:

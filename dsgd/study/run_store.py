@@ -222,38 +222,60 @@ def _unindexed(folder: Path, names: Collection[str], has_index: bool) -> Request
 def replacements(requests: Sequence[Request]) -> dict[str, str]:
     """Return the runs that no longer count, by name, each with the reason.
 
-    A later request replaces a run by one with the same key and seed; two command lines must also agree in the other
-    settings that they name. It also replaces a run by one with the same settings apart from `EXTENT` and the user's
-    own code, unless their keys tell the two apart. This second rule covers lists of runs, and keys that are renamed.
+    A run of a later request replaces a run only if their settings agree, apart from `EXTENT` and the digests of code
+    and data. Equal keys are not enough, because a loop of calls repeats its keys with other settings. Keys can only
+    keep both runs, as those of a sweep over the length do.
     """
-    later: dict[str, list[Entry]] = defaultdict(list)  # under each text by which they can replace a run
-    seen, replaced = set[str](), dict[str, str]()
+    later_by_settings: dict[str, list[Entry]] = defaultdict(list)
+    later_by_label: dict[str, list[Entry]] = defaultdict(list)
+    later_by_key: dict[str, list[Entry]] = defaultdict(list)
+    seen = set[str]()
+    replaced = dict[str, str]()
     for request in reversed(requests):
-        added = []
+        # Completing a configuration takes time, and a single request replaces nothing.
+        settings = {}
+        if len(requests) > 1:
+            settings = {entry.name: settings_text(entry.config, EXTENT) for entry in request.entries if entry.config}
+
         for entry in request.entries:
-            name, seed, typed = _id(request, entry), entry.config.get("seed"), request.fixed | entry.key
-            by_key, by_label = _text([entry.key, seed]), _text([entry.label, seed])
-            by_command, by_call = f"command {_text([typed, seed])}", f"call {by_key}"
-            by_settings = settings_text(entry.config, EXTENT) if entry.config and len(requests) > 1 else ""
-            texts = [by_key, by_label, _text(typed), by_command if request.command else by_call] if entry.key else []
-            added += [(text, entry) for text in (*texts, by_settings) if text and entry.name and request.order]
+            name = _id(request, entry)
             if name in seen:
                 continue
-            if not entry.name:  # an unsupported combination has no configuration, and so no seed
-                same = later[_text(typed)]
-            elif not request.order:  # earlier releases have stored the label alone
-                same = later[by_label]
-            else:
-                same = later[by_command] + later[by_call] if request.command else later[by_key]
-            same = same or [new for new in later[by_settings] if not _told_apart(entry, new)]
+            successors = []
+            if not entry.name:
+                # An unsupported combination has no configuration.
+                successors = later_by_key[name]
+            elif name in settings:
+                alike = later_by_settings[settings[name]]
+                successors = [new for new in alike if new.label == entry.label or not _told_apart(entry, new)]
+                if not successors and not request.order:
+                    successors = [new for new in later_by_label[entry.label] if _repeats_old_run(entry, new)]
             if entry.name and entry.excluded:
                 replaced[name] = entry.excluded
-            elif same:
-                replaced[name] = f"replaced by {same[0].name}"
-        seen |= {_id(request, entry) for entry in request.entries}
-        for text, entry in added:
-            later[text].append(entry)
+            elif successors:
+                replaced[name] = f"replaced by {successors[0].name}"
+
+        for entry in request.entries:
+            seen.add(_id(request, entry))
+            if request.order and entry.name in settings:
+                later_by_settings[settings[entry.name]].append(entry)
+                later_by_label[entry.label].append(entry)
+                later_by_key[_text(request.fixed | entry.key)].append(entry)
     return replaced
+
+
+def _repeats_old_run(old: Entry, new: Entry) -> bool:
+    """Return True if a run agrees with all that a release without an index has recorded of another run.
+
+    Such a release has recorded less of some parts that have no registered defaults, such as a networkx graph.
+    """
+
+    def agree(then: Any, now: Any) -> bool:
+        if isinstance(then, dict) and isinstance(now, dict):
+            return all(name in now and agree(value, now[name]) for name, value in then.items())
+        return bool(then == now)
+
+    return agree(_settings(old.config, EXTENT), _settings(new.config, EXTENT))
 
 
 def _id(request: Request, entry: Entry) -> str:
@@ -272,13 +294,16 @@ def _told_apart(old: Entry, new: Entry) -> bool:
 
 def settings_text(config: Mapping[str, Any], ignored: Sequence[str] = ()) -> str:
     """Return the settings of a run as a text, the same in all releases, without the digests of the user's own code."""
+    return _text(_settings(config, ignored))
 
+
+def _settings(config: Mapping[str, Any], ignored: Sequence[str]) -> dict[str, Any]:
     def visible(value: Any) -> Any:
         if isinstance(value, dict):
             return {name: visible(item) for name, item in value.items() if name != "sha256"}
         return [*map(visible, value)] if isinstance(value, list) else value
 
-    return _text(visible({name: value for name, value in _completed(config).items() if name not in ignored}))
+    return {name: visible(value) for name, value in _completed(config).items() if name not in ignored}
 
 
 def _completed(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -298,7 +323,7 @@ def _text(value: Any) -> str:
 def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
     """Yield warnings about runs that count, or do not, although the user may have meant otherwise."""
     old = [run for run in runs if not run.request.order]
-    labels = [(run.entry.label, str(run.entry.config.get("seed"))) for run in old if not run.replaced]
+    labels = [(run.entry.label, settings_text(run.entry.config, EXTENT)) for run in old if not run.replaced]
     if len({*labels}) < len(labels) or any(run.entry.excluded not in ("", NOT_LISTED) for run in old):
         yield (
             f"{folder} has several runs with one label, and no record of which replaces which. Of those with the same "
@@ -307,17 +332,20 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
 
     # Requests with the same key, apart from the seed, should agree in all settings that do not vary with the seed.
     counted = [run for run in runs if run.state in RESULTS and run.entry.key]
+    if len({id(run.request) for run in counted}) == 1:
+        counted = []
     groups: dict[str, dict[int, list[dict[str, Any]]]] = defaultdict(dict)
-    # Commands that type other settings for the same seeds are the arms of a comparison, as after `dsgd tune`.
+    # Requests with other settings for the same seeds are the arms of a comparison, as after `dsgd tune` or in a loop.
+    arm_of = {run.path: _arm(run) for run in counted}
     seeds, data = defaultdict(set), defaultdict(set)
     for run in counted:
-        seeds[_text(run.request.fixed | {"seed": None})].add(str(run.entry.config.get("seed")))
-    arms = all(run.request.command for run in counted) and len({*map(frozenset, seeds.values())}) == 1
-    for run in counted if len({id(run.request) for run in counted}) > 1 else ():
+        seeds[arm_of[run.path]].add(str(run.entry.config.get("seed")))
+    arms = len({*map(frozenset, seeds.values())}) == 1
+    for run in counted:
         settings = flat(_completed(run.entry.config)) | {"plug-ins": run.entry.config.get("plugins")}
         if digest := run.contents.summary.get("data_sha256"):
             data[_text(run.entry.config.get("task"))].add(digest)
-        arm = _text(run.request.fixed | {"seed": None}) if arms else ""
+        arm = arm_of[run.path] if arms else ""
         groups[arm + _without_seed(run)].setdefault(id(run.request), []).append(settings)
     differing = {"the contents of the data" for digests in data.values() if len(digests) > 1}
     for by_request in groups.values():
@@ -334,6 +362,15 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
             f"{folder}: its commands or calls also differ in {', '.join(names)}. The runs of all of them count, so "
             "select some before you take a mean"
         )
+
+
+def _arm(run: StoredRun) -> str:
+    """Return a text that is the same for all seeds of one arm of a comparison."""
+    # A command's arm is what the user typed, so an edited configuration file still gets its warning.
+    if run.request.command:
+        return _text(run.request.fixed | {"seed": None})
+    settings = flat(_settings(run.entry.config, EXTENT))
+    return _text({name: value for name, value in settings.items() if not name.endswith("seed")})
 
 
 def _without_seed(run: StoredRun) -> str:

@@ -18,18 +18,25 @@ from dsgd.errors import ConfigError
 from dsgd.recording.recorded import Recorder
 from tests.helpers.sweeps import LOSS, TINY, Signals, current
 
-MOVES = ("sweep", "add seeds", "change the model", "more steps", "interrupt", "crash", "truncate", "resume")
+MOVES = ("sweep", "add seeds", "change the data", "more steps", "interrupt", "crash", "truncate", "resume")
 
 
-def settings(width, steps):
-    model = {"name": "mlp", "widths": [width]}
-    return TINY | {"model": model, "optimizer": {"momentum": 0.9}, "steps": steps, "dtype": "float64"}
+def write_data(version):
+    draw = random.Random(version)
+    rows = [f"{draw.random()},{draw.random()},{'ab'[i % 2]}" for i in range(40)]
+    Path("rows.csv").write_text("\n".join(["height,weight,kind", *rows]))
+
+
+def settings(steps):
+    task = {"name": "table", "file": "rows.csv", "y": "kind"}
+    model = {"name": "mlp", "widths": [2]}
+    return TINY | {"task": task, "model": model, "optimizer": {"momentum": 0.9}, "steps": steps, "dtype": "float64"}
 
 
 @cache
-def alone(width, steps, seed):
-    """Return the rows of a single run. A stack rounds differently."""
-    rows = dsgd.train(**settings(width, steps), seed=seed).history
+def alone(version, steps, seed):
+    """Return the rows of a single run on the current `version` of the data. A stack rounds differently."""
+    rows = dsgd.train(**settings(steps), seed=seed).history
     return [{name: pytest.approx(value, abs=1e-12) for name, value in row.items()} for row in rows]
 
 
@@ -53,11 +60,12 @@ class Folder:
 
     def __init__(self, draw, command):
         self.draw, self.command = draw, command
-        self.width, self.steps, self.seeds = 2, 6, [0, 1]
+        self.version, self.steps, self.seeds = 2, 6, [0, 1]
+        write_data(self.version)
         self.whole, self.cut = set(), set()  # the seeds that must have a result, and those that must not
 
     def sweep(self, seeds):
-        given, every = settings(self.width, self.steps), self.draw.choice([0, 2])
+        given, every = settings(self.steps), self.draw.choice([0, 2])
         self.cut -= {*seeds}
         if self.draw.random() < 0.5:
             dsgd.sweep(dsgd.grid(lambda seed: dsgd.Run(**given, seed=seed), seed=seeds), "out", checkpoint_every=every)
@@ -77,7 +85,9 @@ class Folder:
         if move != "sweep":
             self.whole, self.cut = set(), set()
             self.steps += self.draw.randint(1, 3) * (move == "more steps")
-            self.width = self.draw.choice([*{2, 3, 4} - {self.width}]) if move == "change the model" else self.width
+        if move == "change the data":
+            self.version = self.draw.choice([*{2, 3, 4} - {self.version}])
+            write_data(self.version)
         return self.seeds
 
     def make(self, move):
@@ -99,7 +109,7 @@ class Folder:
             self.sweep(self.change(move))
 
     def check(self):
-        fresh = [alone(self.width, self.steps, seed) for seed in self.seeds]
+        fresh = [alone(self.version, self.steps, seed) for seed in self.seeds]
         with warnings.catch_warnings(record=True) as said:
             warnings.simplefilter("always")
             try:

@@ -67,7 +67,7 @@ def place(
     Args:
         folder: The folder of all runs.
         runs: The runs by their labels.
-        keys: The `Key` or the name of each run, by which it replaces an earlier one.
+        keys: The `Key` or the name of each run. Runs with other values of a swept setting never replace each other.
         prefixes: The readable beginning of each new folder's name.
         key: Returns the digest of all that decides a run's result.
         request: Further fields of the `Request`.

@@ -53,7 +53,8 @@ def sweep(
     """Train many runs, each in a folder of its own, and return their measurements.
 
     Runs that `out` holds already are not trained again. Interrupted runs continue from their checkpoints, and longer
-    runs from the final state of shorter ones. A run replaces an earlier one with the same key for `dsgd.load_runs`.
+    runs from the final state of shorter ones. For `dsgd.load_runs`, a run replaces an earlier one that differs only in
+    length, evaluation, or the contents of code and data. Runs with other settings are added.
 
     Args:
         runs: The runs by their keys, as `dsgd.grid` returns them. In a list they get the keys `Key(run=0)` and so on.

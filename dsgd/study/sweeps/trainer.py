@@ -205,7 +205,7 @@ class KeptRuns:
             refuse_overlap()
             gone = replacements([*placed.earlier, request]).keys() - replacements(placed.earlier).keys()
             if count := len(gone & {path.name for path in (self.folder / "runs").glob("*")}):
-                earlier = f"{count} earlier run{'s' * (count > 1)} with the same keys"
+                earlier = f"{count} earlier run{'s' * (count > 1)} with the same settings"
                 say(f"these runs replace {earlier} in tables and means; nothing is deleted from {self.folder}")
             yield
 

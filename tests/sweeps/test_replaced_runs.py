@@ -1,0 +1,116 @@
+"""A run replaces another only if their settings agree, apart from length, evaluation, and digests of code and data."""
+
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+import dsgd
+from dsgd.storage.run_index import Entry, Request
+from dsgd.study.run_store import read_store, replacements
+from tests.helpers.sweeps import TINY, seeded, states
+
+pytestmark = pytest.mark.filterwarnings("error:.*(left out|also differ|several runs with one label)")
+
+RELEASED = Path(__file__).parents[1] / "released"
+RATES = [(0.1, 0), (0.1, 1), (0.5, 0), (0.5, 1)]
+CONFIG = dsgd.Run(**TINY, steps=2).describe() | {
+    "task": {"name": "Own", "of": "rows", "sha256": "a", "partition": {"name": "iid"}},
+    "model": {"name": "net", "sha256": "a", "smooth": False},
+}
+LOOPS = {
+    "grid": lambda lr: seeded(lr=lr, steps=1),
+    "settings": lambda lr: TINY | {"lr": lr, "seed": [0, 1], "steps": 1},
+    "list": lambda lr: [*seeded(lr=lr, steps=1).values()],
+}
+# The key of a run, and the fields of its request. A tuning is requested like a call or a command.
+REQUESTS = {
+    "call": ({"seed": 0}, {}),
+    "list": ({}, {}),
+    "command": ({"seed": 0}, {"fixed": {"file": "my.yaml"}, "command": "dsgd run my.yaml seed=0 --sweep"}),
+    "equivalence": ({"batch": 12, "seed": 0}, {}),
+    "study": ({"label": "ring"}, {}),
+}
+SAME_RUN = {
+    "length": {"steps": 4},
+    "unit of length": {"steps": None, "epochs": 1.0},
+    "evaluation": {"measure_every": 1, "metrics": []},
+    "code": {"model": CONFIG["model"] | {"sha256": "b"}},
+    "data": {"task": CONFIG["task"] | {"sha256": "b"}},
+    "plug-in": {"plugins": [{"file": "own.py", "sha256": "b"}]},
+}
+OTHER_RUN = {
+    "learning rate": {"learning_rate": {"name": "constant", "lr": 0.5}},
+    "model": {"model": CONFIG["model"] | {"name": "deeper_net"}},
+    "partition": {"task": CONFIG["task"] | {"partition": {"name": "shards"}}},
+    "network": {"network": {"name": "wan"}},
+    "twins": {"twins": [{"name": "centralized"}]},
+    "length and batch size": {"steps": 4, "batch_size": 8},
+}
+
+
+def request(kind, order, **changed):
+    key, fields = REQUESTS[kind]
+    return Request([Entry(f"run-{order}", "label", key, "digest", CONFIG | changed)], order=order, **fields)
+
+
+def rates_and_seeds(folder):
+    return sorted((key["lr"], key["seed"]) for key in dsgd.load_runs(folder))
+
+
+@pytest.mark.parametrize("form", LOOPS)
+def test_a_loop_of_calls_adds_runs(form):
+    for lr in (0.1, 0.5):
+        dsgd.sweep(LOOPS[form](lr), "rates")
+    assert rates_and_seeds("rates") == RATES
+    assert len(dsgd.load_runs("rates").tabulate().rows) == 2
+
+
+@pytest.mark.parametrize("indexed", [True, False], ids=["0.4", "without an index"])
+def test_a_stored_loop_has_all_its_runs(indexed):
+    shutil.copytree(RELEASED / "0.4.0/folders/rates", "rates")
+    if not indexed:
+        shutil.rmtree("rates/run_index")
+    assert rates_and_seeds("rates") == RATES
+
+
+@pytest.mark.parametrize("kind", REQUESTS)
+def test_only_length_evaluation_and_digests_may_differ(kind):
+    for second in REQUESTS.keys() & {kind, "call", "command"}:
+        replacing = [
+            name
+            for name, changed in (SAME_RUN | OTHER_RUN).items()
+            if replacements([request(kind, 1), request(second, 2, **changed)])
+        ]
+        assert replacing == [*SAME_RUN], second
+
+
+def test_a_run_of_an_earlier_release_is_compared_by_the_settings_that_it_recorded():
+    old = replace(request("list", 0), entries=[Entry("old", "label", config=CONFIG)])
+    assert [*replacements([old, request("call", 1, model=CONFIG["model"] | {"later_field": 1})])] == ["old"]
+    for changed in OTHER_RUN.values():
+        assert replacements([old, request("call", 1, **changed)]) == {}
+
+
+def test_a_longer_call_replaces_only_the_runs_of_its_own_settings():
+    for lr, steps in [(0.1, 1), (0.5, 1), (0.1, 2)]:
+        dsgd.sweep(seeded([0], lr=lr, steps=steps), "rates")
+    assert states("rates") == ["replaced", "finished", "finished"]
+
+
+def test_calls_with_other_settings_and_other_seeds_warn():
+    for seeds, lr in [([0, 1], 0.1), ([0], 0.5)]:
+        dsgd.sweep(seeded(seeds, lr=lr, steps=1), "rates")
+    assert states("rates") == ["finished"] * 3
+    (warning,) = read_store(Path("rates")).warnings
+    assert "learning_rate" in warning
+
+
+def test_an_edited_configuration_file_adds_runs_with_a_warning(dsgd_command):
+    for lr in (0.1, 0.5):
+        Path("my.yaml").write_text(json.dumps(TINY | {"steps": 1, "lr": lr}))
+        assert dsgd_command("run", "my.yaml", "seed=0,1", "--out", "rates")[0] == 0
+    with pytest.warns(UserWarning, match="also differ in learning_rate"):
+        assert rates_and_seeds("rates") == RATES

@@ -10,7 +10,7 @@ import pytest
 import dsgd
 from dsgd.storage.run_index import Entry, Request
 from dsgd.study.run_store import read_store, replacements
-from tests.helpers.sweeps import TINY, seeded, states
+from tests.helpers.sweeps import TINY, WORDS, seeded, states
 
 pytestmark = pytest.mark.filterwarnings("error:.*(left out|also differ|several runs with one label)")
 
@@ -114,3 +114,17 @@ def test_an_edited_configuration_file_adds_runs_with_a_warning(dsgd_command):
         assert dsgd_command("run", "my.yaml", "seed=0,1", "--out", "rates")[0] == 0
     with pytest.warns(UserWarning, match="also differ in learning_rate"):
         assert rates_and_seeds("rates") == RATES
+
+
+@pytest.mark.parametrize("graphs", [["ring"], ["ring", "star"]], ids=["some replaced", "all replaced"])
+def test_a_call_keeps_the_names_of_a_command_s_settings(dsgd_command, graphs):
+    assert dsgd_command("run", *WORDS, "steps=2", "topology.graph=ring,star", "seed=0,1", "--out", "out")[0] == 0
+    settings = TINY | {"steps": 2, "measure_every": 1}
+    runs = dsgd.grid(lambda graph, seed: dsgd.Run(**settings, topology=graph, seed=seed), graph=graphs, seed=[0, 1])
+    dsgd.sweep(runs, "out")
+    summary = json.loads(dsgd_command("show", "out", "--json")[1])["summary"]
+    assert sorted((row["values"]["topology.graph"], row["runs"]) for row in summary["table"]) == [
+        ("ring", 2),
+        ("star", 2),
+    ]
+    assert {frozenset(row["values"]) for row in summary["runs"]} == {frozenset(["topology.graph", "seed"])}

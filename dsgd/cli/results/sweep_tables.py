@@ -14,7 +14,7 @@ from dsgd.reports.formatting import written
 from dsgd.reports.settings import as_typed
 from dsgd.statistics import mean_over_seeds
 from dsgd.storage.run_record import Record
-from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.study.analysis.loading import results_of
 from dsgd.study.run_store import RESULTS, Contents, RunStore, StoredRun, read_contents, read_store
 from dsgd.targets import clipped, quantity_in
@@ -49,11 +49,12 @@ def _row(label: str, values: Mapping[str, Any], folder: str, contents: Contents)
 
 def summary_of(folder: Path, store: RunStore | None = None) -> Row:
     """Return the summary of all runs that count in a folder, whichever command requested them. It never warns."""
-    runs = [run for run in (store or read_store(folder)).runs if not run.replaced]
+    store = store or read_store(folder)
+    runs = [run for run in store.runs if not run.replaced]
     rows = [
         _row(str(Key(**values)) or run.entry.label, values, str(run.path) if run.entry.name else "", run.contents)
         | ({"label": run.entry.label} if values and values == run.entry.key else {})
-        for run, values in zip(runs, _swept_values(runs), strict=True)
+        for run, values in zip(runs, _swept_values(runs, store), strict=True)
     ]
     if not any(run.request.command if run.request.order else run.entry.key for run in runs):  # no order was typed
         rows.sort(key=lambda row: [(0, v) if number_in(v) is not None else (1, str(v)) for v in row["values"].values()])
@@ -61,7 +62,7 @@ def summary_of(folder: Path, store: RunStore | None = None) -> Row:
     return {"folder": str(folder), "finished": finished, "table": table_of(rows), "runs": rows}
 
 
-def _swept_values(runs: Sequence[StoredRun]) -> list[Row]:
+def _swept_values(runs: Sequence[StoredRun], store: RunStore) -> list[Row]:
     """Return each run's values as the command lines name them, or else the settings in which the runs differ."""
     given = [run.request.fixed | run.entry.key for run in runs]
     names = [name for run in runs for name in run.entry.key]
@@ -72,12 +73,26 @@ def _swept_values(runs: Sequence[StoredRun]) -> list[Row]:
     if by_command and all(run.request is runs[0].request for run in runs):
         return typed
     records = {i: Record(r.path, r.entry.config, [], [], {}, {}, False) for i, r in enumerate(runs) if r.entry.config}
-    shown = {i: dict(key.shown) for i, key in zip(records, results_of([*records.values()]), strict=True)}
+    keys = [*results_of([*records.values()])]
+    spellings = _spellings(store, keys)
+    shown = {}
+    for i, key in zip(records, keys, strict=True):
+        shown[i] = {spellings.get(name, name): value for name, value in key.shown}
     # Two commands can differ in what their values do not name, such as the length. A mean must not mix such runs.
     pairs = {tuple(repr(_setting({"values": one})) for one in (typed[i], shown[i])) for i in shown}
     if by_command and len(pairs) == len({pair[0] for pair in pairs}) == len({pair[1] for pair in pairs}):
         return typed
     return [shown.get(i, run.entry.key) for i, run in enumerate(runs)]
+
+
+def _spellings(store: RunStore, keys: Sequence[Key]) -> dict[str, str]:
+    """Return the commands' spelling of each swept setting, by its name in the keys: topology.graph for graph.
+
+    Replaced runs count too, so the summary keeps its names when a call from Python repeats a command's runs.
+    """
+    by_command = (run for run in store.runs if run.request.command or not run.request.order)
+    spellings = dict.fromkeys(name for run in by_command for name in run.entry.key)
+    return {setting_name(keys, spelling): spelling for spelling in spellings}
 
 
 def table_of(rows: Sequence[Row]) -> list[Row]:

@@ -2,9 +2,12 @@
 
 import subprocess
 import sys
+import zipfile
+from pathlib import Path
 
 import pytest
 
+ROOT = Path(__file__).parents[1]
 HEAVY = {"torch", "ray", "matplotlib", "sklearn", "jinja2", "cvxpy"}
 COMPILER = {"torch._dynamo", "sympy"}  # of torch: a second and more
 ROOMS = """
@@ -41,11 +44,19 @@ def run_python(code):
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=600).stdout
 
 
-@pytest.mark.sampled(8)
 @pytest.mark.parametrize(("code", "heavy"), LIGHT.items(), ids=[code.strip().partition("\n")[0] for code in LIGHT])
 def test_what_is_not_needed_is_not_loaded(code, heavy):
     *_, loaded = run_python(f"{code}\nimport sys; print(sorted({heavy} & sys.modules.keys()))").splitlines()
     assert loaded == "[]"
+
+
+def test_public_names_are_imported_from_a_zip_file(tmp_path):
+    with zipfile.ZipFile(archive := tmp_path / "packages.zip", "w") as packages:
+        for file in (*ROOT.glob("dsgd/**/*.py"), *ROOT.glob("topologies/**/*.py")):
+            packages.write(file, file.relative_to(ROOT))
+    code = f"import sys; sys.path.insert(0, {str(archive)!r}); from dsgd import UserError"
+    file = run_python(f"{code}; print(sys.modules[UserError.__module__].__file__)")
+    assert Path(file.strip()).is_relative_to(archive)
 
 
 @pytest.mark.slow

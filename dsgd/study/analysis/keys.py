@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
 from typing import Any
@@ -121,16 +121,16 @@ def settings_of(key: Key) -> dict[str, Any]:
     return dict(key.following + key.settings + key.shown)
 
 
-def setting_name(keys: Iterable[Key], spelling: str) -> str:
+def setting_name(keys: Collection[Key], spelling: str) -> str:
     """Return the name that the keys have for a setting; the spelling itself if it means none of them, or several.
 
     >>> keys = [Key(graph="ring", alpha=0.1)]
     >>> setting_name(keys, "topology"), setting_name(keys, "task.partition.alpha")
     ('graph', 'alpha')
     """
-    paths = {name: dict(key.paths).get(name) for key in keys for name in settings_of(key)}
-    if spelling in paths or not isinstance(spelling, str):
+    if not isinstance(spelling, str) or any(spelling in settings_of(key) for key in keys):
         return spelling
+    paths = {name: dict(key.paths).get(name) for key in keys for name in settings_of(key)}
     asked = FULL_PATHS.get(spelling, spelling).removesuffix(".name")
     full = {name: (path or FULL_PATHS.get(name, name)).removesuffix(".name") for name, path in paths.items()}
     found = (

@@ -42,7 +42,7 @@ def locked():
 def test_the_version_is_one_everywhere():
     assert PROJECT["dynamic"] == ["version"]  # taken from dsgd.__version__ by the build
     assert yaml.safe_load((ROOT / "CITATION.cff").read_text("utf-8"))["version"] == dsgd.__version__
-    newest, *_ = re.findall(r"^## (\S+)$", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.M)
+    newest, *_ = re.findall(r"^## (\d\S*)$", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.M)
     assert newest == dsgd.__version__
 
 

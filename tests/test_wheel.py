@@ -7,9 +7,12 @@ import sys
 import tarfile
 import zipfile
 from email import message_from_bytes
+from importlib.metadata import distribution
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 import dsgd
 
@@ -39,14 +42,33 @@ def metadata(wheel):
     return message_from_bytes(zipfile.ZipFile(wheel).read(f"dsgd-{dsgd.__version__}.dist-info/METADATA"))
 
 
+def required(requirements, extras, found):
+    """Add the installed distributions that these requirements need, with these extras, to `found`."""
+    for requirement in map(Requirement, requirements or ()):
+        marker = requirement.marker
+        if marker and not any(marker.evaluate({"extra": extra}) for extra in ("", *extras)):
+            continue
+        if (key := (canonicalize_name(requirement.name), *sorted(requirement.extras))) not in found:
+            found[key] = distribution(requirement.name)
+            required(found[key].requires, requirement.extras, found)
+    return found
+
+
 @pytest.fixture(scope="module")
-def installed(wheel, tmp_path_factory):
-    """The folder of commands of a new environment that has the wheel and what it asks for, and nothing else."""
+def installed(wheel, metadata, tmp_path_factory):
+    """The folder of commands of a new environment that has the wheel and what it asks for, and nothing else.
+
+    The dependencies are links to those of this environment: unpacking and compiling torch again would take minutes.
+    """
     environment = tmp_path_factory.mktemp("fresh") / "venv"
-    subprocess.run([sys.executable, "-m", "venv", str(environment)], check=True)
-    pip = [str(environment / "bin" / "pip"), "install", "--quiet", "--no-compile"]
-    pip += ["--constraint", str(ROOT / "constraints.txt")]
-    subprocess.run([*pip, str(wheel)], check=True, capture_output=True, text=True)
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", str(environment)], check=True)
+    (packages,) = environment.glob("lib/python*/site-packages")
+    for dependency in required(metadata.get_all("Requires-Dist"), (), {}).values():
+        for name in {file.parts[0] for file in dependency.files} - {"..", "__pycache__"}:
+            if not (packages / name).exists():
+                (packages / name).symlink_to(dependency.locate_file(name))
+    pip = [sys.executable, "-m", "pip", "--python", str(environment / "bin" / "python"), "install", "--quiet"]
+    subprocess.run([*pip, "--no-compile", "--no-index", str(wheel)], check=True, capture_output=True, text=True)
     return environment / "bin"
 
 
@@ -131,6 +153,8 @@ def test_it_is_imported_from_where_it_was_installed(installed, tmp_path, foreign
     *paths, steps = answer(tmp_path, installed / "python", "-c", code).split()
     assert all(Path(path).is_relative_to(installed.parent) for path in paths)
     assert steps == "3"
+    others = "from importlib.util import find_spec; print(find_spec('pytest'), find_spec('numba'))"
+    assert answer(tmp_path, installed / "python", "-c", others).split() == ["None", "None"]
     safely = answer(foreign, installed / "python", "-P", "-c", "import dsgd; print(dsgd.__version__)")
     assert safely.split() == [dsgd.__version__]
     assert answer(foreign, installed / "dsgd", "--version").split() == ["dsgd", dsgd.__version__]
@@ -160,11 +184,9 @@ def test_it_installs_from_a_git_address_and_trains_in_an_empty_folder(tmp_path):
 
 
 def test_a_study_runs_among_hostile_neighbours(installed, foreign):
-    found = json.loads(
-        answer(foreign, installed / "dsgd", "study", "consensus_distance", "--preset", "smoke", "--json")
-    )
-    assert found["study"] == "consensus_distance"
-    page = foreign / "runs" / "study-consensus_distance-smoke" / "report.html"
+    found = json.loads(answer(foreign, installed / "dsgd", "study", "momentum_and_adam", "--preset", "smoke", "--json"))
+    assert found["study"] == "momentum_and_adam"
+    page = foreign / "runs" / "study-momentum_and_adam-smoke" / "report.html"
     assert "<svg" in page.read_text(encoding="utf-8")
     assert answer(foreign, installed / "dsgd", "report", page.parent).strip()
 

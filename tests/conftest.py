@@ -1,14 +1,14 @@
 """The options and tiers of the tests. Their common fixtures are in `tests/helpers/fixtures.py`."""
 
 import gc
-import re
 import signal
-from collections import Counter
+from collections import defaultdict
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.helpers import machine
+from tests.helpers import machine, slow_list
+from tests.helpers.tiers import covering
 
 machine.hide()
 
@@ -22,23 +22,15 @@ settings.load_profile("seeded")
 # With its default of 700 new objects, the garbage collector takes a tenth of the tests' time.
 gc.set_threshold(50_000)
 
-# The slow tests of tests/released, whose files stay as they are. The last three have a quick twin for 0.2.0.
-LONG = re.compile(
-    r"test_a_program_prints_what_it_printed\[.*-(readme|figures)_1\]"
-    r"|test_a_program_prints_what_it_printed\[0\.3\.0-(compare_methods|equivalence_1|own_messages|python_8|studies_1)"
-    r"|test_a_program_prints_what_it_printed\[.*-(own_parts|own_module|own_algorithms|python_6|attacks)\]"
-    r"|test_a_run_is_shown_reported_and_read\[(?!0\.1\.0-finished)"
-    r"|test_a_documented_name_is_called_as_before\[0\.1\.0"
-    r"|test_a_run_s_configuration_trains_it_again\[0\.1\.0"
-    r"|test_an_ensemble_is_probed_at_the_end_and_at_a_snapshot\[0\.1\.0"
-)
-
 
 def pytest_addoption(parser):
     parser.addoption("--simulated-gpu", action="store_true", help="run the tests marked gpu without a card")
+    parser.addoption("--list-slow", action="store_true", help="add the tests that take too long to tests/slow.txt")
 
 
 def pytest_configure(config):
+    if config.getoption("--list-slow") and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(slow_list.Recorder())
     # With -n this process only hands out tests, and the workers would wait for its import of torch.
     if config.getoption("numprocesses", None) and not config.getoption("collectonly"):
         return
@@ -52,29 +44,28 @@ def pytest_configure(config):
 
 @pytest.hookimpl(tryfirst=True)  # before tests are chosen by their marks
 def pytest_collection_modifyitems(items):
-    """Leave most cases of the tests that are marked `sampled(k)` to the slow tests: all but every k-th.
-
-    Of those marked `halved`, leave every second case that `make test` does not run to the thorough ones. With
-    `halved(*names)`, every value of these parameters keeps a case in CI, so a new part of a registry meets the test.
-    """
-    seen, covered = Counter(), set()
+    """Mark the tests of tests/slow.txt as slow, and the cases that `covering` or `thorough_cases` defer as thorough."""
+    listed, covered = slow_list.read(), defaultdict(list)
     for item in items:
-        if sampled := item.get_closest_marker("sampled"):
-            function = item.nodeid.partition("[")[0]
-            if seen[function] % sampled.args[0]:
-                item.add_marker("slow")
-            seen[function] += 1
-        if LONG.match(item.name):
+        if slow_list.is_slow(item.nodeid, listed):
             item.add_marker("slow")
-        if halved := item.get_closest_marker("halved"):
-            function = "slow", item.nodeid.partition("[")[0]
-            values = {(function, name, item.callspec.params[name]) for name in halved.args}
-            if any(map(item.get_closest_marker, ("slow", "cluster", "gpu"))):
-                if seen[function] % 2 and values <= covered:
-                    item.add_marker("thorough")
-                seen[function] += 1
-            if not item.get_closest_marker("thorough"):
-                covered |= values
+        if (long := item.get_closest_marker("thorough_cases")) and item.callspec.id.startswith(long.args):
+            item.add_marker("thorough")
+        if item.get_closest_marker("covering") and not item.get_closest_marker("thorough"):
+            covered[slow_list.function_of(item.nodeid)].append(item)
+    for cases in covered.values():
+        defer_all_but_a_covering(cases)
+
+
+def defer_all_but_a_covering(cases):
+    """Leave each value of the named parameters to CI, so that a new part of a registry meets the test."""
+    marker = cases[0].get_closest_marker("covering")
+    kept = covering([{(name, repr(case.callspec.params[name])) for name in marker.args} for case in cases])
+    if "every" in marker.kwargs:
+        kept.update(range(0, len(cases), marker.kwargs["every"]))
+    for place, case in enumerate(cases):
+        if place not in kept:
+            case.add_marker("thorough")
 
 
 def pytest_collection_finish():

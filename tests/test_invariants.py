@@ -53,7 +53,6 @@ def test_every_schedule_is_covered():
     assert set(SCHEDULES) == set(topologies.ALL_SCHEDULES)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("schedule", SCHEDULES)
 @pytest.mark.parametrize("algorithm", ANYWHERE)
 def test_every_algorithm_learns_on_every_schedule(small, algorithm, schedule):
@@ -66,7 +65,6 @@ def test_every_algorithm_learns_on_every_schedule(small, algorithm, schedule):
     assert history[-1]["train_loss_mean_model"] < 0.97 * history[0]["train_loss_mean_model"]
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("optimizer", OPTIMIZERS)
 @pytest.mark.parametrize("algorithm", ANYWHERE)
 def test_one_replica_is_plain_sgd(small, algorithm, optimizer):
@@ -142,7 +140,6 @@ def test_switched_off_every_method_is_the_plain_gradient(small, gradient):
     torch.testing.assert_close(final(small(n=n, gradient=gradient)), final(small(n=n)), rtol=1e-12, atol=1e-12)
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", [name for name, kind in GRADIENTS.items() if not getattr(kind, "classifies", False)])
 def test_every_method_descends_a_quadratic(name):
     run = Run(

@@ -68,7 +68,8 @@ def test_a_merged_module_keeps_its_names_in_digests_and_renames_no_others(old):
     home, names = MERGED[old]
     in_0_3 = {new: former for former, new in SINCE_0_3.items()}
     for name in names.split():
-        assert name_of(getattr(import_module(home), name)) == f"{in_0_3.get(old, old)}.{name}"
+        module = getattr(import_module(home), name).__module__
+        assert digest_name(f"{module}.{name}") == f"{in_0_3.get(old, old)}.{name}"
     assert digest_name(f"{home}.other") == f"{in_0_3.get(home, home)}.other"
 
 

@@ -29,7 +29,6 @@ OBJECTS = [
 MARKING = "import pathlib; pathlib.Path('hit').mkdir()\n"
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("key", ["model", "task", "metrics"])
 @pytest.mark.parametrize("named", OBJECTS)
 def test_rule_2_a_configuration_names_no_python_object(dsgd_command, tmp_path, named, key):
@@ -107,7 +106,6 @@ def test_rule_3_a_run_s_name_is_a_folder_s_inside_runs(name, allowed, tmp_path, 
     assert run_folder.default_folder(name).resolve().parent == (tmp_path / "runs").resolve()
 
 
-@pytest.mark.sampled(2)
 @pytest.mark.parametrize("file", ["...yaml", "-x.yaml", "a b;c.yaml", "é<script>.yaml", "x" * 200 + ".yaml", "..yaml"])
 def test_rule_3_a_name_taken_from_a_file_s_is_allowed_too(dsgd_command, tmp_path, file):
     (tmp_path / file).write_text("task: digits\nsteps: 1\n")

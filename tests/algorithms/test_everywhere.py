@@ -36,9 +36,9 @@ def assert_same(one, other):
     assert other.history[-1]["bytes_sent"] == one.history[-1]["bytes_sent"]
 
 
-@pytest.mark.sampled(6)
 @pytest.mark.parametrize("shared", [False, pytest.param(True, marks=ON_LINUX)], ids=["sent", "in memory"])
 @pytest.mark.parametrize("name", NAMES)
+@pytest.mark.covering("name", "shared")
 def test_workers_and_batches_agree(small, name, shared):
     run = run_of(small, name, local_steps=1 + shared)
     alone = LocalBackend("cpu").train(run)
@@ -50,7 +50,6 @@ def test_workers_and_batches_agree(small, name, shared):
         assert_same(alone, LocalBackend("cpu").train_pack(runs, [()] * 3)[0])
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", NAMES)
 def test_it_goes_on_after_a_stop(small, name, tmp_path):
     assert_goes_on(run_of(small, name, local_steps=2), tmp_path / "run", [7])

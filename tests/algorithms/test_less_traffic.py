@@ -177,7 +177,6 @@ OUTER = ["diloco", "noloco", "slowmo", StreamingDiloco(2, delay=1, keep=0.5), Sp
 AWAY = {"name": "table", "absent_in": [[0, 2, 15], [5, 9, 22]]}
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("graph", "links"), [("complete", AWAY), ("hypercube", "lossy")], ids=["absent", "lost"])
 @pytest.mark.parametrize("algorithm", OUTER, ids=str)
 def test_replicas_that_miss_outer_steps_come_back_to_the_others(algorithm, graph, links):

@@ -46,7 +46,6 @@ def no_data(curvature=0.0, **settings):
     return small_run(**{"task": NoData(), "model": model, "batch_size": "full", "gradient_noise": 1.0} | settings)
 
 
-@pytest.mark.sampled(6)
 @pytest.mark.parametrize("name", CASES)
 def test_it_trains_as_a_plain_loop_over_the_events(name):
     run = small_run(**CASES[name][0])
@@ -120,7 +119,6 @@ def test_old_gradients_diverge_at_the_rate_that_the_order_of_events_gives(turns,
     assert math.log(ends[1]) / cycles == pytest.approx(math.log(radius(1.3 * limit)), rel=0.25)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "settings",
     [{"gradient": "random_direction"}, {"gradient": {"name": "look_sam", "k": 2}}, {"gradient": "vasso"}],

@@ -43,7 +43,6 @@ def worlds_of(run, place=None, spend=False):
     return worlds
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", SETTINGS)
 def test_workers_and_a_continued_run_agree(name):
     run = small_run(steps=3, **SETTINGS[name])

@@ -13,7 +13,6 @@ from dsgd.storage.run_folder import read_history
 from dsgd.study.sweeps.placement import place
 from dsgd.study.sweeps.trainer import KeptRuns
 from tests.helpers.fleets import in_processes
-from tests.helpers.forks import forking
 from tests.helpers.post import everywhere
 from tests.helpers.tasks import in_task
 from topologies import Topology
@@ -60,7 +59,7 @@ def test_the_workers_of_a_run_have_the_flags_for_that_run_alone(fleet, small):
 def test_the_workers_of_a_sweep_have_the_flags(small, tmp_path):
     runs = {str(n): small(n=n, steps=1, metrics=(Flags(),)) for n in (3, 4)}
     kept = KeptRuns(tmp_path, LocalBackend("cpu"), workers=2, runs_a_worker=1)
-    with users_flags(), forking():
+    with users_flags():
         kept.train_missing(placed := place(tmp_path, runs))
     assert [flags_in(read_history(placed.folders[label])) for label in runs] == [SET, SET]
 

@@ -10,7 +10,6 @@ from dsgd.storage.run_folder import read_history
 from dsgd.study.runner import conduct, find_study
 from dsgd.study.sweeps import trainer as runs
 from tests.helpers.commands import SMALL
-from tests.helpers.forks import forking
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE
 from tests.training.test_plugins import SIGN, WHEEL
@@ -72,8 +71,7 @@ def test_a_plug_in_that_cannot_be_run_there_is_said_in_a_sentence(dsgd_command, 
     assert multiprocessing.parent_process() is None
     (tmp_path / "here.py").write_text(ONLY_HERE)
     words = ["backend=processes", *TWO, "--plugin", "here.py", "--out", "a"]
-    with forking():
-        status, _, err = dsgd_command("run", *SMALL, *words)
+    status, _, err = dsgd_command("run", *SMALL, *words)
     said = [line for line in err.splitlines() if line.startswith("failed: ")]
     assert (status, len(said)) == (1, 1)
     assert said[0].endswith("failed: InputError: here.py cannot be loaded: OSError: not here (line 2)")
@@ -81,7 +79,7 @@ def test_a_plug_in_that_cannot_be_run_there_is_said_in_a_sentence(dsgd_command, 
 
 @pytest.mark.slow
 def test_the_workers_of_a_study_know_the_parts_in_its_file(own_files, tmp_path, monkeypatch, dsgd_command):
-    with monkeypatch.context() as patch, forking():
+    with monkeypatch.context() as patch:
         patch.setattr(runs, "train_group", lambda *_: pytest.fail("--workers 2 was not obeyed"))
         words = ["--workers", "2", "--device", "cpu", "--out", str(tmp_path / "out"), "--json"]
         summary = json.loads(dsgd_command("study", str(own_files / "study.py"), *words)[1])

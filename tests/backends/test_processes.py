@@ -31,9 +31,9 @@ from topologies import BaseK, EpidemicLocal, Static, Topology
 COMBINATIONS = list(itertools.product(ANYWHERE, SCHEDULES, GRADIENTS))
 
 
-@pytest.mark.sampled(10)
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize(("algorithm", "schedule", "gradient"), random.Random(4).sample(COMBINATIONS, 12))
+@pytest.mark.covering("algorithm", "count")
 def test_in_processes_the_numbers_are_the_local_ones(fleet, small, algorithm, schedule, gradient, count):
     compared(fleet, combined(small, algorithm, schedule, gradient), count)
 
@@ -43,6 +43,7 @@ def test_in_processes_the_numbers_are_the_local_ones(fleet, small, algorithm, sc
     ("algorithm", "schedule", "gradient"),
     combinations(ANYWHERE, SCHEDULES, GRADIENTS, kept=crossed(ANYWHERE, SCHEDULES, GRADIENTS)),
 )
+@pytest.mark.covering("algorithm", "schedule", "gradient")
 def test_in_processes_every_combination_gives_the_local_numbers(fleet, small, algorithm, schedule, gradient):
     count = 1 + random.Random(str((algorithm, schedule, gradient))).randrange(4)
     compared(fleet, combined(small, algorithm, schedule, gradient), count)
@@ -100,9 +101,9 @@ MORE = {
 }
 
 
-@pytest.mark.sampled(20)
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("name", MORE)
+@pytest.mark.covering("name", "count")
 def test_whatever_a_run_is_made_of_the_numbers_are_the_local_ones(fleet, small, name, count):
     compared(fleet, replace(combined(small, "consensus", "ring", "plain"), **MORE[name]), count)
 

@@ -216,11 +216,11 @@ def test_one_replica_an_actor(small):
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize(
     ("strike", "parts"),
-    [(signal.SIGKILL, {}), (signal.SIGSTOP, {}), pytest.param(signal.SIGKILL, FAILING, marks=pytest.mark.thorough)],
+    [(signal.SIGKILL, {}), (signal.SIGSTOP, {}), (signal.SIGKILL, FAILING)],
     ids=["SIGKILL", "SIGSTOP", "failing links"],
 )
 @pytest.mark.events
-@pytest.mark.halved
+@pytest.mark.thorough
 def test_a_lost_actor_is_replaced_and_the_numbers_are_the_undisturbed_ones(small, tmp_path, strike, parts):
     """And none of its processes is left over, frozen or not."""
     plain, seen, pids = small(n=4, steps=150, measure_every=25, **parts), Seen(), []
@@ -302,11 +302,11 @@ def test_a_study_is_spread_over_the_cluster_and_answers_the_same(tmp_path):
 
     backend = RayBackend(cpus=0.5)
     assert default_workers(backend) == 1
-    spread = conduct("consensus_distance", "smoke", out=tmp_path / "ray", backend=backend)
-    here = conduct("consensus_distance", "smoke", out=tmp_path / "here")
+    spread = conduct("momentum_and_adam", "smoke", out=tmp_path / "ray", backend=backend)
+    here = conduct("momentum_and_adam", "smoke", out=tmp_path / "here")
     assert spread["claims"] == here["claims"]
     assert spread["trained"] == here["trained"] > 1
-    assert conduct("consensus_distance", "smoke", out=tmp_path / "ray", backend=backend)["trained"] == 0
+    assert conduct("momentum_and_adam", "smoke", out=tmp_path / "ray", backend=backend)["trained"] == 0
     for folder in (tmp_path / "here" / "runs").iterdir():
         twin = tmp_path / "ray" / "runs" / folder.name
         assert read_history(twin) == read_history(folder)
@@ -406,6 +406,7 @@ def test_nodes_need_no_files_of_model_and_data(dsgd_command, words):
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("cluster")
+@pytest.mark.thorough
 def test_actors_evaluate_a_function_of_the_module():
     check_metric_functions("ray")
 

@@ -180,6 +180,7 @@ def cloud(head, monkeypatch):
 
 
 @pytest.mark.cluster
+@pytest.mark.thorough
 def test_a_node_leaves_and_returns_and_the_numbers_stay(cloud, small, tmp_path):
     plain, seen, names = small(n=4, steps=50, measure_every=10, optimizer={"name": "sgd", "momentum": 0.9}), Seen(), {}
     run = gated(plain, tmp_path, 15, 25, 35, 45)

@@ -18,7 +18,6 @@ from dsgd.models import Mlp
 from dsgd.recording.checkpoints import generations, step_of
 from dsgd.storage.run_folder import read_ensemble, read_events, read_history
 from tests.helpers.fleets import CPU, Forked, Keeping, Kept, Seen, close, in_processes, patient_terms
-from tests.helpers.forks import forking
 from tests.helpers.rows import near
 from tests.helpers.stored import RICH, Stop, on_workers
 from tests.helpers.waiting import DEADLINE, until
@@ -184,11 +183,11 @@ def test_a_task_sends_and_resumes_a_large_state_in_pieces(small, tmp_path, monke
 @pytest.mark.slow
 @pytest.mark.parametrize(("release", "step"), [("0.1.0", 62), ("0.2.0", 12), ("0.3.0", 12)])
 @pytest.mark.parametrize("storage", [(), ("--storage", "shared")])
+@pytest.mark.covering("release", "storage")
 def test_the_checkpoints_of_all_releases_resume_on_workers(dsgd_command, tmp_path, release, step, storage):
     folders = Path(__file__).parents[1] / "released" / release / "folders"
     run = shutil.copytree(folders / "interrupted", tmp_path / "run")
-    with forking():
-        status, _, err = dsgd_command("resume", "run", "backend=processes", "backend.actors=3", *storage)
+    status, _, err = dsgd_command("resume", "run", "backend=processes", "backend.actors=3", *storage)
     assert status == 0, err
     assert [one["step"] for one in read_events(run) if one["event"] == "resumed"] == [step]
     whole = map(json.loads, (folders / "uninterrupted.jsonl").read_text().splitlines())

@@ -20,7 +20,7 @@ from dsgd.training.engine.loop import Stopped
 from tests.docs.test_document_examples import blocks
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import Forked, Keeping, Seen, patient_terms
-from tests.helpers.forks import FORKS, Command, forking
+from tests.helpers.forks import FORKS, Command
 from tests.helpers.hosts import PATIENT
 from tests.helpers.interrupted import rows_in
 from tests.helpers.waiting import DEADLINE, alive, until
@@ -127,7 +127,7 @@ def test_the_workers_of_a_sweep_leave_sigterm_to_their_parent_which_ends_them(sm
 
     in_thread(terminate_workers)
     kept = KeptRuns(tmp_path, LocalBackend("cpu"), progress=progress, workers=2, runs_a_worker=1)
-    with forking(), pytest.raises(Terminated) as _kept_as_in_a_notebook:
+    with pytest.raises(Terminated) as _kept_as_in_a_notebook:
         kept.train_missing(place(tmp_path, runs))
     assert len(workers) == 2
     assert not any(map(alive, workers))

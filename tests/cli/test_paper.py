@@ -104,7 +104,6 @@ def test_equal_runs_are_told_apart_by_their_folders(tmp_path, small):
     assert [Path(folder).name for folder in found.values_of("folder")] == ["a", "b"]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("words", "key"),
     [

@@ -22,7 +22,6 @@ from dsgd.study.run_store import read_store
 from dsgd.training import Task
 from dsgd.training.provenance import plugins
 from dsgd.training.settings.registry import KINDS
-from tests.helpers.forks import forking
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE
 
@@ -261,8 +260,7 @@ ELSEWHERE = [["backend=processes", "backend.actors=2", f"backend.timeout={DEADLI
 @pytest.mark.parametrize("words", [[], ELSEWHERE[1], pytest.param(ELSEWHERE[0], marks=pytest.mark.thorough)])
 def test_an_error_in_training_names_the_line(command, words):
     write(model=MODEL.replace("return", "assert len(x) != 5; return"))
-    with forking():
-        assert "model.py, line 8" in command("run", *CODE, *SHORT, "batch_size=5", *words, status=1)
+    assert "model.py, line 8" in command("run", *CODE, *SHORT, "batch_size=5", *words, status=1)
 
 
 def check_workers_without_files(dsgd_command, words):
@@ -281,8 +279,7 @@ def check_workers_without_files(dsgd_command, words):
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize("words", ELSEWHERE)
 def test_workers_need_no_files(dsgd_command, words):
-    with forking():
-        check_workers_without_files(dsgd_command, words)
+    check_workers_without_files(dsgd_command, words)
 
 
 @pytest.mark.usefixtures("own_parts")

@@ -84,7 +84,6 @@ def test_a_dry_run_prints_a_configuration_and_trains_nothing(dsgd_command, tmp_p
     assert [path.name for path in tmp_path.iterdir()] == ["resolved.yaml"]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("metric", "sentence"),
     [

@@ -128,7 +128,6 @@ def report(settings, histories):
 """
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize("name", ["two.py", "signs (1).py", "signs [1].py", "_a.b.py", "\N{GREEK SMALL LETTER RHO}.py"])
 def test_the_command_that_is_shown_goes_on_with_the_study(dsgd_command, tmp_path, name):

@@ -91,7 +91,6 @@ def test_the_csv_files_hold_the_runs_and_the_table(dsgd_command):
         assert mean["train_loss_mean_model_lo"] == ""
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("words", "sentence"),
     [

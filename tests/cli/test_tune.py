@@ -163,7 +163,11 @@ def load():
 
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize(
-    "backend", [pytest.param("local", marks=pytest.mark.slow), pytest.param("ray", marks=pytest.mark.cluster)]
+    "backend",
+    [
+        pytest.param("local", marks=pytest.mark.slow),
+        pytest.param("ray", marks=[pytest.mark.cluster, pytest.mark.thorough]),
+    ],
 )
 def test_custom_code_is_tuned_without_its_test_set(dsgd_command, backend):
     Path("mine.py").write_text(CODE)

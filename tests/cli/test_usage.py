@@ -33,7 +33,6 @@ memory                   model.widths=[10000] | topology.n=100000
 """
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("line", REFUSED.strip().splitlines())
 def test_what_cannot_be_run_is_refused_and_leaves_nothing(dsgd_command, tmp_path, line):
     key, overrides = re.split("  +", line)

@@ -105,7 +105,6 @@ RUNS = {
 }
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("config", list(every_row()), ids=str)
 def test_every_row_of_every_table_is_read_back_as_written(config):
     found = read(config | {"lr": 0.1})

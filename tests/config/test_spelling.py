@@ -18,7 +18,6 @@ SAID = {
 }
 
 
-@pytest.mark.sampled(2)
 @pytest.mark.parametrize("said", SAID.values(), ids=SAID)
 def test_what_was_said_is_said_again(said):
     found = words(load(None, said))

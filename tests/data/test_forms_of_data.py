@@ -108,10 +108,9 @@ def test_loss_and_gradient_are_torchs(name):
         torch.testing.assert_close(after, before - 0.1 * before.grad)
 
 
-@pytest.mark.sampled(11)
 @pytest.mark.parametrize("name", ["soft", "numbers", "positions", "named inputs"])
 @pytest.mark.parametrize("metric", sorted(METRICS.keys() - {"drift", "features", "perplexity"}))
-@pytest.mark.halved("metric", "name")
+@pytest.mark.covering("metric", "name")
 def test_metrics_take_every_kind_of_data(metric, name):
     examples, model, _ = KINDS[name]
     settings = {"n": 4, "batch_size": 4, "steps": 2, "gradient": {"name": "m_sam", "m": 3}, "metrics": metric}

@@ -139,7 +139,6 @@ def run_of(name, **settings):
     return dsgd.Run(**usual | {"n": 4, "batch_size": 2, "steps": 4, "lr": 0.1} | settings)
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     ("name", "settings"),
     [
@@ -162,6 +161,7 @@ def test_weights_loss_and_accuracy_are_those_of_a_plain_loop(name, settings):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["U-Net", "autoencoder", "one logit", "multi-label"])
+@pytest.mark.thorough_cases("U-Net")
 def test_the_equivalence_has_an_answer(name):
     run = run_of(name)
     (arm,) = dsgd.equivalence(run, seeds=1, points=1, examples=16, progress=False).arms.values()

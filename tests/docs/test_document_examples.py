@@ -73,6 +73,15 @@ SCRIPTS = [
 ]
 
 
+def shortened(line):
+    """Return a command with a short equivalence or study in place of a long one."""
+    if line.startswith("dsgd equivalence"):
+        return re.sub(r"steps=\d+", "steps=8", line) + "".join(
+            f" {one} 2" for one in ("--seeds", "--points") if one not in line
+        )
+    return line.replace("study consensus_distance", "study momentum_and_adam")
+
+
 @pytest.fixture
 def users_folder(dsgd_command):
     """A folder with what the documents speak of: a configuration and finished runs."""
@@ -84,8 +93,11 @@ def users_folder(dsgd_command):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("document", RUN)
-def test_the_commands_of_a_document_run(document, users_folder, dsgd_command):
+@pytest.mark.parametrize("size", ["short", pytest.param("as written", marks=pytest.mark.thorough)])
+def test_the_commands_of_a_document_run(document, size, users_folder, dsgd_command):
     for line in RUN[document]:
+        if size == "short":
+            line = shortened(line)
         program, *words = shlex.split(line.partition(" > ")[0])
         assert program == "dsgd"
         words = [path for word in words for path in sorted(map(str, Path().glob(word))) or [word]]
@@ -101,7 +113,7 @@ def test_the_commands_of_a_document_run(document, users_folder, dsgd_command):
 @pytest.mark.parametrize(
     ("document", "script"), SCRIPTS, ids=[f"{document}-{k}" for k, (document, _) in enumerate(SCRIPTS)]
 )
-def test_the_scripts_of_a_document_run(document, script, tmp_path, monkeypatch):
+def test_the_scripts_of_a_document_run(document, script, tmp_path, monkeypatch, own_parts):
     monkeypatch.chdir(tmp_path)
     exec(script, {"__name__": "script"})
 

@@ -43,7 +43,7 @@ def test_an_example_of_the_readme_prints_what_it_says(example, printed, capsys):
 
 
 @pytest.mark.usefixtures("own_parts")
-@pytest.mark.parametrize("preset", ["smoke", pytest.param("standard", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("preset", ["smoke", pytest.param("standard", marks=pytest.mark.thorough)])
 def test_the_study_of_the_documents_prints_what_it_says(preset, dsgd_command):
     text = (ROOT / "docs" / "background" / "studies.md").read_text("utf-8")
     (study,) = re.findall(r"```python\n(# momentum\.py\n.*?)```", text, re.DOTALL)

@@ -14,7 +14,6 @@ COMMANDS = re.findall(r"^dsgd .*--(?:plugin|model|data) .*$", SHELL, re.MULTILIN
 TRACKED = re.findall(r"```python\n((?:(?!```).)*import track\b.*?)```", TEXT, re.DOTALL)
 
 
-@pytest.mark.sampled(6)
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize("line", COMMANDS)
 def test_the_commands_run_with_the_files_of_the_examples(dsgd_command, line):

@@ -125,7 +125,6 @@ BOUND_TO_THE_ORDER = {
 }
 
 
-@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", BOUND_TO_THE_ORDER)
 def test_a_module_that_depends_on_the_order_keeps_the_fast_way_without_them(name):
     if name == "masks" and torch.__version__ < "2.7":

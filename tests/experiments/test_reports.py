@@ -137,10 +137,9 @@ def test_theory_supports_its_claims(name):
     assert all("<svg" in figure.svg for figure in report.figures)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("name", "change", "refuted"), CHANGES)
-@pytest.mark.halved
+@pytest.mark.covering("name", every=6)
 def test_a_change_refutes_its_claims_and_no_others(name, change, refuted):
     found, report = judged(name, changed(name, change))
     assert {claim for claim, one in found.items() if one.verdict == "refuted"} == refuted
@@ -153,9 +152,9 @@ def test_every_denial_is_planted():
         assert any(denied(name, refuted) for _, refuted in PLANTED[name].CHANGES), name
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("name", "start", "metric", "claim"), GAPS)
+@pytest.mark.covering(every=3)
 def test_an_unavailable_metric_leaves_its_claim_open(name, start, metric, claim):
     found = verdicts(name, changed(name, lambda label, row: {metric: None} if within(start, label) else {}))
     assert claim in found["inconclusive"]
@@ -226,6 +225,7 @@ def test_one_peer_has_the_spread_that_noise_gives_it():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("gradient", "ratio"), [(Plain(), 0.05), (Sam(0.05), 1.0), (Sam(0.3), 1.0)])
+@pytest.mark.thorough_cases("gradient2")
 def test_sam_is_at_its_edge_where_curvature_never_changes(gradient, ratio):
     """So its place there says nothing of training: near a minimum its two-cycle has the |g| that makes the edge so."""
     run = Run(
@@ -256,6 +256,7 @@ def test_the_best_learning_rate_in_tuning_is_trained():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["sam_shootout", "large_batches", "slow_networks", "private_gossip"])
+@pytest.mark.thorough_cases("sam_shootout")
 def test_tuning_sees_neither_the_verdicts_seeds_nor_its_test_examples(name):
     study = STUDIES[name]
     runs = study.runs(settings(name)) | study.runs_after(settings(name), given(planted(name)))

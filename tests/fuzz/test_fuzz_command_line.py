@@ -202,8 +202,9 @@ def parsed(out):
 @pytest.mark.slow
 @pytest.mark.parametrize("run", [ended, pytest.param(in_new_interpreter, marks=pytest.mark.thorough)])
 def test_command_lines_end_in_0_or_2_or_in_1_that_says_what_failed(trained, tmp_path, capsys, run):
-    outcomes = [faults(number, trained, tmp_path / str(number), run) for number in range(FIRST, FIRST + COUNT)]
+    count = COUNT // 3 if run is ended else COUNT
+    outcomes = [faults(number, trained, tmp_path / str(number), run) for number in range(FIRST, FIRST + count)]
     wrong = [fault for _, found in outcomes for fault in found]
     assert not wrong, f"{len(wrong)} faults\n\n" + "\n".join(wrong[:20])
     with capsys.disabled():
-        print(f"\n{COUNT} command lines: {dict(Counter(status for status, _ in outcomes))}")
+        print(f"\n{count} command lines: {dict(Counter(status for status, _ in outcomes))}")

@@ -106,7 +106,6 @@ OTHERS = {
 SMALL = ["task=digits", "task.train_size=40", "topology.n=2", "batch_size=2", "metrics=[]", "model=net"]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("damage", [*DAMAGES, *OTHERS])
 def test_weights_that_are_not_the_model_s_are_refused(room, own_parts, damage):
     (room / "net.py").write_text(NET)

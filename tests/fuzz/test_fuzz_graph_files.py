@@ -74,7 +74,6 @@ def said(error):
     return "refused"
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", [*GRAPHS, *MATRICES])
 def test_garbled_files_mix_or_are_one_sentence(tmp_path, name):
     content, became = (GRAPHS | MATRICES)[name], []
@@ -89,7 +88,6 @@ def test_garbled_files_mix_or_are_one_sentence(tmp_path, name):
     assert {"refused"} <= set(became) <= {"mixed", "refused"}
 
 
-@pytest.mark.sampled(10)
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize("name", ["g.edgelist", "g.graphml", "g.npy", "g.json", "w.npy", "w.json"])
 def test_damaged_files_are_told_by_the_command_line(tmp_path, monkeypatch, name, damage):

@@ -87,7 +87,6 @@ def answers(room, source, name, damage, commands):
     return found
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("name", FILES)
 def test_who_looks_at_a_damaged_folder_is_told(room, finished, name):
     assert [fault for damage in FEW for fault in answers(room, finished, name, damage, LOOKS)] == []

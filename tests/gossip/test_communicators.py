@@ -37,12 +37,11 @@ def in_parts(run, blocks):
     return first.params, first.history
 
 
-@pytest.mark.sampled(46)
 @pytest.mark.parametrize(
     ("algorithm", "name", "blocks"),
     combinations(ANYWHERE, GRADIENTS, BLOCKS, kept=crossed(ANYWHERE, GRADIENTS, BLOCKS)),
 )
-@pytest.mark.halved("algorithm", "name")
+@pytest.mark.covering("algorithm", "name", "blocks")
 def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
     """Also those of the twins, which average over all replicas and not only over those beside which they are held."""
     run = small(
@@ -136,7 +135,6 @@ def test_only_the_rows_that_w_asks_for_cross_and_each_once():
 FAULTS = {"delay": {"delay": 0.2}, "double": {"double": 0.5}, "both": {"delay": 0.2, "double": 0.3}}
 
 
-@pytest.mark.sampled(8)
 @pytest.mark.parametrize("faults", FAULTS.values(), ids=FAULTS)
 @pytest.mark.parametrize("seed", range(3))
 def test_late_and_doubled_messages_change_nothing(small, faults, seed):
@@ -237,11 +235,11 @@ def test_a_measurement_may_take_longer_than_the_timeout(small):
     assert office.now == 9
 
 
-@pytest.mark.sampled(14)
 @ON_LINUX
 @pytest.mark.parametrize("name", ["plain", "weight_diversity"])
 @pytest.mark.parametrize("algorithm", ANYWHERE)
 @pytest.mark.parametrize("schedule", [Static(Topology("ring", 5)), RandomMatching(Topology("complete", 5))], ids=str)
+@pytest.mark.covering("schedule", "algorithm", "name")
 def test_rows_handed_over_in_memory_are_those_that_would_be_sent(small, schedule, algorithm, name):
     """To the last bit, also with another W at every step. Their bytes are counted alike, but for a mean over all.
 

@@ -43,7 +43,6 @@ def way(request, monkeypatch):
 @pytest.mark.parametrize("threads", [1, 3])
 @pytest.mark.parametrize("adds", [False, True])
 @pytest.mark.parametrize("name", MATRICES)
-@pytest.mark.sampled(3)
 def test_every_way_is_the_dense_product(way, name, adds, threads, dtype):
     w = MATRICES[name]
     matrix, direction = torch.randn(7, 83, dtype=dtype), torch.randn(7, 83, dtype=dtype)

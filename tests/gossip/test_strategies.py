@@ -120,7 +120,6 @@ def test_adaptive_consensus_keeps_a_share_of_the_replica_itself():
     assert rounds == 1
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
 @pytest.mark.parametrize(
     ("gossip", "learning_rate"),
@@ -296,7 +295,6 @@ def test_a_share_of_several_rounds(target, rounds):
     assert made == rounds
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", EXAMPLES)
 @pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
 def test_every_gossip_learns_and_keeps_the_mean(small, algorithm, name):
@@ -310,10 +308,9 @@ def test_every_gossip_learns_and_keeps_the_mean(small, algorithm, name):
     torch.testing.assert_close(mean, p.mean(dim=0), rtol=1e-12, atol=1e-14)
 
 
-@pytest.mark.sampled(20)
 @pytest.mark.parametrize("name", EXAMPLES)
 @pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
-@pytest.mark.halved("algorithm", "name")
+@pytest.mark.covering("algorithm", "name")
 def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name):
     run = small(
         n=5,
@@ -349,7 +346,6 @@ def test_running_statistics_are_mixed_as_the_parameters_are(small, policy, targe
     torch.testing.assert_close(after.ensemble.buffers[STATISTICS], expected, rtol=1e-12, atol=1e-12)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_in_quarantine_the_others_gossip_among_themselves(small, name):
     """Also in parts, of which one holds only the lost replica; the target is that of those that are left."""

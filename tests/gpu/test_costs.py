@@ -30,6 +30,7 @@ def test_the_default_step_is_a_dozen_launches_and_noise_a_few_more():
 
 
 @pytest.mark.parametrize("norm", ["group", "batch"])
+@pytest.mark.thorough_cases("group")
 def test_sixteen_resnets_take_under_5_gb_and_few_launches(norm):
     found = costs(replace(with_metrics("resnet18", 16), model=ResNet18(norm=norm)))
     assert 0.7 < max(cost.peak for cost in found.values()) < 5

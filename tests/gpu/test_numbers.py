@@ -20,7 +20,7 @@ pytestmark = pytest.mark.gpu
 
 @pytest.mark.parametrize("algorithm", ANYWHERE)
 @pytest.mark.parametrize("model", [Mlp((8,)), Cnn((4,))], ids=["mlp", "cnn"])
-@pytest.mark.halved("model", "algorithm")
+@pytest.mark.covering("model", "algorithm")
 def test_the_numbers_are_the_cpus(small, model, algorithm):
     """Where the runs draw no noise on the device, whose streams are its own."""
     run = small(model=model, algorithm=algorithm, optimizer=Sgd(momentum=0.9), steps=50)

@@ -176,6 +176,7 @@ def traces(run):
     ],
     ids=lambda settings: ",".join(settings),
 )
+@pytest.mark.covering(every=2)
 def test_below_the_edge_the_perturbations_have_the_trace_that_the_ring_reaches(small, settings):
     usual = {"task": Task(Digits(train_size=128)), "n": 8, "batch_size": 8, "lr": 0.002, "steps": 150}
     of_ring, of_baseline = traces(small(**usual | settings))
@@ -286,7 +287,6 @@ def test_it_warns_of_what_its_spread_leaves_out(overrides, word):
 COMPLETE = "topology.graph=complete algorithm="
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "overrides",
     [

@@ -273,7 +273,6 @@ def test_the_replicas_are_left_as_they_are_and_the_loss_is_that_at_them(small, n
         torch.testing.assert_close(found.loss, objective.loss(p))
 
 
-@pytest.mark.sampled(7)
 @pytest.mark.parametrize("name", [name for name in GRADIENTS if name != "rsgs"])
 def test_every_method_learns_the_digits(small, name):
     run = small(gradient=GRADIENTS[name](), model=Mlp((8,)), batch_size=16, steps=100)

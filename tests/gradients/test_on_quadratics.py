@@ -55,7 +55,6 @@ def test_a_learning_rate_off_the_grid_is_not_made_up(h):
         stable_lr(Plain(), h)
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("rho", [0.0, 0.05, 0.2, 0.45])
 def test_usam_leaves_a_saddle_as_its_closed_form(rho):
     """|y| grows by 1 + lr kappa (1 - rho kappa) a step, from 0.01 to 1."""

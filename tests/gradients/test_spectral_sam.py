@@ -137,7 +137,6 @@ def test_the_step_is_that_of_plain_pytorch_with_one_nodes_batch_statistics(order
     close(found.memory["spectral"]["deviations"][0], z)
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     "settings",
     [

@@ -318,7 +318,6 @@ def test_a_scaler_may_not_make_a_step_on_a_closure(batches):
     torch.testing.assert_close(found, expected, rtol=1e-12, atol=1e-14)
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("dtype", [torch.float16, torch.bfloat16, torch.float32, torch.float64])
 @pytest.mark.parametrize("name", WRAPPED)
 def test_a_batch_that_is_learnt_leaves_finite_parameters(name, dtype):

@@ -63,6 +63,7 @@ def test_the_cubature_gives_the_exact_expectation_of_a_cubic(symmetric, rows_of_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rows_of_p", [1, 3])
+@pytest.mark.thorough_cases("3")
 def test_antithetic_samples_converge_to_it(symmetric, rows_of_p):
     replicas = torch.randn(4, 5, dtype=torch.float64)
     p = Params(torch.randn(1, 5, dtype=torch.float64).repeat(rows_of_p, 1), LAYOUT)

@@ -24,6 +24,7 @@ from dsgd.training.provenance import own_modules, plugins
 from dsgd.training.run import PARTS, Run
 from dsgd.training.settings.registry import KINDS
 from dsgd.training.task import Task
+from tests.helpers.forks import forking
 from tests.helpers.machine import REAL_DATA
 from tests.helpers.waiting import DEADLINE
 from topologies import Static, Topology
@@ -33,6 +34,13 @@ from topologies import Static, Topology
 def _one_parser():
     """Typer builds the parser of all commands anew for every command line, which takes longer than most commands."""
     with patch("typer.main.get_command", cache(typer.main.get_command)):
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _forked_workers():
+    """A spawned worker would import torch again. Commands in processes of their own still spawn theirs."""
+    with forking():
         yield
 
 

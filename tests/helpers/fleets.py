@@ -13,7 +13,6 @@ from dsgd.metrics import Consensus
 from dsgd.training.engine.simulation import World
 from dsgd.training.recipe.optimizers import Sgd
 from tests.helpers.algorithms import paired
-from tests.helpers.forks import forking
 from tests.helpers.own_algorithms import Squeezed
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE
@@ -26,8 +25,7 @@ class Forked:
     """A fleet of new processes that start at once."""
 
     def places(self, count, least):
-        with forking():
-            return [ChildPlace() for _ in range(count)]
+        return [ChildPlace() for _ in range(count)]
 
 
 def patient_terms(count, **others):
@@ -141,5 +139,4 @@ def compared(fleet, run, count, tolerance=1e-10):
 
 @cache
 def undisturbed(run, count):
-    with forking():
-        return ProcessesBackend(count, "cpu", timeout=DEADLINE).train(run)
+    return ProcessesBackend(count, "cpu", timeout=DEADLINE).train(run)

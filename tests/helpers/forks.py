@@ -15,18 +15,27 @@ from unittest.mock import patch
 from tests.helpers.waiting import DEADLINE, until
 
 FORKS = multiprocessing.get_context("forkserver")
+# torch's optimizers import torch._dynamo, which takes longer than torch itself.
 FORKS.set_forkserver_preload(
-    ["torch", "torch.multiprocessing", "pytest", "dsgd.backends.processes", "dsgd.cli.train.run", "dsgd.cli.entry"]
+    [
+        "torch._dynamo",
+        "torch.multiprocessing",
+        "pytest",
+        "dsgd.backends.processes",
+        "dsgd.cli.train.run",
+        "dsgd.cli.entry",
+    ]
 )
 
 
 @contextmanager
 def forking():
-    """Let dsgd fork the workers of runs and studies during the block."""
-    with (
-        patch("torch.multiprocessing.get_context", lambda _: FORKS),
-        patch("dsgd.backends.pool.get_context", lambda _: FORKS),
-    ):
+    """Let dsgd fork the workers that it would spawn during the block."""
+
+    def get_context(method=None):
+        return FORKS if method == "spawn" else multiprocessing.get_context(method)
+
+    with patch("torch.multiprocessing.get_context", get_context), patch("dsgd.backends.pool.get_context", get_context):
         yield
 
 

@@ -25,3 +25,16 @@ def crossed(first, second, *others):
         for row, one in enumerate(first)
         for column, other in enumerate(second)
     ]
+
+
+def covering(cases):
+    """Return the places of a few of the cases, each a set of values, that have all values between them."""
+    uses = dict.fromkeys(set().union(*cases), 0)
+    chosen = set()
+    while 0 in uses.values():
+        # The case with most new values; of several, the one whose other values were used least.
+        best = min(cases, key=lambda case: sorted(uses[value] for value in case))
+        chosen.add(cases.index(best))
+        for value in best:
+            uses[value] += 1
+    return chosen

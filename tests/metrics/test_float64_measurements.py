@@ -115,7 +115,6 @@ def casting_loss(outputs, y):
     return -(outputs.float() @ EYE[:2, :2]).log_softmax(-1).gather(-1, y[..., None])[..., 0]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("name", "settings"),
     [

@@ -45,7 +45,6 @@ def test_numbers_are_finite_and_named_like_no_other_metric_s(trained):
         taken |= set(found)
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", METRICS)
 def test_the_replicas_have_no_order(trained, name):
     params = trained.params.like(trained.params.matrix[[2, 0, 3, 1]])
@@ -55,7 +54,6 @@ def test_the_replicas_have_no_order(trained, name):
             assert turned[key] == pytest.approx(value, rel=0.05 if name in CUBATURE else 1e-4, abs=1e-9), key
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", METRICS)
 def test_it_looks_and_does_not_touch(trained, name):
     before = trained.params.matrix.clone()

@@ -15,6 +15,7 @@ PARTS = {"task": Digits(train_size=12, test_size=10), "optimizer": "adamw", "lr"
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [nn.LSTM, nn.GRU])
 @pytest.mark.parametrize("name", SMALL_METRICS)
+@pytest.mark.covering("name", "kind")
 def test_a_metric_measures_a_recurrent_module(small, kind, name):
     rows = dsgd.train(small(model=Reader(kind), metrics=[SMALL_METRICS[name]], **PARTS), device="cpu").history
     assert rows[-1]["step"] == 2

@@ -84,7 +84,6 @@ def test_on_a_quadratic_all_is_known(small, snapshot_of):
     assert number(StabilityEdge(products=160)(snapshot_of(run)), "edge_ensemble") == pytest.approx(0.8 + 1 / 3)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("gradient", [Usam(0.3), Sam(0.1), Ssam(0.3), Ssam(0.1, "sam")], ids=repr)
 def test_edges_are_those_of_the_gradient_at_hand(shards, snapshot_of, gradient):
     snapshot = snapshot_of(shards(gradient=gradient, algorithm="adapt_then_combine"))

@@ -46,7 +46,6 @@ def threshold(rule, mode=1.0):
 ASCENTS = [{}, {"ascent": "gradient", "rho": 0.3}, {"ascent": "unit", "rho": 0.05}]
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("ascent", ASCENTS, ids=str)
 @pytest.mark.parametrize("momentum", [0.0, 0.5, 0.9])
 @pytest.mark.parametrize("nesterov", [False, True])

@@ -152,7 +152,6 @@ class LogsALayer(Counts):
         return self.norm(x)
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("layer", [Counts, Logs, Tallies, Appends, without_source("x")])
 def test_a_counter_resumes_to_the_same_bits_and_its_folder_gives_the_model(layer, tmp_path):
     run = run_of(lambda: around(layer()), keep_best="train_loss_mean_model")
@@ -184,7 +183,6 @@ def test_a_counter_trains_on_several_workers():
 LATE = [WarmsUp, ByMethod, ByFunction, ByName, ByBuiltName, ByHook, by_gradient_hook, ByAlias, ByTorch, LogsALayer]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("layer", [*LATE, ByBuiltMethod, without_source("x + self.calls // 1000")])
 def test_a_counter_that_matters_only_after_many_steps_is_refused(layer, tmp_path):
     with pytest.raises(KnobError, match=r"^model: got state in Python .* a checkpoint"):

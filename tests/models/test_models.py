@@ -57,7 +57,6 @@ def loss(model, p, x, y):
     return out.mean() if out.ndim == 1 else cross_entropy(out, y)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("spec", CASES, ids=repr)
 @pytest.mark.parametrize("shape", [DIGITS, FASHION, CIFAR])
 def test_output_shape(spec, shape):
@@ -102,8 +101,8 @@ def test_the_start_is_the_callers_seed(spec):
     assert all(torch.equal(starts[0][name], starts[1][name]) for name in starts[0])
 
 
-@pytest.mark.sampled(6)
 @pytest.mark.parametrize("spec", CASES, ids=repr)
+@pytest.mark.thorough_cases("ResNet18")
 def test_vmapped_gradients_are_those_of_each_replica(spec):
     torch.manual_seed(0)
     models = [spec.build(DIGITS, 3).double() for _ in range(2)]

@@ -191,7 +191,6 @@ def later(what, side=1, declared=False):
     return make
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("plain", [False, True])
 @pytest.mark.parametrize("side", [1, 300])
 def test_a_tensor_that_changes_after_the_check_is_refused_or_declared(side, plain):

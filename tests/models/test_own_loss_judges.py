@@ -81,7 +81,6 @@ NEXT = [{"input_ids": ids[:-1], "labels": ids[1:]} for ids in IDS]
 NUMBERS, TAKEN, KEPT = {"read": {"labels": "numbers"}}, "trains on the model's loss", "trains on the task's loss"
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("model", "rows", "settings", "judge", "said"),
     [

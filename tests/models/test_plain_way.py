@@ -48,9 +48,9 @@ def frozen_state(module):
     return state
 
 
-@pytest.mark.sampled(7)
 @pytest.mark.parametrize("as_module", [True, False])
 @pytest.mark.parametrize("name", [*QUICK, pytest.param("compiled", marks=pytest.mark.thorough)])
+@pytest.mark.covering("name", "as_module")
 def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
     make, way, remembers = ODD[name]
     module = built(make)
@@ -67,8 +67,8 @@ def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
     assert all(leaf.grad is None for leaf in module.parameters())
 
 
-@pytest.mark.sampled(11)
 @pytest.mark.parametrize("name", FORGETFUL)
+@pytest.mark.covering(every=2)
 def test_workers_and_checkpoints_give_the_same(name, tmp_path):
     run = run_of(ODD[name][0])
     alone = dsgd.train(run)
@@ -102,7 +102,6 @@ def test_a_module_that_pickle_changes_is_refused_in_the_worker():
         dsgd.train(pickle.loads(cloudpickle.dumps(run)))
 
 
-@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("name", "state"), [("counter", "1.clock.calls"), ("running maximum", "1.most")])
 def test_state_in_python_is_refused_by_name_where_it_would_be_lost(name, state, tmp_path):
     run = run_of(ODD[name][0])
@@ -130,7 +129,6 @@ def test_each_replica_and_twin_is_evaluated_with_its_own_state():
     torch.testing.assert_close(result.params, without.params, rtol=0, atol=0)
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", ["counter", "starts from data", "own generators", "frozen average"])
 def test_the_second_pass_of_a_step_changes_nothing(name):
     """Else a SAM step of no length would not be a plain one."""
@@ -139,7 +137,6 @@ def test_the_second_pass_of_a_step_changes_nothing(name):
     torch.testing.assert_close(sam.params, plain.params, **NEAR)
 
 
-@pytest.mark.sampled(18)
 @pytest.mark.parametrize("method", GRADIENTS)
 def test_every_gradient_method_gives_the_same_on_the_plain_way(method):
     run = run_of(HEALTHY["batch norm and dropout"], gradient=method, steps=3, twins=["average_direction_sam"])
@@ -149,7 +146,6 @@ def test_every_gradient_method_gives_the_same_on_the_plain_way(method):
     assert_same_row(plain, fast)
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     "settings",
     [{"micro_batch_size": 5}, {"precision": "bf16"}, {"running_statistics": "recalibrate"}, {"starts": "own"}],
@@ -179,6 +175,7 @@ def test_every_metric_gives_the_same_on_the_plain_way(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["encoder with dropout", "lstm", "merges in eval"])
+@pytest.mark.covering(every=2)
 def test_curvature_and_the_probe_work(name):
     metrics = [small_metric("curvature"), small_metric("equivalence")]
     row = dsgd.train(run_of(HEALTHY.get(name) or ODD[name][0], metrics=metrics, steps=2)).history[-1]
@@ -192,7 +189,6 @@ def snapshot_of(make):
     return whole_snapshot(simulation, world)
 
 
-@pytest.mark.sampled(18)
 @pytest.mark.parametrize("name", [*QUICK, *HEALTHY])
 def test_derivatives_are_those_of_the_loss_that_is_reported(name):
     """By central differences of evaluations, which take no derivative: a merged weight would hide its factors."""

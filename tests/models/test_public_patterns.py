@@ -285,6 +285,7 @@ def reset_counters():
 
 @pytest.mark.parametrize("as_module", [True, False])
 @pytest.mark.parametrize("name", PATTERNS)
+@pytest.mark.covering("name", "as_module")
 def test_it_is_right_or_warns_or_is_refused_by_name(name, as_module):
     make, outcome, words = PATTERNS[name]
     reset_counters()

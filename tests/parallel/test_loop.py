@@ -135,10 +135,12 @@ def test_a_rank_that_cannot_go_on_says_why(scene, sentence, found):
     assert all(isinstance(said, str) for said in found[scene][1:])
 
 
+@pytest.mark.thorough
 def test_the_example_prints_what_its_page_says():
     assert NEWCOMER.differences(promised(), started(*TORCHRUN, EXAMPLES / "ring.py").ended.stdout) == []
 
 
+@pytest.mark.thorough
 def test_the_example_with_ray_train_learns_the_same_and_asks_nobody_outside():
     pytest.importorskip("pyarrow", reason="needs the extra train")
     tried = started(sys.executable, EXAMPLES / "ray_train.py")
@@ -147,6 +149,7 @@ def test_the_example_with_ray_train_learns_the_same_and_asks_nobody_outside():
     assert tried.unroutable == 0
 
 
+@pytest.mark.thorough
 def test_the_example_with_fabric_finds_the_weights():
     needs("lightning")
     assert "mean weight 1.000" in started(sys.executable, EXAMPLES / "with_fabric.py").ended.stdout

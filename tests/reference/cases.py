@@ -74,10 +74,11 @@ def refusal(case):
     return None
 
 
-def completed(some):
+def completed(some, lifts=None):
     """Return a case with these values that dsgd accepts; None if it refuses them whatever a third setting is.
 
-    The other settings have their first rows, but for one that lifts a refusal.
+    The other settings have their first rows, but for one that lifts a refusal. A list `lifts` remembers these
+    settings, and the latest are tried first: a few of them lift nearly all refusals.
     """
     if "algorithm" in some and some["algorithm"].name.startswith("compressed_diloco/"):
         # Compressed fragments need two settings: an even round, and the complete graph as the third.
@@ -86,7 +87,13 @@ def completed(some):
     if "schedule" in some:  # a run that uses no graph accepts every one, and shows none
         thirds = [third for third in thirds if "no graph" not in limits(third)]
     thirds.sort(key=lambda third: len(limits(third)))
-    return next((case for third in [{}, *thirds] if not refusal(case := FIRST | third | some)), None)
+    likely = [third for third in lifts or () if third in thirds]
+    for third in [{}, *likely, *thirds]:
+        if not refusal(case := FIRST | third | some):
+            if third and lifts is not None:
+                lifts[:] = [third, *(other for other in lifts if other != third)]
+            return case
+    return None
 
 
 def tuples(size):

@@ -79,21 +79,15 @@ def test_every_part_of_the_registry_has_a_row_with_its_parameters():
     assert not (sentences := missing()), "\n".join(sentences)
 
 
+def test_plain_d_sgd_alone_and_stacked():
+    assert_right([FIRST], ways.alone, ways.stacked)
+
+
 @pytest.mark.slow
-def test_every_value_alone_and_stacked():
+def test_every_value_in_every_way():
     cases, refused = covering(1)
     assert not refused, f"dsgd refuses {label(dict(refused[0]))}: {refusal(FIRST | dict(refused[0]))}"
-    assert_right(cases, ways.alone, ways.stacked)
-
-
-@pytest.mark.slow
-def test_every_value_in_a_sweep_and_in_the_plainest_way():
-    assert_right(covering(1)[0], ways.alone, ways.swept, ways.plainly)
-
-
-@pytest.mark.slow
-def test_every_value_in_a_wide_stack():
-    assert_right(covering(1)[0], ways.alone, ways.stacked_and_wide)
+    assert_right(cases, ways.alone, ways.stacked, ways.swept, ways.plainly, ways.stacked_and_wide)
 
 
 @pytest.mark.thorough
@@ -105,9 +99,9 @@ def test_every_pair(algorithm):
 
 @pytest.mark.slow
 def test_the_refused_pairs_are_those_of_the_list():
-    listed, found = listed_refusals(), {}
+    listed, found, lifts = listed_refusals(), {}, []
     for pair in map(dict, tuples(2)):
-        if label(pair) in listed or completed(pair) is None:
+        if label(pair) in listed or completed(pair, lifts) is None:
             found[label(pair)] = refusal(FIRST | pair)
             assert found[label(pair)], f"dsgd accepts {label(pair)}; {IF_INTENDED}"
             with pytest.raises(UserError):

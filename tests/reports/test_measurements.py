@@ -34,7 +34,6 @@ def a_record(name, column):
     return Record(Path("runs") / name, {"seed": len(name)}, rows, [], {}, {}, running=False)
 
 
-@pytest.mark.sampled(14)
 @pytest.mark.parametrize("column", NAMES)
 def test_a_column_of_any_name_has_a_curve(column):
     report = run_report(a_record("a", column), "dsgd run", None)

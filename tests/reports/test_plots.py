@@ -102,7 +102,6 @@ def test_points_that_a_logarithm_cannot_show_are_left_out():
     assert "nan" not in drawn.svg.lower()
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("ys", "pieces"), [([1, 2, 3, 4], 1), ([1, 2, None, 4], 2), ([1, None, 3, 4], 2)])
 @pytest.mark.parametrize("ends", [None, [1, 2, 3, 4]])
 def test_a_line_is_broken_where_nothing_was_measured(ys, pieces, ends):
@@ -119,7 +118,6 @@ def test_a_legend_names_all_curves(count):
     assert sum("curve" in text for text in texts(figure)) == count
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("count", [21, 22, 300])
 def test_of_many_traces_the_first_are_named_and_the_others_counted(count):
     series = [Series(f"curve {i}", X, [i + x for x in X], X, X) for i in range(count)]

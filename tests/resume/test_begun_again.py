@@ -90,10 +90,9 @@ def test_every_schedule_is_here():
     assert OF_EACH_KIND.keys() == ALL_SCHEDULES.keys()
 
 
-@pytest.mark.sampled(14)
 @pytest.mark.parametrize("schedule", OF_EACH_KIND)
 @pytest.mark.parametrize("algorithm", ANYWHERE)
-@pytest.mark.halved("algorithm", "schedule")
+@pytest.mark.covering("algorithm", "schedule")
 def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algorithm, schedule):
     if (algorithm, schedule) == ("gradient_tracking", "epidemic_local"):  # refused, since the mean moves
         algorithm = "noloco"
@@ -114,7 +113,6 @@ def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algor
     assert_goes_on(run, tmp_path / "run", sorted(chance.sample(range(1, run.steps), 2)))
 
 
-@pytest.mark.sampled(20)
 @pytest.mark.parametrize("name", GRADIENTS)
 def test_every_method_begun_again_is_the_same_run(small, tmp_path, name):
     """With momentum, the method's memory and running statistics; stopped within LookSAM's period."""
@@ -130,7 +128,6 @@ def test_every_method_begun_again_is_the_same_run(small, tmp_path, name):
     assert_goes_on(run, tmp_path / "run", [5, 13])
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", GOSSIPS)
 def test_every_gossip_begun_again_is_the_same_run(small, tmp_path, name):
     run = small(

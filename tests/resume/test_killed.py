@@ -20,7 +20,7 @@ from dsgd.backends import processes, supervisor
 from dsgd.recording.checkpoints import generations
 from dsgd.storage.run_folder import read_history, read_summary
 from tests.helpers.doomed import gated
-from tests.helpers.forks import Command, ended, forking
+from tests.helpers.forks import Command, ended
 from tests.helpers.interrupted import LONG, assert_same_run, at_step
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE, alive, until
@@ -81,7 +81,7 @@ def test_two_processes_in_one_folder(tmp_path, dsgd_command):
 
 
 def test_a_terminated_study_continues_by_the_command_that_it_says(tmp_path, dsgd_command):
-    words = ["study", "consensus_distance", "--preset", "smoke", "--out", str(tmp_path / "out")]
+    words = ["study", "momentum_and_adam", "--preset", "smoke", "--out", str(tmp_path / "out")]
     with Command(*words, hold=("dsgd.study.sweeps.trainer:Remaining.took", None)) as first:
         first.held()
         status, _, err = dsgd_command(*words)
@@ -133,8 +133,7 @@ TWO = ["backend=processes", "backend.actors=2", f"backend.timeout={DEADLINE}"]
 def whole_in_two(tmp_path_factory):
     """The calm run in two processes, uninterrupted."""
     folder = tmp_path_factory.mktemp("two") / "whole"
-    with forking():
-        assert cli.main(["run", *CALM, *TWO, "--out", str(folder)]) == 0
+    assert cli.main(["run", *CALM, *TWO, "--out", str(folder)]) == 0
     return folder
 
 
@@ -161,8 +160,7 @@ def test_of_a_killed_owner_no_process_is_left_and_its_run_goes_on_to_the_same_bi
         assert command.status() == -signal.SIGKILL
     assert len(started) >= 3
     until(lambda: not any(map(alive, started)))
-    with forking():
-        assert cli.main(["resume", str(folder), "--strict"]) == 0
+    assert cli.main(["resume", str(folder), "--strict"]) == 0
     assert read_summary(folder)["resumed_at"] >= 30
     assert_same_run(folder, whole_in_two)
 
@@ -175,8 +173,7 @@ def test_a_run_in_several_processes_goes_on_there_to_the_same_bits_and_here_to_t
         command.signal(signal.SIGTERM)
         assert command.status() == 143, command.err
     shutil.copytree(folder, tmp_path / "here")
-    with forking():
-        assert cli.main(["resume", str(folder), "--strict"]) == 0
+    assert cli.main(["resume", str(folder), "--strict"]) == 0
     assert_same_run(folder, whole_in_two)
     assert read_summary(folder)["bytes_crossed"] == read_summary(whole_in_two)["bytes_crossed"] > 0
     assert cli.main(["resume", str(tmp_path / "here"), "--strict", "backend=local"]) == 0

@@ -89,7 +89,6 @@ def test_latex_aligns_and_escapes(found):
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("ending", ["pdf", "svg", "png"])
 def test_a_figure_has_its_printed_size_and_is_the_same_again(found, tmp_path, ending):
     files = [tmp_path / f"{name}.{ending}" for name in "ab"]

@@ -20,7 +20,6 @@ from dsgd.recording.checkpoints import generations, step_of
 from dsgd.recording.signals import Terminated
 from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.training.engine import checkpoint_schedule
-from tests.helpers.forks import forking
 from tests.helpers.sweeps import TINY, Signals, Steps, assert_same_bits, current, resumed_at, seeded, states
 
 KINDS = {
@@ -181,12 +180,11 @@ def test_workers_save_by_time_and_at_a_signal_and_obey_callbacks(how, monkeypatc
     runs, signals = seeded(steps=60, twins=["centralized"]), Signals(12)
     # Workers wait for this hook, so they cannot finish before the signal.
     callback = SimpleNamespace(stop_training=lambda row: signals.stepped(row["step"]) or row["step"] == 48)
-    with forking():
-        with pytest.raises(Terminated):
-            dsgd.sweep(runs, "cut", observers=[callback], checkpoint_minutes=1e-12, **how)
-        assert max(map(len, saved("cut"))) > 1
-        for out in ("cut", "whole"):
-            found = dsgd.sweep(runs, out, observers=[callback], **how)
+    with pytest.raises(Terminated):
+        dsgd.sweep(runs, "cut", observers=[callback], checkpoint_minutes=1e-12, **how)
+    assert max(map(len, saved("cut"))) > 1
+    for out in ("cut", "whole"):
+        found = dsgd.sweep(runs, out, observers=[callback], **how)
     assert max(resumed_at("cut"))[0] >= 12
     assert [rows[-1]["step"] for rows in found.values()] == [48, 48]
     assert_same_bits("cut", "whole")

@@ -136,7 +136,7 @@ class Folder:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 30))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 30))])
 def test_the_readers_give_what_fresh_single_runs_give(seed, dsgd_command):
     draw = random.Random(seed)
     folder = Folder(draw, dsgd_command)

@@ -62,9 +62,9 @@ def shuffled(W, seed=0):
     return Sparse(csr_array(W.sparse()[order][:, order]))
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("parts", [1, 2, 3, 4, 5])
 @pytest.mark.parametrize("graph", ALL_GRAPHS)
+@pytest.mark.covering("graph", "parts")
 def test_laws_of_blocks(graph, parts):
     for W in (Topology(graph, 16).matrix(), shuffled(Topology(graph, 16).matrix())):
         parted = check(W, 16, parts)

@@ -90,7 +90,6 @@ class Own:
         return self.inner(step)
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("k", PERIODS)
 def test_base_k_reaches_the_mean_with_k_neighbours_in_the_authors_period(k):
     assert [BaseK(n, k).period for n in SIZES] == PERIODS[k]

@@ -62,7 +62,6 @@ def test_a_ring_of_100_000_takes_one_sparse_factorisation(cost):
     assert described["stationary_consensus"] == {"consensus": None, "adapt_then_combine": None}
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("graph", "n", "gap"),
     [
@@ -78,7 +77,6 @@ def test_gap_in_closed_form(graph, n, gap):
     assert spectral_gap(Topology(graph, n).matrix()) == pytest.approx(gap, rel=1e-6)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "graph",
     [

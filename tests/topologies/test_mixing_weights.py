@@ -36,7 +36,6 @@ def test_most_pairs_are_accepted():
     assert len(CASES) == 14 * 7 + 3 * 2 + 9  # undirected without uniform, digraphs' auto and push_sum, regular graphs
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize(("name", "rule"), CASES)
 def test_laws_of_a_mixing_matrix(name, rule):
     graph = build_graph(name, SIZES.get(name, 12))

@@ -43,10 +43,9 @@ def assert_as_alone(runs):
             assert row == near(expected, rel=1e-9, abs=1e-12)
 
 
-@pytest.mark.sampled(29)
 @pytest.mark.parametrize("name", [name for name, kind in GRADIENTS.items() if getattr(kind, "row_wise", False)])
 @pytest.mark.parametrize("algorithm", ANYWHERE)
-@pytest.mark.halved("algorithm", "name")
+@pytest.mark.covering("algorithm", "name")
 def test_numbers_are_those_of_the_run_alone(small, algorithm, name):
     parts = {"algorithm": algorithm, "gradient": GRADIENTS[name](), "optimizer": Sgd(momentum=0.9)}
     assert_as_alone(
@@ -69,10 +68,9 @@ def test_whatever_else_the_runs_share(small, parts):
     assert_as_alone([small(seed=seed, steps=12, **parts) for seed in range(3)])
 
 
-@pytest.mark.sampled(19)
 @pytest.mark.parametrize("name", GOSSIPS)
 @pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
-@pytest.mark.halved("algorithm", "name")
+@pytest.mark.covering("algorithm", "name")
 def test_each_run_of_a_pack_has_the_rounds_that_it_needs(small, algorithm, name):
     """Which its bytes show."""
     parts = {"algorithm": algorithm, "gossip": EXAMPLES[name], "learning_rate": Cosine(0.2)}

@@ -51,10 +51,9 @@ def assert_equal_worlds(one, other):
         assert torch.equal(tensor, tensors(other)[place]), place
 
 
-@pytest.mark.sampled(26)
 @pytest.mark.parametrize("gradient", GRADIENTS)
 @pytest.mark.parametrize("optimizer", ALL_OPTIMIZERS)
-@pytest.mark.halved("optimizer", "gradient")
+@pytest.mark.covering("optimizer", "gradient")
 def test_a_world_comes_back_bit_by_bit(small, tmp_path, gradient, optimizer):
     if gradient == "average_direction_sam" and not isinstance(ALL_OPTIMIZERS[optimizer], Sgd):
         pytest.skip("it takes sgd alone")

@@ -173,7 +173,6 @@ SETTINGS = [
 ]
 
 
-@pytest.mark.sampled(9)
 @pytest.mark.parametrize("settings", SETTINGS, ids=lambda one: "-".join(str(value)[:16] for value in one.values()))
 def test_the_seconds_before_during_and_after_training_agree(small, settings):
     run = small(**{"steps": 9, "measure_every": 1, "network": "mobile"} | settings)

@@ -127,9 +127,9 @@ def trained(run):
     return torch.cat([leaf.flatten(1) for leaf in train(run, device="cpu").params.values()], dim=1)
 
 
-@pytest.mark.sampled(9)
 @pytest.mark.parametrize("n", [1, 4])
 @pytest.mark.parametrize("name", MODELS)
+@pytest.mark.covering("name", "n")
 def test_a_hundred_steps_by_hand_are_those_of_the_plain_path(name, n, monkeypatch):
     fast = trained(run(MODELS[name], n=n))
     monkeypatch.setattr("dsgd.ensemble.kernels.way_of", lambda module, criterion: "vmapped")
@@ -138,7 +138,6 @@ def test_a_hundred_steps_by_hand_are_those_of_the_plain_path(name, n, monkeypatc
     assert float((fast - trained(run(MODELS[name], n=n, steps=1))).abs().max()) > 1e-3
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("knobs", [{}, {"batch_size": "full"}, {"gradient_noise": 0.1}], ids=["one", "full", "noise"])
 @pytest.mark.parametrize("name", ["bias", "sim_bn"])
 def test_runs_on_different_draws_are_trained_together_as_if_alone(name, knobs):

@@ -166,7 +166,6 @@ def test_in_a_pack_a_run_ends_after_the_same_step_and_with_the_same_words_as_alo
         assert told.steps == alone.steps == [1, 2]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("step", [0, 3, 5, 19])
 def test_the_other_runs_of_a_pack_go_on(small, step):
     """One is spoilt after some step, whether that is measured or not."""

@@ -19,7 +19,7 @@ from dsgd.training import EarlyStopping, Run
 from dsgd.training.provenance.fingerprint import key
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import Forked, Keeping, patient_terms
-from tests.helpers.forks import ended, forking
+from tests.helpers.forks import ended
 
 LOSS = "test_loss_mean_model"
 THIRD = EarlyStopping(LOSS, patience=3, min_delta=100)  # no evaluation improves by so much
@@ -187,10 +187,9 @@ def test_the_command_line_takes_the_rule_and_tells_the_reason(tmp_path):
 @pytest.mark.slow
 def test_workers_stop_at_the_same_step(tmp_path):
     backend, callback = {"name": "processes", "actors": 2}, StopAt(6)
-    with forking():
-        expected = dsgd.train(run_of(steps=6), backend=backend)
-        by_rule = dsgd.train(run_of(early_stopping=THIRD), backend=backend, out=tmp_path / "run")
-        by_callback = dsgd.train(run_of(), backend=backend, observers=[callback])
+    expected = dsgd.train(run_of(steps=6), backend=backend)
+    by_rule = dsgd.train(run_of(early_stopping=THIRD), backend=backend, out=tmp_path / "run")
+    by_callback = dsgd.train(run_of(), backend=backend, observers=[callback])
     for result in by_rule, by_callback:
         assert_same(result, expected)
         assert result.stopped_early

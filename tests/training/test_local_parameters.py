@@ -123,7 +123,6 @@ class WithoutOptimizer:
 IN_PIECES = ("sparta", "streaming_diloco", "sparse_loco", "choco", "compressed_diloco")
 
 
-@pytest.mark.sampled(12)
 @pytest.mark.parametrize(
     "algorithm", [*(one for one in ALL_ALGORITHMS if one not in IN_PIECES), WithoutOptimizer()], ids=str
 )
@@ -151,7 +150,6 @@ class Shared(Apart):
         return nn.functional.pad(self.shared(x.flatten(1)), (5, 0))
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", IN_PIECES)
 def test_masks_fragments_and_compressors_take_the_shared_part_for_the_whole_model(name):
     run = replace(RUN, **fitting(name, model=Apart(), loss=ByOutput(), steps=4, local_parameters=["local.*"]))

@@ -35,7 +35,6 @@ def rough(run):
     return replace(run, loss=type("Rough", (Scaled,), {"smooth": False})())
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("model", [Mlp((8,)), Mlp((8,), norm="layer"), Mlp((8,), norm="batch"), Cnn((2,))])
 @pytest.mark.parametrize("gradient", [{}, {"gradient": Sam()}])
 def test_cross_entropy_by_hand_is_cross_entropy_in_every_kernel(small, model, gradient):

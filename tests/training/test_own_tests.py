@@ -98,7 +98,6 @@ def texts(lengths, masks):
     return [{"input_ids": one, "attention_mask": [1] * len(one)} for one in ids] if masks else ids
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("tested", "validated", "masks"), [([3], [7, 2], True), ([8], [3, 4], True), ([3], [7], False)]
 )

@@ -105,7 +105,6 @@ RECIPES = {
 }
 
 
-@pytest.mark.sampled(6)
 @pytest.mark.parametrize("name", RECIPES)
 def test_it_ends_where_a_loop_of_torch_ends(name, small):
     settings, loop = RECIPES[name]
@@ -128,7 +127,6 @@ def test_tf32_is_allowed_in_steps_alone(small):
     assert (set(seen), torch.backends.cuda.matmul.allow_tf32) == ({True}, False)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("method", GRADIENTS)
 def test_micro_batches_change_no_gradient_method_also_on_small_shards(method, small):
     run = small(gradient=method, steps=2, task=UNEVEN, batch_size=16, model=Mlp((8,), norm="layer"))
@@ -170,9 +168,14 @@ def test_a_recipe_is_the_same_in_processes(small, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("error:model. got")
-def test_one_compilation_serves_all_replicas_and_steps(small):
+@pytest.mark.parametrize("backend", ["aot_eager", pytest.param("inductor", marks=pytest.mark.thorough)])
+def test_one_compilation_serves_all_replicas_and_steps(small, monkeypatch, backend):
     from torch._dynamo.utils import counters
 
+    torch.compiler.reset()
+    if backend != "inductor":  # whose C++ compiler takes most of a minute
+        compiled = torch.compile
+        monkeypatch.setattr(torch, "compile", lambda module, options, **how: compiled(module, backend=backend, **how))
     module = nn.Sequential(nn.Flatten(), nn.Linear(64, 7), nn.BatchNorm1d(7), nn.Dropout(0.2), nn.Linear(7, 10))
     run, before = small(model=module, gradient="sam"), counters["stats"]["unique_graphs"]
     compiled = dsgd.train(replace(run, compile=True))

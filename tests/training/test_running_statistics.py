@@ -77,7 +77,6 @@ def test_a_replica_trains_and_is_judged_as_torchs_own_module(small):
     assert float(accuracy[0]) == float((outputs.argmax(dim=1) == snapshot.test.y).double().mean())
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", GRADIENTS)
 def test_whatever_the_method_the_statistics_move_once_at_the_clean_point(small, name):
     run = small(model=NORMALISED, batch_size=8, gradient=GRADIENTS[name]())

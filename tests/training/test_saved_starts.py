@@ -43,7 +43,6 @@ def test_a_snapshot_and_a_file_may_be_named(small, finished, tmp_path):
     torch.testing.assert_close(of_snapshot, of_file)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("knobs", "said"),
     [({"step": 3}, "step-000003"), ({"path": "nowhere"}, "nowhere"), ({"path": "nowhere", "step": 1}, "path: ")],

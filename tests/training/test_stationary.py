@@ -45,7 +45,7 @@ def measured(graph, order, curvature=0.0, lr=0.1):
 
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("graph", [pytest.param(g, marks=MARKS.get(g, pytest.mark.slow)) for g in AVERAGING])
-@pytest.mark.halved("graph")
+@pytest.mark.covering("graph", "order")
 def test_consensus_distance_is_that_of_the_linear_theory(graph, order):
     theory = topologies.stationary_consensus(Topology(graph, 16).matrix(), order)
     assert measured(graph, order) == pytest.approx(theory, rel=0.05, abs=1e-12)

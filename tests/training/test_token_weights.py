@@ -128,7 +128,6 @@ def test_the_parts_of_m_sam_weigh_by_their_tokens():
     assert_same(simulation.advance(world).ensemble.params.matrix[0], row - 0.5 * step)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "settings", [{}, {"loss": "of_model"}, {"loss": "of_model", "task": TOKENS}], ids=["task", "model", "unshifted"]
 )

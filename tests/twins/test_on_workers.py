@@ -68,6 +68,7 @@ def assert_equal_to_one_process(run, blocks, work):
 @pytest.mark.parametrize("blocks", [ONE_EACH, UNEQUAL], ids=["one each", "unequal"])
 @pytest.mark.parametrize("name", SETTINGS)
 @pytest.mark.slow
+@pytest.mark.covering("name", "blocks")
 def test_workers_equal_one_process_and_gather_no_model(small, name, blocks):
     run = small(**{"n": 7, "steps": 4, "batch_size": 8, "optimizer": {"name": "sgd", "momentum": 0.9}} | SETTINGS[name])
 

@@ -161,9 +161,12 @@ def accepted(algorithm, optimizer):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", SYNCHRONOUS, ids=lambda row: row.name)
-def test_also_with_each_optimizer_that_an_algorithm_takes(algorithm):
+@pytest.mark.parametrize("all_pairs", [False, pytest.param(True, marks=pytest.mark.thorough)])
+def test_also_with_each_optimizer_that_an_algorithm_takes(algorithm, all_pairs):
     runs = [run for optimizer in ROWS["optimizer"] if (run := accepted(algorithm, optimizer))]
     assert runs
+    if not all_pairs:  # D-SGD takes every optimizer, and the other algorithms take them in turn
+        runs = runs if algorithm.name == "consensus" else [runs[SYNCHRONOUS.index(algorithm) % len(runs)]]
     for run in runs:
         assert_twins_are_the_run(run)
 

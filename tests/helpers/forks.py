@@ -8,13 +8,32 @@ import os
 import sys
 import tempfile
 from contextlib import contextmanager
+from multiprocessing.context import ForkServerContext, ForkServerProcess
 from pathlib import Path
 from pkgutil import resolve_name
 from unittest.mock import patch
 
 from tests.helpers.waiting import DEADLINE, until
 
-FORKS = multiprocessing.get_context("forkserver")
+
+class Fork(ForkServerProcess):
+    """A fork with the environment variables that its parent has now, as a spawned process would have them."""
+
+    def start(self):
+        self._variables = dict(os.environ)
+        super().start()
+
+    def run(self):
+        os.environ.clear()
+        os.environ.update(self._variables)
+        super().run()
+
+
+class Forks(ForkServerContext):
+    Process = Fork
+
+
+FORKS = Forks()
 # torch's optimizers import torch._dynamo, which takes longer than torch itself.
 FORKS.set_forkserver_preload(
     [

@@ -109,8 +109,8 @@ fuzz: $(VENV)/installed-dev
 # torchrun; Ray clusters on this machine, and over hosts that are network namespaces (needs root); actors killed at random, in
 # a process of their own: Ray keeps a process's first token.
 cluster: $(VENV)/installed-dev $(DSGD_WEED)
-	$(BIN)/python -m pytest -m "cluster and not thorough"
-	$(BIN)/python -m pytest -m "chaos and not thorough" tests/test_chaos.py
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "cluster and not thorough"
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "chaos and not thorough" tests/test_chaos.py
 
 # Actors are killed at random steps, a line for each run; another DSGD_CHAOS_SEED draws other runs.
 chaos: $(VENV)/installed-dev $(DSGD_WEED)

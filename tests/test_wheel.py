@@ -171,6 +171,7 @@ def test_it_trains_and_reports_among_hostile_neighbours(installed, foreign, back
 
 
 @pytest.mark.skipif(not (ROOT / ".git").exists(), reason="the sources are no git repository")
+@pytest.mark.thorough
 def test_it_installs_from_a_git_address_and_trains_in_an_empty_folder(tmp_path):
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-build-isolation"]
     pip += ["--target", str(tmp_path / "packages"), f"git+{ROOT.as_uri()}"]

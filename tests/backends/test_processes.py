@@ -110,6 +110,7 @@ def test_whatever_a_run_is_made_of_the_numbers_are_the_local_ones(fleet, small, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("gradient", [Plain(), WeightDiversity(samples=0)], ids=["plain", "cubature"])
+@pytest.mark.thorough_cases("cubature")
 def test_in_float32_the_numbers_agree_to_a_ten_thousandth(fleet, small, gradient):
     run = replace(combined(small, "consensus", "ring", "plain", dtype="float32", steps=50), gradient=gradient)
     compared(fleet, run, 3, 1e-4)

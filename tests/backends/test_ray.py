@@ -183,6 +183,7 @@ class TestNumbers:
         )
 
     @pytest.mark.parametrize("name", [*MODULES, *NAMES, Median(), Weighed()], ids=str)
+    @pytest.mark.thorough_cases(*[name for k, name in enumerate(MODULES) if k % 3])
     def test_modules_and_algorithms_have_the_bits_of_processes(self, four_actors, two_processes, small, name):
         run = small(model=MODULES[name], steps=6) if name in MODULES else run_of(small, name, local_steps=2)
         on_ray, here = (in_processes(fleet, run, 2) for fleet in (four_actors, two_processes))
@@ -292,15 +293,26 @@ def test_a_node_that_is_slow_to_end_an_actor_gets_actors_again_once_it_answers(m
     second.end()
 
 
+@pytest.fixture
+def two_free_cores(cluster):
+    """Ray starts a process for each free core, and each would import torch."""
+    from ray.util import placement_group, remove_placement_group
+
+    taken = placement_group([{"CPU": 6}])
+    assert taken.wait(DEADLINE)
+    yield
+    remove_placement_group(taken)
+
+
 @pytest.mark.cluster
-@pytest.mark.usefixtures("cluster")
+@pytest.mark.usefixtures("two_free_cores")
 def test_a_study_is_spread_over_the_cluster_and_answers_the_same(tmp_path):
     """Its runs are tasks; what is finished is kept, and each says on what machine it was computed."""
     from dsgd.storage.run_folder import read_environment, read_history
     from dsgd.study.runner import conduct
     from dsgd.study.sweeps.trainer import default_workers
 
-    backend = RayBackend(cpus=0.5)
+    backend = RayBackend()
     assert default_workers(backend) == 1
     spread = conduct("momentum_and_adam", "smoke", out=tmp_path / "ray", backend=backend)
     here = conduct("momentum_and_adam", "smoke", out=tmp_path / "here")

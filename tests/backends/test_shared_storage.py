@@ -321,6 +321,7 @@ def test_a_sweep_gets_more_seeds_and_steps_from_its_storage_alone(small, fleet):
     ],
     ids=lambda words: words[0],
 )
+@pytest.mark.usefixtures("undrawn")
 def test_a_command_and_its_resume_reuse_the_stored_runs(dsgd_command, words):
     def events(folder):
         return {path.name: read_events(path) for path in Path(folder).glob("runs/*")}

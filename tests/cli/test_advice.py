@@ -74,6 +74,7 @@ def test_the_advice_for_a_finished_run_works(dsgd_command, run):
         pytest.param("equivalence own", marks=pytest.mark.slow),
     ],
 )
+@pytest.mark.usefixtures("undrawn")
 def test_a_command_that_cannot_load_the_run_names_a_call_that_can(words, dsgd_command, run):
     dsgd.train(run, out="own")
     assert eval(remedy(dsgd_command, *words.split()), {"dsgd": dsgd, "run": run, "runs": [run]})

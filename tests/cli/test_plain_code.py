@@ -205,6 +205,7 @@ def test_other_examples_behind_the_same_code_train_again(command):
         pytest.param(["equivalence", "--seeds=2", "--points=2", "--workers=1"], [], marks=pytest.mark.slow),
     ],
 )
+@pytest.mark.usefixtures("undrawn")
 def test_a_folder_runs_no_code_and_resume_prints_the_command(command, begin, longer):
     command(*begin, *CODE, *SHORT, "--out", "a")
     corrected = command("resume", "a", *longer, status=2).partition("continue by: dsgd ")[2]
@@ -214,6 +215,7 @@ def test_a_folder_runs_no_code_and_resume_prints_the_command(command, begin, lon
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_the_commands_for_a_finished_run(command):
     command("run", *CODE, *SHORT, "--out", "a")
     probe, landscape = command("show", "a", "--json")["next"]

@@ -86,6 +86,7 @@ def test_wrong_usage_writes_nothing(dsgd_command, words, start):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_an_interrupted_tuning_continues_and_its_commands_fill_one_sweep(dsgd_command, monkeypatch):
     words = [
         *TUNE,

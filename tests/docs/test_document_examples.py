@@ -74,11 +74,10 @@ SCRIPTS = [
 
 
 def shortened(line):
-    """Return a command with a short equivalence or study in place of a long one."""
+    """Return a command with a short run, equivalence or study in place of a long one."""
+    line = re.sub(r"(?<= )steps=\d+", "steps=8", line)
     if line.startswith("dsgd equivalence"):
-        return re.sub(r"steps=\d+", "steps=8", line) + "".join(
-            f" {one} 2" for one in ("--seeds", "--points") if one not in line
-        )
+        return line + "".join(f" {one} 2" for one in ("--seeds", "--points") if one not in line)
     return line.replace("study consensus_distance", "study momentum_and_adam")
 
 
@@ -94,10 +93,13 @@ def users_folder(dsgd_command):
 @pytest.mark.slow
 @pytest.mark.parametrize("document", RUN)
 @pytest.mark.parametrize("size", ["short", pytest.param("as written", marks=pytest.mark.thorough)])
-def test_the_commands_of_a_document_run(document, size, users_folder, dsgd_command):
-    for line in RUN[document]:
-        if size == "short":
-            line = shortened(line)
+def test_the_commands_of_a_document_run(document, size, users_folder, dsgd_command, request):
+    lines = RUN[document]
+    if size == "short" and not re.search("--(target|step) ", " ".join(lines)):  # these need the whole run
+        lines = [*map(shortened, lines)]
+    if size == "short" and not re.search(r"\.(pdf|png)", " ".join(lines)):
+        request.getfixturevalue("undrawn")
+    for line in lines:
         program, *words = shlex.split(line.partition(" > ")[0])
         assert program == "dsgd"
         words = [path for word in words for path in sorted(map(str, Path().glob(word))) or [word]]
@@ -113,7 +115,7 @@ def test_the_commands_of_a_document_run(document, size, users_folder, dsgd_comma
 @pytest.mark.parametrize(
     ("document", "script"), SCRIPTS, ids=[f"{document}-{k}" for k, (document, _) in enumerate(SCRIPTS)]
 )
-def test_the_scripts_of_a_document_run(document, script, tmp_path, monkeypatch, own_parts):
+def test_the_scripts_of_a_document_run(document, script, tmp_path, monkeypatch, own_parts, undrawn):
     monkeypatch.chdir(tmp_path)
     exec(script, {"__name__": "script"})
 

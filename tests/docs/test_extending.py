@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.test_document_examples import shortened
+
 DOCS = Path(__file__).parents[2] / "docs"
 TEXT = "\n".join(page.read_text(encoding="utf-8") for page in sorted(DOCS.rglob("*.md")) if page.stem != "tutorial")
 FILES = dict(re.findall(r"```python\n# (\w+\.py)\n(.*?)```", TEXT, re.DOTALL))
@@ -16,7 +18,11 @@ TRACKED = re.findall(r"```python\n((?:(?!```).)*import track\b.*?)```", TEXT, re
 
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize("line", COMMANDS)
-def test_the_commands_run_with_the_files_of_the_examples(dsgd_command, line):
+@pytest.mark.parametrize("size", ["short", pytest.param("as written", marks=pytest.mark.thorough)])
+def test_the_commands_run_with_the_files_of_the_examples(dsgd_command, line, size, request):
+    if size == "short":
+        line = shortened(line)
+        request.getfixturevalue("undrawn")
     for name, source in FILES.items():
         Path(name).write_text(source)
     status, out, err = dsgd_command(*shlex.split(line)[1:])

@@ -126,6 +126,7 @@ def test_a_huge_file_is_not_read(tmp_path):
 
 @pytest.mark.parametrize("body", [b if b in QUICK else pytest.param(b, marks=pytest.mark.slow) for b in BODIES])
 @pytest.mark.parametrize("kind", PARTS)
+@pytest.mark.covering("kind", "body", every=2)
 def test_a_part_that_breaks_ends_the_run_in_a_sentence(kind, body):
     Path("mine.py").write_text(part(kind, BODIES[body]))
     asked = ASKED.get(kind, f"{kind}=mine")

@@ -1,6 +1,6 @@
 """Replicas held in several places: the same numbers as in one, whatever crosses between them."""
 
-import sys
+import os
 from dataclasses import dataclass
 from functools import partial
 
@@ -26,7 +26,7 @@ from tests.helpers.tiers import combinations, crossed
 from topologies import Dense, Identity, Mean, Permutation, RandomMatching, Sparse, Static, Topology
 
 CPU = torch.device("cpu")
-ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="memory is shared through /proc")
+ON_LINUX = pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="workers share memory by memfd")
 BLOCKS = {"two": ((0, 3), (1, 2, 4)), "three": ((0,), (2, 3), (1, 4)), "five": ((0,), (1,), (2,), (3,), (4,))}
 
 
@@ -137,6 +137,7 @@ FAULTS = {"delay": {"delay": 0.2}, "double": {"double": 0.5}, "both": {"delay": 
 
 @pytest.mark.parametrize("faults", FAULTS.values(), ids=FAULTS)
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.covering("faults", "seed")
 def test_late_and_doubled_messages_change_nothing(small, faults, seed):
     run, office = small(n=5, steps=10), Office(3, faults=faults, seed=seed)
     undisturbed, _ = in_parts(run, BLOCKS["three"])

@@ -29,10 +29,11 @@ def test_the_default_step_is_a_dozen_launches_and_noise_a_few_more():
     assert noisy.launches <= plain.launches + 5
 
 
-@pytest.mark.parametrize("norm", ["group", "batch"])
-@pytest.mark.thorough_cases("group")
-def test_sixteen_resnets_take_under_5_gb_and_few_launches(norm):
-    found = costs(replace(with_metrics("resnet18", 16), model=ResNet18(norm=norm)))
+@pytest.mark.parametrize("metrics", ["consensus", pytest.param("default", marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("norm", [pytest.param("group", marks=pytest.mark.thorough), "batch"])
+def test_sixteen_resnets_take_under_5_gb_and_few_launches(norm, metrics):
+    run = replace(with_metrics("resnet18", 16), model=ResNet18(norm=norm))
+    found = costs(run if metrics == "default" else replace(run, metrics=[metrics]))
     assert 0.7 < max(cost.peak for cost in found.values()) < 5
     assert found["step"].launches < 10 * 16
     assert found["step"].moved < 50

@@ -16,6 +16,7 @@ from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.settings.registry import KINDS
 from tests.helpers.own_algorithms import Median, Weighed
+from tests.helpers.recurrent import SMALL_METRICS
 from tests.helpers.rows import near
 from tests.models.test_any_module import MODULES
 from tests.training.test_token_weights import Language, texts
@@ -116,6 +117,7 @@ def last_state(run, device, before_last=lambda: None):
 
 
 @pytest.mark.parametrize("name", CASES)
+@pytest.mark.thorough_cases("resnet20", "baseline, batch norm")
 def test_a_step(small, no_waiting, name):
     run = small(**CASES[name])
     found = last_state(run, "cuda", *([] if name in DECIDE_BY_NUMBERS else [no_waiting]))
@@ -135,7 +137,8 @@ def test_a_message_has_the_bytes_of_the_cpus(name):
 @pytest.mark.parametrize("name", KINDS["metric"].table)
 def test_a_metric(small, name):
     """But for the scores of noise that is drawn on the device."""
-    parts = DRIFT if name == "drift" else {"task": Digits(train_size=64, test_size=40), "metrics": [name]}
+    metric = SMALL_METRICS[name] if name in ("smoothing", "stability_edge", "uncertainty") else name
+    parts = DRIFT if name == "drift" else {"task": Digits(train_size=64, test_size=40), "metrics": [metric]}
     run = small(steps=3, optimizer="adamw", lr=0.01, **parts)
     on_gpu, on_cpu = (dsgd.train(run, device=device).history[-1] for device in ("cuda", "cpu"))
     on_cpu |= {

@@ -2,8 +2,6 @@
 
 import copy
 import math
-import subprocess
-import sys
 import warnings
 from dataclasses import replace
 from functools import partial
@@ -30,6 +28,7 @@ from dsgd.parallel.optimizers import check_many_models
 from dsgd.training import Run, Sgd, Task
 from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
+from tests.helpers.forks import ended
 from topologies import OnePeerExponential, Periodic, Static, Topology
 
 NAME, CPU = "average_direction_sam", torch.device("cpu")
@@ -317,8 +316,7 @@ def test_weight_diversity_warns_once_exactly_where_it_is_plain_sgd(overrides):
 @pytest.mark.slow
 def test_the_command_warns_in_one_line_however_often_it_checks_the_run(tmp_path):
     words = ["run", "task=digits", "topology.n=1", "gradient=weight_diversity", "steps=2", "--dry-run"]
-    done = subprocess.run(
-        [sys.executable, "-m", "dsgd.cli", *words], cwd=tmp_path, capture_output=True, text=True, check=True
-    )
-    (said,) = [line for line in done.stderr.splitlines() if NAME in line]
+    status, _, err = ended(*words, cwd=tmp_path)
+    assert status == 0, err
+    (said,) = [line for line in err.splitlines() if NAME in line]
     assert said.startswith("warning: gradient: got weight_diversity, which is plain SGD")

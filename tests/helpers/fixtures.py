@@ -87,7 +87,7 @@ def undrawn(monkeypatch):
     """Figures are put together but come out empty: their layout takes most of a report's time."""
 
     def blank(drawing, file, **_):
-        write = file.write_text if isinstance(file, Path) else file.write
+        write = Path(file).write_text if isinstance(file, str | Path) else file.write
         write('<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 1 1"></svg>')
 
     monkeypatch.setattr("matplotlib.layout_engine.ConstrainedLayoutEngine.execute", lambda engine, drawing: None)

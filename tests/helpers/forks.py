@@ -42,7 +42,9 @@ FORKS.set_forkserver_preload(
         "pytest",
         "dsgd.backends.processes",
         "dsgd.cli.train.run",
+        "dsgd.cli.train.sweep",
         "dsgd.cli.entry",
+        "pydantic.type_adapter",
     ]
 )
 

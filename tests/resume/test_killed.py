@@ -54,7 +54,7 @@ def die_at_file_operation(number):
     sys.addaudithook(listen)
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 8))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 8))])
 def test_killed_at_any_moment_again_and_again_it_goes_on(tmp_path, whole, seed):
     chance, folder = random.Random(seed), tmp_path / "run"
     words = ("run", *LONG, "checkpoint_every=5", "--out", str(folder))

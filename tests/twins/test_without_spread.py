@@ -126,6 +126,7 @@ CASES = cases()
 METHODS = [row for row in ROWS["gradient"] if row.part not in ("plain", *TWINS, "dp_sgd", "decor")]
 QUICK = ("everything", "algorithm=decentlam", "unequal batches")
 LONG = ("model=resnet18", "model=resnet20")  # resnet8 has their layers
+LONG += ("module encoder", "module gru", "module counter in slots")  # and other modules have theirs
 SYNCHRONOUS = [row for row in ROWS["algorithm"] if row.name not in ASYNCHRONOUS]
 
 

@@ -20,6 +20,9 @@ demo: $(VENV)/installed
 test: $(VENV)/installed-dev
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -n auto --maxprocesses 4 --dist loadfile
 
+ORDINARY := not gpu and not cluster and not chaos and not wheel
+QUICK_AND_SLOW := -m "not thorough and $(ORDINARY)"
+
 # The lowest versions that pyproject.toml admits of all but torch, whose old builds have gigabytes of CUDA; under tests that
 # ask something of each package but Ray, which is installed and not started.
 LOWEST := build/lowest
@@ -30,11 +33,10 @@ lowest:
 	$(CHECK_PYTHON)
 	$(PYTHON) -m venv --clear $(LOWEST)
 	PIP_COMPILE=0 $(LOWEST)/bin/python requirements/install.py lowest
-	OMP_NUM_THREADS=1 $(LOWEST)/bin/python -m pytest $(addprefix tests/,$(LOWEST_TESTS))
+	OMP_NUM_THREADS=1 $(LOWEST)/bin/python -m pytest $(QUICK_AND_SLOW) $(addprefix tests/,$(LOWEST_TESTS))
 
 # Each process takes a stretch of neighbouring tests, which share their fixtures.
 SPREAD := -n auto --maxprocesses 4 --dist worksteal
-ORDINARY := not gpu and not cluster and not chaos and not wheel
 
 slow: $(VENV)/installed-dev
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "slow and not thorough and $(ORDINARY)"
@@ -96,7 +98,7 @@ environment-oldest environment-newest: environment-%:
 	@"$(ENVIRONMENT)/bin/uv" pip install --quiet --python "$(ENVIRONMENT)/bin/python" --reinstall-package dsgd \
 		"$(ENVIRONMENT)"/dist/*.whl $(PYPI_$*) pytest hypothesis
 	@"$(ENVIRONMENT)/bin/python" -I tests/environments/check.py
-	@OMP_NUM_THREADS=1 "$(ENVIRONMENT)/bin/python" -m pytest -q $(VERSION_TESTS)
+	@OMP_NUM_THREADS=1 "$(ENVIRONMENT)/bin/python" -m pytest -q $(QUICK_AND_SLOW) $(VERSION_TESTS)
 
 # The tests for GPUs without a card; needs g++ and a CPU build of torch.
 simulated-gpu: $(VENV)/installed-dev
@@ -158,19 +160,22 @@ lock:
 wheel-check: $(VENV)/installed-dev
 	$(BIN)/python -m pytest -m "wheel and not thorough" tests/test_wheel.py
 
-# The trackers themselves, Hugging Face's data sets, models and trainer, Lightning and Ray Train: the other tests do without.
+# The trackers themselves, Hugging Face's data sets, models and trainer, Lightning and pandas: the other tests do without.
 # They go into an environment that also sees the packages of .venv, so that .venv stays as it is locked.
 TRACK := build/track
 PACKAGES := -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
 WITH_TRAINERS := -k "example_with or test_trainers"
+TRACK_TESTS := models/test_hugging_face.py models/test_hugging_face_loss.py training/test_trackers.py cli/test_tracking.py \
+	data/test_own_data.py data/test_data_files.py data/test_hugging_face_texts.py data/test_lazy_hugging_face.py \
+	study/test_data_frames.py cli/test_means_over_seeds.py::test_data_frames docs/test_extending.py::test_a_run_is_tracked \
+	released/test_since_0_4.py::test_a_program_that_needs_an_extra_prints_what_it_printed
 
 track-check: $(VENV)/installed-dev
 	$(BIN)/python -m venv --without-pip $(TRACK)
 	$(BIN)/python $(PACKAGES) > "$$($(TRACK)/bin/python $(PACKAGES))/locked.pth"
 	$(TRACK)/bin/python -m pip install --quiet --no-compile --no-build-isolation --constraint constraints.txt \
 		--editable ".[track,train]" datasets pillow transformers accelerate lightning
-	OMP_NUM_THREADS=1 $(TRACK)/bin/python -m pytest -rs tests/models/test_hugging_face.py tests/training/test_trackers.py tests/cli/test_tracking.py tests/data/test_own_data.py tests/data/test_data_files.py tests/docs/test_extending.py \
-		tests/models/test_hugging_face_loss.py tests/data/test_hugging_face_texts.py tests/data/test_lazy_hugging_face.py tests/study/test_data_frames.py
+	OMP_NUM_THREADS=1 $(TRACK)/bin/python -m pytest -rs $(QUICK_AND_SLOW) $(addprefix tests/,$(TRACK_TESTS))
 	$(TRACK)/bin/python -m pytest -rs -m "cluster and not thorough" tests/parallel $(WITH_TRAINERS)
 
 # loralib, peft, the trainers and pretrained models, which are downloaded, in such an environment.

@@ -62,7 +62,6 @@ def spreads(compressor, gamma, steps, **sizes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("compressor", "gamma"), AUTHORS, ids=str)
-@pytest.mark.thorough_cases("TopK(share=0.01")
 def test_gossip_has_the_numbers_of_the_authors_code(compressor, gamma):
     expected = AUTHORS[compressor, gamma]
     np.testing.assert_allclose(spreads(compressor, gamma, [100, 300, 1000][: len(expected)]), expected, rtol=5e-5)

@@ -38,7 +38,6 @@ def assert_same(one, other):
 
 @pytest.mark.parametrize("shared", [False, pytest.param(True, marks=ON_LINUX)], ids=["sent", "in memory"])
 @pytest.mark.parametrize("name", NAMES)
-@pytest.mark.covering("name", "shared")
 def test_workers_and_batches_agree(small, name, shared):
     run = run_of(small, name, local_steps=1 + shared)
     alone = LocalBackend("cpu").train(run)

@@ -41,7 +41,6 @@ def test_exact_algorithms_and_no_others_reach_the_minimum(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion", "diging", "gradient_tracking"])
-@pytest.mark.thorough_cases("extra", "diging")
 def test_local_steps_keep_them_exact(name):
     assert away(quadratic(algorithm=name, local_steps=4, learning_rate=LR / 4), 3200) < 1e-8
 
@@ -67,7 +66,6 @@ def test_a_falling_learning_rate_leaves_no_bias(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion", "gradient_tracking"])
-@pytest.mark.thorough_cases("extra", "gradient_tracking")
 def test_an_abrupt_drop_of_the_learning_rate_leaves_no_bias(name):
     stepped = {"name": "multistep", "lr": LR, "milestones": [0.01], "decay": 0.2}
     assert away(quadratic(algorithm=name, learning_rate=stepped, steps=5000), 5000) < 1e-8
@@ -87,7 +85,6 @@ def test_local_momentum_multiplies_the_bias_and_momentum_over_gossip_does_not():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["exact_diffusion", "gradient_tracking"])
-@pytest.mark.thorough_cases("gradient_tracking")
 def test_survivors_reach_the_minimum_of_their_own_losses(name):
     simulation = Simulation(quadratic(algorithm=name, not_finite="quarantine"), Local(N), torch.device("cpu"))
     world = simulation.start()
@@ -122,7 +119,6 @@ def test_the_mean_model_takes_the_mean_gradients_step(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion"])
-@pytest.mark.thorough_cases("extra")
 def test_rounding_does_not_add_up_in_float32(name):
     """Rows of W do not quite sum to 1 then, and the correction keeps every error."""
     assert away(quadratic(algorithm=name, dtype="float32", learning_rate=LR / 10), 6000) < 5e-4

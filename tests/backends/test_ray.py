@@ -221,7 +221,7 @@ def test_one_replica_an_actor(small):
     ids=["SIGKILL", "SIGSTOP", "failing links"],
 )
 @pytest.mark.events
-@pytest.mark.thorough
+@pytest.mark.thorough_cases("SIGKILL", "failing links")  # tests/test_chaos.py kills actors
 def test_a_lost_actor_is_replaced_and_the_numbers_are_the_undisturbed_ones(small, tmp_path, strike, parts):
     """And none of its processes is left over, frozen or not."""
     plain, seen, pids = small(n=4, steps=150, measure_every=25, **parts), Seen(), []

@@ -180,8 +180,8 @@ def cloud(head, monkeypatch):
 
 
 @pytest.mark.cluster
-@pytest.mark.thorough
-def test_a_node_leaves_and_returns_and_the_numbers_stay(cloud, small, tmp_path):
+@pytest.mark.parametrize("actors", [2, pytest.param(4, marks=pytest.mark.thorough)])
+def test_a_node_leaves_and_returns_and_the_numbers_stay(cloud, small, tmp_path, actors):
     plain, seen, names = small(n=4, steps=50, measure_every=10, optimizer={"name": "sgd", "momentum": 0.9}), Seen(), {}
     run = gated(plain, tmp_path, 15, 25, 35, 45)
 
@@ -199,11 +199,11 @@ def test_a_node_leaves_and_returns_and_the_numbers_stay(cloud, small, tmp_path):
             until(lambda: len(groups("CREATED")) == 2)
         run.learning_rate.open(step)
 
-    cloud.add(3)
+    cloud.add(actors - 1)
     cloud.add(1)
     keeper = Keeping(10, until=act)
-    found, expected = cloud.backend(4).train(run, (seen,), keeper=keeper), CPU.train(plain)
-    assert [len(names[step]) for step in (15, 25, 45)] == [4, 3, 4]
+    found, expected = cloud.backend(actors).train(run, (seen,), keeper=keeper), CPU.train(plain)
+    assert [len(names[step]) for step in (15, 25, 45)] == [actors, actors - 1, actors]
     assert all(re.fullmatch(rf"dsgd-\w{{6}}-worker-{k}", name) for k, name in enumerate(names[15]))
     assert [event for event, _ in seen.events] == ["place_lost", "scaling", "scaling"]
     assert any(name in seen.events[0][1]["sentence"] for name in names[15])

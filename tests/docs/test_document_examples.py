@@ -38,6 +38,7 @@ ELSEWHERE = {
     r"# \w+\.py\n": "a file of docs/guides/extending.md: tests/docs/test_extending.py",
     r"(?s).*import track\b": "needs a tracker: tests/docs/test_extending.py",
 }
+RENDERED = re.compile(r"\.(pdf|png)")  # examples with such files draw their figures
 RING = "task: digits\nsteps: 8\nbatch_size: 4\ntopology: {graph: ring, n: 4}\nsnapshot_every: 4\n"
 
 
@@ -97,7 +98,7 @@ def test_the_commands_of_a_document_run(document, size, users_folder, dsgd_comma
     lines = RUN[document]
     if size == "short" and not re.search("--(target|step) ", " ".join(lines)):  # these need the whole run
         lines = [*map(shortened, lines)]
-    if size == "short" and not re.search(r"\.(pdf|png)", " ".join(lines)):
+    if size == "short" and not RENDERED.search(" ".join(lines)):
         request.getfixturevalue("undrawn")
     for line in lines:
         program, *words = shlex.split(line.partition(" > ")[0])
@@ -115,7 +116,9 @@ def test_the_commands_of_a_document_run(document, size, users_folder, dsgd_comma
 @pytest.mark.parametrize(
     ("document", "script"), SCRIPTS, ids=[f"{document}-{k}" for k, (document, _) in enumerate(SCRIPTS)]
 )
-def test_the_scripts_of_a_document_run(document, script, tmp_path, monkeypatch, own_parts, undrawn):
+def test_the_scripts_of_a_document_run(document, script, tmp_path, monkeypatch, own_parts, request):
+    if not RENDERED.search(script):
+        request.getfixturevalue("undrawn")
     monkeypatch.chdir(tmp_path)
     exec(script, {"__name__": "script"})
 

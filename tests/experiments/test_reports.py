@@ -154,7 +154,7 @@ def test_every_denial_is_planted():
 
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("name", "start", "metric", "claim"), GAPS)
-@pytest.mark.covering(every=3)
+@pytest.mark.covering("name", every=3)
 def test_an_unavailable_metric_leaves_its_claim_open(name, start, metric, claim):
     found = verdicts(name, changed(name, lambda label, row: {metric: None} if within(start, label) else {}))
     assert claim in found["inconclusive"]

@@ -76,7 +76,6 @@ def test_workers_on_gpus_agree_with_one_cpu_and_save_checkpoints(small, parts):
     torch.testing.assert_close(CPU.train(run, world=keeper.worlds[0]).params, expected.params)
 
 
-@pytest.mark.thorough
 def test_the_doctor_finds_a_gpu_that_draws_other_indices(monkeypatch):
     from dsgd.gossip.compression import sparsifiers
 

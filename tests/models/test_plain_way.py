@@ -68,7 +68,7 @@ def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
 
 
 @pytest.mark.parametrize("name", FORGETFUL)
-@pytest.mark.covering(every=4)
+@pytest.mark.covering(every=2)
 def test_workers_and_checkpoints_give_the_same(name, tmp_path):
     run = run_of(ODD[name][0])
     alone = dsgd.train(run)

@@ -132,7 +132,6 @@ def test_runs_that_differ_have_different_keys(settings):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("said", CHANGES)
-@pytest.mark.covering(every=2)
 def test_a_change_is_refused_by_name_and_the_same_run_continues(tmp_path, said):
     settings = CHANGES[said]
     interrupt(a_run(**settings(0)), tmp_path)

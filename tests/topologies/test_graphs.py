@@ -208,10 +208,9 @@ def test_more_edges_than_can_be_built_are_refused_before_any_is(name, n, knobs, 
         build_graph(name, n, 0, **knobs)
 
 
-@pytest.mark.thorough
 def test_a_large_graph_is_drawn_fewer_times(monkeypatch):
     drawn = []
-    monkeypatch.setattr(nx, "fast_gnp_random_graph", lambda n, p, seed: drawn.append(seed) or nx.empty_graph(n))
+    monkeypatch.setattr(nx, "fast_gnp_random_graph", lambda n, p, seed: drawn.append(seed) or nx.empty_graph(2))
     with pytest.raises(KnobError, match="graph: "):
         build_graph("erdos_renyi", 100_000, 0, p=1e-9)
     assert len(drawn) == 42

@@ -51,12 +51,17 @@ def assert_equal_worlds(one, other):
         assert torch.equal(tensor, tensors(other)[place]), place
 
 
-@pytest.mark.parametrize("gradient", GRADIENTS)
-@pytest.mark.parametrize("optimizer", ALL_OPTIMIZERS)
+@pytest.mark.parametrize(
+    ("optimizer", "gradient"),
+    [
+        (optimizer, gradient)
+        for optimizer in ALL_OPTIMIZERS
+        for gradient in GRADIENTS
+        if gradient != "average_direction_sam" or isinstance(ALL_OPTIMIZERS[optimizer], Sgd)  # it takes sgd alone
+    ],
+)
 @pytest.mark.covering("optimizer", "gradient")
 def test_a_world_comes_back_bit_by_bit(small, tmp_path, gradient, optimizer):
-    if gradient == "average_direction_sam" and not isinstance(ALL_OPTIMIZERS[optimizer], Sgd):
-        pytest.skip("it takes sgd alone")
     run = small(
         gradient=GRADIENTS[gradient](),
         optimizer=ALL_OPTIMIZERS[optimizer],

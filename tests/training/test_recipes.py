@@ -174,8 +174,12 @@ def test_one_compilation_serves_all_replicas_and_steps(small, monkeypatch, backe
 
     torch.compiler.reset()
     if backend != "inductor":  # whose C++ compiler takes most of a minute
-        compiled = torch.compile
-        monkeypatch.setattr(torch, "compile", lambda module, options, **how: compiled(module, backend=backend, **how))
+
+        def without_inductor(module, options, real=torch.compile, **how):
+            assert options == {"fallback_random": True}  # or inductor would draw other dropout masks
+            return real(module, backend=backend, **how)
+
+        monkeypatch.setattr(torch, "compile", without_inductor)
     module = nn.Sequential(nn.Flatten(), nn.Linear(64, 7), nn.BatchNorm1d(7), nn.Dropout(0.2), nn.Linear(7, 10))
     run, before = small(model=module, gradient="sam"), counters["stats"]["unique_graphs"]
     compiled = dsgd.train(replace(run, compile=True))

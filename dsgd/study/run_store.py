@@ -33,6 +33,7 @@ RESULTS: tuple[State, ...] = ("finished", "stopped early", "diverged")  # the st
 LENGTHS = ("steps", "epochs", "seconds")
 EXTENT = (*LENGTHS, "metrics", "measure_every", "snapshot_every")  # runs that differ in these alone are one run
 SWEEP = "sweep.json"  # the table of the last `dsgd run` with several values
+EQUIVALENCE = "equivalence.json"  # marks the folder of `dsgd equivalence`, and holds its findings at the end
 NOT_LISTED = "the last command of an earlier release did not list it"
 
 
@@ -100,7 +101,7 @@ def refuse_foreign(folder: Path, mark: str, expected: str) -> None:
 
 def is_sweep(folder: Path) -> bool:
     """Return True for the folder of a sweep, from Python or the command line. That of dsgd 0.3 may have runs alone."""
-    if any((folder / mark).is_file() for mark in (CONFIG, "study.json", "equivalence.json")):
+    if any((folder / mark).is_file() for mark in (CONFIG, "study.json", EQUIVALENCE)):
         return False
     return (folder / INDEX).is_dir() or (folder / SWEEP).is_file() or any(folder.glob(f"runs/{'[0-9a-f]' * 20}"))
 
@@ -159,7 +160,7 @@ def read_store(folder: Path) -> RunStore:
     """Read the state of every run in a folder of many runs. This writes nothing, and works while they train."""
     requests, warnings = read_requests(folder)
     reserved = {str(name) for request, _ in live_requests(folder) for name in request.trains}
-    replaced, runs = replacements(requests), dict[str, StoredRun]()
+    replaced, runs = replacements(folder, requests), dict[str, StoredRun]()
     for request in requests:
         for entry in request.entries:
             runs[_id(request, entry)] = StoredRun(folder / "runs" / entry.name, entry, request, Contents("unsupported"))
@@ -219,13 +220,15 @@ def _unindexed(folder: Path, names: Collection[str], has_index: bool) -> Request
     return Request([*entries.values()])
 
 
-def replacements(requests: Sequence[Request]) -> dict[str, str]:
+def replacements(folder: Path, requests: Sequence[Request]) -> dict[str, str]:
     """Return the runs that no longer count, by name, each with the reason.
 
     A run of a later request replaces a run only if their settings agree, apart from `EXTENT` and the digests of code
     and data. Equal keys are not enough, because a loop of calls repeats its keys with other settings. Keys can only
     keep both runs, as those of a sweep over the length do.
     """
+    # The equivalence adds twins to the user's run as it adds metrics, so they belong to its evaluation.
+    ignored = (*EXTENT, "twins") if (folder / EQUIVALENCE).is_file() else EXTENT
     later_by_settings: dict[str, list[Entry]] = defaultdict(list)
     later_by_label: dict[str, list[Entry]] = defaultdict(list)
     later_by_key: dict[str, list[Entry]] = defaultdict(list)
@@ -235,7 +238,7 @@ def replacements(requests: Sequence[Request]) -> dict[str, str]:
         # Completing a configuration takes time, and a single request replaces nothing.
         settings = {}
         if len(requests) > 1:
-            settings = {entry.name: settings_text(entry.config, EXTENT) for entry in request.entries if entry.config}
+            settings = {entry.name: settings_text(entry.config, ignored) for entry in request.entries if entry.config}
 
         for entry in request.entries:
             name = _id(request, entry)
@@ -249,7 +252,7 @@ def replacements(requests: Sequence[Request]) -> dict[str, str]:
                 alike = later_by_settings[settings[name]]
                 successors = [new for new in alike if new.label == entry.label or not _told_apart(entry, new)]
                 if not successors and not request.order:
-                    successors = [new for new in later_by_label[entry.label] if _repeats_old_run(entry, new)]
+                    successors = [new for new in later_by_label[entry.label] if _repeats_old_run(entry, new, ignored)]
             if entry.name and entry.excluded:
                 replaced[name] = entry.excluded
             elif successors:
@@ -264,7 +267,7 @@ def replacements(requests: Sequence[Request]) -> dict[str, str]:
     return replaced
 
 
-def _repeats_old_run(old: Entry, new: Entry) -> bool:
+def _repeats_old_run(old: Entry, new: Entry, ignored: Sequence[str]) -> bool:
     """Return True if a run agrees with all that a release without an index has recorded of another run.
 
     Such a release has recorded less of some parts that have no registered defaults, such as a networkx graph.
@@ -275,7 +278,7 @@ def _repeats_old_run(old: Entry, new: Entry) -> bool:
             return all(name in now and agree(value, now[name]) for name, value in then.items())
         return bool(then == now)
 
-    return agree(_settings(old.config, EXTENT), _settings(new.config, EXTENT))
+    return agree(_settings(old.config, ignored), _settings(new.config, ignored))
 
 
 def _id(request: Request, entry: Entry) -> str:
@@ -340,7 +343,7 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
     seeds, data = defaultdict(set), defaultdict(set)
     for run in counted:
         seeds[arm_of[run.path]].add(str(run.entry.config.get("seed")))
-    arms = len({*map(frozenset, seeds.values())}) == 1
+    arms = len({*map(frozenset, seeds.values())}) == 1 and not _calls_differ_in_length(counted)
     for run in counted:
         settings = flat(_completed(run.entry.config)) | {"plug-ins": run.entry.config.get("plugins")}
         if digest := run.contents.summary.get("data_sha256"):
@@ -371,6 +374,15 @@ def _arm(run: StoredRun) -> str:
         return _text(run.request.fixed | {"seed": None})
     settings = flat(_settings(run.entry.config, EXTENT))
     return _text({name: value for name, value in settings.items() if not name.endswith("seed")})
+
+
+def _calls_differ_in_length(runs: Sequence[StoredRun]) -> bool:
+    """Return True if Python calls gave one key several lengths, as when a warm-up grows with an extended run."""
+    lengths = defaultdict(set)
+    for run in runs:
+        if not run.request.command:
+            lengths[_text(run.entry.key)].add(_text([run.entry.config.get(unit) for unit in LENGTHS]))
+    return any(len(found) > 1 for found in lengths.values())
 
 
 def _without_seed(run: StoredRun) -> str:

@@ -82,16 +82,16 @@ def test_only_length_evaluation_and_digests_may_differ(kind):
         replacing = [
             name
             for name, changed in (SAME_RUN | OTHER_RUN).items()
-            if replacements([request(kind, 1), request(second, 2, **changed)])
+            if replacements(Path(), [request(kind, 1), request(second, 2, **changed)])
         ]
         assert replacing == [*SAME_RUN], second
 
 
 def test_a_run_of_an_earlier_release_is_compared_by_the_settings_that_it_recorded():
     old = replace(request("list", 0), entries=[Entry("old", "label", config=CONFIG)])
-    assert [*replacements([old, request("call", 1, model=CONFIG["model"] | {"later_field": 1})])] == ["old"]
+    assert [*replacements(Path(), [old, request("call", 1, model=CONFIG["model"] | {"later_field": 1})])] == ["old"]
     for changed in OTHER_RUN.values():
-        assert replacements([old, request("call", 1, **changed)]) == {}
+        assert replacements(Path(), [old, request("call", 1, **changed)]) == {}
 
 
 def test_a_longer_call_replaces_only_the_runs_of_its_own_settings():
@@ -128,3 +128,21 @@ def test_a_call_keeps_the_names_of_a_command_s_settings(dsgd_command, graphs):
         ("star", 2),
     ]
     assert {frozenset(row["values"]) for row in summary["runs"]} == {frozenset(["topology.graph", "seed"])}
+
+
+def test_a_longer_call_whose_schedule_follows_the_length_warns():
+    for steps in (2, 4):
+        schedule = {"name": "multistep", "warmup": steps // 2}
+        dsgd.sweep(seeded([0], learning_rate=schedule, steps=steps), "rates")
+    assert states("rates") == ["finished"] * 2
+    (warning,) = read_store(Path("rates")).warnings
+    assert "learning_rate, steps" in warning
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_an_equivalence_with_other_twins_counts_each_seed_once():
+    run = dsgd.Run(**TINY | {"n": 4}, steps=2)
+    for baseline in (True, False):
+        dsgd.equivalence(run, baseline=baseline, seeds=2, points=1, examples=16, out="twice")
+    assert states("twice") == ["replaced", "replaced", "finished", "finished"]

@@ -15,6 +15,7 @@ from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import CONFIG, Record, flat, read_record
 from dsgd.study.analysis.arms import RATE, rate_in
 from dsgd.study.analysis.results import Key, Results
+from dsgd.study.run_store import EQUIVALENCE as EQUIVALENCE
 from dsgd.study.run_store import (
     RESULTS,
     Contents,
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
 GRAPH, SCHEDULE = "topology.graph.name", "topology.schedule.name"
 UNFINISHED: tuple[State, ...] = ("running", "waiting")
 INCLUDE_REPLACED = "; to include replaced runs: --replaced (table, plot, compare) or load_runs(..., replaced=True)"
-EQUIVALENCE = "equivalence.json"  # marks that of `dsgd equivalence`, and holds its findings at the end
 
 
 def load_runs(*folders: str | Path, replaced: bool = False) -> Results:

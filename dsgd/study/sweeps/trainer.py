@@ -203,7 +203,8 @@ class KeptRuns:
             for one in (*(one for one in placed.earlier if not one.order), request):
                 one.write(self.folder)
             refuse_overlap()
-            gone = replacements([*placed.earlier, request]).keys() - replacements(placed.earlier).keys()
+            before = replacements(self.folder, placed.earlier)
+            gone = replacements(self.folder, [*placed.earlier, request]).keys() - before.keys()
             if count := len(gone & {path.name for path in (self.folder / "runs").glob("*")}):
                 earlier = f"{count} earlier run{'s' * (count > 1)} with the same settings"
                 say(f"these runs replace {earlier} in tables and means; nothing is deleted from {self.folder}")

@@ -29,12 +29,14 @@ def at_common_seconds(runs: Sequence[Sequence[Row]], column: str) -> Points:
     the first run that ends, and none lies before a run's first measurement.
     """
     curves = [[(at, number_in(row[column])) for row, at in _timed(rows) if column in row] for rows in runs]
-    if not curves or not all(curves):
+    measured = [curve for curve in curves if curve]
+    if not measured:
         return []
     if len({tuple(at for at, _ in curve) for curve in curves}) == 1:
         return [(same[0][0], [value for _, value in same]) for same in zip(*curves, strict=True)]
-    begin, shortest = max(curve[0][0] for curve in curves), min(curves, key=lambda curve: curve[-1][0])
-    return [(at, [_between(curve, at) for curve in curves]) for at, _ in shortest if at >= begin]
+    begin = max(curve[0][0] for curve in measured)
+    shortest = min(measured, key=lambda curve: curve[-1][0])
+    return [(at, [_between(curve, at) if curve else None for curve in curves]) for at, _ in shortest if at >= begin]
 
 
 def _timed(rows: Sequence[Row]) -> list[tuple[Row, float]]:

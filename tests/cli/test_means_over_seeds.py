@@ -6,6 +6,7 @@ The values are skewed, so Student's interval and the bootstrap's differ. SciPy i
 import csv
 import json
 import re
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -13,7 +14,7 @@ import pytest
 from scipy import stats
 
 import dsgd
-from dsgd.cli.results.sweep_tables import csv_of_table
+from dsgd.cli.results.sweep_tables import csv_of_table, summary_of
 from dsgd.storage.run_index import Entry, Request
 from dsgd.study import Key
 
@@ -247,3 +248,32 @@ def test_the_parts_of_a_studys_report_use_the_bootstrap(found, drawings):
         assert numbers == pytest.approx(bootstrap(size), rel=0.03)  # other resamples
         line, _, (segments,) = bars
         assert [line.get_ydata()[-1], *segments.get_segments()[-1][:, 1]] == pytest.approx(numbers, abs=1e-3)
+
+
+def without_loss(folder, copy, steps):
+    """Copy the folder, and take the column out of some rows of the run that lacks a value."""
+    run = shutil.copytree(folder, copy) / f"runs/{HOLED}-{MISSING}"
+    rows = [json.loads(line) for line in (run / "metrics.jsonl").read_text().splitlines()]
+    for row in rows:
+        if row["step"] in steps:
+            del row[LOSS]
+    (run / "metrics.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    (run / "summary.json").write_text(json.dumps({"status": "ok", "steps": STEPS[-1], "metrics": rows[-1]}))
+    return copy
+
+
+def test_all_tables_take_a_columns_last_measurement(folder, tmp_path):
+    copy = without_loss(folder, tmp_path / "copy", STEPS[-1:])
+    expected = pytest.approx(np.mean([*usable(HOLED), loss(HOLED, MISSING, STEPS[-2])]))
+    assert dsgd.load_runs(copy).final(LOSS, batch_size=HOLED).mean == expected
+    assert summary_of(copy)["table"][-1]["metrics"][LOSS]["mean"] == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("x", ["step", "simulated_seconds"])
+def test_a_run_without_the_column_leaves_the_curve_of_the_others(folder, tmp_path, dsgd_command, drawings, x):
+    copy = without_loss(folder, tmp_path / "copy", STEPS)
+    status, _, err = dsgd_command("plot", str(copy), "--x", x, "--out", "a.svg")
+    assert status == 0, err
+    assert drawings[0].axes[0].lines[-1].get_ydata()[-1] == pytest.approx(student(HOLED)[0])
+    assert "(20 of 22)" in texts_of(drawings[0])

@@ -44,7 +44,16 @@ def _row(label: str, values: Mapping[str, Any], folder: str, contents: Contents)
         row["error"] = contents.reason
     measured = contents.rows if state in (*RESULTS, "failed") else []
     row |= symptom_fields(diagnose_folder(measured, Path(folder)))
-    return row | {"metrics": next((one for one in reversed(measured) if "diverged" not in one), {})}
+    return row | {"metrics": _last_values(measured)}
+
+
+def _last_values(history: Sequence[Row]) -> Row:
+    """Return the last measurement of each column, which `dsgd table` reads too. A row may lack some columns."""
+    values: Row = {}
+    for row in reversed(history):
+        if "diverged" not in row:
+            values |= {name: value for name, value in row.items() if name not in values}
+    return values
 
 
 def summary_of(folder: Path, store: RunStore | None = None) -> Row:

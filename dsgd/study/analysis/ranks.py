@@ -78,4 +78,4 @@ def rank_against_rank(label: str, x: BySeed, y: BySeed) -> Series:
     """Return a point for each method: its mean ranks in two comparisons, with the interval of the second."""
     intervals = [mean_over_seeds(y[name], "study").interval for name in x]
     limits = [one.lo for one in intervals], [one.hi for one in intervals]
-    return Series(label, [fmean(x[name]) for name in x], [fmean(y[name]) for name in x], *limits)
+    return Series(label, [fmean(x[name]) for name in x], [one.estimate for one in intervals], *limits)

@@ -167,6 +167,7 @@ PACKAGES := -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
 WITH_TRAINERS := -k "example_with or test_trainers"
 TRACK_TESTS := models/test_hugging_face.py models/test_hugging_face_loss.py training/test_trackers.py cli/test_tracking.py \
 	data/test_own_data.py data/test_data_files.py data/test_hugging_face_texts.py data/test_lazy_hugging_face.py \
+	data/test_table_settings.py::test_vectors_in_parquet_are_named \
 	study/test_data_frames.py cli/test_means_over_seeds.py::test_data_frames docs/test_extending.py::test_a_run_is_tracked \
 	released/test_since_0_4.py::test_a_program_that_needs_an_extra_prints_what_it_printed
 

@@ -299,9 +299,11 @@ def two_free_cores(cluster):
     from ray.util import placement_group, remove_placement_group
 
     taken = placement_group([{"CPU": 6}])
-    assert taken.wait(DEADLINE)
-    yield
-    remove_placement_group(taken)
+    try:
+        assert taken.wait(DEADLINE)
+        yield
+    finally:
+        remove_placement_group(taken)
 
 
 @pytest.mark.cluster

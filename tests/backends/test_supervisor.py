@@ -109,7 +109,6 @@ def test_places_that_read_other_files_are_refused(small, tmp_path, monkeypatch):
     [(signal.SIGKILL, {}), (signal.SIGSTOP, {}), (signal.SIGKILL, FAILING)],
     ids=["killed", "frozen", "with failing links"],
 )
-@pytest.mark.thorough_cases("with failing links")
 def test_a_lost_place_is_noticed_and_the_run_ends_with_the_undisturbed_numbers(small, tmp_path, strike, parts):
     plain, seen = small(n=4, steps=150, measure_every=25, snapshot_every=50, **parts), Seen()
     run, terms = gated(plain, tmp_path, 99), patient_terms(2, timeout=DEADLINE + 1)

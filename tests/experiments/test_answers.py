@@ -83,7 +83,6 @@ CASES = [
 @pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("name", "change", "said"), CASES, ids=[f"{case[0]}-{i}" for i, case in enumerate(CASES)])
-@pytest.mark.covering("name")
 def test_the_opening_says_what_was_planted_in_two_sentences(name, change, said):
     found = opening(reports.judged(name, reports.changed(name, change))[1])
     assert re.search(said, found), found

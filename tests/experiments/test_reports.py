@@ -256,7 +256,6 @@ def test_the_best_learning_rate_in_tuning_is_trained():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["sam_shootout", "large_batches", "slow_networks", "private_gossip"])
-@pytest.mark.thorough_cases("sam_shootout")
 def test_tuning_sees_neither_the_verdicts_seeds_nor_its_test_examples(name):
     study = STUDIES[name]
     runs = study.runs(settings(name)) | study.runs_after(settings(name), given(planted(name)))

@@ -117,7 +117,7 @@ def last_state(run, device, before_last=lambda: None):
 
 
 @pytest.mark.parametrize("name", CASES)
-@pytest.mark.thorough_cases("resnet20", "baseline, batch norm")
+@pytest.mark.thorough_cases("resnet20")  # resnet8 has its layers
 def test_a_step(small, no_waiting, name):
     run = small(**CASES[name])
     found = last_state(run, "cuda", *([] if name in DECIDE_BY_NUMBERS else [no_waiting]))

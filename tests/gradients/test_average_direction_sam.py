@@ -175,7 +175,6 @@ def traces(run):
     ],
     ids=lambda settings: ",".join(settings),
 )
-@pytest.mark.covering(every=2)
 def test_below_the_edge_the_perturbations_have_the_trace_that_the_ring_reaches(small, settings):
     usual = {"task": Task(Digits(train_size=128)), "n": 8, "batch_size": 8, "lr": 0.002, "steps": 150}
     of_ring, of_baseline = traces(small(**usual | settings))

@@ -146,7 +146,6 @@ def test_the_step_is_that_of_plain_pytorch_with_one_nodes_batch_statistics(order
         {"n": 25, "topology": "torus", "gradient_noise": 10.0},
     ],
 )
-@pytest.mark.covering(every=2)
 def test_its_covariance_has_the_trace_of_the_replicas(settings):
     run = run_of(steps=200, lr=1e-4, measure_every=2, metrics=["consensus", "gauges"], **settings)
     ours = [row["gauge_trace_xi"] for row in dsgd.train(replace(run, gradient="spectral_sam")).history[1:]]

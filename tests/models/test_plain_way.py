@@ -68,7 +68,6 @@ def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
 
 
 @pytest.mark.parametrize("name", FORGETFUL)
-@pytest.mark.covering(every=2)
 def test_workers_and_checkpoints_give_the_same(name, tmp_path):
     run = run_of(ODD[name][0])
     alone = dsgd.train(run)
@@ -175,7 +174,6 @@ def test_every_metric_gives_the_same_on_the_plain_way(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["encoder with dropout", "lstm", "merges in eval"])
-@pytest.mark.covering(every=2)
 def test_curvature_and_the_probe_work(name):
     metrics = [small_metric("curvature"), small_metric("equivalence")]
     row = dsgd.train(run_of(HEALTHY.get(name) or ODD[name][0], metrics=metrics, steps=2)).history[-1]

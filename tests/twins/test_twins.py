@@ -200,7 +200,6 @@ def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
     ],
     ids=str,
 )
-@pytest.mark.covering(every=2)
 def test_a_run_with_twins_takes_what_was_estimated(small, settings, monkeypatch):
     monkeypatch.setitem(GAPS, "heap", (1, 1))  # a count of tensors sees none
     run = small(model={"name": "mlp", "widths": [500, 500]}, n=8, steps=2, **settings)

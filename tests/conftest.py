@@ -1,6 +1,7 @@
 """The options and tiers of the tests. Their common fixtures are in `tests/helpers/fixtures.py`."""
 
 import gc
+import os
 import signal
 from collections import defaultdict
 
@@ -11,6 +12,9 @@ from tests.helpers import machine, slow_list
 from tests.helpers.tiers import covering
 
 machine.hide()
+
+# Ray lowers its workers' priority. Beside other tests they would starve, and take minutes to import torch.
+os.environ["RAY_worker_niceness"] = "0"  # noqa: SIM112  # Ray's spelling
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # as a shell sets it behind `&`, and commands would inherit it
     signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -57,6 +57,7 @@ def main(*kind: str) -> None:
     if path is None:
         pip("install", "--quiet", "--constraint", "constraints.txt", "--editable", ".[dev,docs]")
         return
+    pip(*locked(path.with_stem(f"{path.stem}-pip")))  # the pip that comes with Python 3.11 takes twice as long
     pip(*locked(path.with_stem("-".join((path.stem, *kind)))))
     install_torch(path)
     pip("install", "--quiet", "--no-deps", "--no-build-isolation", "--editable", ".")

@@ -75,14 +75,17 @@ def complete_constraints(entries: list[str]) -> None:
 
 
 def main() -> None:
-    entries = compiled(EXTRAS, "--constraint", "constraints.txt")
+    entries = compiled(EXTRAS, "--constraint", "constraints.txt", beside="pip")
+    (pip,) = (entry for entry in entries if entry.startswith("pip=="))
+    entries.remove(pip)
+    write(LOCK.with_stem(f"{LOCK.stem}-pip"), "the pip that installs the other locks", [pip])
     cuda, others = ([one for one in entries if bool(CUDA.match(one)) is there] for there in (True, False))
     write(LOCK, "what CI installs, but for torch", others)
     write(LOCK.with_stem(f"{LOCK.stem}-torch-cpu"), "torch without CUDA", [cpu_build(cuda)])
     write(LOCK.with_stem(f"{LOCK.stem}-torch-cuda"), "torch of the index, with CUDA", cuda)
     at_their_lowest = [entry for entry in lowest() if not CUDA.match(entry)]
     write(LOCK.with_stem(f"{LOCK.stem}-lowest"), "the lowest versions of all but torch", at_their_lowest)
-    complete_constraints(others)
+    complete_constraints([*others, pip])
 
 
 if __name__ == "__main__":

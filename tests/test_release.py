@@ -150,7 +150,8 @@ def test_nothing_is_installed_but_by_hashes(monkeypatch, capsys, failure, instal
     install.main()
     *by_hashes, ours, check = commands
     assert all({"--require-hashes", "--no-deps", ":all:"} < {*words} for words in by_hashes)
-    assert [Path(words[-1]).stem.removeprefix("linux-x86_64-cp311-") for words in by_hashes[1:]] == installed
+    locks = [Path(words[-1]).stem.removeprefix("linux-x86_64-cp311-") for words in by_hashes]
+    assert locks == ["pip", "linux-x86_64-cp311", *installed]
     assert {"--no-deps", "--no-build-isolation"} < {*ours}
     assert check == ["check"]
     assert capsys.readouterr().err.endswith(said)
@@ -163,8 +164,8 @@ def test_the_lowest_versions_come_by_hashes_too_or_not_at_all(monkeypatch):
     monkeypatch.setattr(install, "install_torch", lambda path: commands.append(("torch", path.name)))
     monkeypatch.setattr(install, "lock", lambda: LOWEST.with_name("linux-x86_64-cp311.txt"))
     install.main("lowest")
-    assert commands[:2] == [tuple(install.locked(LOWEST)), ("torch", "linux-x86_64-cp311.txt")]
+    assert commands[1:3] == [tuple(install.locked(LOWEST)), ("torch", "linux-x86_64-cp311.txt")]
     monkeypatch.setattr(install, "lock", lambda: None)
     with pytest.raises(SystemExit, match="no lock of the lowest versions fits here"):
         install.main("lowest")
-    assert len(commands) == 4
+    assert len(commands) == 5

@@ -38,7 +38,7 @@ def _kernel(name: str, spoil: Callable[[Tensor, Any], object]) -> AbstractContex
 
     def spoilt(gpu: Gpu, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         result = sound(gpu, func, types, args, kwargs)
-        if func.overloadpacket.__name__ == name and (first := next(tensors_in(result))).is_cuda:
+        if func.overloadpacket.__name__ == name and (first := tensors_in(result)[0]).is_cuda:
             with gpu:
                 spoil(first, args)
         return result

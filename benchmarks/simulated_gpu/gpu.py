@@ -7,8 +7,9 @@ import weakref
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
+from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
@@ -27,6 +28,28 @@ READ_BY_HOST = {torch.Tag.data_dependent_output, torch.Tag.dynamic_output_shape}
 NOT_CALLERS = str(Path(torch.__file__).parent), str(Path(__file__).parent)
 
 _PINNED: weakref.WeakSet[Any] = weakref.WeakSet()
+
+
+class Traits(NamedTuple):
+    """An operation's name, and whether it launches a kernel, draws random numbers, and makes the host wait."""
+
+    name: str
+    launches: bool
+    draws: bool
+    waits: bool
+
+
+@cache
+def traits_of(func: Any) -> Traits:
+    """Read an operation's tags once: comparing them takes longer than a small kernel."""
+    name = func.overloadpacket.__name__
+    is_view = func.is_view or torch.Tag.inplace_view in func.tags
+    return Traits(
+        name,
+        launches=not (is_view or "empty" in name or name in WITHOUT_KERNEL),
+        draws=torch.Tag.nondeterministic_seeded in func.tags,
+        waits=name in CHECKED_ON_HOST or not READ_BY_HOST.isdisjoint(func.tags),
+    )
 
 
 class Gpu(TorchDispatchMode):
@@ -72,26 +95,24 @@ class Gpu(TorchDispatchMode):
         return False  # else torch wraps every call for its compiler
 
     def __torch_dispatch__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        name, kwargs = func.overloadpacket.__name__, dict(kwargs or {})
+        name, launches, draws, waits = traits_of(func)
+        kwargs = dict(kwargs or {})
         if name == "is_pinned":
             return args[0].untyped_storage() in _PINNED
         if name == "_pin_memory" or kwargs.pop("pin_memory", False):
             pinned = args[0].clone() if name == "_pin_memory" else func(*args, **kwargs)
             _PINNED.add(pinned.untyped_storage())
             return pinned
-        given = list(tensors_in((args, kwargs)))
+        given = tensors_in((*args, *kwargs.values()))
         here = [(tensor, tensor.get_device()) for tensor in given if tensor.is_cuda]
         target = kwargs.get("device") or (args[0].device if name == "copy_" else here[0][0].device if here else None)
         if target is None or not (here or target.type == "cuda"):
             return func(*args, **kwargs)
         index = HOST if target.type != "cuda" else current_device() if target.index is None else target.index
-        self._check(func, name, args, kwargs, given, index)
+        self._check(name, waits, args, kwargs, given, index)
         if "device" in kwargs and index != HOST:
             kwargs["device"] = torch.device("cpu")
-        launches = not (
-            func.is_view or torch.Tag.inplace_view in func.tags or "empty" in name or name in WITHOUT_KERNEL
-        )
-        with _on_host(here), self._drawing() if torch.Tag.nondeterministic_seeded in func.tags else nullcontext():
+        with _on_host(here), self._drawing() if draws else nullcontext():
             if name == "sparse_compressed_tensor":  # it keeps its arguments, which must stay the host's
                 args = (*(part.clone() for part in args[:3]), *args[3:])
             kernel = with_rounded_factors(func, args) if self.numbers else func
@@ -100,12 +121,12 @@ class Gpu(TorchDispatchMode):
             self._adopt(tensor, index)
         if launches:
             self.launches += 1
-            self.moved += _bytes_moved(func, name, given, list(tensors_in(results)))
+            self.moved += _bytes_moved(func, name, given, tensors_in(results))
             if self.tape and self.numbers:
                 self.tape.add(kernel, args, kwargs, results)
         return results
 
-    def _check(self, func: Any, name: str, args: Any, kwargs: Any, given: list[Tensor], index: int) -> None:
+    def _check(self, name: str, waits: bool, args: Any, kwargs: Any, given: list[Tensor], index: int) -> None:
         """Count what makes the host wait, and raise RuntimeError for what a card refuses, such as mixed devices."""
         if name in ("_to_copy", "copy_"):
             hosts = [tensor for tensor in given if not tensor.is_cuda]
@@ -119,10 +140,11 @@ class Gpu(TorchDispatchMode):
             if any(one.dtype == torch.bool or not one.is_cuda for one in tensors_in(args[1])):
                 self.wait(name)
             given = [args[0], *(one for one in tensors_in(args[1]) if one.is_cuda), *tensors_in(args[2:])]
-        elif name in CHECKED_ON_HOST or not READ_BY_HOST.isdisjoint(func.tags):
+        elif waits:
             self.wait(name)
-        if len(devices := {str(one.device) for one in given if one.is_cuda or one.dim()}) > 1:
-            raise RuntimeError(f"Expected all tensors to be on the same device, but {name} found {sorted(devices)}")
+        if len(devices := {one.device for one in given if one.is_cuda or one.dim()}) > 1:
+            found = sorted(map(str, devices))
+            raise RuntimeError(f"Expected all tensors to be on the same device, but {name} found {found}")
 
     def _adopt(self, tensor: Tensor, index: int) -> None:
         if tensor.layout == torch.strided and (storage := tensor.untyped_storage()) not in self._storages:

@@ -6,7 +6,7 @@ import ctypes
 import hashlib
 import os
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,7 @@ from torch import Tensor
 
 SOURCE = Path(__file__).with_name("device.cpp")
 HOST = -1
+CONTAINERS = (list, tuple, dict)
 
 
 @cache
@@ -44,13 +45,17 @@ def current_device() -> int:
     return library().exchange_device(HOST)
 
 
-def tensors_in(values: Any) -> Iterator[Tensor]:
-    """Yield the tensors among an operation's arguments or results."""
-    if isinstance(values, Tensor):
-        yield values
-    elif isinstance(values, list | tuple | dict):
-        for value in values.values() if isinstance(values, dict) else values:
-            yield from tensors_in(value)
+def tensors_in(values: Any) -> list[Tensor]:
+    """Return the tensors among an operation's arguments or results."""
+    if not isinstance(values, CONTAINERS):
+        return [values] if isinstance(values, Tensor) else []
+    found = []
+    for value in values.values() if isinstance(values, dict) else values:
+        if isinstance(value, Tensor):
+            found.append(value)
+        elif isinstance(value, CONTAINERS):
+            found += tensors_in(value)
+    return found
 
 
 def replaced(values: Any, kind: type, by: Callable[[Any], Any]) -> Any:

@@ -5,6 +5,7 @@ types and defaults, in one frozen dataclass beside its protocol.
 """
 
 from dataclasses import fields
+from functools import cache
 from typing import TYPE_CHECKING, TypeVar
 
 if TYPE_CHECKING:
@@ -22,5 +23,13 @@ def declared(traits: type[T], part: object) -> T:
         traits: A frozen dataclass whose fields all have defaults, as `GradientTraits`.
         part: Any object. Every field is read from it, so properties are evaluated.
     """
-    found = {field.name: getattr(part, field.name, _ABSENT) for field in fields(traits)}
-    return traits(**{name: value for name, value in found.items() if value is not _ABSENT})
+    found = {}
+    for name in _names(traits):
+        if (value := getattr(part, name, _ABSENT)) is not _ABSENT:
+            found[name] = value
+    return traits(**found)
+
+
+@cache
+def _names(traits: type) -> tuple[str, ...]:
+    return tuple(field.name for field in fields(traits))

@@ -18,6 +18,7 @@ from collections.abc import Collection, Iterable, MutableMapping
 from dataclasses import dataclass, field
 from pathlib import PurePath
 from types import (
+    CodeType,
     FunctionType,
     MethodType,
     ModuleType,
@@ -183,8 +184,7 @@ class Reading:
         if own_code.is_installed(home):
             self.found.append((own, f"{home}.{code.co_qualname}"))
         else:
-            source = own_code.source_of(code)
-            self.found.append((own, _hashed(source or own_code.bytecode_of(code))))
+            self._add_code(own, code)
             there = function.__globals__
             for file in own_code.files_imported(code, there.get("__package__")):
                 self.found.append((f"{own}.{file.name}", _hashed(repr(file.read_bytes()))))
@@ -213,6 +213,10 @@ class Reading:
                 self._add_module(f"{name}.{attribute}", value, {*used} - {attribute})
             else:
                 self.add(f"{name}.{attribute}", value)
+
+    def _add_code(self, name: str, code: CodeType) -> None:
+        source = own_code.source_of(code)
+        self.found.append((name, _hashed(source or own_code.bytecode_of(code))))
 
     def _add_class(self, name: str, kind: type) -> None:
         """Add a class of the user's, or one that a library made for this model, as parametrizations do."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection
 from inspect import isroutine
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from dsgd.introspection import own_code
@@ -49,6 +49,9 @@ class _Search(Reading):
             self._add_all(name, [("__class__", kind), *inside_tensor(value)])
         elif not self.draws:
             super()._add_object(name, value)
+
+    def _add_code(self, name: str, code: CodeType) -> None:
+        """Parse no source: only the names that the code reads matter."""
 
     def _add_module(self, name: str, module: ModuleType, used: Collection[str] | None = None) -> None:
         self._note_package(module.__name__)

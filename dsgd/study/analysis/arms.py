@@ -132,8 +132,10 @@ def selection(keys: Collection[Key], settings: Mapping[str, Any]) -> dict[str, A
     for spelling, wanted in settings.items():
         if (name := setting_name(keys, spelling)) in found:
             raise bad_value(spelling, wanted, f"one spelling of the setting {name}, not two")
-        values = [value for key in keys for own, value in key.settings if own == name]
-        found[name] = wanted if wanted in values else next((one for one in values if _means(wanted, one)), wanted)
+        found[name] = wanted
+        if not any((name, wanted) in key.settings for key in keys):
+            values = (value for key in keys for own, value in key.settings if own == name)
+            found[name] = next((one for one in values if _means(wanted, one)), wanted)
     return found
 
 

@@ -31,7 +31,8 @@ LATER: dict[str, tuple[Any, Callable[[object], bool]]] = {
 
 def redefined(run: object) -> frozenset[str]:
     """Return the later settings whose names the run's class defines anew."""
-    subclasses = (base for base in type(run).__mro__ if not base.__module__.startswith("dsgd."))
+    bases = type(run).__mro__[:-1]  # all but `object`
+    subclasses = (base for base in bases if not base.__module__.startswith("dsgd."))
     names = {name for base in subclasses for name in (*vars(base), *get_annotations(base))}
     return frozenset(names & LATER.keys())
 

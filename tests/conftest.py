@@ -4,6 +4,7 @@ import gc
 import os
 import signal
 from collections import defaultdict
+from contextlib import suppress
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -15,6 +16,11 @@ machine.hide()
 
 # Ray lowers its workers' priority. Beside other tests they would starve, and take minutes to import torch.
 os.environ["RAY_worker_niceness"] = "0"  # noqa: SIM112  # Ray's spelling
+
+# With more workers than cores, gloo's thread interrupts the holder of a lock, and then spins until that runs again.
+# Under this policy of Linux, which child processes inherit, a thread that wakes interrupts no other.
+with suppress(AttributeError, OSError):
+    os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # as a shell sets it behind `&`, and commands would inherit it
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -76,3 +82,9 @@ def pytest_collection_finish():
     """Spare the garbage collector the modules and tests, which live until the end: a pass over them takes 0.5 s."""
     gc.freeze()
     gc.enable()
+
+
+def pytest_runtest_logfinish():
+    """Spare it what a test has imported or cached, too. Each capture of a CUDA graph collects garbage."""
+    gc.collect()
+    gc.freeze()

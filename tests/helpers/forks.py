@@ -34,19 +34,7 @@ class Forks(ForkServerContext):
 
 
 FORKS = Forks()
-# torch's optimizers import torch._dynamo, which takes longer than torch itself.
-FORKS.set_forkserver_preload(
-    [
-        "torch._dynamo",
-        "torch.multiprocessing",
-        "pytest",
-        "dsgd.backends.processes",
-        "dsgd.cli.train.run",
-        "dsgd.cli.train.sweep",
-        "dsgd.cli.entry",
-        "pydantic.type_adapter",
-    ]
-)
+FORKS.set_forkserver_preload(["tests.helpers.fork_server"])
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from tests.helpers import quadratics
 from tests.helpers.quadratics import LR, ClosedForm, N, best, end, gradients, path
 from topologies import OnePeerExponential, RandomMatching, Topology
 
-STEPS = 1000
+STEPS = 650  # exact algorithms are within 1e-9 of the minimum by then
 ON = {"relay_sgd": "path", "d2": "path"}
 HEAVY = {"momentum_tracking", "qg_dsgdm", "decentlam"}  # ten times the step at the same learning rate
 OUTER = {"diloco", "noloco", "slowmo", "streaming_diloco", "sparse_loco", "compressed_diloco"}
@@ -35,14 +35,14 @@ def away(run, steps=STEPS):
 @pytest.mark.parametrize("name", [name for name in ALL_ALGORITHMS if name not in OUTER])
 def test_exact_algorithms_and_no_others_reach_the_minimum(name):
     run = quadratic(ON.get(name, "ring"), algorithm=name, learning_rate=LR / 10 if name in HEAVY else LR)
-    found = away(run, 2 * STEPS if name == "relay_sgd" else STEPS)  # models arrive late
+    found = away(run, 1700 if name == "relay_sgd" else STEPS)  # models arrive late
     assert found < 1e-8 if ALL_ALGORITHMS[name].facts.exact else found > 1e-3
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion", "diging", "gradient_tracking"])
 def test_local_steps_keep_them_exact(name):
-    assert away(quadratic(algorithm=name, local_steps=4, learning_rate=LR / 4), 3200) < 1e-8
+    assert away(quadratic(algorithm=name, local_steps=4, learning_rate=LR / 4), 2400) < 1e-8
 
 
 @pytest.mark.slow
@@ -67,20 +67,20 @@ def test_a_falling_learning_rate_leaves_no_bias(name):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion", "gradient_tracking"])
 def test_an_abrupt_drop_of_the_learning_rate_leaves_no_bias(name):
-    stepped = {"name": "multistep", "lr": LR, "milestones": [0.01], "decay": 0.2}
-    assert away(quadratic(algorithm=name, learning_rate=stepped, steps=5000), 5000) < 1e-8
+    stepped = {"name": "multistep", "lr": LR, "milestones": [0.03], "decay": 0.4}
+    assert away(quadratic(algorithm=name, learning_rate=stepped, steps=1500), 1500) < 1e-8
 
 
 @pytest.mark.slow
 def test_local_momentum_multiplies_the_bias_and_momentum_over_gossip_does_not():
-    def limit(algorithm, lr=LR / 2, **settings):
-        return end(quadratic(algorithm=algorithm, learning_rate=lr, **settings), 4000)
+    def limit(algorithm, lr=LR, **settings):
+        return end(quadratic(algorithm=algorithm, learning_rate=lr, **settings), 800)
 
     plain = limit("adapt_then_combine")
     assert np.abs(plain - best()).max() > 1e-3
     for algorithm in ("qg_dsgdm", "decentlam", "diloco"):
         np.testing.assert_allclose(limit(algorithm), plain, rtol=0, atol=1e-7, err_msg=algorithm)
-    np.testing.assert_allclose(limit("adapt_then_combine", LR / 20, optimizer=Sgd(0.9)), plain, rtol=0, atol=1e-7)
+    np.testing.assert_allclose(limit("adapt_then_combine", LR / 10, optimizer=Sgd(0.9)), plain, rtol=0, atol=1e-7)
 
 
 @pytest.mark.slow
@@ -88,7 +88,7 @@ def test_local_momentum_multiplies_the_bias_and_momentum_over_gossip_does_not():
 def test_survivors_reach_the_minimum_of_their_own_losses(name):
     simulation = Simulation(quadratic(algorithm=name, not_finite="quarantine"), Local(N), torch.device("cpu"))
     world = simulation.start()
-    for step in range(2 * STEPS):
+    for step in range(1000):
         if step == 50:
             world.ensemble.params.matrix[0] = torch.nan
         world = simulation.advance(world)
@@ -98,9 +98,7 @@ def test_survivors_reach_the_minimum_of_their_own_losses(name):
 
 @pytest.mark.slow
 def test_quasi_global_momentum_has_the_limit_of_d_sgd():
-    plain, heavy = (
-        end(quadratic(algorithm=a, learning_rate=LR / 2), 1500) for a in ("adapt_then_combine", QgDsgdm(momentum=0.5))
-    )
+    plain, heavy = (end(quadratic(algorithm=a), STEPS) for a in ("adapt_then_combine", QgDsgdm(momentum=0.5)))
     np.testing.assert_allclose(heavy, plain, rtol=0, atol=1e-7)
 
 

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from tests.helpers.quadratics import LR, best, end, path, quadratic
+from tests.helpers.quadratics import LR, ClosedForm, best, end, path, quadratic
 
 pytestmark = pytest.mark.slow
 LONG = pytest.mark.thorough
@@ -24,6 +24,7 @@ def test_with_clipping_they_end_as_far_from_the_minimum_as_d_sgd(name):
 )
 def test_a_drop_of_the_rate_throws_replicas_apart_unless_they_track(name, apart):
     drop = {"name": "multistep", "lr": LR, "milestones": [0.9], "decay": 0.1}
-    spreads = [np.ptp(w, axis=0).max() for w in path(quadratic(algorithm=name, learning_rate=drop, steps=500), 500)]
+    run = quadratic(algorithm=name, gradient=ClosedForm(), learning_rate=drop, steps=500)
+    spreads = [np.ptp(w, axis=0).max() for w in path(run, 500)]
     assert spreads[445] < 1e-5
     assert max(spreads[450:]) > 1e-2 if apart else max(spreads[450:]) < 1e-5

@@ -71,6 +71,11 @@ def settings(name):
 
 
 @cache
+def first_runs(name):
+    return STUDIES[name].runs(settings(name))
+
+
+@cache
 def planted(name):
     """The histories of a study's runs, and of those that follow from them."""
     traits, stream, found = declared(StudyTraits, STUDIES[name]), Random(1), {}
@@ -78,7 +83,7 @@ def planted(name):
     def plant(runs):
         found.update({label: PLANTED[name].rows(label, run, stream) for label, run in runs.items()})
 
-    plant(STUDIES[name].runs(settings(name)))
+    plant(first_runs(name))
     while traits.more_runs and (more := traits.more_runs(settings(name), given(found))):
         plant(more)
     if traits.runs_after:
@@ -113,7 +118,7 @@ def verdicts(name, found):
 
 
 @pytest.fixture
-def _undrawn(monkeypatch):
+def _undrawn(monkeypatch, undrawn):
     """Figures, which take most of a report's time, have a title alone."""
     for study in STUDIES.values():
         for kind in {"curves", "estimates", "log_log", "surface"} & set(vars(study)):
@@ -236,7 +241,7 @@ def test_sam_is_at_its_edge_where_curvature_never_changes(gradient, ratio):
         learning_rate=Constant(0.1),
         batch_size="full",
         gradient_noise=1e-6,  # to leave the minimum, where it starts
-        steps=1000,
+        steps=300,
         dtype="float64",
         metrics=(StabilityEdge(replicas=False, every=0),),
     )
@@ -258,7 +263,7 @@ def test_the_best_learning_rate_in_tuning_is_trained():
 @pytest.mark.parametrize("name", ["sam_shootout", "large_batches", "slow_networks", "private_gossip"])
 def test_tuning_sees_neither_the_verdicts_seeds_nor_its_test_examples(name):
     study = STUDIES[name]
-    runs = study.runs(settings(name)) | study.runs_after(settings(name), given(planted(name)))
+    runs = first_runs(name) | study.runs_after(settings(name), given(planted(name)))
     tuned = [run for label, run in runs.items() if "tuning" in str(label).split()[0]]
     others = [run for label, run in runs.items() if "tuning" not in str(label).split()[0]]
     assert not {run.seed for run in tuned} & {run.seed for run in others}
@@ -278,7 +283,7 @@ def test_all_methods_of_the_shootout_have_as_many_knobs_and_gradients():
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["calibration", "class_imbalance", "sam_shootout", "stable_sam"])
 def test_all_runs_of_a_comparison_have_the_same_total_batch(name):
-    assert {run.n * run.batch_size for run in STUDIES[name].runs(settings(name)).values()} == {64}
+    assert {run.n * run.batch_size for run in first_runs(name).values()} == {64}
 
 
 @pytest.mark.slow

@@ -310,8 +310,13 @@ def test_every_gossip_learns_and_keeps_the_mean(small, algorithm, name):
 
 @pytest.mark.parametrize("name", EXAMPLES)
 @pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
-@pytest.mark.covering("algorithm", "name")
-def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name):
+@pytest.mark.parametrize(
+    "blocks",
+    [((0, 3), (1, 2, 4)), ((2,), (0, 4), (1, 3)), pytest.param(((0, 1, 2, 3, 4),), marks=pytest.mark.thorough)],
+    ids=len,
+)
+@pytest.mark.covering("algorithm", "name", "blocks")
+def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
     run = small(
         n=5,
         algorithm=algorithm,
@@ -322,12 +327,11 @@ def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name):
         measure_every=1,
     )
     whole = simulate(Simulation(run, Local(5), CPU))
-    for blocks in (((0, 1, 2, 3, 4),), ((0, 3), (1, 2, 4)), ((2,), (0, 4), (1, 3))):
-        found = everywhere(blocks, lambda place: simulate(Simulation(run, place, CPU)))[0]
-        for leaf, expected in whole.params.items():
-            torch.testing.assert_close(found.params[leaf], expected, rtol=1e-10, atol=1e-12)
-        for row, expected_row in zip(found.history, whole.history, strict=True):
-            assert row == near(expected_row, rel=1e-8, abs=1e-12)
+    found = everywhere(blocks, lambda place: simulate(Simulation(run, place, CPU)))[0]
+    for leaf, expected in whole.params.items():
+        torch.testing.assert_close(found.params[leaf], expected, rtol=1e-10, atol=1e-12)
+    for row, expected_row in zip(found.history, whole.history, strict=True):
+        assert row == near(expected_row, rel=1e-8, abs=1e-12)
 
 
 @pytest.mark.parametrize("target", [None, 1e-3])

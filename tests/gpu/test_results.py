@@ -48,6 +48,7 @@ def out(request, tmp_path):
 
 
 @pytest.mark.parametrize("model", MODELS)
+@pytest.mark.thorough_cases("in memory-layers", "in a folder-layers")  # "batch norm" has these layers too
 def test_every_method_of_a_result(model, out):
     run = run_of(MODELS[model], steps=2, keep_best=LOSS)
     result = dsgd.train(run, device="cuda", out=out)

@@ -69,7 +69,7 @@ def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
 
 @pytest.mark.parametrize("name", FORGETFUL)
 def test_workers_and_checkpoints_give_the_same(name, tmp_path):
-    run = run_of(ODD[name][0])
+    run = run_of(ODD[name][0], steps=4)
     alone = dsgd.train(run)
     divided = everywhere(((0,), (1,)), lambda place: simulate(Simulation(replace(run), place, CPU)))[0]
     torch.testing.assert_close(divided.params, alone.params, **NEAR)
@@ -159,6 +159,7 @@ def test_other_settings_give_the_same_on_the_plain_way(settings):
 def small_metric(name):
     kind = METRICS[name]
     few = {"examples": 6, "probe_size": 6, "pairs": 8, "samples": 2, "probes": 2, "steps": 2, "points": 3}
+    few |= {"directions": 2, "products": 4}
     return kind(**{field.name: few[field.name] for field in fields(kind) if field.name in few})
 
 

@@ -87,7 +87,7 @@ def test_plain_d_sgd_alone_and_stacked():
 def test_every_value_in_every_way():
     cases, refused = covering(1)
     assert not refused, f"dsgd refuses {label(dict(refused[0]))}: {refusal(FIRST | dict(refused[0]))}"
-    assert_right(cases, ways.alone, ways.stacked, ways.swept, ways.plainly, ways.stacked_and_wide)
+    assert_right(cases, ways.alone, ways.swept, ways.plainly, ways.stacked_and_wide)  # a sweep stacks its runs
 
 
 @pytest.mark.thorough

@@ -28,7 +28,9 @@ def plugin(run):
 
 
 @pytest.mark.parametrize("run", RUNS)
-def test_a_run_is_shown_reported_and_read(folders, dsgd_command, own_parts, run):
+def test_a_run_is_shown_reported_and_read(folders, dsgd_command, own_parts, run, request):
+    if run != "finished":
+        request.getfixturevalue("undrawn")
     last = read_history(folders / run)[-1]
     status, out, _ = dsgd_command("show", run, "--json")
     assert (status, json.loads(out)["steps"]) == (0, last["step"])

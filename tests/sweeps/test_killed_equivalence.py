@@ -41,8 +41,8 @@ CASES = [
 def test_at_most_one_interval_is_repeated(where, tmp_path):
     Path("held.py").write_text(PLUGIN.format(folder=str(tmp_path)))
     options = ["--plugin", "held.py", "--json"]
-    words = ["equivalence", *WORDS, "n=4", "steps=80", "checkpoint_every=20", *where, "--seeds", "2", *options]
-    with Command(*words, "--out", "cut") as command:
+    words = ["equivalence", *WORDS, "n=4", "steps=80", "checkpoint_every=20", "--seeds", "2", *options]
+    with Command(*words, *where, "--out", "cut") as command:
         command.until(lambda: any(tmp_path.glob("pid-*")) and any(tmp_path.glob("cut/runs/*/checkpoints/ckpt-000040")))
         os.kill(int(max(tmp_path.glob("pid-*")).name.removeprefix("pid-")), signal.SIGKILL)
         Path("go").touch()

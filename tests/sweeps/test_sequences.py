@@ -137,7 +137,7 @@ class Folder:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 30))])
-def test_the_readers_give_what_fresh_single_runs_give(seed, dsgd_command):
+def test_the_readers_give_what_fresh_single_runs_give(seed, dsgd_command, undrawn):
     draw = random.Random(seed)
     folder = Folder(draw, dsgd_command)
     for move in ["sweep", *draw.sample(MOVES * 2, 2 * len(MOVES)), "resume"]:

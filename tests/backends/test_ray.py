@@ -159,9 +159,15 @@ class TestNumbers:
             {"gradient": {"name": "decor", "epsilon": 100}, "twins": ["antithetic_rotation"]},
         ],
     )
-    def test_private_runs_have_the_local_numbers_and_epsilon(self, four_actors, small, settings):
-        run = small(n=5, steps=4, task={"name": "digits", "partition": "dirichlet"}, **settings)
-        compared(four_actors, run, 2)  # each worker takes seconds to import the accountant
+    @pytest.mark.parametrize(
+        ("workers", "count"),
+        [("four_actors", 2), ("four_actors", 4), ("two_processes", 2)],
+    )
+    @pytest.mark.thorough_cases("four_actors-4", "two_processes")  # each worker takes seconds to import the accountant
+    def test_private_runs_have_the_local_numbers_and_epsilon(self, request, small, settings, workers, count):
+        """One worker has two replicas, and the others have one."""
+        run = small(n=count + 1, steps=4, task={"name": "digits", "partition": "dirichlet"}, **settings)
+        compared(request.getfixturevalue(workers), run, count)
 
     @pytest.mark.parametrize("algorithm", [{}, {"fragments": 2, "delay": 1}], ids=str)
     def test_compressed_outer_steps_have_the_local_numbers(self, four_actors, small, algorithm):

@@ -50,7 +50,8 @@ def test_at_most_one_interval_is_repeated(where, tmp_path):
         out = command.out if where else ended("resume", "cut", *options)[1]
     restarts = (one for run in current("cut") for one in read_events(run.path) if "restarts_left" in one)
     assert [*(one["step"] for one in restarts), *(step for steps in resumed_at("cut") for step in steps)] == [40]
-    status, whole, err = ended(*words, "--out", "whole")
+    same_sums = [] if where == RAY else where  # a task adds as the driver does, so no second cluster is needed
+    status, whole, err = ended(*words, *same_sums, "--out", "whole")
     assert status == 0, err
     assert json.loads(out.replace('"cut', '"whole')) == json.loads(whole)
     assert_same_bits("cut", "whole")

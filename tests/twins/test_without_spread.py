@@ -83,7 +83,7 @@ def cases():
     for policy in ("mix", "local", "recalibrate"):
         found[f"running_statistics={policy}"] = BATCH_NORM | {"running_statistics": policy}
     found |= {f"own {type(one).__name__}": {"algorithm": one} for one in (Median(), Summed(), Weighed())}
-    found |= {f"module {name}": OF_MODULES | {"model": make, "steps": 3} for name, make in MODULES.items()}
+    found |= {f"module {name}": OF_MODULES | {"model": make} for name, make in MODULES.items()}
     everything = {"model": MODULES["batch norm and dropout"], "clip_norm": 0.3, "gradient_noise": 0.2}
     everything |= {"micro_batch_size": 4, "gradient": "look_sam", "optimizer": {"name": "adamw", "eps": 1e-3}}
     return found | {

@@ -84,16 +84,21 @@ def actors_on(cluster):
     return sum(len(host.processes("ray::RayRank")) for host in cluster.hosts)
 
 
+def assert_own_addresses_alone(cluster):
+    for host in cluster.hosts:
+        assert len(host.processes("ray::RayRank")) == 1
+        sockets = host.run("ss", "-4Hltnp").stdout + host.run("ss", "-4Htnp").stdout
+        ours = [line.split() for line in sockets.splitlines() if "ray::RayRank" in line]
+        assert {local.rpartition(":")[0] for _, _, _, local, *_ in ours} == {host.address}
+        peers = {peer.rpartition(":")[0] for state, _, _, _, peer, *_ in ours if state == "ESTAB"}
+        assert peers >= {other.address for other in cluster.hosts} - {host.address}
+
+
+@pytest.mark.thorough  # the next test begins with the same run
 def test_a_run_over_three_hosts_gives_the_local_numbers_and_listens_on_their_addresses_alone(cluster):
     with driven(cluster, "whole") as run:
         run.until("standing")
-        for host in cluster.hosts:
-            assert len(host.processes("ray::RayRank")) == 1
-            sockets = host.run("ss", "-4Hltnp").stdout + host.run("ss", "-4Htnp").stdout
-            ours = [line.split() for line in sockets.splitlines() if "ray::RayRank" in line]
-            assert {local.rpartition(":")[0] for _, _, _, local, *_ in ours} == {host.address}
-            peers = {peer.rpartition(":")[0] for state, _, _, _, peer, *_ in ours if state == "ESTAB"}
-            assert peers >= {other.address for other in cluster.hosts} - {host.address}
+        assert_own_addresses_alone(cluster)
         run.go_on()
         assert run.ended()["ended"] == "ok"
     assert not lost(run)
@@ -112,6 +117,7 @@ def test_when_a_host_is_lost_the_run_ends_on_what_is_left(cluster, places):
     room = ["backend.cpus=2", f"backend.wait={TO_PLACE}"] if places == 2 else []
     with driven(cluster, f"lost-{places}", *room) as run:
         run.until("standing")
+        assert_own_addresses_alone(cluster)
         cluster.lose(cluster.workers[1])
         run.go_on()
         ended = run.ended()

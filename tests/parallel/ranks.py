@@ -271,12 +271,12 @@ def outcome(scene):
         return f"{type(error).__name__}: {error}"
 
 
-def main(folder):
+def main(folder, cases):
     dist.init_process_group("gloo")
     dsgd.parallel.replica.LARGE, dsgd.parallel.ranks.PIECE = 50, 80  # so that the small model travels as a large one
     warnings.filterwarnings("error", message=".*optimizer.step.*")
     rank, file = dist.get_rank(), folder / f"found-{dist.get_rank()}.pt"
-    found = {case: trained(case, folder) for case in sorted(CASES)}
+    found = {case: trained(case, folder) for case in cases}
     for scene in (
         overflow,
         mixed,
@@ -301,4 +301,4 @@ def main(folder):
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    main(Path(sys.argv[1]), sys.argv[2:])

@@ -16,7 +16,7 @@ from dsgd.gossip.links import LinksTraits
 from tests.helpers.documented import NEWCOMER
 from tests.helpers.hosts import PATIENT
 from tests.helpers.offline import ROOT, offline, why_not
-from tests.parallel.ranks import CASES, EXACT, STEPS, simulated
+from tests.parallel.ranks import CASES, EXACT, SIX, STEPS, simulated
 
 # torchrun's store listens on all addresses, so it gets a network of its own.
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(why := why_not()), reason=why)]
@@ -49,16 +49,20 @@ def needs(*packages):
 
 
 @pytest.fixture(scope="module")
-def found(tmp_path_factory):
-    """What the four ranks found, by case."""
+def found(request, tmp_path_factory):
+    """What the four ranks found, by case. They train only the cases of the selected tests."""
+    tests = [item for item in request.session.items if item.path == request.path]
+    cases = {test.callspec.params["case"] for test in tests if "case" in test.fixturenames}
     folder = tmp_path_factory.mktemp("ranks")
     dsgd.parallel.export(simulated("consensus"), folder)
-    started(*TORCHRUN, Path(__file__).with_name("ranks.py"), folder)
+    started(*TORCHRUN, Path(__file__).with_name("ranks.py"), folder, *sorted(cases))
     ranks = [torch.load(folder / f"found-{rank}.pt", weights_only=True) for rank in range(4)]
     return {case: [rank[case] for rank in ranks] for case in ranks[0]}
 
 
+# CI keeps every algorithm, also with local steps, and both schedules.
 @pytest.mark.parametrize("case", sorted(CASES))
+@pytest.mark.thorough_cases(*(f"{name}, one_peer" for name in SIX), *(f"{name}, random" for name in SIX[2:]))
 def test_the_loop_ends_where_the_simulator_ends(case, found):
     result = dsgd.train(run := simulated(case))
     # Only the simulator mixes the counter of batches, in which absent replicas fall behind.

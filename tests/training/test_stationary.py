@@ -24,23 +24,23 @@ MARKS = dict.fromkeys(QUICK, ()) | dict.fromkeys(LONG, pytest.mark.thorough)
 
 
 def measured(graph, order, curvature=0.0, lr=0.1):
-    """Tr Xi / (lr^2 sigma^2) averaged over 50 relaxation times after 10; d = 1,000, sigma = 1."""
+    """Tr Xi / (lr^2 sigma^2) averaged over 20 relaxation times after 5; d = 2,500, sigma = 1."""
     topology = Topology(graph, 16)
     relaxation = 1 / topologies.spectral_gap(topology.matrix())
     run = Run(
         task=Task(NoData()),
-        model=Quadratic(1000, curvature),
+        model=Quadratic(2500, curvature),
         topology=Static(topology),
         algorithm=order,
         learning_rate=Constant(lr),
         batch_size="full",
         gradient_noise=1.0,
-        steps=round(60 * relaxation),
+        steps=round(25 * relaxation),
         measure_every=max(1, round(relaxation / 4)),
         metrics=(Consensus(),),
     )
     rows = train(run, device="cpu").history
-    return fmean(row["trace_xi"] for row in rows if row["step"] > 10 * relaxation) / lr**2  # type: ignore[misc]
+    return fmean(row["trace_xi"] for row in rows if row["step"] > 5 * relaxation) / lr**2  # type: ignore[misc]
 
 
 @pytest.mark.parametrize("order", ORDERS)

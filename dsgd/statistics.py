@@ -230,8 +230,10 @@ def shown(interval: Interval, digits: int = 2) -> str:
     """Format an interval: its estimate, and its limits in brackets if it has any."""
     if interval.estimate is None:
         return "not available"
-    limits = "" if interval.lo is None else f" [{interval.lo:.{digits}f}, {interval.hi:.{digits}f}]"
-    return f"{interval.estimate:.{digits}f}{limits}"
+    # Beyond this size, as of a loss that is diverging, a float's last digits mean nothing.
+    form = f".{digits}f" if abs(interval.estimate) < 1e15 else f".{digits}e"
+    limits = "" if interval.lo is None else f" [{interval.lo:{form}}, {interval.hi:{form}}]"
+    return f"{interval.estimate:{form}}{limits}"
 
 
 def nested_interval(groups: Sequence[Sequence[float]], level: float = 0.95) -> Interval:

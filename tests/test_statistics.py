@@ -19,6 +19,7 @@ from dsgd.statistics import (
     nested_interval,
     outside_p,
     rank_correlation,
+    shown,
 )
 
 
@@ -280,3 +281,8 @@ def test_values_that_differ_by_rounding_have_an_interval_and_warn_nobody(recwarn
     assert found.lo <= 1.0 <= found.hi
     assert found.hi - found.lo < 1e-14
     assert not recwarn.list
+
+
+def test_only_huge_means_are_shown_with_an_exponent():
+    assert shown(mean_interval([1e26, 3e26])) == "2.00e+26 [-1.07e+27, 1.47e+27]"
+    assert shown(mean_interval([1e12])) == "1000000000000.00"

@@ -212,4 +212,5 @@ def test_an_edit_of_the_script_trains_again_only_if_it_changes_the_runs():
         settings |= edit
         Path("script.py").write_text(SCRIPT.format(**settings))
         subprocess.run([sys.executable, "script.py"], check=True)
-        assert (len(states("out")), resumed_at("out")) == (runs, [resumed] * settings["seeds"])
+        schedules = {0.1, settings["schedule"]}  # another schedule adds runs; an edit of its code replaces them
+        assert (len(states("out")), resumed_at("out")) == (runs, [resumed] * settings["seeds"] * len(schedules))

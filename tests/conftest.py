@@ -85,6 +85,6 @@ def pytest_collection_finish():
 
 
 def pytest_runtest_logfinish():
-    """Spare it what a test has imported or cached, too. Each capture of a CUDA graph collects garbage."""
+    """Freeze what a test has imported or cached, because each capture of a CUDA graph collects garbage."""
     gc.collect()
     gc.freeze()

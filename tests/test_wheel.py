@@ -166,9 +166,8 @@ def test_it_trains_and_reports_among_hostile_neighbours(installed, foreign, back
     words = ["task=digits", "steps=20", "topology.n=4", f"backend={backend}", "--out", folder, "--json"]
     summary = json.loads(answer(foreign, program, "run", *words))
     assert summary["steps"] == 20
-    if backend == "local":  # the other folder has the same report
-        answer(foreign, program, "report", folder)
-        assert "<svg" in (foreign / folder / "report.html").read_text(encoding="utf-8")
+    answer(foreign, program, "report", folder)
+    assert "<svg" in (foreign / folder / "report.html").read_text(encoding="utf-8")
 
 
 @pytest.mark.skipif(not (ROOT / ".git").exists(), reason="the sources are no git repository")

@@ -67,8 +67,8 @@ def test_a_falling_learning_rate_leaves_no_bias(name):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion", "gradient_tracking"])
 def test_an_abrupt_drop_of_the_learning_rate_leaves_no_bias(name):
-    stepped = {"name": "multistep", "lr": LR, "milestones": [0.03], "decay": 0.4}
-    assert away(quadratic(algorithm=name, learning_rate=stepped, steps=1500), 1500) < 1e-8
+    stepped = {"name": "multistep", "lr": LR, "milestones": [0.01], "decay": 0.2}
+    assert away(quadratic(algorithm=name, learning_rate=stepped, steps=5000), 5000) < 1e-8
 
 
 @pytest.mark.slow

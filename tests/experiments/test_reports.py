@@ -31,7 +31,6 @@ from dsgd.training.run import Run
 from dsgd.training.task import Task
 from tests.helpers.committed import sentences_in
 from tests.helpers.planted.change import within
-from tests.study.test_studies import LONG
 from topologies import OnePeerExponential, Static, Topology
 
 PLANTED = {
@@ -129,9 +128,7 @@ def _undrawn(monkeypatch, undrawn):
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=marks) for name, marks in MARKS.items()])
-def test_theory_supports_its_claims(name, request):
-    if name not in LONG:  # the smoke preset draws their figures
-        request.getfixturevalue("undrawn")
+def test_theory_supports_its_claims(name):
     found, report = judged(name, planted(name))
     refuted = {claim for claim, one in found.items() if one.verdict == "refuted"}
     open_ = {claim for claim, one in found.items() if one.verdict == "inconclusive"}

@@ -69,7 +69,7 @@ def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
 
 @pytest.mark.parametrize("name", FORGETFUL)
 def test_workers_and_checkpoints_give_the_same(name, tmp_path):
-    run = run_of(ODD[name][0], steps=4)
+    run = run_of(ODD[name][0])
     alone = dsgd.train(run)
     divided = everywhere(((0,), (1,)), lambda place: simulate(Simulation(replace(run), place, CPU)))[0]
     torch.testing.assert_close(divided.params, alone.params, **NEAR)

@@ -28,9 +28,7 @@ def plugin(run):
 
 
 @pytest.mark.parametrize("run", RUNS)
-def test_a_run_is_shown_reported_and_read(folders, dsgd_command, own_parts, run, request):
-    if run != "finished":
-        request.getfixturevalue("undrawn")
+def test_a_run_is_shown_reported_and_read(folders, dsgd_command, own_parts, run):
     last = read_history(folders / run)[-1]
     status, out, _ = dsgd_command("show", run, "--json")
     assert (status, json.loads(out)["steps"]) == (0, last["step"])

@@ -20,7 +20,6 @@ from tests.helpers.rows import near
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parents[1] for path in HERE.glob("*/folders/interrupted_diloco"))
-LOOPS = sorted(HERE.glob("*/torchrun/*.py"))
 NUMBER = re.compile(r"-?\d+(?:\.\d+)?(?:e-?\d+)?")
 SWEEP = "task=digits topology.n=4 batch_size=4 model.widths=[2] steps=10 seed=0,1 topology.graph=ring,complete"
 
@@ -49,7 +48,9 @@ def test_a_program_that_registers_prints_what_it_printed(program, tmp_path, monk
     check_printed(program, capsys.readouterr().out)
 
 
-def under_torchrun(tmp_path, *command):
+@pytest.mark.cluster
+@pytest.mark.parametrize("program", sorted(HERE.glob("*/torchrun/*.py")), ids=named)
+def test_a_loop_under_torchrun_prints_what_it_printed(program, tmp_path):
     if why := why_not():  # torchrun's store listens on all addresses, so it gets a network of its own
         pytest.skip(why)
     torchrun = Path(sys.executable).with_name("torchrun"), "--nproc-per-node", "2", "--master-addr", "127.0.0.1"
@@ -59,24 +60,9 @@ def under_torchrun(tmp_path, *command):
         "OMP_NUM_THREADS": "1",
         "PYTHONPATH": str(HERE.parents[1]),
     }
-    ended = offline(*torchrun, "--master-port", "29511", *command, env=env, cwd=tmp_path).ended
+    ended = offline(*torchrun, "--master-port", "29511", program, env=env, cwd=tmp_path).ended
     assert ended.returncode == 0, ended.stderr
-    return ended.stdout
-
-
-@pytest.mark.cluster
-def test_the_loops_under_one_torchrun_print_what_they_printed(tmp_path):
-    under_torchrun(tmp_path, HERE / "in_one_launch.py", *LOOPS)
-    assert LOOPS
-    for number, program in enumerate(LOOPS):
-        check_printed(program, "".join((tmp_path / f"printed-{number}-{rank}").read_text() for rank in (0, 1)))
-
-
-@pytest.mark.cluster
-@pytest.mark.thorough
-@pytest.mark.parametrize("program", LOOPS, ids=named)
-def test_a_loop_under_torchrun_prints_what_it_printed(program, tmp_path):
-    check_printed(program, under_torchrun(tmp_path, program))
+    check_printed(program, ended.stdout)
 
 
 def test_a_run_on_a_table_opens_and_trains_again(folders, dsgd_command):

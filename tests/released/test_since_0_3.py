@@ -108,7 +108,7 @@ def test_an_equivalence_is_shown(folders, dsgd_command):
 
 
 @pytest.mark.slow
-def test_an_equivalence_reuses_its_runs(undrawn, folders, dsgd_command):
+def test_an_equivalence_reuses_its_runs(folders, dsgd_command):
     folder = folders / "equivalence"
     events, (then,) = events_of_runs(folder), read_json(folder / "equivalence.json")["arms"]
     assert dsgd_command(*EQUIVALENCE.split())[0] == 0

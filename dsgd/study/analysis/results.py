@@ -142,7 +142,7 @@ class Results(Mapping[Key, History]):
 
     def _fitting(self, settings: Mapping[str, Any]) -> Results:
         wanted, skipped = selection(self, settings), selection(self._unsupported, settings)
-        histories = {key: history for key, history in self._histories.items() if key.fits(wanted)}
+        histories = {key: history for key, history in self.items() if key.fits(wanted)}
         found = self._with(histories, self._fallback and self._fallback._fitting(settings))
         found._unsupported = {
             key: why

@@ -67,6 +67,8 @@ def of_run(summary: Mapping[str, Any]) -> str:
     row = summary["metrics"]
     told = ("status", "stopped_early", "run_dir", "steps", "planned_steps", "seconds", "replica_steps_per_second")
     pace = {name: summary[name] for name in told if name in summary}
+    if "execution" in summary and summary.get("kernels") in ("vmapped", "in_turn", "plain"):
+        pace["execution"] = summary["execution"]
     early = {"metrics_as_of_step": row["step"]} if row and summary["status"] != "ok" else {}
     names = dict.fromkeys([*SUMMARY_COLUMNS, *(name for name in row if name.endswith(OF_TWINS))])
     shared = {name: summary[name] for name in ("places", "bytes_crossed", "dropped", "best") if name in summary}

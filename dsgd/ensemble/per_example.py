@@ -74,6 +74,8 @@ def by_loop(
 ) -> tuple[Tensor, Params]:
     """Compute `clipped_sum` of x and y (rows, B, ...) by the network's kernels, with one gradient per thread."""
     losses, total = p.matrix.new_zeros(p.rows), new_matrix(p.rows, p.matrix).zero_()
+    if network.way == "vmapped":
+        network = network.unfused("each thread takes one example")
     threads = thread_count() if network.way == "in_turn" and not p.matrix.is_cuda else 1
     for first in range(0, p.rows, threads):
         block = range(first, min(first + threads, p.rows))

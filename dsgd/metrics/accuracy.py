@@ -86,8 +86,7 @@ class Accuracy:
                 of_replicas = of_all(peers, *evaluate(judged.network, judged.replicas, theirs))
                 values |= _of_replicas(name, *of_replicas)
                 values |= {"replica_test_losses": of_replicas[0].tolist()} if name == "test" else {}
-            for twin, params in judged.twins.items():
-                values |= _of_one(f"{twin}_{name}_{{}}", *evaluate(judged.network, params, split, peers))
+            values |= _of_twins(name, judged, split, peers)
         if self.replicas and light:
             sample = snapshot.test.sample(min(self.sample, self.replica_examples or self.sample))
             values |= _of_one("test_sample_{}_mean_model", *evaluate(judged.network, judged.mean, sample, peers))
@@ -107,8 +106,7 @@ class Accuracy:
         if self.replicas and not between:
             theirs = split.sample(self.replica_examples) if self.replica_examples else split
             values |= _of_replicas("validation", *of_all(peers, *evaluate(network, judged.replicas, theirs)))
-        for twin, params in judged.twins.items():
-            values |= _of_one(f"{twin}_validation_{{}}", *evaluate(network, params, split, peers))
+        values |= _of_twins("validation", judged, split, peers)
         if self.replicas and snapshot.validation_shards is not None:
             values |= _on_own("own_validation", judged, split, snapshot.validation_shards, peers)
         return values
@@ -161,6 +159,22 @@ def _sums(
             if each is not None:
                 total += (each if weight is None else each * weight[part]).sum(dim=1)
     return sums
+
+
+def _of_twins(name: str, judged: Judged, split: Split, peers: Peers) -> Values:
+    """Evaluate the twins on a split, as many at once as fit into a fused block."""
+    import torch
+
+    values: Values = {}
+    twins, size = [*judged.twins], judged.network.fusion.block or 1
+    for start in range(0, len(twins), size):
+        together = twins[start : start + size]
+        rows = [judged.twins[twin].matrix for twin in together]
+        params = judged.mean.like(torch.cat(rows) if size > 1 else rows[0])
+        loss, accuracy = evaluate(judged.network, params, split, peers)
+        for i, twin in enumerate(together):
+            values |= _of_one(f"{twin}_{name}_{{}}", loss[i, None], None if accuracy is None else accuracy[i, None])
+    return values
 
 
 def _on_own(name: str, judged: Judged, test: Split, shards: Sequence[Tensor], peers: Peers) -> Values:

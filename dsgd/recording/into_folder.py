@@ -102,7 +102,7 @@ def result_in(path: Path, run: Run | None) -> Result:
         raise ConfigError(f"{path}: got a run that is not finished; expected a finished run: continue it first")
     summary = read_summary(path)
     check_log(path, summary, history := read_history(path))
-    kept = "bytes_crossed", "dropped", "places", "kernels", "check", "data", "stopped_early"
+    kept = "bytes_crossed", "dropped", "places", "kernels", "execution", "check", "data", "stopped_early"
     counts = {name: summary[name] for name in kept if name in summary} | read_best(path, summary)
     found = summary.get("data_sha256") or ""
     run = run or run_in(path)

@@ -112,6 +112,8 @@ def run_report(
     tables += [config_table(record), events_table(record)]
     check = record.summary.get("check")
     notes = [*([str(check.get("sentence"))] if isinstance(check, dict) else []), *notes, *found.notes]
+    if record.summary.get("kernels") in ("vmapped", "in_turn") and "execution" in record.summary:
+        notes.append(f"Execution: {record.summary['execution']}.")
     notes += [*_on_mixing(record), *roster.notes]
     if roster.at_times:
         who = "all replicas" if len(roster.at_times) == roster.n else listed(roster.at_times)

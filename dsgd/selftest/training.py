@@ -47,7 +47,7 @@ def graphs() -> Finding:
 
     if os.environ.get("DSGD_CUDA_GRAPHS") == "0":
         return Finding("skipped", "DSGD_CUDA_GRAPHS=0")
-    runs = {name: small_run(**model) for name, model in MODELS.items()}
+    runs = {name: small_run(**model, fusion="never") for name, model in MODELS.items()}  # fused blocks have no graphs
     with _unrounded_convolutions():
         with patch.object(torch.cuda, "graph", wraps=torch.cuda.graph) as capturing:
             captured = {name: on_gpu(run) for name, run in runs.items()}

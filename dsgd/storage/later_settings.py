@@ -27,6 +27,7 @@ LATER_SETTINGS: dict[str, Any] = {
     "aggregation": {"name": "weighted_mean"},
     "seconds": None,
     "early_stopping": None,
+    "fusion": "auto",
 }
 
 

@@ -8,8 +8,9 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from dsgd.ensemble.kernels import network
+from dsgd.ensemble import kernels
 from dsgd.ensemble.kernels.draws import Pass, drawing
+from dsgd.ensemble.modules.verdict import Fusion
 from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import side_by_side
@@ -17,6 +18,15 @@ from dsgd.models import Cnn, ResNet8
 from tests.helpers.allocations import bytes_of_tensors
 
 CPU, ROWS = torch.device("cpu"), ((0, 0), (0, 1))
+
+
+@pytest.fixture(autouse=True)
+def _one_replica_at_a_time(monkeypatch):
+    monkeypatch.setattr("dsgd.ensemble.kernels.vmap.plan_blocks", lambda *_: Fusion(reason="the loop is tested"))
+
+
+def network(*given):
+    return kernels.network(*given).unfused("the loop is tested")
 
 
 class Around(nn.Module):

@@ -8,6 +8,7 @@ import torch
 from dsgd.ensemble.kernels import KERNELS, way_of
 from dsgd.ensemble.kernels.cuda_graphs import KEPT, Captured, launch_bound
 from dsgd.ensemble.kernels.linear_layers import Stacked, chain_of
+from dsgd.ensemble.modules.verdict import Fusion
 from dsgd.ensemble.objective import Batch, network
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import torch_threads
@@ -22,8 +23,8 @@ CHOSEN = {
     "fixed head": (TwoLayer(9, train_head=False), "vmapped"),
     "sim_ln": (TwoLayer(9, norm="sim_ln"), "vmapped"),
     "sim_bn": (SimBn(9), "vmapped"),
-    "cnn": (Cnn((4,)), "in_turn"),
-    "resnet8": (ResNet8(), "in_turn"),
+    "cnn": (Cnn((4,)), "vmapped"),
+    "resnet8": (ResNet8(), "vmapped"),
     "cosine": (Cosine(Mlp((7,))), "vmapped"),
     "quadratic": (Quadratic(6, (0.5, 1.0)), "vmapped"),
     "quadratic regression": (QuadraticRegression(3, 6), "vmapped"),
@@ -52,10 +53,10 @@ def test_the_rule_takes_the_way_meant_for_the_model(name):
     assert {type(model) for model, _ in CHOSEN.values()} | others == set(MODELS.values())
 
 
-def test_on_a_gpu_chains_are_captured_and_convolutions_run_in_turn():
+def test_on_a_gpu_chains_are_captured_and_other_modules_may_be_fused():
     """By the same rule for every device that is not the CPU, as is the one on which tensors have no numbers."""
     assert way_of(Mlp((7,)).build(SHAPE, CLASSES).to("meta"), "cross_entropy") == "captured"
-    for model, way in ((Cnn((4,)), "in_turn"), (TwoLayer(9, train_head=False), "vmapped")):
+    for model, way in ((Cnn((4,)), "vmapped"), (TwoLayer(9, train_head=False), "vmapped")):
         assert way_of(model.build(SHAPE, CLASSES).to("meta"), "cross_entropy") == way
 
 
@@ -71,13 +72,13 @@ def test_squared_errors_are_taken_by_the_same_kernels():
 @pytest.mark.parametrize("threads", [1, 2])
 @pytest.mark.parametrize("weighted", [False, True])
 @pytest.mark.parametrize("shared", [False, True])
-@pytest.mark.parametrize("name", [name for name, (_, way) in CHOSEN.items() if way != "vmapped"])
+@pytest.mark.parametrize("name", CHOSEN)
 def test_each_way_gives_what_vmap_gives(name, shared, weighted, threads):
     model, way = CHOSEN[name]
     batch, p = made(model, shared=shared)
     weights = torch.randn(ROWS, B, dtype=torch.float64) if weighted else None
     before = p.matrix.clone()
-    expected, fast = taken(batch, "vmapped"), taken(batch, way)
+    expected, fast = taken(batch, "vmapped"), taken(batch, "in_turn" if way == "vmapped" else way)
     with torch_threads(threads):
         loss, grads = fast.loss_and_grad(p, weights)
         logits = fast.logits(p)
@@ -112,7 +113,7 @@ def test_the_gradients_lie_in_one_new_matrix():
 def test_vmap_takes_many_rows_in_blocks_with_the_same_result(monkeypatch):
     batch, p = made(Mlp((7,)))
     whole = taken(batch, "vmapped").loss_and_grad(p)[1].matrix
-    monkeypatch.setattr("dsgd.ensemble.kernels.vmap.ROW_BLOCK", 10)
+    monkeypatch.setattr("dsgd.ensemble.kernels.vmap.plan_blocks", lambda *_: Fusion(block=3))
     torch.testing.assert_close(taken(batch, "vmapped").loss_and_grad(p)[1].matrix, whole, rtol=1e-12, atol=1e-14)
 
 

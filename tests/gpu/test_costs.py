@@ -61,6 +61,7 @@ def test_the_benchmark_runs(dsgd_command, monkeypatch):
     (row,) = json.loads(dsgd_command("bench", "--device", "cuda:0", "--seconds", "0.01", "--json")[1])["rows"]
     assert row["over_plain"] == pytest.approx(row["plain_examples_per_second"] / row["examples_per_second"])
     assert row["matrix_share"] > 0
+    assert [*row["seconds_by_fusion"]] == ["always", "never"]
     assert "matrix peak" in suite.table([row])
 
 

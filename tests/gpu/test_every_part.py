@@ -81,6 +81,8 @@ CASES |= {
     "mixed moments": {"optimizer": "adamw", "optimizer_state": "mix", "twins": ["sam"], "borrow_preconditioner": True},
     "local parameters": {"local_parameters": ["3.*"], "algorithm": "gradient_tracking"},
     "batch norm, sam": BATCH_NORM | {"gradient": "sam"},
+    "batch norm, sam, CUDA graphs": BATCH_NORM | {"gradient": "sam", "fusion": "never"},
+    "twins, CUDA graphs": {"model": "cnn", "twins": ["centralized", "average_direction_sam"], "fusion": "never"},
     "micro-batches": BATCH_NORM | {"micro_batch_size": 2, "clip_norm": 0.1},
     "another loss": {"model": "cnn", "gradient": "csam"},
     "unequal batches": {"task": {"name": "digits", "train_size": 62, "partition": "shards"}, "batch_size": "full"},
@@ -189,7 +191,7 @@ def test_a_module_that_reads_numbers_is_not_captured_even_if_it_says_that_it_can
 def test_a_users_loss_that_changes_over_the_run_is_not_frozen_into_a_graph(small, model):
     def on(device):
         weight = [1.0]
-        run = small(model=model, loss=lambda outputs, y: weight[-1] * outputs.square().mean(dim=-1))
+        run = small(model=model, fusion="never", loss=lambda outputs, y: weight[-1] * outputs.square().mean(dim=-1))
         return last_state(run, device, lambda: weight.append(5.0))
 
     torch.testing.assert_close(on("cuda"), on("cpu"))

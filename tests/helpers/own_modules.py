@@ -379,10 +379,10 @@ ODD = {
     "running maximum": (lambda: around(Widest()), "plain", True),
     "own generators": (lambda: around(OwnNoise()), "plain", True),
     "checkpoint": (lambda: behind_frozen(Recomputes(False)), "in_turn", False),
-    "train freezes": (lambda: around(FreezesItsNorm(nn.BatchNorm1d(16))), "in_turn", False),
+    "train freezes": (lambda: around(FreezesItsNorm(nn.BatchNorm1d(16))), "vmapped", False),
     "lambda and lock": (lambda: around(Encloses()), "in_turn", False),
-    "adapter in a hook": (adapter_in_hook, "in_turn", False),
-    "weak reference": (weakly, "in_turn", False),
+    "adapter in a hook": (adapter_in_hook, "vmapped", False),
+    "weak reference": (weakly, "vmapped", False),
     "compiled": (compiled, None, False),
 }
 

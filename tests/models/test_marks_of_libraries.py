@@ -15,5 +15,5 @@ def test_the_mark_of_from_pretrained_on_running_statistics_draws_no_warning(mark
         setattr(tensor, mark, True)
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        dsgd.train(small(model=model, n=2, steps=2))
+        dsgd.train(small(model=model, n=2, steps=2, fusion="never"))  # a fused pass keeps the marked tensors
     assert any(mark in str(one.message) for one in caught) == warns

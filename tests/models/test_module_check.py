@@ -12,6 +12,7 @@ import dsgd
 from dsgd.backends.local import LocalBackend
 from dsgd.ensemble.kernels import network
 from dsgd.ensemble.kernels.check import verdict_of
+from dsgd.ensemble.kernels.sequential import InTurn
 from dsgd.ensemble.kernels.vmap import Vmapped
 from dsgd.errors import KnobError
 from dsgd.gossip import Local
@@ -43,17 +44,22 @@ def test_a_healthy_module_raises_no_alarm(name, seed):
     assert result.check["gap"] < 1e-4
 
 
-def test_a_fast_way_that_is_wrong_is_not_taken(monkeypatch):
-    right = Vmapped.loss_and_grad
+@pytest.mark.parametrize(
+    ("kernels", "way", "said"),
+    [(InTurn, "plain", "the way in_turn differs"), (Vmapped, "in_turn", "the fused pass differs from plain PyTorch")],
+)
+def test_a_fast_way_that_is_wrong_is_not_taken(monkeypatch, kernels, way, said):
+    right = kernels.loss_and_grad
 
     def loses_a_bias(self, *given):
         losses, grads = right(self, *given)
         grads[:, -3:] *= 0.99
         return losses, grads
 
-    monkeypatch.setattr(Vmapped, "loss_and_grad", loses_a_bias)
+    monkeypatch.setattr(kernels, "loss_and_grad", loses_a_bias)
     result = assert_as_by_hand(HEALTHY["residual with layer norm"])
-    assert "the way vmapped differs by 0.01 in the gradient of 3.bias" in result.check["sentence"]
+    assert result.kernels == way
+    assert f"{said} by 0.01 in the gradient of 3.bias" in result.execution
 
 
 @pytest.mark.slow
@@ -89,7 +95,8 @@ def backward_passes(monkeypatch):
 def test_the_check_takes_ten_small_passes_at_most_and_is_made_once(make, backward_passes, tmp_path):
     dsgd.train(run_of(make, steps=1), out=tmp_path / "run").model()
     assert backward_passes.count(12) == 2
-    assert 4 <= backward_passes.count(8) == len(backward_passes) - 2 <= 10
+    assert (fused := backward_passes.count(2 * 8)) <= 3
+    assert 4 <= backward_passes.count(8) == len(backward_passes) - 2 - fused <= 10
 
 
 def test_dsgds_own_models_are_not_checked(small, backward_passes):

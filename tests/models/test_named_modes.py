@@ -26,6 +26,6 @@ class Noting(nn.Sequential):
         return super().forward(x) * self.mode.value
 
 
-@pytest.mark.parametrize(("notes_use", "way"), [(False, "in_turn"), (True, "plain")])
+@pytest.mark.parametrize(("notes_use", "way"), [(False, "vmapped"), (True, "plain")])
 def test_only_a_mode_that_a_pass_changes_forces_the_plain_way(notes_use, way):
     assert network(Noting(notes_use), "cross_entropy", torch.ones(2, 4)).way == way

@@ -139,10 +139,12 @@ def test_the_second_pass_of_a_step_changes_nothing(name):
 @pytest.mark.parametrize("method", GRADIENTS)
 def test_every_gradient_method_gives_the_same_on_the_plain_way(method):
     run = run_of(HEALTHY["batch norm and dropout"], gradient=method, steps=3, twins=["average_direction_sam"])
-    fast, plain = dsgd.train(run), dsgd.train(replace(run, plain=True))
-    assert (fast.kernels, plain.kernels) == ("in_turn", "plain")
-    torch.testing.assert_close(plain.params, fast.params, **NEAR)
-    assert_same_row(plain, fast)
+    plain = dsgd.train(replace(run, plain=True))
+    for fusion, way in (("auto", "vmapped"), ("never", "in_turn")):
+        fast = dsgd.train(replace(run, fusion=fusion))
+        assert (fast.kernels, plain.kernels) == (way, "plain")
+        torch.testing.assert_close(plain.params, fast.params, **NEAR)
+        assert_same_row(plain, fast)
 
 
 @pytest.mark.parametrize(

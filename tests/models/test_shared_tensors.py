@@ -71,24 +71,27 @@ def assert_equal(one, other):
     torch.testing.assert_close(one, other, rtol=0, atol=0)
 
 
-@pytest.mark.parametrize("plain", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_two_arms_hold_the_frozen_tensors_once_beside_the_users(plain, tmp_path):
-    module = built(with_(lambda: Frozen(1000), 1000), seed=plain)  # numbers that no other run holds
+@pytest.mark.parametrize("way", ["in_turn", "vmapped", pytest.param("plain", marks=pytest.mark.slow)])
+def test_two_arms_hold_the_frozen_tensors_once_beside_the_users(way, tmp_path):
+    settings = {"in_turn": {"fusion": "never"}, "vmapped": {}, "plain": {"plain": True}}
+    module = built(with_(lambda: Frozen(1000), 1000), seed=[*settings].index(way))  # numbers that no other run holds
     with bytes_of_tensors() as count:
-        runs = [run_of(module, steps=1, lr=lr, plain=plain) for lr in (0.1, 0.2)]
+        runs = [run_of(module, steps=1, lr=lr, **settings[way]) for lr in (0.1, 0.2)]
         results = [dsgd.train(runs[0], out=tmp_path / "run"), dsgd.train(runs[1])]
-    assert [result.kernels for result in results] == ["plain" if plain else "in_turn"] * 2
-    assert 3 < count.most / module[1].weight.nbytes < 3.5
+    assert [result.kernels for result in results] == [way] * 2
+    assert 3 < count.most / module[1].weight.nbytes < (3.9 if way == "vmapped" else 3.5)  # a block has more activations
 
 
-def test_the_check_holds_ten_vectors_and_the_network_none():
+@pytest.mark.parametrize(("fusion", "most"), [("never", 11), ("auto", 12)])
+def test_the_check_holds_ten_vectors_and_the_network_none(fusion, most):
     run = run_of(
-        built(lambda: around(nn.Linear(16, 256), *(nn.Linear(256, 256) for _ in range(8)), nn.Linear(256, 16)))
+        built(lambda: around(nn.Linear(16, 256), *(nn.Linear(256, 256) for _ in range(8)), nn.Linear(256, 16))),
+        fusion=fusion,
     )
     found = start_network(run, run.task.data.load(), torch.float32, CPU)
     with bytes_of_tensors() as count:
         verdict_of(replace(found, way="in_turn"), lambda count: [(X[:count], Y[:count])] * 2, 8, X)
-    assert count.most < 11 * 4 * found.layout.d
+    assert count.most < most * 4 * found.layout.d
     modules = run.model.module, found.module, found.copy(), replace(found, way="in_turn").judging.module
     assert len({module[2].weight.data_ptr() for module in modules}) == 1
 

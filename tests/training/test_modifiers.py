@@ -35,7 +35,7 @@ NO_MODIFIERS = {
     "a part of the plain step": "topology algorithm local_steps gossip optimizer learning_rate",
     "read by no training pass": "running_statistics",
     "the length": "steps epochs seconds early_stopping",
-    "the arithmetic": "dtype micro_batch_size precision compile plain deterministic",
+    "the arithmetic": "dtype micro_batch_size precision compile plain fusion deterministic",
     "the twins": "twins fair_twins borrow_preconditioner",
     "the measurements": "metrics measure_every snapshot_every own_tests keep_best all_reduce network",
 }

@@ -80,7 +80,10 @@ def test_a_replica_trains_and_is_judged_as_torchs_own_module(small):
 @pytest.mark.parametrize("name", GRADIENTS)
 def test_whatever_the_method_the_statistics_move_once_at_the_clean_point(small, name):
     run = small(model=NORMALISED, batch_size=8, gradient=GRADIENTS[name]())
-    of_plain = advanced(small(model=NORMALISED, batch_size=8, algorithm=run.scheme), 1)[1].ensemble.buffers[STATISTICS]
+    # With clipping, equal replicas keep their own copies of the weights, and so round as in any other method.
+    of_plain = advanced(small(model=NORMALISED, batch_size=8, algorithm=run.scheme, clip_norm=1e9), 1)[
+        1
+    ].ensemble.buffers[STATISTICS]
     found = advanced(run, 1)[1].ensemble
     assert torch.equal(found.buffers[STATISTICS], of_plain)
     assert not torch.equal(of_plain, advanced(small(model=NORMALISED), 0)[1].ensemble.buffers[STATISTICS])

@@ -127,7 +127,7 @@ def _of_run(folder: Path) -> Facts:
         return {"status": "unfinished", "steps": rows[-1]["step"] if rows else 0} | found
     check_log(folder, summary := read_summary(folder), rows)
     told = ("seconds", "replica_steps_per_second", "error", "diverged_after", "resumed_at", "bytes_crossed", "dropped")
-    found |= {name: summary[name] for name in (*told, "data", "stopped_early") if name in summary}
+    found |= {name: summary[name] for name in (*told, "data", "execution", "stopped_early") if name in summary}
     done = summary.get("steps", summary.get("diverged_after", rows[-1]["step"] if rows else 0))
     return {"status": "diverged" if "diverged_after" in summary else str(summary["status"]), "steps": done} | found
 

@@ -116,7 +116,16 @@ def _of_run(found: Facts) -> str:
         head["epochs"] = epochs
     if seconds := found.get("config", {}).get("seconds"):
         head["budget"] = f"{output.cell(seconds)} simulated seconds"
-    told = ("error", "stopped_early", "data", "seconds", "replica_steps_per_second", "bytes_crossed", "dropped")
+    told = (
+        "error",
+        "stopped_early",
+        "data",
+        "execution",
+        "seconds",
+        "replica_steps_per_second",
+        "bytes_crossed",
+        "dropped",
+    )
     head |= {name: found[name] for name in told if name in found}
     asked = {name: _spelled(found["config"][name]) for name in ASKED if name in found.get("config", {})}
     asked |= _surroundings(found.get("config", {}))

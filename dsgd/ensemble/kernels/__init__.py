@@ -1,10 +1,9 @@
 """Compute losses and gradients of a network for many replicas at once; a fixed rule chooses the implementation.
 
-`plain` runs a user's own module as a PyTorch loop does, and judges the others before a run (`check`). `vmapped` takes
-small modules for all replicas at once. `stacked` runs chains of linear layers as batched
-products, and `captured` does the same with CUDA graphs. `in_turn` takes one replica after another: that is fastest for
-convolutions, and needs the activations of one replica only. `two_layer` and `sim_bn` use closed-form
-gradients of one network each.
+`plain` runs a user's own module as a PyTorch loop does, and judges the others before a run (`check`). `vmapped` fuses
+blocks of replicas of any module. `stacked` runs chains of linear layers as batched products, and `captured` does the
+same with CUDA graphs. `in_turn` takes one replica after another, for wide layers, large batches and all that vmap
+refuses. `two_layer` and `sim_bn` use closed-form gradients of one network each.
 """
 
 from __future__ import annotations
@@ -19,7 +18,6 @@ from dsgd.ensemble.kernels.check import verdict_of
 from dsgd.ensemble.kernels.criteria import Criterion, Targets
 from dsgd.ensemble.kernels.interface import Kernels
 from dsgd.ensemble.kernels.linear_layers import chain_of, flattens_first
-from dsgd.ensemble.kernels.module_copies import is_plain
 from dsgd.ensemble.kernels.simplified_batch_norm import normalises_by_data
 from dsgd.ensemble.kernels.two_layer import layers_of
 from dsgd.ensemble.modules.real import RealModule
@@ -29,9 +27,6 @@ from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
-
-MOST_VECTORIZED = 2**17  # parameters of a module that is not dsgd's own; of a larger one, arithmetic takes the time
-MOST_VECTORIZED_ON_GPU = 2**20  # of any module; the activations of many larger replicas would not fit
 
 
 def network(
@@ -70,12 +65,9 @@ def proposed(module: nn.Module, criterion: str | Criterion, x: Tensor | None, ca
         targets == "positions" or (x is not None and x.dim() > 2 and not flattens_first(module))
     ):
         way = "vmapped"
-    if way not in ("vmapped", "in_turn"):
+    if way != "vmapped":
         return Network(module, layout, criterion, way, call=call, targets=targets)
     statistics = layout_of({name: module.get_buffer(name) for name in running_statistics(module)})
-    known = x is None or type(module).__module__.startswith("dsgd.")
-    if statistics.d or not (known or (layout.d <= MOST_VECTORIZED and is_plain(module))):
-        way = "in_turn"
     return Network(module, layout, criterion, way, statistics, call=call, targets=targets)
 
 
@@ -85,7 +77,8 @@ def permitted(network: Network, verdict: Verdict) -> Network:
     habits = verdict.habits
     network.real.learn(habits)
     random = habits.random or verdict.way == "plain"
-    return replace(network, way=verdict.way, buffers=habits.buffers, random=random, verdict=verdict)
+    fusion = replace(verdict.fusion, setting=network.fusion.setting, reason=verdict.reason or verdict.fusion.reason)
+    return replace(network, way=verdict.way, buffers=habits.buffers, random=random, verdict=verdict, fusion=fusion)
 
 
 def way_of(module: nn.Module, criterion: str | Criterion) -> str:
@@ -94,8 +87,6 @@ def way_of(module: nn.Module, criterion: str | Criterion) -> str:
     Vmapped kernels do not use CUDA graphs: torch.func may do things that a graph cannot record, such as copies from the
     host.
     """
-    from torch import nn
-
     on_cpu = all(leaf.device.type == "cpu" for leaf in module.parameters())
     if criterion == "signed_squared_error" and layers_of(module):
         return "two_layer"
@@ -103,9 +94,7 @@ def way_of(module: nn.Module, criterion: str | Criterion) -> str:
         return "sim_bn"
     if criterion != "output" and chain_of(module):
         return "stacked" if on_cpu else "captured"
-    convolves = any(isinstance(layer, nn.Conv2d) for layer in module.modules())
-    large = not on_cpu and sum(leaf.numel() for leaf in module.parameters()) > MOST_VECTORIZED_ON_GPU
-    return "in_turn" if convolves or large else "vmapped"
+    return "vmapped"  # for the passes that `fusion.plan` chooses
 
 
 def _any_labels(network: Network, x: Tensor) -> Tensor:

@@ -40,7 +40,7 @@ from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.modules.state import widen
 from dsgd.ensemble.modules.tensors import from_real, widened
 from dsgd.ensemble.modules.traits import ModuleTraits
-from dsgd.ensemble.modules.verdict import Verdict
+from dsgd.ensemble.modules.verdict import Fusion, Verdict
 from dsgd.ensemble.params import Layout, Params
 from dsgd.errors import InputError
 
@@ -96,7 +96,8 @@ class Network:
 
     `pass_size` examples pass through the module together in a training step; 0 stands for all. For measurements in
     float64, a network that `widens` overrides the casts of module and loss, and one that `narrows` runs both in
-    float32 and converts the results (`Snapshot.for_float64` chooses).
+    float32 and converts the results (`Snapshot.for_float64` chooses). `fusion` is the choice for training steps. In a
+    `pooled` network, all rows are equal, and may each get the mean gradient of several.
     """
 
     module: nn.Module
@@ -121,6 +122,8 @@ class Network:
     pass_size: int = 0
     widens: bool = False
     narrows: bool = False
+    fusion: Fusion = field(default=Fusion())
+    pooled: bool = False
 
     @property
     def size(self) -> int:
@@ -146,8 +149,18 @@ class Network:
             return self
         if self.way == "plain":
             return replace(self, arithmetic=replace(arithmetic, compiled=False))
-        way = "in_turn" if arithmetic.precision == "bf16" or arithmetic.compiled else self.way
-        return replace(self, arithmetic=arithmetic, way=way, free=queues(), compiled_for=set())
+        network = replace(self, arithmetic=arithmetic, free=queues(), compiled_for=set())
+        if arithmetic.precision == "bf16" or arithmetic.compiled:
+            return network.unfused("precision=bf16 and compile take the module as it is")
+        return network
+
+    def with_fusion(self, fusion: Fusion) -> Network:
+        """Return the network that takes these blocks, or the loop if there are none."""
+        return replace(self, way="vmapped" if fusion.block else "in_turn", fusion=fusion)
+
+    def unfused(self, reason: str) -> Network:
+        """Return the network that takes one replica at a time."""
+        return self if self.way == "plain" else self.with_fusion(Fusion(self.fusion.setting, reason=reason))
 
     def under(self, criterion: Criterion) -> Network:
         """Return the same network with another loss of its class outputs; results are cached by criterion."""

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from statistics import median
 from typing import TYPE_CHECKING
 
+from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arithmetic import tensor_float
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC, Network
 from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, ordinary_calls
@@ -18,16 +19,19 @@ from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.kernels.interface import Kernels, queues
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.sequential import InTurn
-from dsgd.ensemble.kernels.trial import ROWS, Examples, Replica, ShapesChange, Trial, rows_of
+from dsgd.ensemble.kernels.trial import ROWS, Examples, ShapesChange, Trial, rows_of
+from dsgd.ensemble.kernels.vmap import Vmapped, cause_of, fusion_for
 from dsgd.ensemble.kernels.worker import Worker
 from dsgd.ensemble.modules.tensors import row_of, tensors_of, trained
-from dsgd.ensemble.modules.verdict import Habits, Verdict, listed
+from dsgd.ensemble.modules.traits import ModuleTraits
+from dsgd.ensemble.modules.verdict import Fusion, Habits, Verdict, listed
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.ensemble.resources import ran_out
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
+    import torch
     from torch import Tensor
 
 EXAMPLES = 8
@@ -35,6 +39,7 @@ TOLERANCE = 1e-3  # of a gap; healthy modules stay below 1e-5, and a lost gradie
 # Of a gradient with channels last, whose rounding carries a few inputs of ReLUs across 0. That makes gaps of 0.01.
 KINK_TOLERANCE = 0.1
 FLOOR = 1e-2  # a tensor counts as at least this share of the usual one, since its true gradient may be 0
+GRADIENT = "the gradient of "
 
 Batches = Callable[[int], Sequence[Examples]]  # two mini-batches of this many examples
 
@@ -104,7 +109,11 @@ def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor
         # The copies' closures may still reach the real module, and vmap leaves its own tensors in what it calls.
         with trial.real.lent(), drawing(0, row.device):
             trial.real.enter(trial.real.start, {})
-            return _compared(replace(network, buffers=habits.buffers), trial, count)
+            network = replace(network, buffers=habits.buffers)
+            verdict = _compared(network, trial, count)
+            if verdict.way != "in_turn":
+                return verdict
+            return _with_fusion(verdict, network, trial, network.pass_size or batch_size)
 
 
 def works_in_float64(network: Network, row: Tensor, x: Tensor, y: Tensor) -> bool | None:
@@ -150,16 +159,15 @@ def _form(tensor: Tensor) -> tuple[object, ...]:
 
 
 def _compared(network: Network, trial: Trial, count: int) -> Verdict:
-    """Return the verdict on the network's way, or on `in_turn` if that way cannot take the module."""
+    """Return the verdict on the network's closed form, or on `in_turn` if it has none that can take the module."""
     habits, failure = trial.habits, ""
     pure = not (habits.buffers.d or habits.random)
-    for way in dict.fromkeys([network.way if pure else "in_turn", "in_turn"]):
+    for way in dict.fromkeys([network.way if pure and network.way in DETERMINISTIC else "in_turn", "in_turn"]):
         # With `random` both replicas pass through one copy, so that a leak from one to the other shows.
         tried = replace(network, way=way, random=way == "in_turn", free=queues())
         try:
-            with filtered_warnings("error", "There is a performance drop"):  # vmap would loop, and say so
-                gap, name = max(_gaps(tried, trial))
-        except Exception as error:  # vmap refuses changes in place, hooks, and branches that depend on numbers
+            gap, name = max(_gaps(tried, trial))
+        except Exception as error:
             if ran_out(error):
                 raise
             failure = f"{type(error).__name__}: {str(error).partition(chr(10))[0][:200]}"
@@ -169,6 +177,78 @@ def _compared(network: Network, trial: Trial, count: int) -> Verdict:
         verdict = Verdict(way, "", habits, count, gap, functional=way in DETERMINISTIC or _is_functional(tried, trial))
         return _with_channels_last(verdict, tried, trial) if way == "in_turn" else verdict
     return Verdict("plain", f"the faster ways fail ({failure})", habits, count)
+
+
+def _with_fusion(verdict: Verdict, network: Network, trial: Trial, examples: int) -> Verdict:
+    """Return the verdict with fused blocks, if the rule chooses them and they agree; else with the reason."""
+
+    def refused(reason: str) -> Verdict:
+        return replace(verdict, fusion=Fusion(network.fusion.setting, reason=reason))
+
+    if reason := network.fusion.reason or _beyond_fusion(network, verdict.habits):
+        return refused(reason)
+    tried = replace(network, way="vmapped", random=verdict.habits.random, free=queues())
+    try:
+        fusion = fusion_for(tried, trial.start.origin, trial.batches[0][0], examples)
+        if not fusion.block:
+            return refused(fusion.reason)
+        with filtered_warnings("error", "There is a performance drop"):  # vmap would loop, and say so
+            gaps = [*_gaps(tried, trial)]
+        gap, name = max(gaps)
+        if not (gap <= TOLERANCE or _is_rounding(gaps, tried, trial)):
+            return refused(f"the fused pass differs from plain PyTorch by {gap:.1g} in {name}")
+    except Exception as error:  # vmap refuses some changes in place, and branches that depend on numbers
+        if ran_out(error):
+            raise
+        return refused(cause_of(error))
+    fusion = replace(fusion, pools=fusion.pools and _pools(tried, trial))
+    return replace(verdict, way="vmapped", gap=gap, fusion=fusion)
+
+
+def _is_rounding(gaps: Sequence[tuple[float, str]], network: Network, trial: Trial) -> bool:
+    """True if the gaps come from inputs of ReLUs that rounding has carried across 0: they vanish in float64."""
+    import torch
+
+    if not all(gap <= (KINK_TOLERANCE if name.startswith(GRADIENT) else TOLERANCE) for gap, name in gaps):
+        return False
+    ways = network.widening, replace(network.widening, way="in_turn")
+    for step in range(len(trial.steps)):
+        fused, looped = (_step_of(way, trial, step, torch.float64)[1] for way in ways)
+        if not agree(network.layout.leaves(fused), network.layout.leaves(looped)):
+            return False
+    return True
+
+
+def _pools(network: Network, trial: Trial) -> bool:
+    """True if one copy of the weights gives the mean gradient of the trial's first step, whose replicas are equal."""
+    import torch
+
+    try:
+        losses, grads, _ = _step_of(replace(network, pooled=True), trial, 0)
+    except Exception as error:  # such as that of adding the inputs to a copy of a parameter, in place
+        if ran_out(error):
+            raise
+        return False
+    first = trial.steps[0]
+    mean = (first[0].gradient + first[1].gradient) / 2
+    same_losses = agree({"": losses}, {"": torch.stack([taken.loss for taken in first])})
+    return same_losses and agree(network.layout.leaves(grads[0]), network.layout.leaves(mean), KINK_TOLERANCE)
+
+
+def _beyond_fusion(network: Network, habits: Habits) -> str:
+    """Return what a fused pass would get wrong although two steps may agree; empty if there is nothing."""
+    module = network.module
+    hooks = [layer._backward_hooks or layer._backward_pre_hooks for layer in module.modules()]
+    if any(hooks) or any(leaf._backward_hooks for leaf in module.parameters()):
+        return "the module has hooks on gradients"
+    buffers = [id(one) for layer in module.modules() for one in layer._buffers.values()]
+    if any(buffers.count(id(module.get_buffer(name))) > 1 for name in habits.buffers.names):
+        return "training changes a buffer that has two names"
+    if habits.other_generators:
+        return "the module draws from NumPy's or Python's generator"
+    if declared(ModuleTraits, module).channels_last is False:
+        return "the module sets channels_last = False"
+    return ""
 
 
 def _with_channels_last(verdict: Verdict, network: Network, trial: Trial) -> Verdict:
@@ -223,6 +303,8 @@ def _kernels(network: Network) -> Kernels:
     """Return a network's kernels without CUDA graphs, which would be recorded for the trial's shapes alone."""
     if network.way == "in_turn":
         return InTurn(network, graphs=False)
+    if network.way == "vmapped":
+        return Vmapped(network, strict=True)
     return replace(network, way="stacked").kernels if network.way == "captured" else network.kernels
 
 
@@ -231,10 +313,6 @@ def _gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
     import torch
 
     buffers = network.statistics_layout
-
-    def buffers_of(replicas: Sequence[Replica]) -> Tensor:
-        return torch.stack([row_of(replica.tensors, buffers, replica.origin) for replica in replicas])
-
     ends = [taken.after for taken in trial.steps[-1]]
     judging = network.judging
     rows = Params(rows_of(ends, buffers), judging.layout)
@@ -244,17 +322,29 @@ def _gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
     for found, wanted in zip(outputs, trial.outputs, strict=True):
         yield from _relative({"the outputs in evaluation mode": found}, {"the outputs in evaluation mode": wanted})
     for step, steps in enumerate(trial.steps):
-        p = Params(rows_of([taken.before for taken in steps]), network.layout)
-        before, after = buffers_of([taken.before for taken in steps]), buffers_of([taken.after for taken in steps])
-        during = Pass(ROWS, step, p.matrix, before if buffers.d else None)
-        x, y = (torch.stack(part) for part in zip(*(taken.examples for taken in steps), strict=True))
-        losses, grads = _kernels(network.within(during)).loss_and_grad(p, x, y, False, None)
+        losses, grads, moved = _step_of(network, trial, step)
         for i, taken in enumerate(steps):
             yield from _relative({"the loss": losses[i]}, {"the loss": taken.loss})
-            yield from _relative(*(_named("the gradient of ", p.layout, one) for one in (grads[i], taken.gradient)))
+            yield from _relative(*(_named(GRADIENT, network.layout, one) for one in (grads[i], taken.gradient)))
             if buffers.d:
-                yield from _relative(*(_named("", buffers, one[i]) for one in (during.moved[0], after)))
-        del p, during, grads  # the next step's take their memory
+                after = row_of(taken.after.tensors, buffers, grads)
+                yield from _relative(_named("", buffers, moved[0][i]), _named("", buffers, after))
+        del grads  # the next step's take their memory
+
+
+def _step_of(
+    network: Network, trial: Trial, step: int, dtype: torch.dtype | None = None
+) -> tuple[Tensor, Tensor, list[Tensor]]:
+    """Take a step of the trial in the network's way. Return losses, gradients, and `Pass.moved`."""
+    import torch
+
+    steps, buffers = trial.steps[step], network.statistics_layout
+    matrix = rows_of([taken.before for taken in steps]).to(dtype=dtype)
+    before = torch.stack([row_of(taken.before.tensors, buffers, matrix) for taken in steps])
+    during = Pass(ROWS, step, matrix, before if buffers.d else None)
+    x, y = (torch.stack(part) for part in zip(*(taken.examples for taken in steps), strict=True))
+    kernels = _kernels(network.within(during))
+    return *kernels.loss_and_grad(Params(matrix, network.layout), x.to(dtype=dtype), y, False, None), during.moved
 
 
 def _named(prefix: str, layout: Layout, row: Tensor) -> dict[str, Tensor]:

@@ -41,6 +41,7 @@ class Pass:
     `buffers` (rows, numbers) are the module's buffers from before the step. The first pass at the replicas' parameters
     `start`, on the `whole` mini-batch, adds their new values to `moved`, and those of the parameters to `rewritten`;
     all others change nothing. `part` is the first example of a part of the mini-batch. `twin` names a reference model.
+    If the rows take different parts, `offsets` has the number that each adds to `part`.
     """
 
     rows: Sequence[Row]
@@ -52,6 +53,7 @@ class Pass:
     moved: list[Tensor] = field(default_factory=list)
     twin: str = ""
     rewritten: Rewritten = field(default_factory=Rewritten)
+    offsets: Sequence[int] = ()
 
     def moves(self, matrix: Tensor) -> bool:
         """True if the next pass at these parameters is the one whose changes to the module last."""
@@ -70,7 +72,8 @@ class Pass:
     def seed(self, row: int) -> int:
         """Return the seed of a row. Rows beyond the replicas are samples around these, which share their numbers."""
         seed, replica = self.rows[row % len(self.rows)]
-        return stream_key(seed, "module", self.step, self.part, replica)
+        part = self.part + (self.offsets[row] if self.offsets else 0)
+        return stream_key(seed, "module", self.step, part, replica)
 
 
 @contextmanager

@@ -17,8 +17,9 @@ if TYPE_CHECKING:
     from dsgd.ensemble.kernels.arithmetic import Arithmetic
     from dsgd.ensemble.kernels.criteria import Criterion, Targets
     from dsgd.ensemble.kernels.draws import Pass
+    from dsgd.ensemble.kernels.fusion.survey import Survey
     from dsgd.ensemble.modules.real import RealModule
-    from dsgd.ensemble.modules.verdict import Verdict
+    from dsgd.ensemble.modules.verdict import Fusion, Verdict
     from dsgd.ensemble.params import Layout, Params
 
 
@@ -41,6 +42,7 @@ class Copies(defaultdict["torch.dtype", SimpleQueue[Any]]):
     They are `spoiled` for threads once a pass has needed the process's generators of random numbers.
     `take_float64` says if module and loss work in float64; it is None until a measurement has tried that.
     `vmap_examples` says if vmap can take them over single examples; it is None until that has been tried.
+    `surveys` are those of the passes so far, by the form of their inputs.
     """
 
     spoiled = False
@@ -50,6 +52,10 @@ class Copies(defaultdict["torch.dtype", SimpleQueue[Any]]):
     @cached_property
     def graphs(self) -> list[Any]:
         return []
+
+    @cached_property
+    def surveys(self) -> dict[object, Survey]:
+        return {}
 
 
 def queues() -> Copies:
@@ -91,6 +97,10 @@ class RowFunction(Protocol):
     def real(self) -> RealModule | None: ...
     @property
     def verdict(self) -> Verdict | None: ...
+    @property
+    def fusion(self) -> Fusion: ...
+    @property
+    def pooled(self) -> bool: ...
     @property
     def evaluates(self) -> bool: ...
     @property

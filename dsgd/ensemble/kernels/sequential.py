@@ -1,4 +1,4 @@
-"""Run copies of a torch module, one replica after another: the fastest way for convolutions and for large modules.
+"""Run copies of a torch module, one replica after another: the fastest way for wide layers and large batches.
 
 A replica's numbers take the place of the module's parameters, without a copy. The activations of one replica's
 mini-batch stay in the cache, those of the joint batch do not. So n replicas in turn take less time than one step on the
@@ -20,7 +20,6 @@ from dsgd.ensemble.kernels.criteria import is_fixed, losses_of, stacked_outputs
 from dsgd.ensemble.kernels.cuda_graphs import Recorded, cuda_graph, recorded
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.kernels.interface import RowFunction
-from dsgd.ensemble.kernels.masks import quick_masks
 from dsgd.ensemble.kernels.module_copies import is_capturable
 from dsgd.ensemble.kernels.thread_generators import Spoiled, can_separate, separate_draws
 from dsgd.ensemble.kernels.worker import Worker
@@ -32,7 +31,6 @@ if TYPE_CHECKING:
 
 # Each graph keeps the memory of its activations. On larger mini-batches the arithmetic hides the launches.
 MOST_GRAPHS, MOST_EXAMPLES, MOST_INPUTS = 4, 256, 2**20
-LEAST_FOR_MASKS = 2**17  # parameters; the masks of a smaller module do not repay loading numba
 
 Draws = Callable[[], AbstractContextManager[Callable[[int], None] | None]]  # yields the function that seeds a thread
 
@@ -81,7 +79,7 @@ class InTurn:
         self, p: Params, examples: Callable[[int], tuple[Tensor, ...]], losses: Tensor, grads: Tensor
     ) -> bool:
         """Fill in losses and gradients by a CUDA graph; False if there is none for such a pass."""
-        buffers, moved = self._buffers(p)
+        buffers, moved = buffers_of(self.network, p)
 
         def given(i: int) -> tuple[Tensor, ...]:
             return p.matrix[i], p.matrix[i, :0] if buffers is None else buffers[i % len(buffers)], *examples(i)
@@ -96,17 +94,10 @@ class InTurn:
             self.network.during.moved.append(moved)
         return True
 
-    def _buffers(self, p: Params) -> tuple[Tensor | None, Tensor | None]:
-        """Return the replicas' buffers, and room for their new values if this pass moves them."""
-        during = self.network.during
-        if not during or during.buffers is None:
-            return None, None
-        return during.buffers, during.buffers.clone() if during.moves(p.matrix) else None
-
     def _each(self, p: Params, take: Callable[[Worker, int], None]) -> None:
         """Call `take` for every row, with the replica's numbers in the module. Keep its buffers where they move."""
         network, during = self.network, self.network.during
-        buffers, moved = self._buffers(p)
+        buffers, moved = buffers_of(network, p)
 
         def one_row(worker: Worker, seeded: Callable[[int], None] | None, i: int) -> None:
             worker.take(p.matrix[i], None if buffers is None else buffers[i % len(buffers)])
@@ -133,6 +124,14 @@ class InTurn:
             during.moved.append(moved)
 
 
+def buffers_of(network: RowFunction, p: Params) -> tuple[Tensor | None, Tensor | None]:
+    """Return the replicas' buffers, and room for their new values if this pass moves them."""
+    during = network.during
+    if not during or during.buffers is None:
+        return None, None
+    return during.buffers, during.buffers.clone() if during.moves(p.matrix) else None
+
+
 def free_worker(network: RowFunction, like: Tensor) -> Worker:
     """Take an unused copy of the module from `network.free`, or create one."""
     try:
@@ -146,13 +145,10 @@ def _over_random_rows(network: RowFunction, block: Callable[[Draws, int, int], N
     in_one = partial(over_parts, partial(block, partial(own_draws, p.matrix.device)), p.rows, together=True)
     # The check has no verdict yet. It passes all replicas through one copy, so that a leak from one to another shows.
     shares = not network.verdict or network.verdict.habits.other_generators or network.arithmetic.compiled
-    if shares or p.matrix.is_cuda or p.rows == 1 < thread_count():
-        return in_one()
-    fill = quick_masks() if p.layout.d >= LEAST_FOR_MASKS else None
-    if not (fill or thread_count() > 1) or not can_separate():
+    if shares or p.matrix.is_cuda or min(p.rows, thread_count()) == 1 or not can_separate():
         return in_one()
     if not network.free.spoiled:
-        with suppress(Spoiled), separate_draws(fill) as draws:
+        with suppress(Spoiled), separate_draws() as draws:
             return over_parts(partial(block, draws.thread), p.rows)
         network.free.spoiled = True
     # Torch's own threads would round differently, and a resumed run does not know that this one has changed its way.

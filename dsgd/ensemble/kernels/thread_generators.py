@@ -24,7 +24,6 @@ import numpy as np
 from numpy.random.mtrand import get_bit_generator, set_bit_generator
 
 from dsgd.ensemble.kernels.draws import TORCH_ONLY, generator_states, own_draws
-from dsgd.ensemble.kernels.masks import Fill
 from dsgd.ensemble.process_state import PROCESS_STATE
 
 if TYPE_CHECKING:
@@ -52,14 +51,10 @@ _THREAD = _Thread()
 
 @dataclass
 class Block:
-    """The passes of several threads. Torch's default generator advances by one in each of their `draws`.
-
-    `fill` draws the masks of dropout faster than torch.
-    """
+    """The passes of several threads. Torch's default generator advances by one in each of their `draws`."""
 
     hooks: _Hooks
     draws: Iterator[int]
-    fill: Fill | None = None
     spoiled: bool = False
 
     @contextmanager
@@ -95,7 +90,7 @@ def can_separate() -> bool:
 
 
 @contextmanager
-def separate_draws(fill: Fill | None = None) -> Iterator[Block]:
+def separate_draws() -> Iterator[Block]:
     """Yield a block for threads. The process's generators stay as they are.
 
     Raises:
@@ -105,7 +100,7 @@ def separate_draws(fill: Fill | None = None) -> Iterator[Block]:
 
     hooks = _hooks()
     assert hooks is not None
-    block, cpu = Block(hooks, count(), fill), torch.device("cpu")
+    block, cpu = Block(hooks, count()), torch.device("cpu")
     with own_draws(cpu) as seeded:
         seeded(UNUSUAL_SEED)
         hooks.stand_in.set_state(at_start := hooks.default.get_state())
@@ -196,7 +191,6 @@ class _Hooks:
         self.stand_in: Any = _stand_in()
         self.scratch = torch.empty(1, dtype=torch.int32, device="cpu")
         self.random_ = torch.ops.aten.random_.default.redispatch
-        self.bernoulli_ = torch.ops.aten.bernoulli_.float
         self.libraries = torch.library.Library("_", "IMPL"), torch.library.Library("aten", "IMPL")
         self.libraries[0].fallback(torch.library.fallthrough_kernel, KEY)
         for schema in torch._C._jit_get_all_schemas():
@@ -214,10 +208,6 @@ class _Hooks:
             # A module may hold the default generator itself, and rewind it to draw again. That loses this number.
             next(block.draws)
             self.random_(self.on_cpu, self.scratch, generator=self.default)
-            if block.fill and _THREAD.generator and operation is self.bernoulli_:
-                mask, p = (*ordered, 0.5)[:2]  # torch leaves out an argument that has its default
-                if block.fill(mask, p, _THREAD.generator):
-                    return mask
             if place < len(ordered):
                 ordered = *ordered[:place], _THREAD.generator, *ordered[place + 1 :]
             else:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
-from functools import partial
+from functools import cached_property, partial
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from dsgd.ensemble.kernels.arguments import naming_failures
 from dsgd.ensemble.kernels.batch_norm import keeping
@@ -29,6 +29,17 @@ if TYPE_CHECKING:
 Done = TypeVar("Done")
 
 LARGE_GRADIENT = 2**15  # numbers; smaller ones together take little memory, and a hook would cost more than their copy
+
+
+class Slot(NamedTuple):
+    """An entry in a layer's table of parameters or of buffers."""
+
+    table: dict[str, Any]
+    key: str
+
+    @property
+    def tensor(self) -> Tensor:
+        return self.table[self.key]
 
 
 class Worker:
@@ -119,6 +130,56 @@ class Worker:
             owner._buffers[name] = (part if buffer.is_floating_point() else part.round()).to(buffer.dtype, copy=True)
         if self.start:
             self._addresses = [leaf.data_ptr() for leaf in self.parameters]
+
+    def typed(self, parts: dict[str, Tensor]) -> dict[str, Tensor]:
+        """Return parts of some rows in the types that the module has for them. Buffers are contiguous copies."""
+        import torch
+
+        found = {}
+        for name, part in parts.items():
+            own = self._slots[name][0].tensor
+            if isinstance(own, torch.nn.Parameter):
+                found[name] = part.to(own.dtype)
+            else:
+                numbers = part if own.is_floating_point() else part.round()
+                found[name] = numbers.to(own.dtype, copy=True, memory_format=torch.contiguous_format)
+        return found
+
+    @contextmanager
+    def holding(self, tensors: dict[str, Tensor]) -> Iterator[None]:
+        """Put other tensors in the place of parameters and buffers during the block, as `functional_call` does."""
+        before = [(slot, slot.tensor) for name in tensors for slot in self._slots[name]]
+        # A recurrent layer lists its weights, and makes a new list when it finds others.
+        lists = [(vars(layer), dict(vars(layer))) for layer in self._recurrent]
+        for name, tensor in tensors.items():
+            for slot in self._slots[name]:
+                slot.table[slot.key] = tensor
+        try:
+            yield
+        finally:
+            for slot, tensor in before:
+                slot.table[slot.key] = tensor
+            for attributes, old in lists:
+                attributes.update({name: old[name] for name in ("_flat_weights", "_flat_weight_refs")})
+
+    @cached_property
+    def _slots(self) -> dict[str, list[Slot]]:
+        """Return the places of each parameter and buffer by name. Tied weights have several."""
+        by_tensor: dict[int, list[Slot]] = {}
+        by_name = {}
+        for path, layer in self.module.named_modules():
+            for key, leaf in layer._parameters.items():
+                by_tensor.setdefault(id(leaf), []).append(Slot(layer._parameters, key))
+                by_name[f"{path}.{key}".lstrip(".")] = by_tensor[id(leaf)]
+            for key in layer._buffers:
+                by_name[f"{path}.{key}".lstrip(".")] = [Slot(layer._buffers, key)]
+        return by_name
+
+    @cached_property
+    def _recurrent(self) -> list[nn.Module]:
+        from torch import nn
+
+        return [layer for layer in self.module.modules() if isinstance(layer, nn.RNNBase)]
 
     def differentiate(
         self, criterion: Criterion, into: Tensor, x: Tensor, y: Tensor, weights: Tensor | None = None

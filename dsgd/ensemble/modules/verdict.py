@@ -53,6 +53,35 @@ class Habits:
 
 
 @dataclass(frozen=True)
+class Fusion:
+    """The choice between fused blocks of replicas and a loop over them.
+
+    Args:
+        setting: The run's `fusion`: auto, always or never.
+        block: The most replicas that share a pass; 0 for the loop, or before the choice.
+        least: The fewest replicas that do so.
+        reason: The reason for the loop.
+        pools: Equal replicas may share one copy of their weights.
+    """
+
+    setting: str = "auto"
+    block: int = 0
+    least: int = 2
+    reason: str = ""
+    pools: bool = False
+
+    def sentence(self, way: str, replicas: int) -> str:
+        """Say which path the training steps of a process with so many replicas take, and why not the fused one."""
+        if way not in ("vmapped", "in_turn", "plain"):
+            return "all replicas at once, by batched matrix products"
+        if way != "vmapped":
+            return f"one replica at a time, because {self.reason}"
+        if replicas < self.least:
+            return f"one replica at a time, because a process has fewer than {self.least} of them"
+        return f"fused in blocks of up to {min(self.block, replicas)} replicas"
+
+
+@dataclass(frozen=True)
 class Verdict:
     """The way that a module is computed, and why.
 
@@ -64,6 +93,7 @@ class Verdict:
         gap: The largest relative gap between the plain loop and the fast way; None if none was compared.
         functional: torch.func can call the module with other parameters, as derivatives do.
         channels_last: The module gives the same numbers with channels last, and is faster so.
+        fusion: The block size of the way `vmapped`, or the reason against that way.
     """
 
     way: str
@@ -73,6 +103,7 @@ class Verdict:
     gap: float | None = None
     functional: bool = False
     channels_last: bool = False
+    fusion: Fusion = Fusion()
 
     def sentence(self) -> str:
         """Say what was compared, and which way was taken."""

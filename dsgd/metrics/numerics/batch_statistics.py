@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 def with_accurate_statistics(network: Network, like: Tensor) -> Network:
     """Return the network with a copy of its module that normalises in this way, if rows like `like` need it."""
-    on_cpu = network.way == "in_turn" and not like.is_cuda
+    on_cpu = network.way in ("in_turn", "vmapped") and not like.is_cuda
     if not (on_cpu and norm_layers(network.module) and gains_by_channels_last(network.module, like)):
         return network
     module = network.copy()
@@ -30,7 +30,7 @@ def with_accurate_statistics(network: Network, like: Tensor) -> Network:
             vars(layer)["forward"] = partial(run_blocks, layer, blocks, _pooled_norm)
     for layer in norm_layers(module).values():
         vars(layer).setdefault("forward", partial(_forward, layer))
-    return network.with_module(module)
+    return network.with_module(module).unfused("these layers take one replica")
 
 
 def _forward(layer: nn.Module, *args: Any, **kwargs: Any) -> Any:

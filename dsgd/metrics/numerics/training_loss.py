@@ -66,8 +66,7 @@ class TrainingLoss:
         """Return the network of training. Its copies of the module are its own, and are freed with it."""
         if self.dtype.itemsize < 8:
             return with_accurate_statistics(self.snapshot.network, self.snapshot.params.matrix).detached()
-        network = self.snapshot.for_float64(self.snapshot.network).detached()
-        return network.exact if network.way == "vmapped" else network
+        return self.snapshot.for_float64(self.snapshot.network).detached()
 
     @property
     def block(self) -> int:
@@ -104,7 +103,7 @@ class TrainingLoss:
         x, y = part.x[:TRACED].to(self.dtype), part.y[:TRACED]
         row = self.snapshot.peers.first(self.snapshot.params.matrix).to(self.dtype)
         with noting_kinks() as found, torch.enable_grad():
-            if network.way in (*DETERMINISTIC, "vmapped"):  # their kernels hide the operations, or have closed forms
+            if network.way in DETERMINISTIC:  # their kernels hide the operations, or have closed forms
                 network.losses(row[0].detach().requires_grad_(), x, y)
             else:
                 network.kernels.loss_and_grad(Params(row, network.layout), network.inputs(x, y), y, True, None)

@@ -80,7 +80,7 @@ class Result:
         places: The number of workers at the end.
         run: The run; None if it is unknown.
         kernels: How gradients were computed: `plain` by the module itself as in a PyTorch loop, `in_turn` by copies of
-            it for one replica after another, other names for all at once.
+            it for one replica after another, `vmapped` for fused blocks, other names for all at once.
         check: The findings of the check of your own module against a plain loop, with a `sentence`; else None.
         data: One line on the data that were read: rows, inputs, classes and shares. Empty for a folder of dsgd 0.2.
         best_step: The step of `best`; None if the run keeps none.
@@ -88,6 +88,8 @@ class Result:
         traffic: The messages of each step, which `dsgd.clock` reads; None for a folder of dsgd 0.2.
         folder: The folder from which it was read, if any.
         stopped_early: The reason why the run ended before its last step; empty if it did not.
+        execution: The execution path in words: the size of the fused blocks, or the reason against them. Empty for a
+            folder of dsgd 0.4 or earlier.
     """
 
     params: dict[str, Tensor]
@@ -106,6 +108,7 @@ class Result:
     traffic: Ledger | None = None
     folder: Path | None = field(default=None, compare=False)
     stopped_early: str = ""
+    execution: str = ""
 
     if not TYPE_CHECKING:
 

@@ -116,13 +116,14 @@ def footprint_of(
     guessed += course.unmeasured
 
     hessian = any(work.order == 2 for stage in course.stages.values() for work in stage.beside)
-    passes = _passes_of(run, network, size, room, hessian) if activations else None
+    passes = _passes_of(run, network, size, room, hessian, cuda) if activations else None
     if isinstance(passes, str):
         passes, guessed = None, [*guessed, f"activations ({passes})"]
 
     state = course.state or {"replicas": ensemble}
     threads = 1 if cuda else threads or min(torch.get_num_threads(), usable_cores())
-    graphs = cuda and network.way == "in_turn" and not (network.random or run.compile) and is_capturable(network.module)
+    loops = network.way in ("in_turn", "vmapped")  # the second for the passes that it does not fuse
+    graphs = cuda and loops and not (network.random or run.compile) and is_capturable(network.module)
     captured = min(MOST_EXAMPLES, MOST_INPUTS // max(1, math.prod(data.train.shape))) if graphs else 0
     parts = state | _beside_state(course, sum(state.values()), passes, threads, gaps_of_activations, captured)
     parts["gradients and temporaries"] = max(ensemble, parts["gradients and temporaries"]) + more
@@ -178,14 +179,14 @@ def _network_of(run: Run, data: DataSet, cuda: bool) -> Network:
     return replace(network, way=way)
 
 
-def _passes_of(run: Run, network: Network, size: int, room: float, hessian: bool) -> Passes | str:
+def _passes_of(run: Run, network: Network, size: int, room: float, hessian: bool, cuda: bool) -> Passes | str:
     """Try the passes of a module of `size` bytes, or return the reason against it."""
     if size + ROWS_FOR_PASSES * network.layout.d * (8 if run.dtype == "float64" else 4) > room:
         return "the model is too large for a trial"
     if any(verdict.habits.outside or not verdict.habits.repeats for verdict in run.checks.verdicts.values()):
         return "the module has state outside itself"
     try:
-        return passes_of(run, network.way, room / 2, hessian)
+        return passes_of(run, network.way, room / 2, hessian, cuda)
     except Exception as error:  # the run itself will name the cause, if it has the same
         return type(error).__name__
 
@@ -196,7 +197,7 @@ def _beside_state(
     """Return the parts of the peak beside the training state. Passes of up to `captured` examples are CUDA graphs."""
 
     def is_graph(work: Work) -> bool:
-        return work.order == 1 and work.examples <= captured
+        return work.order == 1 and work.examples <= captured and not (passes and passes.blocks_of(work, threads))
 
     def activations(work: Work, graphs: int = 1) -> float:
         return gaps * passes.bytes_of(work, threads) * (graphs if is_graph(work) else 1) if passes else 0

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
@@ -11,9 +13,12 @@ import numpy as np
 
 from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.kernels.draws import Pass
+from dsgd.ensemble.kernels.fusion.plan import plan_blocks, reason_against, split_rows
 from dsgd.ensemble.kernels.linear_layers import EXAMPLES_AT_ONCE
 from dsgd.ensemble.kernels.plain import Plain
+from dsgd.ensemble.kernels.vmap import survey_of
 from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.modules.verdict import Fusion
 from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
 from dsgd.metrics import Explained
@@ -24,7 +29,7 @@ from dsgd.training.memory.allocations import Allocations, harmless, recorded
 from dsgd.training.memory.stand_ins import Work, leaves_no_trace
 from dsgd.training.run import Run
 from dsgd.training.task import module_for
-from dsgd.training.validation.module_check import in_type, proposed_for, real_module
+from dsgd.training.validation.module_check import in_type, pass_size_of, proposed_for, real_module
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -33,7 +38,7 @@ FEW = (2, 4)  # examples of the trial passes; batch normalisation needs two
 # On a non-smooth loss only the training decides whether `explained` needs float64, which doubles its activations.
 # With this factor and a GPU's gaps, either outcome is 0.6 to 1.2 times the estimate.
 MAY_WIDEN = 4 / 3
-ONE_BY_ONE = ("in_turn", "plain")  # the ways that hold the activations of one replica a thread
+BY_BLOCKS = ("vmapped", "in_turn", "plain")  # the ways that hold the activations of one block or replica per thread
 
 
 @dataclass(frozen=True)
@@ -60,6 +65,7 @@ class Passes:
         outputs: The bytes of one example's outputs.
         item: The bytes of a number in these passes.
         smooth: The loss counts as smooth.
+        plan: Returns the blocks of a fused pass, given its examples over those of the larger trial pass.
     """
 
     ways: dict[int, str]
@@ -67,20 +73,30 @@ class Passes:
     outputs: float
     item: int
     smooth: bool
+    plan: Callable[[float], Fusion]
+
+    def blocks_of(self, work: Work, threads: int) -> list[slice]:
+        """Return the fused blocks of this work; none if it is not fused."""
+        if self.ways[work.order] != "vmapped":
+            return []
+        return split_rows(work.rows, self.plan(work.examples / FEW[-1]), threads)
 
     def bytes_of(self, work: Work, threads: int) -> float:
         """Return the most that the kernels hold for this work, beside the gradients that they return."""
         way, one = self.ways[work.order], self.growths[work.order].peak(work.examples)
         one *= work.item / self.item if self.smooth or not work.if_smooth else min(MAY_WIDEN, work.item / self.item)
-        if way in ONE_BY_ONE:
-            # The outputs of all rows are stacked, and the loss takes as much again.
-            gathered = 0 if work.order else 2 * work.rows * work.examples * self.outputs
-            return max(one * (1 if way == "plain" else min(threads, work.rows)) + gathered / 2, gathered)
-        at_once = max(1, EXAMPLES_AT_ONCE // work.examples) * (1 if way == "vmapped" else threads)
-        return one * (min(work.rows, at_once) if work.order or way == "vmapped" else work.rows)
+        if way not in BY_BLOCKS:
+            at_once = max(1, EXAMPLES_AT_ONCE // work.examples) * threads
+            return one * (min(work.rows, at_once) if work.order else work.rows)
+        at_once = 1 if way == "plain" else min(threads, work.rows)
+        if blocks := self.blocks_of(work, threads):
+            at_once = sum(rows.stop - rows.start for rows in blocks[-threads:])
+        # The outputs of all rows are stacked, and the loss takes as much again.
+        gathered = 0 if work.order else 2 * work.rows * work.examples * self.outputs
+        return max(one * at_once + gathered / 2, gathered)
 
 
-def passes_of(run: Run, way: str, most: float, hessian: bool) -> Passes:
+def passes_of(run: Run, way: str, most: float, hessian: bool, cuda: bool = False) -> Passes:
     """Build the run's module, and pass a few examples through the kernels of this way. It takes `most` bytes at most.
 
     With `hessian` it also takes a Hessian product.
@@ -104,14 +120,14 @@ def passes_of(run: Run, way: str, most: float, hessian: bool) -> Passes:
             if real:
                 real.enter(real.start, {})
             try:
-                return _tried(run, network, x, y, most, hessian)
+                return _tried(run, network, x, y, most, hessian, cuda)
             except Exception:
-                if way in ONE_BY_ONE:
+                if way in BY_BLOCKS:
                     raise
-            return _tried(run, replace(network, way="in_turn"), x, y, most, hessian)  # as the check of a module decides
+            return _tried(run, replace(network, way="in_turn"), x, y, most, hessian, cuda)  # as the check decides
 
 
-def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float, hessian: bool) -> Passes:
+def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float, hessian: bool, cuda: bool) -> Passes:
     import torch
 
     row, buffers = start_row(network, x.dtype)
@@ -157,4 +173,16 @@ def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float, hessia
         with recorded(Allocations(most)), noting_kinks() as kinks:
             Plain(network).once(row[0], network.inputs(x, y)[: FEW[0]], y[: FEW[0]])
         smooth = not kinks
-    return Passes({0: judging.way, 1: training.way, 2: "plain"}, growths, outputs, x.element_size(), smooth)
+    ways = {0: judging.way, 1: training.way, 2: "plain"}
+    plan = _plan_of(network, row[0], network.inputs(x, y), pass_size_of(run, run.task.data.load()), cuda)
+    return Passes(ways, growths, outputs, x.element_size(), smooth, plan)
+
+
+def _plan_of(network: Network, row: Tensor, x: Tensor, examples: int, cuda: bool) -> Callable[[float], Fusion]:
+    """Return `Passes.plan`. If training passes of so many examples take the loop, all passes do."""
+    setting = network.fusion.setting
+    if network.way == "vmapped" and not reason_against(setting, len(row), cuda):
+        plan = partial(plan_blocks, setting, survey_of(network, row, x), len(row), cuda)
+        if plan(examples / len(x)).block:
+            return plan
+    return lambda scale: Fusion()

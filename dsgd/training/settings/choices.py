@@ -12,4 +12,5 @@ CHOICES = {
     "starts": ("same", "own"),
     "precision": ("full", "tf32", "bf16"),
     "optimizer_state": (LOCAL, *MIXINGS),
+    "fusion": ("auto", "always", "never"),
 }

@@ -83,6 +83,7 @@ class RunArguments:
             aggregation: Aggregation | Named | None = ...,
             seconds: float | None = ...,
             early_stopping: EarlyStopping | Mapping[str, Any] | None = ...,
+            fusion: str = ...,
             *,
             n: int | None = None,
             lr: float | None = None,

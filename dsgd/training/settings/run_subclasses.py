@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 from dsgd.declarations import declared
 from dsgd.gossip.aggregation import WeightedMean
 from dsgd.gossip.attacks.attack import AttackTraits, NoAttack
+from dsgd.training.settings.choices import CHOICES
 from dsgd.training.settings.early_stopping import EarlyStopping
 
 
@@ -26,6 +27,7 @@ LATER: dict[str, tuple[Any, Callable[[object], bool]]] = {
     "aggregation": (WeightedMean(), lambda value: hasattr(value, "combine")),
     "seconds": (None, lambda value: False),
     "early_stopping": (None, lambda value: isinstance(value, EarlyStopping)),
+    "fusion": ("auto", lambda value: isinstance(value, str) and value in CHOICES["fusion"]),
 }
 
 
@@ -43,7 +45,7 @@ def is_namesake(run: object, name: str) -> bool:
 
 
 def later_setting(run: object, name: str) -> Any:
-    """Return a run's attack, aggregation, seconds or early stopping in dsgd's sense."""
+    """Return a run's attack, aggregation, seconds, early stopping or fusion in dsgd's sense."""
     return LATER[name][0] if is_namesake(run, name) else getattr(run, name)
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd.data import DataSet
+from dsgd.data import DataSet, Iid
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels import Network, permitted, proposed
 from dsgd.ensemble.kernels.batch_norm import keeping
@@ -17,11 +17,12 @@ from dsgd.ensemble.kernels.check import EXAMPLES, verdict_of
 from dsgd.ensemble.kernels.criteria import OF_MODEL, threshold_of
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.trial import Examples
+from dsgd.ensemble.kernels.vmap import fusion_for
 from dsgd.ensemble.modules.modes import start_training
 from dsgd.ensemble.modules.outside import changed_outside, numbers_outside
 from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.modules.tensors import close, in_float64, row_of, trained
-from dsgd.ensemble.modules.verdict import listed
+from dsgd.ensemble.modules.verdict import Fusion, listed
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
 from dsgd.models.model import ModelTraits, is_users
@@ -29,6 +30,7 @@ from dsgd.models.own import Own, sharing
 from dsgd.training.recipe import losses
 from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
+from dsgd.training.settings.run_subclasses import later_setting
 from dsgd.training.validation.own_loss import chosen_loss, may_have_own_loss
 from dsgd.training.validation.trial_passes import model_loss_of, with_known_loss, without_padding
 
@@ -66,7 +68,7 @@ def proposed_for(
     x, call = torch.empty(0, *data.train.shape), data.call(module, threshold_of(criterion))
     network = replace(proposed(module, criterion, x, call, data.targets), real=real)
     sizes = [size for size in (run.batch_size, run.micro_batch_size) if isinstance(size, int) and size]
-    network = replace(network, pass_size=min(sizes, default=0))
+    network = replace(network, pass_size=min(sizes, default=0), fusion=Fusion(later_setting(run, "fusion")))
     own = model_loss_of(data) if criterion == OF_MODEL else None
     return replace(network, model_loss=own, by_token=data.targets == "positions" and (data.by_token or bool(own)))
 
@@ -77,17 +79,16 @@ def checked(run: Run, data: DataSet, network: Network, like: torch.Tensor) -> Ne
     `like` has the type and the device of the replicas.
     """
     if network.real is None:
-        return network
+        return _with_blocks(run, data, network, like)
     checks = run.checks
     if checks.travelled and checks.numbers:
         _check_arrival(run)
     if like.device.type not in checks.verdicts:
         # Training steps under autocast or the compiler take one replica after another.
-        in_turn = network.by(run.arithmetic).way == "in_turn"
-        way = "plain" if run.plain else "in_turn" if in_turn else network.way
-        verdict = verdict_of(
-            replace(network, way=way), lambda count: _batches(data, network, count, like), _size(run, data), like
-        )
+        training = network.by(run.arithmetic)
+        tried = replace(network, way="plain" if run.plain else training.way, fusion=training.fusion)
+        tried = replace(tried, pass_size=pass_size_of(run, data))
+        verdict = verdict_of(tried, lambda count: _batches(data, network, count, like), _size(run, data), like)
         checks.verdicts[like.device.type] = verdict
         if not verdict.habits.repeats:
             names = verdict.habits.outside
@@ -99,6 +100,24 @@ def checked(run: Run, data: DataSet, network: Network, like: torch.Tensor) -> Ne
             )
     network = permitted(network, checks.verdicts[like.device.type])
     return without_padding(run, data, with_known_loss(run, data, network, like, _size(run, data)), like)
+
+
+def _with_blocks(run: Run, data: DataSet, network: Network, like: torch.Tensor) -> Network:
+    """Return the network with the blocks of the fixed rule, without a check."""
+    if network.way != "vmapped":
+        return network
+    row = row_of(trained(network.module), network.layout, like)
+    x, _ = _batches(data, network, max(2, min(EXAMPLES, _size(run, data))), like)[0]
+    return network.with_fusion(fusion_for(network.detached(), row, x, pass_size_of(run, data)))
+
+
+def pass_size_of(run: Run, data: DataSet) -> int:
+    """Return the examples of a training pass. A full batch counts as a shard of the mean size."""
+    if isinstance(run.batch_size, int):
+        return _size(run, data)
+    shards = 1 if isinstance(run.task.partition, Iid) and data.train.owners is None else run.n
+    shard = math.ceil(len(data.train) / shards)
+    return min(shard, run.micro_batch_size or shard)
 
 
 def _size(run: Run, data: DataSet) -> int:

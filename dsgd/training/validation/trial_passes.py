@@ -160,12 +160,12 @@ def _weighs_tokens(network: Network, own: ModelLoss, loss: Tensor, x: Tensor, y:
 def without_padding(run: Run, data: DataSet, network: Network, like: Tensor) -> Network:
     """Return the network that leaves out the padding behind a mini-batch's texts, if its outputs stay the same.
 
-    That needs a model of Hugging Face, and a way whose passes may differ in shape.
+    That needs a model of Hugging Face. Its passes then differ in shape, so they are not fused.
     """
     of_hugging_face = type(network.module).__module__.startswith(("transformers.", "peft."))
     splits = [part for part in (data.train, data.test, data.validation) if part is not None]
     allowed = data.trims and MASK in _names(data) and all(part.in_memory for part in splits)
-    if not (allowed and of_hugging_face and network.way in ("in_turn", "plain")) or run.compile:
+    if not (allowed and of_hugging_face) or run.compile:
         return network
     masks = [_argument(data, part.x, MASK) for part in splits]
     if masks[0].ndim != 2 or any(name.startswith("decoder_") for name in _names(data)):
@@ -186,7 +186,7 @@ def without_padding(run: Run, data: DataSet, network: Network, like: Tensor) -> 
     elif data.targets == "positions":
         wanted = wanted[:, : found.shape[1]]
     same = found.shape == wanted.shape and (found - wanted).norm() <= tolerance(network.module) * wanted.norm()
-    return trimming if same else network
+    return trimming.unfused("each mini-batch is trimmed to its longest text") if same else network
 
 
 def _names(data: DataSet) -> list[str]:

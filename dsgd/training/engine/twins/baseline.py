@@ -11,6 +11,7 @@ import math
 import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -152,23 +153,27 @@ class Baseline:
             the module has added to its own weights (4, d), if it may do that.
         """
         network, rounds = self.feed.network, self.halves * self.passes
-        mine = (self.takes == self.me).T
-        xs, ys = (one.unflatten(0, (mine.sum(), self.size)).split([*mine.sum(1)]) for one in self._examples(at.step))
+        round_of, point_of = np.nonzero((self.takes == self.me).T)  # for each of this worker's passes
+        xs, ys = (one.unflatten(0, (len(round_of), self.size)) for one in self._examples(at.step))
         loss, parts = points.matrix.new_zeros(1), points.matrix.new_zeros(self.halves, *points.matrix.shape)
         moved = {name: row.new_zeros(row.shape) for name, row in buffers.items()}
         rewritten = points.matrix.new_zeros(points.matrix.shape) if network.way == "plain" else None
 
         # Round 0 comes last: it alone changes the module's state, and the others must see that from before the step.
-        for k in reversed(range(rounds)):
-            if not (taken := np.flatnonzero(mine[k]).tolist()):
+        together = max(1, network.fusion.block // POINTS)  # the rounds that fill a fused block
+        bounds = np.searchsorted(round_of, [0, *range(1, rounds, together), rounds])
+        for low, high in reversed([*pairwise(bounds)]):
+            if not (taken := point_of[low:high].tolist()):
                 continue
+            numbers = round_of[low:high].tolist()
             rows = tuple((self.run.seed, point) for point in taken)
-            here = slice(None) if len(taken) == POINTS else to_device(taken, points.matrix.device)
+            here = slice(None) if taken == [*range(POINTS)] else to_device(taken, points.matrix.device)
             p = points.like(points.matrix[here])
             before = {name: row.repeat(len(rows), 1) for name, row in buffers.items()}
-            batch = Batch(network, xs[k], ys[k])
-            if k:
-                during = Pass(rows, at.step, p.matrix, before.get(STATISTICS), False, k * self.size, twin=self.name)
+            batch = Batch(network, xs[low:high], ys[low:high])
+            if numbers[0]:
+                offsets = [k * self.size for k in numbers]
+                during = Pass(rows, at.step, p.matrix, before.get(STATISTICS), False, twin=self.name, offsets=offsets)
                 losses, grads = batch.in_step(during).loss_and_grad(p)
             else:
                 start, noise = State(p, before, {"gradient": {}}), Noise(at.step, rows)
@@ -177,7 +182,7 @@ class Baseline:
                 moved = {name: own.sum(dim=0, keepdim=True) / POINTS for name, own in after.buffers.items()}
                 if rewritten is not None:
                     rewritten[here] = after.params.matrix - p.matrix
-            for point, gradient in zip(taken, grads.matrix, strict=True):
+            for k, point, gradient in zip(numbers, taken, grads.matrix, strict=True):
                 parts[k // self.passes, point].add_(gradient, alpha=1 / self.passes)
             loss += losses.sum() / (rounds * POINTS)
 

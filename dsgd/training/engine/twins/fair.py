@@ -19,9 +19,11 @@ from dsgd.gossip.mixers import OneRun
 from dsgd.gossip.shared_part import shared_part
 from dsgd.gossip.strategies import Plan
 from dsgd.gradients import Plain, WeightDiversity
+from dsgd.training.engine.fast.equal_replicas import method_for_mean
 from dsgd.training.engine.twins.beside import Beside
 from dsgd.training.engine.twins.points import Around, Offsets, gaussian_offsets, rotated_deviations
 from dsgd.training.modifiers.optimizer_state import with_moments
+from dsgd.training.recipe.optimizers import Sgd
 from dsgd.training.run import Run
 from dsgd.training.settings.twins import Antithetic, OwnSpread, Rotated, Twin
 from dsgd.training.stepping.step import channel_of, take_step, updated
@@ -47,6 +49,8 @@ class FairTwin:
         is_order = type(run.stepping) in (Consensus, AdaptThenCombine, CombineThenAdapt)
         self.averages_once = is_order and not self.spreads and len(communicator.rows) < run.n
         self.algorithm = AdaptThenCombine() if self.averages_once else run.stepping
+        if is_order and type(kind) is Plain and type(run.optimizer) is Sgd:  # whose update is linear in the gradients
+            self.method = method_for_mean(run, self.method)
 
     def start(self, replicas: State) -> State:
         """Return the twin at the mean of the replicas' initial state."""

@@ -62,8 +62,8 @@ def sparse_loop(simulation: Simulation) -> Step:
 
 
 def centralised(simulation: Simulation) -> Step:
-    """One SGD step of one model on the joint mini-batch: the least that anyone pays for these gradients."""
-    module = fresh_module(simulation)
+    """One SGD step of one channels-last model on the joint mini-batch: the limit for a step of all replicas."""
+    module = fresh_module(simulation).to(memory_format=torch.channels_last)  # type: ignore[call-overload]  # untyped
     optimizer = torch.optim.SGD(module.parameters(), lr=LR)
     at = 0
 

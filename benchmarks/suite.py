@@ -19,11 +19,22 @@ from .workloads import Workload
 
 Row = dict[str, Any]
 
+CUSTOM = (  # users' modules at the small batch size of decentralized learning
+    Workload("digits", 16, 8),
+    Workload("tiny", 64, 8),
+    Workload("lenet", 16, 8),
+    Workload("lenet", 64, 8),
+    Workload("bn16", 16, 8),
+    Workload("gn_lenet", 16, 8),
+    Workload("bn_resnet8", 16, 8),
+    *(Workload(name, 32, 8) for name in ("encoder", "lstm", "mlp64", "mlp64_dropout", "mlp64_batch_norm")),
+)
 BRIEF = (
     *(Workload(n=n) for n in (16, 64, 256)),
     Workload(batch_size=128),
     Workload("cnn"),
     Workload("resnet8"),
+    *(workload for workload in CUSTOM if workload.model in ("lenet", "bn16", "encoder")),
     *(Workload(n=n, threads=2) for n in (16, 64)),
     Workload(batch_size=128, threads=2),
     Workload("cnn", threads=2),
@@ -35,11 +46,14 @@ FULL = (
     *(Workload("cnn", n=64), Workload("resnet8", n=64)),
     *(Workload(n=n, threads=2) for n in (16, 64, 256, 1024)),
     *(Workload(batch_size=b, threads=2) for b in (8, 128)),
+    *CUSTOM,
+    Workload("lenet", 64, 8, threads=2),
 )
 ON_GPU = (
     *(Workload(n=n) for n in (16, 256, 1024)),
     *(Workload("resnet18", n=n) for n in (1, 16)),
     Workload("transformer"),
+    *(workload for workload in CUSTOM if workload.model in ("lenet", "gn_lenet", "bn_resnet8")),
 )
 
 
@@ -58,7 +72,7 @@ def line(row: Mapping[str, Any]) -> str:
     """The row in a few words."""
     return (
         f"{row['model']} n={row['n']} B={row['batch_size']} {row['graph']} threads={row['threads']}: "
-        f"{1e3 * row['seconds']['ours']:.2f} ms per step, {row['over_floor']:.2f} x floor, "
+        f"{1e3 * row['seconds']['ours']:.2f} ms per step, "
         f"{row['over_centralised']:.2f} x centralized, gossip {row['gossip_share']:.0%}"
     )
 

@@ -53,9 +53,6 @@ def comparisons() -> Iterator[Comparison]:
         simulation = simulation_of(Workload(n=n))
         yield Comparison(f"gradients, MLP, n = {n}", _gradients(simulation, "vmapped", "stacked"))
         yield Comparison(f"W p - lr g, ring, n = {n}", _mixing(simulation, *MIXING))
-    for model in ("cnn", "resnet8"):
-        simulation = simulation_of(Workload(model))
-        yield Comparison(f"gradients, {model}, n = 16", _gradients(simulation, "vmapped", "in_turn"))
     yield Comparison("rows of the data, n = 64", _rows(simulation_of(Workload(n=64))))
     yield Comparison("SAM of one example, two layers of width 500, n = 10", _sam("vmapped", "stacked", "two_layer"))
     for model in ("cnn", "resnet8"):

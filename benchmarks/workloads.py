@@ -13,6 +13,8 @@ from dsgd.models import Cnn, Mlp, Model, ResNet8, ResNet18, Transformer
 from dsgd.training import Constant, Run, Task
 from topologies import Static, Topology
 
+from .custom_modules import MODULES
+
 Step = Callable[[], Any]
 
 LR = 0.05
@@ -23,6 +25,7 @@ MODELS: dict[str, tuple[Model, tuple[int, ...]]] = {
     "resnet8": (ResNet8(), (3, 32, 32)),
     "resnet18": (ResNet18(), (3, 32, 32)),
     "transformer": (Transformer(width=384, depth=6, heads=6), (64,)),  # 10.7 million parameters
+    **{name: (Run(model=build).model, shape) for name, (build, shape) in MODULES.items()},
 }
 
 

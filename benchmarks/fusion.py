@@ -2,7 +2,7 @@
 
 python -m benchmarks.fusion steps [MODULE:N:B ...]   # a whole step with gossip and data; about 3 minutes
 python -m benchmarks.fusion threads [MODULE:N:B ...] # the same step on two threads, over one
-python -m benchmarks.fusion equivalence              # one seed of the default equivalence; about 4 minutes
+python -m benchmarks.fusion equivalence              # one seed of the default equivalence; about 6 minutes
 python -m benchmarks.fusion memory                   # LeNet-5 up to n = 1,024
 
 Steps take turns on one thread, and a cell is the median of their ratios. The one model gets a ready mini-batch. The
@@ -91,7 +91,7 @@ def threads(workloads: Sequence[Workload]) -> Table:
 
 def equivalence(workloads: Sequence[Workload]) -> Table:
     """Time one seed on Fashion-MNIST, with the one model before and after it."""
-    yield "module", "n", "B", "one model, s", "equivalence, s", "trainings of one model"
+    yield "module", "n", "B", "one model, s", "equivalence, s", "trainings of one model", "the same on two threads"
     for workload in workloads or (Workload("lenet", 16, 8), Workload("bn16", 8, 32)):
         run = dsgd.Run(
             task="fashion_mnist",
@@ -105,12 +105,17 @@ def equivalence(workloads: Sequence[Workload]) -> Table:
         )
         dsgd.train(replace(run, steps=2))  # it loads the data
         plain = {"one": one_model(workload, momentum=0.9)}
-        before = timed(plain, SECONDS)["one"]
-        began = time.perf_counter()
-        dsgd.equivalence(run, seeds=1, progress=False)
-        whole = time.perf_counter() - began
-        one = STEPS * median(before + timed(plain, SECONDS)["one"])
-        yield workload.model, workload.n, workload.batch_size, f"{one:.1f}", f"{whole:.0f}", f"{whole / one:.1f}"
+        of_one = timed(plain, SECONDS)["one"]
+        seconds = []
+        for count in (1, 2):
+            began = time.perf_counter()
+            with torch_threads(count):
+                dsgd.equivalence(run, seeds=1, progress=False)
+            seconds.append(time.perf_counter() - began)
+            of_one += timed(plain, SECONDS)["one"]
+        one = STEPS * median(of_one)
+        cells = one, seconds[0], seconds[0] / one, seconds[1] / one
+        yield workload.model, workload.n, workload.batch_size, *(f"{cell:.1f}" for cell in cells)
 
 
 def memory(workloads: Sequence[Workload]) -> Table:

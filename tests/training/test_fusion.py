@@ -126,6 +126,16 @@ def test_a_resumed_run_has_the_same_bits_and_its_folder_names_the_path(tmp_path)
     assert summary["execution"] == resumed.execution == "fused in blocks of up to 8 replicas"
 
 
+@pytest.mark.slow
+def test_commands_name_the_path_and_a_resumed_run_may_change_it(dsgd_command, tmp_path):
+    settings = "task=digits", "model=cnn", "topology.n=2", "steps=2", "metrics=[]"
+    assert "fused in blocks of up to 2" in "".join(dsgd_command("run", *settings, "--dry-run")[1:])
+    assert "fused in blocks of up to 2" in dsgd_command("run", *settings, "--out", str(tmp_path / "run"))[1]
+    assert "fusion=never turns it off" in dsgd_command("resume", str(tmp_path / "run"), "steps=3", "fusion=never")[1]
+    assert dsgd_command("resume", str(tmp_path / "run"), "steps=4")[0] == 0
+    assert dsgd.load(tmp_path / "run").model()(torch.zeros(1, *SHAPE)).shape == (1, 10)
+
+
 def clamps_through_a_view(x):
     x = x + 0
     x.view(len(x), -1).clamp_max_(100)
@@ -248,7 +258,8 @@ def test_memory_beside_the_gradients_does_not_grow_with_the_replicas(monkeypatch
 
 @pytest.mark.parametrize("threads", [1, 2, 7])
 def test_blocks_cover_all_rows_and_leave_none_alone(threads):
-    for rows in range(2, 70):
+    assert not plan.split_rows(2 * threads - 1, Fusion(block=8), threads)
+    for rows in range(2 * threads, 70):
         blocks = [range(rows)[one] for one in plan.split_rows(rows, Fusion(block=8), threads)]
         assert [row for one in blocks for row in one] == [*range(rows)]
         assert {*map(len, blocks)} <= {*range(2, 9)}

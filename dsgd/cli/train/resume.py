@@ -20,7 +20,14 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-CHANGEABLE = [*(key for key in BESIDE_RUN if key not in ("name", "plugins")), "steps", "epochs", "seconds", "network"]
+CHANGEABLE = [
+    *(key for key in BESIDE_RUN if key not in ("name", "plugins")),
+    "steps",
+    "epochs",
+    "seconds",
+    "network",
+    "fusion",
+]
 
 
 @contextmanager

@@ -42,7 +42,9 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
         study, and it alone knows the runs of a tuning or of a sweep of dsgd 0.3. Empty if all is done.
     """
     began, sweep, longer = time.perf_counter(), is_sweep(folder), any(key_of(word) in LENGTHS for word in overrides)
-    refuse_other_settings(overrides, [key for key in CHANGEABLE if key != "network" and (sweep or key not in LENGTHS)])
+    refuse_other_settings(
+        overrides, [key for key in CHANGEABLE if key not in ("network", "fusion") and (sweep or key not in LENGTHS)]
+    )
     with ending_sweep(folder, shlex.join([*shlex.split(resume_command(folder)), *overrides])):
         refuse_busy(folder)
         refuse_reserved(folder)

@@ -151,7 +151,7 @@ class Network:
             return replace(self, arithmetic=replace(arithmetic, compiled=False))
         network = replace(self, arithmetic=arithmetic, free=queues(), compiled_for=set())
         if arithmetic.precision == "bf16" or arithmetic.compiled:
-            return network.unfused("precision=bf16 and compile take the module as it is")
+            return network.unfused(f"{'compile=true' if arithmetic.compiled else 'precision=bf16'} is never fused")
         return network
 
     def with_fusion(self, fusion: Fusion) -> Network:

@@ -11,7 +11,9 @@ from dsgd.ensemble.params import Layout
 if TYPE_CHECKING:
     import torch
 
+BY_MODULE = "vmapped", "in_turn", "plain"  # the ways that call the module, for one replica or block at a time
 MOST_NAMED = 3
+SMALL_BLOCK = 8  # replicas
 
 
 @dataclass(frozen=True)
@@ -70,14 +72,18 @@ class Fusion:
     reason: str = ""
     pools: bool = False
 
-    def sentence(self, way: str, replicas: int) -> str:
+    def fewest_rows(self, threads: int) -> int:
+        """Return the fewest rows that are fused. A module with small blocks gains more from a thread per row."""
+        return max(self.least, 2 * threads) if self.block <= SMALL_BLOCK else self.least
+
+    def sentence(self, way: str, replicas: int, threads: int) -> str:
         """Say which path the training steps of a process with so many replicas take, and why not the fused one."""
-        if way not in ("vmapped", "in_turn", "plain"):
+        if way not in BY_MODULE:
             return "all replicas at once, by batched matrix products"
         if way != "vmapped":
             return f"one replica at a time, because {self.reason}"
-        if replicas < self.least:
-            return f"one replica at a time, because a process has fewer than {self.least} of them"
+        if replicas < (fewest := self.fewest_rows(threads)):
+            return f"one replica at a time, because a process has fewer than {fewest} replicas"
         return f"fused in blocks of up to {min(self.block, replicas)} replicas"
 
 

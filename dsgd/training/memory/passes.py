@@ -18,7 +18,7 @@ from dsgd.ensemble.kernels.linear_layers import EXAMPLES_AT_ONCE
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.vmap import survey_of
 from dsgd.ensemble.modules.modes import start_training
-from dsgd.ensemble.modules.verdict import Fusion
+from dsgd.ensemble.modules.verdict import BY_MODULE, Fusion
 from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
 from dsgd.metrics import Explained
@@ -38,7 +38,6 @@ FEW = (2, 4)  # examples of the trial passes; batch normalisation needs two
 # On a non-smooth loss only the training decides whether `explained` needs float64, which doubles its activations.
 # With this factor and a GPU's gaps, either outcome is 0.6 to 1.2 times the estimate.
 MAY_WIDEN = 4 / 3
-BY_BLOCKS = ("vmapped", "in_turn", "plain")  # the ways that hold the activations of one block or replica per thread
 
 
 @dataclass(frozen=True)
@@ -85,7 +84,7 @@ class Passes:
         """Return the most that the kernels hold for this work, beside the gradients that they return."""
         way, one = self.ways[work.order], self.growths[work.order].peak(work.examples)
         one *= work.item / self.item if self.smooth or not work.if_smooth else min(MAY_WIDEN, work.item / self.item)
-        if way not in BY_BLOCKS:
+        if way not in BY_MODULE:
             at_once = max(1, EXAMPLES_AT_ONCE // work.examples) * threads
             return one * (min(work.rows, at_once) if work.order else work.rows)
         at_once = 1 if way == "plain" else min(threads, work.rows)
@@ -122,7 +121,7 @@ def passes_of(run: Run, way: str, most: float, hessian: bool, cuda: bool = False
             try:
                 return _tried(run, network, x, y, most, hessian, cuda)
             except Exception:
-                if way in BY_BLOCKS:
+                if way in BY_MODULE:
                     raise
             return _tried(run, replace(network, way="in_turn"), x, y, most, hessian, cuda)  # as the check decides
 

@@ -108,7 +108,7 @@ def origin(run: Run) -> dict[str, str]:
             {
                 name: value
                 for name, value in described(run).items()
-                if (name not in ("network", "early_stopping") or value) and (name, value) != ("fusion", "auto")
+                if (name not in ("network", "early_stopping") or value) and name != "fusion"
             }
         ),
         "data": data_digest(run),

@@ -73,7 +73,7 @@ def _block_size(survey: Survey, numbers: float, cuda: bool) -> int:
 
 def split_rows(rows: int, fusion: Fusion, threads: int) -> list[slice]:
     """Split rows into blocks of nearly equal size; none if the loop is faster. No row is left alone."""
-    if not fusion.block or rows < fusion.least:
+    if not fusion.block or rows < fusion.fewest_rows(threads):
         return []
     count = math.ceil(rows / fusion.block)
     # Each thread gets as many blocks, unless these become so small that the threads would wait for Python's lock.

@@ -41,7 +41,8 @@ def test_a_healthy_module_raises_no_alarm(name, seed):
         warnings.simplefilter("error", UserWarning)
         result = assert_as_by_hand(HEALTHY[name], seed=seed)
     assert result.kernels != "plain", result.check["sentence"]
-    assert result.check["gap"] < 1e-4
+    # A bias before a batch norm has the gradient 0, so its gap is all rounding, which a fused block does differently.
+    assert result.check["gap"] < (3e-4 if name == "convolution with batch norm" else 1e-4)
 
 
 @pytest.mark.parametrize(

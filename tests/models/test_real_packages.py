@@ -59,7 +59,7 @@ def with_peft(reentrant):
 
 ADAPTED = {
     "loralib": (with_loralib, "plain"),
-    "peft": (partial(with_peft, None), "in_turn"),
+    "peft": (partial(with_peft, None), "vmapped"),
     "peft with a checkpoint": (partial(with_peft, False), "in_turn"),
     "peft with a reentrant checkpoint": (partial(with_peft, True), "plain"),
 }

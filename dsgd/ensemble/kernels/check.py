@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 EXAMPLES = 8
-TOLERANCE = 1e-3  # of a gap; healthy modules stay below 1e-5, and a lost gradient has 1
+TOLERANCE = 1e-3  # of a gap; healthy modules mostly stay below 1e-4, and a lost gradient has 1
 # Of a gradient with channels last, whose rounding carries a few inputs of ReLUs across 0. That makes gaps of 0.01.
 KINK_TOLERANCE = 0.1
 FLOOR = 1e-2  # a tensor counts as at least this share of the usual one, since its true gradient may be 0
@@ -237,12 +237,17 @@ def _pools(network: Network, trial: Trial) -> bool:
 
 def _beyond_fusion(network: Network, habits: Habits) -> str:
     """Return what a fused pass would get wrong although two steps may agree; empty if there is nothing."""
+    import torch
+
     module = network.module
+    if any(isinstance(layer, torch.jit.ScriptModule) for layer in module.modules()):
+        return "TorchScript hides the module's operations"
     hooks = [layer._backward_hooks or layer._backward_pre_hooks for layer in module.modules()]
     if any(hooks) or any(leaf._backward_hooks for leaf in module.parameters()):
         return "the module has hooks on gradients"
     buffers = [id(one) for layer in module.modules() for one in layer._buffers.values()]
-    if any(buffers.count(id(module.get_buffer(name))) > 1 for name in habits.buffers.names):
+    tensors = tensors_of(module)
+    if any(buffers.count(id(tensors[name])) > 1 for name in habits.buffers.names):
         return "training changes a buffer that has two names"
     if habits.other_generators:
         return "the module draws from NumPy's or Python's generator"

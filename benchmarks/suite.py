@@ -72,7 +72,7 @@ def line(row: Mapping[str, Any]) -> str:
     """The row in a few words."""
     return (
         f"{row['model']} n={row['n']} B={row['batch_size']} {row['graph']} threads={row['threads']}: "
-        f"{1e3 * row['seconds']['ours']:.2f} ms per step, "
+        f"{1e3 * row['seconds']['ours']:.2f} ms per step, {row['over_floor']:.2f} x floor, "
         f"{row['over_centralised']:.2f} x centralized, gossip {row['gossip_share']:.0%}"
     )
 

@@ -132,7 +132,7 @@ def _dropout_cnn() -> nn.Module:
 
 def _random_steps(module: Callable[[], nn.Module]) -> dict[str, Step]:
     def taken(setting: str) -> Step:
-        step = advancing(simulation_of(Workload("cnn"), model=module))
+        step = advancing(simulation_of(Workload("cnn"), model=module, fusion="never"))
         return patch.dict(os.environ, DSGD_THREAD_GENERATORS=setting)(step)
 
     return {"one generator": taken("0"), "a generator per thread": taken("1")}

@@ -62,7 +62,10 @@ def available() -> dict[str, Driver]:
 def contenders(workload: Workload, simulation: Simulation) -> dict[str, Step]:
     """The step of each installed peer, on the simulation's first mini-batches and W; `others` of speed.measured."""
     batch, w = simulation.feed.batch(0), simulation.run.schedule(0).toarray()
-    return {name: driver(workload, batch.x, batch.y, w) for name, driver in available().items()}
+    drivers = available()
+    if not all(buffer.is_floating_point() for buffer in simulation.network.module.buffers()):
+        drivers.pop("gossipy", None)  # it fails to average the counters of batch normalization
+    return {name: driver(workload, batch.x, batch.y, w) for name, driver in drivers.items()}
 
 
 def _driver(module: str) -> Any:

@@ -82,3 +82,12 @@ def test_the_ways_that_are_compared_do_the_same(suite):
         first, *others = (step() for step in steps.values())
         for each in others:
             torch.testing.assert_close(each, first)
+
+
+@pytest.mark.slow
+def test_the_benchmark_of_fusion_prints_a_row_for_each_case(tiny, monkeypatch):
+    fusion = import_module("dsgd_benchmarks.fusion")
+    monkeypatch.setattr(fusion, "SECONDS", 0)
+    head, row = fusion.steps([fusion.Workload("digits", 4, 2)])
+    assert row[:4] == ("digits", 4, 2, 4)
+    assert len(row) == len(head)

@@ -272,3 +272,7 @@ def test_a_subclass_keeps_its_own_field_of_that_name():
 
     run = Multimodal(model=dsgd.models.Cnn((2,)), steps=1, metrics=())
     assert (run.fusion, dsgd.train(run).kernels) == ("late", "vmapped")
+
+
+def test_a_network_without_examples_for_its_check_takes_the_loop():
+    assert network(with_hook(), "cross_entropy").way == "in_turn"

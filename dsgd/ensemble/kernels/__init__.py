@@ -42,8 +42,10 @@ def network(
     loop.
     """
     found = proposed(module, criterion, x, call, targets)
-    if x is None or type(module).__module__.startswith("dsgd."):
+    if type(module).__module__.startswith("dsgd."):
         return found
+    if x is None:  # a fused pass may skip hooks, or refuse dropout, and only the check would notice
+        return found.unfused("the module is not checked") if found.way == "vmapped" else found
     found = replace(found, real=RealModule(module, prepare=keeping))
     if not x.is_floating_point():  # the kernels carry every input in the type of the parameters
         found = replace(found, call=replace(call, tokens=not call.arguments))

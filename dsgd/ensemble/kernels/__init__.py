@@ -41,11 +41,14 @@ def network(
     With some examples, the inputs `x` (B, ...), a module that is not dsgd's own is checked against a plain PyTorch
     loop.
     """
+    from torch import nn
+
     found = proposed(module, criterion, x, call, targets)
     if type(module).__module__.startswith("dsgd."):
         return found
-    if x is None:  # a fused pass may skip hooks, or refuse dropout, and only the check would notice
-        return found.unfused("the module is not checked") if found.way == "vmapped" else found
+    if x is None:  # fused convolutions and running statistics need the check
+        convolves = any(isinstance(layer, nn.Conv2d) for layer in module.modules())
+        return found.unfused("the module is not checked") if convolves or found.buffers.d else found
     found = replace(found, real=RealModule(module, prepare=keeping))
     if not x.is_floating_point():  # the kernels carry every input in the type of the parameters
         found = replace(found, call=replace(call, tokens=not call.arguments))

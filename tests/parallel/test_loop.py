@@ -64,7 +64,10 @@ def found(request, tmp_path_factory):
 @pytest.mark.parametrize("case", sorted(CASES))
 @pytest.mark.thorough_cases(*(f"{name}, one_peer" for name in SIX), *(f"{name}, random" for name in SIX[2:]))
 def test_the_loop_ends_where_the_simulator_ends(case, found):
-    result = dsgd.train(run := simulated(case))
+    run = simulated(case)
+    if case == "absent and lossy":  # its AdamW magnifies rounding errors, so the simulator must round as a rank does
+        run = replace(run, fusion="never")
+    result = dsgd.train(run)
     # Only the simulator mixes the counter of batches, in which absent replicas fall behind.
     left_out = {"2.num_batches_tracked": 0} if declared(LinksTraits, run.links).absences else {}
     for rank, (_, own, distance, mean, _) in enumerate(found[case]):

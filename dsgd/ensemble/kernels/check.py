@@ -240,7 +240,8 @@ def _beyond_fusion(network: Network, habits: Habits) -> str:
     import torch
 
     module = network.module
-    if any(isinstance(layer, torch.jit.ScriptModule) for layer in module.modules()):
+    scripted = getattr(torch.jit, "ScriptModule", ())  # torch is removing TorchScript
+    if any(isinstance(layer, scripted) for layer in module.modules()):
         return "TorchScript hides the module's operations"
     hooks = [layer._backward_hooks or layer._backward_pre_hooks for layer in module.modules()]
     if any(hooks) or any(leaf._backward_hooks for leaf in module.parameters()):

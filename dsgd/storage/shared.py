@@ -63,9 +63,11 @@ class Storage:
         from fsspec.core import url_to_fs
 
         self.address, self.is_path = address, "://" not in address
+        # Cloudflare R2 refuses an upload whose parts differ in size.
+        options = {"fixed_upload_size": True} if address.startswith(("s3://", "s3a://")) else {}
         try:
             # Other processes write here too, so no listing may be cached.
-            self._fs, self._root = url_to_fs(address, skip_instance_cache=True, use_listings_cache=False)
+            self._fs, self._root = url_to_fs(address, skip_instance_cache=True, use_listings_cache=False, **options)
         except Exception as error:
             remedy = '; pip install "dsgd[s3]" on every node' * (isinstance(error, ImportError) and "s3" in address[:3])
             raise StorageError(f"{address} cannot be opened ({_reason(error)}){remedy}") from None

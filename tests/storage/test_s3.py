@@ -48,6 +48,23 @@ def test_shards_of_several_parts_resume_and_no_record_has_the_keys(s3, small):
     assert not any(b"made-up" in content for content in (*stored.values(), *local))
 
 
+def test_the_parts_of_an_upload_have_one_size_as_r2_demands(s3, monkeypatch):
+    from s3fs import S3File
+
+    sizes, call = [], S3File._call_s3
+
+    def noted(file, method, *arguments, **named):
+        if method == "upload_part":
+            sizes.append(len(named["Body"]))
+        return call(file, method, *arguments, **named)
+
+    monkeypatch.setattr(S3File, "_call_s3", noted)
+    pieces = [b"header", *(bytes([number]) * (PART // 2) for number in range(5))]
+    Storage(f"{s3.url}/parts").write("file", pieces, sum(map(len, pieces)))
+    assert sizes == [PART, PART, PART // 2 + 6]
+    assert s3.filesystem().cat(f"{s3.url}/parts/file") == b"".join(pieces)
+
+
 def test_an_upload_that_fails_halfway_leaves_the_old_file(s3):
     def pieces():
         yield from [bytes(PART)] * 2

@@ -47,6 +47,8 @@ def version_warning(package: str) -> str | None:
     version, wanted = installed(package), asked().get(package, package)
     if version is None:
         return f"{package} is not installed: pip install '{wanted}'"
+    if _numbers(version) in map(_numbers, re.findall(r"!=([\d.]+)", wanted)):
+        return f"{package} {version} has a fault that affects dsgd: pip install '{wanted}'"
     lowest = re.search(r">=([\d.]+)", wanted)
     if lowest is None or _numbers(version) >= _numbers(lowest[1]):
         return None

@@ -52,6 +52,10 @@ class ConfigError(UserError, ValueError):
         super().__init__("\n".join(self.problems))
 
 
+class GpuError(UserError, RuntimeError):
+    """CUDA has reported an error, after which the process may be unable to use its GPU."""
+
+
 def check_least(part: object, **least: float) -> None:
     """Raise ValueError naming the first parameter of `part` that is below its minimum or not a number."""
     for name, number in least.items():

@@ -38,7 +38,7 @@ def test_a_subclass_of_checkpoints_keeps_its_forward():
     class Hundred(CheckpointFunction):
         forward = staticmethod(lambda ctx, function, keeps, x: x + 100)
 
-    with twice_differentiable():
+    with twice_differentiable(torch.nn.LSTM(1, 1)):
         pass
     assert Hundred.apply(torch.sin, False, torch.zeros(())) == 100
 

@@ -17,7 +17,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from .graphs import Tape
 from .labels import HOST, current_device, label, tensors_in
-from .refusals import check_operation
+from .refusals import PRODUCTS, check_operation, is_layer, is_misaligned
 from .shapes import uncomputed
 from .tensor_cores import with_rounded_factors
 
@@ -57,6 +57,8 @@ class Gpu(TorchDispatchMode):
 
     `launches` counts operations, and a graph as one. `moved` adds the bytes of their arguments and results. `waits`
     counts by line of code where the host waits. `live` and `peak` are allocated bytes, with the pools of graphs.
+    `misaligned` counts by line of code the layers and products that get a misaligned tensor. After an `error` of CUDA,
+    every operation raises it again.
     """
 
     def __init__(self, numbers: bool = True) -> None:
@@ -64,6 +66,7 @@ class Gpu(TorchDispatchMode):
         self.numbers, self.live = numbers, 0
         self.generator, self.sync_mode = torch.Generator(), 0
         self.tape: Tape | None = None
+        self.error = ""
         self._storages: weakref.WeakSet[Any] = weakref.WeakSet()
         self.reset()
 
@@ -71,6 +74,7 @@ class Gpu(TorchDispatchMode):
         """Count from now on."""
         self.launches, self.moved, self.peak = 0, 0, self.live
         self.waits: Counter[str] = Counter()
+        self.misaligned: Counter[str] = Counter()
 
     def hold(self, owner: object, size: int) -> None:
         """Count bytes as allocated while their owner lives."""
@@ -80,10 +84,7 @@ class Gpu(TorchDispatchMode):
 
     def wait(self, why: str) -> None:
         """Count a wait of the host; raise RuntimeError where CUDA or torch would."""
-        frame = sys._getframe()
-        while frame.f_back and frame.f_code.co_filename.startswith(NOT_CALLERS):
-            frame = frame.f_back
-        where = f"{why} in {Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
+        where = f"{why} in {_caller()}"
         if self.tape:
             raise RuntimeError(f"operation not permitted when stream is capturing: {where}")
         if self.sync_mode:
@@ -109,6 +110,8 @@ class Gpu(TorchDispatchMode):
         if target is None or not (here or target.type == "cuda"):
             return func(*args, **kwargs)
         index = HOST if target.type != "cuda" else current_device() if target.index is None else target.index
+        if self.error and launches:
+            raise RuntimeError(self.error)
         self._check(name, waits, args, kwargs, given, index)
         if "device" in kwargs and index != HOST:
             kwargs["device"] = torch.device("cpu")
@@ -135,7 +138,13 @@ class Gpu(TorchDispatchMode):
             if (hosts or index == HOST) and not queued:
                 self.wait("copy")
             return
-        check_operation(name, args)
+        if (is_layer(name) or name in PRODUCTS) and any(map(is_misaligned, given)):
+            self.misaligned[f"{name} in {_caller()}"] += 1
+        try:
+            check_operation(name, args)
+        except RuntimeError as error:
+            self.error = str(error) if str(error).startswith("CUDA error") else ""
+            raise
         if name in INDEXING:
             if any(one.dtype == torch.bool or not one.is_cuda for one in tensors_in(args[1])):
                 self.wait(name)
@@ -164,6 +173,14 @@ class Gpu(TorchDispatchMode):
         finally:
             self.generator.set_state(torch.get_rng_state())
             torch.set_rng_state(before)
+
+
+def _caller() -> str:
+    """Return the file and line outside torch that has led to the present operation."""
+    frame = sys._getframe()
+    while frame.f_back and frame.f_code.co_filename.startswith(NOT_CALLERS):
+        frame = frame.f_back
+    return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
 
 
 @contextmanager

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 import torch
@@ -23,11 +24,32 @@ NOT_DETERMINISTIC = (
     "histc",
     "put_",
 )
+# Words in the names of operations. Batch norm and attention are known to fail on misaligned parameters. The kernels of
+# the other layers never get such parameters from a plain program, so nothing vouches for them.
+LAYERS = ("batch_norm", "layer_norm", "group_norm", "rms_norm", "convolution", "multi_head_attention", "transformer")
+# These take any address. `Gpu.misaligned` counts them too, because cuBLAS chooses its algorithm by the address.
+PRODUCTS = ("mm", "bmm", "addmm", "baddbmm", "baddbmm_", "embedding", "_fused_adam_", "_fused_adamw_", "_fused_sgd_")
 _compile = torch.compile
+
+
+def is_misaligned(tensor: Tensor) -> bool:
+    """True if floating-point numbers begin within an allocation, at no multiple of 16 bytes."""
+    if tensor.layout != torch.strided or not tensor.is_floating_point() or not tensor.numel():
+        return False
+    return tensor.storage_offset() * tensor.element_size() % ALIGNMENT != 0
+
+
+@cache
+def is_layer(name: str) -> bool:
+    return any(word in name for word in LAYERS)
 
 
 def check_operation(name: str, args: Any) -> None:
     """Raise RuntimeError where the CUDA kernel of this operation does."""
+    if is_layer(name):
+        inputs = 2 if name.endswith("backward") else 1  # a plain program may slice these
+        if any(map(is_misaligned, tensors_in(args[inputs:]))):
+            raise RuntimeError(f"CUDA error: misaligned address in {name}")
     if name.startswith("_fused_") and not all(one.is_cuda for one in tensors_in(args)):
         raise RuntimeError(f"Expected all tensors to be on the same device, but {name} got state_steps on cpu")
     native = vars(torch.backends).get("python_native")

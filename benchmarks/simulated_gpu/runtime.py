@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
+from itertools import cycle
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,12 +17,14 @@ from .graphs import Tape
 from .labels import current_device, library
 from .refusals import compiled, recurrent
 
+STREAMS = 32  # of each priority; torch hands them out in rotation
+
 
 def install(count: int = 1, memory: int = 80 * 10**9) -> None:
     """Let torch see up to 8 GPUs of `memory` bytes. Call it before torch computes anything, and in each thread."""
     exchange = library().exchange_device
-    stream = SimpleNamespace(wait_stream=lambda other: None)
-    card = SimpleNamespace(name="Simulated GPU", total_memory=memory, major=9, minor=0)
+    pools = {priority: cycle([Stream() for _ in range(STREAMS)]) for priority in (0, -1)}
+    card = SimpleNamespace(name="Simulated GPU", total_memory=memory, major=9, minor=0, multi_processor_count=132)
     functions: dict[str, Any] = {
         "_lazy_init": lambda: None,
         "_exchange_device": lambda index: index if index < 0 else exchange(index),
@@ -40,8 +44,8 @@ def install(count: int = 1, memory: int = 80 * 10**9) -> None:
         "manual_seed": lambda seed: _active().generator.manual_seed(seed),
         "get_rng_state": lambda device=None: _active().generator.get_state(),
         "set_rng_state": lambda state, device=None: _active().generator.set_state(state),
-        "Stream": lambda: stream,
-        "current_stream": lambda: stream,
+        "Stream": lambda priority=0: next(pools[priority]),
+        "current_stream": Stream,
         "stream": nullcontext,
         "CUDAGraph": Graph,
         "graph": Graph.capturing,
@@ -58,6 +62,19 @@ def _active() -> Gpu:
     return [mode for mode in _get_current_dispatch_mode_stack() if isinstance(mode, Gpu)][-1]
 
 
+class Stream:
+    """`torch.cuda.Stream`: it orders nothing, but has a cuBLAS workspace, which the end of any of its graphs frees."""
+
+    def __init__(self) -> None:
+        self.workspace = object()
+
+    def wait_stream(self, other: Stream) -> None:
+        """Do nothing, since all operations run at once."""
+
+    def free_workspace(self) -> None:
+        self.workspace = object()
+
+
 class Graph:
     """`torch.cuda.CUDAGraph`: a replay is one launch, and the memory of the capture stays reserved."""
 
@@ -65,7 +82,10 @@ class Graph:
         self.tape, self.moved = Tape(), 0
 
     @contextmanager
-    def capturing(self, **_: Any) -> Iterator[None]:
+    def capturing(self, stream: Stream | None = None, **_: Any) -> Iterator[None]:
+        self._stream = stream or Stream()
+        self._workspace = self._stream.workspace
+        weakref.finalize(self, self._stream.free_workspace)
         gpu = _active()
         peak, moved = gpu.peak, gpu.moved
         gpu.tape, gpu.peak = self.tape, gpu.live
@@ -77,6 +97,10 @@ class Graph:
 
     def replay(self) -> None:
         gpu = _active()
+        if self._workspace is not self._stream.workspace:
+            gpu.error = "CUDA error: an illegal memory access was encountered (a graph's cuBLAS workspace was freed)"
+        if gpu.error:
+            raise RuntimeError(gpu.error)
         gpu.launches += 1
         gpu.moved += self.moved
         with _disable_current_modes(), torch.autocast("cuda", enabled=False):

@@ -14,7 +14,9 @@ from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING
 
+from dsgd.ensemble.alignment import aligned
 from dsgd.ensemble.allocator import new_matrix
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.batched_network import called
 from dsgd.ensemble.kernels.check import KINK_TOLERANCE, agree
 from dsgd.ensemble.kernels.linear_layers import EXAMPLES_AT_ONCE, chain_of, linear
@@ -24,7 +26,6 @@ from dsgd.ensemble.modules.tensors import row_of, trained
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.process_state import filtered_warnings
-from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.threads import over_parts, side_by_side, thread_count
 from dsgd.ensemble.transfers import to_device
 
@@ -63,7 +64,7 @@ def clipped_sum(batch: Batch, p: Params, max_norm: float, sizes: Sequence[int]) 
                 if network.free.vmap_examples:
                     return by_vmap(network, p, x, y, max_norm, sizes)
         except Exception as error:  # vmap refuses a module or loss that branches on numbers; the loop reports faults
-            if ran_out(error):
+            if is_fatal(error):
                 raise
             network.free.vmap_examples = False
     return by_loop(network, p, x, y, max_norm, sizes)
@@ -199,7 +200,9 @@ def by_layers(
         losses[rows] += each.detach().where(counted[rows, part], 0.0).sum(dim=1)
         for (weight, bias), a, e in layers:
             clipped = (e * factors[..., None]).where(counted[rows, part, None], 0.0)
-            into[weight].baddbmm_(clipped.mT, a, beta=1 if part.start else 0)  # 0 ignores what the memory holds
+            sums = aligned(place := into[weight])
+            sums.baddbmm_(clipped.mT, a, beta=1 if part.start else 0)  # 0 ignores what the memory holds
+            place.copy_(sums)
             if bias in p.layout.spans:
                 into[bias].copy_(clipped.sum(dim=1) + (into[bias] if part.start else 0))
 

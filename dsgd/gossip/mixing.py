@@ -8,6 +8,7 @@ shows the cost of each.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cached_property
 from importlib.util import find_spec
@@ -35,6 +36,8 @@ LARGE_MATRIX = 2**20  # numbers; for smaller ones loading the compiled loop does
 LONG_ROW = 2**13  # numbers; shorter rows are finished before the next call begins
 ROW_PART = 2**18  # numbers of a row at a time, so that its sum stays in the cache
 COLUMNS = 2**14  # columns at a time in the compiled loop, for the same reason
+SPARSE_COLUMNS_ON_GPU = 2**15  # at a time; cuSPARSE has returned zeros for very wide matrices, without an error
+DENSE_ON_GPU = ContextVar("dense_on_gpu", default=False)  # set during a run with plain=True
 
 
 @dataclass(frozen=True, eq=False)
@@ -118,7 +121,7 @@ def operator(w: Neighbours, like: Tensor) -> Mix:
     if w.selects:
         return _selecting(w, like)
     # cuSPARSE adds in no fixed order, and torch does not refuse it.
-    if like.is_cuda and torch.are_deterministic_algorithms_enabled():
+    if like.is_cuda and (DENSE_ON_GPU.get() or torch.are_deterministic_algorithms_enabled()):
         return operator_by(w, like, "dense")
     return operator_by(w, like, way_of(w.rows, w.n, like.shape[1], like.is_cuda))
 
@@ -192,11 +195,22 @@ def _by_product(w: Tensor, matrix: Tensor, plus: Scaled | None) -> Tensor:
     import torch
 
     with arithmetic.unrounded_products():
+        if w.is_sparse_csr:
+            out = _sparse_product(w, matrix)
+            return out if plus is None else out.add_(plus.params.matrix, alpha=plus.factor)
         if plus is None:
             return w @ matrix
-        if w.is_sparse_csr:
-            return (w @ matrix).add_(plus.params.matrix, alpha=plus.factor)
         return torch.addmm(plus.params.matrix, w, matrix, beta=plus.factor)
+
+
+def _sparse_product(w: Tensor, matrix: Tensor) -> Tensor:
+    if not matrix.is_cuda:
+        return w @ matrix
+    out = new_matrix(w.shape[0], matrix)
+    for start in range(0, matrix.shape[1], SPARSE_COLUMNS_ON_GPU):
+        columns = slice(start, start + SPARSE_COLUMNS_ON_GPU)
+        out[:, columns] = w @ matrix[:, columns].contiguous()
+    return out
 
 
 Part = Callable[["Tensor", "Tensor", Scaled | None, int, int], None]

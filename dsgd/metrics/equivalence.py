@@ -8,6 +8,7 @@ from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from dsgd.ensemble.alignment import all_aligned
 from dsgd.ensemble.kernels.float64 import keeping_float64
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Layout, Params, stack
@@ -83,7 +84,7 @@ def probe(
 
 def _in_float64(loss: Loss, leaves: Mapping[str, Tensor]) -> Tensor:
     with keeping_float64():
-        return loss(leaves)
+        return loss(all_aligned(leaves))
 
 
 def _check_stacked(stacked: Mapping[str, Tensor], local_losses: Sequence[Loss] | None) -> None:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, ClassVar
 
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least
@@ -101,6 +102,8 @@ class StabilityEdge:
         except PeerLost:
             raise
         except (RuntimeError, ValueError) as error:  # the values of evaluation mode still hold
+            if is_fatal(error) and not ran_out(error):
+                raise
             if peers.communicator and ran_out(error) and not hasattr(error, "in_all_workers"):
                 raise  # the other workers wait in a sum that this one would skip
             trained, reason = dict.fromkeys(mean), str(error).partition("\n")[0]

@@ -57,7 +57,7 @@ def test_what_is_captured_gives_the_uncaptured_numbers(small, no_waiting):
     """With data of each replica's own and shared, weighted or not, and without waiting for the device."""
     run = small(batch_size=8)
     simulation = Simulation(run, Local(run.n), torch.device("cuda"))
-    kernels, uncaptured = simulation.network.kernels, Stacked(simulation.network)
+    kernels, uncaptured = simulation.feed.network.kernels, Stacked(simulation.network)
     assert isinstance(kernels, Captured)
     start = simulation.start().ensemble.params
     points = [start.like(start.matrix + 0.1 * torch.randn_like(start.matrix)) for _ in range(3)]

@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.outputs import OutputLayout
-from dsgd.ensemble.resources import ran_out
 from dsgd.errors import KnobError, UserError, with_place
 from dsgd.introspection.signatures import signature
 
@@ -119,7 +119,7 @@ def naming_failures(module: nn.Module, x: Tensor) -> Iterator[None]:
     except UserError:
         raise
     except Exception as error:
-        if ran_out(error):
+        if is_fatal(error):
             raise
         mode, said = "training" if module.training else "evaluation", str(error).partition("\n")[0]
         given = f"{type(module).__name__}, which fails in {mode} on inputs of shape {tuple(x.shape)}"

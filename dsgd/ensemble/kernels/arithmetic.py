@@ -18,11 +18,13 @@ class Arithmetic:
         precision: full; tf32 for matrix products on a GPU; or bf16 by autocast.
         micro_batch_size: The most examples of a replica that pass through the module at once; 0 sets no limit.
         compiled: Compute gradients by `torch.compile`.
+        graphs: Replay small passes on a GPU as CUDA graphs.
     """
 
     precision: str = "full"
     micro_batch_size: int = 0
     compiled: bool = False
+    graphs: bool = False
 
 
 PLAIN = Arithmetic()

@@ -10,6 +10,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Self
 
 from dsgd.declarations import declared
+from dsgd.ensemble.alignment import all_aligned
 from dsgd.ensemble.kernels.arguments import AS_IT_IS, Call
 from dsgd.ensemble.kernels.arithmetic import PLAIN, Arithmetic
 from dsgd.ensemble.kernels.criteria import (
@@ -57,7 +58,9 @@ KERNELS: dict[str, Callable[[Network], Kernels]] = {
     "vmapped": Vmapped,
     "stacked": Stacked,
     "captured": lambda network: (
-        Captured(Stacked(network), cuda_graph) if is_fixed(network.criterion) else Stacked(network)
+        Captured(Stacked(network), cuda_graph)
+        if network.arithmetic.graphs and is_fixed(network.criterion)
+        else Stacked(network)
     ),
     "in_turn": InTurn,
     "plain": Plain,
@@ -75,7 +78,7 @@ def called(module: nn.Module, leaves: dict[str, Tensor], /, *ordered: Tensor, **
     """Call a module with other parameters and buffers."""
     from torch.func import functional_call
 
-    return functional_call(module, leaves, ordered, named)
+    return functional_call(module, all_aligned(leaves), ordered, named)
 
 
 @dataclass(frozen=True)
@@ -229,7 +232,7 @@ class Network:
             leaves[name] = from_real(
                 part, widened(self.dtype_of(name)) if row.dtype.itemsize == 8 else self.dtype_of(name)
             )
-        with twice_differentiable() if self.derives else nullcontext():
+        with twice_differentiable(self.module) if self.derives else nullcontext():
             return self.outputs(partial(called, self.module, leaves), x)
 
     def outputs(self, module: Callable[..., Any], x: Tensor) -> Tensor:

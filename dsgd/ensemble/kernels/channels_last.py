@@ -26,6 +26,7 @@ ARGUMENTS = {  # of torch's functions, in their order
     "conv_transpose2d": ("input", "weight", "bias", "stride", "padding", "output_padding", "groups", "dilation"),
 }
 NOISES = ("rand_like", "randn_like", "randint_like", "normal_", "uniform_", "bernoulli_")  # drawn in order of memory
+AVERAGES = ("avg_pool1d", "avg_pool2d")
 
 Sides = int | Sequence[int]  # a number for both axes of an image, or one for each
 Method = tuple["nn.Module", str, Callable[..., Any]]  # a layer, and the name and replacement of one of its methods
@@ -44,6 +45,9 @@ def gains_by_channels_last(module: nn.Module, like: Tensor) -> bool:
         filters = (one for one in layers if isinstance(one, torch.nn.Conv2d | torch.nn.ConvTranspose2d))
         safe = all(is_ordinary(_shape_of(one), one.stride, one.padding, one.dilation, one.groups) for one in filters)
         return convolves and safe and like.dtype != torch.float64 and (chosen is None or chosen)
+    averages = (layer for layer in layers if isinstance(layer, torch.nn.AvgPool2d))
+    if any(pads_average(layer.kernel_size, layer.stride, layer.padding) for layer in averages):
+        return False
     groups = any(type(layer).__name__ in ("GroupNorm", "EvoNorm") for layer in layers)
     return convolves and not groups if chosen is None else chosen
 
@@ -65,13 +69,21 @@ def is_ordinary(
     return all(size <= 32 and step <= max(size, 2) and pad <= gap * (size - 1) for size, step, pad, gap in axes)
 
 
+def pads_average(kernel_size: Sides, stride: Sides | None = None, padding: Sides = 0, *_: object, **__: object) -> bool:
+    """True if average pooling with these arguments has padding.
+
+    With channels last, a GPU then returns shifted gradients before torch 2.14 (torch's issue 188344).
+    """
+    return any(padding) if isinstance(padding, Sequence) else padding != 0
+
+
 def _shape_of(layer: nn.Conv2d | nn.ConvTranspose2d) -> tuple[int, ...]:
     """Return the shape of a layer's filters without reading them, which would run a parametrization."""
     return layer.out_channels, layer.in_channels // layer.groups, *layer.kernel_size
 
 
 def ordinary_calls() -> AbstractContextManager[object]:
-    """Return a context that raises RuntimeError before a convolution that a CPU must not take with channels last.
+    """Return a context that raises before an operation that its device must not take with channels last.
 
     The check needs it for filters that belong to no layer of torch, as in `F.conv2d(x, self.filters, stride=2)`. It
     also raises before noise that would be drawn in another order, which may be too weak for the check to see.
@@ -83,6 +95,8 @@ def ordinary_calls() -> AbstractContextManager[object]:
             name = getattr(func, "__name__", "")
             if name in NOISES and args and args[0].dim() == 4 and not args[0].is_contiguous():
                 raise RuntimeError("noise has other numbers with channels last")
+            if name in AVERAGES and args[0].is_cuda and pads_average(*args[1:], **(kwargs or {})):
+                raise RuntimeError("padded average pooling is not safe with channels last")
             if names := ARGUMENTS.get(name):
                 given = dict(zip(names, args, strict=False)) | (kwargs or {})
                 if not given["weight"].is_cuda and not is_ordinary(given["weight"].shape, **given):

@@ -12,13 +12,13 @@ from statistics import median
 from typing import TYPE_CHECKING
 
 from dsgd.declarations import declared
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.arithmetic import tensor_float
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC, Network
 from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, ordinary_calls
 from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.kernels.interface import Kernels, queues
 from dsgd.ensemble.kernels.plain import Plain
-from dsgd.ensemble.kernels.sequential import InTurn
 from dsgd.ensemble.kernels.trial import ROWS, Examples, ShapesChange, Trial, rows_of
 from dsgd.ensemble.kernels.vmap import Vmapped, cause_of, fusion_for
 from dsgd.ensemble.kernels.worker import Worker
@@ -27,7 +27,6 @@ from dsgd.ensemble.modules.traits import ModuleTraits
 from dsgd.ensemble.modules.verdict import Fusion, Habits, Verdict, listed
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.process_state import filtered_warnings
-from dsgd.ensemble.resources import ran_out
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
@@ -37,6 +36,7 @@ if TYPE_CHECKING:
 EXAMPLES = 8
 TOLERANCE = 1e-3  # of a gap; healthy modules mostly stay below 1e-4, and a lost gradient has 1
 # Of a gradient with channels last, whose rounding carries a few inputs of ReLUs across 0. That makes gaps of 0.01.
+# On a GPU it does not apply: a faulty kernel for channels last can stay below it, and float64 takes other kernels.
 KINK_TOLERANCE = 0.1
 FLOOR = 1e-2  # a tensor counts as at least this share of the usual one, since its true gradient may be 0
 GRADIENT = "the gradient of "
@@ -123,7 +123,7 @@ def works_in_float64(network: Network, row: Tensor, x: Tensor, y: Tensor) -> boo
         try:
             return float(Plain(tried).once(row, tried.inputs(x.to(row.dtype), y), y, backward=tried.widens)[0])
         except Exception as error:
-            if ran_out(error):
+            if is_fatal(error):
                 raise
             return math.nan
 
@@ -168,7 +168,7 @@ def _compared(network: Network, trial: Trial, count: int) -> Verdict:
         try:
             gap, name = max(_gaps(tried, trial))
         except Exception as error:
-            if ran_out(error):
+            if is_fatal(error):
                 raise
             failure = f"{type(error).__name__}: {str(error).partition(chr(10))[0][:200]}"
             continue
@@ -198,7 +198,7 @@ def _with_fusion(verdict: Verdict, network: Network, trial: Trial, examples: int
         if not (gap <= TOLERANCE or _is_rounding(gaps, tried, trial)):
             return refused(f"the fused pass differs from plain PyTorch by {gap:.1g} in {name}")
     except Exception as error:  # vmap refuses some changes in place, and branches that depend on numbers
-        if ran_out(error):
+        if is_fatal(error):
             raise
         return refused(cause_of(error))
     fusion = replace(fusion, pools=fusion.pools and _pools(tried, trial))
@@ -209,6 +209,8 @@ def _is_rounding(gaps: Sequence[tuple[float, str]], network: Network, trial: Tri
     """True if the gaps come from inputs of ReLUs that rounding has carried across 0: they vanish in float64."""
     import torch
 
+    if trial.inputs.is_cuda:
+        return False
     if not all(gap <= (KINK_TOLERANCE if name.startswith(GRADIENT) else TOLERANCE) for gap, name in gaps):
         return False
     ways = network.widening, replace(network.widening, way="in_turn")
@@ -226,7 +228,7 @@ def _pools(network: Network, trial: Trial) -> bool:
     try:
         losses, grads, _ = _step_of(replace(network, pooled=True), trial, 0)
     except Exception as error:  # such as that of adding the inputs to a copy of a parameter, in place
-        if ran_out(error):
+        if is_fatal(error):
             raise
         return False
     first = trial.steps[0]
@@ -266,7 +268,7 @@ def _with_channels_last(verdict: Verdict, network: Network, trial: Trial) -> Ver
         with ordinary_calls():
             return hoped if all(_agreements(replace(network, verdict=hoped), trial)) else verdict
     except Exception as error:  # such as that of a `view`
-        if ran_out(error):
+        if is_fatal(error):
             raise
         return verdict
 
@@ -290,7 +292,7 @@ def _agreements(network: Network, trial: Trial) -> Iterator[bool]:
         worker.take(row, before)
         loss = worker.differentiate(network.criterion_of, gradient, *taken.examples)
     yield agree({"": loss}, {"": taken.loss})
-    yield agree(layout.leaves(gradient), layout.leaves(taken.gradient), KINK_TOLERANCE)
+    yield agree(layout.leaves(gradient), layout.leaves(taken.gradient), TOLERANCE if row.is_cuda else KINK_TOLERANCE)
     yield not buffers.d or agree(buffers.leaves(worker.kept(row)), buffers.leaves(after))
 
     def outputs_in_training() -> dict[str, Tensor]:
@@ -306,12 +308,8 @@ def _agreements(network: Network, trial: Trial) -> Iterator[bool]:
 
 
 def _kernels(network: Network) -> Kernels:
-    """Return a network's kernels without CUDA graphs, which would be recorded for the trial's shapes alone."""
-    if network.way == "in_turn":
-        return InTurn(network, graphs=False)
-    if network.way == "vmapped":
-        return Vmapped(network, strict=True)
-    return replace(network, way="stacked").kernels if network.way == "captured" else network.kernels
+    """Return a network's kernels, which do not fall back to the loop."""
+    return Vmapped(network, strict=True) if network.way == "vmapped" else network.kernels
 
 
 def _gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
@@ -392,7 +390,7 @@ def _is_functional(network: Network, trial: Trial) -> bool:
         with filtered_warnings("error", "There is a performance drop"):
             found = vmap(at, (0, None))(point[None], x)[0], vmap(at, (None, 0))(point, x[None])[0]
     except Exception as error:
-        if ran_out(error):
+        if is_fatal(error):
             raise
         return False
     # Outputs with a history have read a parameter of the module itself, as a closure does.

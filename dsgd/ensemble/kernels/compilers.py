@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from dsgd.ensemble.resources import ran_out
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.errors import KnobError
 
 INSTALL = "on Debian and Ubuntu: apt-get install g++ python3-dev"
@@ -45,7 +45,7 @@ def naming_missing_compiler(cuda: bool) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        if ran_out(error) or not (lacking := lacking_to_compile(cuda)):
+        if is_fatal(error) or not (lacking := lacking_to_compile(cuda)):
             raise
         raise KnobError(
             "compile", f"got true on a machine without {lacking}; expected false, or install that ({INSTALL})"

@@ -1,4 +1,4 @@
-"""Record gradients as CUDA graphs, one for each input shape, because kernel launches dominate small steps on a GPU.
+"""Record the gradients of training steps as CUDA graphs, one per input shape: kernel launches dominate small steps.
 
 Inputs are copied to fixed buffers, the graph is replayed, and its results are copied out. Above a fixed size the
 arithmetic hides the launches and the copies would cost time; there the kernels run without a graph.
@@ -8,30 +8,37 @@ from __future__ import annotations
 
 import gc
 import os
+import threading
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
+from dsgd.ensemble.gpu_errors import PLAIN, is_fatal
 from dsgd.ensemble.kernels.interface import Kernels
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.ensemble.resources import without_collector
-from dsgd.errors import UserError
+from dsgd.errors import GpuError
 
 if TYPE_CHECKING:
     from torch import Tensor
+    from torch.cuda import CUDAGraph, Stream
 
 # in the parameters of all rows: copied in about ten microseconds, where twenty launches take a hundred
 MOST_NUMBERS = 2**22
 MOST_MULTIPLICATIONS = 2**30  # a few hundred microseconds in float32
-KEPT = 16  # shapes, each with buffers for inputs and results: training, reference models and probes
+KEPT = 16  # shapes, each with buffers for inputs and results: of the replicas and the reference models
 WARM_UP = 3  # runs before the recording, as recommended by torch's documentation
+STREAMS = 32  # of each priority and GPU; torch hands them out in rotation
 
 Compute = Callable[[], tuple["Tensor", ...]]
 Record = Callable[[Compute], Compute]
 
+_CAPTURED_ON: WeakValueDictionary[Stream, CUDAGraph] = WeakValueDictionary()  # an entry ends with its graph
 
-class CaptureError(UserError, RuntimeError):
+
+class CaptureError(GpuError):
     """CUDA refused to record a computation that runs without a graph."""
 
 
@@ -98,14 +105,17 @@ def launch_bound(rows: int, d: int, examples: int) -> bool:
 def cuda_graph(compute: Compute) -> Compute:
     """Record the computation as a CUDA graph, after warm-up runs in which libraries initialise.
 
-    It is returned as it is if it waits for the GPU, which no graph can, or with DSGD_CUDA_GRAPHS=0.
+    It is returned as it is if it waits for the GPU, which no graph can, if a capture is not safe now, or with
+    DSGD_CUDA_GRAPHS=0.
     """
     import torch
 
-    if os.environ.get("DSGD_CUDA_GRAPHS") == "0":
+    if os.environ.get("DSGD_CUDA_GRAPHS") == "0" or _has_user_threads():
         return compute
     gc.collect()  # the graphs of finished runs, and their memory
-    aside = torch.cuda.Stream()
+    aside = _unused_stream()
+    if aside is None:
+        return compute
     aside.wait_stream(torch.cuda.current_stream())
     with torch.cuda.stream(aside):
         for _ in range(WARM_UP):
@@ -115,19 +125,41 @@ def cuda_graph(compute: Compute) -> Compute:
     if waits:
         return compute
     graph = torch.cuda.CUDAGraph()
+    _CAPTURED_ON[aside] = graph
     # The end of an old graph would spoil the capture. Other threads, such as NCCL's, may go on.
     try:
         with without_collector(), torch.cuda.graph(graph, stream=aside, capture_error_mode="thread_local"):
             results = compute()
     except Exception as error:
         said = str(error).partition("\n")[0]
-        raise CaptureError(f"the gradients failed as a CUDA graph ({said}); set DSGD_CUDA_GRAPHS=0") from error
+        raise CaptureError(f"the gradients failed as a CUDA graph ({said}); {PLAIN}") from error
 
     def replay() -> tuple[Tensor, ...]:
         graph.replay()
         return results
 
     return replay
+
+
+def _unused_stream() -> Stream | None:
+    """Return a stream on which no living graph was captured; None if there is none.
+
+    The end of a graph frees the cuBLAS workspace of its stream, which other graphs of that stream would still use
+    (torch's issue 193402). NCCL and a user's own graphs take streams of the default priority, so these have another.
+    """
+    import torch
+
+    for _ in range(STREAMS):
+        stream = torch.cuda.Stream(priority=-1)
+        if stream not in _CAPTURED_ON:
+            return stream
+    return None
+
+
+def _has_user_threads() -> bool:
+    """True if the program has started threads, such as for other runs. A capture would fail their waits and draws."""
+    started = (thread for thread in threading.enumerate() if thread is not threading.main_thread())
+    return any(not (thread.daemon or thread.name.startswith("dsgd")) for thread in started)
 
 
 def _waits(compute: Compute) -> bool:
@@ -139,7 +171,9 @@ def _waits(compute: Compute) -> bool:
         torch.cuda.set_sync_debug_mode("error")
     try:
         compute()
-    except Exception:
+    except Exception as error:
+        if is_fatal(error):
+            raise
         return True
     finally:
         torch.cuda.set_sync_debug_mode(before)

@@ -12,6 +12,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.alignment import aligned
 from dsgd.ensemble.modules.tensors import as_real
 from dsgd.ensemble.process_state import PROCESS_STATE
 
@@ -59,7 +60,7 @@ def _pulled_back(
         # Through the cotangents this sum has a graph, even where all outputs are constant.
         total = sum((one * vector).sum() for one, vector in zip(outputs, vectors[count:], strict=True))
         found = torch.autograd.grad(total, inputs, create_graph=create_graph, materialize_grads=True)  # type: ignore[arg-type]
-        by_row = torch.cat([as_real(one).reshape(-1).to(row.dtype) for one in found[: len(leaves)]])
+        by_row = torch.cat([aligned(as_real(one)).reshape(-1).to(row.dtype) for one in found[: len(leaves)]])
         yield leaves, (by_row, *found[len(leaves) :])
 
 
@@ -130,8 +131,8 @@ def differentiable_in_evaluation(module: nn.Module) -> Iterator[None]:
 
 
 @contextmanager
-def twice_differentiable() -> Iterator[None]:
-    """Let the block avoid kernels without a true second derivative: fused attention and weight norm, and cuDNN's."""
+def twice_differentiable(module: nn.Module) -> Iterator[None]:
+    """Let the block avoid kernels without a true second derivative: fused attention, weight norm, cuDNN's RNNs."""
     from unittest.mock import patch
 
     import torch
@@ -150,8 +151,9 @@ def twice_differentiable() -> Iterator[None]:
     changes: list[tuple[Any, str, Any]] = [
         (torch, "_weight_norm", weight_norm),
         (sys.modules["torch.nn.utils.weight_norm"], "_weight_norm", weight_norm),
-        (cudnn, "enabled", False),
     ]
+    if any(isinstance(layer, torch.nn.RNNBase) for layer in module.modules()):
+        changes.append((cudnn, "enabled", False))  # without it, torch convolves one example at a time
     with PROCESS_STATE, sdpa_kernel(SDPBackend.MATH), ExitStack() as undo:
         undo.callback(mha.set_fastpath_enabled, mha.get_fastpath_enabled())
         mha.set_fastpath_enabled(False)

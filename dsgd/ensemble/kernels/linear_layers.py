@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.alignment import aligned
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.module_copies import is_plain
@@ -122,7 +123,8 @@ def _through(chain: Chain, p: Params, x: Tensor, into: tuple[Tensor, Params] | N
 
 def linear(p: Params, weight: str, bias: str, x: Tensor, into: tuple[Tensor, Params] | None) -> Tensor:
     """Return a linear layer's outputs for inputs x (rows, B, features); `weight` and `bias` are names in p."""
-    w, b = p[weight], p[bias] if bias in p.layout.spans else None
+    w = aligned(p[weight])
+    b = aligned(p[bias]) if bias in p.layout.spans else None
     if into is None:
         return _product(x, w, b)
     token, found = into
@@ -157,7 +159,10 @@ def _product_class() -> Any:
             (dy,) = grads
             x, w = ctx.saved_tensors
             dw, db = ctx.into
-            torch.bmm(dy.mT, x, out=dw)
+            if dw.is_cuda:  # see `alignment`
+                dw.copy_(torch.bmm(dy.mT, x))
+            else:
+                torch.bmm(dy.mT, x, out=dw)
             if db is not None:
                 torch.sum(dy, dim=1, out=db)
             dx = torch.bmm(dy, w) if ctx.needs_input_grad[0] else None

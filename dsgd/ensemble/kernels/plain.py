@@ -55,7 +55,7 @@ class Plain:
             examples = (x, y) if shared else (x[i], y[i])
             losses[i] = self.backward(grads[i], *examples, None if weights is None else weights[i])
 
-        with twice_differentiable() if self.network.derives else nullcontext():
+        with twice_differentiable(self.real.module) if self.network.derives else nullcontext():
             self._each(p, take)
         return losses, grads
 
@@ -97,7 +97,8 @@ class Plain:
 
         network, real = self.network, self.real
         real.release()  # so that the next replica's numbers get the memory of the last one's
-        numbers = {**network.constants} | network.layout.leaves(row.clone())
+        own = row if row.is_cuda else row.clone()  # on a GPU the module gets aligned copies
+        numbers = {**network.constants} | network.layout.leaves(own)
         if buffers is not None:
             numbers |= network.statistics_layout.leaves(buffers)
         owner = numbers.pop(OWNER.names[0], None)
@@ -199,7 +200,7 @@ class Plain:
     @contextmanager
     def graph(self, row: Tensor, x: Tensor, seed: int = 0) -> Iterator[Computed]:
         """Yield the module's parameters with the numbers of a row, and its outputs, for `differentiable`."""
-        with self.real.lent(), drawing(seed, row.device), twice_differentiable():
+        with self.real.lent(), drawing(seed, row.device), twice_differentiable(self.real.module):
             self.enter(row)
             leaves: Mapping[str, Tensor] = self.real.leaves
             outputs = (self.outputs(x),)

@@ -1,9 +1,9 @@
 """Run copies of a torch module, one replica after another: the fastest way for wide layers and large batches.
 
-A replica's numbers take the place of the module's parameters, without a copy. The activations of one replica's
+On a CPU, a replica's numbers take the place of the module's parameters without a copy. The activations of one replica's
 mini-batch stay in the cache, those of the joint batch do not. So n replicas in turn take less time than one step on the
 joint batch. Each thread takes a block of rows, and has a generator of random numbers of its own. A module that needs
-those of the process runs in one thread. On a GPU the pass of one replica is a CUDA graph, which all of them replay.
+those of the process runs in one thread. On a GPU a training pass can be a CUDA graph, which all replicas replay.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ Draws = Callable[[], AbstractContextManager[Callable[[int], None] | None]]  # yi
 
 
 class InTurn:
-    """Kernels for all modules; without `graphs` they capture nothing."""
+    """Kernels for all modules."""
 
-    def __init__(self, network: RowFunction, graphs: bool = True) -> None:
-        self.network, self.graphs = network, graphs
+    def __init__(self, network: RowFunction) -> None:
+        self.network = network
 
     def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor:
         import torch
@@ -64,7 +64,7 @@ class InTurn:
         def take(worker: Worker, i: int) -> None:
             losses[i] = worker.differentiate(self.network.criterion_of, grads[i], *examples(i))
 
-        if p.matrix.is_cuda and self.graphs and self._replayed(p, examples, losses, grads):
+        if self.network.arithmetic.graphs and self._replayed(p, examples, losses, grads):
             return losses, grads
         # The compiler changes torch for all threads while it works, so the first pass of a shape runs in one.
         shape, network = tuple(x.shape[0 if shared else 1 :]), self.network

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.blocks import over_pieces
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.fusion.plan import plan_blocks, reason_against, split_rows
 from dsgd.ensemble.kernels.interface import RowFunction
@@ -24,7 +25,6 @@ from dsgd.ensemble.kernels.sequential import InTurn, buffers_of, free_worker
 from dsgd.ensemble.kernels.worker import Done, Worker
 from dsgd.ensemble.modules.verdict import Fusion
 from dsgd.ensemble.params import Params
-from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.threads import thread_count
 from dsgd.errors import with_place
 
@@ -102,7 +102,7 @@ class Vmapped:
         try:
             return by_blocks(blocks, survey)
         except Exception as error:
-            if ran_out(error):
+            if is_fatal(error):
                 raise
             cause = cause_of(error)
         found = loop()  # it raises if the fault is the module's

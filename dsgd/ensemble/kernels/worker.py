@@ -8,6 +8,8 @@ from functools import cached_property, partial
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+from dsgd.ensemble.alignment import aligned, aligned_parts
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.arguments import naming_failures
 from dsgd.ensemble.kernels.batch_norm import keeping
 from dsgd.ensemble.kernels.channels_last import (
@@ -20,7 +22,6 @@ from dsgd.ensemble.kernels.compilers import naming_missing_compiler
 from dsgd.ensemble.kernels.criteria import Criterion
 from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.modules.state import ModuleState, widen
-from dsgd.ensemble.resources import ran_out
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ class Worker:
             with self.with_channels_last():
                 return whole_pass()
         except Exception as error:
-            if ran_out(error):
+            if is_fatal(error):
                 raise
         if self._untouched:  # the pass may have left anything half done
             self._untouched.restore(copies=True)
@@ -115,16 +116,13 @@ class Worker:
         """Put a replica's numbers into the module; without `buffers` it keeps those that it has."""
         import torch
 
-        parts = [*self.layout.leaves(row).values()]
+        parts = aligned_parts(self.layout, row)
         if buffers is not None:
             parts += self.statistics_layout.leaves(buffers).values()
-        # A GPU's compiled kernels rely on parameters being aligned as in their first call, and rows are not. One copy
-        # of the row would not do: after a graph break, equal layers at other offsets share their kernels.
-        aligned = self.compiled and row.is_cuda
         filters_last = self._last_now and row.is_cuda
         for leaf, part in zip(self.parameters, parts, strict=False):
             order = torch.channels_last if filters_last and part.dim() == 4 else torch.preserve_format
-            leaf.data = part.to(leaf.dtype, copy=aligned, memory_format=order)
+            leaf.data = part.to(leaf.dtype, memory_format=order)
         for (owner, name), part in zip(self.buffers, parts[len(self.parameters) :], strict=False):
             buffer = getattr(owner, name)
             owner._buffers[name] = (part if buffer.is_floating_point() else part.round()).to(buffer.dtype, copy=True)
@@ -139,7 +137,7 @@ class Worker:
         for name, part in parts.items():
             own = self._slots[name][0].tensor
             if isinstance(own, torch.nn.Parameter):
-                found[name] = part.to(own.dtype)
+                found[name] = aligned(part).to(own.dtype)
             else:
                 numbers = part if own.is_floating_point() else part.round()
                 found[name] = numbers.to(own.dtype, copy=True, memory_format=torch.contiguous_format)

@@ -12,6 +12,7 @@ from contextlib import contextmanager, nullcontext
 from functools import cache
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from dsgd.ensemble.alignment import aligned
 from dsgd.ensemble.modules.modes import start_training
 from dsgd.ensemble.modules.state import ModuleState, widen
 from dsgd.ensemble.modules.tensors import as_real, from_real, has_memory, meet, span, tensors_of, trained, widened
@@ -155,7 +156,7 @@ class RealModule:
         there = tensors_of(self.module) if numbers.keys() - self.leaves.keys() else {}
         for name, part in numbers.items():
             if name in self.leaves:
-                self.leaves[name].data = from_real(part, self.leaves[name].dtype)
+                self.leaves[name].data = from_real(aligned(part), self.leaves[name].dtype)
                 continue
             buffer = there.get(name)
             dtype = self.habits.dtypes.get(name) or there[name].dtype

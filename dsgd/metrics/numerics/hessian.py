@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.arithmetic import tensor_float
 from dsgd.ensemble.kernels.derivatives import check_differentiable
-from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.rng import generator
 from dsgd.gossip import PeerLost
 from dsgd.metrics.peers import ALONE, Peers, collective_property
@@ -120,7 +120,7 @@ class Hessian:
                 with failing_together(self.peers, self.point), self._full_precision():
                     own = self._by_autograd(directions)
             except RuntimeError as error:  # one that the first derivative has too is raised again below
-                if ran_out(error) or isinstance(error, PeerLost):
+                if is_fatal(error) or isinstance(error, PeerLost):
                     raise
                 self._progress.failure = str(error).partition("\n")[0]
                 self._progress.graphs.clear()
@@ -210,7 +210,7 @@ class Hessian:
                     out[i] += torch.autograd.grad(gradient, at, v, retain_graph=again, materialize_grads=True)[0]
                 del at, gradient  # before the next part's activations
         except (RuntimeError, ValueError) as error:
-            if not rewriting or ran_out(error):
+            if not rewriting or is_fatal(error):
                 raise
         else:
             return out

@@ -9,13 +9,13 @@ from functools import cached_property, partial
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC
 from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, prefers_channels_last
 from dsgd.ensemble.kernels.double_backward import cheap_double_backward
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Layout, Params
-from dsgd.ensemble.resources import ran_out
 from dsgd.metrics.metric import Snapshot, Split
 from dsgd.metrics.numerics.hessian import Hessian, Loss
 from dsgd.metrics.peers import ALONE, Peers, collective_property
@@ -96,7 +96,7 @@ class ProbeLoss:
             gap = (whole - (pieces.sum() if network.model_loss else pieces)).norm()
             same = bool(gap <= (1e-11 if self.point.itemsize == 8 else 1e-5) * whole.norm())
         except (RuntimeError, ValueError) as error:  # the module may need more examples
-            if ran_out(error):
+            if is_fatal(error):
                 raise
             same = False
         return not self.peers.total(self.point.new_full((1,), not same))

@@ -11,6 +11,7 @@ from dsgd.ensemble.kernels.arithmetic import without_autocast
 from dsgd.ensemble.kernels.draws import TORCH_ONLY
 from dsgd.ensemble.torch_flags import deterministic
 from dsgd.errors import KnobError
+from dsgd.gossip.mixing import DENSE_ON_GPU
 from dsgd.introspection.global_generators import may_draw
 from dsgd.training.provenance.own_parts import own_parts
 from dsgd.training.run import Run
@@ -27,10 +28,12 @@ def torch_settings(run: Run, cuda: bool) -> Iterator[None]:
         KnobError: The run is deterministic, and torch refuses one of its operations.
     """
     token = TORCH_ONLY.set(_spares_generators(run))
+    dense = DENSE_ON_GPU.set(run.plain)
     try:
         with without_autocast(), _deterministic(cuda) if run.deterministic else nullcontext():
             yield
     finally:
+        DENSE_ON_GPU.reset(dense)
         TORCH_ONLY.reset(token)
 
 

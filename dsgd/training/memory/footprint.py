@@ -199,17 +199,17 @@ def _beside_state(
     def is_graph(work: Work) -> bool:
         return work.order == 1 and work.examples <= captured and not (passes and passes.blocks_of(work, threads))
 
-    def activations(work: Work, graphs: int = 1) -> float:
-        return gaps * passes.bytes_of(work, threads) * (graphs if is_graph(work) else 1) if passes else 0
+    def activations(work: Work) -> float:
+        return gaps * passes.bytes_of(work, threads) if passes else 0
 
-    def peak(stage: Stage, graphs: int = 1) -> float:
-        return max([stage.peak, *(taken + activations(work, graphs) for work, taken in stage.beside.items())])
+    def peak(stage: Stage) -> float:
+        return max([stage.peak, *(taken + activations(work) for work, taken in stage.beside.items())])
 
     steps = course.stages["steps"]
     idle, step, start = steps.peak, peak(steps), peak(course.stages["start"])
-    # A CUDA graph keeps its activations. That of training stays, and a metric records two: with and without weights.
+    # The CUDA graph of a training pass keeps its activations during measurements.
     kept = max((activations(work) for work in steps.beside if is_graph(work)), default=0)
-    measuring = kept + peak(course.stages["measurements"], graphs=2)
+    measuring = kept + peak(course.stages["measurements"])
     return {
         "module": course.modules,
         "gradients and temporaries": idle - state - course.modules,

@@ -13,6 +13,7 @@ from threading import Lock
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.alignment import aligned_parts, all_aligned
 from dsgd.ensemble.blocks import is_one_block, over_pieces
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.params import Layout, Params, Scaled
@@ -150,12 +151,14 @@ def _stepped(
             group["lr"] = 0.0
         stores = [*(optimizer.state[leaf] for leaf in leaves), *optimizer.param_groups]
         before = {key: tensor[i] for key, tensor in states.before.items()}
-        _restore(stores, before, _kept_on_host(optimizer, leaves))
+        _restore(stores, all_aligned(before), _kept_on_host(optimizer, leaves))
         if moments:
             step_with(optimizer, stores, {key: tensor[i] for key, tensor in moments.items()})
         else:
             optimizer.step()
         states.keep(i, _saved(stores), before)
+        if row.is_cuda:
+            torch.cat([leaf.detach().flatten() for leaf in leaves], out=row)
 
     def alone(i: int) -> None:
         step(i, row := p.matrix[i].clone())
@@ -222,9 +225,9 @@ def _place(tensor: Tensor) -> tuple[object, ...]:
 
 
 def _leaves(layout: Layout, row: Tensor, gradient: Tensor) -> list[Tensor]:
-    """Return parameters that share the row's memory, and whose gradients share that of `gradient`."""
-    leaves = [leaf.detach().requires_grad_() for leaf in layout.leaves(row).values()]
-    for leaf, part in zip(leaves, layout.leaves(gradient).values(), strict=True):
+    """Return parameters that share the row's memory, and whose gradients share that of `gradient`; on a GPU, copies."""
+    leaves = [leaf.detach().requires_grad_() for leaf in aligned_parts(layout, row)]
+    for leaf, part in zip(leaves, aligned_parts(layout, gradient), strict=True):
         leaf.grad = part
     return leaves
 

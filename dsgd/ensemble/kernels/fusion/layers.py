@@ -18,7 +18,7 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from dsgd.ensemble.kernels.channels_last import ARGUMENTS, is_ordinary
+from dsgd.ensemble.kernels.channels_last import ARGUMENTS, AVERAGES, is_ordinary, pads_average
 
 Rule = Callable[..., Any]
 
@@ -52,16 +52,19 @@ def convolution(
 
 
 def _suits_channels_last(weight: Tensor, options: dict[str, Any]) -> bool:
-    """True unless the CPU's kernels for channels last are faulty for these filters. oneDNN has no float64."""
-    if weight.is_cuda:
-        return True
-    return weight.dtype != torch.float64 and is_ordinary(weight.shape[1:], **options)
+    """True unless the CPU's kernels for channels last are faulty for these filters. Float64 has none."""
+    if weight.dtype == torch.float64:
+        return False
+    return weight.is_cuda or is_ordinary(weight.shape[1:], **options)
 
 
 def pooling(function: Rule, axes: int, k: int, input: Tensor, *ordered: Any, **options: Any) -> Tensor:
     """Apply a function that treats all examples and channels alike, in the layout that needs no copy."""
     by_examples = input.dim() != axes + 3 or _by_examples(input)
-    outputs = function(input.flatten(0, 1) if by_examples else _to_channels(k, input), *ordered, **options)
+    images = input.flatten(0, 1) if by_examples else _to_channels(k, input)
+    if images.is_cuda and function.__name__ in AVERAGES and pads_average(*ordered, **options):
+        images = _in_order(images, channels_last=False)
+    outputs = function(images, *ordered, **options)
     if outputs.dim() == 4 and outputs.requires_grad and not outputs.is_contiguous():
         # A gradient that comes back through `flatten` would make torch convert the larger inputs, there and back.
         outputs.register_hook(partial(_in_order, channels_last=True))

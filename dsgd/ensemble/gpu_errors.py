@@ -1,0 +1,75 @@
+"""Recognize the errors of CUDA and its libraries, and tell the user how to go on.
+
+Torch raises most of them as RuntimeError, and often at a later operation than the one that has failed.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from dsgd.ensemble.resources import ran_out
+from dsgd.errors import GpuError
+
+OF_CUDA = re.compile(r"CUDA (driver )?error|cuDNN (Frontend )?error|cusolver error|CU[A-Z]+_STATUS_|Error \[CUDA\]")
+# A kernel that refuses its arguments leaves the GPU usable, so another kernel may take them.
+REFUSED = re.compile(r"NOT_SUPPORTED|BAD_PARAM|INVALID_VALUE|invalid (configuration )?argument|too many resources")
+ASSERTION = "device-side assert"
+
+OF_DATA = "a label or token is probably out of range, which device=cpu would name"
+PLAIN = "plain=true turns off all GPU fast paths"
+DOCTOR = "`dsgd doctor --gpu` tests the GPU"
+
+
+def cuda_message(error: BaseException | None) -> str:
+    """Return the line of CUDA's error that has caused this one; empty if there is none, or memory has run out."""
+    found = ""
+    while error is not None:
+        if ran_out(error):
+            return ""
+        if isinstance(error, RuntimeError):
+            found = next(filter(OF_CUDA.search, str(error).splitlines()), found)
+        replaced = error.__context__ if error.__suppress_context__ else None  # by `raise ... from None`
+        error = error.__cause__ or replaced
+    return found
+
+
+def is_fatal(error: BaseException) -> bool:
+    """True if no fallback may hide the error: memory has run out, or the process cannot use its GPU any more."""
+    message = cuda_message(error)
+    return ran_out(error) or (message != "" and not REFUSED.search(message))
+
+
+def is_assertion(error: BaseException) -> bool:
+    """True if a kernel has found its inputs wrong, which a restart would only repeat."""
+    return ASSERTION in str(error)
+
+
+@contextmanager
+def naming_gpu_errors(plain: bool) -> Iterator[None]:
+    """Turn an error of CUDA into a GpuError with the remedies. `plain` is the run's setting."""
+    try:
+        yield
+    except GpuError:
+        raise
+    except Exception as error:
+        message = cuda_message(error)
+        if not message:
+            raise
+        parts = [message[:160], OF_DATA if ASSERTION in message else DOCTOR]
+        if not plain:
+            parts.append(PLAIN)
+        named = GpuError("; ".join(parts))
+        # An error of the last measurement carries the trained replicas, which only a usable GPU can hand over.
+        if "result" in vars(error) and not is_fatal(error):
+            vars(named)["result"] = vars(error)["result"]
+        raise named from error
+
+
+def with_remark(error: GpuError, remark: str) -> GpuError:
+    """Return a copy of an error with a longer message. Runs that train together share one error."""
+    longer = type(error)(f"{error}; {remark}")
+    longer.__cause__ = error.__cause__
+    vars(longer).update(vars(error))
+    return longer

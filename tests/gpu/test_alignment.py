@@ -1,0 +1,88 @@
+"""No layer or matrix product on a GPU gets a tensor from the middle of a row."""
+
+from functools import partial
+
+import pytest
+import torch
+from torch import nn
+
+import dsgd
+from dsgd.data import Digits
+from tests.helpers.architectures import ARCHITECTURES, Odd, conv_norm, head
+from tests.helpers.recurrent import SMALL_METRICS
+
+pytestmark = pytest.mark.gpu
+WAYS = {"vmapped": {"fusion": "always"}, "in_turn": {"fusion": "never"}, "plain": {"plain": True}}
+QUICK = {("masked_encoder", 3, "vmapped")}
+CASES = [
+    pytest.param(name, n, way, marks=[] if (name, n, way) in QUICK else [pytest.mark.thorough])
+    for name in ARCHITECTURES
+    for n in (3, 4)
+    for way in WAYS
+]
+
+
+def short_run(**settings):
+    task = Digits(train_size=32, test_size=9)
+    return dsgd.Run(**{"task": task, "n": 3, "steps": 2, "batch_size": 7, "lr": 0.01, "metrics": ()} | settings)
+
+
+@pytest.mark.parametrize(("name", "n", "way"), CASES)
+def test_training_evaluation_and_the_equivalence(gpu, name, n, way):
+    run = short_run(model=ARCHITECTURES[name], n=n, metrics=["accuracy"], **WAYS[way])
+    result = dsgd.train(run, device="cuda")
+    assert result.kernels == way, result.execution
+    model = result.model().cuda()
+    assert sum(leaf.numel() for leaf in model.parameters()) % 2
+    with torch.no_grad():
+        model(torch.ones(2, 1, 8, 8, device="cuda"))
+    (arm,) = dsgd.equivalence(run, seeds=1, points=1, examples=5, progress=False).arms.values()
+    assert arm.values["sharpness_dsgd"].estimate > 0
+    assert not gpu.misaligned
+
+
+def convolutional():
+    return Odd(conv_norm(1, 3, 3), nn.Tanh(), *head(3))
+
+
+MLP = {"name": "mlp", "widths": [3]}
+SHARDS = {"name": "digits", "train_size": 30, "test_size": 9, "partition": "shards"}
+PARTS = {
+    "batched products": {"model": MLP, "twins": ["centralized", "average_direction_sam", "spectral_sam"]},
+    "a built-in CNN": {"model": {"name": "cnn", "channels": [3]}, "fusion": "never", "metrics": ["accuracy"]},
+    "fused optimizer": {"model": MLP, "optimizer": partial(torch.optim.AdamW, fused=True)},
+    "clipped layers": {"model": MLP, "gradient": "dp_sgd", "task": SHARDS},
+    "clipped examples": {"model": {"name": "cnn", "channels": [3]}, "gradient": "dp_sgd", "task": SHARDS},
+    "Hessian": {"model": convolutional, "metrics": [SMALL_METRICS["curvature"]]},
+    "plain Hessian": {"model": convolutional, "plain": True, "metrics": [SMALL_METRICS["curvature"]]},
+    "bf16": {"model": convolutional, "precision": "bf16", "gradient": "sam"},
+}
+
+
+@pytest.mark.parametrize("name", PARTS)
+def test_other_parts(gpu, name):
+    dsgd.train(short_run(**PARTS[name]), device="cuda")
+    assert not gpu.misaligned
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", SMALL_METRICS)
+def test_every_metric(gpu, name):
+    dsgd.train(short_run(model=convolutional, optimizer="adamw", metrics=[SMALL_METRICS[name]]), device="cuda")
+    assert not gpu.misaligned
+
+
+@pytest.mark.parametrize("kind", ["batch norm", "attention"])
+def test_the_simulated_gpu_refuses_a_misaligned_bias_and_all_that_follows(gpu, kind):
+    norm = nn.BatchNorm1d(4).cuda()
+    attention = nn.MultiheadAttention(4, 2, batch_first=True).cuda().eval()
+    x = torch.ones(2, 4, 4, device="cuda")
+    call = partial(norm, x) if kind == "batch norm" else partial(attention, x, x, x)
+    with torch.no_grad():
+        call()
+        for bias in (norm.bias, attention.in_proj_bias):
+            bias.data = torch.zeros(len(bias) + 2, device="cuda")[2:]
+        for failing in (call, x.sum):
+            with pytest.raises(RuntimeError, match="CUDA error: misaligned address"):
+                failing()
+    assert gpu.misaligned.total() == 1

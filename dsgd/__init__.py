@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from dsgd.config import load_config as load_config
     from dsgd.errors import ConfigError as ConfigError
     from dsgd.errors import Diverged as Diverged
+    from dsgd.errors import GpuError as GpuError
     from dsgd.errors import UserError as UserError
     from dsgd.gradients.torch_optimizer import Wrapped as Wrapped
     from dsgd.gradients.torch_optimizer import wrap as wrap

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dsgd.backends.devices import check_device, torch_device, using
+from dsgd.ensemble.gpu_errors import naming_gpu_errors
 from dsgd.ensemble.heap import keep_freed_memory as keep_freed_memory
 from dsgd.ensemble.heap import keeping_freed_memory
 from dsgd.ensemble.resources import available
@@ -45,7 +46,7 @@ class LocalBackend:
         world: World | None = None,
         keeper: Keeper | None = None,
     ) -> Result:
-        with keeping_freed_memory(), using(device := self.torch_device()):
+        with naming_gpu_errors(run.plain), keeping_freed_memory(), using(device := self.torch_device()):
             room = _room_for(run, device)
             simulation = Simulation(run, Local(run.n), device)
             room.check(run, layout=simulation.network.layout)
@@ -68,7 +69,7 @@ class LocalBackend:
         `worlds` are the states of all runs after one step, to continue from. `keepers` save their checkpoints. A run
         whose keeper is None is not evaluated: it only keeps the stack at its size, on which the rounding depends.
         """
-        with keeping_freed_memory(), using(device := self.torch_device()):
+        with naming_gpu_errors(runs[0].plain), keeping_freed_memory(), using(device := self.torch_device()):
             room = _room_for(runs[0], device)
             batch = BatchedRuns(runs, device)
             room.check(runs[0], sum(run.n for run in runs), batch.simulations[0].network.layout)

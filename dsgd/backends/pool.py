@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import os
 import pickle
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+import warnings
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from multiprocessing import get_context, parent_process
 from multiprocessing.connection import Connection, wait
+from multiprocessing.process import BaseProcess
 from threading import Thread
 from typing import TYPE_CHECKING, Any
 
 from dsgd.backends.groups import Group, Receiver, RemoteGroup, train_group
 from dsgd.backends.processes import pickled
-from dsgd.backends.supervisor import PlaceLost
+from dsgd.backends.restarts import Device, DeviceHealth, Restartable
+from dsgd.backends.supervisor import BackendError, PlaceLost
+from dsgd.ensemble.gpu_errors import is_assertion
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.threads import usable_cores
 from dsgd.ensemble.torch_flags import TorchFlags
@@ -25,6 +31,8 @@ if TYPE_CHECKING:
     from dsgd.backends import Backend
 
 IDLE = b""  # the message by which a worker asks for the next group
+LOST = "a worker ended abruptly, likely out of memory; try one worker: --workers 1, in Python workers=1"
+SECONDS_TO_END = 30.0  # a process that hangs in a GPU's driver outlives a kill
 
 
 def train_in_pool(
@@ -35,51 +43,130 @@ def train_in_pool(
     gpus: Sequence[int],
     count: int,
 ) -> None:
-    """Train the groups in `count` processes; start no further group once `stopping`. Raise PlaceLost if one dies."""
+    """Train the groups in `count` processes; start no further group once `stopping`.
+
+    A worker that dies or meets a GPU error is replaced, and its group continues once from each checkpoint.
+
+    Raises:
+        PlaceLost: Workers die while they start.
+    """
     count = min(count, 61) if on_windows() else count  # the most that can be waited for there
-    context, waiting, processes = get_context("spawn"), [*reversed(groups)], []
-    receivers: dict[Any, Receiver | None] = {}
     setup = plugins.carried(), TorchFlags.current(), backend, device, max(1, usable_cores() // count)
+    pool = _Pool(groups, stopping, setup, gpus, count)
     try:
-        for number in range(min(count, len(groups))):
-            ours, theirs = context.Pipe()
-            process = context.Process(target=_work, args=(theirs, *setup, gpus[number % len(gpus)] if gpus else None))
-            process.start()
-            processes.append(process)
-            theirs.close()
-            receivers[ours] = None
-        while any(receivers.values()) or (waiting and not stopping()):
-            pipe: Any
-            for pipe in wait([*receivers]):
-                receiver, message = receivers[pipe], IDLE
-                try:
-                    with _connected():
-                        message = pipe.recv_bytes()
-                except PlaceLost:
-                    if not stopping():  # else the signal has hit a worker that was starting, and the others must save
-                        raise
-                if receiver and message != IDLE:
-                    reply = receiver.answer(message)
-                elif waiting and not stopping():
-                    receivers[pipe], reply = Receiver(waiting[-1]), pickled(waiting.pop().runs)
-                else:
-                    del receivers[pipe]
-                    pipe.close()
-                    continue
-                with _connected():
-                    pipe.send_bytes(reply)
+        while pool.has_work():
+            pool.start_workers()
+            for pipe in wait([*pool.workers]):
+                pool.serve(pool.workers[pipe])
     finally:
-        for process in processes:
-            process.kill()  # workers ignore SIGTERM, and write no files
-            process.join()
+        for worker in [*pool.workers.values()]:
+            pool.end(worker)
 
 
-@contextmanager
-def _connected() -> Iterator[None]:
-    try:
-        yield
-    except (EOFError, OSError):
-        raise PlaceLost("a worker ended abruptly") from None
+@dataclass
+class _Worker:
+    """The driver's record of a process, with the group that it trains."""
+
+    process: BaseProcess
+    pipe: Connection
+    device: Device
+    group: Restartable | None = None
+
+
+class _Pool:
+    """The workers, and the groups that wait for them. `setup` has the first arguments of `_work`."""
+
+    def __init__(
+        self,
+        groups: Sequence[Group],
+        stopping: Callable[[], bool],
+        setup: Sequence[Any],
+        gpus: Sequence[int],
+        count: int,
+    ) -> None:
+        self.stopping = stopping
+        self.setup = setup
+        self.count = count
+        self.waiting = deque(Restartable(group, movable=len(gpus) > 1) for group in groups)
+        self.receivers = {group: Receiver(group) for group in self.waiting}
+        self.health = DeviceHealth([*gpus] or [None])
+        self.workers: dict[Any, _Worker] = {}  # by pipe
+        self.failed_starts = 0  # in a row
+
+    def has_work(self) -> bool:
+        training = any(worker.group for worker in self.workers.values())
+        return training or (bool(self.waiting) and not self.stopping())
+
+    def start_workers(self) -> None:
+        """Start a worker for each waiting group, as far as the usable devices have room."""
+        context = get_context("spawn")
+        starting = sum(worker.group is None for worker in self.workers.values())
+        wanted = 0 if self.stopping() else min(len(self.waiting) - starting, self.count - len(self.workers))
+        for _ in range(wanted):
+            taken = Counter(worker.device for worker in self.workers.values())
+            device = min(self.health.usable(), key=taken.__getitem__)
+            if taken[device] >= self.count / len(self.health.devices):
+                return
+            ours, theirs = context.Pipe()
+            process = context.Process(target=_work, args=(theirs, *self.setup, device))
+            process.start()
+            theirs.close()
+            self.workers[ours] = _Worker(process, ours, device)
+
+    def serve(self, worker: _Worker) -> None:
+        """Answer a worker's next message, or replace the worker."""
+        try:
+            message = worker.pipe.recv_bytes()
+        except (EOFError, OSError):
+            self._replace(worker, BackendError(LOST))
+            return
+
+        if worker.group and message != IDLE:
+            receiver = self.receivers[worker.group]
+            before = receiver.step_reports
+            reply = receiver.answer(message)
+            if receiver.step_reports > before:
+                self.health.note_step(worker.device)
+            if worker.group.failure:
+                self._replace(worker, worker.group.failure)
+                return
+        else:
+            if worker.group:
+                del self.receivers[worker.group]
+            if self.stopping() or not self.waiting or worker.device not in self.health.usable():
+                self.end(worker)
+                return
+            self.failed_starts = 0
+            worker.group = self.waiting.popleft()
+            reply = pickled(worker.group.runs)
+        with suppress(OSError):  # the next read finds that the worker is gone
+            worker.pipe.send_bytes(reply)
+
+    def end(self, worker: _Worker) -> None:
+        del self.workers[worker.pipe]
+        worker.process.kill()  # workers ignore SIGTERM, and write no files
+        worker.process.join(SECONDS_TO_END)
+        worker.pipe.close()
+
+    def _replace(self, worker: _Worker, error: Exception) -> None:
+        """End a worker that has failed. Put its group back into the queue, or end that too."""
+        self.end(worker)
+        if self.stopping():  # the signal may have hit a worker that was starting, and the others must save
+            return
+        group = worker.group
+        counts = self.health.note_failure(worker.device, group)
+        if group is None:
+            self.failed_starts += counts
+            if self.failed_starts > 1:
+                raise PlaceLost(LOST)
+        elif is_assertion(error) or (counts and not group.take_restart(self.receivers[group].saved_step)):
+            self.health.forgive(group)
+            group.give_up(error)
+        else:
+            group.restart(error)
+            self.waiting.appendleft(group)
+        if worker.device not in self.health.usable():
+            warnings.warn(f"cuda:{worker.device} fails repeatedly, so the other GPUs take its runs", stacklevel=1)
 
 
 def _work(
@@ -98,6 +185,8 @@ def _work(
 
     def send(message: bytes) -> bytes:
         try:
+            if message == IDLE:  # the answer may be a kill
+                print(end="", flush=True)
             pipe.send_bytes(message)
             return pipe.recv_bytes()
         except (EOFError, OSError):  # the driver has no more groups, or is gone

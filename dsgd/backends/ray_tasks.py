@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import math
+import socket
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from dsgd.backends.devices import unused_gpu
+from dsgd.backends.devices import torch_device, unused_gpu
 from dsgd.backends.groups import Group, Receiver, RemoteGroup, fail_group, train_group
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.ray_fleet import Actors
+from dsgd.backends.restarts import Restartable
 from dsgd.backends.supervisor import BackendError
 from dsgd.backends.worker import Hello, check_versions, hello
+from dsgd.ensemble.gpu_errors import is_assertion
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.storage.host import environment
@@ -37,7 +40,9 @@ def spread(
 
     Ray must be connected. A task whose worker is lost is repeated, and asks for the newest checkpoints. After more
     than `restarts` losses without a new checkpoint the group gets BackendErrors as outcomes; the others continue.
-    The `fleet` selects the nodes, and waits for new ones if all are lost.
+    A GPU error costs one restart. The `fleet` selects the nodes, and waits for new ones if all are lost.
+
+    Ray would give all tasks to a broken GPU, where they end first. So a task that finds one keeps it to the end.
     """
     import ray
     from ray.exceptions import RayError, RayTaskError
@@ -46,8 +51,27 @@ def spread(
     task = task_of(_train, cpus, gpus, label_selector=fleet and fleet.needs.labels)
     setup = mailbox, device, threads, hello(), TorchFlags.current()
     losses = Counter[tuple[int, int]]()  # by group and the step of its newest checkpoint
-    receivers, begun = [Receiver(group) for group in groups], set[int]()
-    waiting = {task.remote((carried(), [*group.runs]), index, *setup): index for index, group in enumerate(groups)}
+    attempts = [Restartable(group) for group in groups]
+    receivers, begun = [Receiver(group) for group in attempts], set[int]()
+    waiting: dict[Any, int] = {}  # the group of each task
+    blocking = []  # the tasks that keep a broken GPU
+
+    def submit(index: int) -> None:
+        begun.discard(index)
+        waiting[task.remote((carried(), [*groups[index].runs]), index, *setup)] = index
+
+    def avoid_gpu(index: int, problem: str) -> None:
+        reference = next(reference for reference, own in waiting.items() if own == index)
+        del waiting[reference]
+        blocking.append(reference)
+        nodes = fleet.nodes().values() if fleet else [ray.cluster_resources()]
+        if len(blocking) >= sum(_places(node, cpus, gpus) for node in nodes):
+            raise BackendError(f"no GPU of the cluster works: {problem}; `dsgd doctor --address` tests them")
+        warnings.warn(f"{problem}, so the other GPUs take its runs", stacklevel=1)
+        submit(index)
+
+    for index in range(len(groups)):
+        submit(index)
     mail = mailbox.receive.remote()
     try:
         while waiting and not (stopping() and begun.isdisjoint(waiting.values())):
@@ -58,6 +82,9 @@ def spread(
                 if reference == mail:
                     ticket, index, (message,) = ray.get(mail)
                     mail = mailbox.receive.remote()
+                    if isinstance(message, str):
+                        avoid_gpu(index, message)
+                        continue
                     begun.add(index)
                     with suppress(RayError):  # the message is lost with its worker
                         reply = receivers[index].answer(message if isinstance(message, bytes) else ray.get(message))
@@ -71,20 +98,33 @@ def spread(
                 except RayError as error:
                     failure = f"{type(error).__name__}: {' '.join(str(error).split())[:200]}"
                     losses[since := (index, receivers[index].saved_step)] += 1
-                    if losses[since] <= restarts:
-                        waiting[task.remote((carried(), [*groups[index].runs]), index, *setup)] = index
-                        begun.discard(index)
+                    if losses[since] <= restarts and not attempts[index].failure:
+                        submit(index)
                         continue
                     failure = f"its worker was lost more than {restarts} times without a new checkpoint ({failure})"
-                if failure:
+                if gpu_error := attempts[index].failure:
+                    saved_step = receivers[index].saved_step
+                    if restarts and not is_assertion(gpu_error) and attempts[index].take_restart(saved_step):
+                        attempts[index].restart(gpu_error)
+                        submit(index)
+                        continue
+                    attempts[index].give_up(gpu_error)
+                elif failure:
                     fail_group(groups[index], BackendError(failure))
                 yield index
     except RayError as error:
         raise BackendError(f"the tasks cannot reach the driver ({type(error).__name__}); repeat the command") from None
     finally:
-        for reference in waiting:
+        for reference in (*waiting, *blocking):
             ray.cancel(reference)
         ray.kill(mailbox)
+
+
+def _places(resources: Mapping[str, float], cpus: float, gpus: float) -> int:
+    """Return the number of tasks with GPUs that a node can run at once."""
+    count = resources.get("GPU", 0)
+    by_gpus = count * int(1 / gpus) if gpus < 1 else count / gpus
+    return int(min(by_gpus, resources.get("CPU", 0) / cpus) if cpus else by_gpus)
 
 
 def _mailbox() -> Any:
@@ -183,6 +223,18 @@ def _gpu_bytes() -> int:
     return torch.cuda.mem_get_info()[1]
 
 
+def _gpu_problem() -> str:
+    """Try this task's GPU. Return the problem, if there is one."""
+    import torch
+
+    try:
+        torch.ones(8, device=torch_device("cuda")).sum().item()
+    except (RuntimeError, ValueError) as error:
+        said = str(error).partition("\n")[0]
+        return f"a GPU of {socket.gethostname()} fails ({said})"
+    return ""
+
+
 def _train(
     sent: tuple[tuple[Plugin, ...], list[Run]],
     index: int,
@@ -207,6 +259,8 @@ def _train(
         return bytes(asked.future().result())
 
     check_versions([owner, hello()])
+    if device != "cpu" and (problem := _gpu_problem()):
+        mailbox.send.remote(index, [problem]).future().result()  # the driver does not reply
     keep_freed_memory()
     torch.set_num_threads(threads)
     with flags.applied():

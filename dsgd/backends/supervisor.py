@@ -22,9 +22,10 @@ from dsgd.backends.session import Session
 from dsgd.backends.transfer import ShardTraits, WorkerShards, send_state
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
 from dsgd.declarations import declared
+from dsgd.ensemble.gpu_errors import PLAIN, is_assertion
 from dsgd.ensemble.state import with_tensors
 from dsgd.ensemble.torch_flags import TorchFlags
-from dsgd.errors import Diverged, UserError
+from dsgd.errors import Diverged, GpuError, UserError
 from dsgd.models.model import ModelTraits
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped, complete
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
@@ -54,6 +55,10 @@ class RoomToGrow(Exception):
 
 class BackendError(UserError, RuntimeError):
     """The run cannot continue on this backend; the message says why and what to do."""
+
+
+class WorkerGpuError(BackendError, GpuError):
+    """CUDA has reported an error in a worker."""
 
 
 class Fleet(Protocol):
@@ -125,6 +130,7 @@ def supervise(
         session.end_workers()
     session.deterministic = deterministic
     restarted, last_loss = False, audience.kept_step
+    last_gpu_error = -1  # the step of the checkpoint before it
 
     def can_grow() -> bool:
         if (running := len(session.workers)) >= terms.count:
@@ -161,21 +167,33 @@ def supervise(
         except RoomToGrow:
             restarted = True
             audience.scaling(f"there is room for more than {len(workers)} workers from step {audience.kept_step} on")
-        except PlaceLost as lost:
+        except (PlaceLost, WorkerGpuError) as lost:
             audience.stop_if_wished(str(lost))
             if audience.kept_step > last_loss:
                 left = terms.restarts
+            if isinstance(lost, GpuError):  # one restart tells a passing fault of the hardware from one of the run
+                if is_assertion(lost) or audience.kept_step == last_gpu_error or not left:
+                    raise
+                last_gpu_error = audience.kept_step
             restarted, last_loss = True, audience.kept_step
             audience.lost(str(lost), left)
             if not left:
-                raise BackendError(
-                    f"{lost}; gave up after {terms.restarts} restart{'s' * (terms.restarts != 1)} "
-                    "without a new checkpoint (raise backend.restarts to allow more)"
-                ) from None
+                raise _giving_up(lost, terms, run) from None
             left -= 1
         finally:
             if not reusable:
                 session.end_workers()
+
+
+def _giving_up(lost: Exception, terms: Terms, run: Run) -> BackendError:
+    """Return the error of a run that has used up its restarts."""
+    sentence = (
+        f"{lost}; gave up after {terms.restarts} restart{'s' * (terms.restarts != 1)} "
+        "without a new checkpoint (raise backend.restarts to allow more)"
+    )
+    if terms.carrier == "nccl" and not run.plain:  # torch's watchdog ends a worker before it can report the error
+        return WorkerGpuError(f"{sentence}; if a worker has printed a CUDA error, {PLAIN}")
+    return BackendError(sentence)
 
 
 def _all_answer(workers: Sequence[Place], method: str, timeout: float) -> bool:
@@ -349,6 +367,10 @@ class Attempt:
             replace(declared(KeeperTraits, self.audience.keeper), keep_last=None),
             bool(stop_hooks(self.audience.observers)),
         )
+        if terms.device != "cpu":
+            asked = [place.ask("gpu_model", terms.device, k) for k, place in enumerate(self.places)]
+            models = [answer(terms.start_timeout) for answer in asked]
+            job = replace(job, gpus=[model for model in models if model])
         if terms.carrier == "nccl":
             self._try_nccl(job, (host, port))
             self.session.nccl_works = True
@@ -429,7 +451,9 @@ class Attempt:
         while True:
             before = self.audience.kept_step
             reports = self._reports()
-            if any(report.outcome and report.outcome.kind in ("peer_lost", "failed") for report in reports):
+            if any(
+                report.outcome and report.outcome.kind in ("peer_lost", "gpu_failed", "failed") for report in reports
+            ):
                 time.sleep(TO_SPEAK_UP)  # for the worker that knows why, and for the first one's last news
                 reports = self._reports()
             outcomes = [report.outcome for report in reports]
@@ -470,9 +494,10 @@ def _raise_failure(outcomes: Sequence[Outcome | None], completed: Callable[[Resu
     kinds = {outcome.kind: (k, outcome) for k, outcome in reversed(list(enumerate(outcomes))) if outcome}
     if "diverged" in kinds:
         raise Diverged(kinds["diverged"][1].sentence, kinds["diverged"][1].step)
-    if "failed" in kinds:
-        place, outcome = kinds["failed"]
-        error = BackendError(f"place {place} failed: {outcome.sentence}")
+    if failure := kinds.get("gpu_failed") or kinds.get("failed"):
+        place, outcome = failure
+        kind = WorkerGpuError if outcome.kind == "gpu_failed" else BackendError
+        error = kind(f"place {place} failed: {outcome.sentence}")
         if outcome.result and (trained := completed(outcome.result)).params:
             vars(error)["result"] = trained
         raise error

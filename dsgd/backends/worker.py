@@ -19,8 +19,10 @@ from threading import Condition, Event, Thread
 from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.backends.devices import gpus_of, load_torch
+from dsgd.backends.mixed_gpus import GpuModel, check_same_draws, model_of
 from dsgd.backends.transfer import state_template
 from dsgd.declarations import declared
+from dsgd.ensemble.gpu_errors import naming_gpu_errors
 from dsgd.ensemble.heap import WORTH_RELEASING, keep_freed_memory, release_freed_memory
 from dsgd.ensemble.params import shared_mask
 from dsgd.ensemble.resources import available
@@ -28,7 +30,7 @@ from dsgd.ensemble.state import mapped, named_tensors, with_tensors
 from dsgd.ensemble.threads import in_thread
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.ensemble.transfers import to_host
-from dsgd.errors import Diverged, describe_error
+from dsgd.errors import Diverged, GpuError, describe_error
 from dsgd.gossip import Distributed, PeerLost
 from dsgd.gossip.distributed.exchange import Blocks
 from dsgd.gossip.links import LinksTraits
@@ -65,7 +67,7 @@ class Job:
     steps; 0 saves one only when the run is stopped. With `keeps_last` one is saved before the last measurement.
     The workers train under `flags`, and take `memory` for their available bytes, by default those of the process
     that creates the job. `keeping` has the keeper's other settings. With `asks_to_stop`, the first worker waits at
-    each evaluation for the supervisor's callbacks.
+    each evaluation for the supervisor's callbacks. `gpus` are the models of all workers' GPUs.
     """
 
     run: Run
@@ -82,6 +84,7 @@ class Job:
     asks_to_stop: bool = False
     flags: TorchFlags = field(default_factory=TorchFlags.current)
     memory: float | None = field(default_factory=given_memory)
+    gpus: Sequence[GpuModel] = ()
 
     @property
     def peer_timeout(self) -> float:
@@ -102,7 +105,7 @@ class Hello:
 class Outcome:
     """The end of a worker's training: done with a result, stopped, diverged, lost a peer, or failed; with a message."""
 
-    kind: Literal["done", "stopped", "diverged", "peer_lost", "failed"]
+    kind: Literal["done", "stopped", "diverged", "peer_lost", "gpu_failed", "failed"]
     sentence: str = ""
     step: int = 0
     result: Result | None = None
@@ -195,6 +198,10 @@ class Rank:
         """Return a digest of the data and files that the run reads on this machine."""
         with flags.applied():  # a user's data may be made in torch's default dtype
             return data_digest(run)
+
+    def gpu_model(self, device: str, me: int) -> GpuModel | None:
+        gpus = gpus_of(device)
+        return model_of(gpus[me % len(gpus)]) if gpus else None
 
     def open_store(self, host: str, timeout: float) -> int:
         """Start the store through which the workers find each other, and return its port."""
@@ -314,7 +321,7 @@ def _try_nccl(sitting: Sitting, job: Job, me: int, host: str, device: Any) -> No
 def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None) -> None:
     """Train, and store the outcome in `sitting`."""
     try:
-        with job.flags.applied():
+        with naming_gpu_errors(job.run.plain), job.flags.applied():
             result = _trained(sitting, job, me, host, meeting, world)
         sitting.end(Outcome("done", result=_numbers_of(result)))
     except Stopped as stopped:
@@ -324,10 +331,11 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
     except PeerLost as error:
         sitting.end(Outcome("peer_lost", str(error)))
     except BaseException as error:
+        kind: Literal["gpu_failed", "failed"] = "gpu_failed" if isinstance(error, GpuError) else "failed"
         sentence = " ".join([describe_error(error), *vars(error).get("__notes__", ())])
         trained = vars(error).get("result")  # of an error in the last measurement
         trained = _numbers_of(trained) if isinstance(trained, Result) else None
-        sitting.end(Outcome("failed", sentence, result=trained))
+        sitting.end(Outcome(kind, sentence, result=trained))
 
 
 def _numbers_of(result: Result) -> Result:
@@ -356,6 +364,7 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
     shared = device.type == "cpu" and host.startswith("127.")
     room = _room_for(job.memory, device, len(job.blocks) if shared else 1, world)
     simulation = Simulation(job.run, communicator, device)
+    check_same_draws(job.run, simulation.network, job.gpus)
     replicas = job.run.n if shared else len(job.blocks[me])
     if not (shared and me) and (tight := room.judge(job.run, replicas, simulation.network.layout)):
         sitting.tell("tight", tight)
@@ -383,8 +392,8 @@ def _transport(sitting: Sitting, job: Job, me: int, host: str, meeting: Any) -> 
     from dsgd.gossip.distributed.transport import Gloo, store_at
 
     store: Store = store_at(meeting[0], meeting[1], job.timeout) if isinstance(meeting, tuple) else meeting
-    store.set(f"ready {me}", "")
     try:
+        store.set(f"ready {me}", "")
         store.wait([f"ready {k}" for k in range(len(job.blocks))], timedelta(seconds=job.start_timeout))
     except RuntimeError as error:
         raise PeerLost(f"not all {len(job.blocks)} places were ready within {job.start_timeout:g} s") from error

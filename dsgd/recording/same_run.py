@@ -68,6 +68,13 @@ def length_given(run: Run) -> str:
     return f"{unit}: got {getattr(run, unit)}" + ("" if unit == "steps" else f", which are {run.steps} steps")
 
 
+def _has_result(path: Path) -> bool:
+    try:
+        return read_summary(path)["status"] == "ok"
+    except (OSError, ValueError):
+        return False
+
+
 def refuse_another_run(path: Path, run: Run) -> None:
     """Raise ConfigError, naming what differs, if the folder holds another run, or this one with more steps."""
     check_format(path)
@@ -76,6 +83,8 @@ def refuse_another_run(path: Path, run: Run) -> None:
     # Budgets that differ may come to the same steps.
     long_enough = kept[unit] is not None and run.steps >= (steps_of(path) or run.steps)
     grown: dict[str, Any] = {unit: length} if long_enough else {}
+    if run.plain and not _has_result(path):  # the way on after a GPU error
+        grown["plain"] = True
     settings = _differing(_leaves(kept | grown), _leaves(_settings_of(run)))
     # dsgd 0.3 recorded neither the names of a networkx graph nor its way of reading files.
     written = _leaves(_settings_in(path))

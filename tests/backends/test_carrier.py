@@ -1,5 +1,6 @@
 """The trial of NCCL before a run, with an imitated NCCL: gloo in its place, and a fault put into the second worker."""
 
+import itertools
 import os
 import signal
 import threading
@@ -26,7 +27,11 @@ def imitate_nccl(fault):
             os.kill(os.getpid(), signal.SIGKILL)
         join("gloo", **named)
 
+    calls = itertools.count()
+
     def exchanged(operations):
+        if fault == "disconnects" and next(calls) == 3:
+            raise dist.DistBackendError("NCCL error: remote process exited or there was a network error")
         if fault == "hangs":
             threading.Event().wait()
         for operation in operations:
@@ -99,6 +104,22 @@ def test_after_a_failed_trial_all_workers_go_on_with_gloo_and_no_restart_is_used
     assert len(warned) == 1
     assert [event for event, _ in seen.events] == ["nccl_failed"]
     assert [place.process.is_alive() for place in fleet.started] == [False] * 4
+
+
+class Disconnected(WithNccl):
+    """A fleet whose first workers lose their connection, and stay alive."""
+
+    def places(self, count, least):
+        self.fault = None if self.started else "disconnects"
+        return super().places(count, least)
+
+
+@pytest.mark.slow
+@pytest.mark.events
+def test_a_broken_connection_costs_one_restart(small):
+    run, seen = small(n=4, steps=10), Seen()
+    close(supervise(Disconnected(None), terms(restarts=1), run, (seen,)), CPU.train(run))
+    assert [event for event, _ in seen.events] == ["place_lost"]
 
 
 class Preempted(WithNccl):

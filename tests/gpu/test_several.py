@@ -12,7 +12,7 @@ import dsgd
 from benchmarks.simulated_gpu import Gpu, install
 from dsgd.backends import worker
 from dsgd.backends.processes import ProcessesBackend
-from dsgd.backends.supervisor import supervise
+from dsgd.backends.supervisor import BackendError, supervise
 from dsgd.ensemble.rng import normal_rows
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
@@ -81,9 +81,10 @@ def test_packed_messages_and_means_of_some_cross_between_gpus(small, carrier, pa
     close(everywhere(((0,), (1,), (2, 3)), work)[0], dsgd.train(run, device="cpu"), 1e-7)
 
 
-@pytest.mark.usefixtures("gpu")
-@pytest.mark.parametrize("storage", [None, "shared"])
-def test_workers_on_gpus_save_and_resume_their_own_rows(run, monkeypatch, tmp_path, storage):
+@pytest.fixture
+def backend(gpu, monkeypatch):
+    """Two workers with a GPU each, which are threads here."""
+
     def on_gpu(*arguments, train=worker.train):
         install(count=2)
         with Gpu():
@@ -98,7 +99,42 @@ def test_workers_on_gpus_save_and_resume_their_own_rows(run, monkeypatch, tmp_pa
 
     monkeypatch.setattr(worker, "train", on_gpu)
     fleet = Kept([in_this_process(worker.Rank()) for _ in range(2)])
-    backend = SimpleNamespace(train=partial(supervise, fleet, patient_terms(2, device="cuda")))
+    return SimpleNamespace(train=partial(supervise, fleet, patient_terms(2, device="cuda")))
+
+
+def with_dropout():
+    return torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Dropout(), torch.nn.Linear(64, 10))
+
+
+DECOR = {"gradient": "decor", "task": {"name": "digits", "train_size": 64, "partition": "shards"}}
+EXPLAINED = {"metrics": [{"name": "explained", "examples": 8}]}
+
+
+@pytest.mark.parametrize(
+    ("parts", "multiprocessors", "refused"),
+    [
+        (DECOR, 108, "edge noise"),
+        (EXPLAINED | {"model": with_dropout}, 108, "dropout masks"),
+        (DECOR, 132, None),
+        (EXPLAINED, 108, None),
+        ({"model": with_dropout}, 108, None),
+    ],
+)
+def test_mixed_gpu_models_are_refused_where_draws_must_cancel(small, backend, parts, multiprocessors, refused):
+    install(count=2)
+    first = torch.cuda.get_device_properties(0)
+    second = SimpleNamespace(**vars(first) | {"name": "Other", "multi_processor_count": multiprocessors})
+    torch.cuda.get_device_properties = lambda gpu=0: second if gpu == 1 else first  # until the next `install`
+    run = small(steps=1, **parts)
+    if refused:
+        with pytest.raises(BackendError, match=rf"\(Simulated GPU and Other\).*{refused}.*backend.labels"):
+            backend.train(run)
+    else:
+        assert backend.train(run).places == 2
+
+
+@pytest.mark.parametrize("storage", [None, "shared"])
+def test_workers_on_gpus_save_and_resume_their_own_rows(run, backend, tmp_path, storage):
     how = {"backend": backend, "out": tmp_path / "run", "storage": storage and tmp_path / storage, "resume": True}
     dsgd.train(replace(run, steps=2), **how, checkpoint_every=1)
     close(dsgd.train(run, **how), dsgd.train(run, device="cpu"), 1e-7)

@@ -27,6 +27,7 @@ CHANGEABLE = [
     "seconds",
     "network",
     "fusion",
+    "plain",
 ]
 
 

@@ -43,7 +43,8 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
     """
     began, sweep, longer = time.perf_counter(), is_sweep(folder), any(key_of(word) in LENGTHS for word in overrides)
     refuse_other_settings(
-        overrides, [key for key in CHANGEABLE if key not in ("network", "fusion") and (sweep or key not in LENGTHS)]
+        overrides,
+        [key for key in CHANGEABLE if key not in ("network", "fusion", "plain") and (sweep or key not in LENGTHS)],
     )
     with ending_sweep(folder, shlex.join([*shlex.split(resume_command(folder)), *overrides])):
         refuse_busy(folder)

@@ -71,7 +71,7 @@ class Gloo:
         self._asked(None, partial(self._reunions.meet_all, self.size))
 
     def total(self, tensor: Tensor) -> None:
-        self._asked(None, self._group.allreduce([tensor]).wait)
+        self._asked(None, lambda: self._group.allreduce([tensor]).wait())
 
     def _asked(self, peer: int | None, ask: Callable[[], Any]) -> Any:
         try:
@@ -163,7 +163,8 @@ class Collective:
 
         operations = [dist.P2POp(dist.irecv, b, k) for k, b in sorted(incoming.items())]
         operations += [dist.P2POp(dist.isend, b, k) for k, b in sorted(outgoing.items())]
-        works = dist.batch_isend_irecv(operations) if operations else []
+        # NCCL's `wait` only orders streams. It reports a broken connection when the next operation is queued.
+        works = _asked_of_group(partial(dist.batch_isend_irecv, operations)) if operations else []
 
         def wait(seconds: float | None) -> bool:
             while works:
@@ -188,9 +189,9 @@ class Collective:
         _asked_of_group(lambda: dist.all_reduce(tensor))
 
 
-def _asked_of_group(ask: Callable[[], Any]) -> None:
+def _asked_of_group(ask: Callable[[], Any]) -> Any:
     try:
-        ask()
+        return ask()
     except RuntimeError as error:
         raise PeerLost(f"another place is gone, or did not answer in time ({error})") from error
 

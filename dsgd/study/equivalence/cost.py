@@ -8,10 +8,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from dsgd.backends import Backend
-from dsgd.backends.devices import using
+from dsgd.backends.devices import release_gpu_memory, using
 from dsgd.backends.local import LocalBackend, threads_for
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.backends.ray_actors import USABLE_MEMORY, RayBackend
+from dsgd.ensemble.gpu_errors import naming_gpu_errors
 from dsgd.ensemble.heap import keeping_freed_memory
 from dsgd.ensemble.threads import side_by_side
 from dsgd.errors import Diverged
@@ -86,6 +87,7 @@ def cost_of(plans: Sequence[Plan], missing: Sequence[Run], backend: Backend) -> 
     if isinstance(backend, LocalBackend):
         left = ((plan, [run for run in seeded if id(run) in wanted]) for plan, seeded in arms)
         seconds = sum(len(runs) * _seconds(plan, runs[0], backend) for plan, runs in left if runs)
+        release_gpu_memory()
     sizes = {(run.steps, 1 + len(run.twins), len(plan.steps)) for plan, (run, *_) in arms}
     steps, models, points = map(max, zip(*sizes, strict=True))
     sent, workers = 0, 1
@@ -111,7 +113,7 @@ def workers_of(run: Run, backend: Backend, in_study: bool) -> int:
 
 def _seconds(plan: Plan, run: Run, backend: LocalBackend) -> float:
     """Estimate the seconds of one run."""
-    with keeping_freed_memory(), using(device := backend.torch_device()):
+    with naming_gpu_errors(run.plain), keeping_freed_memory(), using(device := backend.torch_device()):
         simulation = Simulation(replace(run, pretraining=Scratch()), Local(run.n), device)
         with side_by_side(threads_for(simulation.multiplications)):
             world = simulation.start()

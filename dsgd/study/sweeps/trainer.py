@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
@@ -13,14 +14,16 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.backends import Backend, BackendTraits, LocalBackend
-from dsgd.backends.devices import gpus_of
+from dsgd.backends.devices import gpus_of, release_gpu_memory
 from dsgd.backends.groups import train_group
 from dsgd.backends.pool import train_in_pool
 from dsgd.backends.recording import replay
+from dsgd.backends.restarts import Restartable
 from dsgd.backends.session import reusing_workers
 from dsgd.backends.supervisor import PlaceLost
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
+from dsgd.ensemble.gpu_errors import is_assertion, is_fatal
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import ConfigError
 from dsgd.recording.checkpointing import Keeping
@@ -46,7 +49,6 @@ from dsgd.study.sweeps.time_left import Remaining
 from dsgd.training.engine.loop import BY_CALLBACK, NOT_KEPT, Observer, ObserverTraits
 from dsgd.training.engine.observers import as_observers, stop_hooks, warn_of_hookless
 
-ONE_WORKER = "try one worker: --workers 1, in Python workers=1"
 MOST_TRACKED = 16  # runs of a stack; each has threads and open files at its experiment logger
 BY_TIME = Keeping(checkpoint_every=0)
 
@@ -269,19 +271,47 @@ class KeptRuns:
                     for index, recordings in traits.spread([stack.runs for stack in stacks]):
                         replay(recordings, stacks[index])
                 elif workers > 1:
+                    release_gpu_memory()
                     train_in_pool(stacks, wish.stated, self.backend, traits.device, gpus, workers)
                 else:
-                    for stack in stacks:
-                        train_group(self.backend, stack)
+                    self._train_here(stacks, wish, errors)
             except PlaceLost as lost:
                 if not wish.stated():
-                    raise StudyError(f"{lost}, likely out of memory; {ONE_WORKER}") from None
+                    raise StudyError(str(lost)) from None
             finally:
                 for stack in stacks:
                     stack.abort()
         if wish.stated():
             raise wish.error()
         return errors
+
+    def _train_here(self, stacks: Sequence[RecordedStack], wish: Wish, errors: Mapping[str, str]) -> None:
+        """Train the stacks one after another. Once this process has lost its GPU, a worker takes over if it may.
+
+        A worker imports the user's script again, which a script that has asked for no workers may not expect.
+        """
+        may_spawn = self.workers > 1 or _is_command()
+        for index, stack in enumerate(stacks):
+            attempt = Restartable(stack)
+            train_group(self.backend, attempt)
+            error = attempt.failure
+            if error is None:
+                continue
+            if not (isinstance(self.backend, LocalBackend) and is_fatal(error)):
+                attempt.give_up(error)
+                continue
+            if may_spawn and not is_assertion(error):
+                attempt.restart(error)
+                rest = stacks[index:]
+            else:
+                attempt.give_up(error)
+                rest = stacks[index + 1 :]
+            if rest and not may_spawn:
+                way_on = "repeat the call in a new process, with workers=2 to get past such errors"
+                recorded = [*errors.values()][-1]  # with the run's last checkpoint
+                raise StudyError(f"the GPU is lost to this process, so {way_on}. {recorded}") from error
+            train_in_pool(rest, wish.stated, self.backend, self.backend.device, _gpus(self.backend), 1)
+            return
 
     def _packs(self, placed: Placed, labels: Sequence[str], missing: Sequence[str]) -> list[list[str]]:
         """Group the runs that are trained together. A stack with checkpoints stays as it was, with its ended runs."""
@@ -304,6 +334,11 @@ class KeptRuns:
 
     def _names(self, label: str) -> tuple[str, str]:
         return self.folder.resolve().name, label
+
+
+def _is_command() -> bool:
+    """Return True if this process runs the `dsgd` command."""
+    return "dsgd.cli.entry" in sys.modules
 
 
 def _saves(backend: Backend) -> bool:

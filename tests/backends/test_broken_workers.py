@@ -1,0 +1,184 @@
+"""A broken worker or GPU costs a restart, and never the rest of a sweep. The errors of CUDA are imitated."""
+
+import os
+import signal
+from dataclasses import dataclass
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+import dsgd
+from dsgd.backends import LocalBackend, ray_tasks
+from dsgd.backends.pool import train_in_pool
+from dsgd.backends.recording import RecordedGroup
+from dsgd.backends.supervisor import BackendError, PlaceLost, supervise
+from dsgd.storage.run_folder import read_summary
+from dsgd.study.sweeps import StudyError
+from tests.helpers.commands import SMALL
+from tests.helpers.fleets import CPU, Forked, Keeping, Seen, close, patient_terms
+from tests.helpers.local_ray import local_cluster
+
+ASSERTION = "CUDA error: device-side assert triggered"
+ECC = "CUDA error: uncorrectable ECC error encountered"
+PROCESS = {}  # the GPU of this process, and the error that has spoiled it
+
+
+@dataclass(frozen=True)
+class Scripted:
+    """A backend whose runs are words: an error, "dies", or "fine". The GPUs in `broken` fail every run."""
+
+    broken: tuple[int, ...] = ()
+    error: str = ECC
+
+    def __reduce__(self):
+        return in_worker, (self.broken, self.error)
+
+    def train(self, run, observers):
+        if run == "dies":
+            os.kill(os.getpid(), signal.SIGKILL)
+        if run != "fine":
+            PROCESS["error"] = run
+        if PROCESS.get("gpu") in self.broken:
+            PROCESS["error"] = self.error
+        if "error" in PROCESS:
+            raise RuntimeError(PROCESS["error"])
+        observers[0].stepped(1)
+        raise LookupError("finished")
+
+
+def in_worker(broken, error):
+    if error == "at the start":
+        os._exit(1)
+    patch("torch.cuda.set_device", lambda gpu: PROCESS.update(gpu=gpu)).start()
+    return Scripted(broken, error)
+
+
+def failures_in_pool(runs, backend, gpus=()):
+    groups = [RecordedGroup([run]) for run in runs]
+    train_in_pool(groups, lambda: False, backend, "cpu", gpus, len(gpus) or 2)
+    outcomes = [str(group.recordings[0].outcome) for group in groups]
+    return {index: outcome for index, outcome in enumerate(outcomes) if outcome != "finished"}
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:a run continues", "ignore:cuda")
+@pytest.mark.parametrize(("bad", "gpus"), [(ASSERTION, ()), (ECC, (0, 1)), ("dies", ())])
+def test_a_bad_run_fails_alone(bad, gpus):
+    failures = failures_in_pool([bad, *["fine"] * 11], Scripted(), gpus)
+    assert [*failures] == [0]
+    assert failures[0].startswith("a worker ended abruptly" if bad == "dies" else bad)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:a run continues", "ignore:cuda")
+@pytest.mark.parametrize("error", [ECC, "CUDA out of memory"])
+def test_bad_gpus_fail_no_run(error):
+    assert not failures_in_pool(["fine"] * 12, Scripted((0, 1), error), (0, 1, 2))
+
+
+@pytest.mark.slow
+def test_workers_that_cannot_start_end_the_sweep():
+    with pytest.raises(PlaceLost, match="try one worker"):
+        failures_in_pool(["fine"] * 3, Scripted(error="at the start"))
+
+
+@dataclass(frozen=True)
+class Failing:
+    """A metric that meets an error of CUDA after step 3 of seed 0, as often as the folder has files."""
+
+    folder: str
+    error: str = ECC
+    every: int = 1
+
+    def __call__(self, snapshot):
+        if (snapshot.seed, snapshot.step) == (0, 3):
+            for file in Path(self.folder).iterdir():
+                file.unlink()
+                raise RuntimeError(self.error)
+        return {"nothing": 0.0}
+
+
+def failing(tmp_path, times, error=ECC):
+    (folder := tmp_path / "failures").mkdir()
+    for number in range(times):
+        (folder / str(number)).touch()
+    return Failing(str(folder), error)
+
+
+@pytest.mark.slow
+def test_workers_of_one_run_restart_after_a_gpu_error(small, tmp_path):
+    run, seen = small(steps=5, metrics=[failing(tmp_path, 1)]), Seen()
+    close(supervise(Forked(), patient_terms(2), run, (seen,), keeper=Keeping(2)), CPU.train(run))
+    assert [(event, details["step"]) for event, details in seen.events] == [("place_lost", 2)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("error", "restarts"), [(ECC, 1), (ASSERTION, 0)])
+def test_a_gpu_error_that_repeats_ends_the_run(small, tmp_path, error, restarts):
+    run, seen = small(steps=5, metrics=[failing(tmp_path, 5, error)]), Seen()
+    with pytest.raises(BackendError, match=f"{error}.*plain=true"):
+        supervise(Forked(), patient_terms(2), run, (seen,))
+    assert len(seen.events) == restarts
+
+
+@pytest.fixture
+def spoiled_after_step_3(monkeypatch):
+    """This process loses its GPU for good. Workers are sound."""
+    driver, train, spoiled = os.getpid(), LocalBackend.train, []
+
+    class Spoiling:
+        def stepped(self, step):
+            if os.getpid() == driver and (spoiled or step == 3):
+                spoiled.append(step)
+                raise RuntimeError(ECC)
+
+    monkeypatch.setattr(LocalBackend, "train", lambda it, run, own, *rest: train(it, run, [*own, Spoiling()], *rest))
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("spoiled_after_step_3")
+def test_a_command_that_loses_its_only_gpu_goes_on_in_a_worker(dsgd_command):
+    with pytest.warns(UserWarning, match="continues in a new worker"):
+        status, _, err = dsgd_command("run", *SMALL, "steps=5,6", "checkpoint_every=2", "--workers=1", "--out", "s")
+    assert status == 0, err
+    assert {read_summary(path).get("resumed_at") for path in Path("s/runs").iterdir()} == {2, None}
+
+
+@pytest.mark.usefixtures("spoiled_after_step_3")
+def test_a_script_without_workers_stops_and_fails_no_other_run(small, tmp_path, monkeypatch):
+    monkeypatch.setattr("dsgd.study.sweeps.trainer._is_command", lambda: False)
+    with pytest.raises(StudyError, match=r"in a new process.*ECC.*plain=true.*checkpoint"):
+        dsgd.sweep(dsgd.grid(small, steps=[5, 6]), out=tmp_path / "s", progress=False)
+    assert len([*tmp_path.glob("s/runs/*/summary.json")]) == 1
+
+
+@pytest.mark.cluster
+def test_ray_tasks_restart_once_and_leave_a_broken_gpu_alone(small, tmp_path, monkeypatch, recwarn):
+    broken = ["0"]
+
+    def task(*arguments):
+        import torch
+
+        from dsgd.backends import ray_tasks
+
+        def device_of(name):
+            if os.environ["CUDA_VISIBLE_DEVICES"] in broken:
+                raise RuntimeError("CUDA error: unknown error")
+            return torch.device("cpu")
+
+        ray_tasks.torch_device = device_of
+        ray_tasks.LocalBackend = lambda name: LocalBackend(str(device_of(name)))
+        ray_tasks._train(*arguments)
+
+    monkeypatch.setattr(ray_tasks, "_train", task)
+    metric = failing(tmp_path, 1)
+    groups = [RecordedGroup([small(steps=4, seed=seed, metrics=[metric])]) for seed in range(2)]
+    with local_cluster(2, num_gpus=2):
+        assert sorted(ray_tasks.spread(groups, lambda: False, 1, 1, 3)) == [0, 1]
+        assert sum("CUDA error" in str(one.message) for one in recwarn) == 2
+        broken.append("1")
+        with pytest.raises(BackendError, match="no GPU of the cluster works"):
+            next(ray_tasks.spread([RecordedGroup([small()])], lambda: False, 1, 1, 3))
+    for group in groups:
+        close(group.recordings[0].outcome, CPU.train(*group.runs))

@@ -51,6 +51,11 @@ def _last_row_of_zeros(result: Tensor, args: Any) -> None:
         result[-1].zero_()
 
 
+def _wrong_with_many_groups(result: Tensor, args: Any) -> None:
+    if args[-1] > 4:
+        result[:, ::2].zero_()
+
+
 def _wrong_in_bfloat16(result: Tensor, args: Any) -> None:
     if result.dtype == torch.bfloat16:
         result.mul_(2)
@@ -76,14 +81,15 @@ def _triton_without_compiler() -> Iterator[None]:
 
 
 def _rows_in_place() -> AbstractContextManager[Any]:
-    """Let compiled kernels read the ensemble's rows themselves, and no aligned copies."""
-    sound = Worker.__init__
+    """Let the module read the ensemble's rows themselves, and no aligned copies."""
+    sound = Worker.take
 
-    def unaware(worker: Worker, *arguments: Any, **named: Any) -> None:
-        sound(worker, *arguments, **named)
-        worker.compiled = False
+    def take(worker: Worker, row: Tensor, buffers: Tensor | None = None) -> None:
+        sound(worker, row, buffers)
+        for leaf, part in zip(worker.parameters, worker.layout.leaves(row).values(), strict=False):
+            leaf.data = part
 
-    return patch.object(Worker, "__init__", unaware)
+    return patch.object(Worker, "take", take)
 
 
 def _link(spoil: Callable[[Any], None]) -> AbstractContextManager[Any]:
@@ -117,6 +123,10 @@ FAULTS = {
     "stale-graphs": Fault("graphs", partial(patch.object, Graph, "replay", lambda graph: None)),
     "wrong-bf16": Fault("bf16", partial(_kernel, "_to_copy", _wrong_in_bfloat16)),
     "misaligned-rows": Fault("compile", _rows_in_place),
+    "misaligned-norms": Fault("custom-resnet", _rows_in_place),
+    "misaligned-attention": Fault("custom-encoder", _rows_in_place),
+    "misaligned-vectors": Fault("equivalence", partial(patch, "dsgd.ensemble.alignment.aligned", torch.clone)),
+    "wrong-groups": Fault("large-blocks", partial(_kernel, "convolution", _wrong_with_many_groups)),
     "steps-on-cpu": Fault(
         "fused-optimizer", partial(patch, "dsgd.training.recipe.torch_optim._counted_on_device", return_value=set())
     ),

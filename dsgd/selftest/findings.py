@@ -13,12 +13,14 @@ class Finding:
     """The outcome of a check. A `note` limits what works or how fast; `failed` means wrong numbers or an error.
 
     A failure without a `remedy` gets the check's usual one. `cards` is the number of usable GPUs, if it counts them.
+    `ratio` is the time of a fast path over that of its plain one.
     """
 
     status: Status
     found: str
     remedy: str = ""
     cards: int | None = None
+    ratio: float | None = None
 
 
 def judged(holds: bool, found: str) -> Finding:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -60,3 +61,15 @@ def same_bits(one: Leaves, other: Leaves) -> bool:
     import torch
 
     return all(torch.equal(leaf.cpu(), other[name].cpu()) for name, leaf in one.items())
+
+
+@contextmanager
+def unrounded_convolutions() -> Iterator[None]:
+    """Keep cuDNN from rounding to TF32, as it does by default: that would hide a wrong result among its errors."""
+    import torch
+
+    before, torch.backends.cudnn.allow_tf32 = torch.backends.cudnn.allow_tf32, False
+    try:
+        yield
+    finally:
+        torch.backends.cudnn.allow_tf32 = before

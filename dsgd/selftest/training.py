@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 from unittest.mock import patch
@@ -25,6 +24,7 @@ from dsgd.selftest.small_runs import (
     on_gpu,
     same_bits,
     small_run,
+    unrounded_convolutions,
 )
 from dsgd.training.run import Run
 
@@ -48,7 +48,7 @@ def graphs() -> Finding:
     if os.environ.get("DSGD_CUDA_GRAPHS") == "0":
         return Finding("skipped", "DSGD_CUDA_GRAPHS=0")
     runs = {name: small_run(**model, fusion="never") for name, model in MODELS.items()}  # fused blocks have no graphs
-    with _unrounded_convolutions():
+    with unrounded_convolutions():
         with patch.object(torch.cuda, "graph", wraps=torch.cuda.graph) as capturing:
             captured = {name: on_gpu(run) for name, run in runs.items()}
         if not capturing.call_count:
@@ -99,7 +99,7 @@ def recurrent() -> Finding:
     """Measure an LSTM: cuDNN has neither second derivatives for it, nor first ones in evaluation mode."""
     metrics = [{"name": "curvature", "examples": 16, "probes": 0}]
     run = small_run(model=_lstm, steps=2, metrics=metrics)
-    with _unrounded_convolutions():
+    with unrounded_convolutions():
         found, expected = (train(run, device=device).history[-1]["lambda_max"] for device in ("cuda", "cpu"))
     assert isinstance(found, float)
     assert isinstance(expected, float)
@@ -149,18 +149,6 @@ def _resumed(run: Run) -> dict[str, Tensor]:
 
 
 def _against_cpu(limit: float, runs: dict[str, Run]) -> Finding:
-    with _unrounded_convolutions():
+    with unrounded_convolutions():
         errors = {name: error_of(run, on_gpu(run), by_plain_torch(run)) for name, run in runs.items()}
     return within(limit, f"{STEPS} steps are off the CPU's by", errors)
-
-
-@contextmanager
-def _unrounded_convolutions() -> Iterator[None]:
-    """Keep cuDNN from rounding to TF32, as it does by default: that would hide a wrong result among its errors."""
-    import torch
-
-    before, torch.backends.cudnn.allow_tf32 = torch.backends.cudnn.allow_tf32, False
-    try:
-        yield
-    finally:
-        torch.backends.cudnn.allow_tf32 = before

@@ -8,19 +8,22 @@ import pytest
 import torch
 
 from benchmarks.simulated_gpu.faults import FAULTS
-from dsgd.selftest import gossip, small_runs
+from dsgd.selftest import gossip, small_runs, speed, user_models
 from dsgd.selftest.checks import CHECKS
 from tests.helpers.waiting import DEADLINE
 
 pytestmark = pytest.mark.gpu
 ON_ONE_CARD = [
-    pytest.param(name, marks=[pytest.mark.thorough] if fault.check == "recurrent" else [])
+    pytest.param(name, marks=[pytest.mark.thorough] if fault.check in ("recurrent", "equivalence") else [])
     for name, fault in FAULTS.items()
     if CHECKS[fault.check].cards == 1
 ]
 ERRORS = {
     "triton-without-compiler": "Failed to find C compiler",
     "misaligned-rows": "misaligned address",
+    "misaligned-norms": "misaligned address in .*(convolution|batch_norm)",
+    "misaligned-attention": "misaligned address in _transformer",
+    "misaligned-vectors": "misaligned address in convolution",
     "steps-on-cpu": "same device",
     "cudnn-stays-on": "cudnn",
 }
@@ -31,6 +34,7 @@ def _smaller(monkeypatch):
     """The tests of the whole command, in other processes, have the true sizes."""
     monkeypatch.setattr(gossip, "COLUMNS", 1000)
     monkeypatch.setattr(gossip, "STEPS", 5)
+    monkeypatch.setattr(user_models, "LARGE_BLOCK", 5)
     monkeypatch.setattr(small_runs, "STEPS", 3)
     monkeypatch.setitem(small_runs.MODELS, "ResNet", {"model": {"name": "cnn", "channels": [2]}})
     monkeypatch.setitem(small_runs.MODELS, "transformer", {"model": "linear"})
@@ -71,6 +75,21 @@ def test_steps_that_were_not_captured_do_not_pass_for_graphs(monkeypatch):
     assert CHECKS["graphs"].function().status == "note"
 
 
+@pytest.mark.parametrize("name", [name for name in CHECKS if name.startswith("time-") and not CHECKS[name].takes])
+def test_a_timing_whose_clock_counts_launches(gpu, monkeypatch, name):
+    def launches(work):
+        gpu.reset()
+        work()
+        return gpu.launches
+
+    for constant, value in {"_seconds": launches, "LEAST_ROUNDS": 1, "GOSSIPING": (129, 8), "REPLICAS": 4}.items():
+        monkeypatch.setattr(speed, constant, value)
+    monkeypatch.setattr(speed, "SIDE", 4)
+    finding = CHECKS[name].function()
+    assert (finding.ratio < 0.9) == (name not in ("time-channels-last", "time-sparse-gossip"))  # these save no launch
+    assert (finding.status == "note") == (name == "time-sparse-gossip")
+
+
 def doctor(*options):
     command = [sys.executable, "-m", "benchmarks.simulated_doctor", "--json", "--patience", "2", *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=3 * DEADLINE)
@@ -80,7 +99,7 @@ def doctor(*options):
 @pytest.mark.thorough
 @pytest.mark.usefixtures("gpu")
 def test_the_whole_command_passes_on_two_cards_and_on_ray():
-    status, lines = doctor("--ray")
+    status, lines = doctor("--ray", "--model", f"{user_models.CUSTOM_MODELS}:ResNet")
     assert list(lines) == list(CHECKS)
     assert {name: line["found"] for name, line in lines.items() if line["status"] not in ("ok", "note")} == {}
     assert (status, "one killed" in lines["processes"]["found"]) == (0, True)

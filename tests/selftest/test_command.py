@@ -1,7 +1,10 @@
 """`dsgd doctor --gpu` chooses its checks, and prints a line with a remedy for each. No check runs here."""
 
 import json
+import os
+import signal
 from contextlib import nullcontext
+from pathlib import Path
 from unittest.mock import MagicMock
 
 import pytest
@@ -61,7 +64,15 @@ def test_no_gpu_fails_unless_a_cluster_has_them(dsgd_command, findings):
 
 
 @pytest.mark.parametrize(
-    "options", [("--only", "gosip"), ("--only", "ray-runs"), ("--gpu", "--patience", "0"), ("--address", "a b")]
+    "options",
+    [
+        ("--only", "gosip"),
+        ("--only", "your-model"),
+        ("--model", "net"),
+        ("--only", "ray-runs"),
+        ("--gpu", "--patience", "0"),
+        ("--address", "a b"),
+    ],
 )
 def test_a_bad_option_is_named(dsgd_command, findings, options):
     status, out, err = dsgd_command("doctor", *options)
@@ -87,3 +98,40 @@ def test_the_remedy_fits_the_way_in_which_a_check_failed(monkeypatch, failure, r
 
 def test_nan_is_within_no_limit():
     assert within(1, "off by", {"a": 0.0, "b": float("nan")}).status == "failed"
+
+
+def test_the_last_block_has_versions_verdicts_and_times(dsgd_command, findings):
+    findings["graphs"] = Finding("failed", "its process ended with status -6")
+    findings["time-fusion"] = Finding("ok", "0.25 of the time", ratio=0.25)
+    block, rest = dsgd_command("doctor", "--gpu")[1].split("```text\n")[1].split("```")
+    wanted = "Python 3", "one card", "torch 2", "custom-resnet", "failed: graphs: its process", "time-fusion: 0.25"
+    assert [words for words in wanted if words not in block] == []
+    assert (rest.strip(), "your-model" in block) == ("", False)
+
+
+def die():
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def describe(code):
+    run = code.run()
+    return Finding("ok", f"{run.model.width} wide, {len(run.task.data.load().train)} examples")
+
+
+MINE = """
+import torch
+def net(width=2):
+    return torch.nn.Sequential(torch.nn.Linear(3, width), torch.nn.Linear(width, 2))
+def load():
+    return [[(torch.randn(3), i % 2) for i in range(size)] for size in (40, 8)]
+"""
+
+
+@pytest.mark.slow
+def test_the_users_files_reach_their_check_after_another_has_killed_its_process(dsgd_command, monkeypatch):
+    table = {"cards": checks.Check(die, "", cards=0), "your-model": checks.Check(describe, "", cards=0, takes="code")}
+    monkeypatch.setattr(checks, "CHECKS", table)
+    Path("mine.py").write_text(MINE)
+    status, out, _ = dsgd_command("doctor", "--model=mine.py:net", "--data=mine.py:load", "model.width=5", "--json")
+    found = [line["found"] for line in json.loads(out)["checks"]]
+    assert (status, found) == (1, ["its process ended with status -9", "5 wide, 40 examples"])

@@ -6,11 +6,17 @@ import typer
 
 from dsgd.cli import output
 from dsgd.cli.options import (
+    Data,
     Json,
+    Model,
 )
 
 
 def doctor(
+    settings: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[key=value]...", help="Settings for the checks of your model, such as batch_size=64."),
+    ] = None,
     as_json: Json = False,
     gpu: Annotated[bool, typer.Option("--gpu", help="Test the GPUs with small runs, for some minutes.")] = False,
     ray: Annotated[bool, typer.Option("--ray", help="Test them in Ray's actors too.")] = False,
@@ -21,15 +27,20 @@ def doctor(
         list[str] | None, typer.Option(metavar="CHECK", help="Run only this check of --gpu; may be repeated.")
     ] = None,
     patience: Annotated[float, typer.Option(help="Multiply the time limits of the checks, on a slow machine.")] = 1.0,
+    model: Model = None,
+    data: Data = None,
 ) -> int:
     """Check versions, devices and data sets on this machine.
 
     With --gpu, compare small runs on the GPUs with plain PyTorch on the CPU. The exit status is 1 if a check fails.
+    With --model, --data or settings, also test your run and a short equivalence of it.
     """
-    if gpu or ray or address or only:
-        from dsgd.cli.info.gpu_doctor import examined
+    own = bool(settings) or (model, data) != (None, None)
+    if gpu or ray or address or only or own:
+        from dsgd.cli.info.gpu_doctor import examined, user_code
 
-        return examined(only or [], address or ("local" if ray else None), patience, as_json)
+        code = user_code(settings or [], model, data) if own else None
+        return examined(only or [], address or ("local" if ray else None), patience, as_json, code)
 
     from dsgd.cli.info.doctor import checkup
 

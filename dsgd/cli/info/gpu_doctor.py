@@ -2,31 +2,49 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
+from textwrap import fill
 
 from dsgd._version import __version__
 from dsgd.backends.ray_cluster import check_address
 from dsgd.cli import output
+from dsgd.cli.info.doctor import installed
+from dsgd.cli.plugins import with_code
 from dsgd.errors import ConfigError, bad_value
 from dsgd.selftest.checks import CHECKS, Line, examine
+from dsgd.selftest.user_models import UserCode
 from dsgd.storage.host import machine
+from dsgd.training.provenance.plugins import carried
 
 WIDTH = max(map(len, CHECKS))
 LONGEST_PATIENCE = 1000
 
 
-def examined(names: Sequence[str], ray: str | None, patience: float, as_json: bool) -> int:
+def user_code(settings: Sequence[str], model: str | None, data: str | None) -> UserCode:
+    """Load the user's files. Raise ConfigError if they or the settings are wrong, which is no fault of a GPU."""
+    for word in settings:
+        if re.match(r"\s*(steps|epochs|seconds|backend)\b", word):
+            raise ConfigError(f"{word}: the checks choose their own length and backend; leave it out")
+    overrides = with_code(None, settings, model, data)
+    code = UserCode(carried(), overrides)
+    code.run()
+    return code
+
+
+def examined(names: Sequence[str], ray: str | None, patience: float, as_json: bool, code: UserCode | None) -> int:
     """Print the checks, and return the exit status. Raise ConfigError for bad options."""
     try:
-        _check(names, ray, patience)
+        _check(names, ray, patience, code)
     except ValueError as error:
         raise ConfigError(f"--{error}") from None
     here, lines = {"dsgd": __version__, **machine()}, []
+    heading = "dsgd {dsgd}, Python {python}, {platform}, {cpus} cores".format(**here)
     if not as_json:
-        output.show(None, "dsgd {dsgd}, Python {python}, {platform}, {cpus} cores".format(**here), False)
-    for line in examine(names, ray, patience):
+        output.show(None, heading, False)
+    for line in examine(names, ray, patience, code):
         lines.append(line)
         if not as_json:
             output.show(None, _text(line), False)
@@ -34,18 +52,34 @@ def examined(names: Sequence[str], ray: str | None, patience: float, as_json: bo
     verdict = ", ".join(
         f"{counts[status]} {status}" for status in ("ok", "note", "failed", "skipped") if counts[status]
     )
-    if counts["failed"]:
-        verdict += ". If a remedy does not help, paste these lines into an issue; --json adds the tracebacks."
+    verdict += f". For a bug report, paste this block; --json adds the tracebacks.\n\n{_block(heading, lines, code)}"
     output.show(here | {"checks": list(map(asdict, lines))}, verdict, as_json)
     return 1 if counts["failed"] else 0
 
 
-def _check(names: Sequence[str], ray: str | None, patience: float) -> None:
+def _block(heading: str, lines: Sequence[Line], code: UserCode | None) -> str:
+    """Return versions, verdicts and times as a code block of Markdown."""
+    rows = [heading, lines[0].found]  # the first check names the GPUs, the driver and torch
+    rows.append(", ".join(f"{name} {installed(name) or 'missing'}" for name in ("torch", "triton", "numpy", "ray")))
+    if code:
+        rows.append(f"settings: {' '.join(code.overrides)}")
+    verdicts = [line for line in lines if line.ratio is None]
+    for status in ("ok", "skipped"):
+        if names := [line.name for line in verdicts if line.status == status]:
+            rows.append(fill(f"{status}: {', '.join(names)}", 100, subsequent_indent="  ", break_on_hyphens=False))
+    rows += [f"{line.status}: {line.name}: {line.found}" for line in verdicts if line.status in ("note", "failed")]
+    rows += [f"{line.name}: {line.found}" for line in lines if line.ratio is not None]
+    return "\n".join(["```text", *rows, "```"])
+
+
+def _check(names: Sequence[str], ray: str | None, patience: float, code: UserCode | None) -> None:
     for name in names:
         if name not in CHECKS:
             raise bad_value("only", name, f"one of {', '.join(CHECKS)}")
         if CHECKS[name].takes == "address" and ray is None:
             raise bad_value("only", name, "--ray or --address beside it")
+        if CHECKS[name].takes == "code" and code is None:
+            raise bad_value("only", name, "--model or --data beside it")
     if not 0 < patience <= LONGEST_PATIENCE:
         raise bad_value("patience", patience, f"a number above 0, at most {LONGEST_PATIENCE}")
     if ray:

@@ -54,6 +54,8 @@ spec:
     autoscalerOptions: {idleTimeoutSeconds: 300, env: *env, securityContext: *container}
     workerGroupSpecs:
       - groupName: gpus
+        # With backend.labels, declare the same labels here, or the autoscaler starts no node:
+        # labels: {ray.io/accelerator-type: A100}
         replicas: 0
         minReplicas: 0
         maxReplicas: 2

@@ -28,13 +28,24 @@ NOT_DETERMINISTIC = (
 # the other layers never get such parameters from a plain program, so nothing vouches for them.
 LAYERS = ("batch_norm", "layer_norm", "group_norm", "rms_norm", "convolution", "multi_head_attention", "transformer")
 # These take any address. `Gpu.misaligned` counts them too, because cuBLAS chooses its algorithm by the address.
-PRODUCTS = ("mm", "bmm", "addmm", "baddbmm", "baddbmm_", "embedding", "_fused_adam_", "_fused_adamw_", "_fused_sgd_")
+PRODUCTS = (
+    "mm",
+    "bmm",
+    "addmm",
+    "baddbmm",
+    "baddbmm_",
+    "embedding",
+    "nll_loss_forward",
+    "_fused_adam_",
+    "_fused_adamw_",
+    "_fused_sgd_",
+)
 _compile = torch.compile
 
 
 def is_misaligned(tensor: Tensor) -> bool:
-    """True if floating-point numbers begin within an allocation, at no multiple of 16 bytes."""
-    if tensor.layout != torch.strided or not tensor.is_floating_point() or not tensor.numel():
+    """True if the numbers begin within an allocation, at no multiple of 16 bytes."""
+    if tensor.layout != torch.strided or not tensor.numel():
         return False
     return tensor.storage_offset() * tensor.element_size() % ALIGNMENT != 0
 

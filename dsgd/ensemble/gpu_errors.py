@@ -12,10 +12,14 @@ from contextlib import contextmanager
 from dsgd.ensemble.resources import ran_out
 from dsgd.errors import GpuError
 
-OF_CUDA = re.compile(r"CUDA (driver )?error|cuDNN (Frontend )?error|cusolver error|CU[A-Z]+_STATUS_|Error \[CUDA\]")
+OF_CUDA = re.compile(
+    r"CUDA (driver )?error|cuDNN (Frontend )?error|cusolver error|CU[A-Z]+_STATUS_|Error \[CUDA\]|to find an engine"
+)
 # A kernel that refuses its arguments leaves the GPU usable, so another kernel may take them.
-REFUSED = re.compile(r"NOT_SUPPORTED|BAD_PARAM|INVALID_VALUE|invalid (configuration )?argument|too many resources")
-ASSERTION = "device-side assert"
+REFUSED = re.compile(
+    r"NOT_SUPPORTED|BAD_PARAM|INVALID_VALUE|invalid (configuration )?argument|too many resources|an engine"
+)
+ASSERTION = "device-side assert triggered"
 
 OF_DATA = "a label or token is probably out of range, which device=cpu would name"
 PLAIN = "plain=true turns off all GPU fast paths"

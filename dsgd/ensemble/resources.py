@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     import torch
 
 CGROUPS = Path("/sys/fs/cgroup")
-SAID = ("can't allocate memory", "cannot allocate memory", "out of memory", "not enough memory")
+SAID = ("can't allocate memory", "cannot allocate memory", "out of memory", "not enough memory", "alloc_failed")
 
 
 def available(device: torch.device) -> int | None:

@@ -72,6 +72,22 @@ def test_every_metric(gpu, name):
     assert not gpu.misaligned
 
 
+class ClampedLater(nn.Linear):
+    def forward(self, x):
+        if self.training and self.weight.abs().max() > 0.3:
+            self.weight.data.clamp_(-0.3, 0.3)
+        return super().forward(x.flatten(1))
+
+
+def test_the_copies_lose_no_write_that_begins_after_the_check():
+    model = ClampedLater(64, 10)
+    found = dsgd.train(short_run(model=model, steps=8, lr=1, dtype="float64"), device="cuda")
+    expected = dsgd.train(short_run(model=model, steps=8, lr=1, dtype="float64", plain=True), device="cpu")
+    assert found.kernels == "in_turn"
+    assert expected.params["weight"].abs().max() > 0.3
+    torch.testing.assert_close(dict(found.params), dict(expected.params), check_device=False)
+
+
 @pytest.mark.parametrize("kind", ["batch norm", "attention"])
 def test_the_simulated_gpu_refuses_a_misaligned_bias_and_all_that_follows(gpu, kind):
     norm = nn.BatchNorm1d(4).cuda()

@@ -10,7 +10,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Self
 
 from dsgd.declarations import declared
-from dsgd.ensemble.alignment import all_aligned
+from dsgd.ensemble.alignment import aligned, all_aligned
 from dsgd.ensemble.kernels.arguments import AS_IT_IS, Call
 from dsgd.ensemble.kernels.arithmetic import PLAIN, Arithmetic
 from dsgd.ensemble.kernels.criteria import (
@@ -334,6 +334,7 @@ class Network:
 
     def criterion_of(self, outputs: Tensor, y: Tensor) -> Tensor:
         """Return per-example losses (..., B) of outputs (..., B, classes), or (..., B) if these are the losses."""
+        y = aligned(y)
         if self.narrows and callable(self.criterion):
             return losses_of(self.criterion, self.targets, outputs.float(), y).to(outputs.dtype)
         if self.widens and callable(self.criterion):

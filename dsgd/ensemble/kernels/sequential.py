@@ -111,6 +111,7 @@ class InTurn:
                 for i in range(start, stop):
                     worker.in_either_order(partial(one_row, worker, seeded, i))
                     worker.check_parameters()
+                    worker.write_back(p.matrix[i])
                     if moved is not None:
                         moved[i] = worker.kept(moved)
                 worker.release()  # a pass that ends early may leave the copy in any state, so that one is dropped

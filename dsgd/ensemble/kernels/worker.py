@@ -212,6 +212,24 @@ class Worker:
                     "model", f"got {name}, which a pass began to change after the check; expected plain=True"
                 )
 
+    def write_back(self, row: Tensor) -> None:
+        """Keep what a training pass of a user's module has written to its parameters, which on a GPU are copies."""
+        import torch
+
+        if not (self.start and row.is_cuda):
+            return
+        places, numbers = [], []
+        for place, leaf in zip(self.layout.leaves(row.data).values(), self.parameters, strict=False):
+            if leaf.dtype != place.dtype:  # it would round the row
+                continue
+            if leaf.stride() == place.stride():
+                places.append(place)
+                numbers.append(leaf.data)
+            else:  # one filter with channels last in the list would cost a launch for each of the others
+                place.copy_(leaf.data)
+        if places:
+            torch._foreach_copy_(places, numbers)
+
     def release(self) -> None:
         """Forget the replica's numbers, whose matrix would else stay in memory."""
         import torch

@@ -48,17 +48,18 @@ def simulate() -> None:
         )
         _THREAD.gpu = Gpu().__enter__()  # type: ignore[no-untyped-call]  # torch is typed in part
 
-    def in_thread(function: Callable[..., None]) -> Callable[..., None]:
+    def in_thread(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
-        def simulated(*arguments: Any) -> None:
+        def simulated(*arguments: Any) -> Any:
             entered()
-            function(*arguments)
+            return function(*arguments)
 
         return simulated
 
     entered()
     vars(worker).update({name: in_thread(vars(worker)[name]) for name in ("train", "_try_nccl")})
     worker.Rank.try_nccl = in_thread(worker.Rank.try_nccl)  # type: ignore[method-assign]  # Ray calls it in a thread
+    worker.Rank.gpu_model = in_thread(worker.Rank.gpu_model)  # type: ignore[method-assign]  # likewise
     vars(torch.distributed).update(is_nccl_available=lambda: True)
     vars(torch.cuda.nccl).update(version=lambda: ("imitated",))
     vars(nccl).update(connect=lambda store, me, size, host, _, timeout: Gloo(store, me, size, host, timeout))

@@ -6,7 +6,7 @@ import gc
 import os
 import re
 import sys
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -96,7 +96,29 @@ def release_gpu_memory() -> None:
     torch = sys.modules.get("torch")
     if torch and torch.cuda.is_initialized():
         gc.collect()
-        torch.cuda.empty_cache()
+        with suppress(RuntimeError):  # after a CUDA error only the end of the process frees the memory
+            torch.cuda.empty_cache()
+
+
+def gpu_problem(device: str) -> str:
+    """Compute on a GPU. Return the first line of the error; empty if there is none."""
+    import torch
+
+    try:
+        torch.ones(8, device=torch_device(device)).sum().item()
+    except (RuntimeError, ValueError) as error:
+        return str(error).partition("\n")[0]
+    return ""
+
+
+def holds_much_gpu_memory(device: str) -> bool:
+    """True if a second process like this one may not fit on the GPU. It also works after a CUDA error."""
+    import torch
+
+    if not torch.cuda.is_initialized():
+        return False
+    gpu = gpus_of(device)[0]
+    return bool(torch.cuda.memory_reserved(gpu) > torch.cuda.get_device_properties(gpu).total_memory / 3)
 
 
 def driver() -> str | None:

@@ -94,7 +94,6 @@ class Receiver:
     def __init__(self, group: Group) -> None:
         self.group, self.start = group, Start(())
         self.saved_step = 0  # of the newest checkpoint
-        self.step_reports = 0
         self._states: dict[int, TensorBytes] = {}  # that the worker has yet to read
 
     def answer(self, message: bytes) -> bytes:
@@ -149,8 +148,6 @@ class Receiver:
 
     def _call(self, index: int, method: str, arguments: Sequence[Any], details: Mapping[str, Any]) -> bool:
         observers = self.start.observers[index]
-        if method == "stepped":
-            self.step_reports += 1
         if method == "stop_training":
             return asks_to_stop(observers, *arguments)
         for target in [self.start.keepers[index]] if method in ("keep", "keep_last") else observers:

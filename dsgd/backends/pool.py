@@ -56,7 +56,7 @@ def train_in_pool(
     try:
         while pool.has_work():
             pool.start_workers()
-            for pipe in wait([*pool.workers]):
+            for pipe in wait([*pool.workers], timeout=1):
                 pool.serve(pool.workers[pipe])
     finally:
         for worker in [*pool.workers.values()]:
@@ -104,7 +104,7 @@ class _Pool:
         wanted = 0 if self.stopping() else min(len(self.waiting) - starting, self.count - len(self.workers))
         for _ in range(wanted):
             taken = Counter(worker.device for worker in self.workers.values())
-            device = min(self.health.usable(), key=taken.__getitem__)
+            device = min(filter(self._next_group, self.health.usable()), key=taken.__getitem__)
             if taken[device] >= self.count / len(self.health.devices):
                 return
             ours, theirs = context.Pipe()
@@ -112,6 +112,9 @@ class _Pool:
             process.start()
             theirs.close()
             self.workers[ours] = _Worker(process, ours, device)
+
+    def _next_group(self, device: Device) -> Restartable | None:
+        return next((group for group in self.waiting if device in self.health.suitable(group)), None)
 
     def serve(self, worker: _Worker) -> None:
         """Answer a worker's next message, or replace the worker."""
@@ -122,22 +125,20 @@ class _Pool:
             return
 
         if worker.group and message != IDLE:
-            receiver = self.receivers[worker.group]
-            before = receiver.step_reports
-            reply = receiver.answer(message)
-            if receiver.step_reports > before:
-                self.health.note_step(worker.device)
+            reply = self.receivers[worker.group].answer(message)
             if worker.group.failure:
                 self._replace(worker, worker.group.failure)
                 return
         else:
             if worker.group:
                 del self.receivers[worker.group]
-            if self.stopping() or not self.waiting or worker.device not in self.health.usable():
+                self.health.note_success(worker.device)
+            worker.group = None if self.stopping() else self._next_group(worker.device)
+            if worker.group is None:
                 self.end(worker)
                 return
             self.failed_starts = 0
-            worker.group = self.waiting.popleft()
+            self.waiting.remove(worker.group)
             reply = pickled(worker.group.runs)
         with suppress(OSError):  # the next read finds that the worker is gone
             worker.pipe.send_bytes(reply)
@@ -159,7 +160,7 @@ class _Pool:
             self.failed_starts += counts
             if self.failed_starts > 1:
                 raise PlaceLost(LOST)
-        elif is_assertion(error) or (counts and not group.take_restart(self.receivers[group].saved_step)):
+        elif is_assertion(error) or (not group.take_restart(self.receivers[group].saved_step) and counts):
             self.health.forgive(group)
             group.give_up(error)
         else:

@@ -78,6 +78,7 @@ class Actors:
     used: list[str] = field(default_factory=list)  # the node of each actor of the latest attempt
     spares: list[Any] = field(default_factory=list)
     avoided: list[str] = field(default_factory=list)  # the nodes that were silent when the spares were requested
+    broken: list[str] = field(default_factory=list)  # nodes with a GPU that does not compute; they count as silent
 
     @property
     def bundle(self) -> dict[str, float]:
@@ -145,6 +146,16 @@ class Actors:
             self._request_spares(running, wanted)
         placed = [group for group in self.spares if ray.util.placement_group_table(group)["state"] == "CREATED"]
         return min(wanted, running + sum(int(group.bundle_count) for group in placed))
+
+    def avoid(self, host: str) -> bool:
+        """Place no more workers on the node with this address, unless no other node has room for one."""
+        import ray
+
+        there = [node["NodeID"] for node in ray.nodes() if node["NodeManagerAddress"] == host]
+        if not self._fit(resources for node, resources in self.nodes().items() if node not in there):
+            return False
+        self.broken += there
+        return True
 
     def nodes(self) -> dict[str, dict[str, float]]:
         """Return the resources of the nodes that answer and have the labels, by their ids."""
@@ -230,7 +241,7 @@ class Actors:
     def _still_silent(self) -> list[str]:
         import ray
 
-        return [node for node, task in self.silent.items() if not ray.wait([task], timeout=0)[0]]
+        return self.broken + [node for node, task in self.silent.items() if not ray.wait([task], timeout=0)[0]]
 
     def _actors_in(self, group: Any, count: int) -> list[Place]:
         """Start one actor in each bundle of a placement group."""

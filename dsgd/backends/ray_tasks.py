@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import math
-import socket
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
-from dsgd.backends.devices import torch_device, unused_gpu
+from dsgd.backends.devices import unused_gpu
 from dsgd.backends.groups import Group, Receiver, RemoteGroup, fail_group, train_group
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.ray_fleet import Actors
+from dsgd.backends.ray_gpus import Arrival, BadGpus, try_own_gpu
 from dsgd.backends.restarts import Restartable
 from dsgd.backends.supervisor import BackendError
 from dsgd.backends.worker import Hello, check_versions, hello
@@ -41,8 +42,6 @@ def spread(
     Ray must be connected. A task whose worker is lost is repeated, and asks for the newest checkpoints. After more
     than `restarts` losses without a new checkpoint the group gets BackendErrors as outcomes; the others continue.
     A GPU error costs one restart. The `fleet` selects the nodes, and waits for new ones if all are lost.
-
-    Ray would give all tasks to a broken GPU, where they end first. So a task that finds one keeps it to the end.
     """
     import ray
     from ray.exceptions import RayError, RayTaskError
@@ -51,24 +50,22 @@ def spread(
     task = task_of(_train, cpus, gpus, label_selector=fleet and fleet.needs.labels)
     setup = mailbox, device, threads, hello(), TorchFlags.current()
     losses = Counter[tuple[int, int]]()  # by group and the step of its newest checkpoint
-    attempts = [Restartable(group) for group in groups]
+    attempts = [Restartable(group, movable=gpus > 0) for group in groups]
     receivers, begun = [Receiver(group) for group in attempts], set[int]()
     waiting: dict[Any, int] = {}  # the group of each task
-    blocking = []  # the tasks that keep a broken GPU
+    bad_gpus = BadGpus(partial(_capacity, fleet, cpus, gpus))
 
     def submit(index: int) -> None:
         begun.discard(index)
         waiting[task.remote((carried(), [*groups[index].runs]), index, *setup)] = index
 
-    def avoid_gpu(index: int, problem: str) -> None:
-        reference = next(reference for reference, own in waiting.items() if own == index)
-        del waiting[reference]
-        blocking.append(reference)
-        nodes = fleet.nodes().values() if fleet else [ray.cluster_resources()]
-        if len(blocking) >= sum(_places(node, cpus, gpus) for node in nodes):
-            raise BackendError(f"no GPU of the cluster works: {problem}; `dsgd doctor --address` tests them")
-        warnings.warn(f"{problem}, so the other GPUs take its runs", stacklevel=1)
-        submit(index)
+    def greet(ticket: int, index: int, arrival: Arrival) -> None:
+        for reference in [reference for reference, own in waiting.items() if own == index]:
+            if bad_gpus.admit(index, reference, arrival):
+                mailbox.reply.remote(ticket, b"")
+            else:
+                del waiting[reference]
+                submit(index)
 
     for index in range(len(groups)):
         submit(index)
@@ -78,12 +75,14 @@ def spread(
             # The mailbox comes first, so that a lost task's last message is not read after its failure.
             if not (ready := ray.wait([mail, *waiting], timeout=1)[0]) and fleet:
                 fleet.wait_for_nodes()
+            if bad_gpus.blocking and not ready:
+                bad_gpus.check_any_left()
             for reference in ready:
                 if reference == mail:
                     ticket, index, (message,) = ray.get(mail)
                     mail = mailbox.receive.remote()
-                    if isinstance(message, str):
-                        avoid_gpu(index, message)
+                    if isinstance(message, dict):  # the mailbox imports no class of dsgd
+                        greet(ticket, index, Arrival(**message))
                         continue
                     begun.add(index)
                     with suppress(RayError):  # the message is lost with its worker
@@ -97,12 +96,15 @@ def spread(
                     failure = str(error.cause) or repr(error.cause)
                 except RayError as error:
                     failure = f"{type(error).__name__}: {' '.join(str(error).split())[:200]}"
+                    bad_gpus.note_end(index, failed=True)
                     losses[since := (index, receivers[index].saved_step)] += 1
                     if losses[since] <= restarts and not attempts[index].failure:
                         submit(index)
                         continue
                     failure = f"its worker was lost more than {restarts} times without a new checkpoint ({failure})"
-                if gpu_error := attempts[index].failure:
+                gpu_error = attempts[index].failure
+                bad_gpus.note_end(index, failed=gpu_error is not None and not is_assertion(gpu_error))
+                if gpu_error:
                     saved_step = receivers[index].saved_step
                     if restarts and not is_assertion(gpu_error) and attempts[index].take_restart(saved_step):
                         attempts[index].restart(gpu_error)
@@ -115,16 +117,21 @@ def spread(
     except RayError as error:
         raise BackendError(f"the tasks cannot reach the driver ({type(error).__name__}); repeat the command") from None
     finally:
-        for reference in (*waiting, *blocking):
+        for reference in (*waiting, *bad_gpus.blocking):
             ray.cancel(reference)
         ray.kill(mailbox)
 
 
-def _places(resources: Mapping[str, float], cpus: float, gpus: float) -> int:
-    """Return the number of tasks with GPUs that a node can run at once."""
-    count = resources.get("GPU", 0)
-    by_gpus = count * int(1 / gpus) if gpus < 1 else count / gpus
-    return int(min(by_gpus, resources.get("CPU", 0) / cpus) if cpus else by_gpus)
+def _capacity(fleet: Actors | None, cpus: float, gpus: float) -> int:
+    """Return the number of tasks with GPUs that can run at once."""
+    import ray
+
+    total = 0
+    for node in fleet.nodes().values() if fleet else [ray.cluster_resources()]:
+        count = node.get("GPU", 0)
+        by_gpus = count * int(1 / gpus) if gpus < 1 else count / gpus
+        total += int(min(by_gpus, node.get("CPU", 0) / cpus) if cpus else by_gpus)
+    return total
 
 
 def _mailbox() -> Any:
@@ -223,18 +230,6 @@ def _gpu_bytes() -> int:
     return torch.cuda.mem_get_info()[1]
 
 
-def _gpu_problem() -> str:
-    """Try this task's GPU. Return the problem, if there is one."""
-    import torch
-
-    try:
-        torch.ones(8, device=torch_device("cuda")).sum().item()
-    except (RuntimeError, ValueError) as error:
-        said = str(error).partition("\n")[0]
-        return f"a GPU of {socket.gethostname()} fails ({said})"
-    return ""
-
-
 def _train(
     sent: tuple[tuple[Plugin, ...], list[Run]],
     index: int,
@@ -259,8 +254,8 @@ def _train(
         return bytes(asked.future().result())
 
     check_versions([owner, hello()])
-    if device != "cpu" and (problem := _gpu_problem()):
-        mailbox.send.remote(index, [problem]).future().result()  # the driver does not reply
+    if device != "cpu":
+        mailbox.send.remote(index, [vars(try_own_gpu())]).future().result()  # on a bad GPU there is no reply
     keep_freed_memory()
     torch.set_num_threads(threads)
     with flags.applied():

@@ -11,7 +11,7 @@ from dsgd.ensemble.gpu_errors import cuda_message
 from dsgd.ensemble.resources import ran_out
 from dsgd.errors import ConfigError, GpuError, cut
 
-MOST_FAILURES = 2  # of a GPU, without a training step between them
+MOST_FAILURES = 2  # of a GPU, without a finished group between them
 
 Device = int | None  # the number of a GPU, or None for the CPU
 
@@ -76,26 +76,33 @@ class DeviceHealth:
 
     def __init__(self, devices: Sequence[Device]) -> None:
         self.devices = devices
-        self._proven: set[Device] = set()  # they have trained since their last failure
-        self._failed: dict[Device, list[Group | None]] = defaultdict(list)  # the groups since their last step
+        self._proven: set[Device] = set()  # they have finished a group since their last failure
+        self._failed: dict[Device, list[Group | None]] = defaultdict(list)  # the groups since then
 
     def usable(self) -> list[Device]:
         """Return the devices that get groups. The last one always does."""
         return [device for device in self.devices if len(self._failed[device]) < MOST_FAILURES]
 
-    def note_step(self, device: Device) -> None:
-        """Note that a device has trained."""
+    def suitable(self, group: Group) -> list[Device]:
+        """Return the usable devices for a group: those on which it has not failed, if there are any."""
+        return self._untried(group) or self.usable()
+
+    def _untried(self, group: Group | None) -> list[Device]:
+        return [device for device in self.usable() if group not in self._failed[device]]
+
+    def note_success(self, device: Device) -> None:
+        """Note that a device has finished a group."""
         self._proven.add(device)
         self._failed[device].clear()
 
     def note_failure(self, device: Device, group: Group | None) -> bool:
-        """Note a failure on a device. Return True if it counts against the group, as the device is no suspect."""
+        """Note a failure on a device. Return False if the device is a suspect, and another can still be tried."""
         if self.usable() == [device]:
             return True
         self._failed[device].append(group)
         proven = device in self._proven
         self._proven.discard(device)
-        return proven
+        return group is not None and (proven or not self._untried(group))
 
     def forgive(self, group: Group) -> None:
         """Forget the failures of a group that has turned out to be bad itself."""

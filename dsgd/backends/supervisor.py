@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
+from dsgd.backends.mixed_gpus import GpuModel
 from dsgd.backends.session import Place as Place
 from dsgd.backends.session import Session
 from dsgd.backends.transfer import ShardTraits, WorkerShards, send_state
@@ -61,6 +62,12 @@ class WorkerGpuError(BackendError, GpuError):
     """CUDA has reported an error in a worker."""
 
 
+class BrokenGpu(WorkerGpuError):
+    """The GPU of a new worker on the node `host` does not compute."""
+
+    host = ""
+
+
 class Fleet(Protocol):
     """A source of workers: `places` starts `count`, or as many as there is room for. Below `least`: BackendError."""
 
@@ -69,9 +76,14 @@ class Fleet(Protocol):
 
 @dataclass(frozen=True)
 class FleetTraits:
-    """The optional method of a fleet: `available(running, wanted)` returns how many workers a restart would get now."""
+    """The optional methods of a fleet.
+
+    `available(running, wanted)` returns how many workers a restart would get now. `avoid(host)` keeps later workers
+    from the node with this address, and returns False if it cannot.
+    """
 
     available: Callable[[int, int], int] = lambda running, wanted: running
+    avoid: Callable[[str], bool] = lambda host: False
 
 
 @dataclass(frozen=True)
@@ -171,7 +183,9 @@ def supervise(
             audience.stop_if_wished(str(lost))
             if audience.kept_step > last_loss:
                 left = terms.restarts
-            if isinstance(lost, GpuError):  # one restart tells a passing fault of the hardware from one of the run
+            avoided = isinstance(lost, BrokenGpu) and declared(FleetTraits, fleet).avoid(lost.host)
+            # One restart tells a passing fault of the hardware from one of the run.
+            if isinstance(lost, GpuError) and not avoided:
                 if is_assertion(lost) or audience.kept_step == last_gpu_error or not left:
                     raise
                 last_gpu_error = audience.kept_step
@@ -192,7 +206,7 @@ def _giving_up(lost: Exception, terms: Terms, run: Run) -> BackendError:
         "without a new checkpoint (raise backend.restarts to allow more)"
     )
     if terms.carrier == "nccl" and not run.plain:  # torch's watchdog ends a worker before it can report the error
-        return WorkerGpuError(f"{sentence}; if a worker has printed a CUDA error, {PLAIN}")
+        return BackendError(f"{sentence}; if a worker has printed a CUDA error, {PLAIN}")
     return BackendError(sentence)
 
 
@@ -368,9 +382,7 @@ class Attempt:
             bool(stop_hooks(self.audience.observers)),
         )
         if terms.device != "cpu":
-            asked = [place.ask("gpu_model", terms.device, k) for k, place in enumerate(self.places)]
-            models = [answer(terms.start_timeout) for answer in asked]
-            job = replace(job, gpus=[model for model in models if model])
+            job = replace(job, gpus=self._gpu_models())
         if terms.carrier == "nccl":
             self._try_nccl(job, (host, port))
             self.session.nccl_works = True
@@ -382,6 +394,21 @@ class Attempt:
         ]
         for answer in answers:
             answer(terms.start_timeout)
+
+    def _gpu_models(self) -> list[GpuModel]:
+        """Return the models of the workers' GPUs. Raise BrokenGpu if one does not compute."""
+        asked = [worker.ask("gpu_model", self.terms.device, k) for k, worker in enumerate(self.places)]
+        models = []
+        for k, answer in enumerate(asked):
+            found = answer(self.terms.start_timeout)
+            if isinstance(found, str):
+                host = self.places[k].host
+                error = BrokenGpu(f"the GPU of worker {k} on {host} fails ({found}); CUDA_VISIBLE_DEVICES can hide it")
+                error.host = host
+                raise error
+            if found:
+                models.append(found)
+        return models
 
     def _try_nccl(self, job: Job, store: tuple[str, int]) -> None:
         """Let the workers connect by NCCL and try it. Raise NcclFailed unless it works for all of them in time."""

@@ -18,7 +18,7 @@ from queue import SimpleQueue
 from threading import Condition, Event, Thread
 from typing import TYPE_CHECKING, Any, Literal
 
-from dsgd.backends.devices import gpus_of, load_torch
+from dsgd.backends.devices import gpu_problem, gpus_of, load_torch
 from dsgd.backends.mixed_gpus import GpuModel, check_same_draws, model_of
 from dsgd.backends.transfer import state_template
 from dsgd.declarations import declared
@@ -199,9 +199,14 @@ class Rank:
         with flags.applied():  # a user's data may be made in torch's default dtype
             return data_digest(run)
 
-    def gpu_model(self, device: str, me: int) -> GpuModel | None:
+    def gpu_model(self, device: str, me: int) -> GpuModel | str | None:
+        """Try this worker's GPU. Return its model, or the problem; None if the worker takes the CPU."""
+
         gpus = gpus_of(device)
-        return model_of(gpus[me % len(gpus)]) if gpus else None
+        if not gpus:
+            return None
+        gpu = gpus[me % len(gpus)]
+        return gpu_problem(f"cuda:{gpu}") or model_of(gpu)
 
     def open_store(self, host: str, timeout: float) -> int:
         """Start the store through which the workers find each other, and return its port."""

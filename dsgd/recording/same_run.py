@@ -84,7 +84,7 @@ def refuse_another_run(path: Path, run: Run) -> None:
     long_enough = kept[unit] is not None and run.steps >= (steps_of(path) or run.steps)
     grown: dict[str, Any] = {unit: length} if long_enough else {}
     if run.plain and not _has_result(path):  # the way on after a GPU error
-        grown["plain"] = True
+        grown.update(plain=True, compile=False)
     settings = _differing(_leaves(kept | grown), _leaves(_settings_of(run)))
     # dsgd 0.3 recorded neither the names of a networkx graph nor its way of reading files.
     written = _leaves(_settings_in(path))

@@ -4,6 +4,7 @@ import os
 import signal
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -11,6 +12,8 @@ import pytest
 import dsgd
 from dsgd.backends import LocalBackend, ray_tasks
 from dsgd.backends.pool import train_in_pool
+from dsgd.backends.ray_fleet import NODE, Actors
+from dsgd.backends.ray_gpus import Arrival, BadGpus
 from dsgd.backends.recording import RecordedGroup
 from dsgd.backends.supervisor import BackendError, PlaceLost, supervise
 from dsgd.storage.run_folder import read_summary
@@ -37,13 +40,13 @@ class Scripted:
     def train(self, run, observers):
         if run == "dies":
             os.kill(os.getpid(), signal.SIGKILL)
+        observers[0].stepped(1)
         if run != "fine":
             PROCESS["error"] = run
         if PROCESS.get("gpu") in self.broken:
             PROCESS["error"] = self.error
         if "error" in PROCESS:
             raise RuntimeError(PROCESS["error"])
-        observers[0].stepped(1)
         raise LookupError("finished")
 
 
@@ -151,23 +154,64 @@ def test_a_script_without_workers_stops_and_fails_no_other_run(small, tmp_path, 
     with pytest.raises(StudyError, match=r"in a new process.*ECC.*plain=true.*checkpoint"):
         dsgd.sweep(dsgd.grid(small, steps=[5, 6]), out=tmp_path / "s", progress=False)
     assert len([*tmp_path.glob("s/runs/*/summary.json")]) == 1
+    with pytest.raises(StudyError):  # the other run comes first now
+        dsgd.sweep(dsgd.grid(small, steps=[5, 6]), out=tmp_path / "s", progress=False)
+    assert len([*tmp_path.glob("s/runs/*/summary.json")]) == 2
+
+
+@pytest.mark.slow
+def test_a_run_leaves_a_node_whose_gpu_does_not_compute(small):
+    avoided = []
+
+    def places(count, least):
+        workers = Forked().places(count, least)
+        if not avoided:
+            ask = workers[1].ask
+            workers[1].ask = lambda method, *given: (lambda _: ECC) if method == "gpu_model" else ask(method, *given)
+        return workers
+
+    run, terms = small(steps=2), patient_terms(2, device="auto")
+    with pytest.raises(dsgd.GpuError, match=r"the GPU of worker 1 .*ECC"):
+        supervise(SimpleNamespace(places=places), terms, run)
+    fleet = SimpleNamespace(places=places, avoid=lambda host: avoided.append(host) or True)
+    close(supervise(fleet, terms, run), CPU.train(run))
+
+
+def test_rays_fleet_avoids_a_node_unless_it_is_the_last(monkeypatch):
+    node = {"Alive": True, "Resources": {"CPU": 1, "GPU": 1}}
+    nodes = [node | {"NodeID": name, "NodeManagerAddress": name, "Labels": {NODE: name}} for name in "ab"]
+    monkeypatch.setattr("ray.nodes", lambda: nodes)
+    fleet = Actors(SimpleNamespace(cpus=1, gpus=1, labels={}, placement="PACK"))
+    assert (fleet.avoid("a"), fleet.avoid("b"), [*fleet.nodes()]) == (True, False, ["b"])
+
+
+def test_failing_runs_block_half_of_rays_gpus_and_no_sweep_waits_for_blocked_ones(monkeypatch):
+    monkeypatch.setattr("ray.wait", lambda tasks, **_: ([], tasks))
+    gpus = ["a", "b"]
+    bad = BadGpus(gpus.__len__)
+    for index, gpu in enumerate("aabb"):
+        assert bad.admit(index, "task", Arrival(gpu, ""))
+        bad.note_end(index, failed=True)
+    with pytest.warns(UserWarning, match="a fails repeatedly"):
+        assert [bad.admit(4, "task", Arrival(gpu, "")) for gpu in gpus] == [False, True]
+    gpus.pop()
+    with pytest.raises(BackendError, match="no GPU of the cluster works"):
+        bad.check_any_left()
 
 
 @pytest.mark.cluster
 def test_ray_tasks_restart_once_and_leave_a_broken_gpu_alone(small, tmp_path, monkeypatch, recwarn):
-    broken = ["0"]
-
     def task(*arguments):
         import torch
 
-        from dsgd.backends import ray_tasks
+        from dsgd.backends import devices, ray_tasks
 
         def device_of(name):
-            if os.environ["CUDA_VISIBLE_DEVICES"] in broken:
+            if os.environ["CUDA_VISIBLE_DEVICES"] == "0":
                 raise RuntimeError("CUDA error: unknown error")
             return torch.device("cpu")
 
-        ray_tasks.torch_device = device_of
+        devices.torch_device = device_of
         ray_tasks.LocalBackend = lambda name: LocalBackend(str(device_of(name)))
         ray_tasks._train(*arguments)
 
@@ -176,9 +220,6 @@ def test_ray_tasks_restart_once_and_leave_a_broken_gpu_alone(small, tmp_path, mo
     groups = [RecordedGroup([small(steps=4, seed=seed, metrics=[metric])]) for seed in range(2)]
     with local_cluster(2, num_gpus=2):
         assert sorted(ray_tasks.spread(groups, lambda: False, 1, 1, 3)) == [0, 1]
-        assert sum("CUDA error" in str(one.message) for one in recwarn) == 2
-        broken.append("1")
-        with pytest.raises(BackendError, match="no GPU of the cluster works"):
-            next(ray_tasks.spread([RecordedGroup([small()])], lambda: False, 1, 1, 3))
+    assert sum(ECC in str(one.message) for one in recwarn) == 1
     for group in groups:
         close(group.recordings[0].outcome, CPU.train(*group.runs))

@@ -91,7 +91,7 @@ def test_each_process_of_a_sweep_takes_another_gpu_and_none_an_old_one(machine, 
     monkeypatch.setattr(torch, "set_num_threads", Mock())
     monkeypatch.setattr(pool, "leave_signals_to_parent", Mock())  # later tests need them
     monkeypatch.setattr(pool, "get_context", lambda _: Mock(Pipe=lambda: (Mock(), closed), Process=process))
-    monkeypatch.setattr(pool, "wait", lambda pipes: [])
+    monkeypatch.setattr(pool, "wait", lambda pipes, timeout: [])
     pool.train_in_pool([Mock()] * 3, lambda: bool(taken), LocalBackend(), "auto", devices.gpus_of("auto"), 3)
     assert taken == [1, 2, 1]
 

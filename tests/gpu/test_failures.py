@@ -39,14 +39,23 @@ def convolutional():
 
 
 @pytest.mark.usefixtures("failing_in_step_3")
-def test_the_printed_command_continues_from_the_last_checkpoint(gpu, dsgd_command):
-    status, _, err = dsgd_command("run", *SMALL, "steps=4", "checkpoint_every=2", "--out", "run")
-    line = next(line for line in err.splitlines() if ILLEGAL in line)
+@pytest.mark.parametrize(
+    "command", ["run", "run compile=true", "run --sweep", "equivalence --seeds=1 --points=1 --examples=8"]
+)
+def test_the_printed_command_continues_from_the_last_checkpoint(gpu, dsgd_command, monkeypatch, command):
+    monkeypatch.setattr("dsgd.study.equivalence.cost._seconds", lambda *_: 1.0)
+    monkeypatch.setattr("dsgd.study.sweeps.trainer.holds_much_gpu_memory", lambda device: True)
+    status, _, err = dsgd_command(*command.split(), *SMALL, "steps=4", "checkpoint_every=2", "--out", "run")
+    line = [line for line in err.splitlines() if ILLEGAL in line][-1]
     assert status == 1
-    assert "plain=true turns off all GPU fast paths; the last checkpoint is run/checkpoints/" in line
+    assert "plain=true turns off all GPU fast paths; the last checkpoint is of step 2" in line
     gpu.error = ""
-    assert dsgd_command(*shlex.split(line.partition("continue by: dsgd")[2]))[0] == 0
-    assert (read_summary("run")["resumed_at"], read_summary("run")["kernels"]) == (2, "plain")
+    printed = shlex.split(line.partition("continue by: dsgd")[2])
+    for words in (printed, ["resume", "run"]):
+        status, _, err = dsgd_command(*words)
+        assert status == 0, err
+    summary = read_summary(printed[1])
+    assert (summary["resumed_at"], summary["kernels"]) == (2, "plain")
 
 
 @pytest.mark.usefixtures("failing_in_step_3")

@@ -20,14 +20,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
+OF_SINGLE_RUNS = ("network", "fusion", "plain", "compile")
 CHANGEABLE = [
     *(key for key in BESIDE_RUN if key not in ("name", "plugins")),
     "steps",
     "epochs",
     "seconds",
-    "network",
-    "fusion",
-    "plain",
+    *OF_SINGLE_RUNS,
 ]
 
 

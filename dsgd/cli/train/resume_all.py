@@ -13,7 +13,7 @@ from dsgd.cli import output
 from dsgd.cli.results.next_commands import BEGUN_BY, programs_in, stored_command
 from dsgd.cli.results.run_status import call_for_all
 from dsgd.cli.results.sweep_tables import summary_of
-from dsgd.cli.train.resume import CHANGEABLE, refuse_other_settings
+from dsgd.cli.train.resume import CHANGEABLE, OF_SINGLE_RUNS, refuse_other_settings
 from dsgd.cli.train.run import as_options, check_machine
 from dsgd.cli.train.sweep import ending_sweep, show_table, train_placed, trainer_for
 from dsgd.config import Config, ConfigError, load
@@ -44,7 +44,7 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
     began, sweep, longer = time.perf_counter(), is_sweep(folder), any(key_of(word) in LENGTHS for word in overrides)
     refuse_other_settings(
         overrides,
-        [key for key in CHANGEABLE if key not in ("network", "fusion", "plain") and (sweep or key not in LENGTHS)],
+        [key for key in CHANGEABLE if key not in OF_SINGLE_RUNS and (sweep or key not in LENGTHS)],
     )
     with ending_sweep(folder, shlex.join([*shlex.split(resume_command(folder)), *overrides])):
         refuse_busy(folder)

@@ -10,6 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.errors import ConfigError, KnobError
 from dsgd.models.own import Own
 from dsgd.recording.checkpointing import Keeping
@@ -116,11 +117,11 @@ def equivalence(
 
 def conduct(plans: Plans, store: KeptRuns, *, progress: bool = True, command: str | None = None) -> Found:
     """Train the missing runs, and write the report unless the folder is temporary; `command` continues it."""
-    folder, backend, kept = store.folder, store.backend, not store.temporary
+    folder, kept = store.folder, not store.temporary
     plans, placed = _prepared(plans, folder)
     runs, folders, missing = placed.runs, placed.folders, _missing(placed)
     if progress:
-        say(*_of_others(placed), str(cost_of([*plans.values()], missing, backend)), *data_lines(runs.values()))
+        say(*_of_others(placed), _cost_line(plans, missing, store), *data_lines(runs.values()))
     with locked(folder):
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
         write_atomically(folder / EQUIVALENCE, run_folder.to_json({"command": command, "finished": False}) + "\n")
@@ -136,6 +137,16 @@ def conduct(plans: Plans, store: KeptRuns, *, progress: bool = True, command: st
             facts = {"command": command, "finished": True, "runs": len(runs), "versions": host.versions()}
             write_atomically(folder / EQUIVALENCE, run_folder.to_json(facts | found.summary(), indent=2) + "\n")
     return found
+
+
+def _cost_line(plans: Plans, missing: Sequence[Run], store: KeptRuns) -> str:
+    try:
+        return str(cost_of([*plans.values()], missing, store.backend))
+    except RuntimeError as error:
+        if store.workers == 1 or not is_fatal(error):
+            raise
+        # The estimate takes the first GPU, and workers may find better ones.
+        return f"warning: the time cannot be estimated: {str(error).splitlines()[0]}"
 
 
 def estimate(plans: Plans, folder: Path, backend: Backend) -> Cost:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.backends import Backend, BackendTraits, LocalBackend
-from dsgd.backends.devices import gpus_of, release_gpu_memory
+from dsgd.backends.devices import gpus_of, holds_much_gpu_memory, release_gpu_memory
 from dsgd.backends.groups import train_group
 from dsgd.backends.pool import train_in_pool
 from dsgd.backends.recording import replay
@@ -25,7 +25,7 @@ from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.ensemble.gpu_errors import is_assertion, is_fatal
 from dsgd.ensemble.threads import usable_cores
-from dsgd.errors import ConfigError
+from dsgd.errors import ConfigError, GpuError
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.checkpoints import generations
 from dsgd.recording.display.console import say
@@ -49,6 +49,7 @@ from dsgd.study.sweeps.time_left import Remaining
 from dsgd.training.engine.loop import BY_CALLBACK, NOT_KEPT, Observer, ObserverTraits
 from dsgd.training.engine.observers import as_observers, stop_hooks, warn_of_hookless
 
+GPU_LOST = "this process has lost its GPU; start again in a new process, which trains the other runs first"
 MOST_TRACKED = 16  # runs of a stack; each has threads and open files at its experiment logger
 BY_TIME = Keeping(checkpoint_every=0)
 
@@ -239,7 +240,10 @@ class KeptRuns:
         def listeners(label: str, step: int) -> Listeners:
             left.starts(label, step)
             meter = ObserverTraits(partial(stepped, label), partial(measured, label), event=event)
-            return Listeners(self.track, (*missing[label], meter), progress=False, names=self._names(label))
+            observers = (*missing[label], meter)
+            return Listeners(
+                self.track, observers, progress=False, in_python=not _is_command(), names=self._names(label)
+            )
 
         def ended(outcomes: Mapping[str, tuple[int, BaseException | None]]) -> None:
             nonlocal done
@@ -286,32 +290,36 @@ class KeptRuns:
         return errors
 
     def _train_here(self, stacks: Sequence[RecordedStack], wish: Wish, errors: Mapping[str, str]) -> None:
-        """Train the stacks one after another. Once this process has lost its GPU, a worker takes over if it may.
-
-        A worker imports the user's script again, which a script that has asked for no workers may not expect.
-        """
-        may_spawn = self.workers > 1 or _is_command()
+        """Train the stacks one after another. Once this process has lost its GPU, a worker takes over if it can."""
+        # Where none can, a repeated call must get past the run that has ended the last one.
+        stacks = sorted(stacks, key=_has_met_gpu_error)
         for index, stack in enumerate(stacks):
             attempt = Restartable(stack)
             train_group(self.backend, attempt)
-            error = attempt.failure
-            if error is None:
-                continue
-            if not (isinstance(self.backend, LocalBackend) and is_fatal(error)):
+            if attempt.failure and is_fatal(attempt.failure) and isinstance(self.backend, LocalBackend):
+                if not self._hand_over(attempt, stacks[index + 1 :], wish):
+                    recorded = [*errors.values()][-1]  # with the run's last checkpoint
+                    raise StudyError(f"{GPU_LOST}. {recorded}") from attempt.failure
+                return
+            if attempt.failure:
+                attempt.give_up(attempt.failure)
+
+    def _hand_over(self, attempt: Restartable, rest: Sequence[RecordedStack], wish: Wish) -> bool:
+        """Let a worker continue a failed attempt and train the rest. Return False if the rest must wait."""
+        error = attempt.failure
+        assert error is not None
+        device = declared(BackendTraits, self.backend).device
+        # A worker imports the user's script again, which a script that has asked for no workers may not expect.
+        if (self.workers > 1 or _is_command()) and not holds_much_gpu_memory(device):
+            if is_assertion(error):
                 attempt.give_up(error)
-                continue
-            if may_spawn and not is_assertion(error):
-                attempt.restart(error)
-                rest = stacks[index:]
             else:
-                attempt.give_up(error)
-                rest = stacks[index + 1 :]
-            if rest and not may_spawn:
-                way_on = "repeat the call in a new process, with workers=2 to get past such errors"
-                recorded = [*errors.values()][-1]  # with the run's last checkpoint
-                raise StudyError(f"the GPU is lost to this process, so {way_on}. {recorded}") from error
-            train_in_pool(rest, wish.stated, self.backend, self.backend.device, _gpus(self.backend), 1)
-            return
+                attempt.restart(error)
+            with suppress(PlaceLost):  # a GPU in exclusive mode takes no second process
+                train_in_pool([attempt.group, *rest], wish.stated, self.backend, device, _gpus(self.backend), 1)
+                return True
+        attempt.give_up(error)
+        return not rest
 
     def _packs(self, placed: Placed, labels: Sequence[str], missing: Sequence[str]) -> list[list[str]]:
         """Group the runs that are trained together. A stack with checkpoints stays as it was, with its ended runs."""
@@ -334,6 +342,11 @@ class KeptRuns:
 
     def _names(self, label: str) -> tuple[str, str]:
         return self.folder.resolve().name, label
+
+
+def _has_met_gpu_error(stack: RecordedStack) -> bool:
+    unfinished = (member.path for member in stack.members if member.listeners and member.path.exists())
+    return any(GpuError.__name__ in read_contents(path).reason for path in unfinished)
 
 
 def _is_command() -> bool:

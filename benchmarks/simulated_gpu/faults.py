@@ -56,6 +56,11 @@ def _wrong_with_many_groups(result: Tensor, args: Any) -> None:
         result[:, ::2].zero_()
 
 
+def _wrong_in_tf32(result: Tensor, args: Any) -> None:
+    if torch.backends.cudnn.allow_tf32:
+        result[:, 0].zero_()
+
+
 def _wrong_in_bfloat16(result: Tensor, args: Any) -> None:
     if result.dtype == torch.bfloat16:
         result.mul_(2)
@@ -127,6 +132,7 @@ FAULTS = {
     "misaligned-attention": Fault("custom-encoder", _rows_in_place),
     "misaligned-vectors": Fault("equivalence", partial(patch, "dsgd.ensemble.alignment.aligned", torch.clone)),
     "wrong-groups": Fault("large-blocks", partial(_kernel, "convolution", _wrong_with_many_groups)),
+    "wrong-tf32": Fault("tf32", partial(_kernel, "convolution", _wrong_in_tf32)),
     "steps-on-cpu": Fault(
         "fused-optimizer", partial(patch, "dsgd.training.recipe.torch_optim._counted_on_device", return_value=set())
     ),

@@ -60,6 +60,7 @@ CHECKS = {
     "steps": Check(training.steps, PLAIN),
     "custom-resnet": Check(partial(user_models.custom_model, "ResNet"), PLAIN),
     "custom-encoder": Check(partial(user_models.custom_model, "MaskedEncoder"), PLAIN),
+    "tf32": Check(user_models.tensor_cores, "set NVIDIA_TF32_OVERRIDE=0"),
     "large-blocks": Check(user_models.large_blocks, "set fusion=never"),
     "equivalence": Check(user_models.custom_equivalence, PLAIN, seconds=300),
     "your-model": Check(user_models.own_model, PLAIN, seconds=900, takes="code"),

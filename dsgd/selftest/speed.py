@@ -18,7 +18,7 @@ from dsgd.selftest.small_runs import MODELS, small_run
 from dsgd.selftest.user_models import UserCode, custom_run
 from dsgd.training.engine.batched_runs import BatchedRuns
 from dsgd.training.engine.loop import Stack
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.engine.simulation import Simulation, World
 from dsgd.training.engine.torch_settings import torch_settings
 from dsgd.training.run import Run
 from topologies import Static, Topology
@@ -66,10 +66,16 @@ def _wide_cnn(last: bool, shape: tuple[int, ...], classes: int) -> nn.Module:
 
 
 def graphs() -> Finding:
+    import torch
+
     run = small_run(**MODELS["ResNet"], n=REPLICAS, fusion="never")
     with patch.dict(os.environ, DSGD_CUDA_GRAPHS="0"):
         uncaptured = _steps_of(run)
-    return _compared(_steps_of(run), uncaptured, "DSGD_CUDA_GRAPHS=0")
+    with patch.object(torch.cuda, "graph", wraps=torch.cuda.graph) as capturing:
+        captured = _steps_of(run)
+    if not capturing.call_count:
+        return Finding("skipped", "no step was captured as a graph")
+    return _compared(captured, uncaptured, "DSGD_CUDA_GRAPHS=0")
 
 
 def batched_products() -> Finding:
@@ -116,9 +122,12 @@ def _prepared(run: Run) -> Simulation:
 
 def _stepping(runs: Stack) -> Work:
     """Return a function that repeats the second step. The first one, which captures the graphs, is taken now."""
-    with torch_settings(runs.run, cuda=True):
-        world = runs.advance(runs.start())
-    return partial(runs.advance, world)
+
+    def step(world: World) -> World:
+        with torch_settings(runs.run, cuda=True):
+            return runs.advance(world)
+
+    return partial(step, step(runs.start()))
 
 
 def _compared(fast: Work, plain: Work, switch: str) -> Finding:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -13,9 +14,10 @@ import numpy as np
 from dsgd.backends.local import LocalBackend
 from dsgd.config import load
 from dsgd.ensemble.kernels.check import KINK_TOLERANCE
+from dsgd.errors import ConfigError, KnobError
 from dsgd.recording.train_run import train
-from dsgd.selftest.findings import Finding, judged, within
-from dsgd.selftest.small_runs import FLOAT32, error_of, small_run, unrounded_convolutions
+from dsgd.selftest.findings import Finding, noted, within
+from dsgd.selftest.small_runs import BFLOAT16, FLOAT32, error_of, small_run, unrounded_convolutions
 from dsgd.study.equivalence.measure import equivalence
 from dsgd.training.engine.result import Result
 from dsgd.training.provenance import plugins
@@ -33,10 +35,12 @@ class UserCode:
     files: Sequence[plugins.Plugin]
     overrides: Sequence[str]
 
-    def run(self, steps: int = 2) -> Run:
-        """Return a small run, unless the settings say otherwise."""
+    def run(self, steps: int = 2, by_sgd: bool = False) -> Run:
+        """Return a small run, unless the settings say otherwise. It is too short for a schedule."""
+        ignored = r"learning_rate|warmup|optimizer|lr\b" if by_sgd else "learning_rate|warmup"
+        overrides = [word for word in self.overrides if not re.match(ignored, word)]
         short = {"topology": {"n": REPLICAS}, "batch_size": 8, "steps": steps, "learning_rate": {"lr": 0.01}}
-        return load(short | {"task": "digits", "metrics": ["accuracy"]}, self.overrides).run
+        return load(short | {"task": "digits", "metrics": ["accuracy"]}, overrides).run
 
 
 def custom_run(name: str, **settings: Any) -> Run:
@@ -63,23 +67,39 @@ def custom_model(name: str) -> Finding:
     return finding
 
 
+def tensor_cores() -> Finding:
+    """Train the ResNet under torch's default flags, with which cuDNN takes other kernels and rounds to TF32."""
+    run = custom_run("ResNet", steps=2)
+    expected = train(replace(run, plain=True), device="cpu")
+    found = {f"fusion={way}": train(replace(run, fusion=way), device="cuda") for way in ("always", "never")}
+    errors = {way: _error_of_result(run, result, expected) for way, result in found.items()}
+    return within(BFLOAT16, "the ResNet's steps are off the CPU's by", errors)
+
+
 def large_blocks() -> Finding:
     """Compare a large fused block with the loop. cuDNN chooses its kernels by shape, and a run's check fuses two."""
     run = custom_run("ResNet", n=LARGE_BLOCK, steps=2, metrics=["accuracy"])
     with unrounded_convolutions():
         fused, looped = (train(replace(run, fusion=way), device="cuda") for way in ("always", "never"))
+    if fused.kernels != "vmapped":
+        return Finding("skipped", fused.execution)
     errors = {f"n = {run.n}": _error_of_result(run, fused, looped)}
     return within(FLOAT32, "training and evaluation are off fusion=never by", errors)
 
 
 def own_model(code: UserCode) -> Finding:
     """Train and evaluate the user's run, against `plain=true` on the GPU: the CPU would draw other dropout masks."""
-    run = code.run(steps=1)  # in a deep model a second step would amplify rounding
+    # A second step would amplify rounding, and so would Adam where the true gradient is 0.
+    run = code.run(steps=1, by_sgd=True)
     with unrounded_convolutions():
         expected = train(replace(run, plain=True, compile=False), device="cuda")
         found = train(run, device="cuda")
     errors = {f"path {found.kernels}": _error_of_result(run, found, expected)}
-    return within(KINK_TOLERANCE, "training and evaluation are off plain=true by", errors)
+    finding = within(KINK_TOLERANCE, "training and evaluation are off plain=true by", errors)
+    if finding.status == "failed":
+        return finding
+    remedy = "rounding does that in deep ReLU networks; compare a longer run with plain=true"
+    return noted(max(errors.values()) <= FLOAT32, f"{finding.found}; execution: {found.execution}", remedy)
 
 
 def _error_of_result(run: Run, found: Result, expected: Result) -> float:
@@ -105,9 +125,15 @@ def custom_equivalence() -> Finding:
 
 def own_equivalence(code: UserCode) -> Finding:
     """Take a short equivalence of the user's run. The CPU may need too long for a comparison."""
-    found = _measured(code.run(), "cuda")
+    try:
+        found = _measured(code.run(), "cuda")
+    except (ConfigError, KnobError) as error:  # such as for an algorithm to which it does not apply
+        if str(error).startswith("model"):
+            raise
+        return Finding("skipped", str(error))
     listed = ", ".join(f"{name} {value:.3g}" for name, value in found.items())
-    return judged(math.isfinite(found["loss"]), f"a short one ends with {listed}")
+    finite = all(map(math.isfinite, found.values()))
+    return noted(finite, f"a short one ends with {listed}", "see if `dsgd equivalence --device cpu` has numbers")
 
 
 def _measured(run: Run, device: str) -> dict[str, float]:

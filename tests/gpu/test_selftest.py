@@ -90,6 +90,12 @@ def test_a_timing_whose_clock_counts_launches(gpu, monkeypatch, name):
     assert (finding.status == "note") == (name == "time-sparse-gossip")
 
 
+def test_rounding_that_adam_amplifies_fails_no_users_model():
+    settings = "model=mlp model.norm=batch task.test_size=8 task.train_size=64 optimizer=adamw learning_rate=cosine"
+    code = user_models.UserCode((), [*settings.split(), "learning_rate.warmup=5", "algorithm=centralized"])
+    assert (user_models.own_model(code).status, user_models.own_equivalence(code).status) == ("ok", "skipped")
+
+
 def doctor(*options):
     command = [sys.executable, "-m", "benchmarks.simulated_doctor", "--json", "--patience", "2", *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=3 * DEADLINE)

@@ -127,6 +127,12 @@ def load():
 """
 
 
+def test_a_model_that_does_not_fit_the_digits_is_no_fault_of_the_gpu(dsgd_command, findings):
+    Path("mine.py").write_text(MINE)
+    status, out, err = dsgd_command("doctor", "--model=mine.py:net")
+    assert (status, out, "without --data" in err) == (2, "", True)
+
+
 @pytest.mark.slow
 def test_the_users_files_reach_their_check_after_another_has_killed_its_process(dsgd_command, monkeypatch):
     table = {"cards": checks.Check(die, "", cards=0), "your-model": checks.Check(describe, "", cards=0, takes="code")}

@@ -18,6 +18,7 @@ from dsgd.selftest.checks import CHECKS, Line, examine
 from dsgd.selftest.user_models import UserCode
 from dsgd.storage.host import machine
 from dsgd.training.provenance.plugins import carried
+from dsgd.training.validation.fit import rehearse
 
 WIDTH = max(map(len, CHECKS))
 LONGEST_PATIENCE = 1000
@@ -26,11 +27,17 @@ LONGEST_PATIENCE = 1000
 def user_code(settings: Sequence[str], model: str | None, data: str | None) -> UserCode:
     """Load the user's files. Raise ConfigError if they or the settings are wrong, which is no fault of a GPU."""
     for word in settings:
-        if re.match(r"\s*(steps|epochs|seconds|backend)\b", word):
-            raise ConfigError(f"{word}: the checks choose their own length and backend; leave it out")
+        if re.match(r"\s*(steps|epochs|seconds|backend|device)\b", word):
+            raise ConfigError(f"{word}: the checks choose length and backend, and CUDA_VISIBLE_DEVICES the GPUs")
     overrides = with_code(None, settings, model, data)
     code = UserCode(carried(), overrides)
-    code.run()
+    try:
+        rehearse(code.run())
+    except ValueError as error:
+        problems = error.problems if isinstance(error, ConfigError) else [str(error)]
+        has_data = any(word.startswith("task=") for word in overrides)
+        hint = [] if has_data else ["without --data or task=, the checks use the 8 x 8 digits"]
+        raise ConfigError(*problems, *hint) from None
     return code
 
 

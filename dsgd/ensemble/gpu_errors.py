@@ -29,7 +29,9 @@ DOCTOR = "`dsgd doctor --gpu` tests the GPU"
 def cuda_message(error: BaseException | None) -> str:
     """Return the line of CUDA's error that has caused this one; empty if there is none, or memory has run out."""
     found = ""
-    while error is not None:
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
         if ran_out(error):
             return ""
         if isinstance(error, RuntimeError):

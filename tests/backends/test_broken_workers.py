@@ -16,6 +16,7 @@ from dsgd.backends.ray_fleet import NODE, Actors
 from dsgd.backends.ray_gpus import Arrival, BadGpus
 from dsgd.backends.recording import RecordedGroup
 from dsgd.backends.supervisor import BackendError, PlaceLost, supervise
+from dsgd.ensemble.gpu_errors import cuda_message
 from dsgd.storage.run_folder import read_summary
 from dsgd.study.sweeps import StudyError
 from tests.helpers.commands import SMALL
@@ -100,6 +101,12 @@ class Failing:
                 file.unlink()
                 raise RuntimeError(self.error)
         return {"nothing": 0.0}
+
+
+def test_an_error_whose_causes_form_a_cycle_is_recognized():
+    outer, inner = ValueError("the model fails"), RuntimeError(ECC)
+    outer.__cause__, inner.__cause__ = inner, outer
+    assert cuda_message(outer) == ECC
 
 
 def failing(tmp_path, times, error=ECC):

@@ -298,7 +298,7 @@ class KeptRuns:
             train_group(self.backend, attempt)
             if attempt.failure and is_fatal(attempt.failure) and isinstance(self.backend, LocalBackend):
                 if not self._hand_over(attempt, stacks[index + 1 :], wish):
-                    recorded = [*errors.values()][-1]  # with the run's last checkpoint
+                    recorded = [attempt.failure, *errors.values()][-1]  # with the run's last checkpoint
                     raise StudyError(f"{GPU_LOST}. {recorded}") from attempt.failure
                 return
             if attempt.failure:

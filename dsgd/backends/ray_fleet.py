@@ -79,6 +79,7 @@ class Actors:
     spares: list[Any] = field(default_factory=list)
     avoided: list[str] = field(default_factory=list)  # the nodes that were silent when the spares were requested
     broken: list[str] = field(default_factory=list)  # nodes with a GPU that does not compute; they count as silent
+    suspects: set[str] = field(default_factory=set)  # the addresses of nodes on which a GPU has failed a trial
 
     @property
     def bundle(self) -> dict[str, float]:
@@ -148,13 +149,16 @@ class Actors:
         return min(wanted, running + sum(int(group.bundle_count) for group in placed))
 
     def avoid(self, host: str) -> bool:
-        """Place no more workers on the node with this address, unless no other node has room for one."""
+        """Avoid the node with this address from the second call on. Return False if no other has room for a worker."""
         import ray
 
         there = [node["NodeID"] for node in ray.nodes() if node["NodeManagerAddress"] == host]
         if not self._fit(resources for node, resources in self.nodes().items() if node not in there):
             return False
-        self.broken += there
+        # The first failure may be the fault of an earlier actor, which Ray has yet to end.
+        if host in self.suspects:
+            self.broken += there
+        self.suspects.add(host)
         return True
 
     def nodes(self) -> dict[str, dict[str, float]]:

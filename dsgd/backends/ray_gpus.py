@@ -39,7 +39,7 @@ class BadGpus:
 
     def __init__(self, capacity: Callable[[], int]) -> None:
         self.capacity = capacity
-        self.blocking: list[Any] = []
+        self.blocking: dict[Any, Arrival] = {}  # by task
         self._failed_trials = Counter[str]()
         self._failed_groups: dict[str, set[int]] = defaultdict(set)  # since the GPU has last finished one
         self._gpu_of: dict[int, str] = {}  # by group
@@ -52,7 +52,8 @@ class BadGpus:
         gpu = arrival.gpu
         # Runs that are bad themselves fail on every GPU, so their failures never block more than half.
         can_spare = 2 * (len(self.blocking) + 1) <= self.capacity()
-        suspect = len(self._failed_groups[gpu]) >= MOST_FAILURES and can_spare
+        failed = self._failed_groups[gpu]
+        suspect = can_spare and (index in failed or len(failed) >= MOST_FAILURES)
         if not (arrival.problem or suspect):
             self._failed_trials[gpu] = 0
             self._gpu_of[index] = gpu
@@ -60,8 +61,8 @@ class BadGpus:
 
         self._failed_trials[gpu] += 1
         if suspect or self._failed_trials[gpu] >= MOST_FAILURES:
-            self._reason = f"{gpu} fails repeatedly ({arrival.problem or 'during runs'})"
-            self.blocking.append(task)
+            self._reason = f"{gpu} has failed ({arrival.problem or 'during runs'})"
+            self.blocking[task] = arrival
             self.check_any_left()
             warnings.warn(f"{self._reason}, so the other GPUs take its runs", stacklevel=1)
         else:  # the process of the task before may still have held the GPU
@@ -76,11 +77,29 @@ class BadGpus:
         elif gpu:
             self._failed_groups[gpu].clear()
 
+    def note_outcome(self, index: int, bad: bool) -> None:
+        """Note that a group needs no more tasks, perhaps because it is `bad` itself. Free the GPUs that this clears."""
+        for failed in self._failed_groups.values() if bad else ():
+            failed.discard(index)
+        self._release(lambda gpu: len(self._failed_groups[gpu]) < MOST_FAILURES)
+
     def check_any_left(self) -> None:
-        """Raise BackendError if all GPUs of the cluster are blocked."""
+        """Raise BackendError if no GPU of the cluster passes its trial."""
         import ray
 
-        if self.blocking:  # a task ends with its node
-            self.blocking = ray.wait(self.blocking, num_returns=len(self.blocking), timeout=0)[1]
-        if 0 < self.capacity() <= len(self.blocking):
+        for task in ray.wait([*self.blocking], num_returns=len(self.blocking), timeout=0)[0]:
+            del self.blocking[task]  # it has ended with its node
+        capacity = self.capacity()
+        if capacity <= len(self.blocking):
+            self._release(lambda gpu: True)
+        if 0 < capacity <= len(self.blocking):
             raise BackendError(f"no GPU of the cluster works: {self._reason}; `dsgd doctor --address` tests them")
+
+    def _release(self, chosen: Callable[[str], bool]) -> None:
+        """End the tasks that keep the chosen GPUs, if these have passed their trial."""
+        import ray
+
+        for task, arrival in [*self.blocking.items()]:
+            if not arrival.problem and chosen(arrival.gpu):
+                ray.cancel(task, force=True)
+                del self.blocking[task]

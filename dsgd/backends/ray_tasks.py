@@ -113,6 +113,7 @@ def spread(
                     attempts[index].give_up(gpu_error)
                 elif failure:
                     fail_group(groups[index], BackendError(failure))
+                bad_gpus.note_outcome(index, bad=bool(gpu_error or failure))
                 yield index
     except RayError as error:
         raise BackendError(f"the tasks cannot reach the driver ({type(error).__name__}); repeat the command") from None

@@ -202,7 +202,10 @@ class Rank:
     def gpu_model(self, device: str, me: int) -> GpuModel | str | None:
         """Try this worker's GPU. Return its model, or the problem; None if the worker takes the CPU."""
 
-        gpus = gpus_of(device)
+        try:
+            gpus = gpus_of(device)
+        except (RuntimeError, ValueError) as error:
+            return str(error).partition("\n")[0]
         if not gpus:
             return None
         gpu = gpus[me % len(gpus)]

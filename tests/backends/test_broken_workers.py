@@ -16,6 +16,7 @@ from dsgd.backends.ray_fleet import NODE, Actors
 from dsgd.backends.ray_gpus import Arrival, BadGpus
 from dsgd.backends.recording import RecordedGroup
 from dsgd.backends.supervisor import BackendError, PlaceLost, supervise
+from dsgd.backends.worker import Rank
 from dsgd.ensemble.gpu_errors import cuda_message
 from dsgd.storage.run_folder import read_summary
 from dsgd.study.sweeps import StudyError
@@ -189,21 +190,43 @@ def test_rays_fleet_avoids_a_node_unless_it_is_the_last(monkeypatch):
     nodes = [node | {"NodeID": name, "NodeManagerAddress": name, "Labels": {NODE: name}} for name in "ab"]
     monkeypatch.setattr("ray.nodes", lambda: nodes)
     fleet = Actors(SimpleNamespace(cpus=1, gpus=1, labels={}, placement="PACK"))
+    assert (fleet.avoid("a"), [*fleet.nodes()]) == (True, ["a", "b"])
     assert (fleet.avoid("a"), fleet.avoid("b"), [*fleet.nodes()]) == (True, False, ["b"])
 
 
-def test_failing_runs_block_half_of_rays_gpus_and_no_sweep_waits_for_blocked_ones(monkeypatch):
+def test_a_worker_reports_a_gpu_that_torch_cannot_see(monkeypatch):
+    monkeypatch.setattr("torch.cuda.is_available", lambda: False)
+    assert "torch sees no GPU" in Rank().gpu_model("cuda", 0)
+
+
+@pytest.mark.filterwarnings("ignore:a has failed")
+@pytest.mark.parametrize("freed_by", ["a bad run", "a lost node"])
+def test_a_task_moves_to_another_gpu_and_a_suspect_is_freed(monkeypatch, freed_by):
+    cancelled, gpus = [], ["a", "b"]
     monkeypatch.setattr("ray.wait", lambda tasks, **_: ([], tasks))
-    gpus = ["a", "b"]
+    monkeypatch.setattr("ray.cancel", lambda task, force: cancelled.append(task))
     bad = BadGpus(gpus.__len__)
-    for index, gpu in enumerate("aabb"):
-        assert bad.admit(index, "task", Arrival(gpu, ""))
-        bad.note_end(index, failed=True)
-    with pytest.warns(UserWarning, match="a fails repeatedly"):
-        assert [bad.admit(4, "task", Arrival(gpu, "")) for gpu in gpus] == [False, True]
-    gpus.pop()
-    with pytest.raises(BackendError, match="no GPU of the cluster works"):
+    assert bad.admit(0, "first", Arrival("a", ""))
+    bad.note_end(0, failed=True)
+    assert [bad.admit(0, gpu, Arrival(gpu, "")) for gpu in gpus] == [False, True]
+    bad.note_end(0, failed=True)
+    assert bad.admit(0, "the last GPU", Arrival("b", ""))
+    assert not cancelled
+    if freed_by == "a bad run":
+        bad.note_outcome(0, bad=True)
+    else:
+        gpus.pop()
         bad.check_any_left()
+    assert (cancelled, bad.blocking) == (["a"], {})
+
+
+def test_no_sweep_waits_for_a_gpu_that_has_failed_two_trials(monkeypatch):
+    monkeypatch.setattr("ray.wait", lambda tasks, **_: ([], tasks))
+    monkeypatch.setattr("ray.cancel", lambda task, force: None)
+    bad = BadGpus(lambda: 1)
+    assert not bad.admit(0, "first", Arrival("a", ECC))
+    with pytest.raises(BackendError, match=r"no GPU of the cluster works.*ECC"):
+        bad.admit(0, "second", Arrival("a", ECC))
 
 
 @pytest.mark.cluster

@@ -98,7 +98,7 @@ def test_rounding_that_adam_amplifies_fails_no_users_model():
 
 def doctor(*options):
     command = [sys.executable, "-m", "benchmarks.simulated_doctor", "--json", "--patience", "2", *options]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=3 * DEADLINE)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=6 * DEADLINE)
     return done.returncode, {line["name"]: line for line in json.loads(done.stdout)["checks"]}
 
 

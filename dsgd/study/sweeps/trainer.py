@@ -25,7 +25,7 @@ from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.ensemble.gpu_errors import is_assertion, is_fatal
 from dsgd.ensemble.threads import usable_cores
-from dsgd.errors import ConfigError, GpuError
+from dsgd.errors import ConfigError
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.checkpoints import generations
 from dsgd.recording.display.console import say
@@ -292,7 +292,7 @@ class KeptRuns:
     def _train_here(self, stacks: Sequence[RecordedStack], wish: Wish, errors: Mapping[str, str]) -> None:
         """Train the stacks one after another. Once this process has lost its GPU, a worker takes over if it can."""
         # Where none can, a repeated call must get past the run that has ended the last one.
-        stacks = sorted(stacks, key=_has_met_gpu_error)
+        stacks = sorted(stacks, key=_has_failed)
         for index, stack in enumerate(stacks):
             attempt = Restartable(stack)
             train_group(self.backend, attempt)
@@ -344,9 +344,9 @@ class KeptRuns:
         return self.folder.resolve().name, label
 
 
-def _has_met_gpu_error(stack: RecordedStack) -> bool:
+def _has_failed(stack: RecordedStack) -> bool:
     unfinished = (member.path for member in stack.members if member.listeners and member.path.exists())
-    return any(GpuError.__name__ in read_contents(path).reason for path in unfinished)
+    return any(read_contents(path).state == "failed" for path in unfinished)
 
 
 def _is_command() -> bool:

@@ -12,7 +12,7 @@ from dsgd.selftest import gossip, small_runs, speed, user_models
 from dsgd.selftest.checks import CHECKS
 from tests.helpers.waiting import DEADLINE
 
-pytestmark = pytest.mark.gpu
+pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("own_parts")]
 ON_ONE_CARD = [
     pytest.param(name, marks=[pytest.mark.thorough] if fault.check in ("recurrent", "equivalence") else [])
     for name, fault in FAULTS.items()

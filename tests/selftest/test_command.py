@@ -13,6 +13,8 @@ from dsgd.selftest import checks
 from dsgd.selftest.children import ChildFailed, ChildSilent
 from dsgd.selftest.findings import Finding, within
 
+pytestmark = pytest.mark.usefixtures("own_parts")
+
 
 @pytest.fixture
 def findings(monkeypatch):

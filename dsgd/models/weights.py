@@ -27,12 +27,13 @@ def load_weights(model: nn.Module, path: Path) -> None:
 
 def load_leaves(model: nn.Module, given: Mapping[str, Tensor], path: Path) -> None:
     """Copy a state dict, read from `path`, into `model`. Frozen parameters and fixed buffers may be missing in it."""
+    given = with_tied_names(model, given)
     needed = trained(model)
     expected = {name: leaf for name, leaf in model.state_dict().items() if name in given or name in needed}
     if misfits := _misfits(expected, given):
         raise InputError(
             f"{path}: got the weights of another model: {'; '.join(misfits)}; expected a file that "
-            "safetensors.torch.save_file wrote from a model of the same settings"
+            "safetensors.torch.save_model wrote from a model of the same settings"
         )
     # The model may be on the meta device, where its parameters have no values.
     spoilt = [name for name, leaf in needed.items() if not given[name].to(leaf.dtype).isfinite().all()]
@@ -42,6 +43,14 @@ def load_leaves(model: nn.Module, given: Mapping[str, Tensor], path: Path) -> No
             "expected weights that were saved while they were finite"
         )
     model.load_state_dict(given, strict=False)
+
+
+def with_tied_names(model: nn.Module, given: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """Return a state dict with each tied tensor under all its names in `model`. A file may have any one of them."""
+    own = model.state_dict(keep_vars=True)
+    by_tensor = {id(leaf): given[name] for name, leaf in own.items() if name in given}
+    tied = {name: by_tensor[id(leaf)] for name, leaf in own.items() if id(leaf) in by_tensor}
+    return tied | dict(given)
 
 
 def _state_dict(path: Path) -> dict[str, Tensor]:
@@ -57,7 +66,7 @@ def _state_dict(path: Path) -> dict[str, Tensor]:
     except SafetensorError as error:
         raise InputError(
             f"{path}: got a file that is not safetensors ({error}); expected a state dict that "
-            "safetensors.torch.save_file wrote"
+            "safetensors.torch.save_model wrote"
         ) from error
 
 

@@ -22,7 +22,7 @@ from dsgd.ensemble.torch_files import torch_file_problem
 from dsgd.errors import KnobError, bad_value, check_least
 from dsgd.models import Model
 from dsgd.models.own import sharing
-from dsgd.models.weights import load_leaves
+from dsgd.models.weights import load_leaves, with_tied_names
 from dsgd.storage.snapshots import ENSEMBLE, read_honest_leaves, read_leaves, snapshot_path
 from dsgd.training.task import module_for
 
@@ -193,10 +193,11 @@ class Saved:
         leaves, own, drawn = read(Path(self.path)), module.state_dict(), other.state_dict()
         if any(name in own and leaf.dim() == own[name].dim() + 1 for name, leaf in leaves.items()):
             leaves = {name: _of_run(leaf, self.path, *whose) for name, leaf in leaves.items()}
+        leaves = with_tied_names(module, leaves)
         tied = {*own} - {name for name, _ in (*module.named_parameters(), *module.named_buffers())}
         for name in own.keys() - leaves.keys() - tied - trained(module).keys():
             if not own[name].equal(drawn[name]):
-                wanted = "a state dict with it, such as safetensors.torch.save_file(result.model().state_dict(), FILE)"
+                wanted = "a state dict with it, such as safetensors.torch.save_model(result.model(), FILE)"
                 raise KnobError(
                     "path", f"got {self.path} without {name}, which training leaves random; expected {wanted}"
                 )

@@ -10,14 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
-from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING
 
-from dsgd.ensemble.alignment import aligned
+from dsgd.ensemble.alignment import aligned, all_aligned
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.gpu_errors import is_fatal
-from dsgd.ensemble.kernels.batched_network import called
 from dsgd.ensemble.kernels.check import KINK_TOLERANCE, agree
 from dsgd.ensemble.kernels.linear_layers import EXAMPLES_AT_ONCE, chain_of, linear
 from dsgd.ensemble.kernels.module_copies import is_plain
@@ -120,7 +118,8 @@ def by_vmap(
         worker = free_worker(network, p.matrix)
 
         def loss_of(leaves: dict[str, Tensor], x: Tensor, y: Tensor) -> Tensor:
-            outputs = network.outputs(partial(called, worker.module, leaves), network.inputs(x, y))
+            with worker.holding(all_aligned(leaves)):
+                outputs = network.outputs(worker.module, network.inputs(x, y))
             return network.criterion_of(outputs, y).sum()
 
         for i in range(start, stop):

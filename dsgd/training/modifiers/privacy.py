@@ -30,6 +30,7 @@ from dsgd.gradients.decor import Decor, DecorMechanism
 from dsgd.gradients.dp_sgd import DpSgd, DpSgdMechanism
 from dsgd.gradients.private import OUTSIDE_A_RUN, Private
 from dsgd.training.modifiers.modifier import Keeps, Modifier
+from dsgd.training.modifiers.single_examples import check_single_examples
 from dsgd.training.recipe.pretraining import Pretrained
 from dsgd.training.settings.choices import FULL
 from dsgd.training.settings.registry import name_of
@@ -158,6 +159,8 @@ def _check_model(run: RunSpec, network: Network) -> None:
     if names or normalises(network.module):
         got = f"state that may learn from the data ({listed(names) or 'the statistics of sim_bn'})"
         _refuse(run, "model", got, "only gradients get noise", "none, such as GroupNorm in place of BatchNorm")
+    if network.real and isinstance(run.gradient, DpSgd):
+        check_single_examples(network, run.task.data.load(), run.dtype)
 
 
 @dataclass(frozen=True)

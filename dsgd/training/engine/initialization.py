@@ -16,6 +16,7 @@ from dsgd.ensemble.modules.modes import start_training, warn_of_evaluation
 from dsgd.ensemble.modules.tensors import row_of, tensors_of
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.process_state import PROCESS_STATE
+from dsgd.errors import KnobError
 from dsgd.gossip.shared_part import check_patterns
 from dsgd.models.own import kept_by, sharing
 from dsgd.training import modifiers
@@ -23,10 +24,11 @@ from dsgd.training.recipe.pretraining import Pretrained, Pretraining, Saved, Scr
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import check_fit
 from dsgd.training.validation.module_check import checked, in_type, proposed_for, real_module
+from dsgd.training.validation.repeated_builds import build_and_compare
 
 if TYPE_CHECKING:
     import torch
-    from torch import Tensor
+    from torch import Tensor, nn
 
 
 def start_network(
@@ -44,8 +46,13 @@ def start_network(
     kept, start = kept_by(run.model), instead or run.pretraining
     # A check writes to the tensors that it shares, and puts them back. No other thread may read them meanwhile.
     with PROCESS_STATE if kept else nullcontext():
-        model = sharing(run.model) if type(start) is Scratch else run.model
-        module = in_type(start.start(model, data, run.seed).to(device), dtype)
+        if type(start) is not Scratch:
+            module = start.start(run.model, data, run.seed)
+        elif instead is None:
+            module = build_and_compare(run, data, start)
+        else:
+            module = start.start(sharing(run.model), data, run.seed)
+        module = in_type(module.to(device), dtype)
         left = start_training(module)
         if kept and type(start) in (Pretrained, Saved):
             kept.share_with(module)
@@ -81,8 +88,19 @@ def starts(run: Run, network: Network, replicas: Sequence[int], dtype: torch.dty
             # On the CPU, so that all devices get the same
             own = run.pretraining.start(run.model, data, run.seed, replica)
             start_training(own)
+            _check_architecture(own, network)
             matrix[i : i + 1], buffers[i : i + 1] = start_row(replace(network, module=own.to(row.device)), dtype)
     return matrix, buffers
+
+
+def _check_architecture(own: nn.Module, network: Network) -> None:
+    """Raise KnobError if a replica's own module cannot fill a row of the network."""
+    found = tensors_of(own)
+    expected = tensors_of(network.module)
+    for name in network.layout.names:
+        if name not in found or found[name].numel() != expected[name].numel():
+            got = f"builds that differ in the shape of {name}"
+            raise KnobError("model", f"got {got}; expected one architecture for all replicas of starts=own")
 
 
 def start_row(network: Network, dtype: torch.dtype) -> tuple[Tensor, Tensor]:

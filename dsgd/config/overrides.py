@@ -8,6 +8,7 @@ from itertools import permutations
 from typing import Any
 
 from dsgd.config.short_forms import yielding_to
+from dsgd.config.sweeps import key_of
 from dsgd.errors import InputError, cut, one_line
 from dsgd.storage.safe_yaml import MAX_DEPTH, read_text
 from dsgd.training.settings.named_topology import is_schedule_name
@@ -17,18 +18,52 @@ RIVALS = ("steps", "epochs", "seconds")  # an override of one replaces the other
 
 
 def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple[dict[str, Any], list[str]]:
-    """Apply all valid overrides in order; return the configuration and a sentence for each invalid one."""
+    """Apply all valid overrides; return the configuration and a sentence for each invalid one.
+
+    Their order matters only if they set a key twice: then the later value counts.
+    """
+    overrides = sorted(_without_replaced(overrides), key=_rank)
     result, problems = _applied(yielding_to(_applied({}, overrides)[0], config), overrides)
-    overridden = [override.partition("=")[0].strip() for override in overrides]
-    for index, key in enumerate(overridden):
-        later = overridden[index + 1 :]
-        if key not in later and (outer := next((one for one in later if key.startswith(f"{one}.")), None)):
-            sentence = f"{key} has no effect, since {outer}= comes after it; put {outer}= first"
-            warnings.warn(cut(one_line(sentence)), stacklevel=1)
+    overridden = [*map(key_of, overrides)]
     for key, rival in permutations(RIVALS, 2):
         if key in overridden and rival not in overridden and result.get(key) is not None:
             result.pop(rival, None)
     return result, problems
+
+
+def _rank(override: str) -> list[bool]:
+    """Return the sort key that puts a component first, then its name, and then its other parameters."""
+    return [key not in ("name", *BARE.values()) for key in key_of(override).split(".")[1:]]
+
+
+def _without_replaced(overrides: Sequence[str]) -> list[str]:
+    """Drop each parameter that a later value of its component sets again, or whose component is chosen again."""
+    kept: list[str] = []
+    for override in overrides:
+        outer = key_of(override)
+        is_chosen = False
+        for earlier in [*kept]:
+            key = key_of(earlier)
+            is_chosen |= key in (outer, f"{outer}.name")
+            if key.startswith(f"{outer}.") and (is_chosen or _sets(override, key)):
+                kept.remove(earlier)
+        kept.append(override)
+    for key in sorted({*map(key_of, overrides)} - {*map(key_of, kept)}):
+        sentence = f"{key} has no effect, since a later override sets it or its component a second time"
+        warnings.warn(cut(one_line(sentence)), stacklevel=1)
+    return kept
+
+
+def _sets(override: str, path: str) -> bool:
+    """Return True if an override's value has a key, as `gradient=sam` has `gradient.name`."""
+    keys = path.split(".")
+    try:
+        node: Mapping[str, Any] = with_override({}, override)
+        for depth, key in enumerate(keys[:-1], start=1):
+            node = _opened(node.get(key), tuple(keys[:depth]), keys[depth:])
+    except ValueError:  # `_applied` reports it
+        return False
+    return keys[-1] in node
 
 
 def _applied(config: dict[str, Any], overrides: Sequence[str]) -> tuple[dict[str, Any], list[str]]:
@@ -70,7 +105,7 @@ def _opened(value: Any, path: tuple[str, ...], rest: list[str]) -> Mapping[str, 
         # Under `graph`, a schedule's name leaves open whether the new graph replaces the schedule or is used by it.
         graph = value.get("graph") if isinstance(value, Mapping) else None
         if is_schedule_name(name := graph.get("name") if isinstance(graph, Mapping) else graph):
-            wanted = f"topology=GRAPH, followed by topology.schedule={name} to keep the schedule"
+            wanted = f"topology=GRAPH, with topology.schedule={name} to keep the schedule"
             raise InputError(f"topology.graph: got it after the schedule {name}; expected {wanted}")
     if value is None or isinstance(value, str):
         return {} if value is None else {BARE.get(".".join(path), "name"): value}

@@ -186,9 +186,15 @@ def test_no_words_break_the_correction():
         assert not lines or lines[0].startswith("Did you mean: dsgd")
 
 
-def test_a_parameter_before_its_component_is_not_lost_silently():
-    with pytest.warns(UserWarning, match="task.partition has no effect, since task= comes after it"):
-        dsgd.load_config(None, ["task.partition=dirichlet", "task=digits"])
+def test_a_parameter_of_a_replaced_component_is_not_lost_silently():
+    with pytest.warns(UserWarning, match="task.partition has no effect, since a later override"):
+        dsgd.load_config(None, ["task=digits", "task.partition=dirichlet", "task=digits"])
+
+
+def test_an_unknown_metric_is_not_suggested():
+    with pytest.raises(dsgd.UserError, match="got 'spectrum'") as refused:
+        dsgd.train(n=3, steps=1).measure("spectrum")
+    assert "=spectrum" not in str(refused.value)
 
 
 def test_the_help_shows_key_value_pairs_that_work(dsgd_command):

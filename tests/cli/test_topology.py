@@ -139,9 +139,10 @@ def test_a_schedule_is_named_like_a_graph():
     with pytest.raises(ConfigError, match=r"topology\.schedule: got it beside base_k"):
         read("topology=base_k", "topology.schedule=permuted")
     assert read("topology=permuted", "topology.graph=star") == read("topology=star", "topology.schedule=permuted")
-    for ambiguous in (["topology.graph=permuted"], ["topology=permuted", "topology.graph.seed=3"]):
-        with pytest.raises(ConfigError, match=r"topology\.graph: got it after the schedule permuted"):
-            read(*ambiguous, "topology.graph.name=star")
+    with pytest.raises(ConfigError, match=r"topology\.graph: got it after the schedule permuted"):
+        read("topology.graph=permuted", "topology.graph.name=star")
+    words = ["topology=permuted", "topology.graph.seed=3", "topology.graph.name=star"]
+    assert read(*words) == read("topology=star", "topology.graph.seed=3", "topology.schedule=permuted")
 
 
 @pytest.mark.slow

@@ -126,7 +126,10 @@ def shown(given: Any) -> str:
 def name_hint(given: str, allowed: Collection[str], path: str) -> str:
     """Return the question whether another name or other settings were meant; empty if there are none."""
     key = re.sub(r"(\[\d+\])?(\.name)?$", "", path)
-    meant = same_word(given, allowed) or _translated(key, given, is_name=True) or closest(given, allowed) or ""
+    translated = _translated(key, given, is_name=True)
+    if translated == f"{key}s={given}":  # the list of such components refuses the same name
+        translated = None
+    meant = same_word(given, allowed) or translated or closest(given, allowed) or ""
     name = meant.partition("=")[2]
     return _hint(name if name in allowed else meant)
 

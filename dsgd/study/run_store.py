@@ -22,7 +22,7 @@ from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.locks import is_locked, refuse_busy
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import Row, check_format, read_events, read_history, read_summary, refuse_occupied
-from dsgd.storage.run_index import INDEX, REQUEST, TUNING, Entry, Request, live_requests, read_request
+from dsgd.storage.run_index import INDEX, REQUEST, TUNING, Entry, Request, is_indexed, live_requests, read_request
 from dsgd.storage.run_record import CONFIG
 from dsgd.storage.safe_yaml import flat, read_file
 
@@ -104,6 +104,19 @@ def is_sweep(folder: Path) -> bool:
     if any((folder / mark).is_file() for mark in (CONFIG, "study.json", EQUIVALENCE)):
         return False
     return (folder / INDEX).is_dir() or (folder / SWEEP).is_file() or any(folder.glob(f"runs/{'[0-9a-f]' * 20}"))
+
+
+def sweep_of(path: Path) -> Path | None:
+    """Return the folder of the sweep whose index lists a run; None for any other run, such as one of a study."""
+    whole = path.resolve()
+    folder = whole.parent.parent
+    if whole.parent.name != "runs" or not is_indexed(path) or not is_sweep(folder):
+        return None
+    if is_tuning_run(path, read_file(path / CONFIG)):
+        return None
+    if path.parent.parent.resolve() == folder:
+        return path.parent.parent  # messages keep the user's spelling
+    return folder
 
 
 def is_tuning_run(path: Path, config: Mapping[str, Any]) -> bool:

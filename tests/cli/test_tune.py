@@ -187,3 +187,10 @@ def test_resume_runs_no_file_that_only_the_tuning_names(dsgd_command):
     file.write_text(file.read_text().replace("model=linear", "--model theirs.py:net"))
     status, _, err = dsgd_command("resume", "out")
     assert (status, "if you trust that code" in err, Path("ran").exists()) == (2, True, False)
+
+
+@pytest.mark.parametrize(("words", "final"), [("", "1"), ("seed=0", "1"), ("seed=3,1 --confirm-on seed=4", "5,6")])
+def test_the_final_commands_have_new_seeds(dsgd_command, scoring, words, final):
+    scoring(lambda key: 0.5)
+    (row,) = json.loads(dsgd_command(*TUNE, "lr=1,2", *words.split(), "--json")[1])["table"]
+    assert [word for word in row["command"].split() if "seed" in word] == [f"seed={final}"]

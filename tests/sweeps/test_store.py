@@ -87,7 +87,10 @@ def test_resume_continues_a_program_s_sweep_and_gives_it_more_steps(dsgd_command
     assert dsgd_command("resume", "out")[0] == 0
     assert dsgd_command("resume", "out", "steps=12")[0] == 0
     assert resumed_at("out") == [[3, 10], [10]]
-    for words, said in {"out steps=5": "at least 12", f"{current('out')[0].path} steps=20": "one of many"}.items():
+    for words, said in {
+        "out steps=5": "at least 12",
+        f"{current('out')[0].path} steps=20 --strict": "one of many",
+    }.items():
         status, _, err = dsgd_command("resume", *words.split())
         assert (status, said in err) == (2, True)
 

@@ -13,10 +13,10 @@ from dsgd.reports.export import csv_text
 from dsgd.reports.formatting import written
 from dsgd.reports.settings import as_typed
 from dsgd.statistics import mean_over_seeds
-from dsgd.storage.run_record import Record
+from dsgd.storage.run_record import Record, flat
 from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.study.analysis.loading import results_of
-from dsgd.study.run_store import RESULTS, Contents, RunStore, StoredRun, read_contents, read_store
+from dsgd.study.run_store import LENGTHS, RESULTS, Contents, RunStore, StoredRun, read_contents, read_store
 from dsgd.targets import clipped, quantity_in
 
 if TYPE_CHECKING:
@@ -77,7 +77,10 @@ def _swept_values(runs: Sequence[StoredRun], store: RunStore) -> list[Row]:
     names = [name for run in runs for name in run.entry.key]
     names += [name for one in given for name in (*given[0], *one) if one.get(name) != given[0].get(name)]
     names = [*dict.fromkeys(names)]
-    typed = [{name: one.get(name) for name in names} for one in given]
+    typed = []
+    for run, one in zip(runs, given, strict=True):
+        values = flat(run.entry.config) | one  # a setting that only other commands state has its value here too
+        typed.append({name: values.get(name, values.get(f"{name}.name")) for name in names})
     by_command = all(run.request.command if run.request.order else run.entry.key for run in runs)
     if by_command and all(run.request is runs[0].request for run in runs):
         return typed
@@ -89,7 +92,12 @@ def _swept_values(runs: Sequence[StoredRun], store: RunStore) -> list[Row]:
         shown[i] = {spellings.get(name, name): value for name, value in key.shown}
     # Two commands can differ in what their values do not name, such as the length. A mean must not mix such runs.
     pairs = {tuple(repr(_setting({"values": one})) for one in (typed[i], shown[i])) for i in shown}
-    if by_command and len(pairs) == len({pair[0] for pair in pairs}) == len({pair[1] for pair in pairs}):
+    hides_length = any(unit in one and unit not in names for one in shown.values() for unit in LENGTHS)
+    if (
+        by_command
+        and not hides_length
+        and len(pairs) == len({pair[0] for pair in pairs}) == len({pair[1] for pair in pairs})
+    ):
         return typed
     return [shown.get(i, run.entry.key) for i, run in enumerate(runs)]
 

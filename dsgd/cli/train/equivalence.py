@@ -15,8 +15,8 @@ from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.plugins import known_parts, typed_overrides, warn_of_changes
 from dsgd.cli.train import sweep
+from dsgd.cli.train.checks import check_machine
 from dsgd.cli.train.cost_estimate import driver_peak, size_lines, sizes
-from dsgd.cli.train.run import check_machine
 from dsgd.config import Config, ConfigError
 from dsgd.config.sweeps import read_sweep
 from dsgd.recording.same_run import changed_data

@@ -1,7 +1,8 @@
-"""`dsgd resume` for a folder of many runs: continue those that are unfinished, or give all of them more steps."""
+"""`dsgd resume` for a folder of many runs: continue those that are unfinished, or give one or all more steps."""
 
 from __future__ import annotations
 
+import json
 import shlex
 import time
 from collections.abc import Sequence
@@ -13,8 +14,8 @@ from dsgd.cli import output
 from dsgd.cli.results.next_commands import BEGUN_BY, programs_in, stored_command
 from dsgd.cli.results.run_status import call_for_all
 from dsgd.cli.results.sweep_tables import summary_of
+from dsgd.cli.train.checks import as_options, check_machine
 from dsgd.cli.train.resume import CHANGEABLE, OF_SINGLE_RUNS, refuse_other_settings
-from dsgd.cli.train.run import as_options, check_machine
 from dsgd.cli.train.sweep import ending_sweep, show_table, train_placed, trainer_for
 from dsgd.config import Config, ConfigError, load
 from dsgd.config.program_parts import program_parts
@@ -34,8 +35,12 @@ from dsgd.training.provenance.plugins import named
 
 
 @as_options()
-def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Sequence[str]) -> list[str]:
+def resume_all(
+    folder: Path, overrides: Sequence[str], as_json: bool, track: Sequence[str], only: str = ""
+) -> list[str]:
     """Train the runs from the configurations in the folder's index, and print the table of a sweep.
+
+    With `only`, the name of a run's folder in a sweep, the other runs stay as they are.
 
     Returns:
         The arguments of the dsgd command that has to do this instead: it writes the report of an equivalence or a
@@ -46,16 +51,18 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
         overrides,
         [key for key in CHANGEABLE if key not in OF_SINGLE_RUNS and (sweep or key not in LENGTHS)],
     )
-    with ending_sweep(folder, shlex.join([*shlex.split(resume_command(folder)), *overrides])):
+    resumed = folder / "runs" / only if only else folder
+    with ending_sweep(folder, shlex.join([*shlex.split(resume_command(resumed)), *overrides])):
         refuse_busy(folder)
         refuse_reserved(folder)
-        runs = [run for run in read_store(folder).runs if run.state not in ("replaced", "unsupported")]
+        runs = read_store(folder).runs
+        if only:
+            runs = [run for run in runs if run.entry.name == only]
+        else:
+            runs = [run for run in runs if run.state not in ("replaced", "unsupported")]
         indexed = any(run.entry.digest for run in runs)
         if not (sweep and indexed) and (words := _command(folder)):
-            # A new `backend=` discards the stored `backend.device=`, which need not warn.
-            replaced = tuple(f"{key_of(word)}." for word in overrides)
-            words = [word for word in words if not ("=" in word and word.startswith(replaced))]
-            return [*words, *overrides, *(f"--track={name}" for name in track), *["--json"] * as_json]
+            return [*_overridden(words, overrides), *(f"--track={name}" for name in track), *["--json"] * as_json]
         if not indexed:
             raise ConfigError(f"{folder}: got no list of its runs; {_repeat_call(folder)}")
 
@@ -71,13 +78,15 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
             check_machine(first)
             keys = {run.entry.label: Key(**run.entry.key) for run in some}
             prefixes = {run.entry.label: file_name_of(run.entry.key) for run in some} if request.command else None
-            command = request.command and " ".join([request.command, *map(shlex.quote, overrides)])
+            command = _next_command(some[0], overrides, alone=bool(only))
             own = {label: config.run for label, config in by_label.items()}
             placed = place(folder, own, keys, prefixes, fixed=request.fixed, command=command)
             trainer = trainer_for(
                 folder, first, request.options.get("workers", 0), track or request.options.get("track", ())
             )
             trainer.request_of(placed).write(folder)  # after an interruption, all runs must have the new length
+            if only:
+                output.say(*(f"the longer run has its own folder: {path}" for path in placed.folders.values()))
             jobs.append((trainer, placed))
         with reusing_workers():
             outcomes = [train_placed(*job) for job in jobs]
@@ -94,6 +103,31 @@ def resume_all(folder: Path, overrides: Sequence[str], as_json: bool, track: Seq
             done = f"the runs of {folder} are finished; for the report, {_repeat_call(folder)}"
             output.show({"folder": str(folder), "note": done}, done, as_json)
     return []
+
+
+def _overridden(words: Sequence[str], overrides: Sequence[str]) -> list[str]:
+    """Append overrides to a stored command. As in a file, a new `backend=` discards the stored `backend.device=`."""
+    replaced = tuple(f"{key_of(word)}." for word in overrides)
+    kept = [word for word in words if not ("=" in word and word.startswith(replaced))]
+    return [*kept, *overrides]
+
+
+def _next_command(run: StoredRun, overrides: Sequence[str], alone: bool) -> str:
+    """Return the command that repeats a run's request, or that run alone, with overrides; empty for a Python call."""
+    try:
+        words = shlex.split(run.request.command)
+    except ValueError:  # anybody may have written it, and no reader shows such a command
+        return run.request.command
+    if not words:
+        return ""
+    if alone:
+        chosen = {key: f"{key}={json.dumps(value)}" for key, value in run.entry.key.items()}
+        words = [chosen.get(key_of(word), word) if "=" in word else word for word in words]
+        if "--sweep" not in words:
+            words.append("--sweep")
+        if "--out" not in words:
+            words += ["--out", str(run.path.parents[1])]
+    return shlex.join(_overridden(words, overrides))
 
 
 def _repeat_call(folder: Path) -> str:

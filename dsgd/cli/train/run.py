@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import re
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -13,11 +12,12 @@ from dsgd.backends import BackendTraits
 from dsgd.backends.devices import gpus_of
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.cli import output
-from dsgd.cli.info.doctor import warn_of_gpu, warn_of_torch
+from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.plugins import refuse_changes
+from dsgd.cli.train.checks import as_options as as_options
+from dsgd.cli.train.checks import check_machine
 from dsgd.cli.train.resume import config_of, finished
-from dsgd.config import ConfigError
-from dsgd.config.checks import check_backend, check_memory, check_model
+from dsgd.config.checks import check_backend
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.diagnosis import diagnose_folder
@@ -28,26 +28,16 @@ from dsgd.recording.resumed import resume
 from dsgd.recording.same_run import changed_data, why_data_differ
 from dsgd.recording.signals import status_of
 from dsgd.recording.tracking import check_trackers
-from dsgd.storage.mirror import mirrored, storage_option
-from dsgd.storage.run_folder import read_history
+from dsgd.storage.mirror import mirror_of, mirrored, storage_option
+from dsgd.storage.run_folder import read_history, steps_of
+from dsgd.study.run_store import sweep_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
     from pathlib import Path
 
     from dsgd.config import Config
     from dsgd.recording.recorded import Outcome
-
-
-@contextmanager
-def as_options() -> Iterator[None]:
-    """Name the command's options in errors that name the arguments `out`, `track` and `storage` of `dsgd.train`."""
-    try:
-        yield
-    except ConfigError as error:
-        raise ConfigError(
-            *(re.sub("^(out|track|storage): ", r"--\1: ", problem) for problem in error.problems)
-        ) from error
 
 
 @as_options()
@@ -89,6 +79,13 @@ def go_on(
         return
     refuse_changes(folder / "config.yaml", other_version)
     check_trackers(track)
+    is_longer = steps_of(folder) not in (None, config.run.steps)
+    needs_own_folder = strict or other_version or mirror_of(folder)
+    if is_longer and not needs_own_folder and (sweep := sweep_of(folder)):
+        from dsgd.cli.train.resume_all import resume_all  # a single run starts without the code of sweeps
+
+        resume_all(sweep, overrides, as_json, track, only=folder.resolve().name)
+        return
     check_machine(config)
     warn_of_gpu(config.backend)
     _tell(resume(config, folder, Listeners(track), strict=strict, other_version=other_version), folder, as_json)
@@ -105,14 +102,6 @@ def on_all_gpus(config: Config) -> Config:
         return config
     output.say(f"the run uses {count} GPUs, with a process for each; backend=local keeps it on one")
     return replace(config, backend=ProcessesBackend(device=device))
-
-
-def check_machine(config: Config) -> None:
-    """Raise ConfigError for what this machine cannot do."""
-    check_backend(config.backend, config.run)
-    check_memory(config.run, config.backend)
-    check_model(config.run)
-    warn_of_torch()
 
 
 def _print_summary(summary: dict[str, Any], folder: Path, as_json: bool) -> None:

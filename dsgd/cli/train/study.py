@@ -8,7 +8,7 @@ import typer
 
 from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.output import say
-from dsgd.cli.train.run import as_options
+from dsgd.cli.train.checks import as_options
 from dsgd.config import ConfigError, backend_of, changes
 from dsgd.config.checks import check_backend
 from dsgd.recording.display.progress import study_progress

@@ -25,7 +25,7 @@ from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.plugins import typed_overrides
 from dsgd.cli.results.next_commands import argument
 from dsgd.cli.results.sweep_tables import csv_of_runs, csv_of_table, in_print, run_row, summary_of, table_of
-from dsgd.cli.train.run import as_options, check_machine
+from dsgd.cli.train.checks import as_options, check_machine
 from dsgd.config import BESIDE_RUN, ConfigError, content_of, load
 from dsgd.config.checks import check_model
 from dsgd.config.overrides import with_overrides

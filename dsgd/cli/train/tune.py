@@ -13,11 +13,11 @@ from dsgd.backends.session import reusing_workers
 from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.results.next_commands import argument
+from dsgd.cli.train.checks import as_options, check_machine
 from dsgd.cli.train.dry_run import tell_cost
-from dsgd.cli.train.run import as_options, check_machine
 from dsgd.cli.train.sweep import MARK, Asked, ending_sweep, points_of, trainer_for
 from dsgd.config import load
-from dsgd.config.sweeps import Sweep, read_sweep
+from dsgd.config.sweeps import Sweep, key_of, read_sweep
 from dsgd.errors import ConfigError, KnobError
 from dsgd.storage.mirror import mirrored
 from dsgd.storage.run_index import TUNING
@@ -86,6 +86,9 @@ def conduct(
         raise ConfigError(f"{'--' * (error.knob in options)}{error}".replace("make:", f"{name}:", 1)) from None
 
     metric = re.sub(r"\btest_", "validation_", criterion.name)
+    # The best value is partly the luck of the seeds that chose it, so the final runs get as many new ones.
+    unused = 1 + max([*(point.config.run.seed for point in points), *map(int, new_seeds)])
+    final_seeds = ",".join(str(unused + k) for k in range(len(seeds["seed"])))
     rows, lines = list[dict[str, Any]](), [[*by, f"best {name}", f"{metric} by {name}"]]
     for arm in grids:
         typed, choice = dict(arm.settings), choices.get(arm)
@@ -98,6 +101,8 @@ def conduct(
             for value, mean in choice.means.items()
         ]
         words = sweep.overrides(typed | {name: str(choice.best)})
+        words = [word for word in words if key_of(word) != "seed"]
+        words.append(f"seed={final_seeds}")
         final = replace(asked, sweep=read_sweep(words), out=folder, skip_unsupported=False)
         command = None if choice.best is None else final.command() + storage
         rows.append({"values": sweep.values(typed), "best": choice.best, "scores": scores, "command": command})
@@ -107,7 +112,9 @@ def conduct(
     text = f"Tuned on a validation set: {held_out} of the training examples.\n\n{output.columns(lines)}"
     text = output.with_warnings(text, said)
     if commands := [row["command"] for row in rows if row["command"]]:
-        text += "\n\nTo train the best values on all training examples, and compare them on the test set:\n"
+        text += (
+            "\n\nTo train the best values on all training examples with new seeds, and compare them on the test set:\n"
+        )
         text += "\n".join([*commands, f"dsgd report {argument(folder)}"])
     summary = {"folder": str(folder), "setting": name, "metric": metric, "validation": size, "table": rows}
     unsupported = [{"values": row["values"], "error": row["error"]} for row in skipped]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -14,6 +16,9 @@ LONGEST = 24  # characters of a value; a longer one, such as a matrix, is named 
 AGGREGATION = "aggregation"
 OF_MESSAGES = (LINKS, "attack", AGGREGATION)  # the parts that change what a replica hears; by default none does
 TOGETHER = "parts"  # the parameter of links that act together
+GRAPH, SCHEDULE = "topology.graph.name", "topology.schedule"
+MATRIX = tuple(f"{SCHEDULE}.{name}" for name in ("rows", "columns", "weights"))  # of a networkx graph or an array
+DIGITS = 8  # of a digest in a name
 # Only some schedules have these settings. At their defaults they would fill a legend, and tell nothing.
 OF_SOME_SCHEDULES = {
     "topology.graph.seed": 0,
@@ -28,7 +33,7 @@ def with_named_parts(
 ) -> dict[str, Sequence[Any]]:
     """Return the differing settings with one text in place of all settings of each of these parts."""
     found: dict[str, Sequence[Any]] = {}
-    for name, values in differing.items():
+    for name, values in _with_named_objects(differing, configs).items():
         if _goes_with_compressor(name, values, configs):
             continue
         if name in OF_SOME_SCHEDULES and all(value in (None, OF_SOME_SCHEDULES[name]) for value in values):
@@ -41,6 +46,39 @@ def with_named_parts(
         elif path not in found:
             found[path] = [None if part is None else part_name(part, parts, path == NETWORK) for part in parts]
     return found
+
+
+def _with_named_objects(
+    differing: Mapping[str, Sequence[Any]], configs: Sequence[Mapping[str, Any]]
+) -> dict[str, Sequence[Any]]:
+    """Return the differing settings with names in place of a module's digest and of a mixing matrix's entries."""
+    found = dict(differing)
+    if digests := found.pop("model.sha256", None):
+        found["model.name"] = _told_apart([_at(config, "model.name") for config in configs], digests)
+
+    with_matrix = [config for config in configs if any(_at(config, name) for name in MATRIX)]
+    is_explicit = all(_at(config, f"{SCHEDULE}.name") == "explicit" for config in with_matrix)
+    if is_explicit and found.keys() & MATRIX:
+        names, digests = zip(*map(_graph_in, configs), strict=True)
+        found = {name: values for name, values in found.items() if name not in MATRIX}
+        found[GRAPH] = _told_apart(names, digests)
+    return found
+
+
+def _graph_in(config: Mapping[str, Any]) -> tuple[str | None, str | None]:
+    """Return the name of a run's graph, and the digest of its matrix if it was given as one."""
+    rows, columns, weights = (_at(config, name) for name in MATRIX)
+    if not (isinstance(rows, list) and isinstance(columns, list)):
+        return _at(config, GRAPH), None
+    edges = {frozenset(pair) for pair in zip(rows, columns, strict=False) if pair[0] != pair[1]}
+    return f"{len(edges)} edges", hashlib.sha256(repr((rows, columns, weights)).encode()).hexdigest()
+
+
+def _told_apart(names: Sequence[str | None], digests: Sequence[str | None]) -> list[str | None]:
+    """Add the beginning of its digest to each name that stands for several objects."""
+    pairs = [*zip(names, digests, strict=True)]
+    objects = Counter(name for name, _ in {*pairs})
+    return [f"{name} {digest[:DIGITS]}" if digest and objects[name] > 1 else name for name, digest in pairs]
 
 
 def _goes_with_compressor(name: str, values: Sequence[Any], configs: Sequence[Mapping[str, Any]]) -> bool:

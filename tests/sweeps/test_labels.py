@@ -1,0 +1,41 @@
+"""A sweep's tables name what differs between its runs."""
+
+import re
+from pathlib import Path
+
+import networkx as nx
+from torch import nn
+
+import dsgd
+from dsgd.cli.results.sweep_tables import summary_of
+from tests.helpers.sweeps import WORDS
+
+
+def net():
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 10))
+
+
+def labels(**settings):
+    dsgd.sweep({"steps": 1, **settings}, "out")
+    return [row["label"] for row in summary_of(Path("out"))["runs"]]
+
+
+def test_models_have_a_digest_only_if_they_share_a_name():
+    found = labels(n=3, model=[net, net(), net()])
+    assert re.fullmatch(r"(model=Sequential \w{8},){2}model=net", ",".join(found))
+    assert [key.fits({"model": "Sequential"}) for key in dsgd.load_runs("out")].count(True) == 2
+
+
+def test_networkx_graphs_are_named_by_their_edges():
+    found = labels(topology=[nx.cycle_graph(4), nx.path_graph(4), nx.star_graph(3)])
+    assert re.fullmatch(r"(graph=3 edges \w{8},){2}graph=4 edges", ",".join(found))
+
+
+def test_a_setting_that_one_command_leaves_out_shows_its_value(dsgd_command):
+    for more in ([], ["fusion=never"]):
+        dsgd_command("run", *WORDS, "steps=1", "--sweep", "--out", "out", *more)
+    assert [line.split(",")[0] for line in Path("out/table.csv").read_text().splitlines()] == [
+        "fusion",
+        "auto",
+        "never",
+    ]

@@ -10,6 +10,7 @@ from dsgd.statistics import Interval
 from dsgd.study.equivalence.answer import answer_of
 from dsgd.study.equivalence.figure import figure_of
 from dsgd.study.equivalence.findings import arm_of, power_of, side_of
+from dsgd.study.equivalence.found import Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
 from dsgd.study.equivalence.tables import digits, hundredths, percent, table_of
@@ -211,3 +212,21 @@ def test_numbers_are_short():
     assert percent(Interval(0.874, -0.001, 1.0, 3)) == "87 % [0, 100]"
     assert digits(Interval(0.05834, 0.00004, 123.4, 3)) == "0.0583 [4.00e-05, 123]"
     assert hundredths(Interval(-0.001, None, None, 1)) == "0.00"
+
+
+@pytest.mark.parametrize(("steps", "when"), [([20], "at the end"), ([10, 20], "halfway"), ([7, 14, 20], "at step 7")])
+def test_labels_say_when_the_middle_point_was_measured(steps, when):
+    histories = [[history(seed)[-1] | {"step": step} for step in steps] for seed in range(5)]
+    found = arm_of(64, histories, TWINS)
+    assert f"learning rate times training sharpness, {when}" in rows_of(found)
+    assert when.capitalize() in table_of([found])[0].caption
+
+
+def test_the_data_frame_has_the_labels_and_numbers_of_the_report():
+    pytest.importorskip("pandas")
+    arms = {64: arm(), 128: arm_of(128, [], TWINS)}
+    frame = Found("", "", {}, arms, None, None, None).to_dataframe().set_index(["total batch", "quantity"])
+    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][2:]
+    share = frame.loc[64, "gradient difference explained"]
+    assert Interval(share.estimate, share.lo, share.hi, share.seeds) == arms[64].values["share"]
+    assert frame.loc[128].estimate.isna().all()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from numbers import Integral, Real
 from typing import TYPE_CHECKING, Any
 
+from dsgd._imports import import_pandas
 from dsgd.reports.settings import as_typed
 from dsgd.study.analysis.arms import unset, value_text
 from dsgd.study.analysis.keys import Key, setting_name
@@ -20,10 +21,7 @@ if TYPE_CHECKING:
 
 def curves_frame(results: Mapping[Key, History]) -> pd.DataFrame:
     """Return the frame that `Results.to_dataframe` describes."""
-    try:
-        import pandas as pd
-    except ModuleNotFoundError as error:
-        raise ModuleNotFoundError("to_dataframe() needs pandas: pip install pandas", name="pandas") from error
+    pd = import_pandas()
 
     # The last row of a diverged run has no measurements.
     rows = [(run, row) for run, history in enumerate(results.values()) for row in history if "diverged" not in row]

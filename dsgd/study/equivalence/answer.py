@@ -5,7 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.findings import DSGD, MOST, NOTHING, SOME, Arm, change_of, is_unchanged, path_of, value_of
+from dsgd.study.equivalence.findings import (
+    DSGD,
+    MOST,
+    NOTHING,
+    SOME,
+    Arm,
+    change_of,
+    is_unchanged,
+    middle_in_words,
+    path_of,
+    value_of,
+)
 from dsgd.study.equivalence.plan import BASELINE, Rate
 from dsgd.study.equivalence.tables import digits, has_batches, hundredths, name_of, percent, setting_of
 
@@ -132,7 +143,8 @@ def _of_batches(arms: Sequence[Arm], rate: Rate) -> list[str]:
         f"{words} {'the threshold' if place else 'its stability threshold'} {_where(some, arms)}"
         for place, (words, some) in enumerate(sides.items())
     ]
-    threshold = f"Halfway through training, D-SGD is {', and '.join(clauses)}."
+    _, when = middle_in_words(arms)
+    threshold = f"{when.capitalize()}, D-SGD is {', and '.join(clauses)}."
     sentences = [threshold if sides else "The side of the stability threshold is not known for these runs."]
 
     first = [*{setting_of(arm): arm for arm in arms}.values()]  # one arm of each setting

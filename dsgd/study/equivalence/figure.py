@@ -14,7 +14,7 @@ from dsgd.reports.figures import INK, Figure, canvas, rendered
 from dsgd.reports.paper import save
 from dsgd.reports.plots import add_legend, floats, legend_entries, look, plain_log_ticks
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.findings import DIVISORS, DSGD, MISSING, Arm, value_of
+from dsgd.study.equivalence.findings import DIVISORS, DSGD, MISSING, Arm, middle_in_words, value_of
 from dsgd.study.equivalence.tables import TERM_LABELS, has_batches, hundredths, models_of, setting_of
 
 if TYPE_CHECKING:
@@ -105,8 +105,9 @@ def _shrinking(axes: Axes, arms: Sequence[Arm]) -> str:
     axes.set_xticks([*map(math.log2, DIVISORS)], [f"1/{by}" if by > 1 else "1" for by in DIVISORS])
     axes.set_xlabel("scale of the deviations")
     _in_percent(axes, "Shrinking deviations")
+    _, when = middle_in_words(arms)
     return (
-        "The fraction explained on the common loss, halfway through training, with the replicas moved towards the "
+        f"The fraction explained on the common loss, {when}, with the replicas moved towards the "
         "averaged model. For a smooth loss the theorem says that it tends to 100 %."
     )
 

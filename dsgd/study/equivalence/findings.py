@@ -37,7 +37,8 @@ class Arm:
         twins: The names of the twins: the centralized one, the SAM twin, those of the run, and the added ones.
         diverged: A sentence for each seed that diverged. These seeds are left out.
         conclusion: The printed answer, such as "yes" or "at least partly"; see docs/reference/equivalence.md.
-        threshold: D-SGD's side of its stability threshold, halfway: "below", "at", "above", "unclear" or "unknown".
+        threshold: D-SGD's side of its stability threshold, at the point nearest to the middle of the training:
+            "below", "at", "above", "unclear" or "unknown".
         missing: The reason why the `share` or the `sharpness` has no value, by these names.
         settings: The values of the swept settings.
         lr: The largest learning rate of the schedule.
@@ -123,6 +124,18 @@ def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], div
     conclusion = conclusion_of(values) if compared and missing.get("share") != "zero" else NOTHING
     side = side_of(values["threshold_ratio"])
     return Arm(batch, verdict, values, course, tuple(twins), tuple(diverged), conclusion, side, missing)
+
+
+def middle_in_words(arms: Sequence[Arm]) -> tuple[str, str]:
+    """Say when the point nearest to the middle of the training was measured: for a label, and for a sentence."""
+    points = [list(arm.course["share"]) for arm in arms if arm.course.get("share")]
+    fractions = [halfway(steps) / steps[-1] for steps in points]
+    if all(0.4 <= fraction <= 0.6 for fraction in fractions):
+        return "halfway", "halfway through training"
+    if min(fractions) == 1:
+        return "at the end", "at the end of training"
+    steps = " or ".join(map(str, sorted({halfway(steps) for steps in points})))
+    return f"at step {steps}", f"at step {steps}"
 
 
 def value_of(arm: Arm, name: str) -> Interval:

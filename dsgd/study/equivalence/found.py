@@ -7,8 +7,9 @@ from dataclasses import asdict, dataclass, field
 from html import escape
 from pathlib import Path
 from textwrap import fill
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from dsgd._imports import import_pandas
 from dsgd.reports.figures import Figure
 from dsgd.reports.formatting import plain, without_controls
 from dsgd.reports.pages import Table, inline, template
@@ -19,10 +20,13 @@ from dsgd.study.analysis.keys import Key
 from dsgd.study.equivalence.answer import QUESTION
 from dsgd.study.equivalence.assumptions import TITLES
 from dsgd.study.equivalence.figure import figure_of
-from dsgd.study.equivalence.findings import Arm
+from dsgd.study.equivalence.findings import MISSING, Arm
 from dsgd.study.equivalence.plan import Total
-from dsgd.study.equivalence.tables import overview_of
+from dsgd.study.equivalence.tables import overview_of, quantities_of
 from dsgd.study.report import prose
+
+if TYPE_CHECKING:
+    import pandas as pd  # type: ignore[import-untyped]  # its types are another package
 
 FIGURE = "answer.svg"
 BREAKS = "Assumptions of the theorem that this run breaks"
@@ -74,6 +78,25 @@ class Found:
             }
         )
         return found
+
+    def to_dataframe(self) -> pd.DataFrame:
+        """Return the report's numbers as a pandas DataFrame, with one row per arm and quantity.
+
+        The swept settings, `total batch`, `learning rate` and `answer` describe the arm. `quantity` is the report's
+        label. `estimate`, `lo` and `hi` give its 95 % confidence interval over so many `seeds`. Percentages are
+        fractions, and a missing value is NaN.
+        """
+        arms = list(self.arms.values())
+        # If every seed has diverged, each arm still gets a row with that answer.
+        quantities = {one.label: one.intervals for one in quantities_of(arms)} or {"": [MISSING] * len(arms)}
+        rows = []
+        for place, arm in enumerate(arms):
+            setting = arm.settings | {"total batch": arm.batch, "learning rate": arm.lr, "answer": arm.conclusion}
+            for label, intervals in quantities.items():
+                value = intervals[place]
+                numbers = {"estimate": value.estimate, "lo": value.lo, "hi": value.hi, "seeds": value.n}
+                rows.append(setting | {"quantity": label} | numbers)
+        return import_pandas().DataFrame(rows).astype({"estimate": float, "lo": float, "hi": float})
 
     def save(self, path: str | Path) -> None:
         """Write the figure as a .pdf, .svg or .png file, or the table of the main numbers as a .tex or .md file."""

@@ -7,18 +7,19 @@ import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from textwrap import wrap
+from typing import NamedTuple
 
 from dsgd.reports.pages import Table
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.findings import DIVISORS, DSGD, MISSING, NOTHING, Arm, change_of, value_of
+from dsgd.study.equivalence.findings import DIVISORS, DSGD, MISSING, NOTHING, Arm, change_of, middle_in_words, value_of
 from dsgd.study.equivalence.plan import ANTITHETIC, BASELINE, CENTRALIZED
 
 CAPTION = (
     "The gradient difference G_D − g is D-SGD's mean gradient minus the gradient at the averaged model. Twins are "
     "single models trained on the replicas' mini-batches. The SAM twin perturbs its weights with the replicas' "
     "covariance; the SAM baseline knows only the spectrum of the graph. Sharpness is the largest Hessian eigenvalue, "
-    "at the end of training. Halfway through training, that of the training loss is compared with the stability "
+    "at the end of training. {when}, that of the training loss is compared with the stability "
     "threshold. Brackets are 95 % confidence intervals over seeds."
 )
 MODELS = {DSGD: "D-SGD", CENTRALIZED: "centralized", BASELINE: "SAM baseline", ANTITHETIC: "antithetic twin"}
@@ -83,16 +84,24 @@ def name_of(arm: Arm) -> str:
     return f"{setting_of(arm)} {batch}".strip()
 
 
-def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
-    """Return the table with a row for each measured quantity and a column for each arm, and its main rows."""
-    rows, main = [["answer", *(arm.conclusion for arm in arms)]], []
-    rows.append(["learning rate", *(ABSENT if arm.lr is None else f"{arm.lr:g}" for arm in arms)])
+class Quantity(NamedTuple):
+    """A row of the report: its label, its interval in each arm, their format, and True if the terminal shows it."""
+
+    label: str
+    intervals: list[Interval]
+    text: Callable[[Interval], str]
+    is_main: bool
+
+
+def quantities_of(arms: Sequence[Arm]) -> list[Quantity]:
+    """Return the quantities that some arm has measured."""
+    quantities = []
+    when, _ = middle_in_words(arms)
 
     def add(label: str, of: str | list[Interval], text: Callable[[Interval], str], is_main: bool = False) -> None:
         found = [value_of(arm, of) for arm in arms] if isinstance(of, str) else of
         if any(one.n for one in found):
-            rows.append([label, *map(text, found)])
-            main.extend(rows[-1:] * is_main)
+            quantities.append(Quantity(label, found, text, is_main))
 
     def add_models(label: str, name: str, text: Callable[[Interval], str], is_main: bool = False) -> None:
         for model, names in models_of(arms, antithetic=True).items():
@@ -109,7 +118,7 @@ def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
     add("explained on the common loss", "common_share", percent, True)
     common = " on the common loss" * any("common_share" in arm.values for arm in arms)
     for by in DIVISORS:
-        add(f"explained{common} halfway, deviations / {by}", f"shrunk_{by}", percent, by == DIVISORS[-1])
+        add(f"explained{common} {when}, deviations / {by}", f"shrunk_{by}", percent, by == DIVISORS[-1])
     add_models("sharpness", "sharpness", digits, True)
     add_models("sharpness over centralized", "sharpness_ratio", hundredths)
     # Without an effect, a fraction of it is a ratio of noise.
@@ -125,21 +134,32 @@ def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
     add("distance explained, by the antithetic twin", paths, percent)
     add("SAM's regulariser, mean over the training", "regulariser", digits)
     add("its scaling exponent in the batch size", "power", hundredths)
-    add("learning rate times training sharpness, halfway", "lr_training_sharpness", digits)
+    add(f"learning rate times training sharpness, {when}", "lr_training_sharpness", digits)
     add("its stability threshold", "lr_threshold", digits)
-    add("training sharpness / stability threshold, halfway", "threshold_ratio", hundredths, True)
+    add(f"training sharpness / stability threshold, {when}", "threshold_ratio", hundredths, True)
     add("order of SAM's term (theory: 2)", "order_correction", hundredths, True)
     add("order of the remainder (theory: 3)", "order_residual", hundredths, True)
+    return quantities
+
+
+def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
+    """Return the table with a row for each measured quantity and a column for each arm, and its main rows."""
+    rows, main = [["answer", *(arm.conclusion for arm in arms)]], []
+    rows.append(["learning rate", *(ABSENT if arm.lr is None else f"{arm.lr:g}" for arm in arms)])
+    for quantity in quantities_of(arms):
+        rows.append([quantity.label, *map(quantity.text, quantity.intervals)])
+        if quantity.is_main:
+            main.append(rows[-1])
     if any(arm.diverged for arm in arms):
         rows.append(["seeds that diverged", *(str(len(arm.diverged)) for arm in arms)])
-    return Table("The numbers", ["", *map(name_of, arms)], rows, CAPTION), main or rows[:1]
+    return Table("The numbers", ["", *map(name_of, arms)], rows, _caption(arms)), main or rows[:1]
 
 
 def overview_of(arms: Sequence[Arm]) -> PaperTable:
     """Return the main numbers. Several arms get two lines each: the estimates, and their intervals below."""
     if len(arms) == 1:
         table, main = table_of(arms)
-        return PaperTable([(head,) for head in table.columns], [[*map(_entry, row)] for row in main], [CAPTION])
+        return PaperTable([(head,) for head in table.columns], [[*map(_entry, row)] for row in main], [table.caption])
 
     columns: dict[tuple[str, str], list[list[str]]] = {}  # by the two lines of the head: each arm's lines
 
@@ -164,7 +184,12 @@ def overview_of(arms: Sequence[Arm]) -> PaperTable:
     lines = (
         [[*cells[place], ""][line] for cells in columns.values()] for place in range(len(arms)) for line in range(2)
     )
-    return PaperTable([*columns], [[*map(_entry, line)] for line in lines if any(line)], [CAPTION])
+    return PaperTable([*columns], [[*map(_entry, line)] for line in lines if any(line)], [_caption(arms)])
+
+
+def _caption(arms: Sequence[Arm]) -> str:
+    _, when = middle_in_words(arms)
+    return CAPTION.format(when=when.capitalize())
 
 
 def _entry(text: str) -> Entry:

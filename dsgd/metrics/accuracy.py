@@ -13,6 +13,7 @@ from dsgd.errors import check_least
 from dsgd.metrics.metric import Judged, Snapshot, Split, Values, check_every
 from dsgd.metrics.numerics.training_loss import norm_modes
 from dsgd.metrics.peers import ALONE, Peers
+from dsgd.quantities import REPLICA_ACCURACIES
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -30,7 +31,8 @@ class Accuracy:
     """Loss, accuracy and generalization gap of the averaged model, the replicas (mean and worst) and the twins.
 
     Names are SPLIT_QUANTITY_WHOSE, for example `test_accuracy_replicas_worst`; accuracies are in [0, 1].
-    `replica_test_losses` are those of every replica. `generalization_gap_mean_model` and `TWIN_generalization_gap` are
+    `replica_test_losses` and `replica_test_accuracies` are those of every replica.
+    `generalization_gap_mean_model` and `TWIN_generalization_gap` are
     the test loss minus the training loss. Where replicas have test examples of their own, the split `own_test` judges
     each on these, and `replica_own_test_losses` and `replica_own_test_accuracies` list all. A validation set
     adds the splits `validation` and `own_validation` in the same way, also to a light measurement.
@@ -85,7 +87,8 @@ class Accuracy:
                 theirs = split.sample(self.replica_examples) if self.replica_examples else split
                 of_replicas = of_all(peers, *evaluate(judged.network, judged.replicas, theirs))
                 values |= _of_replicas(name, *of_replicas)
-                values |= {"replica_test_losses": of_replicas[0].tolist()} if name == "test" else {}
+                if name == "test":
+                    values |= _of_each_replica(*of_replicas)
             values |= _of_twins(name, judged, split, peers)
         if self.replicas and light:
             sample = snapshot.test.sample(min(self.sample, self.replica_examples or self.sample))
@@ -209,6 +212,13 @@ def _gaps(values: Values, twins: Iterable[str]) -> Values:
 
 def _of_one(name: str, loss: Tensor, accuracy: Tensor | None) -> Values:
     return {name.format("loss"): float(loss), name.format("accuracy"): None if accuracy is None else float(accuracy)}
+
+
+def _of_each_replica(loss: Tensor, accuracy: Tensor | None) -> Values:
+    values: Values = {"replica_test_losses": loss.tolist()}
+    if accuracy is not None:
+        values[REPLICA_ACCURACIES] = accuracy.tolist()
+    return values
 
 
 def _of_replicas(name: str, loss: Tensor, accuracy: Tensor | None) -> Values:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from dsgd.recording.parameter_order import in_order
 from dsgd.storage.run_folder import read_history
 from dsgd.storage.snapshots import BEST, read_leaves, write_leaves
 from dsgd.training import modifiers
@@ -24,8 +25,8 @@ def write_best(path: Path, run: Run, result: Result) -> dict[str, Any]:
     return {"best": {"step": result.best_step, "column": criterion.column, "value": row.get(criterion.column)}}
 
 
-def read_best(path: Path, summary: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a `Result` that hold the best replicas of a folder; none if it has none."""
+def read_best(path: Path, summary: Mapping[str, Any], names: Sequence[str]) -> dict[str, Any]:
+    """Return the fields of a `Result` with a folder's best replicas, if any, in the order of `names`."""
     if not isinstance(best := summary.get("best"), dict) or not (path / BEST).is_file():
         return {}
-    return {"best_step": best.get("step"), "best_params": read_leaves(path / BEST)}
+    return {"best_step": best.get("step"), "best_params": in_order(read_leaves(path / BEST), names)}

@@ -13,6 +13,7 @@ from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.job import Config
 from dsgd.recording.kept_traffic import kept_ledger
 from dsgd.recording.known_faults import EarlierResult, read_differently, warn_of_faults
+from dsgd.recording.parameter_order import in_order, parameter_names
 from dsgd.recording.recorded import Listeners, record, refuse_taken
 from dsgd.recording.resumed import resume as resume_run
 from dsgd.recording.same_run import in_unit_of, refuse_another_model, refuse_another_run, run_in
@@ -103,11 +104,13 @@ def result_in(path: Path, run: Run | None) -> Result:
     summary = read_summary(path)
     check_log(path, summary, history := read_history(path))
     kept = "bytes_crossed", "dropped", "places", "kernels", "execution", "check", "data", "stopped_early"
-    counts = {name: summary[name] for name in kept if name in summary} | read_best(path, summary)
+    counts = {name: summary[name] for name in kept if name in summary}
     found = summary.get("data_sha256") or ""
     run = run or run_in(path)
+    names = parameter_names(path, summary, run)
+    counts |= read_best(path, summary, names)
     counts |= {"folder": path.resolve()}
     with suppress(ValueError, OSError):  # the clock reads the folder again, and names the damage
         counts |= {"traffic": kept_ledger(path)}
     result = partial(EarlierResult, doubt=doubt) if run and (doubt := read_differently(path, run)) else Result
-    return result(read_ensemble(path), history, summary["seconds"], found, **counts, run=run)
+    return result(in_order(read_ensemble(path), names), history, summary["seconds"], found, **counts, run=run)

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import Diverged, InputError
 from dsgd.errors import describe_error as describe_error
+from dsgd.quantities import REPLICA_ACCURACIES
 from dsgd.storage.files import append_line, flush_file, json_in, json_of, rows_of, write_atomically
 
 # Releases offered these names here.
@@ -129,7 +130,15 @@ class RunFolder:
 
     def measured(self, row: Mapping[str, object]) -> None:
         """Append the values of a measurement to metrics.jsonl."""
+        if REPLICA_ACCURACIES in row and self._lacks_replica_accuracies:
+            row = {column: value for column, value in row.items() if column != REPLICA_ACCURACIES}
         self._append(METRICS, row)
+
+    @cached_property
+    def _lacks_replica_accuracies(self) -> bool:
+        """True for a log that dsgd 0.4 or earlier began. It keeps its columns when the run is resumed."""
+        rows = [row for row in read_history(self.path) if "replica_test_losses" in row]
+        return bool(rows) and not any(REPLICA_ACCURACIES in row for row in rows)
 
     def snapshotted(self, step: int, params: Mapping[str, Tensor]) -> None:
         """Save the replicas' parameters (n, ...) as the snapshot of this step."""

@@ -261,7 +261,7 @@ def test_the_corrected_call_trains_what_was_meant(names):
 def test_the_python_of_the_glossary_runs(names, tmp_path):
     result = dsgd.train(n=2, steps=2, out=tmp_path / "run")
     names |= {"result": result, "run_folder": tmp_path / "run", "folder": tmp_path / "sweep", "net": "mlp"}
-    for section in ("names", "result", "results"):
+    for section in ("names", "result", "nodes", "results"):
         for row in sections()[section]:
             if "to_dataframe" not in row.ours or find_spec("pandas"):
                 assert eval(row.ours, names) is not None

@@ -4,20 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cached_property
 from html import escape
+from numbers import Integral
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
+from warnings import warn
 
 from dsgd.data.changes import files_of
 from dsgd.diagnosis import diagnose, diagnose_folder
 from dsgd.ensemble.ledger import Ledger
-from dsgd.errors import InputError
+from dsgd.errors import InputError, bad_value
 from dsgd.glossary import attribute_hint
 from dsgd.metrics import Equivalence, Explained, Metric, Values
 from dsgd.quantities import OWN_TEST_COLUMNS, RESULT_COLUMNS, main_columns
+from dsgd.storage.files import json_in
+from dsgd.storage.node_file import read_node_data
 from dsgd.targets import SECONDS, Arrival, target_of
 from dsgd.training.engine.evaluation.finished_run import current_device, measure_saved, probe_saved
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot, trained_module
+from dsgd.training.engine.mixing_matrix import mixing_matrix_of, mixing_run_in
+from dsgd.training.engine.nodes import Nodes, has_scores, node_data_of, nodes_of
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
 from dsgd.training.settings.guessed_calls import check_keywords
@@ -25,6 +32,7 @@ from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_subclasses import later_setting
 
 if TYPE_CHECKING:
+    import numpy as np
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
     import torch
     from matplotlib.figure import Figure
@@ -71,7 +79,7 @@ class Result:
 
     Args:
         params: The replicas' parameters by name, tensors of shape (n, ...), with buffers that training changes, such as
-            running statistics.
+            running statistics. The parameters are in the module's order, and the buffers follow.
         history: The measurements, one dict for each, with their `step`.
         seconds: The training time.
         data_sha256: The hash of the data set.
@@ -149,6 +157,61 @@ class Result:
             replica: The number of a replica, from 0 on; by default the mean of all honest replicas.
         """
         return trained_module(self._known_run(), self.params, replica, self._steps())
+
+    @cached_property
+    def nodes(self) -> Nodes:
+        """Return each node's final accuracy and loss, the indices of its training examples, and its class counts.
+
+        A run's folder has all of these, so they need neither your model nor your data. If the run has not evaluated
+        its replicas, they are evaluated now.
+
+        >>> import dsgd
+        >>> nodes = dsgd.train(dsgd.Run(n=4, steps=5)).nodes
+        >>> nodes.accuracy.shape, nodes.class_counts.shape
+        ((4,), (4, 10))
+        """
+        steps = self._steps()
+        data = read_node_data(self.folder) if self.folder else None
+        if data is None:
+            run = self._on_its_data()
+            data = node_data_of(run, run.task.data.load(), self.params, steps)
+
+        row = next((row for row in self.history if row["step"] == steps), {})
+        if not has_scores(row):
+            try:
+                row = self.measure("accuracy", train_examples=1)
+            except InputError as error:
+                warn(f"nodes: accuracy and loss are NaN where the run has not measured them ({error})", stacklevel=3)
+        return nodes_of(data, row)
+
+    def mixing_matrix(self, step: int = 0) -> np.ndarray:
+        """Return the mixing matrix W (n, n) of a step: node i gave the weight W[i, j] to the message of node j.
+
+        It includes link failures, absent nodes, and repeated or partial gossip. A local step has the identity.
+
+        Args:
+            step: The number of the step, from 0 on.
+
+        Raises:
+            ValueError: The run has no such step, or no known matrix describes its gossip, as with robust aggregation.
+
+        >>> import dsgd
+        >>> dsgd.train(dsgd.Run(topology="complete", n=2, steps=1)).mixing_matrix(0).tolist()
+        [[0.5, 0.5], [0.5, 0.5]]
+        """
+        if not isinstance(step, Integral) or not 0 <= step < self._steps():
+            raise bad_value("step", step, f"a whole number from 0 to {self._steps() - 1}")
+        if self.dropped:
+            got = f"{self.dropped} late messages, whose steps are not recorded"
+            raise InputError(f"backend.straggler_timeout: got {got}; expected a run that has waited for all")
+        return mixing_matrix_of(self._mixing_run, int(step), self.history, self.traffic)
+
+    @cached_property
+    def _mixing_run(self) -> Run:
+        # The files that a run names may have changed since; the folder has copies.
+        if self.folder and (self.run is None or self.run.inputs()):
+            return mixing_run_in(self.folder) or self._known_run()
+        return self._known_run()
 
     def measure(
         self, metric: str | Metric, /, *, device: str | torch.device | None = None, **parameters: Any
@@ -279,10 +342,14 @@ class Result:
 
     def _steps(self) -> int:
         """Return the number of steps that were taken."""
-        if not self.stopped_early:
-            return self._known_run().steps
+        if self.run and not self.stopped_early:
+            return self.run.steps
         # The history lacks the last row if its evaluation has failed.
-        return self.traffic.steps if self.traffic else cast("int", self.history[-1]["step"])
+        if self.traffic:
+            return self.traffic.steps
+        if self.history:
+            return cast("int", self.history[-1]["step"])
+        return json_in(self.folder / "summary.json").get("steps", 0) if self.folder else 0
 
     def _on_its_data(self) -> Run:
         """Return the run. Raise InputError if its files hold other examples than it was trained on."""
@@ -297,7 +364,7 @@ class Result:
         row = self.history[-1] if self.history else {}
         simulated = f", {row[SECONDS]:,.5g} simulated seconds" if row.get(SECONDS) is not None else ""
         early = self.stopped_early and f", stopped early ({self.stopped_early})"
-        return f"{row.get('step', 0)} steps in {self.seconds:.1f} s{simulated}{early}"
+        return f"{row.get('step') or self._steps()} steps in {self.seconds:.1f} s{simulated}{early}"
 
     def _last(self) -> dict[str, float]:
         """Return the main numbers of the last measurement; all of them where none is a main one."""

@@ -1,0 +1,55 @@
+"""Trace training examples back to the user's data, through shuffles, validation splits and other selections."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from dsgd.data.columns import columns_of
+from dsgd.data.derived.emerging_classes import EmergingClasses
+from dsgd.data.derived.held_out import HeldOut, HeldOutRows
+from dsgd.data.derived.input_noise import InputNoise
+from dsgd.data.derived.label_noise import LabelNoise
+from dsgd.data.derived.long_tail import LongTail
+from dsgd.data.derived.regression import Regression
+from dsgd.data.derived.validation import Validated, ValidatedOn
+from dsgd.data.examples import DataSet, DataSource, Labels
+from dsgd.data.files.table_examples import Rows
+from dsgd.ensemble.rng import generator
+
+ROW = "source row"
+
+
+def source_rows(source: DataSource) -> Labels:
+    """Return each training example's index in the innermost data set, (N,).
+
+    For a table that is its row. The data sets of `per_replica` count as one after another.
+    """
+    # A subclass may select in another way.
+    if type(source).__module__.startswith("dsgd."):
+        if isinstance(source, ValidatedOn | LabelNoise | InputNoise | Regression):
+            return source_rows(source.source)
+        if isinstance(source, Validated | HeldOut | HeldOutRows | LongTail | EmergingClasses):
+            return replace(source, source=_Numbered(source.source)).load().train.columns[ROW]
+
+    train = source.load().train
+    if isinstance(train, Rows) and train.rows is not None:
+        return train.rows
+    if train.owners is not None:
+        shuffle = generator(0, "owners").permutation(len(train))  # that of `per_replica`
+        if np.array_equal(np.sort(train.owners)[shuffle], train.owners):
+            return shuffle
+    return np.arange(len(train))
+
+
+@dataclass(frozen=True)
+class _Numbered:
+    """A data set with its source rows as a column, which follows the examples into every subset."""
+
+    source: DataSource
+
+    def load(self) -> DataSet:
+        data = self.source.load()
+        columns = columns_of({ROW: source_rows(self.source)})
+        return replace(data, train=replace(data.train, columns=columns))

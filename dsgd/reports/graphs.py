@@ -32,6 +32,7 @@ PIECES = 16  # of a bent edge
 COLOUR_MAP, SHADES = "viridis", 64
 REAL = 1e-9  # the largest imaginary part that counts as rounding error
 MOST_NODES, MOST_EDGES = 1024, 50_000
+MOST_NUMBERED = 32  # nodes
 UNSEEN = 0.001  # an opacity
 
 
@@ -135,6 +136,8 @@ def draw_graph(
         keys = draw_edges(axes, graph, position, bend=0.25 if kind == "torus" else 0.0, size=size)
         if shown:
             _coloured(drawing, axes, places, shown[times[-1]], size, symbols(meaning))
+            if len(graph) <= MOST_NUMBERED:
+                _number_nodes(axes, position, size)
         else:
             axes.plot(*zip(*places, strict=True), "o", color=COLOURS[0], markersize=size, zorder=2, clip_on=False)
         if keys := [*_marked(axes, position, marks, absent[-1] if absent else "", size), *keys]:
@@ -145,6 +148,15 @@ def draw_graph(
         axes.set_axis_off()
         frames = replace(_frames(shown), absent=absent if marks.at_times else ()) if shown else None
         return replace(rendered(drawing, title, caption), frames=frames)
+
+
+def _number_nodes(axes: Axes, position: Mapping[Any, Point], size: float) -> None:
+    """Write each node's number beside it: outside a circle, and else diagonally, where a grid has no edge."""
+    on_circle = all(math.isclose(math.hypot(*point), 1) for point in position.values())
+    for number, point in enumerate(position.values()):
+        dx, dy = point if on_circle else (0.7, 0.7)
+        offset = (size + 5) * dx, (size + 5) * dy
+        axes.annotate(str(number), point, offset, textcoords="offset points", ha="center", va="center", fontsize=10)
 
 
 def _marked(axes: Axes, position: Mapping[Any, Point], marks: Marks, absent: str, size: float) -> list[Artist]:

@@ -45,13 +45,15 @@ OverTime = Mapping[str, Sequence[float | None]]  # a number or none for each rep
 class Network:
     """Drawings and tables of a run's network.
 
-    `gap` is the spectral gap of W or of a period; `notes` name missing parts.
+    `gap` is the spectral gap of W or of a period; `notes` name missing parts. `coloured` has the graphs among the
+    `figures` by the quantity that colours them.
     """
 
     figures: list[Figure] = field(default_factory=list)
     tables: list[Table] = field(default_factory=list)
     gap: float | None = None
     notes: list[str] = field(default_factory=list)
+    coloured: dict[str, Figure] = field(default_factory=dict)
 
 
 def network(schedule: Schedule, of_replicas: Mapping[str, OverTime], marks: Marks | None = None) -> Network:
@@ -65,9 +67,12 @@ def network(schedule: Schedule, of_replicas: Mapping[str, OverTime], marks: Mark
     if inner.n > MOST_NODES:
         return Network(notes=[f"The network of {inner.n} replicas is not drawn: at most {MOST_NODES} can be."])
     fitting = {name: over for name, over in of_replicas.items() if all(len(one) == inner.n for one in over.values())}
-    drawn, undrawn = _graphs(inner, {name: over for name, over in fitting.items() if over}, marks or Marks())
+    measured = {name: over for name, over in fitting.items() if over}
+    drawn, undrawn = _graphs(inner, measured, marks or Marks())
     spectrum, gap, unsaid = _spectrum(inner)
-    return Network([*drawn, *spectrum], _facts(inner), gap, [*undrawn, *unsaid])
+    return Network(
+        [*drawn, *spectrum], _facts(inner), gap, [*undrawn, *unsaid], dict(zip(measured, drawn, strict=False))
+    )
 
 
 def draw_schedule(schedule: Schedule) -> Figure:

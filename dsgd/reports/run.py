@@ -7,15 +7,17 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import diagnose
-from dsgd.quantities import REPORT_CARDS, number_in
+from dsgd.quantities import REPLICA_ACCURACIES, REPORT_CARDS, number_in
 from dsgd.reports import measurements
 from dsgd.reports.formatting import duration, symbols, without_controls
 from dsgd.reports.graphs import Marks
 from dsgd.reports.network import Network, network
+from dsgd.reports.nodes import draw_by_node, draw_class_counts
 from dsgd.reports.pages import Table, inline, number, template
 from dsgd.reports.part_names import AGGREGATION, compressor_in, named_in
 from dsgd.reports.roster import Roster, listed, recorded_roster
 from dsgd.reports.seconds import cost_figures
+from dsgd.storage.node_file import NodeData, read_node_data
 from dsgd.storage.run_folder import to_json
 from dsgd.storage.run_record import flat
 from dsgd.targets import SECONDS
@@ -36,7 +38,8 @@ MOST_CELLS = 20_000  # the largest table that a page shows completely
 LONGEST = 6  # longer lists are shown by their length
 MOST_FRAMES = 100  # of a graph with colours that change over time
 DISTANCE, COSTS = "distance to the mean", "Time and traffic"
-OF_REPLICAS = {DISTANCE: "replica_distances", "test loss": "replica_test_losses"}
+ACCURACY = "test accuracy"
+OF_REPLICAS = {DISTANCE: "replica_distances", "test loss": "replica_test_losses", ACCURACY: REPLICA_ACCURACIES}
 MAIN_FIGURES = frozenset(measurements.MAIN)
 HONEST = {"averaged model": "averaged honest model", "worst replica": "worst honest replica"}  # under attack
 OF_ALGORITHMS = {
@@ -61,6 +64,7 @@ class RunReport:
     `further` are the figures beyond the main metrics. `constant` are the quantities that never change, which have none.
     With `program_parts`, the settings that no command can create, `command` is a Python call. `costs` are the curves
     over seconds and bytes, and `network_name` names the network of the seconds. The `roster` says who took part.
+    `nodes` are the figures of the nodes' accuracies and class counts.
     """
 
     record: Record
@@ -76,15 +80,21 @@ class RunReport:
     costs: list[Figure] = field(default_factory=list)
     network_name: str = ""
     roster: Roster = field(default_factory=Roster)
+    nodes: list[Figure] = field(default_factory=list)
 
     @property
     def boards(self) -> list[tuple[str, list[Figure]]]:
-        costs = COSTS, self.costs
-        return [("Curves", self.curves), costs, ("Network", self.network), ("Further metrics", self.further)]
+        return [
+            ("Curves", self.curves),
+            (COSTS, self.costs),
+            ("Nodes", self.nodes),
+            ("Network", self.network),
+            ("Further metrics", self.further),
+        ]
 
     @property
     def figures(self) -> list[Figure]:
-        return [*self.curves, *self.network, *self.further, *self.costs]
+        return [*self.curves, *self.network, *self.further, *self.costs, *self.nodes]
 
 
 def run_report(
@@ -100,7 +110,16 @@ def run_report(
     `command` repeats the run; `schedule` has its mixing matrices if they could be read.
     """
     roster = roster or recorded_roster(record)
+    try:
+        data = read_node_data(record.path)
+    except (ValueError, OSError) as error:
+        data = None
+        notes = [*notes, f"The class counts are not shown: {error}."]
+    if data and record.status == "ok":  # only this file names the replicas in quarantine
+        roster = replace(roster, counted={**roster.counted, record.steps: data.counted.nonzero()[0].tolist()})
     found = _network(record, schedule, roster)
+    nodes = _node_figures(record, roster, found, data)
+    graphs = [figure for figure in found.figures if figure not in nodes]
     groups = measurements.grouped(
         measurements.columns(record.rows, record.twins, measurements.axis_of([record.config]))
     )
@@ -119,8 +138,8 @@ def run_report(
         who = "all replicas" if len(roster.at_times) == roster.n else listed(roster.at_times)
         notes.append(f"Absent at times: {who}.")
     costs = cost_figures({"": [[row for row in record.rows if "diverged" not in row]]}, [network_name])
-    report = RunReport(record, command, main, found.figures, further, tables, found.gap, notes, constant)
-    return replace(report, costs=costs, network_name=network_name, roster=roster)
+    report = RunReport(record, command, main, graphs, further, tables, found.gap, notes, constant)
+    return replace(report, costs=costs, network_name=network_name, roster=roster, nodes=nodes)
 
 
 def render(report: RunReport, refresh: int = 0) -> str:
@@ -343,6 +362,19 @@ def _network(record: Record, schedule: Schedule | None, roster: Roster) -> Netwo
         return network(schedule, of_replicas, marks)
     except (ValueError, OSError, ArithmeticError) as error:
         return Network(notes=[f"The network is not shown: {error}."])
+
+
+def _node_figures(record: Record, roster: Roster, drawn: Network, data: NodeData | None) -> list[Figure]:
+    """Return the graph coloured by accuracy, or the accuracies alone if no graph is drawn, and the class counts."""
+    figures = []
+    if ACCURACY in drawn.coloured:
+        figures.append(drawn.coloured[ACCURACY])
+    elif accuracies := _over_time(record, OF_REPLICAS[ACCURACY], roster):
+        when, values = accuracies.popitem()
+        figures.append(draw_by_node(values, ACCURACY, when))
+    if data and data.class_counts.size:
+        figures.append(draw_class_counts(data.class_counts))
+    return figures
 
 
 def _over_time(record: Record, column: str, roster: Roster) -> dict[str, list[float | None]]:

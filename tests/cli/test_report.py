@@ -70,8 +70,9 @@ def test_the_page_shows_curves_network_tables_and_how_to_repeat_the_run(dsgd_com
     main += ["Consensus distance", "Distance to the mean model"]
     graphs = [f"Graph: ring, n = 4: {quantity}" for quantity in ("distance to the mean", "test loss")]
     frames = [json.loads(attrs["data-frames"]) for _, attrs in page.elements if attrs.get("data-frames")]
-    assert [one["names"] for one in frames] == [["step 0", "step 2", "step 4"]] * 2
-    assert named[:10] == [*main, "Test accuracy over bytes", *graphs, "Spectrum of W"]
+    assert [one["names"] for one in frames] == [["step 0", "step 2", "step 4"]] * 3
+    nodes = ["Graph: ring, n = 4: test accuracy", "Class counts"]
+    assert named[:12] == [*main, "Test accuracy over bytes", *nodes, *graphs, "Spectrum of W"]
     tables = [attrs["data-name"] for tag, attrs in page.elements if tag == "table"]
     assert tables == ["Latest values", "Measurements", "Replicas", "Network", "Configuration", "Events"]
     text = " ".join(page.text.split())
@@ -106,8 +107,9 @@ def test_tables_as_csv_hold_every_digit(dsgd_command, folder):
     ]
     with Path("tables/replicas.csv").open(encoding="utf-8", newline="") as lines:
         (names, *found) = csv.reader(lines)
-    assert names == ["step", "replica", "distance to the mean", "test loss"]
-    each = (zip(row["replica_distances"], row["replica_test_losses"], strict=True) for row in history)
+    assert names == ["step", "replica", "distance to the mean", "test loss", "test accuracy"]
+    columns = "replica_distances", "replica_test_losses", "replica_test_accuracies"
+    each = (zip(*map(row.get, columns), strict=True) for row in history)
     expected = [
         (row["step"], j, *pair) for row, pairs in zip(history, each, strict=True) for j, pair in enumerate(pairs)
     ]

@@ -90,6 +90,7 @@ def test_a_page_names_attackers_and_absent_nodes_and_keeps_each_value_with_its_r
 def test_a_missing_part_costs_only_its_own_marks(trained, tmp_path, old, new, at_times, note):
     config = shutil.copytree(trained, tmp_path / "run") / "config.yaml"
     config.write_text(re.sub(old, new, config.read_text()))
+    config.with_name("nodes.npz").unlink()  # it names the replicas of the last step
     report = made(record_of(config.parent))
     assert (report.roster.attackers, report.roster.at_times) == ([3], at_times)
     assert re.match(note, report.notes[0])

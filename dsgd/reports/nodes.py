@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 
 from dsgd.reports.figures import NARROW, Figure, canvas, rendered
 from dsgd.reports.plots import Series, curves
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.cm import ScalarMappable
 
 HEIGHT = 4.9  # inches, as the graph beside it
 PIXELS = 256  # along each axis, at least
@@ -18,14 +23,10 @@ def draw_class_counts(counts: np.ndarray) -> Figure:
     """Draw the counts (nodes, classes) as a heat map. A single row stands for all nodes."""
     from matplotlib.ticker import MaxNLocator
 
-    nodes, classes = counts.shape
-    shared = nodes == 1
-    # If one axis has more cells than pixels, matplotlib smooths both. Repeated cells keep the other axis sharp.
-    pixels = counts.repeat(1 + PIXELS // nodes, axis=0).repeat(1 + PIXELS // classes, axis=1)
+    shared = len(counts) == 1
     most = max(1, counts.max())
     with canvas(2.0 if shared else HEIGHT, NARROW) as (drawing, axes):
-        extent = (-0.5, classes - 0.5, nodes - 0.5, -0.5)
-        cells = axes.imshow(pixels, cmap="Blues", vmin=0, vmax=most, aspect="auto", extent=extent)
+        cells = _draw_cells(axes, counts, most)
         scale = drawing.colorbar(cells, location="bottom", shrink=0.7, aspect=30, label="training labels")
         scale.outline.set_visible(False)
         scale.set_ticks([0, most])
@@ -42,6 +43,19 @@ def draw_class_counts(counts: np.ndarray) -> Figure:
             axes.set_yticks([0], ["all"])
             caption = "Every node draws from the whole training set."
         return rendered(drawing, "Class counts", caption)
+
+
+def _draw_cells(axes: Axes, counts: np.ndarray, most: int) -> ScalarMappable:
+    """Draw few cells as shapes, which stay sharp in print, and many as an image."""
+    nodes, classes = counts.shape
+    if max(nodes, classes) <= MOST_NUMBERED:
+        axes.invert_yaxis()
+        edges = np.arange(classes + 1) - 0.5, np.arange(nodes + 1) - 0.5
+        return axes.pcolormesh(*edges, counts, cmap="Blues", vmin=0, vmax=most)
+    # If one axis has more cells than pixels, matplotlib smooths both. Repeated cells keep the other axis sharp.
+    pixels = counts.repeat(1 + PIXELS // nodes, axis=0).repeat(1 + PIXELS // classes, axis=1)
+    extent = (-0.5, classes - 0.5, nodes - 0.5, -0.5)
+    return axes.imshow(pixels, cmap="Blues", vmin=0, vmax=most, aspect="auto", extent=extent)
 
 
 def draw_by_node(values: Sequence[float | None], quantity: str, when: str) -> Figure:

@@ -60,7 +60,7 @@ def module_for(model: Model, data: DataSet) -> nn.Module:
     if any(map(is_lazy, module.parameters())):
         with torch.no_grad():
             x = torch.from_numpy(data.train.x[:2]).to(next(module.parameters()).device, copy=True)
-            data.call(module)(module, x)  # lazy layers draw their weights at the first pass
+            data.call(module).returned(module, x)  # lazy layers draw their weights at the first pass
     return module
 
 

@@ -26,9 +26,9 @@ class Scaled:
 
 
 @dataclass(frozen=True)
-class Mean:
+class Sum:
     def __call__(self, outputs, y):
-        return outputs.mean()
+        return outputs.sum()
 
 
 def rough(run):
@@ -61,8 +61,8 @@ def test_a_rough_loss_makes_a_rough_run(small):
 
 
 def test_a_loss_that_does_not_fit_is_refused_before_the_run(small):
-    with pytest.raises(ConfigError, match=r"got Mean with results of shape \(\)"):
-        check_model(small(loss=Mean()))
+    with pytest.raises(ConfigError, match="got Sum, which is not the mean"):
+        check_model(small(loss=Sum()))
     quadratic = small(model=Quadratic(4), task=Task(NoData()), batch_size="full", metrics=(Consensus(),), loss=Scaled())
     with pytest.raises(ConfigError, match="got 'Scaled'"):
         check_model(quadratic)

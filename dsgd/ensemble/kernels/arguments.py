@@ -38,6 +38,7 @@ class Call:
 
     One that `trims` leaves out the last positions where all examples are padded. The outputs then lack them too.
     With a `pad_id`, tokens and mask agree on it: masked tokens become that id, and tokens alone get their mask.
+    `item` is the index or key of the outputs among several values that the module returns.
     """
 
     tokens: bool = False
@@ -45,11 +46,16 @@ class Call:
     trims: bool = False
     pad_id: int | None = None
     layout: OutputLayout = field(default=OutputLayout())
+    item: int | str | None = None
 
     def __call__(self, module: Callable[..., Any], x: Tensor) -> Tensor:
         """Return the module's outputs for inputs x (B, ...). It gets copies, which it may change in place."""
+        return self.layout(outputs_in(self.returned(module, x), self.item), len(x))
+
+    def returned(self, module: Callable[..., Any], x: Tensor) -> Any:
+        """Return the module's value for the inputs x, as it is."""
         ordered, named = self.unpacked(x)
-        return self.layout(_outputs_in(module(*ordered, **(trimmed(named) if self.trims else named))), len(x))
+        return module(*ordered, **(trimmed(named) if self.trims else named))
 
     def unpacked(self, x: Tensor) -> tuple[list[Tensor], dict[str, Tensor]]:
         """Return the module's arguments by position and by name."""
@@ -126,13 +132,16 @@ def naming_failures(module: nn.Module, x: Tensor) -> Iterator[None]:
         raise KnobError("model", f"got {given}: {type(error).__name__}: {with_place(said, error)}") from error
 
 
-def _outputs_in(found: Any) -> Tensor:
+def outputs_in(found: Any, item: int | str | None = None) -> Tensor:
     """Return a module's outputs out of what it returned: those of Hugging Face's models are `logits`."""
+    if item is not None and not hasattr(found, "detach"):
+        found = found[item]
     if isinstance(found, Mapping) and [*found] == ["out"]:  # torchvision's segmentation, without an auxiliary head
         found = found["out"]
     found = found["logits"] if isinstance(found, Mapping) and "logits" in found else getattr(found, "logits", found)
     if not hasattr(found, "detach"):
         kind = type(found).__name__
-        raise KnobError("model", f"got a {kind} as outputs; expected a tensor (B, classes), or an object with logits")
+        wanted = "a tensor (B, classes), or an object with logits, or several values of which only one has that shape"
+        raise KnobError("model", f"got a {kind} as outputs; expected {wanted}")
     logits: Tensor = found
     return logits

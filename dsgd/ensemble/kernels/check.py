@@ -18,6 +18,7 @@ from dsgd.ensemble.kernels.batched_network import DETERMINISTIC, Network
 from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, ordinary_calls
 from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.kernels.interface import Kernels, queues
+from dsgd.ensemble.kernels.outputs import ModelOutputs
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.trial import ROWS, Examples, ShapesChange, Trial, rows_of
 from dsgd.ensemble.kernels.vmap import Vmapped, cause_of, fusion_for
@@ -71,6 +72,7 @@ class Checks:
         trained: The network that holds the replicas' state in Python, if they have any.
         travelled: The run has come from another process.
         loss: The comparison with the module's own loss; None before it is made.
+        outputs: The form of the module's outputs; None before a trial has found it.
     """
 
     verdicts: dict[str, Verdict] = field(default_factory=dict)
@@ -78,9 +80,10 @@ class Checks:
     trained: Network | None = None
     travelled: bool = False
     loss: LossComparison | None = None
+    outputs: ModelOutputs | None = None
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Checks, (self.verdicts, self.numbers, None, True, self.loss)
+        return Checks, (self.verdicts, self.numbers, None, True, self.loss, self.outputs)
 
 
 def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor) -> Verdict:

@@ -5,18 +5,21 @@ from __future__ import annotations
 import warnings
 from copy import deepcopy
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, get_args
 
 from dsgd.data.conversion.labels import SUM_TOLERANCE
 from dsgd.ensemble.kernels.criteria import (
+    BINARY,
     IGNORED,
     OF_MODEL,
     AdaptedLoss,
+    binary_cross_entropy,
     cross_entropy,
     is_fixed,
     losses_of,
     threshold_of,
 )
+from dsgd.ensemble.kernels.outputs import OutputKind
 from dsgd.errors import KnobError, bad_value, check_below_one
 
 if TYPE_CHECKING:
@@ -40,7 +43,45 @@ class OwnLoss(Protocol):
 
 @dataclass(frozen=True)
 class OfTask:
-    """The loss that fits the task's data: cross-entropy for classes, unless the data define another."""
+    """The loss that fits the labels and the model's outputs: cross-entropy, binary cross-entropy or squared error."""
+
+
+@dataclass(frozen=True)
+class CrossEntropy:
+    """Cross-entropy (negative log-likelihood), for a model with one output per class.
+
+    - `outputs`: logits, probabilities or log_probabilities; with auto, trial passes decide
+    """
+
+    outputs: Literal["auto", OutputKind] = "auto"
+
+    def __post_init__(self) -> None:
+        _check_kind(self.outputs)
+
+    def __call__(self, outputs: Tensor, y: Tensor) -> Tensor:
+        return cross_entropy(outputs, y)
+
+
+@dataclass(frozen=True)
+class BinaryCrossEntropy:
+    """Binary cross-entropy, for one output and two classes, or for multi-label classification.
+
+    - `outputs`: logits, probabilities or log_probabilities; with auto, trial passes decide
+    """
+
+    outputs: Literal["auto", OutputKind] = "auto"
+    decision_threshold: ClassVar[float] = 0.0
+
+    def __post_init__(self) -> None:
+        _check_kind(self.outputs)
+
+    def __call__(self, outputs: Tensor, y: Tensor) -> Tensor:
+        return binary_cross_entropy(outputs, y)
+
+
+def _check_kind(outputs: str) -> None:
+    if outputs not in (kinds := ("auto", *get_args(OutputKind))):
+        raise bad_value("outputs", outputs, f"one of {', '.join(kinds)}")
 
 
 @dataclass(frozen=True)
@@ -127,13 +168,26 @@ OF_LOGITS = (
     "multilabel_soft_margin_loss",
 )
 OF_PROBABILITIES = ("BCELoss", "binary_cross_entropy")
-LOSSES: dict[str, type[Any]] = {"of_task": OfTask, "of_model": OfModel, "label_smoothing": LabelSmoothing}
+OF_LOG_PROBABILITIES = ("NLLLoss", "nll_loss")
+LOSSES: dict[str, type[Any]] = {
+    "of_task": OfTask,
+    "of_model": OfModel,
+    "label_smoothing": LabelSmoothing,
+    "cross_entropy": CrossEntropy,
+    "binary_cross_entropy": BinaryCrossEntropy,
+}
 
 
 def criterion(loss: Loss, data: DataSet) -> str | Criterion:
     """Return the loss with which a network is trained on these data."""
     if isinstance(loss, OfTask | OfModel):
         return data.criterion if isinstance(loss, OfTask) else OF_MODEL
+    if isinstance(loss, CrossEntropy):
+        return "cross_entropy"
+    if isinstance(loss, BinaryCrossEntropy):
+        if not data.is_binary:
+            return binary_cross_entropy
+        return BINARY if data.targets == "numbers" else AdaptedLoss(binary_cross_entropy, 0.0, data.targets, ())
     # These are means over single pixels, of which `losses_of` leaves out the void ones. A Dice loss needs whole masks.
     per_pixel = data.targets == "positions" and isinstance(loss, TorchLoss | LabelSmoothing)
     threshold, shape = threshold_of(loss), () if per_pixel else data.label_shape
@@ -156,7 +210,7 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
         if softened:
             raise bad_value("loss", OF_MODEL, "another: the model would not get the labels that an augmentation blends")
         return
-    of_classes = isinstance(loss, LabelSmoothing) or (isinstance(loss, TorchLoss) and name in OF_CLASSES)
+    of_classes = isinstance(loss, LabelSmoothing | CrossEntropy) or (isinstance(loss, TorchLoss) and name in OF_CLASSES)
     # Torch also takes a probability for each class and pixel, (classes, height, width).
     soft_masks = isinstance(loss, TorchLoss) and data.targets == "numbers" and data.label_shape
     if of_classes and data.criterion != "cross_entropy" and not (soft_masks and _sum_to_one(data)):

@@ -14,7 +14,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.kernels import Network, permitted, proposed
 from dsgd.ensemble.kernels.batch_norm import keeping
 from dsgd.ensemble.kernels.check import EXAMPLES, verdict_of
-from dsgd.ensemble.kernels.criteria import OF_MODEL, threshold_of
+from dsgd.ensemble.kernels.criteria import OF_MODEL
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.trial import Examples
 from dsgd.ensemble.kernels.vmap import fusion_for
@@ -31,7 +31,8 @@ from dsgd.training.recipe import losses
 from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
 from dsgd.training.settings.run_subclasses import later_setting
-from dsgd.training.validation.own_loss import chosen_loss, may_have_own_loss
+from dsgd.training.validation.loss_choice import activation_of, call_for, chosen_loss, fitting_loss
+from dsgd.training.validation.own_loss import may_have_own_loss
 from dsgd.training.validation.trial_passes import model_loss_of, with_known_loss, without_padding
 
 if TYPE_CHECKING:
@@ -64,8 +65,10 @@ def proposed_for(
     """Create the network of a run's module, with the way of the fixed rule; by default with the `chosen_loss`."""
     import torch
 
-    criterion = losses.criterion(loss or chosen_loss(run, data, module, real), data)
-    x, call = torch.empty(0, *data.train.shape), data.call(module, threshold_of(criterion))
+    loss = loss or chosen_loss(run, data, module, real)
+    criterion = losses.criterion(loss, data)
+    x = torch.empty(0, *data.train.shape)
+    call = call_for(run, data, module, loss)
     network = replace(proposed(module, criterion, x, call, data.targets), real=real)
     sizes = [size for size in (run.batch_size, run.micro_batch_size) if isinstance(size, int) and size]
     network = replace(network, pass_size=min(sizes, default=0), fusion=Fusion(later_setting(run, "fusion")))
@@ -186,6 +189,15 @@ def replaces_loss(run: Run) -> bool:
     ):
         check_of(run)  # which builds the module, and compares
     return bool(run.checks.loss and run.checks.loss.takes_own)
+
+
+def undone_activation(run: Run) -> str:
+    """Return the model's last activation, such as softmax, if the run names no loss and dsgd undoes it; else empty."""
+    if not is_users(run.model) or not isinstance(run.loss, losses.OfTask):
+        return ""
+    check_of(run)  # which builds the module, and inspects its outputs
+    data = run.task.data.load()
+    return activation_of(run, data, fitting_loss(run, data))
 
 
 def _numbers(run: Run) -> tuple[float, ...]:

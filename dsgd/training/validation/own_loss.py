@@ -16,7 +16,7 @@ from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics import ClassAccuracy, Drift, GaussNewton, Uncertainty
-from dsgd.training.recipe.losses import Loss, OfModel, OfTask
+from dsgd.training.recipe.losses import OfModel, OfTask
 from dsgd.training.validation import trial_passes
 
 if TYPE_CHECKING:
@@ -40,8 +40,8 @@ def may_have_own_loss(run: Run, module: nn.Module) -> bool:
     return isinstance(run.loss, OfTask) and "labels" in parameter_names(module)
 
 
-def chosen_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> Loss:
-    """Return the loss that the run trains on. The first call with a `real` module decides, once per run."""
+def takes_own_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> bool:
+    """Return True if the module's loss replaces the task's. The first call with a `real` module decides."""
     if real and (run.checks.loss is None or run.checks.loss.failure):  # a dry run may have failed for want of the GPU
         # Under a named loss too, a decoder must get its labels.
         named = (
@@ -49,7 +49,7 @@ def chosen_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule | N
         )
         compares = named or may_have_own_loss(run, module)
         run.checks.loss = _compare(run, data, module, real) if compares else LossComparison()
-    return OfModel() if run.checks.loss and run.checks.loss.takes_own else run.loss
+    return bool(run.checks.loss and run.checks.loss.takes_own)
 
 
 def _compare(run: Run, data: DataSet, module: nn.Module, real: RealModule) -> LossComparison:

@@ -1,0 +1,148 @@
+"""Find out by trial passes how to call a user's module, and whether it returns logits or probabilities."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+from dsgd.data.conversion.labels import SUM_TOLERANCE
+from dsgd.ensemble.gpu_errors import is_fatal
+from dsgd.ensemble.kernels.arguments import Call, naming_failures, outputs_in
+from dsgd.ensemble.kernels.draws import drawing
+from dsgd.ensemble.kernels.outputs import ModelOutputs
+from dsgd.errors import KnobError
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+    from dsgd.data import DataSet
+    from dsgd.ensemble.modules.real import RealModule
+
+NOISE_SCALES = (0.1, 1.0, 10.0) * 16
+SATURATED = 1e-6  # the distance from 0 and 1 that no logit reaches by chance
+
+
+def inspect_outputs(data: DataSet, module: nn.Module, real: RealModule, may_be_ids: bool) -> ModelOutputs | None:
+    """Return what the module does with two examples; None if it fails on them, which `check_fit` reports."""
+    import torch
+
+    leaf = next((one for one in module.parameters() if one.is_floating_point()), torch.empty(0))
+    x = torch.from_numpy(data.train.x[:2]).to(leaf.device, leaf.dtype, copy=True)
+    calls = [data.call(module)]
+    if may_be_ids and not data.arguments and not (x % 1).any():
+        calls.append(replace(calls[0], tokens=True))
+    for call in calls:
+        try:
+            with drawing(0, x.device):
+                return real.evaluate(partial(_inspect, data, call), x)
+        except Exception as error:
+            if is_fatal(error):
+                raise
+            # An id beyond the embedding says more than the refusal of floats.
+            if call.tokens and isinstance(error, IndexError):
+                return ModelOutputs(tokens=True)
+    return None
+
+
+def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOutputs:
+    returned = call.returned(module, x)
+    try:
+        outputs = outputs_in(returned)
+    except KnobError:
+        call = replace(call, item=_fitting_item(data, call, returned, len(x)))
+        if call.item is None:
+            return ModelOutputs(call.tokens)
+        outputs = returned[call.item]
+
+    found = ModelOutputs(call.tokens, call.item, _is_single(data, outputs, len(x)))
+    if data.targets == "numbers" and not 0 <= data.train.y.min() <= data.train.y.max() <= 1:
+        return found
+    outputs = call.layout(outputs, len(x)).float()
+    binary = found.single or data.targets == "numbers"
+    if outputs.max() <= 0 and not binary and _sum_to_one(outputs.exp()):
+        return replace(found, kind="log_probabilities", normalized=True)
+    if outputs.max() <= 0 and binary and _always_probabilities(call, module, x, logarithms=True):
+        return replace(found, kind="log_probabilities")
+    if not _in_unit_interval(outputs) or not _always_probabilities(call, module, x):
+        return found
+    # Two untrained sigmoids are both near 0.5, and sum to 1 by chance.
+    normalized = not binary and all(map(_sum_to_one, (outputs, *islice(_perturbed(call, module, x), 3))))
+    module.train()
+    if not _always_probabilities(call, module, x):
+        return replace(found, changes_in_evaluation=True)
+    return replace(found, kind="probabilities", normalized=normalized)
+
+
+def _always_probabilities(call: Call, module: nn.Module, x: Tensor, logarithms: bool = False) -> bool:
+    """Return True if the outputs stay in [0, 1] at perturbed weights. An untrained logit may lie there by chance."""
+    lowest = highest = 0.5
+    for outputs in _perturbed(call, module, x):
+        values = outputs.exp() if logarithms else outputs
+        if not _in_unit_interval(values):
+            return False
+        lowest = min(lowest, float(values.min()))
+        highest = max(highest, float(values.max()))
+        if lowest < SATURATED and highest > 1 - SATURATED:
+            break
+    return True
+
+
+def _perturbed(call: Call, module: nn.Module, x: Tensor) -> Iterator[Tensor]:
+    """Yield the outputs at the weights plus noise of several scales, except for passes that fail or give NaN."""
+    import torch
+
+    generator = torch.Generator().manual_seed(0)
+    weights = {leaf: leaf.data for leaf in module.parameters() if leaf.requires_grad}
+    for scale in NOISE_SCALES:
+        for leaf, initial in weights.items():
+            # One row of noise for all rows is quick to draw for a large model.
+            noise = torch.randn(leaf.shape[-1:], generator=generator, device="cpu")
+            leaf.data = initial + scale * noise.to(initial)
+        try:
+            with naming_failures(module, x):
+                outputs = call(module, x).float()
+        except KnobError:  # a module may refuse such weights, as torch's distributions do
+            continue
+        finally:
+            for leaf, initial in weights.items():
+                leaf.data = initial
+        if not outputs.isnan().any():
+            yield outputs
+
+
+def _in_unit_interval(outputs: Tensor) -> bool:
+    return bool(outputs.min() >= 0 and outputs.max() <= 1 + 1e-5)
+
+
+def _sum_to_one(outputs: Tensor) -> bool:
+    return bool(((outputs.sum(dim=-1) - 1).abs() < SUM_TOLERANCE).all())
+
+
+def _is_single(data: DataSet, outputs: Tensor, examples: int) -> bool:
+    """Return True if one output stands for the two classes."""
+    labels = examples * math.prod(data.train.y.shape[1:])
+    return data.targets != "numbers" and data.is_binary and outputs.numel() == labels
+
+
+def _fitting_item(data: DataSet, call: Call, returned: Any, examples: int) -> int | str | None:
+    """Return the index or key of the only tensor among several whose shape fits the labels; else None."""
+    import torch
+
+    if isinstance(returned, tuple | list):
+        returned = dict(enumerate(returned))
+    if not isinstance(returned, Mapping):
+        return None
+    positions = data.train.y.shape[1:] if data.targets == "positions" else ()
+    wanted = (examples, *positions, data.outputs)
+    fitting = [
+        key
+        for key, one in returned.items()
+        if isinstance(one, torch.Tensor)
+        and one.is_floating_point()
+        and (call.layout(one, examples).shape == wanted or _is_single(data, one, examples))
+    ]
+    return fitting[0] if len(fitting) == 1 else None

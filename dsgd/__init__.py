@@ -21,10 +21,10 @@ if TYPE_CHECKING:
     from dsgd.gradients.torch_optimizer import wrap as wrap
     from dsgd.metrics import probe as probe
     from dsgd.quantities import quantity_of as quantity_of
-    from dsgd.recording import load as load
     from dsgd.recording import train as train
     from dsgd.recording.timing import clock as clock
     from dsgd.study.analysis.loading import load_runs as load_runs
+    from dsgd.study.analysis.one_run import load as load
     from dsgd.study.analysis.results import grid as grid
     from dsgd.study.equivalence.measure import equivalence as equivalence
     from dsgd.study.sweeps.sweep import sweep as sweep

@@ -20,6 +20,7 @@ from typer.core import TyperCommand
 
 from dsgd._version import __version__
 from dsgd.cli import output
+from dsgd.cli.advice import for_command
 from dsgd.cli.commands import COMMANDS
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.resources import ran_out
@@ -108,7 +109,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 if hints := hint_lines(typer.main.get_command(app), typed, "\n".join(lines)):
                     # An error's own hint knows only one setting, and may contradict the corrected command.
                     lines = hints + [re.sub(r"(?<=unknown key) \(did you mean \S+=.*?\?\)", "", one) for one in lines]
-        output.say(*lines)
+        output.say(*map(for_command, lines))
         return status
 
 
@@ -119,7 +120,7 @@ def _show_warnings_once() -> None:
     def show(message: Warning | str, category: type[Warning], filename: str, *rest: Any, **more: Any) -> None:
         if category is not UserWarning or not filename.startswith(ours):
             usual(message, category, filename, *rest, **more)
-        elif (line := f"warning: {message}") not in shown:
+        elif (line := f"warning: {for_command(str(message))}") not in shown:
             shown.add(line)
             output.say(line)
 

@@ -22,6 +22,7 @@ from dsgd.config.sweeps import MOST_RUNS, read_sweep
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, one_line
 from dsgd.glossary import Row, closest, rows_for, same_word
+from dsgd.training.provenance.plugins import SETTINGS
 from dsgd.training.run import Run
 from dsgd.training.settings.guesses import Translation, flattened, option_value
 
@@ -161,7 +162,7 @@ class Arguments:
 
     def _is_setting(self, word: str, key: str, value: str) -> bool:
         if word in self.options:
-            return word in ("--model", "--data") and bool(value) and not re.search(r":|\.py", value)
+            return word in ("--model", "--data", "--loss") and bool(value) and not re.search(r":|\.py", value)
         if key in KEYS or same_word(key, ["data", "device", "model", "workers"]):  # options have these names too
             return True
         is_misspelled = word.startswith("--") and closest(word, self.options) and not rows_for("settings", key)
@@ -264,7 +265,7 @@ def _with_settings(
     with suppress(ConfigError, OSError):  # the command's own error says why
         content = content_of(Path(files[0], "config.yaml" if os.path.isdir(files[0]) else "")) if files else {}
     base = {key: str(value) for key, value in flattened(content).items()}
-    base |= {key: "own.py:" for key, option in (("model", "--model"), ("task", "--data")) if option in flags}
+    base |= {key: "own.py:" for option, key in SETTINGS.items() if f"--{option}" in flags}
     found = Translation(guessed, KEYS, {"backend": BACKENDS}, base, "--plugin" in flags or "plugins" in base)
     if files and not content and guessed.items() <= found.settings.items():
         found.settings = dict(guessed)  # the file that cannot be read may choose the components
@@ -280,7 +281,7 @@ def _with_settings(
     notes += found.notes
     words = [*files, *found.words(), *flags]
     # Checking a command with the user's own code would run that code.
-    if command in TRAINING and (content or not files) and not {"--plugin", "--model", "--data"} & {*words}:
+    if command in TRAINING and (content or not files) and not {"--plugin", "--model", "--data", "--loss"} & {*words}:
         try:
             sweep = read_sweep([f"{key}={value}" for key, value in found.settings.items() if key[0] != "-"])
             choices = list(sweep.choices())

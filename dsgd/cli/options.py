@@ -52,6 +52,10 @@ Model = Annotated[
 Data = Annotated[
     str | None, typer.Option("--data", metavar="FILE.py:NAME", help="Your function that returns (train, test) data.")
 ]
+Loss = Annotated[
+    str | None,
+    typer.Option("--loss", metavar="FILE.py:NAME", help="Your loss: a class, or a function (outputs, labels)."),
+]
 
 Track = Annotated[
     list[str] | None, typer.Option("--track", metavar="NAME", help="Experiment logger: tensorboard, wandb or mlflow.")
@@ -70,14 +74,14 @@ def overrides_of(device: str | None, insecure_cluster: bool) -> list[str]:
 
 
 def config_and_overrides(
-    arguments: Sequence[str] | None, model: str | None = None, data: str | None = None
+    arguments: Sequence[str] | None, model: str | None = None, data: str | None = None, loss: str | None = None
 ) -> tuple[Path | None, Sequence[str]]:
     """Split the arguments into the configuration file, if it comes first, and the overrides.
 
-    Load the files of `--model` and `--data`, and add the overrides that choose their parts.
+    Load the files of `--model`, `--data` and `--loss`, and add the overrides that choose their parts.
     """
-    words, has_code = [*(arguments or ())], (model, data) != (None, None)
+    words, has_code = [*(arguments or ())], (model, data, loss) != (None, None, None)
     if not words and not has_code:
         raise ConfigError("dsgd: Missing argument '[CONFIG] [key=value]...'. (see dsgd run --help)")
     path = Path(words.pop(0)) if words and not re.match(r"[\w.]+=", words[0]) else None
-    return path, with_code(path, words, model, data) if has_code else words
+    return path, with_code(path, words, model, data, loss) if has_code else words

@@ -1,4 +1,4 @@
-"""Load the files given by `--plugin`, `--model` and `--data`, and report those that changed since a run."""
+"""Load the files given by `--plugin`, `--model`, `--data` and `--loss`, and report those that changed since a run."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 from dsgd.cli.output import say
 from dsgd.errors import ConfigError
-from dsgd.training.provenance.plugins import SETTINGS, Parts, loaded, options_for, part_name
+from dsgd.training.provenance.plugins import SETTINGS, files_of, loaded, options_for, part_name
 
 
 def load_plugins(files: Sequence[Path] | None) -> Sequence[Path] | None:
@@ -24,8 +24,8 @@ def load_plugins(files: Sequence[Path] | None) -> Sequence[Path] | None:
     return files
 
 
-def load_code(model: str | None, data: str | None, run_dir: Path | None = None) -> dict[str, str]:
-    """Load the files of `--model` and `--data` as plug-ins; return the name of each part by its option.
+def load_code(model: str | None, data: str | None, loss: str | None, run_dir: Path | None = None) -> dict[str, str]:
+    """Load the files of `--model`, `--data` and `--loss` as plug-ins; return the name of each part by its option.
 
     Raises:
         ConfigError: A value or its file is wrong, or the run in `run_dir` has another model or other data.
@@ -33,17 +33,11 @@ def load_code(model: str | None, data: str | None, run_dir: Path | None = None) 
     from dsgd.config import content_of
     from dsgd.config.plugins import load_plugin, named_plugins, uses_part
 
-    files, names = dict[Path, tuple[Path, Parts]](), {}
-    for option, value, example in (("model", model, "model.py:Net"), ("data", data, "data.py:load")):
-        if value is None:
-            continue
-        file, _, name = value.rpartition(":")
-        if not (file.endswith(".py") and name.isidentifier()) or ".py:" in file:
-            raise ConfigError(f"--{option}: got {value!r}; expected FILE.py:NAME of your code, such as {example}")
-        path, parts = files.get(Path(file).resolve(), (Path(file), ()))  # a file with both parts runs once
-        files[path.resolve()], names[option] = (path, (*parts, (option, name))), part_name(str(path), name)
-    for path, parts in files.values():
+    given = {"model": model, "data": data, "loss": loss}
+    names = {}
+    for path, parts in files_of({option: value for option, value in given.items() if value is not None}):
         load_plugin(path, parts)
+        names.update({option: part_name(str(path), name) for option, name in parts})
     if names and run_dir and (run_dir / "config.yaml").is_file():
         named_plugins(config := content_of(run_dir / "config.yaml"))
         for option in (option for option, name in names.items() if not uses_part(config, name)):
@@ -51,12 +45,14 @@ def load_code(model: str | None, data: str | None, run_dir: Path | None = None) 
     return names
 
 
-def with_code(path: Path | None, overrides: Sequence[str], model: str | None, data: str | None) -> list[str]:
-    """Load the files of `--model` and `--data`; return the overrides, behind those that choose their parts."""
+def with_code(
+    path: Path | None, overrides: Sequence[str], model: str | None, data: str | None, loss: str | None
+) -> list[str]:
+    """Load the files of these three options; return the overrides, behind those that choose their parts."""
     from dsgd.config import content_of
     from dsgd.config.plugins import uses_part
 
-    names, choosing = load_code(model, data), []
+    names, choosing = load_code(model, data, loss), []
     overrides = typed_overrides(overrides)
     config = content_of(path / "config.yaml" if path.is_dir() else path) if path else {}
     for option, name in names.items():

@@ -15,13 +15,14 @@ from typing import TYPE_CHECKING, Any
 from dsgd._imports import lazy as _lazy
 from dsgd.backends import BACKENDS, Backend
 from dsgd.config.checks import check_run
-from dsgd.config.overrides import with_overrides
-from dsgd.config.plugins import named_plugins
+from dsgd.config.overrides import of_replaced_components, with_overrides
+from dsgd.config.plugins import is_unloaded, named_plugins
 from dsgd.config.short_forms import SHORT_KEYS, spelled_out
 from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
 from dsgd.recording.job import BESIDE_RUN as BESIDE_RUN
 from dsgd.recording.job import Config, resolved
-from dsgd.storage.run_folder import name_like, valid_name
+from dsgd.recording.partial_result import load_call
+from dsgd.storage.run_folder import EVENTS, name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.old_tables import recorded_config
 from dsgd.training.recipe.learning_rates import Constant
@@ -31,6 +32,7 @@ from dsgd.training.settings.parts import Read, knob_readers, part, plain
 from dsgd.training.settings.problems import ConfigError, attempted, choice, collected, refuse, refused, shown
 from dsgd.training.settings.registry import PARTS
 from dsgd.training.settings.run_fields import READERS
+from dsgd.training.settings.user_objects import plain_containers
 from dsgd.training.task import TASKS
 
 if TYPE_CHECKING:
@@ -56,16 +58,24 @@ def load_config(path: str | Path | Mapping[str, Any] | None = None, overrides: S
     >>> load_config({"task": "digits"}, ["topology.n=8", "gradient=usam"]).gradient
     Usam(rho=0.05)
     """
-    return load(path, overrides).run
+    try:
+        return load(path, overrides).run
+    except ConfigError as error:
+        if not (isinstance(path, str | Path) and is_unloaded(error) and Path(path).with_name(EVENTS).is_file()):
+            raise
+        call = load_call(Path(path).parent, content_of(Path(path)))
+        raise ConfigError(f"plugins: the run's code is not loaded; read it first, then use {call}.run") from None
 
 
 def load(path: str | Path | Mapping[str, Any] | None, overrides: Sequence[str] = ()) -> Config:
     """Read a configuration from a file, a mapping or overrides alone, and check its graph, data and files."""
     file = Path(path) if isinstance(path, str | Path) else None
-    content = path if isinstance(path, Mapping) else content_of(file) if file else {}
+    content = plain_containers(path) if isinstance(path, Mapping) else content_of(file) if file else {}
     given, problems = with_overrides(content, overrides)
     stem = file.stem if file else None
     values, more = attempted({"config": lambda: read(given, stem)})
+    if unused := of_replaced_components(overrides, more):
+        return load(path, [override for override in overrides if override not in unused])
     if problems or more:
         raise ConfigError(*problems, *more)
     config: Config = values["config"]
@@ -80,6 +90,7 @@ def parse(given: Mapping[str, Any]) -> Run:
 
 def read(given: Mapping[str, Any], stem: str | None = None) -> Config:
     """Create a configuration from plain values. Its default name is `stem`, or that of the task."""
+    given = plain_containers(given)
     named_plugins(given)  # without them the names of their parts would count as unknown
     of_run = {key: value for key, value in given.items() if key not in BESIDE_RUN}
     values = collected(

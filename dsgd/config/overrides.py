@@ -31,6 +31,22 @@ def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple
     return result, problems
 
 
+def of_replaced_components(overrides: Sequence[str], problems: Sequence[str]) -> list[str]:
+    """Return the parameters that a later override's component does not have, each with a warning.
+
+    Scripts put common settings first, as in `gradient.rho=0.1 gradient=plain`, and all releases accept that.
+    """
+    unknown = tuple(f"{problem.partition(':')[0]}." for problem in problems if ": unknown key" in problem)
+    unused = []
+    for index, override in enumerate(overrides):
+        key = key_of(override)
+        outer = [later for later in overrides[index + 1 :] if key.startswith(f"{key_of(later)}.")]
+        if outer and f"{key}.".startswith(unknown):
+            warnings.warn(cut(one_line(f"{key} has no effect, since {outer[-1]} has no such parameter")), stacklevel=1)
+            unused.append(override)
+    return unused
+
+
 def _rank(override: str) -> list[bool]:
     """Return the sort key that puts a component first, then its name, and then its other parameters."""
     return [key not in ("name", *BARE.values()) for key in key_of(override).split(".")[1:]]

@@ -52,6 +52,11 @@ def named_plugins(given: Mapping[str, Any]) -> tuple[Named, ...]:
     return found
 
 
+def is_unloaded(error: ConfigError) -> bool:
+    """Return True for the error of `named_plugins` about files that are not loaded."""
+    return any(problem.startswith("plugins: ") and " is not loaded; " in problem for problem in error.problems)
+
+
 def uses_part(given: Mapping[str, Any], name: str) -> bool:
     """Return True if a configuration has the part of `--model` or `--data` at any depth, as in `task.source`."""
     return repr(name) in repr(given)

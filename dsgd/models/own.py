@@ -15,7 +15,7 @@ from dsgd.ensemble.modules.state import ModuleState
 from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.errors import InputError, KnobError
 from dsgd.introspection.digests import digest
-from dsgd.introspection.signatures import signature
+from dsgd.introspection.signatures import required_arguments, signature
 from dsgd.models.model import Model, ModelTraits
 from dsgd.models.weights import load_weights
 
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from torch import nn
 
 BESIDE = ("smooth", "weights", "build", "files")  # names that every model has already
+CLASSES = ("num_classes", "n_classes", "classes")  # arguments that the data fill in
+SHAPES = ("shape", "input_shape")
 
 
 def from_torch(factory: Callable[..., nn.Module]) -> type[Model]:
@@ -125,10 +127,12 @@ class Own:
                 return copied(self.module)
         assert self.factory is not None
         try:
-            module = self.factory(*((shape, classes) if _needs(self.factory) else ()))
+            module = call_factory(self.factory, shape, classes)
         except Exception as error:
             given = f"{self.name}, which fails for inputs of shape {shape} and {classes} classes"
-            raise KnobError("model", f"got {given}: {type(error).__name__}: {error}") from error
+            others = [one for one in required_arguments(self.factory) if one not in (*CLASSES, *SHAPES)]
+            remedy = f'; to set arguments, give model={{"name": {self.name}, "{others[0]}": ...}}' if others else ""
+            raise KnobError("model", f"got {given}: {type(error).__name__}: {error}{remedy}") from error
         check_module(module, self.name)
         return module
 
@@ -162,8 +166,10 @@ def own_model(given: Any) -> Any:
         return given
     name = getattr(given, "__name__", type(given).__name__).strip("<>")
     if not hasattr(given, "state_dict") or isinstance(given, type):
-        if _needs(given) not in (0, 2):
+        needed = required_arguments(given)
+        if len(needed) != 2 and (missing := [one for one in needed if one not in (*CLASSES, *SHAPES)]):
             wanted = "a function of the inputs' shape and the number of classes, or of nothing"
+            wanted += f': give model={{"name": {name}, "{missing[0]}": ...}}'
             raise KnobError("model", f"got {name}; expected {wanted}")
         return Own(name, digest(given), factory=given)
     check_module(given, name)
@@ -177,10 +183,14 @@ def own_model(given: Any) -> Any:
         return Own(name, sha256, module=kept.module, original=original)
 
 
-def _needs(factory: Callable[..., Any]) -> int:
-    """Return the number of arguments that a function needs."""
-    arguments = signature(factory).parameters.values()
-    return sum(one.default is one.empty and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in arguments)
+def call_factory(factory: Callable[..., Any], shape: tuple[int, ...], classes: int) -> Any:
+    """Build a module. The data fill in the required arguments: by their names, or else shape and classes in order."""
+    needed = required_arguments(factory)
+    of_data = dict.fromkeys(SHAPES, shape) | dict.fromkeys(CLASSES, classes)
+    by_position = any(one.kind is one.POSITIONAL_ONLY for one in signature(factory).parameters.values())
+    if len(needed) == 2 and (by_position or not of_data.keys() >= {*needed}):
+        return factory(shape, classes)
+    return factory(**{name: of_data[name] for name in needed})
 
 
 def _knobs(factory: Callable[..., Any], name: str) -> list[Any]:

@@ -3,7 +3,8 @@
     RUN/identity.json   {"parts": {"model": {"first.weight": "#3fa0...", "bend": "torch.relu"}}, "numbers": [1.09, ...]}
 
 `numbers` are the loss and the gradient's length in a trial of the user's module in plain PyTorch. They notice what
-no digest sees, such as a file that the module reads. A run of dsgd's own parts has no such file.
+no digest sees, such as a file that the module reads. `fits_outputs` says that the default loss was chosen by
+the module's outputs. A run of dsgd's own parts has no such file.
 """
 
 from __future__ import annotations
@@ -20,10 +21,12 @@ from dsgd.data.groups import column_digest, column_of
 from dsgd.errors import InputError
 from dsgd.introspection.digests import HASHED, read
 from dsgd.metrics.perplexity import Perplexity
+from dsgd.models.model import is_users
 from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import IDENTITY
 from dsgd.training.provenance.fingerprint import own_files, without_network
 from dsgd.training.provenance.own_parts import own_parts
+from dsgd.training.recipe.losses import OfTask
 from dsgd.training.recipe.pretraining import Pretrained
 from topologies.arguments import about
 
@@ -45,17 +48,24 @@ class Identity:
 
     parts: Parts = field(default_factory=dict)
     numbers: Numbers = ()
+    fits_outputs: bool = False
 
     def record(self) -> dict[str, Any]:
         """Return the content of the file; empty if the configuration says all."""
-        return {"parts": self.parts, "numbers": [*self.numbers]} if self.parts or self.numbers else {}
+        if not (self.parts or self.numbers):
+            return {}
+        return {"parts": self.parts, "numbers": [*self.numbers], "fits_outputs": self.fits_outputs}
 
 
 def identity_of(run: Run) -> Identity:
     """Return what a new folder records of a run."""
     run = without_network(run)
     sources = dict(own_files(run))
-    return Identity(parts_of(run) | ({SOURCES: sources} if sources else {}), numbers_of(run))
+    return Identity(
+        parts_of(run) | ({SOURCES: sources} if sources else {}),
+        numbers_of(run),
+        is_users(run.model) and isinstance(run.loss, OfTask),
+    )
 
 
 def parts_of(run: Run) -> Parts:
@@ -134,4 +144,4 @@ def recorded_identity(path: Path) -> Identity | None:
     texts = named and all(isinstance(text, str) for one in content["parts"].values() for text in one.values())
     if not texts or not isinstance(numbers, list) or not all(isinstance(one, float | None) for one in numbers):
         raise InputError(f"{path / IDENTITY}: got other content; expected parts and numbers, as dsgd wrote them")
-    return Identity(content["parts"], numbers)
+    return Identity(content["parts"], numbers, content.get("fits_outputs") is True)

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import ConfigError
+from dsgd.models.own import Own
 from dsgd.recording.best_model import read_best
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.job import Config
 from dsgd.recording.kept_traffic import kept_ledger
-from dsgd.recording.known_faults import EarlierResult, read_differently, warn_of_faults
+from dsgd.recording.known_faults import EarlierResult, read_differently, warn_of_faults, with_recorded_loss
 from dsgd.recording.parameter_order import in_order, parameter_names
+from dsgd.recording.partial_result import PartialResult
 from dsgd.recording.recorded import Listeners, record, refuse_taken
+from dsgd.recording.reopening import reopen_run
 from dsgd.recording.resumed import resume as resume_run
 from dsgd.recording.same_run import in_unit_of, refuse_another_model, refuse_another_run, run_in
+from dsgd.recording.saved_module import check_saved_weights
 from dsgd.recording.timing import with_network
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.log_check import check_log, has_whole_log
@@ -29,8 +33,10 @@ from dsgd.storage.run_folder import (
     read_summary,
     steps_of,
 )
+from dsgd.storage.safe_yaml import read_file
 from dsgd.training.engine.loop import Result
 from dsgd.training.provenance.old_tables import recorded_run
+from dsgd.training.recipe.losses import OfTask
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import rehearse
 
@@ -52,6 +58,7 @@ def train_into(
         if _finished(path) and has_whole_log(path) and steps_of(path) == run.steps:
             warn_of_faults(path, run)
             return with_network(result_in(path, run), path, run)
+        run = with_recorded_loss(path, run, warns=False)  # the resume warns
         _, error = resume_run(config, path, listeners, strict=False, other_version=False)
     else:
         refuse_taken(path)
@@ -70,31 +77,28 @@ def _finished(path: Path) -> bool:
 
 
 def load(folder: str | Path, run: Run | None = None) -> Result:
-    """Return the result of a finished run from its folder.
+    """Return the result of a single finished run, as `dsgd.load` does."""
+    path = Path(folder)
+    if run is None or not (path / "config.yaml").is_file():
+        return result_in(path, run)
+    if isinstance(run.model, Own) and ".py:" in str(read_file(path / "config.yaml").get("model")):
+        # A command has described the model by its file and arguments, which no object of a program equals.
+        code = {"model": run.model.factory or run.model.module, "data": run.task}
+        return result_in(path, None, code if isinstance(run.loss, OfTask) else code | {"loss": run.loss})
+    run = recorded_run(path, run)
+    result = result_in(path, run)
+    refuse_another_model(path, run, result.params, needs_data=False)
+    warn_of_faults(path, run)
+    return with_network(result, path, run)
 
-    Args:
-        folder: The run's folder.
-        run: The run itself. `Result.model` needs it if the model is one of your own that no plug-in names. If it has a
-            network, the measurements get that network's seconds.
 
-    Returns:
-        The trained replicas and the measurements, as `dsgd.train` returns them.
+def result_in(
+    path: Path, run: Run | None, code: Mapping[str, Any] | None = None, plugin_files: Sequence[str | Path] = ()
+) -> Result:
+    """Return the result in a folder that is known to be this run's. Raise ConfigError if it is not finished.
 
-    Raises:
-        ConfigError: The folder holds no finished run, or one with another model or other data than `run`.
+    Without a run, the folder's is rebuilt, with the user's code as `reopen_run` takes it.
     """
-    if run is not None and (Path(folder) / "config.yaml").is_file():
-        run = recorded_run(Path(folder), run)
-    result = result_in(Path(folder), run)
-    if run is not None:
-        refuse_another_model(Path(folder), run, result.params, needs_data=False)
-        warn_of_faults(Path(folder), run)
-        return with_network(result, Path(folder), run)
-    return result
-
-
-def result_in(path: Path, run: Run | None) -> Result:
-    """Return the result in a folder that is known to be this run's. Raise ConfigError if it is not finished."""
     if not (path / "config.yaml").is_file():
         hint = f" (did you mean dsgd.load_runs({str(path)!r})?)" * (path / "runs").is_dir()
         raise ConfigError(f"{path}: got no run{hint}; expected the folder of a finished run")
@@ -106,11 +110,24 @@ def result_in(path: Path, run: Run | None) -> Result:
     kept = "bytes_crossed", "dropped", "places", "kernels", "execution", "check", "data", "stopped_early"
     counts = {name: summary[name] for name in kept if name in summary}
     found = summary.get("data_sha256") or ""
-    run = run or run_in(path)
+    leaves = read_ensemble(path)
+
+    reopened = None
+    if code or plugin_files:
+        reopened = reopen_run(path, code or {}, plugin_files)
+        check_saved_weights(path, reopened, leaves)
+        run = None if reopened.missing else reopened.run
+    elif run := run or run_in(path):
+        run = with_recorded_loss(path, run)
+
     names = parameter_names(path, summary, run)
     counts |= read_best(path, summary, names)
     counts |= {"folder": path.resolve()}
     with suppress(ValueError, OSError):  # the clock reads the folder again, and names the damage
         counts |= {"traffic": kept_ledger(path)}
-    result = partial(EarlierResult, doubt=doubt) if run and (doubt := read_differently(path, run)) else Result
-    return result(in_order(read_ensemble(path), names), history, summary["seconds"], found, **counts, run=run)
+    values = in_order(leaves, names), history, summary["seconds"], found
+    if run is None:
+        return PartialResult(*values, **counts, path=path, reopened=reopened)
+    if doubt := read_differently(path, run):
+        return EarlierResult(*values, **counts, run=run, doubt=doubt)
+    return Result(*values, **counts, run=run)

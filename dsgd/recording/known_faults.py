@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass, fields, is_dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.errors import ConfigError, InputError
 from dsgd.introspection.digests_0_2 import former_digests
 from dsgd.recording.display.console import say
+from dsgd.recording.identity import recorded_identity
 from dsgd.storage.run_folder import read_environment, read_events
 from dsgd.storage.run_record import flat
 from dsgd.training.engine.result import Result
 from dsgd.training.provenance.corrections import GOSSIP_ROUNDED, INDEX_LISTS, faults
+from dsgd.training.recipe.losses import BinaryCrossEntropy, CrossEntropy
+from dsgd.training.validation.module_check import undone_activation
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -50,6 +53,28 @@ def warn_of_faults(path: Path, run: Run) -> None:
     """Warn if the result in a folder is reused although an earlier release computed it with a fault."""
     if sentence := fault_warning(path, run):
         say(f"warning: {sentence}")
+
+
+def ignored_activation(path: Path, run: Run) -> str:
+    """Return the model's last activation if the folder's run took its outputs for logits, as dsgd 0.4 did."""
+    with suppress(OSError, ValueError):  # other readers report damaged files and missing data
+        identity = recorded_identity(path)
+        if (path / "config.yaml").is_file() and not (identity and identity.fits_outputs):
+            return undone_activation(run)
+    return ""
+
+
+def with_recorded_loss(path: Path, run: Run, warns: bool = True) -> Run:
+    """Return the run with the loss on which the folder's run was trained, and warn if that was the wrong one."""
+    activation = ignored_activation(path, run)
+    if not activation:
+        return run
+    if warns:
+        say(
+            f"warning: {path} was trained on the wrong loss, which takes the outputs of the model's {activation} for "
+            "logits. The folder keeps that loss; for the right one, train the run in a new folder"
+        )
+    return replace(run, loss=CrossEntropy("logits") if activation == "softmax" else BinaryCrossEntropy("logits"))
 
 
 def refuse_other_shares(path: Path, run: Run) -> None:

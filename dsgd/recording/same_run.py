@@ -14,7 +14,7 @@ from dsgd.introspection.digests_0_2 import former_digests
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import DATA, FILES, SOURCES, Numbers, Parts, agree, numbers_of, parts_of, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
-from dsgd.recording.known_faults import is_former, read_differently
+from dsgd.recording.known_faults import ignored_activation, is_former, read_differently, with_recorded_loss
 from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.run_folder import check_format, jsonable, read_summary, steps_of, unit_of
 from dsgd.storage.safe_yaml import read_file
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 NAMED = 4  # differences in a message
 ABSENT = "nothing"
+WEIGHTS_ALONE = ". dsgd.load(folder, model=...) loads the weights into any module with their names and shapes"
 OTHER_NUMBERS = (
     "model: a trial gives other losses or gradients, so something that it reads has changed, such as a file, a "
     "package, or random numbers without a seed"
@@ -112,13 +113,17 @@ def refuse_another_run(path: Path, run: Run) -> None:
     differences = [*(_sentence(name, *pair) for name, pair in settings.items()), *parts.values()]
     data = [] if differences else changed_data(path, run)
     differences = differences or data
-    if not differences and recorded and not agree(recorded.numbers, numbers_of(run)):
+    if not differences and recorded and not _gives_numbers(path, run, recorded.numbers):
         differences = [OTHER_NUMBERS]
     if differences:
         raise ConfigError(
             f"out: got {path}, which holds another run ({_listed(differences)}); expected the folder of this one, or a "
             f"new one{why_data_differ(path, run) if data else ''}"
         )
+
+
+def _gives_numbers(path: Path, run: Run, kept: Numbers) -> bool:
+    return agree(kept, numbers_of(with_recorded_loss(path, run, warns=False)))
 
 
 def refuse_other_numbers(path: Path, run: Run, kept: Numbers) -> None:
@@ -172,14 +177,14 @@ def refuse_another_model(path: Path, run: Run, saved: Collection[str], needs_dat
                 elif inside not in saved and inside.rpartition(".")[2] != "training":
                     differences.append(sentence)
         same = not differences and not data and kept == ours
-        if same and not agree(recorded.numbers, numbers_of(run)):
+        if same and not _gives_numbers(path, run, recorded.numbers):
             doubts.append(OTHER_NUMBERS)
     if data and not differences and not needs_data and (why := why_data_differ(path, run)):
         say(f"warning: {path} was trained on other data ({_listed(data)}){why}")
     elif differences or data:
         raise ConfigError(
             f"{path}: got another model or other data than the run was trained with ({_listed(differences + data)}); "
-            f"expected the same: put them back{why_data_differ(path, run) if data else ''}"
+            f"expected the same: put them back{why_data_differ(path, run) if data else WEIGHTS_ALONE}"
         )
     if doubts:
         say(f"warning: {path} may have been trained with another model ({_listed(doubts)})")
@@ -189,12 +194,20 @@ def distinct_folders(runs: Mapping[str, Run], folders: Mapping[str, Path]) -> di
     """Return each run's folder, or `FOLDER-2` and so on if a run with other numbers has it, on disk or among these."""
     taken: dict[Path, Numbers] = {}
     found = {}
+    corrected = 0
     for label, run in runs.items():
         numbers, folder, again = numbers_of(run), folders[label], 1
-        while numbers and not agree(taken.setdefault(folder, _numbers_in(folder) or numbers), numbers):
+        while ignored_activation(folder, run) or (
+            numbers and not agree(taken.setdefault(folder, _numbers_in(folder) or numbers), numbers)
+        ):
             again += 1
             folder = folder.with_name(f"{folders[label].name}-{again}")
         found[label] = folder
+        if again > 1 and not folder.exists() and ignored_activation(folders[label], run):
+            corrected += 1
+    if corrected:
+        fault = "trained on the wrong loss, which takes the model's probabilities for logits"
+        say(f"warning: {corrected} of the runs were {fault}; they start again, in new folders")
     return found
 
 

@@ -1,9 +1,11 @@
-"""What commands and reports advise for a run from Python works when it is executed."""
+"""What commands and reports advise works when it is executed."""
 
+import ast
 import html
 import json
 import re
 import shlex
+import warnings
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -14,11 +16,16 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 import dsgd
+from dsgd.cli.advice import for_command
+from dsgd.cli.options import config_and_overrides
 from dsgd.config import ConfigError, read
+from dsgd.config.overrides import with_overrides
 from dsgd.config.program_parts import program_parts
+from dsgd.data.returned import OPTIONS
 from dsgd.reports.run import cards, kicker, run_report
 from dsgd.storage.run_record import Record
 from dsgd.training.provenance.own_parts import described
+from tests.helpers.fixtures import forget_files
 
 pytestmark = pytest.mark.usefixtures("undrawn")
 CALL = re.compile(r"use (dsgd\..*) in Python|in Python: (dsgd\..*)")
@@ -146,3 +153,84 @@ def test_the_report_of_a_language_model_leads_with_perplexity():
     assert [name for name, *_ in cards(record)] == ["perplexity", "test accuracy"]
     assert [figure.title for figure in run_report(record, "", None).curves] == ["Perplexity", "Test accuracy"]
     assert kicker(record) == "dsgd run · gpt on text"
+
+
+FILE = """import torch
+from torch import nn
+from torch.utils.data import DataLoader, TensorDataset, WeightedRandomSampler
+x, ids = torch.randn(40, 4), torch.randint(5, (40, 4))
+classes = torch.arange(40) % 3
+class Noisy(TensorDataset):
+    def __getitem__(self, i): return x[i] + torch.randn(4), classes[i]
+def net({arguments}): return nn.Sequential({layers})
+def load(): return [{data}] * 2
+criterion = {loss}
+"""
+EMBEDS = "nn.Embedding(6, 2), nn.Flatten(), nn.Linear(8, 3)"
+MISTAKES = {  # a text of the message, with the fields of FILE and further words that cause it
+    "for a regression, give": {"layers": "nn.Linear(4, 1)"},
+    "for a regression$": {"layers": "nn.Linear(4, 1)", "data": "(x, classes - 1)"},
+    "for one output": {"layers": "nn.Linear(4, 1)", "data": "(x, classes % 2)", "loss": "nn.CrossEntropyLoss()"},
+    "the model returns probabilities": {"layers": "nn.Linear(4, 3), nn.Softmax(1)", "loss": "nn.CrossEntropyLoss"},
+    "the model returns logits": {"loss": "nn.functional.nll_loss"},
+    "loss of one probability": {"layers": "nn.Linear(4, 2)", "data": "(x, classes % 2)", "loss": "nn.BCELoss()"},
+    "cannot tell which loss fits": {"layers": "nn.Linear(4, 3), nn.Sigmoid()"},
+    "for a model that returns logits": {"words": "loss=cross_entropy loss.outputs=probabilities"},
+    "trained with all of them": {"layers": "nn.Linear(4, 5)"},
+    "the task has 3 classes": {"arguments": "num_classes=2", "layers": "nn.Linear(4, num_classes)"},
+    "without examples": {"layers": "nn.Linear(4, 4)", "data": "(x, classes + 1)"},
+    "multi-label": {"data": "(x, torch.cat([torch.eye(3)[classes[1:]], torch.ones(1, 3)]))"},
+    "which fails .*, or data with": {"layers": "nn.Linear(4, 1)", "loss": "nn.MSELoss()"},
+    "a class at each position": {"layers": "nn.Linear(4, 20), nn.Unflatten(1, (4, 5))", "data": "(x, ids.float())"},
+    "for tokens": {"layers": "nn.Embedding(5, 5)", "data": "[*ids]"},
+    "a model can copy": {"layers": "nn.Embedding(5, 5)", "data": "(ids, ids)"},
+    "pads texts": {"layers": EMBEDS, "data": "[(row[: 2 + y], y) for row, y in zip(ids, classes)]"},
+    "anew in every step": {"data": "Noisy(x)"},
+    "WeightedRandomSampler's": {
+        "data": "DataLoader(TensorDataset(x, classes), 8, sampler=WeightedRandomSampler(1.0 + classes, 40))"
+    },
+}
+SETTINGS = re.compile(r"(?:\b(?:task\.reader\.\w+|model\.\w+|loss[.\w]*)=\w+ ?)+")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("said", MISTAKES)
+def test_the_advice_on_a_users_files_works_on_the_command_line(said, dsgd_command, own_parts):
+    case = {"arguments": "", "layers": "nn.Linear(4, 3)", "data": "(x, classes)", "loss": None} | MISTAKES[said]
+    Path("own.py").write_text(FILE.format(**case))
+    words = f"run --model own.py:net --data own.py:load n=2 steps=1 batch_size=4 {case.get('words', '')}".split()
+    words += ["--loss", "own.py:criterion"] if case["loss"] else []
+
+    def attempt(*more):
+        forget_files()
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            status, _, err = dsgd_command(*words, *more)
+        lines = [*err.splitlines(), *(for_command(str(one.message)) for one in caught)]
+        return status and err, [line for line in lines if re.search(said, line)]
+
+    message = attempt()[1][0]
+    if "in place of --loss" in message:
+        del words[-2:]
+    assert attempt(*SETTINGS.search(message)[0].replace("NUMBER", "5").split()) == (0, [])
+
+
+@pytest.mark.slow
+def test_every_setting_that_a_message_on_data_or_losses_names_can_be_typed(dsgd_command, own_parts):
+    Path("own.py").write_text(FILE.format(arguments="", layers="", data="(x, classes)", loss=None))
+    _, words = config_and_overrides([], "own.py:net", "own.py:load")
+    folders = "data/adapters", "data/conversion", "data/lazy", "training/validation", "training/recipe"
+    typed = set()
+    for file in (file for folder in folders for file in Path(dsgd.__path__[0], folder).glob("*.py")):
+        nodes = [*ast.walk(ast.parse(file.read_text("utf-8")))]
+        docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+        for node in nodes:
+            if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in docstrings:
+                message = for_command(node.value)
+                assert not re.search(r"\b(labels|loss|tokens|lazy|inputs)=(['\"]|True|nn\.)", message), file
+                typed.update(SETTINGS.findall(message))
+    assert len(typed) > 10
+    for settings in typed:
+        base = ["loss=cross_entropy"] if settings.startswith("loss.") else []
+        run = read(with_overrides({}, [*words, *base, *settings.split()])[0]).run
+        assert {*(run.task.data.reader or ())} <= {*OPTIONS}

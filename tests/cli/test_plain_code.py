@@ -1,6 +1,5 @@
 """`--model` and `--data` take plain PyTorch files, and give the numbers of the Python interface."""
 
-import json
 import pickle
 import runpy
 import shlex
@@ -16,12 +15,11 @@ from torch.utils.data import DataLoader, TensorDataset, random_split
 import dsgd
 from dsgd.cli.options import config_and_overrides
 from dsgd.data import Dirichlet, from_torch
-from dsgd.data.adapters.returned import data_set_of
+from dsgd.data.returned import data_set_of
 from dsgd.storage.run_folder import read_history
 from dsgd.study.run_store import read_store
 from dsgd.training import Task
 from dsgd.training.provenance import plugins
-from dsgd.training.settings.registry import KINDS
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE
 
@@ -55,20 +53,9 @@ def write(**sources):
 
 
 @pytest.fixture
-def command(dsgd_command, own_parts):
-    """A command that starts without loaded files, as a new process does, and must end with `status`."""
+def command(fresh_command):
     write()
-
-    def fresh(*words, status=0):
-        for plugin in plugins.loaded():
-            del plugins._CARRIED[plugin.name], sys.modules[plugin.name]
-            for option, name in plugin.parts:
-                del KINDS[plugins.SETTINGS[option]].table[plugins.part_name(plugin.file, name)]
-        found, out, err = dsgd_command(*words)
-        assert found == status, err
-        return err if status else json.loads(out) if "--json" in words else out
-
-    return fresh
+    return fresh_command
 
 
 def run_of(*words, model="model.py:Net", data="data.py:load"):
@@ -94,7 +81,7 @@ def test_every_form_of_data_gives_the_same_examples():
     forms += [((x, y), (u, v)), (x, y, u, v), [one.numpy() for one in (x, u, y, v)], expected]
     forms += [whole, whole.tensors, DataLoader(whole, 8), [*whole]]
     assert [data_set_of(form).sha256 for form in forms] == [expected.sha256] * len(forms)
-    for wrong in (None, (train, test, test), (x, v), (x, x, x, x), {"train": train}):
+    for wrong in (None, (train, test, test, test), (x, v), (x, x, x, x), {"train": train}):
         with pytest.raises(ValueError, match="; expected"):
             data_set_of(wrong)
 

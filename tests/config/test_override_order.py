@@ -47,3 +47,8 @@ def test_a_sweep_keeps_parameters_and_a_resume_replaces_the_backend(dsgd_command
     assert dsgd_command("resume", "out", "steps=2", "backend=local")[0] == 0
     assert [run.entry.config["gradient"]["rho"] for run in current("out")] == [0.3, 0.3]
     assert "backend.device" not in current("out")[0].request.command
+
+
+def test_an_earlier_parameter_that_the_component_lacks_stays_a_warning():
+    with pytest.warns(UserWarning, match="gradient.rho has no effect"):
+        assert dsgd.load_config(None, ["task=digits", "gradient.rho=0.1", "gradient=plain"]) == dsgd.Run()

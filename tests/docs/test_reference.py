@@ -38,7 +38,7 @@ def test_the_wildcard_of_local_parameters_is_an_asterisk():
 def test_only_the_marked_part_is_written():
     page = "before\n<!-- made: objects dsgd.load -->\nstale\n<!-- end of made -->\nafter\n"
     new = filled(page)
-    assert re.fullmatch(r"before\n<!-- made: .*\ndef load\(folder: .* made -->\nafter\n", new, re.DOTALL)
+    assert re.fullmatch(r"before\n<!-- made: .*\ndef load\(\s*folder: .* made -->\nafter\n", new, re.DOTALL)
     assert ("stale" in new, filled(new)) == (False, new)
 
 

@@ -1,9 +1,13 @@
 """Masks, binary losses and a module's own loss give the numbers of a plain loop on a GPU too."""
 
+from functools import partial
+
 import pytest
 
+import dsgd
 from tests.data.test_supervised_tasks import compared
 from tests.helpers.labelled_modules import REVERSED, Translator, filled
+from tests.helpers.outputs import CASES, LABELS, Ends, Focal, run_of
 from tests.helpers.supervised import beside_plain_loop
 
 pytestmark = pytest.mark.gpu
@@ -22,3 +26,11 @@ def test_the_modules_own_loss_is_found():
             filled(Translator()), REVERSED, lambda one, batch: one(**batch)["loss"], device="cuda"
         )
     assert gap < 1e-4
+
+
+@pytest.mark.parametrize(("name", "loss"), [("softmax", "of_task"), ("one probability", "of_task"), ("logits", Focal)])
+def test_the_chosen_loss_gives_the_numbers_of_the_cpu(name, loss):
+    labels, outputs, last, _ = CASES[name]
+    create = partial(run_of, partial(Ends, outputs, last), LABELS[labels], loss=loss)
+    on_gpu, on_cpu = (dsgd.train(create(), device=device).nodes.loss for device in ("cuda", "cpu"))
+    assert on_gpu == pytest.approx(on_cpu, rel=1e-4)

@@ -1,5 +1,6 @@
 """The fixtures that all tests share. `tests/conftest.py` loads them into the processes that run tests."""
 
+import json
 import os
 import random
 import sys
@@ -142,3 +143,23 @@ def small():
         return Run(**(defaults | ({} if "learning_rate" in fields else {"lr": 0.1}) | fields))
 
     return make
+
+
+@pytest.fixture
+def fresh_command(dsgd_command, own_parts):
+    """A command that starts without loaded files, as a new process does, and must end with `status`."""
+
+    def fresh(*words, status=0):
+        forget_files()
+        found, out, err = dsgd_command(*words)
+        assert found == status, err
+        return err if status else json.loads(out) if "--json" in words else out
+
+    return fresh
+
+
+def forget_files():
+    for plugin in plugins.loaded():
+        del plugins._CARRIED[plugin.name], sys.modules[plugin.name]
+        for option, name in plugin.parts:
+            del KINDS[plugins.SETTINGS[option]].table[plugins.part_name(plugin.file, name)]

@@ -46,7 +46,7 @@ def test_an_unambiguous_list_of_components_is_one_value(settings):
     ("settings", "remedy"),
     [
         ({"model.widths": [64, 32]}, r"write \[\[64, 32\]\]"),
-        ({"task": (np.zeros(4), np.zeros(4)), "task.partition": "dirichlet"}, "from_torch"),
+        ({"task": (np.zeros(4), np.zeros(4)), "task.partition": "dirichlet"}, r"expected \(train, test\)"),
     ],
 )
 def test_a_near_miss_names_its_remedy(settings, remedy):

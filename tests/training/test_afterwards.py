@@ -28,7 +28,7 @@ def test_a_loaded_run_of_ones_own_measures_as_it_did_at_its_end(small, tmp_path)
     numbers = {name: value for name, value in found.items() if isinstance(value, float)}
     assert numbers == pytest.approx({name: row[name] for name in numbers}, rel=1e-6)
     assert result.probe(examples=16)["residual"] == pytest.approx(row["explained_residual"])
-    with pytest.raises(UserError, match=r"^run: missing; expected dsgd.load\(folder, run\)"):
+    with pytest.raises(UserError, match=r"^run: missing; expected dsgd.load\(.*, model="):
         dsgd.load(tmp_path / "own").probe()
 
 

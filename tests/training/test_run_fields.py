@@ -85,12 +85,10 @@ def test_what_contradicts_or_does_not_fit_is_named(fields, knob):
     assert caught.value.knob == knob
 
 
-@pytest.mark.parametrize(
-    "data", [Digits().load(), TensorDataset(torch.zeros(2, 3), torch.zeros(2))], ids=["own", "torch"]
-)
-def test_a_refusal_of_data_says_how_to_convert_them(data):
-    with pytest.raises(KnobError, match=rf"^task: got an object of type {type(data).__name__}; .*from_torch"):
-        Run(task=data)
+def test_data_are_converted_or_refused_with_their_forms():
+    assert Run(task=Digits().load()).task.data.load().sha256 == Digits().load().sha256
+    with pytest.raises(ValueError, match=r"^task: got 2 examples, .*expected \(train, test\)"):
+        Run(task=TensorDataset(torch.zeros(2, 3), torch.zeros(2)))
 
 
 def test_all_wrong_names_are_told_at_once():

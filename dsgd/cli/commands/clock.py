@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from dsgd.cli import completion, output
-from dsgd.cli.options import Data, Json, Model, Plugin, folder_argument
+from dsgd.cli.options import Data, Json, Loss, Model, Plugin, folder_argument
 from dsgd.cli.plugins import load_code, with_code
 
 Networks = Annotated[
@@ -31,6 +31,7 @@ def clock(
     as_json: Json = False,
     model: Model = None,
     data: Data = None,
+    loss: Loss = None,
 ) -> None:
     """Show how long a run takes on a network.
 
@@ -39,6 +40,6 @@ def clock(
     """
     from dsgd.cli.results.clock import clocked, described
 
-    load_code(model, data, run)
-    found = clocked(run, networks or [], knobs or [], with_code(run, [], model, data) if run.is_file() else [])
+    load_code(model, data, loss, run)
+    found = clocked(run, networks or [], knobs or [], with_code(run, [], model, data, loss) if run.is_file() else [])
     output.show(found, described(found), as_json)

@@ -8,6 +8,7 @@ from dsgd.cli import output
 from dsgd.cli.options import (
     Data,
     Json,
+    Loss,
     Model,
 )
 
@@ -29,17 +30,18 @@ def doctor(
     patience: Annotated[float, typer.Option(help="Multiply the time limits of the checks, on a slow machine.")] = 1.0,
     model: Model = None,
     data: Data = None,
+    loss: Loss = None,
 ) -> int:
     """Check versions, devices and data sets on this machine.
 
     With --gpu, compare small runs on the GPUs with plain PyTorch on the CPU. The exit status is 1 if a check fails.
     With --model, --data or settings, also test your run and a short equivalence of it.
     """
-    own = bool(settings) or (model, data) != (None, None)
+    own = bool(settings) or (model, data, loss) != (None, None, None)
     if gpu or ray or address or only or own:
         from dsgd.cli.info.gpu_doctor import examined, user_code
 
-        code = user_code(settings or [], model, data) if own else None
+        code = user_code(settings or [], model, data, loss) if own else None
         return examined(only or [], address or ("local" if ray else None), patience, as_json, code)
 
     from dsgd.cli.info.doctor import checkup

@@ -12,6 +12,7 @@ from dsgd.cli.options import (
     Device,
     Insecure,
     Json,
+    Loss,
     Model,
     Plugin,
     Storage,
@@ -65,6 +66,7 @@ def equivalence(
     as_json: Json = False,
     model: Model = None,
     data: Data = None,
+    loss: Loss = None,
 ) -> None:
     """Measure how much of a run SAM explains.
 
@@ -74,7 +76,7 @@ def equivalence(
     """
     from dsgd.cli.train.equivalence import Asked, answer
 
-    path, overrides = config_and_overrides(arguments, model, data)
+    path, overrides = config_and_overrides(arguments, model, data, loss)
     words = (*overrides, *overrides_of(device, insecure_cluster))
     asked = Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers, borrow_preconditioner)
     answer(replace(asked, track=tuple(track or ()), baseline=not no_baseline, storage=storage), dry_run, as_json)

@@ -9,6 +9,7 @@ from dsgd.cli import completion, output
 from dsgd.cli.options import (
     Data,
     Json,
+    Loss,
     Model,
     Plugin,
     folder_argument,
@@ -38,6 +39,7 @@ def landscape(
     as_json: Json = False,
     model: Model = None,
     data: Data = None,
+    loss: Loss = None,
 ) -> None:
     """Draw the loss landscape around the averaged model.
 
@@ -45,7 +47,7 @@ def landscape(
     """
     from dsgd.cli.results.landscape import draw_landscape, landscape_metric
 
-    load_code(model, data, run_dir)
+    load_code(model, data, loss, run_dir)
     found = draw_landscape(run_dir, landscape_metric(kind, points, reach, examples), step, out)
     brief = {name: value for name, value in found.items() if not isinstance(value, list)}
     output.show(found, output.pairs(brief), as_json)

@@ -10,6 +10,7 @@ from dsgd.cli.options import (
     Data,
     Device,
     Json,
+    Loss,
     Model,
     Plugin,
     folder_argument,
@@ -40,6 +41,7 @@ def probe(
     as_json: Json = False,
     model: Model = None,
     data: Data = None,
+    loss: Loss = None,
 ) -> None:
     """Compare D-SGD with average-direction SAM.
 
@@ -47,7 +49,7 @@ def probe(
     """
     from dsgd.cli.results.probe import probe_folder
 
-    load_code(model, data, run_dir)
+    load_code(model, data, loss, run_dir)
     found = probe_folder(run_dir, probe_size, step, orders, pairs, own_shards, shrink, device)
     brief = {name: value for name, value in found.items() if name not in ("scales", "curves") and value != ""}
     brief = {name: value for name, value in brief.items() if value is not None or not name.endswith(("_lo", "_hi"))}

@@ -8,6 +8,7 @@ import typer
 from dsgd.cli.options import (
     Data,
     Json,
+    Loss,
     Model,
     Plugin,
     Storage,
@@ -41,21 +42,23 @@ def resume(
     as_json: Json = False,
     model: Model = None,
     data: Data = None,
+    loss: Loss = None,
 ) -> None:
     """Continue an interrupted run, or many.
 
     Start from the newest complete checkpoint. The results are the same as without the interruption.
     """
+    from dsgd.cli.train.checks import as_options
     from dsgd.cli.train.resume import suggesting_code
     from dsgd.cli.train.resume_all import resume_all
-    from dsgd.cli.train.run import as_options, go_on
+    from dsgd.cli.train.run import go_on
     from dsgd.storage.mirror import mirrored
     from dsgd.study.run_store import holds_runs, is_only_tuned
 
     typed = [*(overrides or ()), *["--strict"] * strict, *["--other-version"] * other_version, *["--json"] * as_json]
     typed += [*(f"--track={name}" for name in track or ()), *[f"--storage={storage}"] * bool(storage)]
     with suggesting_code(run_dir, typed), as_options(), mirrored(run_dir, storage):
-        load_code(model, data, run_dir)
+        load_code(model, data, loss, run_dir)
         if not (holds_runs(run_dir) or is_only_tuned(run_dir)):
             go_on(run_dir, overrides or [], strict, other_version, as_json, track or ())
         elif strict or other_version:

@@ -10,6 +10,7 @@ from dsgd.cli.options import (
     Device,
     Insecure,
     Json,
+    Loss,
     Model,
     Out,
     Plugin,
@@ -49,6 +50,7 @@ def run(
     as_json: Json = False,
     model: Model = None,
     data: Data = None,
+    loss: Loss = None,
 ) -> None:
     """Train a run, or a sweep of runs.
 
@@ -75,7 +77,7 @@ def run(
     from dsgd.config import load
     from dsgd.study.run_store import is_sweep
 
-    path, overrides = config_and_overrides(arguments, model, data)
+    path, overrides = config_and_overrides(arguments, model, data, loss)
     words = [*overrides, *overrides_of(device, insecure_cluster)]
     asked = sweep.Asked(sweep.read_sweep(words), path, out, workers, tuple(track or ()), skip_unsupported, storage)
     if asked.sweep.swept or as_sweep or (out and is_sweep(out)):

@@ -10,6 +10,7 @@ from dsgd.cli.options import (
     Device,
     Insecure,
     Json,
+    Loss,
     Model,
     Out,
     Plugin,
@@ -53,6 +54,7 @@ def tune(
     as_json: Json = False,
     model: Model = None,
     data: Data = None,
+    loss: Loss = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="List the runs and the cost of one. Do not train.")
     ] = False,
@@ -65,7 +67,7 @@ def tune(
     from dsgd.cli.train.sweep import Asked, read_sweep
     from dsgd.cli.train.tune import conduct
 
-    path, overrides = config_and_overrides(arguments, model, data)
+    path, overrides = config_and_overrides(arguments, model, data, loss)
     words = [*overrides, *overrides_of(device, insecure_cluster)]
     asked = Asked(read_sweep(words), path, out, workers, (), skip_unsupported, storage)
     size = int(validation) if validation.is_integer() else validation

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 # The subcommand of each kind of folder.
-CODE_OPTIONS = ("--plugin", "--model", "--data")
+CODE_OPTIONS = ("--plugin", "--model", "--data", "--loss")
 BEGUN_BY = {"sweep": "run", "study": "study", "equivalence": "equivalence", "tuning": "tune"}
 
 

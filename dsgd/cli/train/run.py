@@ -14,15 +14,14 @@ from dsgd.backends.processes import ProcessesBackend
 from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.plugins import refuse_changes
-from dsgd.cli.train.checks import as_options as as_options
-from dsgd.cli.train.checks import check_machine
+from dsgd.cli.train.checks import as_options, check_machine
 from dsgd.cli.train.resume import config_of, finished
 from dsgd.config.checks import check_backend
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.diagnosis import diagnose_folder
 from dsgd.platforms import on_windows
-from dsgd.recording.known_faults import warn_of_faults
+from dsgd.recording.known_faults import warn_of_faults, with_recorded_loss
 from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
 from dsgd.recording.resumed import resume
 from dsgd.recording.same_run import changed_data, why_data_differ
@@ -74,7 +73,7 @@ def go_on(
                 why = why_data_differ(folder, config.run)
                 output.say(f"warning: {folder} was trained on other data than the present ones ({changed}){why}")
         with suppress(ValueError, OSError):
-            warn_of_faults(folder, config.run)
+            warn_of_faults(folder, with_recorded_loss(folder, config.run))
         _print_summary(summary, folder, as_json)
         return
     refuse_changes(folder / "config.yaml", other_version)

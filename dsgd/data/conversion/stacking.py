@@ -54,7 +54,9 @@ def read_examples(
         if isinstance(x, Several) and arguments != first:
             raise InputError(f"{at} {i}: got the inputs {shown(arguments)}; expected {shown(first)}, as the first")
         if inputs and row.shape != inputs[0].shape:
-            remedy = "; pad_id= pads texts" if row.ndim == 1 and first[0].kind == "long" else ""
+            remedy = (
+                "; pad_id= pads texts, with an id that none has" if row.ndim == 1 and first[0].kind == "long" else ""
+            )
             wanted = f"{inputs[0].shape}, as that of the first{remedy}"
             raise InputError(f"{at} {i}: got an input of shape {row.shape}; expected {wanted}")
         if not row.size:
@@ -79,7 +81,7 @@ def room_for_rows() -> float:
 
 def too_many(at: str) -> InputError:
     """Return the refusal of examples that do not fit into memory."""
-    wanted = "a `limit`, files for `Arrays`, or lazy=True for examples that need no padding or shift"
+    wanted = "a limit=, files for `Arrays`, or lazy=True for examples that need no padding or shift"
     return InputError(f"{at}: got more than fits into memory; expected {wanted}")
 
 

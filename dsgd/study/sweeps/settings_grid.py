@@ -12,20 +12,21 @@ import numpy as np
 
 from dsgd.config.checks import check_run
 from dsgd.config.overrides import with_override
-from dsgd.data import PARTITIONS
-from dsgd.errors import ConfigError, KnobError, bad_value
+from dsgd.errors import ConfigError, bad_value
 from dsgd.reports.settings import as_typed
 from dsgd.study.analysis.keys import Key
 from dsgd.training.run import Run
 from dsgd.training.settings.description import describe
-from dsgd.training.settings.parts import PLAIN, part, plain, type_hints
+from dsgd.training.settings.parts import PLAIN, plain, type_hints
 from dsgd.training.settings.registry import PARTS
 from dsgd.training.settings.run_fields import LISTS
+from dsgd.training.settings.user_objects import plain_containers, task_of
 from dsgd.training.task import Task
 
 
 def runs_of(settings: Mapping[str, Any]) -> dict[Key, Run]:
     """Return a run for each combination of the lists, ranges and vectors; the last one changes fastest."""
+    settings = {name: plain_containers(value) for name, value in settings.items()}
     swept = {}
     for name, given in settings.items():
         if not (isinstance(given, list | range) or (isinstance(given, np.ndarray) and given.ndim == 1)):
@@ -40,12 +41,20 @@ def runs_of(settings: Mapping[str, Any]) -> dict[Key, Run]:
         if not values or len(swept[name]) < len(values):
             raise bad_value(name, given, "one or more values, each once")
     keys = [Key(**dict(zip(swept, labels, strict=True))) for labels in product(*swept.values())]
+    runs, tasks = {}, dict[str, Any]()
     try:
-        return {key: _run({**settings, **{name: swept[name][label] for name, label in key.settings}}) for key in keys}
+        for key in keys:
+            given = _nested({**settings, **{name: swept[name][label] for name, label in key.settings}})
+            # Runs with the same task share its examples, so a data function is called once.
+            of_task = repr([pair for pair in key.settings if pair[0].startswith("task")])
+            if of_task not in tasks:
+                tasks[of_task] = task_of(given["task"])
+            runs[key] = _run(given | {"task": tasks[of_task]})
     except ConfigError as error:
         if (name := str(error).partition(":")[0]) in swept and "expected a list" in str(error):
             raise ConfigError(f"{error}. A list is swept; write [{settings[name]}] for a single value") from None
         raise
+    return runs
 
 
 def _labels(values: Sequence[Any]) -> list[Any]:
@@ -66,22 +75,26 @@ def _labels(values: Sequence[Any]) -> list[Any]:
     ]
 
 
-def _run(settings: Mapping[str, Any]) -> Run:
-    """Create a run from the arguments of `Run` and from dotted keys, in any order."""
+def _nested(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the arguments of `Run` for its arguments and dotted keys, in any order."""
     given: dict[str, Any] = {"task": "digits"} | {name: value for name, value in settings.items() if "." not in name}
-    task, paths = given["task"], sorted((name for name in settings if "." in name), key=len)
-    # Data from the program have no name, but their partition can have one.
-    if custom := not isinstance(task, str | Mapping) and any(path.startswith("task.") for path in paths):
-        given["task"] = {"partition": describe(task.partition)} if isinstance(task, Task) else {}
+    paths = sorted((name for name in settings if "." in name), key=len)
+    for name in {"task", "model", "loss"} & {path.partition(".")[0] for path in paths} & given.keys():
+        value = given[name]
+        if isinstance(value, Task):
+            given[name] = {"name": value.data, "partition": describe(value.partition)}
+        elif isinstance(value, Mapping):
+            given[name] = {"name": value} if "train" in value else value
+        elif name == "task" or (callable(value) and type(value) not in PARTS):
+            given[name] = {"name": value}
     for path in paths:
         *above, name = path.split(".")
         given = with_override(given, f"{path}=null")  # copies the mappings on the way; the value may be any object
         reduce(getitem, above, given)[name] = settings[path]
-    if custom:
-        if others := given["task"].keys() - {"partition"}:
-            raise KnobError(f"task.{min(others)}", "got it beside an object as the task; expected only task.partition")
-        partition = part(PARTITIONS, "iid", given["task"]["partition"], "task.partition")
-        given["task"] = Task(task.data if isinstance(task, Task) else task, partition)
+    return given
+
+
+def _run(given: dict[str, Any]) -> Run:
     # The command line reads epochs=2 as 2.0, and a run's digest depends on that type.
     for name, hint in type_hints(Run).items():
         if hint in (int, float, float | None) and type(given.get(name)) in (int, float, tuple):

@@ -163,6 +163,17 @@ def importable(modules: Iterable[Module]) -> Iterator[None]:
         raise
 
 
+@contextmanager
+def temporary_imports() -> Iterator[None]:
+    """End the effect of `importable` with the block, so that later imports read the files again."""
+    read = dict(_READ)
+    try:
+        yield
+    finally:
+        _READ.clear()
+        _READ.update(read)
+
+
 def _served(module: Module) -> Module:
     """Return the module that an import of its name runs. If two files compete and none is in use, Python decides."""
     there = _READ.get(module.name, module)

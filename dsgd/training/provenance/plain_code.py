@@ -1,42 +1,48 @@
-"""Register a class or function of a plain PyTorch file as a model or a task, for `--model` and `--data`."""
+"""Register a class or function of a plain PyTorch file as a part, for `--model`, `--data` and `--loss`."""
 
 from __future__ import annotations
 
 import inspect
 import random
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, redirect_stdout
+from copy import deepcopy
 from dataclasses import MISSING, field, fields, make_dataclass
+from functools import cache, partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import numpy as np
 
-from dsgd.data.adapters.returned import data_set_of
 from dsgd.data.examples import DataSet
+from dsgd.data.returned import data_set_of
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.errors import ConfigError, InputError, describe_error, with_place
-from dsgd.introspection.signatures import signature
+from dsgd.introspection.signatures import required_arguments, signature
 from dsgd.models.model import ModelTraits
-from dsgd.models.own import BESIDE, model_class
+from dsgd.models.own import BESIDE, CLASSES, SHAPES, call_factory, model_class
 from dsgd.training.settings.parts import plain
 from dsgd.training.settings.registry import KINDS, PARTS
+from dsgd.training.settings.user_objects import creates_loss, loss_of
 
-CLASSES, SHAPES = ("num_classes", "n_classes", "classes"), ("shape", "input_shape")  # arguments that the data fill in
 ANY = bool | int | float | str | tuple[int, ...] | tuple[float, ...] | tuple[str, ...] | None
 HINTS: dict[type, Any] = {bool: bool, int: int | float, float: float}  # by the default's type; dropout=0 may become 0.5
 
 
-def run_and_register(
-    file: str, parts: Iterable[tuple[str, str, str]], module: ModuleType, execute: Callable[[ModuleType], None]
-) -> None:
-    """Run the file with seeded generators, so that every command gets the same random data, and register its parts.
+class Arguments(dict[str, Any]):
+    """A mapping as the value of an argument. A function may read it by attribute, like the `args` of argparse."""
 
-    Each part is its option (model or data), its name in the file, and the name to register.
-    """
+    def __getattr__(self, name: str) -> Any:
+        if name not in self:
+            raise AttributeError(f"the mapping has no key {name!r}; set it beside the others, {', '.join(self)}")
+        return Arguments(self[name]) if type(self[name]) is dict else self[name]
+
+
+def run_seeded(module: ModuleType, execute: Callable[[ModuleType], None]) -> None:
+    """Run a file with seeded generators, so that every command gets the same random data."""
     import torch
 
     with own_draws(torch.device("cpu")) as seed, _as_script():
@@ -44,18 +50,29 @@ def run_and_register(
         execute(module)
         generators = torch.get_rng_state(), random.getstate(), np.random.get_state()  # noqa: NPY002  # the global one
     vars(module).update(__dsgd_generators__=generators, __dsgd_data__={})
-    for option, name, label in parts:
-        function = vars(module).get(name)
-        if not callable(function) or isinstance(function, torch.nn.Module):
-            defined = inspect.getmembers(module, lambda one: inspect.isclass(one) or inspect.isfunction(one))
-            names = ", ".join(key for key, one in defined if one.__module__ == module.__name__) or "it has none"
-            got = "which is not defined" if function is None else f"an instance of {type(function).__name__}"
-            raise ConfigError(f"--{option}: got {name}, {got}; expected a class or function of {file}: {names}")
-        kind, part = ("model", _model(function, label)) if option == "model" else ("task", _task(function, label))
-        # Pickle and the fingerprint find the class in the plug-in. The colon keeps it apart from all other names.
-        part.__module__, part.__qualname__ = module.__name__, f"{option}:{name}"
-        vars(module)[part.__qualname__] = KINDS[kind].table[label] = part
-        PARTS[part] = label
+
+
+def object_in(module: ModuleType, file: str, option: str, name: str) -> Callable[..., Any]:
+    """Return the class or function that an option (model, data or loss) names. A loss may be an instance."""
+    import torch
+
+    function: Callable[..., Any] | None = vars(module).get(name)
+    if callable(function) and (option == "loss" or not isinstance(function, torch.nn.Module)):
+        return function
+    defined = inspect.getmembers(module, lambda one: inspect.isclass(one) or inspect.isfunction(one))
+    names = ", ".join(key for key, one in defined if one.__module__ == module.__name__) or "it has none"
+    got = "which is not defined" if function is None else f"an instance of {type(function).__name__}"
+    raise ConfigError(f"--{option}: got {name}, {got}; expected a class or function of {file}: {names}")
+
+
+def register_part(module: ModuleType, file: str, option: str, name: str, label: str) -> None:
+    """Register a file's class or function as a part whose parameters are its arguments."""
+    kind, create = {"model": ("model", _model), "data": ("task", _task), "loss": ("loss", _loss)}[option]
+    part = create(object_in(module, file, option, name), label)
+    # Pickle and the fingerprint find the class in the plug-in. The colon keeps it apart from all other names.
+    part.__module__, part.__qualname__ = module.__name__, f"{option}:{name}"
+    vars(module)[part.__qualname__] = KINDS[kind].table[label] = part
+    PARTS[part] = label
 
 
 def _model(function: Callable[..., Any], label: str) -> type:
@@ -64,31 +81,71 @@ def _model(function: Callable[..., Any], label: str) -> type:
     knobs = [(knob[0], ANY, field(default=None)) if knob[0] in filled else knob for knob in knobs]
 
     def build(shape: tuple[int, ...], classes: int, /, **values: Any) -> Any:
-        of_data = {name: classes if name in CLASSES else shape for name in filled if values[name] is None}
         with _calling(label):
-            return function(**_arguments(function, values) | of_data)
+            return call_factory(model_factory(function, values), shape, classes)
 
     return model_class(build, label, knobs)
 
 
-def _task(function: Callable[..., Any], label: str) -> type:
-    def load(self: Any) -> DataSet:
-        import torch
+def model_factory(function: Callable[..., Any], values: Mapping[str, Any]) -> Callable[..., Any]:
+    """Bind a model's settings to its class or function, except for those that the data fill in."""
+    of_data = {*CLASSES, *SHAPES} & {*required_arguments(function)}
+    given = {name: value for name, value in values.items() if name not in of_data or value is not None}
+    return _bound(function, given)
 
+
+def _task(function: Callable[..., Any], label: str) -> type:
+    knobs = _fields(function, label, ("load", "partition", "files", "alike"))
+    if "reader" not in signature(function).parameters:
+        knobs.append(("reader", dict[str, Any] | None, field(default=None, kw_only=True, hash=False)))
+
+    def load(self: Any) -> DataSet:
         home = sys.modules[self.__module__]
         if self not in home.__dsgd_data__:
-            with own_draws(torch.device("cpu")), _calling(label):
-                # As in a script, the function continues the random numbers of its file, which may have set a seed.
-                setters: Any = torch.set_rng_state, random.setstate, np.random.set_state  # as above
-                for restore, state in zip(setters, home.__dsgd_generators__, strict=True):
-                    restore(state)
-                home.__dsgd_data__[self] = data_set_of(function(**_arguments(function, vars(self))))
+            home.__dsgd_data__[self] = load_data(function, label, vars(self), home)
         return home.__dsgd_data__[self]
 
     # The examples travel with the run, since other nodes may lack the files that the function reads.
     methods = {"load": load, "__reduce__": lambda self: (_received, (type(self), vars(self), self.load()))}
-    knobs = _fields(function, label, ("load", "partition", "files", "alike"))
     return make_dataclass(label, knobs, frozen=True, namespace=methods)
+
+
+def load_data(function: Callable[..., Any], label: str, values: Mapping[str, Any], home: ModuleType | None) -> DataSet:
+    """Call a data function. As in a script, it continues the random numbers of its file, which may have set a seed."""
+    import torch
+
+    reader = None if "reader" in signature(function).parameters else values.get("reader")
+    with own_draws(torch.device("cpu")) as seed, _calling(label):
+        seed(0)
+        if home:
+            setters: Any = torch.set_rng_state, random.setstate, np.random.set_state  # as above
+            for restore, state in zip(setters, home.__dsgd_generators__, strict=True):
+                restore(state)
+        return data_set_of(function(**_arguments(function, values)), reader)
+
+
+def _loss(function: Callable[..., Any], label: str) -> type:
+    knobs = _fields(function, label, ())
+    if not creates_loss(function):
+        knobs = knobs[2:]  # those of outputs and labels
+
+    @cache
+    def create(self: Any) -> Any:
+        with _calling(label):
+            return create_loss(function, vars(self))
+
+    methods = {"__dsgd_loss__": create, "__call__": lambda self, outputs, y: create(self)(outputs, y)}
+    return make_dataclass(label, knobs, frozen=True, namespace=methods)
+
+
+def create_loss(function: Callable[..., Any], values: Mapping[str, Any]) -> Any:
+    """Return the loss of a class or function with these settings."""
+    return loss_of(_bound(function, values))
+
+
+def _bound(function: Callable[..., Any], values: Mapping[str, Any]) -> Callable[..., Any]:
+    arguments = _arguments(function, values)
+    return partial(function, **arguments) if arguments else function
 
 
 @contextmanager
@@ -127,7 +184,8 @@ def _fields(function: Callable[..., Any], label: str, reserved: Collection[str])
                 raise ConfigError(f"{label}: got the argument {one.name}, a name that dsgd uses; expected another")
         elif one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
             default = _default(one)
-            knobs.append((one.name, HINTS.get(type(default), ANY), field(default=default, kw_only=True)))
+            hint = HINTS.get(type(default), ANY | dict[str, Any])
+            knobs.append((one.name, hint, field(default=default, kw_only=True, hash=False)))  # a dict has no hash
     return knobs
 
 
@@ -146,6 +204,8 @@ def _arguments(function: Callable[..., Any], values: Mapping[str, Any]) -> dict[
         if one.name in values and (value := values[one.name]) != _default(one):
             if isinstance(value, tuple) and not isinstance(one.default, tuple):
                 value = [*value]
+            elif isinstance(value, dict):
+                value = Arguments(deepcopy(value))
             is_path = isinstance(one.default, Path) or one.annotation in (Path, "Path")
             arguments[one.name] = Path(value) if is_path else value
     return arguments

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from importlib.util import module_from_spec, spec_from_loader
 from pathlib import Path
@@ -23,7 +23,8 @@ from dsgd.storage.files import check_plain
 from dsgd.training.provenance.own_modules import Loader, Module, importable, modules_of, package_of
 
 ROOM = "dsgd_plugins."  # the prefix of their module names
-SETTINGS = {"model": "model", "data": "task"}  # the setting that each of --model and --data chooses
+SETTINGS = {"model": "model", "data": "task", "loss": "loss"}  # the setting that each option chooses
+EXAMPLES = {"model": "model.py:Net", "data": "data.py:load", "loss": "loss.py:FocalLoss"}
 Parts = tuple[tuple[str, str], ...]
 
 MOST_BYTES = 2**24
@@ -102,7 +103,29 @@ def run(plugin: Plugin, carry: bool = True) -> ModuleType:
     return module
 
 
-def _run(plugin: Plugin) -> ModuleType:
+def files_of(references: Mapping[str, str]) -> list[tuple[Path, Parts]]:
+    """Return each file with its parts, for FILE.py:NAME by option. Raise ConfigError for any other text."""
+    files: dict[Path, tuple[Path, Parts]] = {}
+    for option, value in references.items():
+        file, _, name = value.rpartition(":")
+        if not (file.endswith(".py") and name.isidentifier()) or ".py:" in file:
+            wanted = f"FILE.py:NAME of your code, such as {EXAMPLES[option]}"
+            raise ConfigError(f"--{option}: got {value!r}; expected {wanted}")
+        path, parts = files.get(Path(file).resolve(), (Path(file), ()))  # a file with several parts runs once
+        files[path.resolve()] = path, (*parts, (option, name))
+    return [*files.values()]
+
+
+def import_file(file: str | Path, parts: Parts = ()) -> tuple[Plugin, ModuleType]:
+    """Run a file for a program, as an import does: later runs of this process neither record nor carry it."""
+    plugin = Plugin.read(f"{ROOM}{Path(file).stem}", file, parts)
+    if parts:  # many projects have a model.py
+        plugin = replace(plugin, name=f"{plugin.name}_{plugin.sha256[:8]}")
+    module = _run(plugin, registers=False)
+    return plugin.with_imports(), module
+
+
+def _run(plugin: Plugin, registers: bool = True) -> ModuleType:
     loader = Loader(str(Path(plugin.file).absolute()), plugin.source)
     _note_files(plugin)
     spec = spec_from_loader(plugin.name, loader)
@@ -115,11 +138,12 @@ def _run(plugin: Plugin) -> ModuleType:
         with importable(plugin.imports):
             sys.modules[plugin.name] = module  # before it runs, because dataclasses look up their module
             if plugin.parts:
-                from dsgd.training.provenance.plain_code import run_and_register  # too slow for `dsgd --help`
+                from dsgd.training.provenance.plain_code import register_part, run_seeded  # too slow for `dsgd --help`
 
                 module.__package__, module.__spec__ = plugin.package, None
-                parts = [(option, name, part_name(plugin.file, name)) for option, name in plugin.parts]
-                run_and_register(plugin.file, parts, module, loader.exec_module)
+                run_seeded(module, loader.exec_module)
+                for option, name in plugin.parts if registers else ():
+                    register_part(module, plugin.file, option, name, part_name(plugin.file, name))
             else:
                 loader.exec_module(module)
     except KeyboardInterrupt:

@@ -36,7 +36,7 @@ LACKING = {
     "streaming_diloco": ("compressor", "algorithm.fragments=2"),
     "sparse_loco": ("momentum", "algorithm.compressor=quantized_top_k algorithm.decay=0.95 algorithm.outer_lr=1"),
 }
-OTHER_KEY = {"topology.graph": "topology", "n": "topology.n", "model": "--model", "task": "--data"}
+OTHER_KEY = {"topology.graph": "topology", "n": "topology.n", "model": "--model", "task": "--data", "loss": "--loss"}
 UNITS = {"network.latency": ("time_unit", "ms"), "network.bandwidth": ("rate_unit", "Mbit/s")}
 NUMBERS = r"[-+]?\.?\d[-+.,\de]*"
 
@@ -237,7 +237,7 @@ class Translation:
     def _set(self, key: str, value: str) -> None:
         """Add a setting, and correct its value."""
         at = "topology.graph" if key == "topology" else key.removesuffix(".name")
-        if at in ("model", "task") and re.search(r"\.py(:|$)", value) and ".py:" not in self.base.get(at, ""):
+        if at in ("model", "task", "loss") and re.search(r"\.py(:|$)", value) and ".py:" not in self.base.get(at, ""):
             self._put(OTHER_KEY[at], value)
         elif at == "task" and value.endswith((".csv", ".tsv", ".parquet")):
             self._apply(Row(key, "task=table task.file={}"), value)

@@ -39,7 +39,7 @@ class RunArguments:
 
         def __init__(
             self,
-            task: Task | DataSource | Named = ...,
+            task: Task | DataSource | Callable[..., Any] | Sequence[Any] | Named = ...,
             model: Model | nn.Module | Callable[..., nn.Module] | Named = ...,
             topology: Schedule | Topology | nx.Graph[Any] | npt.ArrayLike | Named = ...,
             algorithm: Algorithm | Named = ...,
@@ -61,7 +61,7 @@ class RunArguments:
             running_statistics: str = ...,
             starts: str = ...,
             pretraining: Pretraining | Named = ...,
-            loss: Loss | Named = ...,
+            loss: Loss | Callable[..., Any] | Named = ...,
             augment: Sequence[Augmentation | Callable[[Any], Any] | Named] = ...,
             clip_norm: float = ...,
             micro_batch_size: int = ...,

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import pairwise
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.ensemble.modules.state import ModuleState
+from dsgd.ensemble.modules.tensors import from_real, tensors_of
 from dsgd.ensemble.params import Params, finite
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import InputError, bad_value
@@ -21,7 +22,7 @@ from dsgd.training.feed import split_on
 from dsgd.training.recipe.pretraining import Pretrained, Scratch
 from dsgd.training.spec import is_baseline
 from dsgd.training.validation.fit import sampler_of
-from dsgd.training.validation.module_check import check_keeps_state
+from dsgd.training.validation.module_check import check_keeps_state, in_type
 
 if TYPE_CHECKING:
     import torch
@@ -61,6 +62,9 @@ def saved_snapshot(
         found = tuple(leaves[name].shape[1:]) if name in leaves else None
         if found != shape:
             raise InputError(f"got {name} with shape {found}; expected {shape}, as the model has")
+    frozen = dict(network.module.named_parameters()).keys() - {*layout.names, *buffers.names}
+    if unread := frozen & leaves.keys():
+        raise InputError(f"model: got {min(unread)} frozen; expected requires_grad=True, as in the training")
 
     rows = torch.cat([leaves[name].reshape(len(leaves[name]), -1).to(dtype) for name in layout.names], dim=1)
     rows, statistics = rows.to(device), None
@@ -131,8 +135,7 @@ def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None, 
 
     `leaves` are those after `step` steps, by default the last. The module is on their device.
     """
-    if replica is not None and not 0 <= replica < run.n:
-        raise InputError(f"replica: got {replica}; expected a number from 0 to {run.n - 1}")
+    _check_replica(run, replica)
     # The leaves may be mapped from a file that is larger than the memory, so the snapshot gets one row.
     first = replica or 0
     one = {name: leaf[first : first + 1] for name, leaf in leaves.items()}
@@ -151,15 +154,43 @@ def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None, 
     return module
 
 
+def with_weights(
+    module: nn.Module, run: Run, leaves: Mapping[str, Tensor], replica: int | None, step: int
+) -> nn.Module:
+    """Load the mean model, or a replica, into a new module. Unlike `trained_module`, this needs no data."""
+    import torch
+
+    _check_replica(run, replica)
+    parameters = [leaves[name] for name, _ in module.named_parameters() if name in leaves]
+    rows = _averaged_replicas(run, parameters, step) if replica is None else [replica]
+    for name, tensor in tensors_of(in_type(module, getattr(torch, run.dtype))).items():
+        if name in leaves:
+            total = sum(leaves[name][j].double() for j in rows)  # all rows together may not fit into memory
+            tensor.data = from_real(cast("Tensor", total) / len(rows), tensor.dtype).to(tensor.device)
+    module.eval()
+    return module
+
+
+def _check_replica(run: Run, replica: int | None) -> None:
+    if replica is not None and not 0 <= replica < run.n:
+        raise InputError(f"replica: got {replica}; expected a number from 0 to {run.n - 1}")
+
+
+def _averaged_replicas(run: Run, parameters: Sequence[Tensor], step: int) -> list[int]:
+    counted = modifiers.counted(run, step)
+    kept = [j for j in range(len(parameters[0])) if counted is None or counted[j]]
+    if run.not_finite == "quarantine":
+        return [j for j in kept if all(leaf[j].isfinite().all() for leaf in parameters)]
+    return kept
+
+
 def _average_into(snapshot: Snapshot, run: Run, leaves: Mapping[str, Tensor]) -> Snapshot:
     """Overwrite a snapshot's only row with the mean of the replicas in `leaves` that `without_lost` would keep."""
     import torch
 
-    params, counted = snapshot.params, modifiers.counted(run, snapshot.step)
+    params = snapshot.params
     n = len(leaves[params.layout.names[0]])
-    kept = [j for j in range(n) if counted is None or counted[j]]
-    if run.not_finite == "quarantine":
-        kept = [j for j in kept if all(leaves[name][j].isfinite().all() for name in params)]
+    kept = _averaged_replicas(run, [leaves[name] for name in params], snapshot.step)
     for row, layout in (params.matrix, params.layout), (snapshot.statistics, snapshot.network.statistics_layout):
         if row is None:
             continue

@@ -1,0 +1,207 @@
+"""Convert data as users' functions return them, such as (train, test), for `--data` and for `Run(task=...)`."""
+
+from __future__ import annotations
+
+import re
+import warnings
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from inspect import signature
+from numbers import Integral
+from typing import Any
+
+from dsgd.data.adapters.custom import Own, from_torch, per_replica
+from dsgd.data.conversion.items import items_of
+from dsgd.data.conversion.loaders import is_loader
+from dsgd.data.derived.validation import ValidatedOn
+from dsgd.data.examples import DataSet, DataSource
+from dsgd.errors import InputError, bad_value
+
+EXPECTED = (
+    "expected (train, test), (train, validation, test) or train alone, each a Dataset, a DataLoader or tensors (x, y)"
+)
+VALIDATION = ("validation", "val", "valid", "dev", "eval")
+OPTIONS = [*signature(from_torch).parameters][2:]
+MOST_VALUES = 10  # a longer tuple holds examples, not splits
+
+
+def data_set_of(value: Any, reader: Mapping[str, Any] | None = None) -> DataSet:
+    """Return the data set of `source_of`."""
+    return source_of(value, reader).load()
+
+
+def source_of(value: Any, reader: Mapping[str, Any] | None = None) -> DataSource:
+    """Convert the splits by `from_torch`, with the options in `reader`. Without test data, hold out a random fifth."""
+    options = reader or {}
+    if not isinstance(options, Mapping) or options.keys() - {*OPTIONS}:
+        raise bad_value("reader", options, f"a mapping with some of {', '.join(OPTIONS)}")
+    if isinstance(value, DataSet):
+        value = Own("DataSet", value.sha256, value)
+    if is_source(value):
+        if options:
+            raise bad_value("reader", options, "none for converted data: give these options where you convert them")
+        converted: DataSource = value
+        return converted
+    if isinstance(value, Mapping):
+        return _of_mapping(value, options)
+
+    splits = _splits(value)
+    if len(splits) == 1:
+        return _with_held_out(splits[0], options)
+    if len(splits) == 2:
+        return _read(splits[0], splits[1], options)
+    return _validated(splits[0], splits[1], splits[2], options)
+
+
+def is_source(value: Any) -> bool:
+    """Return True for a data set of dsgd. A torch Dataset may have a method `load` too."""
+    return hasattr(value, "load") and not (hasattr(value, "__getitem__") or hasattr(value, "__iter__"))
+
+
+def _of_mapping(splits: Mapping[str, Any], options: Mapping[str, Any]) -> DataSource:
+    others = [key for key in ("test", *VALIDATION) if splits.get(key) is not None][:2]
+    if "train" not in splits or not others:
+        raise InputError(f"got a mapping with the keys {[*splits]}; expected the keys train and test, or validation")
+    if unused := [key for key, split in splits.items() if key not in ("train", *others) and _is_split(split)]:
+        warnings.warn(f"task: got the split {unused[0]!r}; dsgd uses only train, validation and test", stacklevel=1)
+    if len(others) == 1:
+        return _read(splits["train"], splits[others[0]], options)
+    validated = _validated(splits["train"], splits[others[1]], splits[others[0]], options)
+    data = validated.load()
+    # Folders of dsgd 0.4, which ignored this split, know the data by the hash of the other two.
+    return Own(type(splits).__name__, data.sha256, replace(data, sha256=validated.source.load().sha256))
+
+
+def _splits(value: Any) -> list[Any]:
+    """Return [train], [train, test] or [train, validation, test]."""
+    from torch.utils.data import Subset
+
+    if _are_arrays(value, 4) or _are_arrays(value, 6):
+        return _paired(value)
+    if not isinstance(value, tuple | list) or _are_arrays(value, 2):
+        return [value]
+    if len(value) > 4 and not any(map(_is_dataset, value[:MOST_VALUES])):
+        return [value]
+    splits = [*value]
+    if len(splits) > 2:  # some functions return their loaders, and the loaders' data sets too
+        loaded = [id(one.dataset) for one in splits if is_loader(one)]
+        splits = [one for one in splits if id(one) not in loaded and one is not None]
+    if len(splits) == 3 and (groups := _index_groups(splits[2])):
+        train = _examples(splits[0].dataset if is_loader(splits[0]) else splits[0])
+        if (last := max(map(max, groups))) >= len(train):
+            raise InputError(f"got the index {last} in a client's list; expected indices below {len(train)}")
+        return [[Subset(train, group) for group in groups], splits[1]]
+    if len(splits) not in (2, 3):
+        raise InputError(f"got {len(value)} values; {EXPECTED}; for the data of each client, return (list, test)")
+    return splits
+
+
+def _paired(arrays: Any) -> list[Any]:
+    """Return the pairs (x, y) of arrays that alternate, or that have the order of scikit-learn's train_test_split."""
+    half = len(arrays) // 2
+    fitting = [
+        [*zip(inputs, labels, strict=True)]
+        for inputs, labels in ((arrays[::2], arrays[1::2]), (arrays[:half], arrays[half:]))
+        if len(inputs[0]) == len(labels[0]) and len({x.shape[1:] for x in inputs}) == 1
+    ]
+    if len(fitting) != 1:
+        raise InputError(f"got {len(arrays)} arrays in an unclear order; expected (x_train, y_train), (x_test, y_test)")
+    return fitting[0]
+
+
+def _index_groups(value: Any) -> list[list[int]]:
+    """Return the indices of each client, if the value maps clients to indices; else nothing."""
+    if not isinstance(value, Mapping):
+        return []
+    groups = [one.tolist() if hasattr(one, "tolist") else one for one in _by_client(value)]
+    for group in groups:
+        if not isinstance(group, list | tuple | set | range) or not all(map(_is_index, group)):
+            return []
+        if not group:
+            raise InputError("got a client without examples; expected at least one index for each")
+    return [sorted(map(int, group)) for group in groups]
+
+
+def _is_index(value: Any) -> bool:
+    # Indices that were concatenated with an empty NumPy array are floats.
+    return isinstance(value, Integral | float) and float(value).is_integer() and float(value) >= 0
+
+
+def _by_client(value: Mapping[Any, Any]) -> list[Any]:
+    """Return the values, in the order of their keys if these are numbers."""
+    numbered = all(isinstance(key, Integral) for key in value)
+    return [value[key] for key in (sorted(value) if numbered else value)]
+
+
+def _clients(split: Any) -> list[Any]:
+    """Return the data of each client, if the split is a list or mapping of Datasets or DataLoaders; else nothing."""
+    items = _by_client(split) if isinstance(split, Mapping) else split
+    return [*items] if isinstance(items, list | tuple) and all(map(_is_dataset, items)) else []
+
+
+def _read(train: Any, test: Any, options: Mapping[str, Any]) -> Own:
+    trains = _clients(train)
+    tests = _clients(test)
+    if tests and len(tests) != len(trains):
+        raise InputError(f"test: got data of {len(tests)} clients; expected one data set, or as many as train has")
+    if tests:
+        return per_replica(trains, tests=tests, **options)
+    if trains:
+        return per_replica(trains, _examples(test), **options)
+    return from_torch(_examples(train), _examples(test), **options)
+
+
+def _validated(train: Any, validation: Any, test: Any, options: Mapping[str, Any]) -> ValidatedOn:
+    if isinstance(train, Iterator):  # it is read twice
+        train = [*items_of(train, "train", options.get("limit"))]
+    try:
+        source = _read(train, test, options)
+    except InputError as error:
+        if _is_split(test):
+            raise
+        raise InputError(f"got {type(test).__name__} as the third value ({error}); {EXPECTED}") from None
+    try:
+        return ValidatedOn(source, _read(train, validation, options))
+    except InputError as error:
+        raise InputError(re.sub("^test", "validation", str(error))) from None
+
+
+def _with_held_out(whole: Any, options: Mapping[str, Any]) -> Own:
+    import torch
+
+    if not options.get("lazy"):
+        whole = [*items_of(_examples(whole), "train", options.get("limit"))]
+    elif is_loader(whole):
+        raise bad_value("reader.lazy", True, "a Dataset, or loaders for train and test")
+    examples = _examples(whole)
+    if len(examples) < 5:
+        raise InputError(f"got {len(examples)} examples, too few to hold out a fifth; {EXPECTED}")
+    train, test = torch.utils.data.random_split(examples, [0.8, 0.2], torch.Generator().manual_seed(0))
+    source = from_torch(train, test, **options)
+    description = source.data.description
+    description = replace(description, notes=(*description.notes, "tested on a random fifth"))
+    return replace(source, data=replace(source.data, description=description))
+
+
+def _is_dataset(value: Any) -> bool:
+    from torch.utils.data import Dataset
+
+    return is_loader(value) or isinstance(value, Dataset) or hasattr(value, "column_names")  # Hugging Face's
+
+
+def _is_split(value: Any) -> bool:
+    return _is_dataset(value) or _are_arrays(value, 2) or bool(_clients(value))
+
+
+def _are_arrays(value: Any, count: int) -> bool:
+    return isinstance(value, tuple | list) and len(value) == count and all(hasattr(one, "dtype") for one in value)
+
+
+def _examples(split: Any) -> Any:
+    if split is None:
+        raise InputError(f"got None; {EXPECTED}")
+    if not _are_arrays(split, 2):
+        return split
+    if len(split[0]) != len(split[1]):
+        raise InputError(f"got {len(split[0])} inputs and {len(split[1])} labels; {EXPECTED} of one length")
+    return [*zip(*split, strict=True)]

@@ -1,0 +1,118 @@
+"""The result of a run whose code is not all there. It does what it can, and names the call that supplies the rest."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, fields
+from functools import cached_property
+from keyword import iskeyword
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from dsgd.declarations import declared
+from dsgd.ensemble.kernels.simplified_batch_norm import normalises
+from dsgd.errors import InputError, one_line
+from dsgd.metrics import METRICS, Metric, Values
+from dsgd.metrics.metric import MetricTraits
+from dsgd.recording.reopening import Reopened, reopen_run
+from dsgd.recording.saved_module import initial_module
+from dsgd.training.engine.evaluation.trained_model import trained_module, with_weights
+from dsgd.training.engine.result import Best, Result
+from dsgd.training.provenance.plugins import SETTINGS
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+    from dsgd.training.run import Run
+
+FOR_MODELS = ("model", "pretraining", "attack", "links")  # the last two decide which replicas are averaged
+FOR_METRICS = (*FOR_MODELS, "task", "loss", "own_tests", "local_parameters")
+
+
+@dataclass(frozen=True, repr=False)
+class PartialResult(Result):
+    """A result without its whole `run`. `path` is its folder as the user wrote it."""
+
+    path: Path = field(default=Path(), compare=False)
+    reopened: Reopened | None = field(default=None, compare=False)
+
+    @cached_property
+    def _known(self) -> Reopened:
+        return self.reopened or reopen_run(self.folder or self.path, {})
+
+    @property
+    def best(self) -> Best | None:
+        best = super().best
+        return best and _PartialBest(best.step, best.row, best.params, result=self)
+
+    def model(self, replica: int | None = None) -> nn.Module:
+        return self._module(self.params, replica, self._steps())
+
+    def measure(self, metric: str | Metric, /, **options: Any) -> Values:
+        kind = METRICS.get(metric) if isinstance(metric, str) else metric
+        needed = self._known.missing if declared(MetricTraits, kind).reads_rule else FOR_METRICS
+        return self._complete_for(needed).measure(metric, **options)
+
+    def probe(self, **options: Any) -> dict[str, Any]:
+        found = self._complete_for(FOR_METRICS).probe(**options)
+        custom = [f"the custom {name}" for name in ("optimizer", "gradient") if name in self._known.missing]
+        return found | {"left_out": ", ".join(filter(None, [found["left_out"], *custom]))}
+
+    def _module(self, leaves: Mapping[str, Tensor], replica: int | None, step: int) -> nn.Module:
+        run = self._run_for(FOR_MODELS)
+        if not self._known.missing.keys() & {"task", "loss"}:
+            return trained_module(run, leaves, replica, step)
+        module = initial_module(self.folder or self.path, self._known)
+        recalibrates = replica is None and run.running_statistics == "recalibrate"
+        if module is None or recalibrates or normalises(module) or "Python state" in str(self.check):
+            return trained_module(self._run_for(["task", "loss"]), leaves, replica, step)
+        return with_weights(module, run, leaves, replica, step)
+
+    def _known_run(self) -> Run:
+        return self._run_for(self._known.missing)
+
+    def _on_its_data(self) -> Run:
+        return self._complete_for(["task", "attack", "links"])._on_its_data()
+
+    def _complete_for(self, needed: Collection[str]) -> Result:
+        values = {one.name: getattr(self, one.name) for one in fields(Result)}
+        return Result(**values | {"run": self._run_for(needed)})
+
+    def _run_for(self, needed: Collection[str]) -> Run:
+        """Return the run with stand-ins for its missing settings. Raise InputError if one of these is needed."""
+        missing = self._known.missing
+        lacking = [name for name in missing if name in needed]
+        if not lacking:
+            return self._known.run
+        if missing[lacking[0]].startswith("data:"):
+            raise InputError(f"{missing[lacking[0]]}; expected the same")
+        call = load_call(self.path, self._known.config, lacking)
+        why = f"as the run has a custom {' and '.join(lacking)}, and a folder runs no code by itself"
+        raise InputError(one_line(f"run: missing; expected {call}, {why}"))
+
+
+@dataclass(frozen=True, repr=False)
+class _PartialBest(Best):
+    result: PartialResult = field(kw_only=True, compare=False)
+
+    def model(self, replica: int | None = None) -> nn.Module:
+        return self.result._module(self.params, replica, self.step)
+
+
+def load_call(folder: Path, config: Mapping[str, Any], lacking: Collection[str] = ()) -> str:
+    """Return the call that opens a folder with the code that it has recorded. Anybody may have written the folder."""
+    files = [one for one in config.get("plugins", ()) if isinstance(one, Mapping) and "file" in one]
+    arguments = {option: repr(f"{one['file']}:{one[option]}") for one in files for option in SETTINGS if option in one}
+    # In a sweep over models, all runs record the file that only some of them use.
+    arguments = {option: text for option, text in arguments.items() if ".py:" in str(config.get(SETTINGS[option]))}
+    if plugins := [str(one["file"]) for one in files if not one.keys() & SETTINGS.keys()]:
+        arguments["plugins"] = repr(plugins)
+    if not files:
+        if {*lacking} - {*SETTINGS.values()}:
+            return f"dsgd.load({str(folder)!r}, run)"
+        for option, setting in SETTINGS.items():
+            if setting in lacking or (option == "model" and "sha256" in config[setting]):
+                name = str(config[setting].get("name"))
+                is_own_name = option == "model" and name.isidentifier() and not iskeyword(name) and name != "Sequential"
+                arguments[option] = name if is_own_name else option
+    return f"dsgd.load({str(folder)!r}, {', '.join(f'{option}={text}' for option, text in arguments.items())})"

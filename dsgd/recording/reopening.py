@@ -1,0 +1,250 @@
+"""Rebuild the run of a finished folder from its configuration and from the code that the user names.
+
+The folder only supplies settings. It never decides which file runs.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import re
+import sys
+import warnings
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, is_dataclass, replace
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+from dsgd.data.adapters.custom import Own as OwnData
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.errors import ConfigError, UserError
+from dsgd.introspection.digests import digest
+from dsgd.models.own import own_model
+from dsgd.recording.identity import SOURCES, recorded_identity
+from dsgd.recording.job import BESIDE_RUN
+from dsgd.recording.known_faults import with_recorded_loss
+from dsgd.storage.run_folder import read_summary, steps_of
+from dsgd.storage.safe_yaml import read_file
+from dsgd.training.provenance import plugins
+from dsgd.training.provenance.old_tables import recorded_config
+from dsgd.training.provenance.own_modules import temporary_imports
+from dsgd.training.provenance.plain_code import create_loss, load_data, model_factory, object_in
+from dsgd.training.run import Run
+from dsgd.training.settings.parts import built
+from dsgd.training.settings.run_fields import read_task
+from dsgd.training.settings.user_objects import is_data_function, loss_of, task_of, with_user_objects
+from dsgd.training.task import TASKS, Task
+
+
+@dataclass(frozen=True)
+class Reopened:
+    """A folder's run, as far as it can be rebuilt.
+
+    Args:
+        run: The run, with defaults in place of the missing settings.
+        missing: The settings that cannot be rebuilt, each with the reason.
+        config: The folder's configuration.
+    """
+
+    run: Run
+    missing: dict[str, str]
+    config: dict[str, Any]
+
+
+def reopen_run(path: Path, code: Mapping[str, Any], plugin_files: Sequence[str | Path] = ()) -> Reopened:
+    """Rebuild a folder's run. `code` has the user's model, data or loss, each as an object or as FILE.py:NAME."""
+    config = recorded_config(path / "config.yaml", read_file(path / "config.yaml"))
+    settings = {name: value for name, value in config.items() if name not in BESIDE_RUN}
+    missing = {}
+    with temporary_imports():
+        for file in plugin_files:
+            if not _is_imported(file):
+                _warn_of_edits(path, config, plugins.import_file(file)[0])
+        objects, homes = _objects(path, config, code)
+        if "model" in objects:
+            settings.update(_model_settings(config, objects["model"]))
+        if "loss" in objects:
+            settings["loss"] = _loss(config["loss"], objects["loss"])
+        if "data" in objects:
+            if task := _task(path, config["task"], objects["data"], homes.get("data")):
+                settings["task"] = task
+            else:
+                missing["task"] = f"data: got other examples than {path} was trained on"
+                warnings.warn(f"{missing['task']}; the models open, but cannot be measured", stacklevel=1)
+    with filtered_warnings("ignore"):  # the training has shown them
+        run = _known_part(path, settings, missing)
+    if not missing.keys() & {"task", "loss"}:
+        run = with_recorded_loss(path, run)
+    return Reopened(run, missing, config)
+
+
+def _known_part(path: Path, settings: Mapping[str, Any], missing: dict[str, str]) -> Run:
+    """Return the run without the settings that `Run` refuses, and add these to `missing`."""
+    while True:
+        known = {name: value for name, value in settings.items() if name not in missing}
+        if missing:  # a length in epochs or seconds follows from other settings
+            known.update(steps=steps_of(path), epochs=None, seconds=None)
+        if "topology" in missing:
+            known["topology"] = {"graph": "ring", "n": settings["topology"]["n"]}
+        try:
+            return Run(**known)
+        except UserError as error:
+            problems = {re.split(r"[.:[ ]", line)[0]: line for line in str(error).splitlines()}
+            refused = problems.keys() & settings.keys() - missing.keys()
+            if not refused:
+                raise
+            missing.update({name: problems[name] for name in refused})
+
+
+def _is_imported(file: str | Path) -> bool:
+    """Return True if the program has imported a plug-in itself, whose names cannot be registered twice."""
+    imported = getattr(sys.modules.get(Path(file).stem), "__file__", None)
+    return imported is not None and Path(imported).resolve() == Path(file).resolve()
+
+
+def _objects(
+    path: Path, config: Mapping[str, Any], code: Mapping[str, Any]
+) -> tuple[dict[str, Any], dict[str, ModuleType]]:
+    """Return the user's objects, and the modules of those that were named by their file. Warn of other sources."""
+    objects = {option: given for option, given in code.items() if not isinstance(given, str)}
+    for option in objects.keys() - {"data"}:  # the data have their own hash
+        _warn_of_other_source(path, config, option, objects[option])
+    homes = {}
+    try:
+        for file, parts in plugins.files_of({option: code[option] for option in code.keys() - objects.keys()}):
+            plugin, module = plugins.import_file(file, parts)
+            _warn_of_edits(path, config, plugin)
+            for option, name in parts:
+                objects[option] = object_in(module, str(file), option, name)
+                homes[option] = module
+    except ConfigError as error:
+        raise ConfigError(*(problem.removeprefix("--") for problem in error.problems)) from None
+    for option in objects.keys() - {"data"}:
+        _warn_of_other_name(path, config[option], option, objects[option])
+    return objects, homes
+
+
+def _parameters(recorded: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the recorded arguments of a part. One that a program has passed is known by its digest alone."""
+    if "sha256" in recorded:
+        return {}
+    parameters = {name: value for name, value in recorded.items() if name not in ("name", "partition")}
+    return {name: tuple(value) if isinstance(value, list) else value for name, value in parameters.items()}
+
+
+def _model_settings(config: Mapping[str, Any], given: Any) -> dict[str, Any]:
+    """Return the user's model with the recorded arguments, and the recorded initial weights if there are any."""
+    parameters = _parameters(config["model"])
+    given = with_user_objects({"model": given})["model"]
+    if hasattr(given, "build") and not hasattr(given, "forward"):  # a registered model
+        return {"model": built(given, parameters, "model") if isinstance(given, type) else given}
+    if not callable(given):
+        raise ConfigError(f"model: got {type(given).__name__}; expected a module, its class, or 'FILE.py:NAME'")
+
+    weights = parameters.pop("weights", None)
+    parameters.pop("smooth", None)
+    if isinstance(given, type) or not hasattr(given, "forward"):
+        given = model_factory(given, parameters)
+    settings = {"model": replace(own_model(given), smooth=config["model"].get("smooth", False))}
+    if weights and config["pretraining"]["name"] == "scratch":  # the file has the frozen weights
+        settings["pretraining"] = {"name": "saved", "path": weights}
+    return settings
+
+
+def _loss(recorded: Mapping[str, Any], given: Any) -> Any:
+    if callable(given) and ".py:" in recorded["name"]:
+        return create_loss(given, _parameters(recorded))
+    if isinstance(given, type) and is_dataclass(given):
+        return built(given, _parameters(recorded), "loss")
+    return loss_of(with_user_objects({"loss": given})["loss"])
+
+
+def _task(path: Path, recorded: Mapping[str, Any], given: Any, home: ModuleType | None) -> Task | None:
+    """Return the recorded task on the user's data; None if it has other examples than the run was trained on."""
+    inner = recorded
+    while inner["name"] in TASKS and isinstance(inner.get("source"), Mapping):
+        inner = inner["source"]
+    if is_data_function(given) and ".py:" in inner["name"]:
+        data = load_data(given, _name_of(given), _parameters(inner), home)
+        given = OwnData(_name_of(given), data.sha256, data)
+    own = task_of(given)
+    if not isinstance(own, Task):
+        raise ConfigError(f"data: got {type(given).__name__}; expected the data, their function, or 'FILE.py:NAME'")
+
+    def around(section: Mapping[str, Any]) -> Any:
+        return own.data if section is inner else {**section, "source": around(section["source"])}
+
+    # The user's data are the source of the recorded task, as of label noise, or the whole of it.
+    candidates = []
+    with suppress(UserError):
+        if inner is not recorded:
+            candidates.append(read_task(around(recorded), "task"))
+    try:
+        candidates.append(task_of({"name": own.data, "partition": recorded["partition"]}))
+    except UserError as error:
+        if not isinstance(given, Task):
+            raise ConfigError(f"{error}; for a custom partition, give data=dsgd.Task(data, partition)") from None
+        candidates.append(given)
+    trained_on = read_summary(path).get("data_sha256")
+    return next((task for task in candidates if _has_examples(task, trained_on)), None)
+
+
+def _has_examples(task: Task, sha256: str | None) -> bool:
+    with suppress(UserError):
+        if isinstance(task.data, OwnData) and task.data.has_two_readings:
+            return any(task.data.read_for(causal).sha256 == sha256 for causal in (False, True))
+        return sha256 in (None, task.data.load().sha256)
+    return False
+
+
+def _definition(given: Any) -> Any:
+    """Return the class or function behind a user's object."""
+    given = given.get("name") if isinstance(given, Mapping) else given
+    given = getattr(given, "func", given)
+    return given if hasattr(given, "__name__") else type(given)
+
+
+def _name_of(given: Any) -> str:
+    return str(_definition(given).__name__).strip("<>")
+
+
+def _recorded_hashes(path: Path, config: Mapping[str, Any]) -> set[str]:
+    """Return the hashes of the user's files from which the run was trained."""
+    identity = recorded_identity(path)
+    hashes = {*identity.parts.get(SOURCES, {}).values()} if identity else set()
+    for plugin in config.get("plugins", ()):
+        hashes.update([plugin.get("sha256"), *plugin.get("imports", {}).values()])
+    return hashes
+
+
+def _warn_of_edits(path: Path, config: Mapping[str, Any], plugin: plugins.Plugin) -> None:
+    if [option for option, _ in plugin.parts] == ["data"]:
+        return
+    hashes = _recorded_hashes(path, config)
+    files = {plugin.file: plugin.sha256} | {one.file: one.sha256 for one in plugin.imports if one.source}
+    if edited := [file for file, sha256 in files.items() if sha256 not in hashes]:
+        warnings.warn(f"{edited[0]} differs from the source that {path} was trained with", stacklevel=1)
+
+
+def _warn_of_other_source(path: Path, config: Mapping[str, Any], option: str, given: Any) -> None:
+    given = with_user_objects({option: given})[option]
+    if config[option].get("sha256") == digest(given):
+        return
+    try:
+        file = Path(inspect.getfile(_definition(given)))
+        is_same = hashlib.sha256(file.read_bytes()).hexdigest() in _recorded_hashes(path, config)
+    except (OSError, TypeError):  # as for a class in a notebook
+        is_same = False
+    if not is_same:
+        got = f"{_name_of(given)}, whose source differs from that of {path}, or cannot be compared with it"
+        warnings.warn(f"{option}: got {got}; dsgd uses it as it is", stacklevel=1)
+
+
+def _warn_of_other_name(path: Path, recorded: Mapping[str, Any], option: str, given: Any) -> None:
+    """Warn of another class or function from the right file."""
+    name = str(recorded["name"]).rpartition(":")[2]
+    namespace = getattr(sys.modules.get(_definition(given).__module__), "__dict__", {})
+    if hasattr(given, "__name__") and namespace.get(name, given) is not given:
+        warnings.warn(f"{option}: got {_name_of(given)}, but {path} was trained with {name}", stacklevel=1)

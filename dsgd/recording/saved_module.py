@@ -1,0 +1,85 @@
+"""Build the module of a reopened run, also without its data, and check that the saved weights fit it."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from dsgd.data import DataSet, Examples
+from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.modules.tensors import layout_of, saved_names, trained
+from dsgd.errors import ConfigError
+from dsgd.introspection.digests import read
+from dsgd.models.own import kept_by
+from dsgd.recording.identity import recorded_identity
+from dsgd.storage.run_folder import read_summary
+from dsgd.training.recipe.pretraining import Pretrained, Scratch
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+    from dsgd.recording.reopening import Reopened
+
+
+def initial_module(path: Path, known: Reopened) -> nn.Module | None:
+    """Build the module as at the run's start, which gives the frozen weights. Return None if that needs the data."""
+    run = known.run
+    start = Scratch() if isinstance(run.pretraining, Pretrained) else run.pretraining
+    if "task" not in known.missing:
+        return start.start(run.model, run.task.data.load(), run.seed)
+
+    def build(shape: list[int], outputs: int) -> nn.Module:
+        blank = Examples(np.zeros((2, *shape), np.float32), np.zeros(2, np.int64))
+        return start.start(run.model, DataSet(blank, blank, outputs, ""), run.seed)
+
+    summary = read_summary(path)
+    if "input_shape" in summary:
+        return build(summary["input_shape"], summary["outputs"])
+    # dsgd 0.4 recorded no sizes, so only a module that ignores them can be built.
+    try:
+        first, second = build([1], 2), build([2], 3)
+    except (ValueError, RuntimeError, IndexError):
+        return None
+    return first if layout_of(trained(first)) == layout_of(trained(second)) else None
+
+
+def check_saved_weights(path: Path, known: Reopened, leaves: Mapping[str, Tensor]) -> None:
+    """Raise ConfigError unless the user's model has the saved names and shapes. Warn of tensors that are not saved."""
+    module = None if "model" in known.missing else initial_module(path, known)
+    if module is None:
+        return
+    start_training(module)
+    layout = layout_of(dict(module.named_parameters()))
+    shapes = dict(zip(layout.names, layout.shapes, strict=True))
+    # A buffer may be None, or have another shape, until the first pass.
+    buffers = {f"{at}.{name}".lstrip(".") for at, layer in module.named_modules() for name in layer._buffers}
+    misfits = [f"whose {name} is not saved" for name in trained(module) if name not in leaves]
+    for name, leaf in leaves.items():
+        if name not in shapes and name not in buffers:
+            misfits.append(f"without {name}")
+        elif name in shapes and shapes[name] != leaf.shape[1:]:
+            misfits.append(f"whose {name} has the shape {shapes[name]} instead of {tuple(leaf.shape[1:])}")
+    if misfits:
+        raise ConfigError(
+            f"model: got {type(module).__name__}, {misfits[0]}; expected the parameters that {path} has saved: pass a "
+            "module that is built with the run's arguments"
+        )
+
+    fixed = sorted(saved_names(module) - leaves.keys())
+    identity = recorded_identity(path)
+    digests = identity.parts.get("model", {}) if identity else {}
+    if digests.keys() & leaves.keys():  # the run was given a module, and has a digest of each tensor
+        present = read(module).parts if fixed else {}
+        fixed = [name for name in fixed if present.get(name) != digests.get(name)]
+    elif not kept_by(known.run.model):  # the run's seed has built them again
+        return
+    if fixed:
+        warnings.warn(
+            f"model: {path} holds no frozen weights and fixed buffers, such as {fixed[0]}; your module keeps its own, "
+            "which may differ from those of the training",
+            stacklevel=1,
+        )

@@ -1,0 +1,89 @@
+"""`dsgd.load`: open one finished run, alone in its folder or among those of a sweep."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from dsgd.errors import ConfigError, InputError
+from dsgd.recording import into_folder
+from dsgd.study.analysis.loading import load_runs
+from dsgd.study.run_store import holds_runs
+
+if TYPE_CHECKING:
+    from dsgd.training.engine.result import Result
+    from dsgd.training.run import Run
+
+
+def load(
+    folder: str | Path,
+    run: Run | None = None,
+    *,
+    model: Any = None,
+    data: Any = None,
+    loss: Any = None,
+    plugins: str | Path | Sequence[str | Path] = (),
+    **settings: Any,
+) -> Result:
+    """Return the result of a finished run, however it was trained. Only the code that you name here runs.
+
+    >>> dsgd.load("runs/graphs", model=Net, topology="ring", seed=0).model()  # doctest: +SKIP
+
+    Args:
+        folder: The folder of a run, a sweep or an equivalence.
+        run: The whole run, in place of the four arguments below. It must have the model and the data that were trained.
+            If it has a network, the measurements get that network's seconds.
+        model: A custom model, for `Result.model`: its class, a function that builds it, a module, or "FILE.py:NAME".
+            It needs the trained parameters' names and shapes. Arguments that were settings of a command are filled in.
+        data: Custom data, for `Result.measure` and `Result.probe`: anything that `task` takes, or "FILE.py:NAME".
+        loss: A custom loss for these two, likewise.
+        plugins: The files of `--plugin`. Their components stay registered, as after an import.
+        settings: The settings that select one run of many, as for `Results.select`.
+
+    Returns:
+        The trained replicas and the measurements, as `dsgd.train` returns them.
+
+    Raises:
+        ConfigError: The folder holds no finished run with these settings, or several; or it does not fit `run`.
+    """
+    path = Path(folder)
+    code = {name: one for name, one in (("model", model), ("data", data), ("loss", loss)) if one is not None}
+    files = [plugins] if isinstance(plugins, str | Path) else [*plugins]
+    if run is not None and not hasattr(run, "topology"):
+        raise ConfigError(f"run: got {type(run).__name__}; expected a dsgd.Run: pass a model as model=")
+    if run is not None and (code or files):
+        raise ConfigError(f"{next(iter(code), 'plugins')}: got it beside a run; expected only one of them")
+    if holds_runs(path):
+        for name in ("model", "loss"):  # as in the sweep model=mlp,cnn
+            if isinstance(code.get(name), str) and ".py" not in code[name]:
+                settings[name] = code.pop(name)
+        path = _selected(path, settings, code)
+    elif settings and (path / "config.yaml").is_file():
+        wanted = "model, data, loss or plugins: settings select among the runs of a sweep"
+        raise ConfigError(f"{next(iter(settings))}: got it for the single run {path}; expected {wanted}")
+    if run is not None:
+        return into_folder.load(path, run)
+    return into_folder.result_in(path, None, code, files)
+
+
+def _selected(folder: Path, settings: Mapping[str, Any], code: Mapping[str, Any]) -> Path:
+    """Return the folder of the one run with these settings. In a sweep over models, the user's model selects too."""
+    runs = load_runs(folder).select(**settings)
+    for name in {"model", "loss"} & code.keys():
+        own = str(getattr(code[name], "__name__", code[name])).rpartition(":")[2]
+        for value in {value for key in runs for _, value in key.settings if str(value).rpartition(":")[2] == own}:
+            with suppress(InputError):
+                runs = runs.select(**{name: value})
+    first, *others = runs
+    if others:
+        example = {name: value for name, value in first.settings if any(key[name] != value for key in others)}
+        spelled = [
+            f"{name}={value!r}" if name.isidentifier() else f"**{ {name: value} }" for name, value in example.items()
+        ]
+        raise ConfigError(
+            f"{folder}: got {len(runs)} runs (did you mean dsgd.load_runs({str(folder)!r})?); expected the settings of "
+            f"one: add {', '.join(spelled)}, for example"
+        )
+    return runs._recorded[first][0]

@@ -1,0 +1,171 @@
+"""dsgd chooses the loss that fits a module's outputs, and trains as a plain PyTorch loop does with that loss."""
+
+import json
+from dataclasses import replace
+from functools import partial
+
+import pytest
+import torch
+from torch import nn
+from torch.nn import functional
+
+import dsgd
+from dsgd.training.validation import loss_choice
+from dsgd.training.validation.module_check import check_of
+from tests.helpers.outputs import CASES, LABELS, Ends, Focal, Ids, X, run_of
+from tests.helpers.waiting import DEADLINE
+
+pytestmark = pytest.mark.filterwarnings("error:(loss|model)")
+
+
+def assert_as_in_pytorch(module, y, criterion, x=X, **settings):
+    result = dsgd.train(run_of(module, y, x, batch_size="full", dtype="float64", **settings))
+    x = x.double() if x.is_floating_point() else x
+    y = y.double() if y.is_floating_point() else y
+    optimizer = torch.optim.SGD(module.double().parameters(), 0.3)
+    for _ in range(3):
+        optimizer.zero_grad()
+        criterion(module(x), y).backward()
+        optimizer.step()
+    torch.testing.assert_close(result.model().state_dict(), module.state_dict())
+    assert result.history[-1]["test_loss_mean_model"] == pytest.approx(criterion(module(x), y).item())
+    return result.history[-1]["test_accuracy_mean_model"]
+
+
+@pytest.mark.parametrize("fusion", [pytest.param("never", marks=pytest.mark.slow), "always"])
+@pytest.mark.parametrize("name", CASES)
+def test_the_default_loss_is_that_of_a_plain_loop(name, fusion):
+    labels, outputs, last, criterion = CASES[name]
+    torch.manual_seed(0)
+    module, y = Ends(outputs, last), LABELS[labels]
+    accuracy = assert_as_in_pytorch(module, y, criterion, fusion=fusion)
+    logits = module.body(X.double())
+    right = logits.argmax(1) == y if labels == "classes" else (logits > 0) == y
+    assert accuracy == pytest.approx(right.double().mean().item())
+
+
+@pytest.mark.parametrize("last", [lambda z: 0.5 + z / 10, lambda z: z - 4.6, torch.relu, lambda z: (z + 1).tanh()])
+def test_logits_that_start_like_probabilities_are_logits(last):
+    for seed in range(3):
+        check_of(run := run_of(partial(Ends, 1, last), LABELS["binary"], seed=seed))
+        assert run.checks.outputs.kind == "logits"
+
+
+def test_a_softmax_has_the_sharpness_of_its_logits():
+    metrics = [{"name": "curvature", "probes": 0, "every": 0}]
+    ends = torch.clone, CASES["softmax"][2]
+    logits, softmax = (dsgd.train(run_of(partial(Ends, 3, last), LABELS["classes"], metrics=metrics)) for last in ends)
+    assert softmax.history[-1]["lambda_max"] == pytest.approx(logits.history[-1]["lambda_max"], rel=1e-3)
+
+
+@pytest.mark.parametrize("name", ["softmax", "one probability", "one log-probability"])
+def test_saturated_probabilities_stay_finite(name):
+    labels, outputs, last, _ = CASES[name]
+    result = dsgd.train(run_of(lambda: Ends(outputs, lambda z: last(1e4 * z)), LABELS[labels], lr=1e-9))
+    assert 1 < result.history[-1]["test_loss_mean_model"] < 1e4
+
+
+class SoftmaxInEvaluation(Ends):
+    def forward(self, x):
+        return self.body(x) if self.training else self.body(x).softmax(1)
+
+
+@pytest.mark.parametrize(
+    ("model", "labels", "loss", "said"),
+    [
+        (partial(Ends, 3, torch.sigmoid), "classes", "of_task", "cannot tell which loss fits"),
+        (partial(Ends, 2, lambda z: (z / 50).sigmoid()), "binary", "of_task", "cannot tell which loss fits"),
+        (partial(SoftmaxInEvaluation, 3), "classes", "of_task", "cannot choose one loss"),
+        (partial(Ends, 3, nn.Softmax(1)), "classes", nn.CrossEntropyLoss(), "loss of logits, but .* probabilities"),
+        (partial(Ends, 3), "classes", nn.NLLLoss, "loss of log-probabilities, but .* logits"),
+        (partial(Ends, 1, torch.sigmoid), "binary", nn.BCEWithLogitsLoss(), "loss='binary_cross_entropy'"),
+    ],
+)
+def test_a_loss_that_may_not_fit_causes_a_warning(model, labels, loss, said):
+    with pytest.warns(UserWarning, match=said):
+        dsgd.train(run_of(model, LABELS[labels], loss=loss))
+
+
+def test_an_embedding_gets_whole_numbers():
+    ids = (X.abs() * 3).long().clamp(max=6)
+    assert_as_in_pytorch(Ids(), ids[:, 0] % 3, functional.cross_entropy, ids)
+    dsgd.train(run_of(Ends(3), ids[:, 0] % 3, ids))  # a linear layer still gets floats
+
+
+def test_of_several_outputs_the_one_that_fits_is_trained():
+    module = Ends(3, lambda z: (z.repeat(1, 2), z.softmax(1)))
+    with pytest.warns(UserWarning, match="item 1 alone"):
+        assert_as_in_pytorch(module, LABELS["classes"], lambda both, y: functional.nll_loss(both[1].log(), y))
+    with pytest.raises(ValueError, match="got a tuple as outputs"):
+        dsgd.train(run_of(Ends(3, lambda z: (z, -z)), LABELS["classes"]))
+
+
+def branching(outputs, y):
+    assert y.min() >= 0
+    return functional.cross_entropy(outputs, y)
+
+
+@pytest.mark.parametrize(
+    ("case", "loss"),
+    [
+        ("logits", Focal()),
+        ("logits", branching),
+        ("logits", lambda z, y: functional.cross_entropy(z, y, reduction="none")),  # takes axis 1 for the classes
+        ("one probability", lambda p, y: functional.binary_cross_entropy(p, y)),
+        ("one logit", lambda z, y: functional.binary_cross_entropy_with_logits(z.view(-1), y.view(-1))),
+        ("several probabilities", lambda p, y: (p - y).square().sum(1).mean()),
+    ],
+)
+def test_a_loss_of_a_plain_loop_is_taken_per_example(case, loss):
+    labels, outputs, last, _ = CASES[case]
+    assert assert_as_in_pytorch(Ends(outputs, last), LABELS[labels], lambda *both: loss(*both).mean(), loss=loss) > 0
+
+
+def test_a_loss_that_is_no_mean_over_examples_is_refused():
+    with pytest.raises(ValueError, match="is not the mean of its values on single examples"):
+        dsgd.train(run_of(Ends(3), LABELS["classes"], loss=lambda z, y: len(y) * functional.cross_entropy(z, y)))
+
+
+@pytest.mark.slow
+def test_workers_take_the_same_loss():
+    create = partial(run_of, partial(Ends, 1, torch.sigmoid), LABELS["binary"], dtype="float64")
+    on_workers = dsgd.train(create(), backend={"name": "processes", "actors": 2, "timeout": DEADLINE})
+    assert on_workers.nodes.loss == pytest.approx(dsgd.train(create()).nodes.loss, rel=1e-10)
+
+
+def train_as_before(monkeypatch, train, folder):
+    """Write a folder as dsgd 0.4 did, which never looked at the outputs."""
+    with monkeypatch.context() as patch:
+        patch.setattr(loss_choice, "inspect_outputs", lambda *_, **__: None)
+        train()
+    for file in folder.rglob("identity.json"):
+        content = json.loads(file.read_text())
+        del content["fits_outputs"]
+        file.write_text(json.dumps(content))
+
+
+@pytest.mark.parametrize(
+    ("case", "name"), [("softmax", "cross_entropy"), ("several probabilities", "binary_cross_entropy")]
+)
+def test_a_folder_on_the_wrong_loss_opens_and_resumes_with_a_warning(case, name, tmp_path, monkeypatch, capsys):
+    labels, outputs, last, _ = CASES[case]
+    model, folder = partial(Ends, outputs, last), tmp_path / "old"
+    run = run_of(model, LABELS[labels])
+    train_as_before(monkeypatch, lambda: dsgd.train(replace(run), out=folder), folder)
+    for opened in (dsgd.load(folder, run), dsgd.load(folder, model=model, data=run.task)):
+        column = "test_loss_mean_model"
+        assert opened.measure("accuracy")[column] == pytest.approx(opened.history[-1][column])
+    assert capsys.readouterr().err.count("trained on the wrong loss") == 2
+
+    resumed = dsgd.train(replace(run, steps=6), out=folder, resume=True)
+    assert capsys.readouterr().err.count("trained on the wrong loss") == 1
+    wrong = dsgd.train(replace(run, steps=6, loss={"name": name, "outputs": "logits"}))
+    assert resumed.history[-1] == wrong.history[-1] != dsgd.train(replace(run, steps=6)).history[-1]
+
+
+def test_a_sweep_on_the_wrong_loss_is_trained_again(tmp_path, monkeypatch, capsys):
+    run = run_of(partial(Ends, 3, CASES["softmax"][2]), LABELS["classes"])
+    train_as_before(monkeypatch, lambda: dsgd.sweep([replace(run)], tmp_path), tmp_path)
+    assert dsgd.sweep([run], tmp_path).result().history == dsgd.train(run).history
+    assert "trained on the wrong loss" in capsys.readouterr().err
+    assert dsgd.load(tmp_path).history == dsgd.train(run).history

@@ -5,7 +5,7 @@ They are for people only: no hash of the data and no fingerprint of a run contai
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True)
@@ -30,8 +30,10 @@ class Description:
         columns: The inputs by name, in their order.
         classes: The names of the classes, in the source's order. A wrapper may number the classes anew.
         notes: Short phrases on what the reader did, such as "177 cells filled" or "2 rows dropped".
+        rows: The user's index of each training example, if the reader has selected them; else empty.
     """
 
     columns: tuple[Column, ...] = ()
     classes: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
+    rows: tuple[int, ...] = field(default=(), repr=False)

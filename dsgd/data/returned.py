@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from inspect import signature
 from numbers import Integral
@@ -42,6 +42,8 @@ def source_of(value: Any, reader: Mapping[str, Any] | None = None) -> DataSource
             raise bad_value("reader", options, "none for converted data: give these options where you convert them")
         converted: DataSource = value
         return converted
+    if pairs := _client_pairs(value):
+        return _read([train for train, _ in pairs], [test for _, test in pairs], options)
     if isinstance(value, Mapping):
         return _of_mapping(value, options)
 
@@ -50,7 +52,17 @@ def source_of(value: Any, reader: Mapping[str, Any] | None = None) -> DataSource
         return _with_held_out(splits[0], options)
     if len(splits) == 2:
         return _read(splits[0], splits[1], options)
-    return _validated(splits[0], splits[1], splits[2], options)
+    if groups := _index_groups(splits[2]):
+        return _grouped(splits[0], splits[1], groups, options)
+    validated = _validated(splits[0], splits[1], splits[2], options)
+    data = validated.load()
+    if len(data.train) <= max(len(data.test), len(data.validation or ())):
+        warnings.warn(
+            "task: got three data sets, of which the first is not the largest, and takes them for train, validation "
+            "and test; for the data of three clients, return ([a, b, c], test)",
+            stacklevel=1,
+        )
+    return validated
 
 
 def is_source(value: Any) -> bool:
@@ -66,16 +78,19 @@ def _of_mapping(splits: Mapping[str, Any], options: Mapping[str, Any]) -> DataSo
         warnings.warn(f"task: got the split {unused[0]!r}; dsgd uses only train, validation and test", stacklevel=1)
     if len(others) == 1:
         return _read(splits["train"], splits[others[0]], options)
-    validated = _validated(splits["train"], splits[others[1]], splits[others[0]], options)
-    data = validated.load()
+    try:
+        validated = _validated(splits["train"], splits[others[1]], splits[others[0]], options)
+        data = validated.load()
+    except InputError as error:
+        source = _read(splits["train"], splits[others[0]], options)
+        warnings.warn(f"task: dsgd ignores the split {others[1]!r} ({error})", stacklevel=1)
+        return source
     # Folders of dsgd 0.4, which ignored this split, know the data by the hash of the other two.
     return Own(type(splits).__name__, data.sha256, replace(data, sha256=validated.source.load().sha256))
 
 
 def _splits(value: Any) -> list[Any]:
-    """Return [train], [train, test] or [train, validation, test]."""
-    from torch.utils.data import Subset
-
+    """Return [train], [train, test], or three values."""
     if _are_arrays(value, 4) or _are_arrays(value, 6):
         return _paired(value)
     if not isinstance(value, tuple | list) or _are_arrays(value, 2):
@@ -86,11 +101,6 @@ def _splits(value: Any) -> list[Any]:
     if len(splits) > 2:  # some functions return their loaders, and the loaders' data sets too
         loaded = [id(one.dataset) for one in splits if is_loader(one)]
         splits = [one for one in splits if id(one) not in loaded and one is not None]
-    if len(splits) == 3 and (groups := _index_groups(splits[2])):
-        train = _examples(splits[0].dataset if is_loader(splits[0]) else splits[0])
-        if (last := max(map(max, groups))) >= len(train):
-            raise InputError(f"got the index {last} in a client's list; expected indices below {len(train)}")
-        return [[Subset(train, group) for group in groups], splits[1]]
     if len(splits) not in (2, 3):
         raise InputError(f"got {len(value)} values; {EXPECTED}; for the data of each client, return (list, test)")
     return splits
@@ -139,6 +149,14 @@ def _clients(split: Any) -> list[Any]:
     return [*items] if isinstance(items, list | tuple) and all(map(_is_dataset, items)) else []
 
 
+def _client_pairs(value: Any) -> list[Any]:
+    """Return the tuples of a list or mapping that has (train, test) for each client; else nothing."""
+    items = _by_client(value) if isinstance(value, Mapping) and "train" not in value else value
+    if isinstance(items, list) and all(isinstance(one, tuple) and len(_clients(one)) == 2 for one in items):
+        return items
+    return []
+
+
 def _read(train: Any, test: Any, options: Mapping[str, Any]) -> Own:
     trains = _clients(train)
     tests = _clients(test)
@@ -178,8 +196,23 @@ def _with_held_out(whole: Any, options: Mapping[str, Any]) -> Own:
         raise InputError(f"got {len(examples)} examples, too few to hold out a fifth; {EXPECTED}")
     train, test = torch.utils.data.random_split(examples, [0.8, 0.2], torch.Generator().manual_seed(0))
     source = from_torch(train, test, **options)
+    return _with_rows(source, train.indices, "tested on a random fifth")
+
+
+def _grouped(train: Any, test: Any, groups: list[list[int]], options: Mapping[str, Any]) -> Own:
+    from torch.utils.data import Subset
+
+    examples = _examples(train.dataset if is_loader(train) else train)
+    if (last := max(map(max, groups))) >= len(examples):
+        raise InputError(f"got the index {last} in a client's list; expected indices below {len(examples)}")
+    source = _read([Subset(examples, group) for group in groups], test, options)
+    return _with_rows(source, [index for group in groups for index in group[: options.get("limit")]])
+
+
+def _with_rows(source: Own, rows: Sequence[int], *notes: str) -> Own:
+    """Return the data with the user's index of each training example."""
     description = source.data.description
-    description = replace(description, notes=(*description.notes, "tested on a random fifth"))
+    description = replace(description, notes=(*description.notes, *notes), rows=tuple(rows))
     return replace(source, data=replace(source.data, description=description))
 
 

@@ -4,7 +4,8 @@
 
 `numbers` are the loss and the gradient's length in a trial of the user's module in plain PyTorch. They notice what
 no digest sees, such as a file that the module reads. `fits_outputs` says that the default loss was chosen by
-the module's outputs. A run of dsgd's own parts has no such file.
+the module's outputs, and `outline` is what `dsgd.load` compares a module with.
+A run of dsgd's own parts has no such file.
 """
 
 from __future__ import annotations
@@ -49,23 +50,29 @@ class Identity:
     parts: Parts = field(default_factory=dict)
     numbers: Numbers = ()
     fits_outputs: bool = False
+    outline: dict[str, Any] = field(default_factory=dict)
 
     def record(self) -> dict[str, Any]:
         """Return the content of the file; empty if the configuration says all."""
         if not (self.parts or self.numbers):
             return {}
-        return {"parts": self.parts, "numbers": [*self.numbers], "fits_outputs": self.fits_outputs}
+        return {
+            "parts": self.parts,
+            "numbers": [*self.numbers],
+            "fits_outputs": self.fits_outputs,
+            "outline": self.outline,
+        }
 
 
 def identity_of(run: Run) -> Identity:
     """Return what a new folder records of a run."""
     run = without_network(run)
     sources = dict(own_files(run))
-    return Identity(
-        parts_of(run) | ({SOURCES: sources} if sources else {}),
-        numbers_of(run),
-        is_users(run.model) and isinstance(run.loss, OfTask),
-    )
+    parts = parts_of(run) | ({SOURCES: sources} if sources else {})
+    if not is_users(run.model):
+        return Identity(parts)
+    numbers = numbers_of(run)
+    return Identity(parts, numbers, isinstance(run.loss, OfTask), run.checks.outline)
 
 
 def parts_of(run: Run) -> Parts:
@@ -144,4 +151,5 @@ def recorded_identity(path: Path) -> Identity | None:
     texts = named and all(isinstance(text, str) for one in content["parts"].values() for text in one.values())
     if not texts or not isinstance(numbers, list) or not all(isinstance(one, float | None) for one in numbers):
         raise InputError(f"{path / IDENTITY}: got other content; expected parts and numbers, as dsgd wrote them")
-    return Identity(content["parts"], numbers, content.get("fits_outputs") is True)
+    outline = content["outline"] if isinstance(content.get("outline"), dict) else {}
+    return Identity(content["parts"], numbers, content.get("fits_outputs") is True, outline)

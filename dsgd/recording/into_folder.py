@@ -36,6 +36,7 @@ from dsgd.storage.run_folder import (
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.engine.loop import Result
 from dsgd.training.provenance.old_tables import recorded_run
+from dsgd.training.provenance.own_modules import temporary_imports
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import rehearse
@@ -83,8 +84,10 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
         return result_in(path, run)
     if isinstance(run.model, Own) and ".py:" in str(read_file(path / "config.yaml").get("model")):
         # A command has described the model by its file and arguments, which no object of a program equals.
-        code = {"model": run.model.factory or run.model.module, "data": run.task}
-        return result_in(path, None, code if isinstance(run.loss, OfTask) else code | {"loss": run.loss})
+        code: dict[str, Any] = {"model": run.model, "data": run.task}
+        if not isinstance(run.loss, OfTask):
+            code["loss"] = run.loss
+        return with_network(result_in(path, None, code), path, run)
     run = recorded_run(path, run)
     result = result_in(path, run)
     refuse_another_model(path, run, result.params, needs_data=False)
@@ -114,8 +117,9 @@ def result_in(
 
     reopened = None
     if code or plugin_files:
-        reopened = reopen_run(path, code or {}, plugin_files)
-        check_saved_weights(path, reopened, leaves)
+        with temporary_imports():  # a constructor may import, too
+            reopened = reopen_run(path, code or {}, plugin_files)
+            check_saved_weights(path, reopened, leaves)
         run = None if reopened.missing else reopened.run
     elif run := run or run_in(path):
         run = with_recorded_loss(path, run)

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from dsgd.training.run import Run
 
 FOR_MODELS = ("model", "pretraining", "attack", "links")  # the last two decide which replicas are averaged
+NO_CLASSES = ("Sequential", "partial")  # recorded names that do not build the model
 FOR_METRICS = (*FOR_MODELS, "task", "loss", "own_tests", "local_parameters")
 
 
@@ -88,6 +89,8 @@ class PartialResult(Result):
             raise InputError(f"{missing[lacking[0]]}; expected the same")
         call = load_call(self.path, self._known.config, lacking)
         why = f"as the run has a custom {' and '.join(lacking)}, and a folder runs no code by itself"
+        if any(not Path(str(one.get("file"))).is_file() for one in self._known.config.get("plugins", ())):
+            why += ". The files are named from the working directory of the training, so adjust their paths"
         raise InputError(one_line(f"run: missing; expected {call}, {why}"))
 
 
@@ -113,6 +116,8 @@ def load_call(folder: Path, config: Mapping[str, Any], lacking: Collection[str] 
         for option, setting in SETTINGS.items():
             if setting in lacking or (option == "model" and "sha256" in config[setting]):
                 name = str(config[setting].get("name"))
-                is_own_name = option == "model" and name.isidentifier() and not iskeyword(name) and name != "Sequential"
+                is_own_name = (
+                    option == "model" and name.isidentifier() and not iskeyword(name) and name not in NO_CLASSES
+                )
                 arguments[option] = name if is_own_name else option
     return f"dsgd.load({str(folder)!r}, {', '.join(f'{option}={text}' for option, text in arguments.items())})"

@@ -13,6 +13,7 @@ import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, is_dataclass, replace
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -21,7 +22,9 @@ from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, UserError
 from dsgd.introspection.digests import digest
-from dsgd.models.own import own_model
+from dsgd.introspection.signatures import signature
+from dsgd.models.own import BESIDE, own_model
+from dsgd.models.own import Own as OwnModel
 from dsgd.recording.identity import SOURCES, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.known_faults import with_recorded_loss
@@ -29,12 +32,18 @@ from dsgd.storage.run_folder import read_summary, steps_of
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance import plugins
 from dsgd.training.provenance.old_tables import recorded_config
-from dsgd.training.provenance.own_modules import temporary_imports
 from dsgd.training.provenance.plain_code import create_loss, load_data, model_factory, object_in
 from dsgd.training.run import Run
 from dsgd.training.settings.parts import built
 from dsgd.training.settings.run_fields import read_task
-from dsgd.training.settings.user_objects import is_data_function, loss_of, task_of, with_user_objects
+from dsgd.training.settings.user_arguments import BoundModel
+from dsgd.training.settings.user_objects import (
+    definition_of,
+    is_data_function,
+    object_name,
+    task_of,
+    with_user_objects,
+)
 from dsgd.training.task import TASKS, Task
 
 
@@ -58,21 +67,21 @@ def reopen_run(path: Path, code: Mapping[str, Any], plugin_files: Sequence[str |
     config = recorded_config(path / "config.yaml", read_file(path / "config.yaml"))
     settings = {name: value for name, value in config.items() if name not in BESIDE_RUN}
     missing = {}
-    with temporary_imports():
-        for file in plugin_files:
-            if not _is_imported(file):
-                _warn_of_edits(path, config, plugins.import_file(file)[0])
-        objects, homes = _objects(path, config, code)
-        if "model" in objects:
-            settings.update(_model_settings(config, objects["model"]))
-        if "loss" in objects:
-            settings["loss"] = _loss(config["loss"], objects["loss"])
-        if "data" in objects:
-            if task := _task(path, config["task"], objects["data"], homes.get("data")):
-                settings["task"] = task
-            else:
-                missing["task"] = f"data: got other examples than {path} was trained on"
-                warnings.warn(f"{missing['task']}; the models open, but cannot be measured", stacklevel=1)
+    for file in plugin_files:
+        if not _is_imported(file):
+            _warn_of_edits(path, config, plugins.import_file(file)[0])
+
+    objects, homes = _objects(path, config, code)
+    if "model" in objects:
+        settings.update(_model_settings(config, objects["model"]))
+    if "loss" in objects:
+        settings["loss"] = _loss(config["loss"], objects["loss"])
+    if "data" in objects:
+        if task := _task(path, config["task"], objects["data"], homes.get("data")):
+            settings["task"] = task
+        else:
+            missing["task"] = f"data: got other examples than {path} was trained on"
+            warnings.warn(f"{missing['task']}; the models open, but cannot be measured", stacklevel=1)
     with filtered_warnings("ignore"):  # the training has shown them
         run = _known_part(path, settings, missing)
     if not missing.keys() & {"task", "loss"}:
@@ -110,7 +119,7 @@ def _objects(
     """Return the user's objects, and the modules of those that were named by their file. Warn of other sources."""
     objects = {option: given for option, given in code.items() if not isinstance(given, str)}
     for option in objects.keys() - {"data"}:  # the data have their own hash
-        _warn_of_other_source(path, config, option, objects[option])
+        _warn_of_other_source(path, config, option, _split(objects[option])[0])
     homes = {}
     try:
         for file, parts in plugins.files_of({option: code[option] for option in code.keys() - objects.keys()}):
@@ -122,43 +131,75 @@ def _objects(
     except ConfigError as error:
         raise ConfigError(*(problem.removeprefix("--") for problem in error.problems)) from None
     for option in objects.keys() - {"data"}:
-        _warn_of_other_name(path, config[option], option, objects[option])
+        _warn_of_other_name(path, config[option], option, _split(objects[option])[0])
     return objects, homes
 
 
 def _parameters(recorded: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the recorded arguments of a part. One that a program has passed is known by its digest alone."""
-    if "sha256" in recorded:
-        return {}
-    parameters = {name: value for name, value in recorded.items() if name not in ("name", "partition")}
+    """Return the recorded arguments of a part, with tuples for lists, as a part holds them."""
+    parameters = recorded.get("arguments", {}) if "sha256" in recorded else recorded
+    parameters = {name: value for name, value in parameters.items() if name not in ("name", "partition")}
     return {name: tuple(value) if isinstance(value, list) else value for name, value in parameters.items()}
 
 
-def _model_settings(config: Mapping[str, Any], given: Any) -> dict[str, Any]:
+def _split(given: Any) -> tuple[Any, dict[str, Any]]:
+    """Return the user's object, and the arguments that the user gives beside it as {"name": Net, "width": 8}."""
+    if isinstance(given, BoundModel):
+        return given.factory, given.arguments
+    if isinstance(given, OwnModel):
+        return given.factory or given.module, {}
+    if not isinstance(given, Mapping):
+        return given, {}
+    return given.get("name"), {name: value for name, value in given.items() if name != "name"}
+
+
+def _model_settings(config: Mapping[str, Any], model: Any) -> dict[str, Any]:
     """Return the user's model with the recorded arguments, and the recorded initial weights if there are any."""
-    parameters = _parameters(config["model"])
-    given = with_user_objects({"model": given})["model"]
+    recorded = config["model"]
+    given, arguments = _split(model)
+    parameters = _parameters(recorded) | arguments
     if hasattr(given, "build") and not hasattr(given, "forward"):  # a registered model
         return {"model": built(given, parameters, "model") if isinstance(given, type) else given}
     if not callable(given):
         raise ConfigError(f"model: got {type(given).__name__}; expected a module, its class, or 'FILE.py:NAME'")
 
-    weights = parameters.pop("weights", None)
-    parameters.pop("smooth", None)
-    if isinstance(given, type) or not hasattr(given, "forward"):
-        given = model_factory(given, parameters)
-    settings = {"model": replace(own_model(given), smooth=config["model"].get("smooth", False))}
-    if weights and config["pretraining"]["name"] == "scratch":  # the file has the frozen weights
-        settings["pretraining"] = {"name": "saved", "path": weights}
-    return settings
+    settings: dict[str, Any] = {}
+    if recorded.get("weights") and config["pretraining"]["name"] == "scratch":  # the file has the frozen weights
+        settings["pretraining"] = {"name": "saved", "path": recorded["weights"]}
+    if _is_instance(given):
+        own = own_model(given)
+    elif "sha256" in recorded:
+        own = own_model(_as_in_program("model", given, recorded, arguments))
+    else:
+        own = own_model(model_factory(given, {name: parameters[name] for name in parameters.keys() - {*BESIDE}}))
+    return settings | {"model": replace(own, name=object_name(given), smooth=recorded.get("smooth", False))}
 
 
-def _loss(recorded: Mapping[str, Any], given: Any) -> Any:
-    if callable(given) and ".py:" in recorded["name"]:
-        return create_loss(given, _parameters(recorded))
-    if isinstance(given, type) and is_dataclass(given):
-        return built(given, _parameters(recorded), "loss")
-    return loss_of(with_user_objects({"loss": given})["loss"])
+def _loss(recorded: Mapping[str, Any], loss: Any) -> Any:
+    given, arguments = _split(loss)
+    parameters = _parameters(recorded) | arguments
+    if is_dataclass(given):
+        return built(given, parameters, "loss") if isinstance(given, type) else given
+    if not callable(given):
+        raise ConfigError(f"loss: got {type(given).__name__}; expected a loss, its class, or 'FILE.py:NAME'")
+    if _is_instance(given):
+        for name, value in parameters.items():
+            if isinstance(own := getattr(given, name, None), int | float | str) and own != value:
+                warnings.warn(f"loss: got {name}={own!r}, but the run was trained with {value!r}", stacklevel=1)
+        return given
+    if "sha256" in recorded:
+        return _as_in_program("loss", given, recorded, arguments)
+    return create_loss(given, parameters)
+
+
+def _is_instance(given: Any) -> bool:
+    return hasattr(given, "forward") and not isinstance(given, type)
+
+
+def _as_in_program(key: str, given: Any, recorded: Mapping[str, Any], arguments: Mapping[str, Any]) -> Any:
+    """Return the part that a program has trained. A function without arguments may stand for one that had some."""
+    kept = recorded.get("arguments", {}) if signature(given).parameters else {}
+    return with_user_objects({key: {"name": given, **kept, **arguments}})[key]
 
 
 def _task(path: Path, recorded: Mapping[str, Any], given: Any, home: ModuleType | None) -> Task | None:
@@ -167,8 +208,10 @@ def _task(path: Path, recorded: Mapping[str, Any], given: Any, home: ModuleType 
     while inner["name"] in TASKS and isinstance(inner.get("source"), Mapping):
         inner = inner["source"]
     if is_data_function(given) and ".py:" in inner["name"]:
-        data = load_data(given, _name_of(given), _parameters(inner), home)
-        given = OwnData(_name_of(given), data.sha256, data)
+        data = load_data(given, object_name(given), _parameters(inner), home)
+        given = OwnData(object_name(given), data.sha256, data)
+    elif is_data_function(given):
+        given = {"name": given, **inner.get("arguments", {})}
     own = task_of(given)
     if not isinstance(own, Task):
         raise ConfigError(f"data: got {type(given).__name__}; expected the data, their function, or 'FILE.py:NAME'")
@@ -199,17 +242,6 @@ def _has_examples(task: Task, sha256: str | None) -> bool:
     return False
 
 
-def _definition(given: Any) -> Any:
-    """Return the class or function behind a user's object."""
-    given = given.get("name") if isinstance(given, Mapping) else given
-    given = getattr(given, "func", given)
-    return given if hasattr(given, "__name__") else type(given)
-
-
-def _name_of(given: Any) -> str:
-    return str(_definition(given).__name__).strip("<>")
-
-
 def _recorded_hashes(path: Path, config: Mapping[str, Any]) -> set[str]:
     """Return the hashes of the user's files from which the run was trained."""
     identity = recorded_identity(path)
@@ -225,26 +257,25 @@ def _warn_of_edits(path: Path, config: Mapping[str, Any], plugin: plugins.Plugin
     hashes = _recorded_hashes(path, config)
     files = {plugin.file: plugin.sha256} | {one.file: one.sha256 for one in plugin.imports if one.source}
     if edited := [file for file, sha256 in files.items() if sha256 not in hashes]:
-        warnings.warn(f"{edited[0]} differs from the source that {path} was trained with", stacklevel=1)
+        warnings.warn(f"{edited[0]} is not among the source files that {path} has recorded", stacklevel=1)
 
 
 def _warn_of_other_source(path: Path, config: Mapping[str, Any], option: str, given: Any) -> None:
-    given = with_user_objects({option: given})[option]
     if config[option].get("sha256") == digest(given):
         return
     try:
-        file = Path(inspect.getfile(_definition(given)))
+        file = Path(inspect.getfile(definition_of(given)))
         is_same = hashlib.sha256(file.read_bytes()).hexdigest() in _recorded_hashes(path, config)
     except (OSError, TypeError):  # as for a class in a notebook
         is_same = False
     if not is_same:
-        got = f"{_name_of(given)}, whose source differs from that of {path}, or cannot be compared with it"
+        got = f"{object_name(given)}, whose source differs from that of {path}, or cannot be compared with it"
         warnings.warn(f"{option}: got {got}; dsgd uses it as it is", stacklevel=1)
 
 
 def _warn_of_other_name(path: Path, recorded: Mapping[str, Any], option: str, given: Any) -> None:
     """Warn of another class or function from the right file."""
     name = str(recorded["name"]).rpartition(":")[2]
-    namespace = getattr(sys.modules.get(_definition(given).__module__), "__dict__", {})
-    if hasattr(given, "__name__") and namespace.get(name, given) is not given:
-        warnings.warn(f"{option}: got {_name_of(given)}, but {path} was trained with {name}", stacklevel=1)
+    namespace = getattr(sys.modules.get(definition_of(given).__module__), "__dict__", {})
+    if hasattr(given, "__name__") and namespace.get(name, given) not in (given, partial):
+        warnings.warn(f"{option}: got {object_name(given)}, but {path} was trained with {name}", stacklevel=1)

@@ -194,7 +194,6 @@ def distinct_folders(runs: Mapping[str, Run], folders: Mapping[str, Path]) -> di
     """Return each run's folder, or `FOLDER-2` and so on if a run with other numbers has it, on disk or among these."""
     taken: dict[Path, Numbers] = {}
     found = {}
-    corrected = 0
     for label, run in runs.items():
         numbers, folder, again = numbers_of(run), folders[label], 1
         while ignored_activation(folder, run) or (
@@ -203,11 +202,6 @@ def distinct_folders(runs: Mapping[str, Run], folders: Mapping[str, Path]) -> di
             again += 1
             folder = folder.with_name(f"{folders[label].name}-{again}")
         found[label] = folder
-        if again > 1 and not folder.exists() and ignored_activation(folders[label], run):
-            corrected += 1
-    if corrected:
-        fault = "trained on the wrong loss, which takes the model's probabilities for logits"
-        say(f"warning: {corrected} of the runs were {fault}; they start again, in new folders")
     return found
 
 

@@ -11,10 +11,10 @@ import numpy as np
 
 from dsgd.data import DataSet, Examples
 from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.modules.outline import differences, outline_of
 from dsgd.ensemble.modules.tensors import layout_of, saved_names, trained
-from dsgd.errors import ConfigError
-from dsgd.introspection.digests import read
-from dsgd.models.own import kept_by
+from dsgd.errors import ConfigError, one_line
+from dsgd.models.model import is_users
 from dsgd.recording.identity import recorded_identity
 from dsgd.storage.run_folder import read_summary
 from dsgd.training.recipe.pretraining import Pretrained, Scratch
@@ -48,7 +48,7 @@ def initial_module(path: Path, known: Reopened) -> nn.Module | None:
 
 
 def check_saved_weights(path: Path, known: Reopened, leaves: Mapping[str, Tensor]) -> None:
-    """Raise ConfigError unless the user's model has the saved names and shapes. Warn of tensors that are not saved."""
+    """Raise ConfigError unless the user's model has the saved names and shapes. Warn of other differences."""
     module = None if "model" in known.missing else initial_module(path, known)
     if module is None:
         return
@@ -69,17 +69,16 @@ def check_saved_weights(path: Path, known: Reopened, leaves: Mapping[str, Tensor
             "module that is built with the run's arguments"
         )
 
-    fixed = sorted(saved_names(module) - leaves.keys())
     identity = recorded_identity(path)
-    digests = identity.parts.get("model", {}) if identity else {}
-    if digests.keys() & leaves.keys():  # the run was given a module, and has a digest of each tensor
-        present = read(module).parts if fixed else {}
-        fixed = [name for name in fixed if present.get(name) != digests.get(name)]
-    elif not kept_by(known.run.model):  # the run's seed has built them again
-        return
-    if fixed:
+    if identity and identity.outline:
+        outline = {name: value for name, value in outline_of(module).items() if name not in leaves}
+        if known.run.pretraining != Scratch():  # the recorded tensors are those from before the initial weights
+            outline = {name: value for name, value in outline.items() if isinstance(value, str)}
+        if found := differences(identity.outline, outline):
+            got = f"a module that differs from the one that {path} has trained ({'; '.join(found[:3])})"
+            warnings.warn(one_line(f"model: got {got}; build it as for the training"), stacklevel=1)
+    elif is_users(known.run.model) and (fixed := saved_names(module) - leaves.keys()):
         warnings.warn(
-            f"model: {path} holds no frozen weights and fixed buffers, such as {fixed[0]}; your module keeps its own, "
-            "which may differ from those of the training",
+            f"model: {path} has no record of frozen tensors, such as {min(fixed)}; your module keeps its own",
             stacklevel=1,
         )

@@ -17,6 +17,7 @@ from torch.utils.data import TensorDataset
 
 import dsgd
 from dsgd.cli.advice import for_command
+from dsgd.cli.entry import _show_warnings_once
 from dsgd.cli.options import config_and_overrides
 from dsgd.config import ConfigError, read
 from dsgd.config.overrides import with_overrides
@@ -203,11 +204,11 @@ def test_the_advice_on_a_users_files_works_on_the_command_line(said, dsgd_comman
 
     def attempt(*more):
         forget_files()
-        with warnings.catch_warnings(record=True) as caught:
+        with warnings.catch_warnings():
+            _show_warnings_once()
             warnings.simplefilter("always")
             status, _, err = dsgd_command(*words, *more)
-        lines = [*err.splitlines(), *(for_command(str(one.message)) for one in caught)]
-        return status and err, [line for line in lines if re.search(said, line)]
+        return status and err, [line for line in err.splitlines() if re.search(said, line)]
 
     message = attempt()[1][0]
     if "in place of --loss" in message:

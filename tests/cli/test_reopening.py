@@ -20,7 +20,10 @@ from dsgd.training.provenance import own_modules, plugins
 from dsgd.training.settings.registry import KINDS
 from tests.helpers.fixtures import forget_files
 
-pytestmark = [pytest.mark.usefixtures("undrawn"), pytest.mark.filterwarnings("error:.*(source|frozen|trained with)")]
+pytestmark = [
+    pytest.mark.usefixtures("undrawn"),
+    pytest.mark.filterwarnings("error:.*(source|frozen|trained with|differs)"),
+]
 SOURCE = """import torch
 from torch import nn
 class Net(nn.Sequential):
@@ -119,7 +122,7 @@ def test_another_source_warns_and_other_shapes_are_refused(fresh_command, own):
     for model in ("other.py:Net", runpy.run_path("other.py")["Net"]):
         with pytest.warns(UserWarning, match="source"):
             assert read_history("a")[-1][LOSS] == loss_of(dsgd.load("a", model=model).model(), own)
-    with pytest.warns(UserWarning, match="holds no frozen weights"):
+    with pytest.warns(UserWarning, match="the frozen 0.weight has other values"):
         dsgd.load("a", model=own.Net(3, 5))
     with pytest.raises(dsgd.ConfigError, match=r"has the shape \(4,\) instead of \(5,\)"):
         dsgd.load("a", model=own.Net(3))
@@ -222,3 +225,58 @@ def test_a_mapping_stands_for_the_args_of_argparse(fresh_command):
     Path("own.py").write_text(SOURCE.replace("size=60", "args").replace("3, size", "3, args.size"))
     assert "33 training" in fresh_command("run", *CODE[:4], *SHORT, "task.args.size=33", "--json")["data"]
     assert "no key 'size'" in fresh_command("run", *CODE[:4], *SHORT, "task.args.other=1", status=2)
+
+
+class Bent(nn.Linear):
+    def __init__(self, power=1, args=None):
+        super().__init__(6, 3)
+        self.power = args.power if args else power
+
+    def forward(self, x):
+        return super().forward(x) ** self.power
+
+
+def test_a_folder_records_the_arguments_of_python(own):
+    same = {"task": {"name": own.load, "size": 40}, "n": 2, "batch_size": 4, "loss": {"name": own.Scaled, "factor": 2}}
+    dsgd.sweep(same | {"model": Bent, "model.args.power": [1, 2], "steps": 2}, "a")
+    dsgd.sweep([dsgd.Run(model={"name": Bent, "args": {"power": 2}}, steps=3, **same)], "a")
+    assert sorted(dsgd.load_runs("a").final("step").available) == [2, 3]
+    result = advised(dsgd.load("a", power=2).probe, Bent=Bent, data=own.load, loss=own.Scaled)
+    assert result.measure("accuracy")[LOSS] == pytest.approx(result.history[-1][LOSS])
+    with pytest.warns(UserWarning, match="power is 1 instead of 2"):
+        dsgd.load("a", model=Bent(), power=2)
+    with pytest.warns(UserWarning, match="got factor=1.0"):
+        dsgd.load("a", loss=own.Scaled(), power=2)
+
+
+def test_two_projects_with_the_same_file_names_open_in_one_process(fresh_command):
+    for name in ("Tanh", "ReLU"):
+        Path(name).mkdir()
+        Path(name, "layers.py").write_text(f"from torch.nn import {name} as Act")
+        body = "from layers import Act; return nn.Sequential(nn.Flatten(), Act(), nn.Linear(64, 10))"
+        Path(name, "net.py").write_text(f"from torch import nn\ndef net(): {body}")
+        fresh_command("run", "task=digits", "--model", f"{name}/net.py:net", *SHORT, "--out", f"{name}/run")
+        del sys.modules["layers"], own_modules._READ["layers"]
+    for name in ("Tanh", "ReLU"):
+        assert type(advised(dsgd.load(f"{name}/run").model).model()[1]).__name__ == name
+    del sys.modules["layers"]
+
+
+def test_indices_mean_the_users_examples():
+    y = torch.arange(40) % 2
+    whole = TensorDataset(torch.randn(40, 2), y)
+    train = partial(dsgd.train, model="linear", n=2, steps=1, batch_size=2)
+    grouped = train(task=(whole, whole, {0: range(1, 40, 2), 1: [2, 8]})).nodes
+    assert [one.tolist() for one in grouped.indices] == [[*range(1, 40, 2)], [2, 8]]
+    alone = train(task={"name": whole, "partition": {"name": "by_label", "labels_per_replica": 1}}).nodes
+    assert [y[one].bincount(minlength=2).tolist() for one in alone.indices] == alone.class_counts.tolist()
+
+
+def test_clients_are_not_taken_for_splits_silently():
+    a, b, c = (TensorDataset(torch.randn(k, 2), torch.arange(k) % 2) for k in (4, 6, 8))
+    data = data_set_of([(b, a), (c, a), (c, a)])
+    assert (len(data.train), len(data.test), data.validation) == (22, 12, None)
+    with pytest.warns(UserWarning, match="three clients"):
+        data_set_of([a, b, c])
+    with pytest.warns(UserWarning, match="ignores the split 'val'"):
+        assert data_set_of({"train": c, "val": [], "test": a}).sha256 == from_torch(c, a).sha256

@@ -113,6 +113,7 @@ def branching(outputs, y):
         ("logits", lambda z, y: functional.cross_entropy(z, y, reduction="none")),  # takes axis 1 for the classes
         ("one probability", lambda p, y: functional.binary_cross_entropy(p, y)),
         ("one logit", lambda z, y: functional.binary_cross_entropy_with_logits(z.view(-1), y.view(-1))),
+        ("one probability", lambda p, y: functional.binary_cross_entropy(p, y, reduction="none").mean(-1)),
         ("several probabilities", lambda p, y: (p - y).square().sum(1).mean()),
     ],
 )
@@ -121,9 +122,38 @@ def test_a_loss_of_a_plain_loop_is_taken_per_example(case, loss):
     assert assert_as_in_pytorch(Ends(outputs, last), LABELS[labels], lambda *both: loss(*both).mean(), loss=loss) > 0
 
 
-def test_a_loss_that_is_no_mean_over_examples_is_refused():
+@pytest.mark.parametrize(
+    "loss", [lambda z, y: functional.mse_loss(z.squeeze(), y), lambda z, y: (z - y.unsqueeze(1)).square().mean()]
+)
+def test_a_squared_error_of_one_output_gets_flat_labels_and_decides_at_a_half(loss):
+    module, y = Ends(1), LABELS["binary"][:, 0]
+    accuracy = assert_as_in_pytorch(module, y, loss, loss=loss)
+    assert accuracy == pytest.approx(((module(X.double())[:, 0] > 0.5) == y).double().mean().item())
+
+
+def test_a_per_example_loss_that_reads_its_batch_stays_as_it_is():
+    def balanced(z=None, y=None):
+        each = -z.log_softmax(-1).gather(-1, y[..., None])[..., 0]
+        return each * (each.mean(-1, keepdim=True) / each).detach()
+
+    assert_as_in_pytorch(Ends(3), LABELS["classes"], lambda *both: balanced(*both).mean(), loss=balanced)
+
+
+def test_a_frozen_head_gives_logits():
+    def net():
+        return nn.Sequential(nn.Linear(4, 2), nn.Sigmoid(), nn.Linear(2, 1).requires_grad_(False))
+
+    for seed in range(8):
+        check_of(run := run_of(net, LABELS["binary"], seed=seed))
+        assert run.checks.outputs.kind == "logits"
+
+
+@pytest.mark.parametrize(
+    "options", [lambda y: {"reduction": "sum"}, lambda y: {"weight": 1 / y.bincount(minlength=3).clamp(min=1)}]
+)
+def test_a_loss_that_is_no_mean_over_examples_is_refused(options):
     with pytest.raises(ValueError, match="is not the mean of its values on single examples"):
-        dsgd.train(run_of(Ends(3), LABELS["classes"], loss=lambda z, y: len(y) * functional.cross_entropy(z, y)))
+        dsgd.train(run_of(Ends(3), LABELS["classes"], loss=lambda z, y: functional.cross_entropy(z, y, **options(y))))
 
 
 @pytest.mark.slow
@@ -166,6 +196,10 @@ def test_a_folder_on_the_wrong_loss_opens_and_resumes_with_a_warning(case, name,
 def test_a_sweep_on_the_wrong_loss_is_trained_again(tmp_path, monkeypatch, capsys):
     run = run_of(partial(Ends, 3, CASES["softmax"][2]), LABELS["classes"])
     train_as_before(monkeypatch, lambda: dsgd.sweep([replace(run)], tmp_path), tmp_path)
+    dsgd.sweep([replace(run, seed=1)], tmp_path)
+    assert "means mix both losses" in capsys.readouterr().err
     assert dsgd.sweep([run], tmp_path).result().history == dsgd.train(run).history
     assert "trained on the wrong loss" in capsys.readouterr().err
-    assert dsgd.load(tmp_path).history == dsgd.train(run).history
+    assert dsgd.load(tmp_path, seed=0).history == dsgd.train(run).history
+    dsgd.sweep([run], tmp_path)
+    assert "wrong loss" not in capsys.readouterr().err

@@ -15,6 +15,7 @@ from dsgd.recording.display.advice import resume_call
 from dsgd.recording.same_run import in_unit_of, length_given
 from dsgd.storage.log_check import has_whole_log
 from dsgd.storage.run_folder import check_format, is_finished, read_summary, steps_of
+from dsgd.study.run_store import sweep_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -70,7 +71,9 @@ def refuse_other_settings(overrides: Sequence[str], changeable: Sequence[str] = 
 def config_of(path: Path, overrides: Sequence[str]) -> Config:
     """Read the configuration of a run. Raise ConfigError if it is damaged, or if an override would change results."""
     refuse_other_settings(overrides)
-    with known_parts(path / "config.yaml", resume_call(path)):
+    sweep = sweep_of(path)
+    in_python = f"dsgd.sweep([run], {str(sweep)!r})" if sweep else resume_call(path)
+    with known_parts(path / "config.yaml", in_python):
         config = load(path / "config.yaml", overrides)
     if config.run.network_decides and any(one.lstrip().startswith("network") for one in overrides):
         raise ConfigError(

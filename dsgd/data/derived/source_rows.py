@@ -33,14 +33,18 @@ def source_rows(source: DataSource) -> Labels:
         if isinstance(source, Validated | HeldOut | HeldOutRows | LongTail | EmergingClasses):
             return replace(source, source=_Numbered(source.source)).load().train.columns[ROW]
 
-    train = source.load().train
+    data = source.load()
+    train = data.train
     if isinstance(train, Rows) and train.rows is not None:
         return train.rows
+    rows = np.arange(len(train))
+    if len(data.description.rows) == len(train):
+        rows = np.array(data.description.rows)
     if train.owners is not None:
         shuffle = generator(0, "owners").permutation(len(train))  # that of `per_replica`
         if np.array_equal(np.sort(train.owners)[shuffle], train.owners):
-            return shuffle
-    return np.arange(len(train))
+            return rows[shuffle]
+    return rows
 
 
 @dataclass(frozen=True)

@@ -23,6 +23,7 @@ from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.trial import ROWS, Examples, ShapesChange, Trial, rows_of
 from dsgd.ensemble.kernels.vmap import Vmapped, cause_of, fusion_for
 from dsgd.ensemble.kernels.worker import Worker
+from dsgd.ensemble.modules.outline import Outline
 from dsgd.ensemble.modules.tensors import row_of, tensors_of, trained
 from dsgd.ensemble.modules.traits import ModuleTraits
 from dsgd.ensemble.modules.verdict import Fusion, Habits, Verdict, listed
@@ -73,6 +74,7 @@ class Checks:
         travelled: The run has come from another process.
         loss: The comparison with the module's own loss; None before it is made.
         outputs: The form of the module's outputs; None before a trial has found it.
+        outline: The layers, attributes and frozen tensors of the module that gave `numbers`.
     """
 
     verdicts: dict[str, Verdict] = field(default_factory=dict)
@@ -81,9 +83,10 @@ class Checks:
     travelled: bool = False
     loss: LossComparison | None = None
     outputs: ModelOutputs | None = None
+    outline: Outline = field(default_factory=dict)
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Checks, (self.verdicts, self.numbers, None, True, self.loss, self.outputs)
+        return Checks, (self.verdicts, self.numbers, None, True, self.loss, self.outputs, self.outline)
 
 
 def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor) -> Verdict:

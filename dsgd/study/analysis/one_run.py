@@ -49,6 +49,8 @@ def load(
         ConfigError: The folder holds no finished run with these settings, or several; or it does not fit `run`.
     """
     path = Path(folder)
+    if data is None and not isinstance(settings.get("task", ""), str):  # as `dsgd.train` names them
+        data = settings.pop("task")
     code = {name: one for name, one in (("model", model), ("data", data), ("loss", loss)) if one is not None}
     files = [plugins] if isinstance(plugins, str | Path) else [*plugins]
     if run is not None and not hasattr(run, "topology"):

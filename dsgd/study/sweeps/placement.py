@@ -14,6 +14,8 @@ from dsgd.declarations import declared
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.introspection.object_contents import ADDRESS
 from dsgd.recording.checkpoints import generations, step_of
+from dsgd.recording.display.console import say
+from dsgd.recording.known_faults import ignored_activation
 from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.trackers import IDS
 from dsgd.storage.locks import LOCK
@@ -23,7 +25,7 @@ from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE
 from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import LENGTHS, read_requests, settings_text
+from dsgd.study.run_store import LENGTHS, read_requests, replacements, settings_text
 from dsgd.study.sweeps.network_copies import folder_name
 from dsgd.training import modifiers
 from dsgd.training.constraints.baseline import uses_baseline
@@ -32,6 +34,7 @@ from dsgd.training.provenance.own_parts import described, mutable_parts, own_par
 from dsgd.training.provenance.stored_configs import completed_part
 from dsgd.training.run import Run
 from dsgd.training.settings.twins import gradient_of
+from dsgd.training.validation.module_check import undone_activation
 from topologies import NETWORKS
 
 SHORT = 8  # characters of the digest in a folder's name that begins with the run's settings
@@ -92,7 +95,28 @@ def place(
         entries.append(
             Entry(folders[label].name, label, plain_settings(keys[label]) if keys else {}, names[label][1], config)
         )
-    return Placed(runs, folders, Request(entries, **request), earlier, key)
+    placed = Placed(runs, folders, Request(entries, **request), earlier, key)
+    _warn_of_wrong_losses(folder, placed)
+    return placed
+
+
+def _warn_of_wrong_losses(folder: Path, placed: Placed) -> None:
+    """Warn of the folder's runs that still count, although dsgd 0.4 took their model's probabilities for logits."""
+
+    def kind(entry: Entry) -> str:
+        return repr([entry.config.get("model"), entry.config.get("loss")])
+
+    requested = {kind(entry): placed.runs[entry.label] for entry in placed.request.entries}
+    affected = {text: run for text, run in requested.items() if placed.earlier and undone_activation(run)}
+    if not affected:
+        return
+    replaced = replacements(folder, placed.earlier)
+    counted = [entry for entry in _latest(placed.earlier) if kind(entry) in affected and entry.name not in replaced]
+    if wrong := [one for one in counted if ignored_activation(folder / "runs" / one.name, affected[kind(one)])]:
+        say(
+            f"warning: {len(wrong)} of the runs in {folder} were trained on the wrong loss, which takes the model's "
+            "probabilities for logits. Those that you ask for start again; ask for all, or means mix both losses"
+        )
 
 
 def digest_of(run: Run) -> str:

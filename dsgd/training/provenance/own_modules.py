@@ -165,7 +165,11 @@ def importable(modules: Iterable[Module]) -> Iterator[None]:
 
 @contextmanager
 def temporary_imports() -> Iterator[None]:
-    """End the effect of `importable` with the block, so that later imports read the files again."""
+    """End the effect of `importable` with the block. Its modules stay imported, until the next such block."""
+    for name, module in [*sys.modules.items()]:
+        is_ours = type(module) is ModuleType and isinstance(_loader_of(module), Loader)
+        if is_ours and name not in _READ and name.partition(".")[0] not in ROOMS:
+            del sys.modules[name]  # another project may have a file of that name
     read = dict(_READ)
     try:
         yield

@@ -7,9 +7,8 @@ import random
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, redirect_stdout
-from copy import deepcopy
 from dataclasses import MISSING, field, fields, make_dataclass
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -26,19 +25,11 @@ from dsgd.models.model import ModelTraits
 from dsgd.models.own import BESIDE, CLASSES, SHAPES, call_factory, model_class
 from dsgd.training.settings.parts import plain
 from dsgd.training.settings.registry import KINDS, PARTS
+from dsgd.training.settings.user_arguments import bind
 from dsgd.training.settings.user_objects import creates_loss, loss_of
 
 ANY = bool | int | float | str | tuple[int, ...] | tuple[float, ...] | tuple[str, ...] | None
 HINTS: dict[type, Any] = {bool: bool, int: int | float, float: float}  # by the default's type; dropout=0 may become 0.5
-
-
-class Arguments(dict[str, Any]):
-    """A mapping as the value of an argument. A function may read it by attribute, like the `args` of argparse."""
-
-    def __getattr__(self, name: str) -> Any:
-        if name not in self:
-            raise AttributeError(f"the mapping has no key {name!r}; set it beside the others, {', '.join(self)}")
-        return Arguments(self[name]) if type(self[name]) is dict else self[name]
 
 
 def run_seeded(module: ModuleType, execute: Callable[[ModuleType], None]) -> None:
@@ -121,7 +112,7 @@ def load_data(function: Callable[..., Any], label: str, values: Mapping[str, Any
             setters: Any = torch.set_rng_state, random.setstate, np.random.set_state  # as above
             for restore, state in zip(setters, home.__dsgd_generators__, strict=True):
                 restore(state)
-        return data_set_of(function(**_arguments(function, values)), reader)
+        return data_set_of(_bound(function, values)(), reader)
 
 
 def _loss(function: Callable[..., Any], label: str) -> type:
@@ -141,11 +132,6 @@ def _loss(function: Callable[..., Any], label: str) -> type:
 def create_loss(function: Callable[..., Any], values: Mapping[str, Any]) -> Any:
     """Return the loss of a class or function with these settings."""
     return loss_of(_bound(function, values))
-
-
-def _bound(function: Callable[..., Any], values: Mapping[str, Any]) -> Callable[..., Any]:
-    arguments = _arguments(function, values)
-    return partial(function, **arguments) if arguments else function
 
 
 @contextmanager
@@ -197,15 +183,13 @@ def _default(argument: inspect.Parameter) -> Any:
         return None
 
 
-def _arguments(function: Callable[..., Any], values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values that differ from the function's defaults, as lists and paths where it expects these."""
+def _bound(function: Callable[..., Any], values: Mapping[str, Any]) -> Callable[..., Any]:
+    """Bind the values that differ from the function's defaults, as lists and paths where it expects these."""
     arguments = {}
     for one in signature(function).parameters.values():
         if one.name in values and (value := values[one.name]) != _default(one):
             if isinstance(value, tuple) and not isinstance(one.default, tuple):
                 value = [*value]
-            elif isinstance(value, dict):
-                value = Arguments(deepcopy(value))
             is_path = isinstance(one.default, Path) or one.annotation in (Path, "Path")
             arguments[one.name] = Path(value) if is_path else value
-    return arguments
+    return bind(function, arguments)

@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.kernels.criteria import is_fixed, threshold_of
@@ -19,7 +20,8 @@ if TYPE_CHECKING:
     from dsgd.data import DataSet
     from dsgd.ensemble.kernels.outputs import ModelOutputs
 
-MOST_CLASSES = 100  # in the trial, which has each class twice, so that class weights show
+MOST_CLASSES = 100  # in the trial, which has all of them in unequal numbers, so that class weights show
+SQUEEZES = ((False, False), (False, True), (True, True))
 THRESHOLDS = {"logits": 0.0, "probabilities": 0.5, "log_probabilities": math.log(0.5)}
 
 
@@ -32,12 +34,14 @@ class BatchLoss:
         axes: The number of axes of one example's outputs.
         decision_threshold: As in `LossTraits`.
         vectorized: False if vmap refuses the function, as it does a branch on numbers.
+        squeezes: For a single output, whether the function takes the outputs and the labels as (B,), not as (B, 1).
     """
 
     function: Callable[[Tensor, Tensor], Tensor]
     axes: int
     decision_threshold: float | None
     vectorized: bool = True
+    squeezes: tuple[bool, bool] = (False, False)
 
     @property
     def capturable(self) -> bool:
@@ -46,11 +50,18 @@ class BatchLoss:
     def __call__(self, outputs: Tensor, y: Tensor) -> Tensor:
         import torch
 
-        function = _for_outputs(self.function, outputs)
         leading = outputs.shape[: -self.axes]
         batches = [one.flatten(0, len(leading) - 1).unsqueeze(1) for one in (outputs, y)]
+        if outputs.shape[-1] == 1:  # a `squeeze()` in the function would remove a batch axis of length 1
+            batches = [torch.cat([one, one], dim=1) for one in batches]
+        function = partial(self.of_batch, _for_outputs(self.function, outputs))
         losses = torch.vmap(function)(*batches) if self.vectorized else torch.stack([*map(function, *batches)])
         return losses.reshape(*leading, -1).mean(dim=-1)
+
+    def of_batch(self, function: Callable[..., Tensor], outputs: Tensor, y: Tensor) -> Tensor:
+        """Call the function on one mini-batch, in the shapes that it takes."""
+        pairs = zip((outputs, y), self.squeezes, strict=True)
+        return function(*(one.squeeze(-1) if squeezes else one for one, squeezes in pairs))
 
 
 def per_example(loss: Any, data: DataSet, model: ModelOutputs) -> Any:
@@ -69,29 +80,39 @@ def per_example(loss: Any, data: DataSet, model: ModelOutputs) -> Any:
     with drawing(0, torch.device("cpu")), filtered_warnings("ignore"):
         outputs, y = _trial_batch(data, model, binary=threshold is not None)
         whole = _attempt(_for_outputs(loss, outputs), outputs, y)
-        if whole is None:
-            return loss  # `check_loss` reports the error
-        if whole.shape == y.shape[:1]:
+        needs_threshold = model.single and threshold_of(loss) is None
+        if whole is not None and whole.shape == y.shape[:1] and not needs_threshold:
             stacked = _attempt(loss, outputs.unflatten(0, (2, -1)), y.unflatten(0, (2, -1)))
             if data.label_shape or (stacked is not None and _close(stacked.flatten(), whole)):
                 return loss
 
-        adapted = BatchLoss(loss, outputs.dim() - 1, threshold)
-        with filtered_warnings("error", "There is a performance drop"):
-            if _attempt(adapted, outputs, y) is None:
-                adapted = replace(adapted, vectorized=False)
-        each = _attempt(adapted, outputs, y)
-    if each is not None and _close(each.mean(), whole.mean()):
-        return adapted
-    if whole.dim():
-        return loss
-    name = getattr(loss, "__name__", type(loss).__name__)
-    found = "fails on a single example" if each is None else "is not the mean of its values on single examples"
+        for squeezes in SQUEEZES if outputs.shape[1:] == (1,) else SQUEEZES[:1]:
+            if adapted := _verified(BatchLoss(loss, outputs.dim() - 1, threshold, squeezes=squeezes), outputs, y):
+                # A squared error draws a linear output to the label itself, so that output is no logit.
+                at_labels = _attempt(adapted, y, y) if threshold == 0 else None
+                regresses = at_labels is not None and not at_labels.any()
+                return replace(adapted, decision_threshold=0.5) if regresses else adapted
+    if whole is None or whole.dim():
+        return loss  # `check_loss` judges it
     raise KnobError(
         "loss",
-        f"got {name}, which {found}; expected a mean over the mini-batch, or a number for each example, as with "
-        "reduction='none'",
+        f"got {getattr(loss, '__name__', type(loss).__name__)}, which is not the mean of its values on single "
+        "examples; expected a mean over the mini-batch, or a number for each example, as with reduction='none'",
     )
+
+
+def _verified(loss: BatchLoss, outputs: Tensor, y: Tensor) -> BatchLoss | None:
+    """Return the loss, vectorized if possible, if its values on single examples give that on the mini-batch."""
+    with filtered_warnings("error", "There is a performance drop"):
+        if _attempt(loss, outputs, y) is None:
+            loss = replace(loss, vectorized=False)
+    each = _attempt(loss, outputs, y)
+    whole = _attempt(partial(loss.of_batch, _for_outputs(loss.function, outputs)), outputs, y)
+    if each is None or whole is None:
+        return None
+    if whole.shape[:1] == each.shape:
+        return loss if _close(each, whole.reshape(len(each), -1).mean(dim=1)) else None
+    return loss if _close(each.mean(), whole.mean()) else None
 
 
 def _trial_batch(data: DataSet, model: ModelOutputs, binary: bool) -> tuple[Tensor, Tensor]:
@@ -107,6 +128,7 @@ def _trial_batch(data: DataSet, model: ModelOutputs, binary: bool) -> tuple[Tens
         probabilities = outputs.sigmoid()
     else:
         y = torch.arange(examples * math.prod(shape)).reshape(examples, *shape) % data.classes
+        y[examples // 2 :] = 0
         y = y.squeeze(1) if shape else y  # the channel of a mask
         outputs = torch.randn(examples, data.outputs, *y.shape[1:])
         probabilities = outputs.softmax(dim=1)

@@ -14,9 +14,11 @@ from dsgd.ensemble.kernels.module_copies import copied_to_host
 from dsgd.errors import ConfigError, KnobError
 from dsgd.introspection.digests import digest
 from dsgd.introspection.signatures import required_arguments, signature
+from dsgd.models.own import own_model
 from dsgd.training.recipe.losses import TorchLoss
 from dsgd.training.settings.parts import part
 from dsgd.training.settings.registry import KINDS
+from dsgd.training.settings.user_arguments import BoundData, BoundLoss, BoundModel, bind, is_recordable
 from dsgd.training.task import Task
 from topologies.arguments import about
 
@@ -31,7 +33,7 @@ def plain_containers(value: Any) -> Any:
 
 
 def with_user_objects(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a run's settings with its data converted, and `{"name": Net, "width": 8}` as a function."""
+    """Return a run's settings with its data converted, and `{"name": Net, "width": 8}` as a part."""
     found = dict(settings)
     for key in ("model", "task", "loss"):
         # Settings may come from a stranger's file, so a text never runs code.
@@ -44,14 +46,14 @@ def with_user_objects(settings: Mapping[str, Any]) -> dict[str, Any]:
     for key in ("model", "loss"):
         if isinstance(found.get(key), Mapping) and callable(function := found[key].get("name")):
             arguments = {name: value for name, value in found[key].items() if name != "name"}
-            found[key] = _bound(key, function, arguments)
+            found[key] = _with_arguments(key, function, arguments)
     return found
 
 
 def task_of(given: Any) -> Any:
     """Return the task of data or of a function that returns them. A task that is given by name stays as it is."""
     if isinstance(given, Task) and not hasattr(given.data, "load"):
-        return Task(_source(given.data, {}), given.partition)
+        return Task(_source(given.data, {}), part(PARTITIONS, "iid", given.partition, "task.partition"))
     if isinstance(given, Mapping) and "train" not in given:
         if isinstance(given.get("name"), str | int | float | None):
             return given
@@ -74,29 +76,63 @@ def _source(given: Any, arguments: dict[str, Any]) -> DataSource:
     import torch
 
     reader = arguments.pop("reader", None)
-    is_function = is_data_function(given)
-    if arguments and not is_function:
-        raise KnobError(f"task.{min(arguments)}", "got it beside an object as the task; expected only task.partition")
-    with drawing(0, torch.device("cpu")):  # as for --data, so that all runs get the same random data
-        if is_function:
-            function = _bound("task", given, arguments)
-            if missing := required_arguments(function):
-                raise KnobError(f"task.{missing[0]}", f'missing; give task={{"name": FUNCTION, "{missing[0]}": ...}}')
-            given = function()
-        with about("task"):
+    if not is_data_function(given):
+        if arguments:
+            wanted = "only task.partition and task.reader"
+            raise KnobError(f"task.{min(arguments)}", f"got it beside an object as the task; expected {wanted}")
+        with drawing(0, torch.device("cpu")), about("task"):
             return source_of(given, reader)
 
+    function, recorded = _split_arguments("task", given, arguments)
+    function = bind(function, recorded)
+    if missing := required_arguments(function):
+        raise KnobError(f"task.{missing[0]}", f'missing; give task={{"name": FUNCTION, "{missing[0]}": ...}}')
+    with drawing(0, torch.device("cpu")):  # as for --data, so that all runs get the same random data
+        returned = function()
+        with about("task"):
+            source = source_of(returned, reader)
+    if reader:
+        recorded["reader"] = reader
+    if not recorded:
+        return source
+    data = source.load()
+    return BoundData(object_name(given), data.sha256, data, arguments=recorded)
 
-def _bound(key: str, function: Callable[..., Any], arguments: Mapping[str, Any]) -> Callable[..., Any]:
-    if not arguments:
+
+def _with_arguments(key: str, given: Callable[..., Any], arguments: Mapping[str, Any]) -> Any:
+    function, recorded = _split_arguments(key, given, arguments)
+    if not recorded:
         return function
-    if hasattr(function, "forward") and not isinstance(function, type):
+    if key == "loss":
+        return BoundLoss(object_name(given), digest(function), recorded, function, loss_of(bind(function, recorded)))
+    own_model(bind(function, recorded))  # which refuses missing arguments
+    return BoundModel(object_name(given), digest(function), factory=function, arguments=recorded)
+
+
+def _split_arguments(
+    key: str, function: Callable[..., Any], arguments: Mapping[str, Any]
+) -> tuple[Callable[..., Any], dict[str, Any]]:
+    """Return the function with those arguments that are objects, and the others, which a folder can record."""
+    if arguments and hasattr(function, "forward") and not isinstance(function, type):
         raise KnobError(f"{key}.{min(arguments)}", "got it beside a module that is built; expected the module's class")
     try:
         signature(function).bind_partial(**arguments)
     except TypeError as error:
         raise KnobError(key, f"{error}; expected {', '.join(signature(function).parameters) or 'none'}") from None
-    return partial(function, **arguments)
+    recorded = {name: arguments[name] for name in sorted(arguments) if is_recordable(arguments[name])}
+    objects = {name: value for name, value in arguments.items() if name not in recorded}
+    return (partial(function, **objects) if objects else function), recorded
+
+
+def definition_of(given: Any) -> Any:
+    """Return the class or function behind a user's object."""
+    given = given.func if isinstance(given, partial) else given
+    return given if hasattr(given, "__name__") else type(given)
+
+
+def object_name(given: Any) -> str:
+    """Return the name of that class or function."""
+    return str(definition_of(given).__name__).strip("<>")
 
 
 def creates_loss(given: Any) -> bool:
@@ -112,7 +148,8 @@ def creates_loss(given: Any) -> bool:
         return True
     except ValueError:  # a function of C
         return False
-    return all(one.default is not one.empty for one in signature(given).parameters.values())
+    first, *_ = signature(given).parameters.values()
+    return isinstance(first.default, int | float | str)
 
 
 def loss_of(given: Any) -> Any:
@@ -131,6 +168,5 @@ def _torch_loss(given: Any) -> Any:
         return given
     from torch import nn
 
-    name = getattr(function, "__name__", type(function).__name__)
     on_gpu = isinstance(given, nn.Module) and any(weight.is_cuda for weight in given.buffers())
-    return TorchLoss(name, digest(given), copied_to_host(given) if on_gpu else given)
+    return TorchLoss(object_name(given), digest(given), copied_to_host(given) if on_gpu else given)

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from dsgd.ensemble.modules.real import RealModule
 
 NOISE_SCALES = (0.1, 1.0, 10.0) * 16
+MOST_PERTURBED = 2**16  # numbers of a parameter; biases and heads suffice, and a large model is not copied
 SATURATED = 1e-6  # the distance from 0 and 1 that no logit reaches by chance
 
 
@@ -96,11 +97,12 @@ def _perturbed(call: Call, module: nn.Module, x: Tensor) -> Iterator[Tensor]:
     import torch
 
     generator = torch.Generator().manual_seed(0)
-    weights = {leaf: leaf.data for leaf in module.parameters() if leaf.requires_grad}
+    *others, last = module.parameters()
+    small = [last, *(leaf for leaf in others if leaf.numel() <= MOST_PERTURBED)]
+    weights = {leaf: leaf.data for leaf in small if leaf.is_floating_point()}
     for scale in NOISE_SCALES:
         for leaf, initial in weights.items():
-            # One row of noise for all rows is quick to draw for a large model.
-            noise = torch.randn(leaf.shape[-1:], generator=generator, device="cpu")
+            noise = torch.randn(leaf.shape, generator=generator, device="cpu")
             leaf.data = initial + scale * noise.to(initial)
         try:
             with naming_failures(module, x):
@@ -115,7 +117,9 @@ def _perturbed(call: Call, module: nn.Module, x: Tensor) -> Iterator[Tensor]:
 
 
 def _in_unit_interval(outputs: Tensor) -> bool:
-    return bool(outputs.min() >= 0 and outputs.max() <= 1 + 1e-5)
+    # A softmax may have a small constant added, for the sake of its logarithm.
+    is_softmax = outputs.dim() > 1 and outputs.shape[-1] > 1 and _sum_to_one(outputs)
+    return bool(outputs.min() >= 0 and (is_softmax or outputs.max() <= 1 + 1e-5))
 
 
 def _sum_to_one(outputs: Tensor) -> bool:

@@ -19,6 +19,7 @@ from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.trial import Examples
 from dsgd.ensemble.kernels.vmap import fusion_for
 from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.modules.outline import outline_of
 from dsgd.ensemble.modules.outside import changed_outside, numbers_outside
 from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.modules.tensors import close, in_float64, row_of, trained
@@ -208,6 +209,7 @@ def _numbers(run: Run) -> tuple[float, ...]:
         with filtered_warnings("ignore"):  # the run itself will show them
             module = in_type(Scratch().start(sharing(run.model), data, run.seed), like.dtype)
             start_training(module)
+            run.checks.outline = outline_of(module)
             network = proposed_for(run, data, module, real_module(run, module))
             if (found := run.checks.loss) and found.takes_own and not found.only_own:
                 network = proposed_for(run, data, module, network.real, run.loss)  # the numbers that folders store

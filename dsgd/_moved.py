@@ -254,6 +254,7 @@ SINCE_0_4 = {
     "dsgd.metrics.numerics.gradient_differences": "dsgd.metrics.numerics.equivalence.gradient_differences",
     "dsgd.metrics.numerics.scaled_replicas": "dsgd.metrics.numerics.equivalence.scaled_replicas",
     "dsgd.training.engine.baseline": "dsgd.training.engine.twins.baseline",
+    "dsgd.data.adapters.returned": "dsgd.data.returned",
 }
 MERGED = {  # modules of 0.4.0 that are now part of another: that module, and the classes and functions that it gained
     "dsgd._compat.removed_functions": ("dsgd.training.task", "outputs_of"),
@@ -284,6 +285,7 @@ MOVED = {old: new for old, new in _PATHS.items() if old != new and not old.start
 _IN_0_4 = {new: old for old, new in SINCE_0_4.items()} | {
     f"{home}.{name}": f"{old}.{name}" for old, (home, names) in MERGED.items() for name in names.split()
 }
+_IN_0_4["dsgd.study.analysis.one_run.load"] = "dsgd.recording.into_folder.load"
 _IN_0_3 = {new: old for old, new in SINCE_0_3.items()}
 _IN_0_2 = {  # 0.2.0 had no other old path of BEFORE_0_3
     new: old

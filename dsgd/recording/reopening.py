@@ -109,8 +109,9 @@ def _known_part(path: Path, settings: Mapping[str, Any], missing: dict[str, str]
 
 def _is_imported(file: str | Path) -> bool:
     """Return True if the program has imported a plug-in itself, whose names cannot be registered twice."""
-    imported = getattr(sys.modules.get(Path(file).stem), "__file__", None)
-    return imported is not None and Path(imported).resolve() == Path(file).resolve()
+    with suppress(KeyError, TypeError):
+        return Path(inspect.getfile(sys.modules[Path(file).stem])).resolve() == Path(file).resolve()
+    return False
 
 
 def _objects(

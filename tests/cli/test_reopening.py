@@ -2,6 +2,7 @@
 
 import re
 import runpy
+import shlex
 import sys
 from collections import UserDict, UserList
 from functools import partial
@@ -18,6 +19,7 @@ from dsgd.data.returned import data_set_of
 from dsgd.storage.run_folder import read_history
 from dsgd.training.provenance import own_modules, plugins
 from dsgd.training.settings.registry import KINDS
+from tests.docs.test_document_examples import blocks, commands
 from tests.helpers.fixtures import forget_files
 
 pytestmark = [
@@ -99,6 +101,7 @@ def test_a_run_of_the_flags_opens_by_class_file_and_message(fresh_command, own):
     assert (not plugins.carried(), KINDS["model"].table, own_modules._READ) == (True, *before)
 
 
+@pytest.mark.slow
 def test_a_reopened_model_is_checked_like_a_new_one(fresh_command):
     ends = "    def forward(self, x): return super().forward(x).softmax(1)\ndef load("
     Path("own.py").write_text(SOURCE.replace("def load(", ends))
@@ -107,6 +110,7 @@ def test_a_reopened_model_is_checked_like_a_new_one(fresh_command):
     assert result.measure("accuracy")[LOSS] == pytest.approx(result.history[-1][LOSS])
 
 
+@pytest.mark.slow
 def test_a_folder_runs_no_code(fresh_command, own):
     fresh_command("run", *CODE, *SHORT, "--out", "a")
     Path("own.py").write_text("open('ran', 'w')")
@@ -138,6 +142,7 @@ def test_another_source_warns_and_other_shapes_are_refused(fresh_command, own):
     "words",
     [["run", "seed=0,1"], pytest.param(["equivalence", "--seeds=2", "--points=1"], marks=pytest.mark.slow)],
 )
+@pytest.mark.slow
 def test_one_run_of_many_opens(fresh_command, own, words):
     fresh_command(*words, *CODE, *SHORT, "--workers=1", "--out", "a")
     runs = dsgd.load_runs("a")
@@ -147,6 +152,7 @@ def test_one_run_of_many_opens(fresh_command, own, words):
         dsgd.load("a", model=own.Net)
 
 
+@pytest.mark.slow
 def test_the_model_selects_in_a_sweep_over_models(fresh_command, own):
     fresh_command("run", *CODE[:4], *SHORT, "model=linear,own.py:Net", "--workers=1", "--out", "a")
     assert isinstance(dsgd.load("a", model=own.Net).model(), own.Net)
@@ -165,6 +171,7 @@ def test_a_built_in_model_needs_no_plug_in(fresh_command):
     torch.testing.assert_close(whole.model().state_dict(), result.model().state_dict())
 
 
+@pytest.mark.slow
 def test_a_run_of_python_opens_without_its_optimizer(own):
     data = partial(own.load, 40)
     attack = {"name": "sign_flip", "attackers": 1}
@@ -184,6 +191,7 @@ def test_a_run_of_python_opens_without_its_optimizer(own):
     assert "optimizer" in advised(result.probe, Net=own.Net, data=data).probe(examples=8)["left_out"]
 
 
+@pytest.mark.slow
 def test_python_takes_what_the_flags_take(fresh_command, own):
     words = "--loss", "own.py:Scaled", "loss.factor=2", "task.partition=shards"
     fresh_command("run", *CODE, *SHORT, *words, "--out", "a")
@@ -236,6 +244,7 @@ class Bent(nn.Linear):
         return super().forward(x) ** self.power
 
 
+@pytest.mark.slow
 def test_a_folder_records_the_arguments_of_python(own):
     same = {"task": {"name": own.load, "size": 40}, "n": 2, "batch_size": 4, "loss": {"name": own.Scaled, "factor": 2}}
     dsgd.sweep(same | {"model": Bent, "model.args.power": [1, 2], "steps": 2}, "a")
@@ -249,6 +258,7 @@ def test_a_folder_records_the_arguments_of_python(own):
         dsgd.load("a", loss=own.Scaled(), power=2)
 
 
+@pytest.mark.slow
 def test_two_projects_with_the_same_file_names_open_in_one_process(fresh_command):
     for name in ("Tanh", "ReLU"):
         Path(name).mkdir()
@@ -280,3 +290,13 @@ def test_clients_are_not_taken_for_splits_silently():
         data_set_of([a, b, c])
     with pytest.warns(UserWarning, match="ignores the split 'val'"):
         assert data_set_of({"train": c, "val": [], "test": a}).sha256 == from_torch(c, a).sha256
+
+
+@pytest.mark.slow
+def test_the_guide_opens_its_own_sweep(fresh_command):
+    scripts = blocks("docs/guides/models.md", "python")
+    for name in ("model.py", "data.py"):
+        Path(name).write_text(next(one for one in scripts if one.startswith(f"# {name}")))
+    fresh_command(*shlex.split(commands("docs/guides/models.md")[0])[1:])
+    exec(next(one for one in scripts if "dsgd.load" in one), names := {})
+    assert names["averaged"][0].out_features == 64

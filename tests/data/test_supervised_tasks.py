@@ -223,11 +223,11 @@ def test_shape_and_kind_of_labels_identify_the_data():
         ("U-Net", {"loss": BCE}, "labels up to 2"),
         ("forecast", {"model": mlp(24, nn.Unflatten(1, (6, 4)))}, r"expected \(2, 4, 6\)"),
         ("binary masks", {"model": conv(2)}, "labels='positions'"),
-        ("binary masks", {"loss": Focal()}, "expected a loss per example"),
+        ("binary masks", {"loss": lambda z, y: (z - y).mean(0)[0, 0] * len(y)}, "expected a loss per example"),
         ("binary masks", {"loss": CE}, "must be integers"),
-        ("one logit", {"loss": "of_task"}, "BCEWithLogitsLoss"),
+        ("one logit", {"loss": CE}, "loss='binary_cross_entropy'"),
         ("one logit", {"model": mlp(3)}, r"shape \(2, 3\)"),
-        ("one probability", {"metrics": ["uncertainty"]}, "expected logits"),
+        ("one probability", {"metrics": ["uncertainty"]}, "expected loss='binary_cross_entropy'"),
         ("one probability", {"model": mlp(2, nn.Sigmoid())}, "several outputs"),
     ],
 )
@@ -239,7 +239,7 @@ def test_mismatches_are_refused_with_a_remedy(name, settings, words):
 @pytest.mark.parametrize(
     ("name", "settings", "words"),
     [
-        ("multi-label", {"model": mlp(3, Then("sigmoid"), Then("squeeze"))}, "BCELoss"),
+        ("multi-label", {"model": mlp(3, Then("sigmoid"), Then("squeeze")), "loss": BCE}, "returns probabilities"),
         ("U-Net", {"augment": [torch.tanh]}, "changes inputs only"),
         ("signals", {"model": conv(24, layer=nn.Conv1d)}, "last axis for the classes"),
     ],

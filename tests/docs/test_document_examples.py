@@ -35,6 +35,7 @@ NOT_RUN = {
     r"dsgd .* --(plugin|model) ": "tests/docs/test_extending.py",
 }
 ELSEWHERE = {
+    r'(?s).*model="model\.py': "needs the guide's files and runs: tests/cli/test_reopening.py",
     r"# \w+\.py\n": "a file of docs/guides/extending.md: tests/docs/test_extending.py",
     r"(?s).*import track\b": "needs a tracker: tests/docs/test_extending.py",
 }

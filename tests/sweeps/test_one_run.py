@@ -31,6 +31,7 @@ def lengths():
 @pytest.mark.parametrize(
     ("swept", "code"), [("task=digits topology=ring,star", ""), ("seed=0,1", "--model my.py:net --data my.py:load")]
 )
+@pytest.mark.slow
 def test_resume_extends_one_run_and_the_table_shows_it(dsgd_command, swept, code):
     Path("my.py").write_text(CODE)
     sweep = f"run n=4 batch_size=4 steps=2 {swept} {code} --out out --json".split()

@@ -45,12 +45,14 @@ def test_the_default_loss_is_that_of_a_plain_loop(name, fusion):
 
 
 @pytest.mark.parametrize("last", [lambda z: 0.5 + z / 10, lambda z: z - 4.6, torch.relu, lambda z: (z + 1).tanh()])
+@pytest.mark.slow
 def test_logits_that_start_like_probabilities_are_logits(last):
     for seed in range(3):
         check_of(run := run_of(partial(Ends, 1, last), LABELS["binary"], seed=seed))
         assert run.checks.outputs.kind == "logits"
 
 
+@pytest.mark.slow
 def test_a_softmax_has_the_sharpness_of_its_logits():
     metrics = [{"name": "curvature", "probes": 0, "every": 0}]
     ends = torch.clone, CASES["softmax"][2]
@@ -59,6 +61,7 @@ def test_a_softmax_has_the_sharpness_of_its_logits():
 
 
 @pytest.mark.parametrize("name", ["softmax", "one probability", "one log-probability"])
+@pytest.mark.slow
 def test_saturated_probabilities_stay_finite(name):
     labels, outputs, last, _ = CASES[name]
     result = dsgd.train(run_of(lambda: Ends(outputs, lambda z: last(1e4 * z)), LABELS[labels], lr=1e-9))
@@ -81,6 +84,7 @@ class SoftmaxInEvaluation(Ends):
         (partial(Ends, 1, torch.sigmoid), "binary", nn.BCEWithLogitsLoss(), "loss='binary_cross_entropy'"),
     ],
 )
+@pytest.mark.slow
 def test_a_loss_that_may_not_fit_causes_a_warning(model, labels, loss, said):
     with pytest.warns(UserWarning, match=said):
         dsgd.train(run_of(model, LABELS[labels], loss=loss))
@@ -117,6 +121,7 @@ def branching(outputs, y):
         ("several probabilities", lambda p, y: (p - y).square().sum(1).mean()),
     ],
 )
+@pytest.mark.slow
 def test_a_loss_of_a_plain_loop_is_taken_per_example(case, loss):
     labels, outputs, last, _ = CASES[case]
     assert assert_as_in_pytorch(Ends(outputs, last), LABELS[labels], lambda *both: loss(*both).mean(), loss=loss) > 0
@@ -125,6 +130,7 @@ def test_a_loss_of_a_plain_loop_is_taken_per_example(case, loss):
 @pytest.mark.parametrize(
     "loss", [lambda z, y: functional.mse_loss(z.squeeze(), y), lambda z, y: (z - y.unsqueeze(1)).square().mean()]
 )
+@pytest.mark.slow
 def test_a_squared_error_of_one_output_gets_flat_labels_and_decides_at_a_half(loss):
     module, y = Ends(1), LABELS["binary"][:, 0]
     accuracy = assert_as_in_pytorch(module, y, loss, loss=loss)
@@ -177,6 +183,7 @@ def train_as_before(monkeypatch, train, folder):
 @pytest.mark.parametrize(
     ("case", "name"), [("softmax", "cross_entropy"), ("several probabilities", "binary_cross_entropy")]
 )
+@pytest.mark.slow
 def test_a_folder_on_the_wrong_loss_opens_and_resumes_with_a_warning(case, name, tmp_path, monkeypatch, capsys):
     labels, outputs, last, _ = CASES[case]
     model, folder = partial(Ends, outputs, last), tmp_path / "old"
@@ -193,6 +200,7 @@ def test_a_folder_on_the_wrong_loss_opens_and_resumes_with_a_warning(case, name,
     assert resumed.history[-1] == wrong.history[-1] != dsgd.train(replace(run, steps=6)).history[-1]
 
 
+@pytest.mark.slow
 def test_a_sweep_on_the_wrong_loss_is_trained_again(tmp_path, monkeypatch, capsys):
     run = run_of(partial(Ends, 3, CASES["softmax"][2]), LABELS["classes"])
     train_as_before(monkeypatch, lambda: dsgd.sweep([replace(run)], tmp_path), tmp_path)

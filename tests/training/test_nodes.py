@@ -75,6 +75,7 @@ def check_counts(nodes):
     ("settings", "lost"),
     [({}, []), ({"attack": {"name": "sign_flip", "attackers": [2]}}, [2]), ({"links": Leaves()}, [1])],
 )
+@pytest.mark.slow
 def test_nodes_keep_their_numbers_in_memory_and_without_the_code(settings, lost, tmp_path):
     run = run_of(**settings)
     dsgd.train(run, out=tmp_path)
@@ -90,6 +91,7 @@ def test_nodes_keep_their_numbers_in_memory_and_without_the_code(settings, lost,
     assert (summary["input_shape"], summary["outputs"]) == ([5], 3)
 
 
+@pytest.mark.slow
 def test_a_node_in_quarantine(tmp_path):
     class Breaks:
         def init(self, params):
@@ -117,6 +119,7 @@ def test_a_run_without_metrics(tmp_path):
 
 
 @pytest.mark.parametrize("place", [1, -1])
+@pytest.mark.slow
 def test_a_custom_metric_keeps_the_column_of_the_accuracies(place):
     class Mine:
         every = None
@@ -151,6 +154,7 @@ def test_indices_of_a_table_are_its_rows(tmp_path):
     check_counts(dsgd.train(run_of(task=dsgd.Task(with_validation(table, 9), Shards()), model="linear")).nodes)
 
 
+@pytest.mark.slow
 def test_iid_regression_and_multi_label(tmp_path):
     nodes = dsgd.train(run_of(task=data(X[:, :3])), out=tmp_path).nodes
     assert nodes.class_counts is None
@@ -172,6 +176,7 @@ def test_the_data_frame_with_own_tests():
 
 
 @pytest.mark.parametrize("content", [b"", None])
+@pytest.mark.slow
 def test_a_damaged_file_is_named_and_the_page_is_still_drawn(content, tmp_path):
     dsgd.train(run_of(metrics=[]), out=tmp_path)
     np.savez(tmp_path / "nodes.npz", counted=np.array([{}]))
@@ -192,6 +197,7 @@ def test_a_damaged_file_is_named_and_the_page_is_still_drawn(content, tmp_path):
         {"gossip": "adaptive", "learning_rate": "cosine"},
     ],
 )
+@pytest.mark.slow
 def test_the_mixing_matrix_is_the_one_that_moved_the_replicas(settings, tmp_path):
     class Weights:
         every = 1
@@ -217,12 +223,14 @@ def test_the_mixing_matrix_is_the_one_that_moved_the_replicas(settings, tmp_path
         ({"algorithm": "ad_psgd", "network": "lan"}, 0, "algorithm"),
     ],
 )
+@pytest.mark.slow
 def test_a_step_without_a_mixing_matrix_is_refused(settings, step, key, tmp_path):
     dsgd.train(run_of(**settings), out=tmp_path)
     with pytest.raises(ValueError, match=f"^{key}: got"):
         dsgd.load(tmp_path).mixing_matrix(step)
 
 
+@pytest.mark.slow
 def test_resumed_and_swept_runs_keep_the_modules_order(tmp_path):
     run = run_of(keep_best="train_loss_mean_model", local_parameters=["z.bias"])
     dsgd.train(run, out=tmp_path / "run")
@@ -234,6 +242,7 @@ def test_resumed_and_swept_runs_keep_the_modules_order(tmp_path):
 
 
 @pytest.mark.parametrize("recorded", [False, True])
+@pytest.mark.slow
 def test_on_workers(recorded, tmp_path):
     run = run_of(keep_best="train_loss_mean_model", attack={"name": "sign_flip", "attackers": [1]})
     result = dsgd.train(run, backend={"name": "processes", "actors": 2}, out=tmp_path if recorded else None)

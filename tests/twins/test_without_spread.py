@@ -80,6 +80,7 @@ def cases():
     points = np.random.default_rng(0).normal(size=(30, 5)).astype(np.float32)
     examples = [{"x": x, "label": k % 2, "site": "abc"[k % 3]} for k, x in enumerate(points)]
     found["partition=by_column"] = {"task": Task(from_torch(examples, examples), ByColumn("site"))}
+    found["loss=binary_cross_entropy"] |= {"task": from_torch(examples, examples)}
     for policy in ("mix", "local", "recalibrate"):
         found[f"running_statistics={policy}"] = BATCH_NORM | {"running_statistics": policy}
     found |= {f"own {type(one).__name__}": {"algorithm": one} for one in (Median(), Summed(), Weighed())}

@@ -29,7 +29,7 @@ def load(
 ) -> Result:
     """Return the result of a finished run, however it was trained. Only the code that you name here runs.
 
-    >>> dsgd.load("runs/graphs", model=Net, topology="ring", seed=0).model()  # doctest: +SKIP
+    `dsgd.load("runs/graphs", model=Net, topology="ring", seed=0).model()` is the trained model of one run of a sweep.
 
     Args:
         folder: The folder of a run, a sweep or an equivalence.
@@ -53,7 +53,7 @@ def load(
         data = settings.pop("task")
     code = {name: one for name, one in (("model", model), ("data", data), ("loss", loss)) if one is not None}
     files = [plugins] if isinstance(plugins, str | Path) else [*plugins]
-    if run is not None and not hasattr(run, "topology"):
+    if run is not None and not hasattr(run, "batch_size"):
         raise ConfigError(f"run: got {type(run).__name__}; expected a dsgd.Run: pass a model as model=")
     if run is not None and (code or files):
         raise ConfigError(f"{next(iter(code), 'plugins')}: got it beside a run; expected only one of them")

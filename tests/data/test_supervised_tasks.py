@@ -223,7 +223,7 @@ def test_shape_and_kind_of_labels_identify_the_data():
         ("U-Net", {"loss": BCE}, "labels up to 2"),
         ("forecast", {"model": mlp(24, nn.Unflatten(1, (6, 4)))}, r"expected \(2, 4, 6\)"),
         ("binary masks", {"model": conv(2)}, "labels='positions'"),
-        ("binary masks", {"loss": lambda z, y: (z - y).mean(0)[0, 0] * len(y)}, "expected a loss per example"),
+        ("binary masks", {"loss": lambda z, y: (z - y).sum(0).flatten()[:5]}, "expected a loss per example"),
         ("binary masks", {"loss": CE}, "must be integers"),
         ("one logit", {"loss": CE}, "loss='binary_cross_entropy'"),
         ("one logit", {"model": mlp(3)}, r"shape \(2, 3\)"),

@@ -145,6 +145,13 @@ def test_a_per_example_loss_that_reads_its_batch_stays_as_it_is():
     assert_as_in_pytorch(Ends(3), LABELS["classes"], lambda *both: balanced(*both).mean(), loss=balanced)
 
 
+def test_a_loss_with_parameters_causes_a_warning():
+    loss = Focal()
+    loss.centres = nn.Parameter(torch.zeros(3))
+    with pytest.warns(UserWarning, match="which dsgd does not train"):
+        dsgd.train(run_of(Ends(3), LABELS["classes"], loss=loss))
+
+
 def test_a_frozen_head_gives_logits():
     def net():
         return nn.Sequential(nn.Linear(4, 2), nn.Sigmoid(), nn.Linear(2, 1).requires_grad_(False))

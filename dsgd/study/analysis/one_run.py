@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, InputError
 from dsgd.recording import into_folder
 from dsgd.study.analysis.loading import load_runs
@@ -72,7 +73,8 @@ def load(
 
 def _selected(folder: Path, settings: Mapping[str, Any], code: Mapping[str, Any]) -> Path:
     """Return the folder of the one run with these settings. In a sweep over models, the user's model selects too."""
-    runs = load_runs(folder).select(**settings)
+    with filtered_warnings("ignore", r".* runs: \d+ replaced;"):  # which matters to means, not to one run
+        runs = load_runs(folder).select(**settings)
     for name in {"model", "loss"} & code.keys():
         own = str(getattr(code[name], "__name__", code[name])).rpartition(":")[2]
         for value in {value for key in runs for _, value in key.settings if str(value).rpartition(":")[2] == own}:

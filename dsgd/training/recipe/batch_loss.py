@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, replace
@@ -74,6 +75,10 @@ def per_example(loss: Any, data: DataSet, model: ModelOutputs) -> Any:
 
     if str(getattr(loss, "__module__", "")).startswith("dsgd."):
         return loss
+    if isinstance(loss, torch.nn.Module) and any(leaf.requires_grad for leaf in loss.parameters()):
+        warnings.warn(
+            "loss: got a loss with parameters, which dsgd does not train; move them into the model", stacklevel=1
+        )
     threshold = threshold_of(loss)
     if threshold is None and data.is_binary and (model.single or data.targets == "numbers"):
         threshold = THRESHOLDS[model.kind]

@@ -89,7 +89,7 @@ def advised(attempt, **names):
 
 def test_a_run_of_the_flags_opens_by_class_file_and_message(fresh_command, own):
     fresh_command("run", *CODE, *SHORT, "keep_best=validation_loss_mean_model", "--out", "a")
-    before = dict(KINDS["model"].table), dict(own_modules._READ)
+    before = plugins.carried(), dict(KINDS["model"].table), dict(own_modules._READ)
     whole = advised(dsgd.load("a").model)
     for result in (whole, dsgd.load("a", model=own.Net), dsgd.load("a", model="own.py:Net")):
         assert result.history[-1][LOSS] == loss_of(result.model(), own)
@@ -98,7 +98,7 @@ def test_a_run_of_the_flags_opens_by_class_file_and_message(fresh_command, own):
     for result in (whole, dsgd.load("a", model=own.Net, data=own.load)):
         assert result.measure("accuracy")[LOSS] == loss_of(whole.model(), own)
     assert dsgd.train(advised(partial(dsgd.load_config, "a/config.yaml")), device="cpu").history == whole.history
-    assert (not plugins.carried(), KINDS["model"].table, own_modules._READ) == (True, *before)
+    assert (plugins.carried(), KINDS["model"].table, own_modules._READ) == before
 
 
 @pytest.mark.slow

@@ -27,6 +27,7 @@ from dsgd.ensemble.resources import ran_out
 from dsgd.errors import ConfigError, UserError, cut, one_line
 from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
+from dsgd.storage.launch import Launch, launching
 from dsgd.training.provenance.plugins import place_of
 
 
@@ -90,7 +91,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command and return its exit status. Errors are printed as one line each, without a traceback."""
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # threads that spin while they wait stall a shared machine
     try:
-        status = app(args=arguments, prog_name="dsgd", standalone_mode=False)
+        with launching(Launch()):
+            status = app(args=arguments, prog_name="dsgd", standalone_mode=False)
         return status if isinstance(status, int) else 0
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -2,14 +2,16 @@
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from dsgd.cli import completion
-from dsgd.cli.plugins import load_plugins, with_code
+from dsgd.cli.plugins import config_file, load_plugins, with_code
 from dsgd.errors import ConfigError
+from dsgd.storage.launch import current_launch
 
 
 def local_path(out: Path | None) -> Path | None:
@@ -84,4 +86,15 @@ def config_and_overrides(
     if not words and not has_code:
         raise ConfigError("dsgd: Missing argument '[CONFIG] [key=value]...'. (see dsgd run --help)")
     path = Path(words.pop(0)) if words and not re.match(r"[\w.]+=", words[0]) else None
+    if path:
+        _read_once(path)
     return path, with_code(path, words, model, data, loss) if has_code else words
+
+
+def _read_once(path: Path) -> None:
+    """Keep the contents of the command's configuration file, which the user may edit while the command runs."""
+    from dsgd.config import content_of
+
+    file = config_file(path)
+    with suppress(ConfigError):  # each command has its own advice for a wrong file
+        current_launch().configs[str(file)] = content_of(file)

@@ -11,6 +11,7 @@ from typing import Any
 
 from dsgd.cli.output import say
 from dsgd.errors import ConfigError
+from dsgd.storage.launch import current_launch
 from dsgd.training.provenance.plugins import SETTINGS, files_of, loaded, options_for, part_name
 
 
@@ -45,6 +46,12 @@ def load_code(model: str | None, data: str | None, loss: str | None, run_dir: Pa
     return names
 
 
+def config_file(path: Path) -> Path:
+    """Return the configuration file that an argument names. The folder of a run stands for its config.yaml."""
+    inside = path / "config.yaml"
+    return inside if inside.is_file() or str(inside) in current_launch().configs else path
+
+
 def with_code(
     path: Path | None, overrides: Sequence[str], model: str | None, data: str | None, loss: str | None
 ) -> list[str]:
@@ -54,7 +61,7 @@ def with_code(
 
     names, choosing = load_code(model, data, loss), []
     overrides = typed_overrides(overrides)
-    config = content_of(path / "config.yaml" if path.is_dir() else path) if path else {}
+    config = content_of(config_file(path)) if path else {}
     for option, name in names.items():
         key = SETTINGS[option]
         if any(name in word for word in overrides):  # as in the sweep model=mlp,model.py:Net

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from copy import deepcopy
 from dataclasses import fields
 from functools import partial
 from pathlib import Path
@@ -22,6 +23,7 @@ from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
 from dsgd.recording.job import BESIDE_RUN as BESIDE_RUN
 from dsgd.recording.job import Config, resolved
 from dsgd.recording.partial_result import load_call
+from dsgd.storage.launch import current_launch
 from dsgd.storage.run_folder import EVENTS, name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.old_tables import recorded_config
@@ -140,6 +142,8 @@ def content_of(path: Path) -> dict[str, Any]:
 
     For that of a run folder, use the folder's copies of graph, matrix and weight files.
     """
+    if str(path) in (configs := current_launch().configs):
+        return deepcopy(configs[str(path)])
     try:
         content = read_file(path)
     except ValueError as error:

@@ -24,6 +24,7 @@ class Named:
     sha256: str | None = None
     imports: Mapping[str, str] = field(default_factory=dict)
     parts: plugins.Parts = ()
+    code_sha256: str | None = None
 
 
 def load_plugin(file: str | Path, parts: plugins.Parts = ()) -> None:
@@ -63,11 +64,12 @@ def uses_part(given: Mapping[str, Any], name: str) -> bool:
 
 
 def changed_plugins(given: Mapping[str, Any]) -> list[str]:
-    """Return a sentence for each plug-in or imported module that has changed since `given` was written."""
-    here = {Path(plugin.file).name: plugin for plugin in plugins.loaded()}
+    """Return a sentence for each plug-in or imported module whose code has changed since `given` was written."""
+    here = {Path(plugin.file).name: plugin for plugin in plugins.carried()}
     changed = []
     for named in _listed(given):
-        if (plugin := here.get(Path(named.file).name)) is None:
+        plugin = here.get(Path(named.file).name)
+        if plugin is None or plugin.code_sha256 == named.code_sha256:
             continue
         now = {module.name: module.sha256 for module in plugin.imports}
         pairs = {f"plug-in {plugin.file}": (named.sha256 or plugin.sha256, plugin.sha256)}
@@ -96,7 +98,7 @@ def _named(item: Any, path: str) -> Named:
     imports = given.pop("imports", {})
     texts = isinstance(imports, Mapping) and all(isinstance(value, str) for value in given.values())
     parts = tuple((option, given.pop(option)) for option in plugins.SETTINGS if option in given)
-    if not texts or not {"file"} <= given.keys() <= {"file", "sha256"}:
+    if not texts or not {"file"} <= given.keys() <= {"file", "sha256", "code_sha256"}:
         refuse(path, f"got {shown(item)}; expected a file, or its file and sha256")
     digests = {"sha256": given.get("sha256", "0" * 64), **{f"imports.{name}": value for name, value in imports.items()}}
     for name, value in digests.items():

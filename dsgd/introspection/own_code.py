@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import ast
 import dis
+import hashlib
 import inspect
+import re
 import sys
 import sysconfig
 import textwrap
@@ -16,6 +18,7 @@ from pathlib import Path
 from types import CodeType
 from typing import Any
 
+DOCUMENTED = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 INSTALLED = ("site-packages", "dist-packages")
 OURS = ("dsgd", "numpy", "topologies", "torch")  # also if they run from their sources
 FILLING = ("add", "append", "appendleft", "extend", "insert", "setdefault", "update")  # methods of containers
@@ -71,6 +74,22 @@ def source_of(code: CodeType) -> str | None:
         return None
     function.body = function.body[ast.get_docstring(function) is not None :]
     return ast.unparse(function)
+
+
+@lru_cache(maxsize=256)  # a sweep asks for each of its runs
+def code_digest(source: bytes) -> str:
+    """Return the SHA-256 of a file's code without comments, docstrings and layout; of its bytes if it is no Python."""
+    try:
+        tree = ast.parse(source)
+        # Code that reads docstrings, as docopt does, depends on them.
+        if not re.search(r"__doc__|getdoc", ast.unparse(tree)):
+            for node in ast.walk(tree):
+                if isinstance(node, DOCUMENTED) and ast.get_docstring(node) is not None:
+                    del node.body[0]
+        source = ast.unparse(tree).encode()
+    except (SyntaxError, ValueError, RecursionError, MemoryError):
+        pass
+    return hashlib.sha256(source).hexdigest()
 
 
 def bytecode_of(code: CodeType) -> str:

@@ -210,7 +210,10 @@ def load(
     check_files(path, manifest, (TENSORS, STATE) if written == FORMAT else (STATE,))
     state = json.loads((path / STATE).read_text(encoding="utf-8"))
     _refuse_other(path, state, origin, layout)
-    _compare_sources(path, manifest["versions"], state["origin"]["sources"], origin["sources"], warn, other_parts)
+    sources = origin["sources"]
+    if "code" in origin and state["origin"].get("code") == origin["code"]:  # at most comments have changed
+        sources = sources.partition(OWN)[0] + OWN + ANY_PARTS
+    _compare_sources(path, manifest["versions"], state["origin"]["sources"], sources, warn, other_parts)
     return Checkpoint(path, open_state(path, mirror_of(path), verify=True), state["seconds"], state.get("numbers", ()))
 
 

@@ -40,6 +40,7 @@ Parts = dict[str, dict[str, str]]  # by the place in the configuration, then by 
 Numbers = Sequence[float | None]  # JSON has None for what is not finite
 
 DATA, OTHER_DATA, FILES, SOURCES = "task", "data", "files", "sources"  # places
+CODE = "code"  # the place of the sources' digests without comments
 ROUNDING = 1e-3  # relative; threads and machines add in other orders
 
 
@@ -68,7 +69,7 @@ def identity_of(run: Run) -> Identity:
     """Return what a new folder records of a run."""
     run = without_network(run)
     sources = dict(own_files(run))
-    parts = parts_of(run) | ({SOURCES: sources} if sources else {})
+    parts = parts_of(run) | ({SOURCES: sources, CODE: dict(own_files(run, comments=False))} if sources else {})
     if not is_users(run.model):
         return Identity(parts)
     numbers = numbers_of(run)

@@ -22,10 +22,11 @@ from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, UserError
 from dsgd.introspection.digests import digest
+from dsgd.introspection.own_code import code_digest
 from dsgd.introspection.signatures import signature
 from dsgd.models.own import BESIDE, own_model
 from dsgd.models.own import Own as OwnModel
-from dsgd.recording.identity import SOURCES, recorded_identity
+from dsgd.recording.identity import CODE, SOURCES, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.known_faults import with_recorded_loss
 from dsgd.storage.run_folder import read_summary, steps_of
@@ -246,18 +247,24 @@ def _has_examples(task: Task, sha256: str | None) -> bool:
 def _recorded_hashes(path: Path, config: Mapping[str, Any]) -> set[str]:
     """Return the hashes of the user's files from which the run was trained."""
     identity = recorded_identity(path)
-    hashes = {*identity.parts.get(SOURCES, {}).values()} if identity else set()
+    parts = identity.parts if identity else {}
+    hashes = {*parts.get(SOURCES, {}).values(), *parts.get(CODE, {}).values()}
     for plugin in config.get("plugins", ()):
-        hashes.update([plugin.get("sha256"), *plugin.get("imports", {}).values()])
+        hashes.update([plugin.get("sha256"), plugin.get("code_sha256"), *plugin.get("imports", {}).values()])
     return hashes
+
+
+def _is_recorded(source: bytes, hashes: set[str]) -> bool:
+    return hashlib.sha256(source).hexdigest() in hashes or code_digest(source) in hashes
 
 
 def _warn_of_edits(path: Path, config: Mapping[str, Any], plugin: plugins.Plugin) -> None:
     if [option for option, _ in plugin.parts] == ["data"]:
         return
     hashes = _recorded_hashes(path, config)
-    files = {plugin.file: plugin.sha256} | {one.file: one.sha256 for one in plugin.imports if one.source}
-    if edited := [file for file, sha256 in files.items() if sha256 not in hashes]:
+    files = {plugin.file: plugin.source} | {one.file: one.source for one in plugin.imports if one.source}
+    edited = [file for file, source in files.items() if not _is_recorded(source, hashes)]
+    if edited and plugin.code_sha256 not in hashes:
         warnings.warn(f"{edited[0]} is not among the source files that {path} has recorded", stacklevel=1)
 
 
@@ -266,7 +273,7 @@ def _warn_of_other_source(path: Path, config: Mapping[str, Any], option: str, gi
         return
     try:
         file = Path(inspect.getfile(definition_of(given)))
-        is_same = hashlib.sha256(file.read_bytes()).hexdigest() in _recorded_hashes(path, config)
+        is_same = _is_recorded(file.read_bytes(), _recorded_hashes(path, config))
     except (OSError, TypeError):  # as for a class in a notebook
         is_same = False
     if not is_same:

@@ -12,7 +12,18 @@ from dsgd.errors import ConfigError, UserError
 from dsgd.introspection.digests import HASHED, UNREADABLE
 from dsgd.introspection.digests_0_2 import former_digests
 from dsgd.recording.display.console import say
-from dsgd.recording.identity import DATA, FILES, SOURCES, Numbers, Parts, agree, numbers_of, parts_of, recorded_identity
+from dsgd.recording.identity import (
+    CODE,
+    DATA,
+    FILES,
+    SOURCES,
+    Numbers,
+    Parts,
+    agree,
+    numbers_of,
+    parts_of,
+    recorded_identity,
+)
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.known_faults import ignored_activation, is_former, read_differently, with_recorded_loss
 from dsgd.storage.later_settings import LATER_SETTINGS
@@ -136,7 +147,10 @@ def edited_sources(path: Path, run: Run) -> list[str]:
     """List the user's Python files that have changed since the folder was created, as far as it has recorded them."""
     recorded = recorded_identity(path)
     kept = recorded.parts.get(SOURCES, {}) if recorded else {}
-    return [name for name, sha256 in dict(own_files(run)).items() if kept.get(name, sha256) != sha256]
+    kept_code = recorded.parts.get(CODE, {}) if recorded else {}
+    code = dict(own_files(run, comments=False))
+    edited = [name for name, sha256 in dict(own_files(run)).items() if kept.get(name, sha256) != sha256]
+    return [name for name in edited if kept_code.get(name) != code[name]]
 
 
 def refuse_another_model(path: Path, run: Run, saved: Collection[str], needs_data: bool = True) -> None:
@@ -238,6 +252,17 @@ def changed_data(path: Path, run: Run) -> list[str]:
             named = ", ".join(files_of(run.task.data)) or described(run)["task"]["name"]
             return [f"task: the examples of {named} differ"]
     return []
+
+
+def name_inputs(run: Run) -> str:
+    """List a run's data files, or else the name of its data, and its other files, for a message."""
+    data = files_of(run.task.data)
+    if not data:
+        task = described(run)["task"]
+        while isinstance(task.get("source"), dict):
+            task = task["source"]
+        data = [f"the examples of {task.get('name')}"]
+    return ", ".join([*data, *map(str, run.files())])
 
 
 def why_data_differ(path: Path, run: Run) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from dsgd.reports.code_labels import code_labels
 from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.run_record import flat
 
@@ -21,6 +22,9 @@ def differences(configs: Sequence[Mapping[str, Any]]) -> tuple[dict[str, list[An
 
     A setting that a configuration lacks is None there, unless it is one that its release did not know.
     """
+    if any("plugins" in config for config in configs):
+        labels = code_labels(configs)
+        configs = [{**config, "plugins": label or None} for config, label in zip(configs, labels, strict=True)]
     later = {name: value for name, value in LATER_SETTINGS.items() if any(name in config for config in configs)}
     flattened = [flat({**config, **{k: v for k, v in later.items() if k not in config}}) for config in configs]
     named = {name for config in flattened for name in config if name.endswith(".name")}

@@ -36,7 +36,7 @@ def placed(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
         return dict(config)
 
     def found(name: str) -> str:
-        copy = _copy(path.parent, name)
+        copy = copy_of(path.parent, name)
         # False for a name that is too long, for which Path raises an error
         return str(copy) if os.path.isfile(copy) else name
 
@@ -69,7 +69,7 @@ def copy_into(run_folder: Path, names: Names) -> None:
     """Copy each file to the path for its name, except large ones. An OSError names the copy that failed."""
     for file, name in names.items():
         if not is_large(file):
-            copy = _copy(run_folder, name)
+            copy = copy_of(run_folder, name)
             with naming(copy, os.path.getsize(file)):
                 copy.parent.mkdir(parents=True, exist_ok=True)
                 copy.unlink(missing_ok=True)  # an earlier copy may share its content with other runs
@@ -84,7 +84,7 @@ def _copy_beside(run_folder: Path, file: str, name: str) -> Path | None:
     """Find a copy of a large file in a run beside this one, so that the runs of a sweep share its disk space."""
     if os.path.getsize(file) < SHARED_BYTES or not hasattr(os, "link"):
         return None
-    copies = (_copy(run, name) for run in run_folder.parent.iterdir() if run != run_folder)
+    copies = (copy_of(run, name) for run in run_folder.parent.iterdir() if run != run_folder)
     return next((copy for copy in copies if copy.is_file() and filecmp.cmp(file, copy, shallow=False)), None)
 
 
@@ -93,7 +93,7 @@ def is_large(file: str) -> bool:
     return os.path.getsize(file) > MOST_BYTES
 
 
-def _copy(run_folder: Path, name: str) -> Path:
+def copy_of(run_folder: Path, name: str) -> Path:
     """Return the path of a copy inside the folder, for any name."""
     escapes = {ord(c): f"%{ord(c):X}" for c in ("%\\:" if on_windows() else "%")}  # C:\ or ..\ would leave the folder
     return run_folder.joinpath(FOLDER, *(SPELLED.get(part, part.translate(escapes)) for part in name.split("/")))

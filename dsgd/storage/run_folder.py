@@ -75,6 +75,7 @@ class RunFolder:
         identity: Mapping[str, object] | None = None,
         steps: int | None = None,
         attackers: Sequence[int] = (),
+        digests: Mapping[str, str] | None = None,
     ) -> RunFolder:
         """Create a run's folder.
 
@@ -89,6 +90,7 @@ class RunFolder:
             identity: The record of the user's own objects and data, if the run has some.
             steps: The run's steps, which the configuration of a run by epochs lacks.
             attackers: The run's attackers, of which the configuration may have only the number.
+            digests: Those of the working directory and of the data, for a resume.
 
         Raises:
             FileExistsError: `path` exists and is not an empty folder.
@@ -111,7 +113,7 @@ class RunFolder:
             for name, text in texts.items():
                 write_atomically(folder.path / name, text)
             length = {} if (unit := unit_of(plain)) == "steps" else {unit: plain[unit], "steps": steps}
-            folder.event("started", **length, **({ATTACKERS: [*attackers]} if attackers else {}))
+            folder.event("started", **length, **({ATTACKERS: [*attackers]} if attackers else {}), **(digests or {}))
         except OSError:
             shutil.rmtree(folder.path / INPUTS, ignore_errors=True)
             for name in texts:
@@ -269,6 +271,13 @@ def check_format(path: str | Path) -> None:
             raise InputError(
                 f"{path}: got format {written}; expected {FORMAT}: use the dsgd that wrote it, or a later one"
             )
+
+
+def start_of(path: Path) -> Row:
+    """Return the event that began a run; empty if it is missing or damaged."""
+    with suppress(OSError, ValueError):
+        return next((event for event in read_events(path) if event.get("event") == "started"), {})
+    return {}
 
 
 def steps_of(path: Path) -> int | None:

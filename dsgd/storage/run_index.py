@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -36,6 +37,7 @@ class Entry:
         digest: Identifies all that decides its result; empty in a folder of dsgd 0.3 or earlier.
         config: Its full configuration.
         excluded: The reason why it is not supported, or why an earlier release has not counted it.
+        code_digest: Like `digest`, but without the comments of the user's files; empty for dsgd 0.4 or earlier.
     """
 
     name: str
@@ -44,6 +46,7 @@ class Entry:
     digest: str = ""
     config: dict[str, Any] = field(default_factory=dict)
     excluded: str = ""
+    code_digest: str = ""
 
 
 @dataclass(frozen=True)
@@ -58,6 +61,10 @@ class Request:
         order: The position among the folder's requests. Runs that were there before the index have 0.
         trains: The names of the runs that were unfinished when it started.
         options: The backend, the checkpoint settings and the experiment loggers, for `dsgd resume`.
+        directory: The digest of the working directory. This and the following are empty for dsgd 0.4 or earlier.
+        configs: The contents of the command's configuration file, by its name.
+        files: The SHA-256 of each graph, matrix, weights or network file that the runs read, by its name.
+        plugins: The names and hashes of the Python files that the command has loaded, also that of a study.
     """
 
     entries: Sequence[Entry] = ()
@@ -67,6 +74,10 @@ class Request:
     order: int = 0
     trains: list[str] = field(default_factory=list)
     options: dict[str, Any] = field(default_factory=dict)
+    directory: str = ""
+    configs: dict[str, Any] = field(default_factory=dict)
+    files: dict[str, str] = field(default_factory=dict)
+    plugins: list[Any] = field(default_factory=list)
 
     def place_in(self, folder: Path) -> Path:
         """Return the folder of its file and lock. A repeated request has the same one."""
@@ -93,6 +104,14 @@ def read_request(file: Path) -> Request:
     raise InputError(f"{file}: got other content; expected a list of runs, as dsgd wrote it")
 
 
+def names_in(folder: Path) -> list[str]:
+    """Return the visible names in a folder, sorted; none if it cannot be listed. For thousands, a glob is slow."""
+    try:
+        return sorted(name for name in os.listdir(folder) if not name.startswith("."))
+    except OSError:
+        return []
+
+
 def is_indexed(path: Path) -> bool:
     """Return True if a command or call has requested the run in this folder as one of many."""
     whole = path.resolve()
@@ -105,7 +124,8 @@ def is_indexed(path: Path) -> bool:
 
 def live_requests(folder: Path, but: Path | None = None) -> Iterator[tuple[Request, Busy]]:
     """Yield the requests that a process is training now, each with the error that names the process."""
-    for lock in (folder / INDEX).glob(f"*/{LOCK}"):
+    index = folder / INDEX
+    for lock in (index / name / LOCK for name in names_in(index) if os.path.exists(f"{index}/{name}/{LOCK}")):
         if lock.parent == but:
             continue
         with suppress(OSError, ValueError):  # a request that has no file yet has started no run

@@ -7,6 +7,7 @@ reader asks this module, so that all count the same runs.
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -17,12 +18,23 @@ from pathlib import Path
 from typing import Any, Literal
 
 from dsgd.errors import ConfigError
+from dsgd.reports.code_labels import code_labels
 from dsgd.storage.files import json_in, writable
 from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.locks import is_locked, refuse_busy
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import Row, check_format, read_events, read_history, read_summary, refuse_occupied
-from dsgd.storage.run_index import INDEX, REQUEST, TUNING, Entry, Request, is_indexed, live_requests, read_request
+from dsgd.storage.run_index import (
+    INDEX,
+    REQUEST,
+    TUNING,
+    Entry,
+    Request,
+    is_indexed,
+    live_requests,
+    names_in,
+    read_request,
+)
 from dsgd.storage.run_record import CONFIG
 from dsgd.storage.safe_yaml import flat, read_file
 
@@ -173,20 +185,28 @@ def read_store(folder: Path) -> RunStore:
     """Read the state of every run in a folder of many runs. This writes nothing, and works while they train."""
     requests, warnings = read_requests(folder)
     reserved = {str(name) for request, _ in live_requests(folder) for name in request.trains}
-    replaced, runs = replacements(folder, requests), dict[str, StoredRun]()
-    for request in requests:
-        for entry in request.entries:
-            runs[_id(request, entry)] = StoredRun(folder / "runs" / entry.name, entry, request, Contents("unsupported"))
     found = []
-    for name, run in runs.items():
+    for run in listed_runs(folder, requests):
         if run.entry.name:
-            contents = read_contents(run.path, name in reserved, run.entry.config)
-            found.append(replace(run, contents=contents, replaced=replaced.get(name, "")))
-        elif name not in replaced:
-            found.append(replace(run, contents=Contents("unsupported", run.entry.excluded)))
+            run = replace(run, contents=read_contents(run.path, run.entry.name in reserved, run.entry.config))
+        found.append(run)
     if found and is_tuning_run(found[0].path, found[0].entry.config):
         warnings.append(f"{folder} holds tuning runs: their test_* columns are validation scores")
     return RunStore(folder, found, [*warnings, *_ambiguities(folder, found)])
+
+
+def listed_runs(folder: Path, requests: Sequence[Request]) -> list[StoredRun]:
+    """Return the runs of a folder's requests without reading their own folders, so all supported ones are waiting."""
+    replaced = replacements(folder, requests)
+    latest = {_id(request, entry): (request, entry) for request in requests for entry in request.entries}
+    parent = folder / "runs"
+    runs = []
+    for name, (request, entry) in latest.items():
+        if entry.name:
+            runs.append(StoredRun(parent / name, entry, request, Contents("waiting"), replaced.get(name, "")))
+        elif name not in replaced:
+            runs.append(StoredRun(parent, entry, request, Contents("unsupported", entry.excluded)))
+    return runs
 
 
 def read_requests(folder: Path) -> tuple[list[Request], list[str]]:
@@ -195,14 +215,17 @@ def read_requests(folder: Path) -> tuple[list[Request], list[str]]:
     Runs that no request lists, as in the folders of dsgd 0.3, form a first request.
     """
     # A request is written before its runs, so a run that starts during this call is not taken for an old one.
-    names = {path.parent.name for path in (folder / "runs").glob(f"[!.]*/{CONFIG}")}
+    names = {*names_in(folder / "runs")}
     requests, warnings = [], []
-    for file in sorted((folder / INDEX).glob(f"*/{REQUEST}")):
+    for name in names_in(folder / INDEX):
         try:
-            requests.append(read_request(file))
+            requests.append(read_request(folder.joinpath(INDEX, name, REQUEST)))
+        except FileNotFoundError:  # a job that is starting has only its lock
+            continue
         except (OSError, ValueError) as error:
             warnings.append(f"{error}; its runs count as the oldest: repeat their command, or delete the file")
-    if names := names - {entry.name for request in requests for entry in request.entries}:
+    names -= {entry.name for request in requests for entry in request.entries}
+    if names := {name for name in names if os.path.exists(folder / "runs" / name / CONFIG)}:
         requests.append(_unindexed(folder, names, has_index=bool(requests or warnings)))
     return sorted(requests, key=lambda request: request.order), warnings
 
@@ -241,7 +264,8 @@ def replacements(folder: Path, requests: Sequence[Request]) -> dict[str, str]:
     keep both runs, as those of a sweep over the length do.
     """
     # The equivalence adds twins to the user's run as it adds metrics, so they belong to its evaluation.
-    ignored = (*EXTENT, "twins") if (folder / EQUIVALENCE).is_file() else EXTENT
+    ignored = {*EXTENT, "twins"} if (folder / EQUIVALENCE).is_file() else {*EXTENT}
+    ignored |= shared_settings([entry.config for request in requests for entry in request.entries if entry.config])
     later_by_settings: dict[str, list[Entry]] = defaultdict(list)
     later_by_label: dict[str, list[Entry]] = defaultdict(list)
     later_by_key: dict[str, list[Entry]] = defaultdict(list)
@@ -265,7 +289,9 @@ def replacements(folder: Path, requests: Sequence[Request]) -> dict[str, str]:
                 alike = later_by_settings[settings[name]]
                 successors = [new for new in alike if new.label == entry.label or not _told_apart(entry, new)]
                 if not successors and not request.order:
-                    successors = [new for new in later_by_label[entry.label] if _repeats_old_run(entry, new, ignored)]
+                    successors = [
+                        new for new in later_by_label[entry.label] if not differing_settings(entry, new, ignored)
+                    ]
             if entry.name and entry.excluded:
                 replaced[name] = entry.excluded
             elif successors:
@@ -280,10 +306,11 @@ def replacements(folder: Path, requests: Sequence[Request]) -> dict[str, str]:
     return replaced
 
 
-def _repeats_old_run(old: Entry, new: Entry, ignored: Sequence[str]) -> bool:
-    """Return True if a run agrees with all that a release without an index has recorded of another run.
+def differing_settings(old: Entry, new: Entry, ignored: Collection[str] = ("twins", "metrics")) -> list[str]:
+    """Return the settings in which a run disagrees with what any release has recorded of another run.
 
-    Such a release has recorded less of some parts that have no registered defaults, such as a networkx graph.
+    A release without an index has recorded less of some parts that have no registered defaults, such as a networkx
+    graph. Its equivalence had fewer twins and metrics.
     """
 
     def agree(then: Any, now: Any) -> bool:
@@ -291,7 +318,8 @@ def _repeats_old_run(old: Entry, new: Entry, ignored: Sequence[str]) -> bool:
             return all(name in now and agree(value, now[name]) for name, value in then.items())
         return bool(then == now)
 
-    return agree(_settings(old.config, ignored), _settings(new.config, ignored))
+    now = _settings(new.config, ignored)
+    return [name for name, then in _settings(old.config, ignored).items() if not agree({name: then}, now)]
 
 
 def _id(request: Request, entry: Entry) -> str:
@@ -308,26 +336,36 @@ def _told_apart(old: Entry, new: Entry) -> bool:
     return any(old.config.get(unit) != new.config.get(unit) for unit in {*EXTENT} & {*key, *new.key})
 
 
-def settings_text(config: Mapping[str, Any], ignored: Sequence[str] = ()) -> str:
+def shared_settings(configs: Sequence[Mapping[str, Any]]) -> set[str]:
+    """Return the settings that all configurations spell alike. Ignoring them makes a comparison of many runs fast."""
+    shared = dict(configs[0]) if configs else {}
+    for config in configs:
+        if not shared.items() <= config.items():
+            shared = {name: value for name, value in shared.items() if (name, value) in config.items()}
+    return {*shared}
+
+
+def settings_text(config: Mapping[str, Any], ignored: Collection[str] = ()) -> str:
     """Return the settings of a run as a text, the same in all releases, without the digests of the user's own code."""
     return _text(_settings(config, ignored))
 
 
-def _settings(config: Mapping[str, Any], ignored: Sequence[str]) -> dict[str, Any]:
+def _settings(config: Mapping[str, Any], ignored: Collection[str]) -> dict[str, Any]:
     def visible(value: Any) -> Any:
         if isinstance(value, dict):
             return {name: visible(item) for name, item in value.items() if name != "sha256"}
         return [*map(visible, value)] if isinstance(value, list) else value
 
-    return {name: visible(value) for name, value in _completed(config).items() if name not in ignored}
+    return {name: visible(value) for name, value in _completed(config, ignored).items()}
 
 
-def _completed(config: Mapping[str, Any]) -> dict[str, Any]:
+def _completed(config: Mapping[str, Any], ignored: Collection[str] = ()) -> dict[str, Any]:
     # The registry loads networkx and scipy, which `import dsgd.study` must not.
     from dsgd.recording.job import BESIDE_RUN
     from dsgd.training.provenance.stored_configs import completed
 
-    return completed(LATER_SETTINGS | {name: value for name, value in config.items() if name not in BESIDE_RUN})
+    settings = {**LATER_SETTINGS, **config}
+    return completed({name: one for name, one in settings.items() if name not in ignored and name not in BESIDE_RUN})
 
 
 def _text(value: Any) -> str:
@@ -357,8 +395,8 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
     for run in counted:
         seeds[arm_of[run.path]].add(str(run.entry.config.get("seed")))
     arms = len({*map(frozenset, seeds.values())}) == 1 and not _calls_differ_in_length(counted)
-    for run in counted:
-        settings = flat(_completed(run.entry.config)) | {"plug-ins": run.entry.config.get("plugins")}
+    for run, code in zip(counted, code_labels([run.entry.config for run in counted]), strict=True):
+        settings = flat(_completed(run.entry.config)) | {"plug-ins": code}
         if digest := run.contents.summary.get("data_sha256"):
             data[_text(run.entry.config.get("task"))].add(digest)
         arm = arm_of[run.path] if arms else ""

@@ -10,12 +10,11 @@ from dsgd.cli.options import (
     Json,
     Loss,
     Model,
-    Plugin,
     Storage,
     Track,
     folder_argument,
 )
-from dsgd.cli.plugins import load_code
+from dsgd.cli.plugins import load_code, load_plugins
 
 
 def resume(
@@ -36,35 +35,54 @@ def resume(
     other_version: Annotated[
         bool, typer.Option("--other-version", help="Continue even if a plug-in has changed.")
     ] = False,
-    plugin: Plugin = None,
+    plugin: Annotated[
+        list[Path] | None, typer.Option("--plugin", metavar="FILE.py", help="Python file with custom components.")
+    ] = None,
     track: Track = None,
     storage: Storage = None,
     as_json: Json = False,
     model: Model = None,
     data: Data = None,
     loss: Loss = None,
+    study: Annotated[str | None, typer.Option("--study", metavar="FILE.py", help="File of your own study.")] = None,
 ) -> None:
     """Continue an interrupted run, or many.
 
-    Start from the newest complete checkpoint. The results are the same as without the interruption.
+    Start from the newest complete checkpoint, with the settings that the folder has recorded. The results are the same
+    as without the interruption.
     """
     from dsgd.cli.train.checks import as_options
+    from dsgd.cli.train.directory import in_original_directory
     from dsgd.cli.train.resume import suggesting_code
     from dsgd.cli.train.resume_all import resume_all
     from dsgd.cli.train.run import go_on
+    from dsgd.storage.launch import launching
     from dsgd.storage.mirror import mirrored
     from dsgd.study.run_store import holds_runs, is_only_tuned
 
     typed = [*(overrides or ()), *["--strict"] * strict, *["--other-version"] * other_version, *["--json"] * as_json]
     typed += [*(f"--track={name}" for name in track or ()), *[f"--storage={storage}"] * bool(storage)]
-    with suggesting_code(run_dir, typed), as_options(), mirrored(run_dir, storage):
-        load_code(model, data, loss, run_dir)
-        if not (holds_runs(run_dir) or is_only_tuned(run_dir)):
-            go_on(run_dir, overrides or [], strict, other_version, as_json, track or ())
+    overrides = overrides or []
+    parts = {"model": model, "data": data, "loss": loss, "study": study}
+    given = [("plugin", str(file)) for file in plugin or ()]
+    given += [(option, value) for option, value in parts.items() if value is not None]
+    with (
+        suggesting_code(run_dir, typed),
+        as_options(),
+        mirrored(run_dir, storage),
+        in_original_directory(run_dir, given, overrides) as (folder, code),
+    ):
+        parts.update(code)
+        load_plugins([Path(file) for option, file in code if option == "plugin"])
+        load_code(parts["model"], parts["data"], parts["loss"], folder)
+        if not (holds_runs(folder) or is_only_tuned(folder)):
+            go_on(folder, overrides, strict, other_version, as_json, track or ())
         elif strict or other_version:
             option = "--strict" if strict else "--other-version"
             raise typer.BadParameter("got a folder of many runs; expected that of a single run", param_hint=option)
-        elif (words := resume_all(run_dir, overrides or [], as_json, track or ())) and (
-            status := context.find_root().command.main(words, "dsgd", standalone_mode=False)
-        ):
-            raise typer.Exit(status)
+        elif recorded := resume_all(folder, overrides, as_json, track or (), study=parts["study"]):
+            words, launch = recorded
+            with launching(launch):
+                status = context.find_root().command.main(words, "dsgd", standalone_mode=False)
+            if status:
+                raise typer.Exit(status)

@@ -13,7 +13,7 @@ import typer
 from dsgd.backends.local import LocalBackend
 from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
-from dsgd.cli.plugins import known_parts, typed_overrides, warn_of_changes
+from dsgd.cli.plugins import config_file, known_parts, typed_overrides, warn_of_changes
 from dsgd.cli.train import sweep
 from dsgd.cli.train.checks import check_machine
 from dsgd.cli.train.cost_estimate import driver_peak, size_lines, sizes
@@ -87,7 +87,7 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
     swept, config = next(iter(configs.items()))
     # A sweep's folder is named by its first run, so that it stays the same if values are appended.
     name = "-".join([config.name, *(re.sub(r"\W", "_", one) for one, _ in swept.settings)])
-    folder = asked.out or RUNS / valid_name(f"equivalence-{name[:70]}-{key(config.run)[:8]}")
+    folder = asked.out or _default_folder(name, config)
     command, backend = asked.command(folder), config.backend
     try:
         names = ("seeds", "rate", "points", "examples", "orders", "borrow_preconditioner", "baseline")
@@ -129,6 +129,15 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
         raise typer.Exit(1)
 
 
+def _default_folder(name: str, config: Config) -> Path:
+    """Return a folder whose name does not depend on comments, unless an earlier release has named one with them."""
+    for comments in (True, False):
+        folder = RUNS / valid_name(f"equivalence-{name[:70]}-{key(config.run, comments=comments)[:8]}")
+        if folder.exists():
+            break
+    return folder
+
+
 def _configs(asked: Asked) -> dict[Key, Config]:
     """Read the configuration of each setting of a sweep, or the only one. The folder of a run stands for its own."""
     swept = read_sweep(asked.words)
@@ -138,7 +147,7 @@ def _configs(asked: Asked) -> dict[Key, Config]:
             f"model by --model {shlex.quote(f'{asked.path}:NAME')}"
             f", or load it by --plugin {shlex.quote(str(asked.path))}"
         )
-    path = asked.path / "config.yaml" if asked.path and (asked.path / "config.yaml").is_file() else asked.path
+    path = config_file(asked.path) if asked.path else None
     with known_parts(path, "dsgd.equivalence(run)", asked.words):
         points, _ = sweep.points_of(sweep.Asked(swept, path), can_skip=False)
     config = points[0].config

@@ -11,10 +11,11 @@ from typing import Any
 
 from dsgd.backends.session import reusing_workers
 from dsgd.cli import output
-from dsgd.cli.results.next_commands import BEGUN_BY, programs_in, stored_command
+from dsgd.cli.results.next_commands import stored_command
 from dsgd.cli.results.run_status import call_for_all
 from dsgd.cli.results.sweep_tables import summary_of
 from dsgd.cli.train.checks import as_options, check_machine
+from dsgd.cli.train.recorded_request import other_inputs, recorded_command, refuse_changed_files
 from dsgd.cli.train.resume import CHANGEABLE, OF_SINGLE_RUNS, refuse_other_settings
 from dsgd.cli.train.sweep import ending_sweep, show_table, train_placed, trainer_for
 from dsgd.config import Config, ConfigError, load
@@ -22,29 +23,33 @@ from dsgd.config.program_parts import program_parts
 from dsgd.config.sweeps import file_name_of, key_of
 from dsgd.recording.recorded import resume_command
 from dsgd.storage import host
-from dsgd.storage.files import json_in
+from dsgd.storage.launch import Launch
 from dsgd.storage.locks import refuse_busy
 from dsgd.storage.run_folder import jsonable, unit_of
-from dsgd.storage.run_index import TUNING, refuse_reserved
+from dsgd.storage.run_index import refuse_reserved
 from dsgd.study.analysis.keys import Key
-from dsgd.study.discovery import study_files
 from dsgd.study.run_store import LENGTHS, RESULTS, StoredRun, is_sweep, read_store
 from dsgd.study.sweeps import StudyError
-from dsgd.study.sweeps.placement import digest_of, place
-from dsgd.training.provenance.plugins import named
+from dsgd.study.sweeps.placement import is_recorded_run, place
 
 
 @as_options()
 def resume_all(
-    folder: Path, overrides: Sequence[str], as_json: bool, track: Sequence[str], only: str = ""
-) -> list[str]:
+    folder: Path,
+    overrides: Sequence[str],
+    as_json: bool,
+    track: Sequence[str],
+    only: str = "",
+    study: str | None = None,
+) -> tuple[list[str], Launch] | None:
     """Train the runs from the configurations in the folder's index, and print the table of a sweep.
 
-    With `only`, the name of a run's folder in a sweep, the other runs stay as they are.
+    With `only`, the name of a run's folder in a sweep, the other runs stay as they are. `study` is the file of the
+    user's own study.
 
     Returns:
-        The arguments of the dsgd command that has to do this instead: it writes the report of an equivalence or a
-        study, and it alone knows the runs of a tuning or of a sweep of dsgd 0.3. Empty if all is done.
+        The arguments and the state of the command that has to do this instead: it writes the report of an equivalence
+        or a study, and it alone knows the runs of a tuning or of a sweep of dsgd 0.3. None if all is done.
     """
     began, sweep, longer = time.perf_counter(), is_sweep(folder), any(key_of(word) in LENGTHS for word in overrides)
     refuse_other_settings(
@@ -61,8 +66,12 @@ def resume_all(
         else:
             runs = [run for run in runs if run.state not in ("replaced", "unsupported")]
         indexed = any(run.entry.digest for run in runs)
-        if not (sweep and indexed) and (words := _command(folder)):
-            return [*_overridden(words, overrides), *(f"--track={name}" for name in track), *["--json"] * as_json]
+        if not (sweep and indexed) and (recorded := recorded_command(folder, study)):
+            words, launch = recorded
+            if longer:  # a sweep of dsgd 0.3 then asks for new runs
+                launch.check = None
+            options = [*(f"--track={name}" for name in track), *["--json"] * as_json]
+            return [*_overridden(words, overrides), *options], launch
         if not indexed:
             raise ConfigError(f"{folder}: got no list of its runs; {_repeat_call(folder)}")
 
@@ -71,6 +80,8 @@ def resume_all(
             requests.setdefault(id(run.request), []).append(run)
         wanted = [some for some in requests.values() if longer or track or any(r.state not in RESULTS for r in some)]
         # All are checked before the first is trained.
+        for some in wanted:
+            refuse_changed_files(folder, some[0].request, _repeat_request(some[0]))
         configs = [{run.entry.label: _config(run, overrides) for run in some} for some in wanted]
         jobs = []
         for some, by_label in zip(wanted, configs, strict=True):
@@ -102,7 +113,7 @@ def resume_all(
         else:
             done = f"the runs of {folder} are finished; for the report, {_repeat_call(folder)}"
             output.show({"folder": str(folder), "note": done}, done, as_json)
-    return []
+    return None
 
 
 def _overridden(words: Sequence[str], overrides: Sequence[str]) -> list[str]:
@@ -135,19 +146,21 @@ def _repeat_call(folder: Path) -> str:
     return f"repeat the call in Python{f': {call}' if call else ''}"
 
 
+def _repeat_request(run: StoredRun) -> str:
+    command = stored_command(run.request.command, "sweep", run.path.parents[1])
+    return f"repeat {command}" if command else _repeat_call(run.path.parents[1])
+
+
 def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
     """Return the configuration of a stored run. Raise ConfigError if it does not give the same run here."""
     entry, request = run.entry, run.request
-    command = stored_command(request.command, "sweep", run.path.parents[1])
-    again = f"repeat {command}" if command else _repeat_call(run.path.parents[1])
+    again = _repeat_request(run)
     if own := [*program_parts(entry.config), *["callbacks"] * request.callbacks]:
         raise ConfigError(f"{run.path}: got a run whose {' and '.join(own)} only your program has; {again}")
     given = entry.config | {name: value for name, value in request.options.items() if name not in ("track", "workers")}
     stored = load(given)
-    if entry.digest and digest_of(stored.run) != entry.digest:
-        raise ConfigError(
-            f"{run.path}: got other data, files or plug-ins than it has begun with; restore them, or {again}"
-        )
+    if entry.digest and not is_recorded_run(entry, stored.run):
+        raise other_inputs(run.path, stored.run, again)
     config, unit = load(given, overrides) if overrides else stored, unit_of(entry.config)
     for word in (word for word in overrides if key_of(word) in LENGTHS):
         if key_of(word) != unit or unit in entry.key or config.run.steps < stored.run.steps:
@@ -158,22 +171,3 @@ def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
             )
             raise ConfigError(f"{word}: got runs with {unit}={entry.config[unit]}; expected {wanted}")
     return config
-
-
-def _command(folder: Path) -> list[str]:
-    """Return the arguments of the command that has filled a folder; none if a program has.
-
-    Raises:
-        ConfigError: The command runs Python files that the user has not named. A folder never runs code by itself.
-    """
-    kind = next((kind for kind in BEGUN_BY if (folder / f"{kind}.json").is_file()), None)
-    texts = [json_in(folder / f"{kind}.json").get("command")] if kind else read_store(folder / TUNING).commands()
-    if not texts or not (command := stored_command(texts[-1], kind or "tuning", folder)):
-        return []
-    words = [*shlex.split(command), f"--out={folder}"]
-    # A study that is not one of dsgd's own is a Python file, whatever its name.
-    programs = {*programs_in([command]), *({*words[2:3]} - {*study_files()} if kind == "study" else ())}
-    if programs := programs - {*named()[1::2]}:
-        runs = f"a command that runs {', '.join(sorted(programs))}"
-        raise ConfigError(f"{folder}: got {runs}; if you trust that code, continue by: {shlex.join(words)}")
-    return words[1:]

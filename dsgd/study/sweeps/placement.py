@@ -10,6 +10,7 @@ from numbers import Real
 from pathlib import Path
 from typing import Any
 
+from dsgd.data.changes import hashed
 from dsgd.declarations import declared
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.introspection.object_contents import ADDRESS
@@ -18,6 +19,7 @@ from dsgd.recording.display.console import say
 from dsgd.recording.known_faults import ignored_activation
 from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.trackers import IDS
+from dsgd.storage.launch import current_launch, directory_digest
 from dsgd.storage.locks import LOCK
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import TRAFFIC, jsonable, unit_of
@@ -77,9 +79,10 @@ def place(
 
     Raises:
         FileNotFoundError: A run's data are missing.
+        ConfigError: A resumed command requests other runs than its folder has recorded.
     """
     names = {label: _names(run, key) for label, run in runs.items()}
-    own = {label: f"{prefixes[label]}-{name[:SHORT]}" if prefixes else name for label, (name, _) in names.items()}
+    own = {label: f"{prefixes[label]}-{name[:SHORT]}" if prefixes else name for label, (name, *_) in names.items()}
     earlier, _ = read_requests(folder)
     by_seed = defaultdict(list)
     for entry in _latest(earlier):
@@ -92,10 +95,21 @@ def place(
     entries = []
     for label, run in runs.items():
         config = jsonable(described(run) | plugins.recorded())
-        entries.append(
-            Entry(folders[label].name, label, plain_settings(keys[label]) if keys else {}, names[label][1], config)
-        )
+        settings = plain_settings(keys[label]) if keys else {}
+        _, digest, code_digest = names[label]
+        entries.append(Entry(folders[label].name, label, settings, digest, config, code_digest=code_digest))
+    launch = current_launch()
+    inputs = sorted({file for run in runs.values() for file in run.inputs()})
+    request.update(
+        directory=directory_digest(),
+        configs=launch.configs,
+        files={str(file): hashed(file).sha256.hex() for file in inputs},
+        plugins=[plugin.record() for plugin in plugins.carried()],
+    )
     placed = Placed(runs, folders, Request(entries, **request), earlier, key)
+    if launch.check:
+        launch.check(placed)
+        launch.check = None  # later rounds follow from the results of this one
     _warn_of_wrong_losses(folder, placed)
     return placed
 
@@ -124,25 +138,32 @@ def digest_of(run: Run) -> str:
     return _names(run, fingerprint.key)[1]
 
 
-def _names(run: Run, key: Callable[[Run], str]) -> tuple[str, str]:
-    """Return the name that all releases give to a run's folder, and its digest in the index.
+def is_recorded_run(entry: Entry, run: Run) -> bool:
+    """Return True if a run has the settings, the code and the data of an entry of the index."""
+    return _is_same(entry, run, *_names(run, fingerprint.key))
+
+
+def _names(run: Run, key: Callable[[Run], str]) -> tuple[str, str, str]:
+    """Return the name that all releases give to a run's folder, and its digests in the index with and without comments.
 
     Where it can, the digest leaves out the text of the main script, which changes whenever the user adds a seed there.
     As in a notebook, the code and the variables that the run takes from the script still count.
     """
     name = folder_name(run, key(run))
-    if key is fingerprint.key and fingerprint.digests_script(run):
-        return name, folder_name(run, fingerprint.key(run, script=False))
-    return name, name
+    if key is not fingerprint.key or not fingerprint.own_sources(run):
+        return name, name, name
+    script = not fingerprint.digests_script(run)
+    digest = name if script else folder_name(run, fingerprint.key(run, script=False))
+    return name, digest, folder_name(run, fingerprint.key(run, script, comments=False))
 
 
 def _latest(requests: Sequence[Request]) -> Iterable[Entry]:
     return {entry.name: entry for request in requests for entry in request.entries if entry.name}.values()
 
 
-def _is_same(entry: Entry, run: Run, name: str, digest: str) -> bool:
+def _is_same(entry: Entry, run: Run, name: str, digest: str, code_digest: str | None = None) -> bool:
     if entry.digest:
-        return entry.digest == digest
+        return entry.digest == digest or entry.code_digest == code_digest
     # The short names of dsgd 0.3 do not cover the network.
     if entry.name.endswith(f"-{name[:SHORT]}"):
         return bool(completed_part(entry.config.get("network"), NETWORKS) == jsonable(described(run)["network"]))
@@ -172,8 +193,10 @@ def start_from_shorter(placed: Placed, labels: Iterable[str]) -> list[str]:
     """
     new = {label for label in labels if not placed.folders[label].exists()}
     shorter = defaultdict(list)
-    for entry in _latest(placed.earlier) if new else ():
-        shorter[settings_text(entry.config, LENGTHS)].append(entry)
+    lengths = {_length(entry) for entry in placed.request.entries if entry.label in new}
+    for entry in _latest(placed.earlier):
+        if lengths - {_length(entry)}:
+            shorter[settings_text(entry.config, LENGTHS)].append(entry)
     outcomes: Counter[str] = Counter()
     for entry in (entry for entry in placed.request.entries if shorter and entry.label in new):
         run, path, unit = placed.runs[entry.label], placed.folders[entry.label], unit_of(entry.config)
@@ -190,6 +213,10 @@ def start_from_shorter(placed: Placed, labels: Iterable[str]) -> list[str]:
             anew = f"from step 0, although a shorter run exists: {reasons[0]}"
             outcomes[anew if reasons[-1] else "from the saved state of a shorter run"] += 1
     return [f"{count} run{'s start' if count > 1 else ' starts'} {how}" for how, count in outcomes.items()]
+
+
+def _length(entry: Entry) -> str:
+    return repr([entry.config.get(unit) for unit in LENGTHS])
 
 
 def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path, key: Callable[[Run], str]) -> str:

@@ -39,7 +39,7 @@ from dsgd.recording.tracking import check_trackers, track_afterwards
 from dsgd.storage.locks import Busy, locked, refuse_busy
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import describe_error, name_like
-from dsgd.storage.run_index import Request, live_requests
+from dsgd.storage.run_index import Request, live_requests, names_in
 from dsgd.storage.run_record import CONFIG
 from dsgd.study.run_store import RESULTS, Contents, is_tuning_run, read_contents, replacements
 from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
@@ -206,9 +206,10 @@ class KeptRuns:
             for one in (*(one for one in placed.earlier if not one.order), request):
                 one.write(self.folder)
             refuse_overlap()
-            before = replacements(self.folder, placed.earlier)
-            gone = replacements(self.folder, [*placed.earlier, request]).keys() - before.keys()
-            if count := len(gone & {path.name for path in (self.folder / "runs").glob("*")}):
+            gone = {*replacements(self.folder, [*placed.earlier, request])}
+            if gone:
+                gone -= {*replacements(self.folder, placed.earlier)}
+            if count := len(gone.intersection(names_in(self.folder / "runs"))):
                 earlier = f"{count} earlier run{'s' * (count > 1)} with the same settings"
                 say(f"these runs replace {earlier} in tables and means; nothing is deleted from {self.folder}")
             yield

@@ -16,11 +16,11 @@ from typing import Any
 from dsgd._moved import digest_name
 from dsgd.data.groups import column_digest, column_of
 from dsgd.introspection.object_contents import ADDRESS
+from dsgd.introspection.own_code import code_digest
 from dsgd.training.provenance.corrections import corrections
 from dsgd.training.provenance.old_tables import reads_differently
-from dsgd.training.provenance.own_modules import modules_of
 from dsgd.training.provenance.own_parts import OURS, described, own_parts, undescribed
-from dsgd.training.provenance.plugins import carried
+from dsgd.training.provenance.plugins import Plugin, carried
 from dsgd.training.run import Run
 from dsgd.training.task import Task
 from topologies import ALL_GRAPHS, ALL_WEIGHTS, Explicit, Topology
@@ -35,16 +35,17 @@ SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own s
 NUMERICS = 1
 
 
-def key(run: Run, script: bool = True) -> str:
+def key(run: Run, script: bool = True, comments: bool = True) -> str:
     """Return the digest that identifies a run's result.
 
     It covers the run's description, its data and files, the user's own objects and sources, and `NUMERICS`. Fields with
     default values are left out, so that a later release can add a field. So is the network, unless it decides
     what is trained. Without `script` the text of the main script is left out too; see `digests_script`.
+    Without `comments` it is the same for sources that differ only in comments, docstrings and layout.
     """
     annotations, run = _annotations(run), without_network(run)
-    ignored = [] if script else [digest for _, digest in _sources_of("__main__")[:1]]
-    sources = [digest for digest in own_sources(run) if digest not in ignored]
+    ignored = [] if script else [digest for _, digest in _sources_of("__main__", comments)[:1]]
+    sources = [digest for digest in own_sources(run, comments) if digest not in ignored]
     parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *sources, *corrections(run)]
     parts += [_digest_of_file(path) for path in run.files()]
     parts += [*undescribed(run), *annotations]
@@ -113,6 +114,7 @@ def origin(run: Run) -> dict[str, str]:
         ),
         "data": data_digest(run),
         "sources": f"{source_digest()} with torch {torch_series()}{f' and own parts {own}' if own else ''}",
+        **({"code": digest_of(own_sources(run, comments=False))} if sources else {}),
     }
 
 
@@ -125,29 +127,28 @@ def data_digest(run: Run) -> str:
     return hashlib.sha256("\n".join(data).encode()).hexdigest()
 
 
-def own_sources(run: Run) -> list[str]:
+def own_sources(run: Run, comments: bool = True) -> list[str]:
     """Return the hashes of the user's files that define parts of the run, and of the modules that they import."""
-    return [digest for _, digest in own_files(run)]
+    return [digest for _, digest in own_files(run, comments)]
 
 
-def own_files(run: Run) -> list[tuple[str, str]]:
+def own_files(run: Run, comments: bool = True) -> list[tuple[str, str]]:
     """Return the files of `own_sources`, each as its name and hash."""
-    return [(Path(file).name, digest) for name in sorted({*_modules(run)}) for file, digest in _sources_of(name)]
+    modules = sorted({*_modules(run)})
+    return [(Path(file).name, digest) for name in modules for file, digest in _sources_of(name, comments)]
 
 
-def _sources_of(name: str) -> list[tuple[str, str]]:
+def _sources_of(name: str, comments: bool) -> list[tuple[str, str]]:
     """Return the hashes of a plug-in as it was loaded, also for a part from one of its imported modules."""
     plugins = [plugin for plugin in carried() if name in (plugin.name, *(module.name for module in plugin.imports))]
-    if plugins:
-        found = []
-        for plugin in plugins:
-            found += [(plugin.file, plugin.sha256), *((module.file, module.sha256) for module in plugin.imports)]
-        return found
     file = getattr(sys.modules.get(name), "__file__", None)
-    if not file:
-        return []
-    imports = modules_of(name, file, Path(file).read_bytes())
-    return [(file, _digest_of_file(Path(file))), *((module.file, module.sha256) for module in imports)]
+    if file and not plugins:
+        plugins = [Plugin(name, file, Path(file).read_bytes()).with_imports()]
+    found = []
+    for plugin in plugins:
+        found.append((plugin.file, plugin.sha256 if comments else code_digest(plugin.source)))
+        found += [(module.file, module.sha256 if comments else module.code_sha256) for module in plugin.imports]
+    return found
 
 
 def _modules(value: Any) -> Iterator[str]:

@@ -25,7 +25,7 @@ from pkgutil import iter_modules
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, cast
 
-from dsgd.introspection.own_code import is_installed_file
+from dsgd.introspection.own_code import code_digest, is_installed_file
 
 if TYPE_CHECKING:
     from importlib.abc import FileLoader
@@ -40,6 +40,7 @@ class Module:
     """A module of the user. `source` is None if it only counts for the hash: it is compiled, or another loader runs it.
 
     `named` is False if no import has its name, but a computed name could mean it, or a string names its file.
+    `code_sha256` ignores comments.
     """
 
     name: str
@@ -47,6 +48,7 @@ class Module:
     sha256: str
     source: bytes | None = None
     named: bool = True
+    code_sha256: str = ""
 
     @property
     def in_use(self) -> bool:
@@ -278,7 +280,8 @@ def _read(name: str, file: str, source: bytes | None = None) -> Module:
     """Return a module with the current bytes of its file, or with those that dsgd ran, given as `source`."""
     content = _bytes(file) if source is None else source
     served = source is None and file.endswith(".py")
-    return Module(name, file, hashlib.sha256(content).hexdigest(), content if served else None)
+    sha256 = hashlib.sha256(content).hexdigest()
+    return Module(name, file, sha256, content if served else None, code_sha256=code_digest(content))
 
 
 def _bytes(file: str) -> bytes:
@@ -297,8 +300,7 @@ def _opened(source: bytes, folder: Path, home: Path) -> Iterator[Module]:
     for text in _texts(source):
         path = next((path for path in (folder / text, Path(text).absolute()) if path.is_file()), None)
         if path is not None and not is_installed_file(path):
-            digest = hashlib.sha256(_bytes(str(path))).hexdigest()
-            yield Module(_relative(path, home), str(path), digest, named=False)
+            yield replace(_read(_relative(path, home), str(path)), source=None, named=False)
 
 
 def _relative(path: Path, home: Path) -> str:

@@ -19,6 +19,7 @@ from typing import Any
 
 from dsgd.errors import USER_FILES, ConfigError, InputError, describe_error
 from dsgd.errors import place_of as place_of
+from dsgd.introspection.own_code import code_digest
 from dsgd.storage.files import check_plain
 from dsgd.training.provenance.own_modules import Loader, Module, importable, modules_of, package_of
 
@@ -61,6 +62,19 @@ class Plugin:
     @property
     def sha256(self) -> str:
         return hashlib.sha256(self.source).hexdigest()
+
+    @property
+    def code_sha256(self) -> str:
+        """Return one digest of the file and its imports, which ignores comments."""
+        digests = [code_digest(self.source), *(module.code_sha256 for module in self.imports)]
+        return hashlib.sha256(" ".join(digests).encode()).hexdigest()
+
+    def record(self) -> dict[str, Any]:
+        """Return the plug-in's entry in a configuration."""
+        entry: dict[str, Any] = {"file": self.file, "sha256": self.sha256, **dict(self.parts)}
+        if self.imports:
+            entry["imports"] = {module.name: module.sha256 for module in self.imports}
+        return entry | {"code_sha256": self.code_sha256}
 
     def with_imports(self) -> Plugin:
         """Return the plug-in with its current imports: after it has run, more modules may be found."""
@@ -182,11 +196,7 @@ def recorded() -> dict[str, Any]:
 
     It is empty if there are no plug-ins.
     """
-    plugins = [
-        {"file": plugin.file, "sha256": plugin.sha256, **dict(plugin.parts)}
-        | ({"imports": {one.name: one.sha256 for one in plugin.imports}} if plugin.imports else {})
-        for plugin in loaded()
-    ]
+    plugins = [plugin.record() for plugin in loaded()]
     return {"plugins": plugins} if plugins else {}
 
 

@@ -6,6 +6,7 @@ in which training data could reach a model or a message.
 
 from __future__ import annotations
 
+import warnings
 from dataclasses import dataclass, replace
 from typing import NoReturn
 
@@ -31,7 +32,7 @@ from dsgd.gradients.dp_sgd import DpSgd, DpSgdMechanism
 from dsgd.gradients.private import OUTSIDE_A_RUN, Private
 from dsgd.training.modifiers.modifier import Keeps, Modifier
 from dsgd.training.modifiers.single_examples import check_single_examples
-from dsgd.training.recipe.pretraining import Pretrained
+from dsgd.training.recipe.pretraining import Pretrained, Saved
 from dsgd.training.settings.choices import FULL
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.twins import gradient_of, is_fair, twin_name
@@ -69,6 +70,11 @@ def _sampler(run: RunSpec) -> Sampler:
 def _columns(run: RunSpec, step: int) -> dict[str, float]:
     assert isinstance(run.method, DpSgdMechanism | DecorMechanism)
     return run.method.columns(step)
+
+
+def full_length_epsilon(run: RunSpec) -> float | None:
+    """Return the epsilon of all planned steps, which covers a model of any step; None without privacy."""
+    return _columns(run, run.steps)["epsilon"] if PRIVACY.active(run) else None
 
 
 def _fixes_length(run: RunSpec) -> str:
@@ -127,10 +133,25 @@ def _check_shared_noise(run: RunSpec, settings: Decor) -> None:
         _refuse(run, "not_finite", "quarantine", why, f"stop, {local}")
 
 
+def _with_sources(data: DataSource) -> list[DataSource]:
+    """Return a data set and those that it wraps, the innermost last."""
+    source: DataSource | None = getattr(data, "source", None)
+    return [data, *_with_sources(source)] if source and is_built_in(type(data)) else [data]
+
+
 def _first_inputs(data: DataSource) -> bytes:
     """Identify a training set, whatever its size, its test set, and wrappers such as `validated` or `input_noise`."""
-    source: DataSource | None = getattr(data, "source", None)
-    return _first_inputs(source) if source and is_built_in(type(data)) else data.load().train.x[:16].tobytes()
+    return _with_sources(data)[-1].load().train.x[:16].tobytes()
+
+
+def _warn_of_saved_weights(run: RunSpec, saved: Saved) -> None:
+    digest = saved.data_sha256()
+    if digest and any(data.load().sha256 == digest for data in _with_sources(run.task.data)):
+        warnings.warn(
+            f"pretraining: got {saved.path}, which was trained on the same data, but epsilon does not cover that "
+            "training; expected weights from public data",
+            stacklevel=2,
+        )
 
 
 def _check_data(run: RunSpec, data: DataSet) -> None:
@@ -141,6 +162,8 @@ def _check_data(run: RunSpec, data: DataSet) -> None:
         _refuse(run, "task.partition", got, "epsilon counts it once", "disjoint shards, such as task.partition=shards")
     if isinstance(run.pretraining, Pretrained) and _first_inputs(run.pretraining.data) == _first_inputs(run.task.data):
         _refuse(run, "pretraining", "the run's own data", "pre-training adds no noise", "public data")
+    if isinstance(run.pretraining, Saved):
+        _warn_of_saved_weights(run, run.pretraining)
     if isinstance(run.gradient, DpSgd):
         if sampler.weights is not None:
             _refuse(run, "task", "a weighted sampler", "epsilon assumes one sampling rate per shard", "no weights")

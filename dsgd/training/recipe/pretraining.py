@@ -23,7 +23,8 @@ from dsgd.errors import KnobError, bad_value, check_least
 from dsgd.models import Model
 from dsgd.models.own import sharing
 from dsgd.models.weights import load_leaves, with_tied_names
-from dsgd.storage.snapshots import ENSEMBLE, read_honest_leaves, read_leaves, snapshot_path
+from dsgd.storage.files import json_in
+from dsgd.storage.snapshots import ENSEMBLE, FOLDER, read_honest_leaves, read_leaves, snapshot_path
 from dsgd.training.task import module_for
 
 if TYPE_CHECKING:
@@ -185,6 +186,16 @@ class Saved:
     def files(self) -> tuple[Path, ...]:
         """Return the file with the weights."""
         return (Path(self.path),)
+
+    def data_sha256(self) -> str:
+        """Return the hash of the data on which the weights were trained; empty outside a finished run's folder."""
+        folder = Path(self.path).resolve().parent
+        if folder.name == FOLDER:
+            folder = folder.parent
+        try:
+            return str(json_in(folder / "summary.json").get("data_sha256") or "")
+        except (OSError, ValueError):
+            return ""
 
     def start(self, model: Model, data: DataSet, seed: int, *whose: Key) -> nn.Module:
         """Return the model with the saved weights: the mean, or those of a replica."""

@@ -19,6 +19,8 @@ from typing import Any, Literal
 
 HIGHER, LOWER = 1, -1
 BESIDE_METRICS = ("step", "diverged")  # the columns of a row that no metric has measured
+BEST = "best."  # before a column's name: its value at the best step
+FULL_EPSILON = "full_length_epsilon"
 
 # The main columns of each view, in the order shown. A dict also gives their labels.
 RESULT_COLUMNS = (  # a printed `Result`
@@ -131,12 +133,14 @@ QUANTITIES = {
     "bytes": Quantity(LOWER, 0, unit="bytes"),
     "span_overlap|xi_in_top|tail_share|replicas_share": Quantity(0, 0, 1, "share"),
     "cosine": Quantity(0, -1, 1),
-    "step|epoch|^epsilon$|lr|seconds|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(0, 0),
+    "^(full_length_)?epsilon$": Quantity(0, 0),
+    "step|epoch|lr|seconds|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(0, 0),
 }
 
 
 def quantity_of(column: str) -> Quantity:
     """Return what the name of a column says of its numbers; no direction and no limits for an unknown one."""
+    column = column.removeprefix(BEST)
     fitting = (found for words, found in QUANTITIES.items() if re.search(rf"(?<![^_])(?:{words})(?![^_])", column))
     return next(fitting, Quantity())
 

@@ -23,7 +23,7 @@ from difflib import get_close_matches
 from typing import Any
 
 from dsgd.errors import InputError, bad_value
-from dsgd.quantities import BESIDE_METRICS, HIGHER, LOWER, Quantity, number_in, quantity_of
+from dsgd.quantities import BESIDE_METRICS, BEST, HIGHER, LOWER, Quantity, number_in, quantity_of
 
 Row = Mapping[str, Any]
 
@@ -235,6 +235,8 @@ def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
     if column == SECONDS:
         ways = "--network wan, in Python results.on('wan'), or Run(network='wan') before the training"
         raise InputError(f"got seconds for runs without a network; expected a network to simulate them on: {ways}")
+    if str(column).startswith(BEST) and not any(BEST + "step" in row for rows in runs for row in rows):
+        raise InputError(f"got {column!r}; expected final values of runs with keep_best or early_stopping")
     names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}
     there = ", ".join(sorted(names - {*BESIDE_METRICS}))
     wanted = f"one of {there}" if there else "runs with metrics"

@@ -14,6 +14,7 @@ from dsgd.errors import one_line
 from dsgd.quantities import SUMMARY_COLUMNS
 from dsgd.recording.display.console import say as say
 from dsgd.reports.formatting import CONTROLS, plain_lines, written
+from dsgd.reports.selection import Selection, reported_columns, selection_notes
 from dsgd.storage.run_folder import to_json
 from dsgd.storage.safe_yaml import flat
 
@@ -74,8 +75,17 @@ def of_run(summary: Mapping[str, Any]) -> str:
     shared = {name: summary[name] for name in ("places", "bytes_crossed", "dropped", "best") if name in summary}
     others = [name for name, value in row.items() if isinstance(value, float) and not name.startswith(OF_ACCURACY)]
     names |= dict.fromkeys([name for name in others if name not in ("lr", *names)][:MOST_OTHERS])
-    text = pairs(pace | early | shared | {name: row[name] for name in names if row.get(name) is not None})
+    selections = [Selection.from_fields(summary)]
+    values = row | summary.get("derived", {})
+    shown = reported_columns([name for name in names if row.get(name) is not None], selections, [values])
+    text = pairs(pace | early | shared | {name: values[name] for name in shown})
+    text = with_notes(text, selection_notes(shown, selections))
     return with_warnings(text, (Symptom(**one) for one in summary.get("symptoms", ())))
+
+
+def with_notes(text: str, notes: Sequence[str]) -> str:
+    """Append a paragraph with a line for each note, if there are any."""
+    return "\n".join([text, "", *map(one_line, notes)]) if notes else text
 
 
 def with_warnings(text: str, warnings: Iterable[object]) -> str:

@@ -16,6 +16,7 @@ from dsgd.reports.pages import Table, template
 from dsgd.reports.part_names import with_named_parts
 from dsgd.reports.run import COSTS, cell, sections
 from dsgd.reports.seconds import cost_figures
+from dsgd.reports.selection import Selection, selection_notes
 from dsgd.reports.settings import as_typed, differences, of_the_run, short, with_whole_lists
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ class Comparison:
     """Runs with their labels; `settings` are those that differ, one value a run, None if a run has no such setting.
 
     `curves` are the runs that are drawn together, by the curve's name: those that differ in the seed alone, or a single
-    one. `networks` are the names of the runs' networks.
+    one. `networks` are the names of the runs' networks, and `selections` have their best steps.
     """
 
     records: Sequence[Record]
@@ -45,13 +46,23 @@ class Comparison:
     same: int
     curves: Mapping[str, Sequence[Record]]
     networks: Sequence[str] = ()
+    selections: Sequence[Selection] = ()
+
+    @cached_property
+    def derived(self) -> list[dict[str, Any]]:
+        """Return the derived columns of each run; none if no run has selected its model."""
+        if not any(one.active for one in self.selections):
+            return []
+        return [one.columns(record.rows) for one, record in zip(self.selections, self.records, strict=True)]
 
     @cached_property
     def metrics(self) -> dict[str, list[Any]]:
         """Return the latest value of every column, one a run, in the order of the first run that has it."""
         latest = [record.latest() for record in self.records]
         names = dict.fromkeys(name for found in latest for name in found)
-        return {name: [found.get(name, (None, 0))[0] for found in latest] for name in names}
+        last = {name: [found.get(name, (None, 0))[0] for found in latest] for name in names}
+        derived = dict.fromkeys(name for row in self.derived for name in row)
+        return last | {name: [row.get(name) for row in self.derived] for name in derived}
 
     @cached_property
     def symptoms(self) -> list[list[Symptom]]:
@@ -67,9 +78,10 @@ class Comparison:
         if any(self.symptoms):
             settings.insert(2, ("warning", [", ".join(one.name for one in some) for some in self.symptoms]))
         numbers = {name: values for name, values in self.metrics.items() if any(map(_scalar, values))}
+        caption = " ".join(selection_notes(numbers, self.selections))
         return [
             _table("What differs", "setting", self.labels, settings, f"{self.same} settings are the same."),
-            _table("Latest values", "measurement", self.labels, numbers.items()),
+            _table("Latest values", "measurement", self.labels, numbers.items(), caption),
         ]
 
     @cached_property
@@ -137,13 +149,15 @@ class Overview:
     costs: list[Figure] = field(default_factory=list)
 
 
-def comparison(records: Sequence[Record], networks: Sequence[str] = ()) -> Comparison:
+def comparison(
+    records: Sequence[Record], networks: Sequence[str] = (), selections: Sequence[Selection] = ()
+) -> Comparison:
     """Compare runs. Each is labelled by its differing settings, or else by its folder."""
     differing, same = differences([record.config for record in records])
     configs = [record.config for record in records]
     telling = with_named_parts(with_whole_lists(of_the_run(differing), configs), configs)
     labels = [one_line(label) for label in _labels(records, telling)]
-    return Comparison(records, labels, differing, same, _curves(records, labels, telling), networks)
+    return Comparison(records, labels, differing, same, _curves(records, labels, telling), networks, selections)
 
 
 def _curves(

@@ -7,7 +7,7 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import diagnose
-from dsgd.quantities import REPLICA_ACCURACIES, REPORT_CARDS, number_in
+from dsgd.quantities import FULL_EPSILON, REPLICA_ACCURACIES, REPORT_CARDS, number_in
 from dsgd.reports import measurements
 from dsgd.reports.formatting import duration, symbols, without_controls
 from dsgd.reports.graphs import Marks
@@ -17,6 +17,7 @@ from dsgd.reports.pages import Table, inline, number, template
 from dsgd.reports.part_names import AGGREGATION, compressor_in, named_in
 from dsgd.reports.roster import Roster, listed, recorded_roster
 from dsgd.reports.seconds import cost_figures
+from dsgd.reports.selection import AT_BEST, Selection, reported_columns, selection_notes
 from dsgd.storage.node_file import NodeData, read_node_data
 from dsgd.storage.run_folder import to_json
 from dsgd.storage.run_record import flat
@@ -64,7 +65,7 @@ class RunReport:
     `further` are the figures beyond the main metrics. `constant` are the quantities that never change, which have none.
     With `program_parts`, the settings that no command can create, `command` is a Python call. `costs` are the curves
     over seconds and bytes, and `network_name` names the network of the seconds. The `roster` says who took part.
-    `nodes` are the figures of the nodes' accuracies and class counts.
+    `nodes` are the figures of the nodes' accuracies and class counts. `selection` has the best step.
     """
 
     record: Record
@@ -81,6 +82,7 @@ class RunReport:
     network_name: str = ""
     roster: Roster = field(default_factory=Roster)
     nodes: list[Figure] = field(default_factory=list)
+    selection: Selection = field(default_factory=Selection)
 
     @property
     def boards(self) -> list[tuple[str, list[Figure]]]:
@@ -104,6 +106,7 @@ def run_report(
     notes: Sequence[str] = (),
     network_name: str = "",
     roster: Roster | None = None,
+    selection: Selection | None = None,
 ) -> RunReport:
     """Build the report of a run.
 
@@ -129,6 +132,11 @@ def run_report(
     further = [figure for quantity, figure in curves if quantity not in MAIN_FIGURES]
     tables = [last_table(record), history_table(record), replicas_table(record, roster), *found.tables]
     tables += [config_table(record), events_table(record)]
+    selection = selection or Selection()
+    if selection.active and (derived := selection.columns(record.rows)):
+        rows = [(name, measured(value)) for name, value in derived.items()]
+        caption = " ".join(selection_notes(derived, [selection]))
+        tables.insert(0, Table("Selected model", ("measurement", "value"), rows, caption, names=True))
     check = record.summary.get("check")
     notes = [*([str(check.get("sentence"))] if isinstance(check, dict) else []), *notes, *found.notes]
     if record.summary.get("kernels") in ("vmapped", "in_turn") and "execution" in record.summary:
@@ -139,7 +147,7 @@ def run_report(
         notes.append(f"Absent at times: {who}.")
     costs = cost_figures({"": [[row for row in record.rows if "diverged" not in row]]}, [network_name])
     report = RunReport(record, command, main, graphs, further, tables, found.gap, notes, constant)
-    return replace(report, costs=costs, network_name=network_name, roster=roster, nodes=nodes)
+    return replace(report, costs=costs, network_name=network_name, roster=roster, nodes=nodes, selection=selection)
 
 
 def render(report: RunReport, refresh: int = 0) -> str:
@@ -152,13 +160,16 @@ def render(report: RunReport, refresh: int = 0) -> str:
         if one not in tables
     ]
     warnings = [f"Warning: {one}." for one in diagnose(record.rows, record.config)]
+    values = _reported_values(record, report.selection)
+    on_cards = [values[column][0] for _, column, _ in REPORT_CARDS if column in values]
+    selected = " ".join(selection_notes(on_cards, [report.selection]))
     page = template("run.html.j2").render(
         name=record.name,
         kicker=kicker(record),
-        headline=[*headline(record), *warnings, *_on_attackers(report.roster)],
+        headline=[*headline(record), *filter(None, [selected]), *warnings, *_on_attackers(report.roster)],
         data=record.summary.get("data"),
         calm=record.status in ("ok", "running") and not warnings,
-        cards=cards(record, report.gap, report.network_name),
+        cards=cards(record, report.gap, report.network_name, report.selection),
         boards=sections(report.boards, report.constant),
         tables=[table for table in tables if table.rows],
         notes=[*report.notes, *large],
@@ -238,16 +249,34 @@ def _on_mixing(record: Record) -> list[str]:
     return [*filter(None, said)]
 
 
-def cards(record: Record, gap: float | None = None, network_name: str = "") -> list[tuple[str, str, str]]:
+def _reported_values(record: Record, selection: Selection) -> dict[str, tuple[str, float | None]]:
+    """Return for each measured column the column that the cards show in its place, and its value."""
+    last = {name: value for name, (value, _) in record.latest().items()}
+    values = last | selection.columns(record.rows)
+    reported = reported_columns(last, [selection], [values])
+    return {name: (column, number_in(values[column])) for name, column in zip(last, reported, strict=True)}
+
+
+def cards(
+    record: Record, gap: float | None = None, network_name: str = "", selection: Selection | None = None
+) -> list[tuple[str, str, str]]:
     """Return the main numbers: name, value, and a note."""
     whose = HONEST if recorded_roster(record).attackers else {}
-    found = [(whose.get(name, name), record.newest(column), whose.get(of, of)) for name, column, of in REPORT_CARDS]
+    found = [(whose.get(name, name), column, whose.get(of, of)) for name, column, of in REPORT_CARDS]
     if whose:  # an attack can leave every honest replica far worse than their averaged model
         after = [name for name, _, _ in found].index("test accuracy") + 1
-        found.insert(
-            after, ("mean test accuracy", record.newest("test_accuracy_replicas_mean"), "over the honest replicas")
-        )
-    shown = [(name, number(value), of) for name, value, of in found if value is not None]
+        found.insert(after, ("mean test accuracy", "test_accuracy_replicas_mean", "over the honest replicas"))
+    values = _reported_values(record, selection or Selection())
+    shown = []
+    for name, column, of in found:
+        reported, value = values.get(column, (column, None))
+        note = of
+        if reported == FULL_EPSILON:
+            note += ", for the full length"
+        elif reported != column:
+            note += f",{AT_BEST}"
+        if value is not None:
+            shown.append((name, number(value), note))
     if gap is not None:
         shown.append(("spectral gap", number(gap), "of W"))
     if (sent := record.newest("bytes_sent")) is not None:

@@ -99,3 +99,14 @@ def test_wrong_keywords_get_the_corrected_call(result, method, keywords, hint):
         with pytest.raises(TypeError) as caught:
             getattr(found, method)(**keywords)
         assert hint in str(caught.value)
+
+
+@pytest.mark.slow
+def test_frames_offer_the_best_row(small, tmp_path):
+    runs = dsgd.grid(lambda keep: small(keep_best=keep, measure_every=5), keep=["consensus_distance", ""])
+    found = dsgd.sweep(runs, tmp_path)
+    frame, table = found.to_dataframe(), found.table()
+    assert frame[frame.is_best].step.tolist() == [0]
+    assert table["step"].tolist() == [20, 20]
+    assert table["best.step"].fillna(-1).tolist() == [0, -1]
+    assert found.result(keep="consensus_distance").to_dataframe().is_best.sum() == 1

@@ -31,7 +31,8 @@ def compare(
     """Compare runs.
 
     Print the differences in their configurations and in their last evaluations. With --out, also write a page with
-    their curves overlaid. Three or more seeds are drawn as their mean and its 95 % confidence interval.
+    their curves overlaid. Three or more seeds are drawn as their mean and its 95 % confidence interval. If all
+    runs have keep_best, the printed metrics are those of the kept models.
     """
     from dsgd.cli.results.compare import compared
 

@@ -57,10 +57,13 @@ def table(
 
     Means of the last evaluations over seeds, with 95 % confidence intervals. With --target, the medians of the steps,
     bytes and simulated wall-clock time until the target is reached, over all runs.
+
+    If all runs have keep_best, the default is the kept models, except in CSV and JSON. --y best.COLUMN always means the
+    best step, and --y COLUMN the last evaluation.
     """
     from dsgd.cli.results.paper import tabulated
 
     layout = {"rows": rows, "columns": columns, "percent": percent, "spread": spread, "bold": bold}
     layout |= {"maximize": maximize, "minimize": minimize, "show": show, "over": over, "target": target}
-    found, text = tabulated(runs, y or [], out, label or [], layout, network or [], replaced)
+    found, text = tabulated(runs, y or [], out, label or [], layout, network or [], replaced, as_json)
     output.show(found, text, as_json)

@@ -8,7 +8,9 @@ from dsgd.cli import output
 from dsgd.cli.results.report import Outputs, export, finished_runs, network_in, record_of, write_page
 from dsgd.config import ConfigError
 from dsgd.quantities import SUMMARY_COLUMNS
+from dsgd.reports.selection import is_derived, reported_columns, selection_notes
 from dsgd.study.analysis.loading import Reading, all_comparable, count_states
+from dsgd.study.analysis.selections import recorded_selection
 from dsgd.study.run_store import State, holds_runs
 from dsgd.targets import SECONDS
 
@@ -43,7 +45,7 @@ def compared(
     outputs = Outputs(out, csv, svg)
     outputs.check()
     records = all_comparable([record_of(folder, network) for folder in folders])
-    found = comparison(records, [network_in(record) for record in records])
+    found = comparison(records, [network_in(record) for record in records], [*map(recorded_selection, records)])
     means = None
     if all(map(holds_runs, given)):
         means = table_of_means(finished := finished_runs(reading := Reading(given, replaced), network))
@@ -92,8 +94,11 @@ def _text(found: Comparison, written: dict[str, Any]) -> str:
     """Format the differing settings and the main metrics: one column a run, or one row a run if there are many."""
     settings, metrics = found.tables
     shown = {*SUMMARY_COLUMNS, SECONDS, *(n for n in found.metrics if n.endswith(output.OF_TWINS))}
-    main = [row for row in metrics.rows if row[0] in shown]
-    parts = [_lines(settings, settings.rows), settings.caption, _lines(metrics, main)]
+    rows = {str(row[0]): row for row in metrics.rows}
+    last = [name for name in rows if name in shown and not is_derived(name)]
+    names = [name for name in reported_columns(last, found.selections, found.derived) if name in rows]
+    main = output.with_notes(_lines(metrics, [rows[name] for name in names]), selection_notes(names, found.selections))
+    parts = [_lines(settings, settings.rows), settings.caption, main]
     return "\n\n".join([*parts, *([output.pairs(written)] if written else [])])
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli.drawing import create_folder
 from dsgd.cli.results.report import naming_network, told_as
 from dsgd.errors import InputError, KnobError
+from dsgd.reports.selection import selection_notes
 from dsgd.study.analysis.loading import UNFINISHED, Reading, load_runs
 from dsgd.study.analysis.outcomes import main_column, names_epochs
 from dsgd.study.run_store import RESULTS
@@ -65,7 +66,7 @@ def plotted(
     shown = columns or [main_column(found.values())]
     with _naming("--y or --x"):
         found = found.with_epochs() if names_epochs(*shown, x) else found
-        parts = panels(found, shown, x, Look(**look), found.networks)
+        parts = panels(found._for_plot(shown, x), shown, x, Look(**look), found.networks)
     drawing = drawn(parts, *size, _labels(labels, [text for one in parts for text in one.texts]))
     create_folder(out, "--out")
     with told_as("out", out):
@@ -107,8 +108,11 @@ def tabulated(
     options: Mapping[str, Any],
     networks: Sequence[str] = (),
     replaced: bool = False,
+    as_json: bool = False,
 ) -> tuple[dict[str, Any], str]:
-    """Make a table of the runs' last measurements. Return it as values and as text, and write the file asked for.
+    """Make a table of the runs' results. Return it as values and as text, and write the file asked for.
+
+    Without `columns`, people get the kept models if all runs have one. CSV and JSON then have the last evaluations.
 
     Raises:
         ConfigError: A folder, column or option is wrong, or the file cannot be written.
@@ -124,23 +128,30 @@ def tabulated(
             check_ending(out, ENDINGS)
     found, layout = _on_networks(load_runs(*runs, replaced=replaced), networks), _in_python(options)
     layout["flag"] = True
+    to_csv = out is not None and out.suffix.lower() == ".csv"
+    shown = columns
+    if not (columns or layout.get("target") or to_csv or as_json):
+        shown = found._reported([main_column(found.values())])
     with _naming("--y"):
-        made = found.tabulate(*columns, **layout)
+        made = found.tabulate(*shown, **layout)
         if labels:
-            made = found.tabulate(*columns, **layout, labels=_labels(labels, made.texts))
+            made = found.tabulate(*shown, **layout, labels=_labels(labels, made.texts))
     # Scripts parse the cells of the JSON, so only its notes tell of failed runs.
     rows = [[cell.replace(" †", "") if isinstance(cell, str) else cell for cell in row] for row in made.rows]
     values: dict[str, Any] = {"columns": made.columns, "rows": rows, "notes": [*made.notes]}
     values |= {"costs": [*made.costs]} if made.costs else {}
     fixed = None
     if not labels and not any(options.values()):  # scripts rely on the columns and units of this JSON and CSV
-        fixed = listing(found.with_epochs() if names_epochs(*columns) else found, columns)
+        found = found.with_epochs() if names_epochs(*columns) else found
+        fixed = listing(found._deriving(*columns), columns)
         values = {"columns": [*fixed.columns], "rows": [[*row] for row in fixed.rows]}
+        if notes := selection_notes(columns or [main_column(found.values())], found._selections().values()):
+            values["notes"] = notes
     if out is None:
         return values, str(made)
     create_folder(out, "--out")
     with told_as("out", out):
-        if fixed is not None and out.suffix.lower() == ".csv":
+        if fixed is not None and to_csv:
             write_atomically(out, as_csv(fixed))
         else:
             made.save(out)

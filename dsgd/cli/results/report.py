@@ -20,6 +20,7 @@ from dsgd.config.spelling import words
 from dsgd.storage.run_folder import refuse_occupied
 from dsgd.storage.run_record import Record, is_running, read_record
 from dsgd.study.analysis.loading import UNFINISHED, Reading, count_states
+from dsgd.study.analysis.selections import recorded_selection
 from dsgd.study.run_store import RESULTS, holds_runs, is_sweep
 from dsgd.training.provenance.plugins import named
 from dsgd.training.settings.named_topology import read_topology
@@ -188,14 +189,15 @@ def _with_command(record: Record) -> RunReport:
         why = one_line(str(error).partition("\n")[0])
         say(f"warning: the page does not show the network, since {file} cannot be read: {why}")
         notes = [f"The network is not shown, since config.yaml cannot be read: {why}"]
-        return run_report(record, by_file, None, notes, network_in(record))
+        return run_report(record, by_file, None, notes, network_in(record), selection=recorded_selection(record))
     try:
         config = read(content)
         run, short = config.run, words(config)
     except REFUSALS:  # another part is missing here, such as a model that is a Python function
         run, short = None, None
     command = shlex.join(["dsgd", "run", *short, *named()]) if short else by_file
-    return run_report(record, command, topology, (), network_in(record), roster_of(record, content, topology, run))
+    roster = roster_of(record, content, topology, run)
+    return run_report(record, command, topology, (), network_in(record), roster, recorded_selection(record))
 
 
 def write_page(text: str, path: Path) -> None:

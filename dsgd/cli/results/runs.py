@@ -10,8 +10,10 @@ from dsgd.cli import output
 from dsgd.cli.results.next_commands import programs_in
 from dsgd.cli.results.run_status import Facts, facts, listed
 from dsgd.diagnosis import Symptom
-from dsgd.quantities import LISTING_COLUMNS
+from dsgd.quantities import BEST, LISTING_COLUMNS
 from dsgd.reports.part_names import named_in
+from dsgd.reports.selection import AT_BEST, Selection, is_derived, reported_columns, selection_notes
+from dsgd.study.analysis.selections import selection_fields
 from dsgd.training.settings.problems import ConfigError, one_line
 
 if TYPE_CHECKING:
@@ -23,7 +25,7 @@ AGES = ((86400.0, "d"), (3600.0, "h"), (60.0, "min"), (1.0, "s"))
 
 def list_runs(root: Path, as_json: bool) -> None:
     """Print a line for each run, sweep and study below a folder."""
-    found = listed(root)
+    found = [*map(_with_selection, listed(root))]
     brief = [{name: value for name, value in one.items() if name not in ("config", "summary")} for one in found]
     output.show(brief, in_lines(found, root) or f"no runs in {root}", as_json)
 
@@ -32,10 +34,17 @@ def show_folder(folder: Path, as_json: bool) -> None:
     """Print the results of a run, a sweep or a study."""
     if not folder.is_dir():
         raise ConfigError(f"{folder}: no such folder; expected one that dsgd runs lists")
-    found = facts(folder)
+    found = _with_selection(facts(folder))
     output.say(*(f"warning: {one_line(text)}" for text in found.get("warnings", ())))
     text = "\n\n".join(part for part in (_shown(found), *_onward(found)) if part)
     output.show(found, text, as_json)
+
+
+def _with_selection(found: Facts) -> Facts:
+    config = found.get("config", {})
+    if config.get("keep_best") or config.get("early_stopping") or "stopped_early" in found:
+        return found | selection_fields(Path(found["folder"]))
+    return found
 
 
 def in_lines(found: Sequence[Facts], root: Path) -> str:
@@ -44,6 +53,10 @@ def in_lines(found: Sequence[Facts], root: Path) -> str:
         return ""
     columns = {"validation_accuracy_mean_model": "validation accuracy"} | LISTING_COLUMNS
     names = [name for name in columns if any(name in _metrics(one) for one in found)]
+    runs = [one for one in found if one["kind"] == "run" and one["status"] != "diverged"]
+    selections = [*map(Selection.from_fields, runs)]
+    columns |= {BEST + name: label + AT_BEST for name, label in columns.items()}
+    names = reported_columns(names, selections, [*map(_metrics, runs)])
     heads = ["folder", "status", "steps", *(columns[name] for name in names), "age"]
     heads.append("warning" if any("symptoms" in one for one in found) else "")
     lines = [
@@ -61,13 +74,13 @@ def in_lines(found: Sequence[Facts], root: Path) -> str:
         ]
         for one in found
     ]
-    return output.columns([heads, *lines])
+    return output.with_notes(output.columns([heads, *lines]), selection_notes(names, selections))
 
 
 def _metrics(one: Facts) -> dict[str, Any]:
-    """Return the last evaluation, with the scores of a tuning run named for the validation set."""
+    """Return the last and the derived values, with the scores of a tuning run named for the validation set."""
     split = "validation_" if one.get("validation") else "test_"
-    return {re.sub("^test_", split, name): value for name, value in one["metrics"].items()}
+    return {re.sub("^test_", split, name): value for name, value in (one["metrics"] | one.get("derived", {})).items()}
 
 
 def _inside(folder: str, root: Path) -> str:
@@ -130,9 +143,11 @@ def _of_run(found: Facts) -> str:
     asked = {name: _spelled(found["config"][name]) for name in ASKED if name in found.get("config", {})}
     asked |= _surroundings(found.get("config", {}))
     measured = {name: value for name, value in _metrics(found).items() if not isinstance(value, list | dict)}
-    return "\n\n".join(
-        output.pairs(part) for part in (head | {"age": age(found["age_seconds"])}, asked, measured) if part
-    )
+    derived = {name: value for name, value in measured.items() if is_derived(name)}
+    last = {name: value for name, value in measured.items() if name not in derived}
+    parts = head | {"age": age(found["age_seconds"])}, asked, derived, last
+    text = "\n\n".join(output.pairs(part) for part in parts if part)
+    return output.with_notes(text, selection_notes(measured, [Selection.from_fields(found)]))
 
 
 def _surroundings(config: Mapping[str, Any]) -> dict[str, str]:

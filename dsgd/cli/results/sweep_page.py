@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
 from dsgd.diagnosis import count_symptoms, diagnose
-from dsgd.quantities import BESIDE_METRICS, MAIN_COLUMNS, SWEEP_COLUMNS, main_columns, number_in
+from dsgd.quantities import BESIDE_METRICS, FULL_EPSILON, MAIN_COLUMNS, SWEEP_COLUMNS, main_columns, number_in
 from dsgd.reports.comparison import Overview
 from dsgd.reports.measurements import axis_of
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import draw_for_page
 from dsgd.reports.plots import MOST_NAMED
 from dsgd.reports.seconds import BYTES, end_far_apart
+from dsgd.reports.selection import selection_notes
 from dsgd.study.analysis.arms import arms_of, value_text
 from dsgd.study.analysis.networks import without_networks
 from dsgd.study.analysis.outcomes import diverged, in_print, outcome
@@ -50,27 +51,35 @@ def metrics_of(results: Results) -> list[str]:
     return shown + [name for name in (BYTES, SECONDS) if name in measured]
 
 
-def table_of_means(finished: Results) -> PaperTable | None:
-    """Return the final values, with the curves of one panel in adjacent rows; None if no run has any."""
+def table_of_means(finished: Results, last: bool = False) -> PaperTable | None:
+    """Return the final values, with the curves of one panel in adjacent rows; None if no run has any.
+
+    They are those of the kept models if all runs have one, unless `last` asks for the last evaluations.
+    """
     if not (metrics := metrics_of(finished)):
         return None
     swept = swept_settings(arms_of(finished))
     rows = [name for names in reversed(swept) for name in names]
     ranked = swept and outcome(finished.values(), metrics[0]).quantity.better
+    if not last:
+        metrics = finished._reported(metrics)
+    elif FULL_EPSILON in finished._reported(metrics):
+        metrics.append(FULL_EPSILON)
     return finished.tabulate(*metrics, rows=rows, percent=True, bold=swept[0][-1] if ranked else False, flag=True)
 
 
 def overview(reading: Reading, finished: Results, started: Results) -> Overview:
     """Return the contents of the page. The table has the `finished` runs; the figures have all `started` ones."""
     metrics = metrics_of(started)
-    found = _single_runs(reading, started, metrics)
+    found = _single_runs(reading, started, metrics, finished._reported(metrics))
     if means := table_of_means(finished):
         caption = " ".join(means._notes("Bold")).replace("95 % interval", "95 % confidence interval")
         caption = f"{len(means.rows)} rows. " * (len(means.rows) > 10) + caption  # a long table scrolls
         found.means = Table("Final values", means.columns, means.rows, caption, names=True)
         found.best = {(i, j) for i, row in enumerate(means.entries) for j, cell in enumerate(row) if cell.best}
-        heads, *rows = csv.reader(io.StringIO(means.csv()))
-        found.exported = [Table("Final values", heads, rows)]
+        found.exported = [_exported("Final values", means)]
+        if finished._reported(metrics) != metrics and (last := table_of_means(finished, last=True)):
+            found.exported = [_exported("Final values", last), _exported("Selected models", means)]
     curves = [name for name in metrics if name not in (BYTES, SECONDS)][:3]
     if not curves or all(map(diverged, started.values())):
         return found
@@ -108,6 +117,11 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
     return found
 
 
+def _exported(title: str, means: PaperTable) -> Table:
+    heads, *rows = csv.reader(io.StringIO(means.csv()))
+    return Table(title, heads, rows)
+
+
 def _choose_look(results: Results, metric: str) -> tuple[Look, str]:
     """Give the swept settings to colours, columns and rows. Also return a sentence on the values that do not fit."""
     arms, final = arms_of(results), outcome(results.values(), metric)
@@ -131,15 +145,17 @@ def _choose_look(results: Results, metric: str) -> tuple[Look, str]:
     return Look(options[0], band=band, percent=True, col=options[1], row=options[2]), caption
 
 
-def _single_runs(reading: Reading, started: Results, metrics: Sequence[str]) -> Overview:
+def _single_runs(reading: Reading, started: Results, metrics: Sequence[str], reported: Sequence[str]) -> Overview:
     """Return a row and a text for each run in any state, and the warnings about the runs."""
     keys = {path: key for key, (path, _) in started._recorded.items()}
-    finals = [outcome(started.values(), name) for name in metrics]
+    derived = started._deriving(*reported)
+    added = [name for name in reported if name not in metrics]
+    finals = [outcome(derived.values(), name) for name in (*metrics, *added)]
     rows, details, symptoms = [], [], []
     for run in reading.runs:
         key, reason = keys.get(run.path), run.replaced or run.contents.reason
         # The seconds of a run that does not count may be those of another network.
-        history = [row | {SECONDS: None} for row in run.contents.rows] if key is None else started[key]
+        history = [row | {SECONDS: None} for row in run.contents.rows] if key is None else derived[key]
         own = [] if key is None else diagnose(history, reading.records[run.path].config)
         symptoms += [own] * (key is not None)
         shown = [f"{k}={value_text(v)}" for k, v in (key.shown if key else ()) if v is not None and k != "state"]
@@ -151,7 +167,8 @@ def _single_runs(reading: Reading, started: Results, metrics: Sequence[str]) -> 
         text = [output.columns([["step", *map(in_print, metrics)], *lines]), f"dsgd report {argument(run.path)}"]
         details.append((". ".join(filter(None, [run.state, reason, *map(str, own)])), text * bool(history)))
     caption = "Click a run for its evaluations, and for the command that writes its full report."
-    table = Table("Runs", ["run", "state", *map(in_print, metrics), "warning"], rows, caption, names=True)
+    caption = " ".join([caption, *selection_notes([*metrics, *added], started._selections().values())])
+    table = Table("Runs", ["run", "state", *(one.name for one in finals), "warning"], rows, caption, names=True)
     lost = [run for run in reading.runs if run.state in ("diverged", "failed", "damaged", "unsupported")]
     first = {run.state: f"{run.state}, such as {run.entry.label}: {run.contents.reason}" for run in reversed(lost)}
     ended = [f"{sum(run.state == state for run in lost)} of {len(rows)} runs {text}" for state, text in first.items()]

@@ -6,16 +6,18 @@ from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.cli.output import cell, columns, symptom_fields, with_warnings
+from dsgd.cli.output import cell, columns, symptom_fields, with_notes, with_warnings
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose_folder
 from dsgd.quantities import SWEEP_COLUMNS, Quantity, main_columns, number_in
 from dsgd.reports.export import csv_text
 from dsgd.reports.formatting import written
+from dsgd.reports.selection import Selection, is_derived, reported_columns, selection_notes, stopped_early
 from dsgd.reports.settings import as_typed
 from dsgd.statistics import mean_over_seeds
 from dsgd.storage.run_record import Record, flat
 from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.study.analysis.loading import results_of
+from dsgd.study.analysis.selections import read_selection, selection_of
 from dsgd.study.run_store import LENGTHS, RESULTS, Contents, RunStore, StoredRun, read_contents, read_store
 from dsgd.targets import clipped, quantity_in
 
@@ -34,7 +36,7 @@ def run_row(label: str, values: Mapping[str, Any], folder: Path) -> Row:
     return _row(label, values, str(folder), read_contents(folder))
 
 
-def _row(label: str, values: Mapping[str, Any], folder: str, contents: Contents) -> Row:
+def _row(label: str, values: Mapping[str, Any], folder: str, contents: Contents, config: Row | None = None) -> Row:
     state, summary = contents.state, contents.summary
     status = state if state in ("diverged", "unsupported") else summary.get("status", "missing")
     row = {"label": label, "values": dict(values), "folder": folder, "status": status, "state": state}
@@ -44,6 +46,9 @@ def _row(label: str, values: Mapping[str, Any], folder: str, contents: Contents)
         row["error"] = contents.reason
     measured = contents.rows if state in (*RESULTS, "failed") else []
     row |= symptom_fields(diagnose_folder(measured, Path(folder)))
+    if state in RESULTS:
+        selected = selection_of(measured, summary, config) if config else read_selection(Path(folder), measured)
+        row |= selected.fields(measured)
     return row | {"metrics": _last_values(measured)}
 
 
@@ -61,7 +66,13 @@ def summary_of(folder: Path, store: RunStore | None = None) -> Row:
     store = store or read_store(folder)
     runs = [run for run in store.runs if not run.replaced]
     rows = [
-        _row(str(Key(**values)) or run.entry.label, values, str(run.path) if run.entry.name else "", run.contents)
+        _row(
+            str(Key(**values)) or run.entry.label,
+            values,
+            str(run.path) if run.entry.name else "",
+            run.contents,
+            run.entry.config,
+        )
         | ({"label": run.entry.label} if values and values == run.entry.key else {})
         for run, values in zip(runs, _swept_values(runs, store), strict=True)
     ]
@@ -125,15 +136,20 @@ def table_of(rows: Sequence[Row]) -> list[Row]:
 
 
 def _grouped(rows: Sequence[Row]) -> Row:
-    ended = [row["metrics"] for row in rows if row["status"] == "ok"]
+    ended = [_all_values(row) for row in rows if row["status"] == "ok"]
     names = dict.fromkeys(name for metrics in ended for name in metrics if name not in NOT_MEASURED)
     statuses = [row["status"] for row in rows]
+    values = [*map(_all_values, rows)]
     found = {}
     for name in names:
-        mean = mean_over_seeds([number_in(row["metrics"].get(name)) for row in rows], "ci", statuses).interval
+        mean = mean_over_seeds([number_in(one.get(name)) for one in values], "ci", statuses).interval
         if mean.n:
             found[name] = {"mean": mean.estimate, "lo": mean.lo, "hi": mean.hi, "n": mean.n}
     return {"values": _setting(rows[0]), "runs": len(rows), "ok": len(ended), "metrics": found} | _warning(rows)
+
+
+def _all_values(row: Row) -> Row:
+    return {**row["metrics"], **row.get("derived", {})}
 
 
 def _warning(rows: Sequence[Row]) -> Row:
@@ -149,10 +165,14 @@ def _setting(row: Row) -> dict[str, Any]:
 
 def in_print(summary: Mapping[str, Any]) -> str:
     """Format a sweep's table, the runs that did not finish, and the paths of the files."""
-    table, names = summary["table"], _shown(summary["table"])
+    table = summary["table"]
+    ended = [row for row in summary["runs"] if row["status"] == "ok"]
+    selections = [*map(Selection.from_fields, ended)]
+    names = reported_columns(_shown(table), selections, [row.get("derived", {}) for row in ended])
+    notes = selection_notes(names, selections)
     skipped = [_setting(row) for row in summary["runs"] if row["status"] == "unsupported"]
     keys = next(([*row["values"]] for row in table if row["values"] not in skipped), [])
-    ranges = {name: quantity_in([[row["metrics"] for row in summary["runs"]]], name) for name in names}
+    ranges = {name: quantity_in([[*map(_all_values, summary["runs"])]], name) for name in names}
     heads = [*keys, "runs", *names, "warning" if any("warning" in row for row in table) else ""]
     lines = [
         [
@@ -166,10 +186,10 @@ def in_print(summary: Mapping[str, Any]) -> str:
     ]
     ill = [(row["label"], _ending(row)) for row in summary["runs"] if row["status"] != "ok"]
     if stopped := sum("stopped_early" in row for row in summary["runs"]):
-        ill.append((f"{stopped} of {len(summary['runs'])} runs", "stopped early; their last evaluations count"))
+        ill.append((f"{stopped} of {len(summary['runs'])} runs", stopped_early(names)))
     symptoms = count_symptoms([Symptom(**one) for one in row.get("symptoms", ())] for row in summary["runs"])
     parts = [
-        with_warnings(columns([heads, *lines]), symptoms),
+        with_warnings(with_notes(columns([heads, *lines]), notes), symptoms),
         *([columns(ill)] if ill else []),
         f"sweep: {summary['folder']}",
     ]
@@ -184,7 +204,7 @@ def _value(value: Any) -> str:
 
 def _shown(table: Sequence[Row]) -> list[str]:
     """Choose the main metrics that were measured, or else the first ones."""
-    there = dict.fromkeys(name for row in table for name in row["metrics"])
+    there = dict.fromkeys(name for row in table for name in row["metrics"] if not is_derived(name))
     return main_columns(SWEEP_COLUMNS, there) or list(there)[:MOST_SHOWN]
 
 
@@ -217,7 +237,7 @@ def csv_of_runs(rows: Sequence[Row]) -> str:
 
 def _line_of_run(row: Row) -> Row:
     found = {name: row.get(name) for name in ("folder", "status", "steps", "seconds")}
-    found |= {name: value for name, value in row["metrics"].items() if name != "step" and not isinstance(value, list)}
+    found |= {name: value for name, value in _all_values(row).items() if name != "step" and not isinstance(value, list)}
     renamed = {name: other for name, other in BESIDE_SWEPT.items() if name in row["values"]}
     return {**row["values"], **{renamed.get(name, name): value for name, value in found.items()}} | _warning([row])
 
@@ -239,5 +259,5 @@ def csv_of_table(table: Sequence[Row]) -> str:
 def _csv(rows: Iterable[Row]) -> str:
     lines = list(rows)
     names = list(dict.fromkeys(name for line in lines for name in line))
-    names.sort(key=lambda name: name == "warning")  # last, so that it moves no other column
+    names.sort(key=lambda name: (name == "warning", is_derived(name)))  # last, so that they move no other column
     return csv_text([names, *([line.get(name) for name in names] for line in lines)])

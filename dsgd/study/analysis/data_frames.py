@@ -6,6 +6,8 @@ from numbers import Integral, Real
 from typing import TYPE_CHECKING, Any
 
 from dsgd._imports import import_pandas
+from dsgd.quantities import FULL_EPSILON
+from dsgd.reports.selection import Selection
 from dsgd.reports.settings import as_typed
 from dsgd.study.analysis.arms import unset, value_text
 from dsgd.study.analysis.keys import Key, setting_name
@@ -19,8 +21,8 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.histories import History
 
 
-def curves_frame(results: Mapping[Key, History]) -> pd.DataFrame:
-    """Return the frame that `Results.to_dataframe` describes."""
+def curves_frame(results: Mapping[Key, History], selections: Sequence[Selection]) -> pd.DataFrame:
+    """Return the frame that `Results.to_dataframe` describes, given each run's selection."""
     pd = import_pandas()
 
     # The last row of a diverged run has no measurements.
@@ -41,7 +43,12 @@ def curves_frame(results: Mapping[Key, History]) -> pd.DataFrame:
             columns[name] = values
     columns["diverged"] = [*map(diverged, results.values())]
     runs = pd.DataFrame(columns).iloc[[run for run, _ in rows]].reset_index(drop=True)
-    return runs.join(measured.rename(columns={name: f"current_{name}" for name in columns}))
+    frame = runs.join(measured.rename(columns={name: f"current_{name}" for name in columns}))
+    if any(one.step is not None for one in selections) and "is_best" not in frame:
+        frame["is_best"] = [row["step"] == selections[run].step for run, row in rows]
+    if any(one.private and one.active for one in selections):
+        frame[FULL_EPSILON] = pd.Series([selections[run].epsilon for run, _ in rows], dtype=float)
+    return frame
 
 
 def _settings(keys: Sequence[Key]) -> dict[str, list[Any]]:

@@ -15,6 +15,7 @@ from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import CONFIG, Record, flat, read_record
 from dsgd.study.analysis.arms import RATE, rate_in
 from dsgd.study.analysis.results import Key, Results
+from dsgd.study.analysis.selections import is_private, recorded_selection
 from dsgd.study.run_store import EQUIVALENCE as EQUIVALENCE
 from dsgd.study.run_store import (
     RESULTS,
@@ -213,8 +214,7 @@ def results_of(records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = (
     configs = [record.config for record in all_comparable(records)]
     differing = of_the_run(differences(configs)[0])
     # The column `epsilon` is the privacy spent so far. Beside it, the target keeps its full name, gradient.epsilon.
-    methods = [config.get("gradient") for config in configs]
-    taken = ["epsilon"] * any(isinstance(one, dict) and one.get("name") in ("dp_sgd", "decor") for one in methods)
+    taken = ["epsilon"] * any(map(is_private, configs))
     # Programs select runs by single parts, as in flip="flip". A reader wants one column for the list.
     whole, following = with_whole_lists(differing, configs), _following(differing, configs, taken)
     named = _with_networks_in_full(with_named_parts(whole, configs), configs)
@@ -236,7 +236,9 @@ def results_of(records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = (
         for i, (key, shown) in enumerate(zip(*(_keys(records, one, taken) for one in (differing, named)), strict=True))
     }
     return Results(
-        {key: record.rows for key, record in found.items()}, {key: (record.path, None) for key, record in found.items()}
+        {key: record.rows for key, record in found.items()},
+        {key: (record.path, None) for key, record in found.items()},
+        selections={record.path: recorded_selection(record) for record in records},
     )
 
 

@@ -7,9 +7,10 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from dsgd.errors import InputError
-from dsgd.quantities import LOWER, Quantity, number_in
+from dsgd.quantities import BEST, FULL_EPSILON, LOWER, Quantity, number_in
 from dsgd.quantities import MAIN_COLUMNS as MAIN
 from dsgd.reports.measurements import in_words
+from dsgd.reports.selection import AT_BEST
 from dsgd.targets import Target, check_measured, quantity_in
 from dsgd.targets import column_of as column_of
 
@@ -96,7 +97,7 @@ def goal_in_print(target: Target, percent: bool) -> str:
 
 def names_epochs(*asked: str) -> bool:
     """True if one of these columns or targets needs the column `epoch`."""
-    return any("epoch" in str(text).split() for text in asked)
+    return any("epoch" in str(text).removeprefix(BEST).split() for text in asked)
 
 
 def diverged(rows: History) -> bool:
@@ -106,6 +107,12 @@ def diverged(rows: History) -> bool:
 
 def in_print(column: str) -> str:
     """Return a column's name for a figure; that of the mean model needs no addition."""
+    if column == BEST + "step":
+        return "best step"
+    if column in (FULL_EPSILON, BEST + "epsilon"):
+        return "full-length epsilon"
+    if column.startswith(BEST):
+        return in_print(column.removeprefix(BEST)) + AT_BEST
     for ending, whose in WHOSE.items():
         if column.endswith(ending):
             return in_words(column.removesuffix(ending)) + whose

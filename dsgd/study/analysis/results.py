@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from itertools import product
 from pathlib import Path
@@ -19,18 +18,27 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dsgd.diagnosis import Symptom, diagnose_folder
 from dsgd.errors import InputError, UserError
 from dsgd.glossary import attribute_hint
+from dsgd.quantities import FULL_EPSILON
 from dsgd.reports.figures import Figure
 from dsgd.reports.measurements import mean_curve
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import USUAL_WIDTH, Limits
 from dsgd.reports.plots import Series, curves
-from dsgd.storage.run_folder import read_summary
+from dsgd.reports.selection import (
+    Selection,
+    epsilon_notes,
+    is_derived,
+    reported_columns,
+    selection_notes,
+    stopped_early,
+)
 from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.outcomes import diverged as has_diverged
 from dsgd.study.analysis.outcomes import names_epochs
+from dsgd.study.analysis.selections import read_selection
 from dsgd.targets import column_hint, column_of, quantity_in, target_of
 from dsgd.training.settings.guessed_calls import hints_calls
 
@@ -104,11 +112,15 @@ def parts(**grids: Mapping[Key, Made]) -> dict[Key, Made]:
 class Results(Mapping[Key, History]):
     """The measurements of runs: a mapping from keys to histories, which have one dict for each measurement.
 
+    With `keep_best` or early stopping, `final`, `tabulate` and plots against a setting also take `best.COLUMN`, the
+    value at the best step, and `full_length_epsilon`.
+
     Args:
         histories: The histories by their keys.
         recorded: The folder of each run, for `result`, with the run itself if the folder does not describe it.
         networks: The names of the networks that `on` has put runs on.
         unsupported: The combinations that were skipped, each with the reason. Tables mark them.
+        selections: The best step of the run in each folder. By default it is read from the folders.
     """
 
     def __init__(
@@ -118,10 +130,15 @@ class Results(Mapping[Key, History]):
         networks: Mapping[Key, str] | None = None,
         *,
         unsupported: Mapping[Key, str] | None = None,
+        selections: Mapping[Path, Selection] | None = None,
     ) -> None:
         self._histories, self._recorded = dict(histories), recorded or {}
         self._networks, self._unsupported = networks or {}, unsupported or {}
         self._fallback: Results | None = None  # these runs together with replaced ones, from `load_runs`
+        if selections is None:  # read now, since a folder may be deleted or its run extended
+            folders = {path: key for key, (path, _) in self._recorded.items() if key in histories}
+            selections = {path: read_selection(path, histories[key]) for path, key in folders.items()}
+        self._by_folder = selections
 
     if not TYPE_CHECKING:
 
@@ -131,12 +148,14 @@ class Results(Mapping[Key, History]):
             return object.__getattribute__(self, name)  # raises the usual error
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update(
-            {"_networks": {}, "_unsupported": {}, "_fallback": None} | state
-        )  # a pickle of 0.2.0 has none
+        if "_by_folder" not in state:  # a pickle of an earlier release lacks some attributes
+            Results.__init__(self, state["_histories"], state.get("_recorded"))
+        vars(self).update(state)
 
     def _with(self, histories: Mapping[Key, History], fallback: Results | None = None) -> Results:
-        found = Results(histories, self._recorded, self._networks, unsupported=self._unsupported)
+        found = Results(
+            histories, self._recorded, self._networks, unsupported=self._unsupported, selections=self._by_folder
+        )
         found._fallback = fallback
         return found
 
@@ -161,15 +180,51 @@ class Results(Mapping[Key, History]):
         return self
 
     def _has(self, column: str) -> bool:
-        column = column_of(self.values(), column)
-        return any(column in row for rows in self.values() for row in rows)
+        histories = self._deriving(column).values()
+        column = column_of(histories, column)
+        return any(column in row for rows in histories for row in rows)
+
+    def _selections(self) -> dict[Key, Selection]:
+        found = dict.fromkeys(self, Selection())
+        for key in found.keys() & self._recorded.keys():
+            found[key] = self._by_folder.get(self._recorded[key][0], Selection())
+        return found
+
+    def _with_derived(self) -> Results:
+        """Return the runs with their derived columns in the last row, where every reader of final values looks."""
+        histories = dict(self._histories)
+        for key, selected in self._selections().items():
+            if (rows := self[key]) and (derived := selected.columns(rows)):
+                histories[key] = [*rows[:-1], {**rows[-1], **derived}]
+        return self._with(histories, self._fallback and self._fallback._with_derived())
+
+    def _deriving(self, *columns: str) -> Results:
+        """Return the runs with their derived columns, if one of these columns needs them."""
+        return self._with_derived() if any(is_derived(str(name)) for name in columns) else self
+
+    def _reported(self, columns: Sequence[str]) -> list[str]:
+        """Return the columns that commands and pages show by default in place of these."""
+        ended = {key: one for key, one in self._selections().items() if not has_diverged(self[key])}
+        return reported_columns(columns, ended.values(), [one.columns(self[key]) for key, one in ended.items()])
+
+    def _warn_of_epsilon(self, *columns: str) -> None:
+        for note in epsilon_notes(columns, self._selections().values()):
+            warnings.warn(note, stacklevel=3)
 
     def _stopped_early(self) -> set[Key]:
-        found = set()
-        for key in self.keys() & self._recorded.keys():
-            with suppress(OSError, ValueError):  # the folder may be gone
-                found |= {key} if read_summary(self._recorded[key][0]).get("stopped_early") else set()
-        return found
+        return {key for key, one in self._selections().items() if one.stopped}
+
+    def _for_plot(self, columns: Sequence[str], x: str) -> Results:
+        """Return the runs with the columns of a figure. Raise InputError for a curve of a derived column."""
+        from dsgd.study.analysis.panels import setting_on_x
+
+        if setting_on_x(self, x):
+            self._warn_of_epsilon(*columns)
+            return self._deriving(*columns)
+        for name in (*columns, x):
+            if is_derived(str(name)) and not any(name in row for rows in self.values() for row in rows):
+                raise InputError(f"got {name!r}, one value per run; expected it against a setting such as n")
+        return self
 
     def _symptoms(self) -> dict[Key, list[Symptom]]:
         return {key: diagnose_folder(rows, self._recorded.get(key, (None,))[0]) for key, rows in self.items()}
@@ -258,15 +313,17 @@ class Results(Mapping[Key, History]):
         """Return the last value of a column in each run, of those with these settings.
 
         A diverged run has None, with a warning, so means and pairs leave it out. It keeps `diverged` and `step`.
+        `final("best.test_loss")` is the test loss at the best step, and None for a run without one.
         """
-        if (column := column_of(self.values(), column)) in ("diverged", "step"):
+        every = self._deriving(column)
+        if (column := column_of(every.values(), column)) in ("diverged", "step"):
             return self.measure(lambda rows: _last(column, rows), **settings)
-        (runs := self.select(**settings))._warn_of_divergence()
+        (runs := every.select(**settings))._warn_of_divergence()
         # A loss can overflow while the parameters are still finite.
         values = [_last(column, rows) for rows in runs.values() if not has_diverged(rows)]
         if 0 < (lacking := values.count(None)) < len(values):
             warnings.warn(f"{column}: left out {lacking} of {len(runs)} runs, which have no finite value", stacklevel=2)
-        if not self._has(column) and (hint := column_hint(self.values(), column)):
+        if not self._has(column) and (hint := column_hint(self._with_derived().values(), column)):
             warnings.warn(f"got {column!r}{hint}, which no run has measured", stacklevel=2)
         return runs.final_or(None, column, **settings)
 
@@ -275,8 +332,10 @@ class Results(Mapping[Key, History]):
 
         With None they are left out without a warning.
         """
-        column = column_of(self.values(), column)
-        found = self.measure(lambda rows: diverged if has_diverged(rows) else _last(column, rows), **settings)
+        runs = self._deriving(column)
+        column = column_of(runs.values(), column)
+        runs._fitting(settings)._warn_of_epsilon(column)
+        found = runs.measure(lambda rows: diverged if has_diverged(rows) else _last(column, rows), **settings)
         return replace(found, quantity=quantity_in([[{column: value} for value in found.available]], column))
 
     def means(self, *columns: str) -> list[float | None]:
@@ -297,21 +356,28 @@ class Results(Mapping[Key, History]):
         return Measured(values)
 
     def table(self) -> pd.DataFrame:
-        """Return the last measurements as a pandas table, one run a row, with its settings."""
+        """Return the last measurements as a pandas table, one run a row, with its settings.
+
+        With `keep_best` or early stopping, the columns `best.COLUMN` and `full_length_epsilon` follow.
+        """
         import pandas as pd
 
         self._warn_of_divergence()  # their last rows have no measurements
-        return pd.DataFrame([{**dict(key.settings), **rows[-1]} for key, rows in self.items()])
+        self._warn_of_epsilon(FULL_EPSILON)
+        runs = self._with_derived() if any(one.active for one in self._selections().values()) else self
+        frame = pd.DataFrame([{**dict(key.settings), **rows[-1]} for key, rows in runs.items()])
+        return frame[sorted(frame, key=is_derived)]
 
     def to_dataframe(self) -> pd.DataFrame:
         """Return the curves as a tidy pandas DataFrame, with one row per run and evaluated step.
 
         The columns are `run`, the settings as the sweep spelled them, `diverged`, `step`, and the metrics that are no
         lists. A metric with a setting's name gets a prefix: beside the setting `lr`, a step's rate is `current_lr`.
+        With `keep_best` or early stopping, `is_best` marks the row of each run's best step.
         """
         from dsgd.study.analysis.data_frames import curves_frame
 
-        return curves_frame(self)
+        return curves_frame(self, [*self._selections().values()])
 
     @hints_calls("print(results.tabulate())")
     def summary(self, title: str, by: str, columns: Sequence[str], digits: int = 3) -> Table:
@@ -327,18 +393,19 @@ class Results(Mapping[Key, History]):
             (str(value), *(cell(list(self.final(name, **{by: value}).values.values()), digits) for name in columns))
             for value in self.values_of(by)
         ]
-        return Table(title, (by, *columns), rows, self._caption("their last evaluations count"))
+        notes = selection_notes(columns, self._selections().values())
+        return Table(title, (by, *columns), rows, " ".join([self._caption(stopped_early(columns)), *notes]))
 
     def curves(self, title: str, by: str, column: str, xlabel: str = "step") -> Figure:
         """Return a figure for a study's report: a column's mean and 95 % interval by step, for each value of `by`."""
         column = column_of(self.values(), column)
         series = [_mean_curve(str(value), self.select(**{by: value}), column) for value in self.values_of(by)]
         self._warn_of_divergence()
-        return curves(title, series, xlabel, column, self._caption("a mean ends with its shortest run"))
+        return curves(title, series, xlabel, column, self._caption("stopped early; a mean ends with its shortest run"))
 
-    def _caption(self, consequence: str) -> str:
+    def _caption(self, ending: str) -> str:
         stopped = len(self._stopped_early())
-        note = f" {stopped} of {len(self)} runs stopped early; {consequence}."
+        note = f" {stopped} of {len(self)} runs {ending}."
         return "Means over seeds, with 95 % confidence intervals." + note * bool(stopped)
 
     def with_epochs(self) -> Results:
@@ -368,7 +435,7 @@ class Results(Mapping[Key, History]):
         from dsgd.study.analysis.networks import networks_by_name, on_networks
 
         timed = on_networks(self, self._recorded, networks_by_name(networks, named))
-        return Results(*timed, unsupported=self._unsupported)
+        return Results(*timed, unsupported=self._unsupported, selections=self._by_folder)
 
     def networks(self) -> dict[Key, str]:
         """Return the name of the network on which each run's seconds are simulated; empty for a run without one."""
@@ -448,6 +515,7 @@ class Results(Mapping[Key, History]):
 
         found = self._differing_in(hue, style, over, x, col, row)
         found = found.with_epochs() if names_epochs(*columns, x) else found
+        found = found._for_plot(columns, x)
         look = Look(hue, style, band, percent, log, over, col, row, xlim, ylim)
         return plot(found, columns, x, out, width, height, labels, found.networks, **vars(look))
 
@@ -474,7 +542,7 @@ class Results(Mapping[Key, History]):
 
         Args:
             *measured: Columns of the runs; by default the mean model's test accuracy. A target is written as
-                "bytes_sent until test_accuracy_mean_model >= 0.9".
+                "bytes_sent until test_accuracy_mean_model >= 0.9". "best.test_accuracy" is that of the kept model.
             rows: The setting whose values are the rows, or several. `{"graph": ["ring", "star"]}` selects and orders.
                 Other settings in which the runs of a cell would differ are added.
             columns: The same for the columns.
@@ -506,8 +574,15 @@ class Results(Mapping[Key, History]):
         )
         found = self._differing_in(rows, columns, over)
         found = found.with_epochs() if names_epochs(*measured) else found
+        found._warn_of_epsilon(*measured)  # CSV has no notes
         return table(
-            found, measured, layout, found.networks, found._stopped_early(), found._unsupported, found._symptoms()
+            found._deriving(*measured),
+            measured,
+            layout,
+            found.networks,
+            found._selections(),
+            found._unsupported,
+            found._symptoms(),
         )
 
     def latex(self, *columns: str, **layout: Any) -> str:

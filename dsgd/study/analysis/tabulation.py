@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom, count_symptoms
 from dsgd.errors import bad_value
-from dsgd.quantities import HIGHER, LOWER, number_in
+from dsgd.quantities import BEST, HIGHER, LOWER, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
 from dsgd.reports.paper_table import Entry, PaperTable
+from dsgd.reports.selection import AT_BEST, Selection, selection_notes, stopped_early
 from dsgd.statistics import mean_over_seeds
 from dsgd.study.analysis.arms import (
     RATES,
@@ -41,7 +42,7 @@ from dsgd.targets import SECONDS
 from dsgd.training.recipe.learning_rates import Constant
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from dsgd.study.analysis.histories import History
     from dsgd.study.analysis.keys import Key
@@ -86,6 +87,8 @@ class Layout:
         return not self.rows and not self.columns
 
     def label(self, text: str) -> str:
+        if text.endswith(AT_BEST) and text not in self.labels:
+            return self.label(text.removesuffix(AT_BEST)) + AT_BEST
         return self.labels.get(text, text)
 
 
@@ -135,7 +138,7 @@ def table(
     measured: Sequence[str],
     layout: Layout | None = None,
     networks: Networks = dict,
-    stopped: Collection[Key] = (),
+    selections: Mapping[Key, Selection] | None = None,
     unsupported: Mapping[Key, str] | None = None,
     symptoms: Mapping[Key, Sequence[Symptom]] | None = None,
 ) -> PaperTable:
@@ -179,8 +182,11 @@ def table(
     notes += notes_on(grid.histories, costs, bool(layout.spread)) if costs else []
     if any(one.column == SECONDS for one in outcomes) and len(names := {*arms.networks(networks)} - {""}) == 1:
         notes.append(f"The seconds are simulated on the network {names.pop()}.")
-    if early := sum(key in stopped for key in arms.keys):
-        notes.append(f"{early} of {len(arms.keys)} runs stopped early; their last evaluations count.")
+    selected = [(selections or {}).get(key, Selection()) for key in arms.keys]
+    shown = [one.column for one in last if not one.target]
+    if early := sum(one.stopped for one in selected):
+        notes.append(f"{early} of {len(arms.keys)} runs {stopped_early(shown)}.")
+    notes += selection_notes(shown, selected)
     notes += [f"†: {sentence}." for sentence in count_symptoms(by_run)]
     if unsupported:
         notes.append(f"Not supported: {'; '.join(dict.fromkeys(str(key.without([SEED])) for key in unsupported))}.")
@@ -255,11 +261,8 @@ def _texts(grid: _Grid, outcomes: Sequence[Outcome]) -> list[str]:
     """Return the texts that labels can replace: the names of quantities and settings, and the settings' values."""
     names = [*grid.rows, *grid.columns, *grid.shown]
     values = [named_value(name, value) for name in names for (value,) in grid.arms.ordered([name])]
-    return [
-        *dict.fromkeys(
-            filter(None, (*(text for one in outcomes for text in (one.name, one.goal)), "runs", *names, *values))
-        )
-    ]
+    quantities = [text for one in outcomes for text in (one.name, one.name.removesuffix(AT_BEST), one.goal)]
+    return [*dict.fromkeys(filter(None, (*quantities, "runs", *names, *values)))]
 
 
 def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
@@ -332,7 +335,8 @@ def _directions(outcomes: Sequence[Outcome], layout: Layout, beside_costs: bool)
     asked, said = [one.asked for one in outcomes], {}
     for option, names, sign in (("maximize", layout.maximize, HIGHER), ("minimize", layout.minimize, LOWER)):
         for given in listed(names):
-            same = (one.asked for one in outcomes if not one.target and one.column in (given, f"{given}_mean_model"))
+            spellings = [f"{prefix}{given}{ending}" for prefix in ("", BEST) for ending in ("", "_mean_model")]
+            same = (one.asked for column in spellings for one in outcomes if not one.target and one.column == column)
             name = given if given in asked else next(same, given)
             if name not in asked or name in said:
                 raise bad_value(option, name, f"a quantity of the table, with one direction: {', '.join(asked)}")

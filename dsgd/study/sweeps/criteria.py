@@ -1,15 +1,16 @@
-"""The criteria of `dsgd.tune`: a column's last value, the cost of a target, or a function of a run's history."""
+"""The criteria of `dsgd.tune`: a column's last or best value, the cost of a target, or a function of a history."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from statistics import fmean
 from typing import TYPE_CHECKING
 
 from dsgd.errors import InputError, KnobError, bad_value
-from dsgd.quantities import HIGHER, LOWER, number_in
+from dsgd.quantities import BEST, HIGHER, LOWER, number_in
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.outcomes import outcome
 from dsgd.study.sweeps.tuning import RATES, Choice, Scores, choose_rate, scores_of
@@ -84,9 +85,17 @@ def criterion_of(found: Results, maximize: Compared | None, minimize: Compared |
         except InputError as error:
             raise KnobError(option, str(error)) from None
         return Criterion(asked, sign, target=one.target, cost=one.column)
+    if asked not in columns and (column := asked.removeprefix(BEST)) in columns:
+        return Criterion(asked, sign, partial(_best_value, column, sign))
     if asked not in columns:
         raise bad_value(option, asked, f"one of {', '.join(sorted(columns))}")
     return Criterion(asked, sign)
+
+
+def _best_value(column: str, sign: int, rows: History) -> float | None:
+    """Return the value of the model that `keep_best` would keep by this column."""
+    values = [value for row in rows if (value := number_in(row.get(column))) is not None]
+    return max(values, key=lambda value: sign * value, default=None)
 
 
 def _last_scores(runs: Results, column: str, sign: int, setting: str) -> tuple[Scores, float]:

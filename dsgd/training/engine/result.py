@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from html import escape
@@ -17,7 +18,7 @@ from dsgd.ensemble.ledger import Ledger
 from dsgd.errors import InputError, bad_value
 from dsgd.glossary import attribute_hint
 from dsgd.metrics import Equivalence, Explained, Metric, Values
-from dsgd.quantities import OWN_TEST_COLUMNS, RESULT_COLUMNS, main_columns
+from dsgd.quantities import FULL_EPSILON, OWN_TEST_COLUMNS, RESULT_COLUMNS, main_columns
 from dsgd.storage.files import json_in
 from dsgd.storage.node_file import read_node_data
 from dsgd.targets import SECONDS, Arrival, target_of
@@ -25,10 +26,12 @@ from dsgd.training.engine.evaluation.finished_run import current_device, measure
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot, trained_module
 from dsgd.training.engine.mixing_matrix import mixing_matrix_of, mixing_run_in
 from dsgd.training.engine.nodes import Nodes, has_scores, node_data_of, nodes_of
+from dsgd.training.modifiers import privacy
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
 from dsgd.training.settings.guessed_calls import check_keywords
 from dsgd.training.settings.registry import name_of
+from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.settings.run_subclasses import later_setting
 
 if TYPE_CHECKING:
@@ -37,6 +40,8 @@ if TYPE_CHECKING:
     import torch
     from matplotlib.figure import Figure
     from torch import Tensor, nn
+
+    from dsgd.study.analysis.selections import Selection
 
 MAIN = RESULT_COLUMNS  # its name in 0.2.0
 
@@ -47,7 +52,8 @@ class Best:
 
     Args:
         step: The steps that had been taken.
-        row: All values of that measurement.
+        row: All values of that measurement. Its `epsilon` does not cover the choice of the step: report
+            `Result.full_length_epsilon`.
         params: The replicas' parameters and changing buffers by name, tensors (n, ...) on the CPU.
         run: The run; None if it is unknown.
     """
@@ -75,7 +81,7 @@ def _known(run: Run | None) -> Run:
 
 @dataclass(frozen=True, repr=False)
 class Result:
-    """The outcome of a run. Printed, it shows the last measurement.
+    """The outcome of a run. Printed, it shows the kept model with `keep_best`, and else the last measurement.
 
     Args:
         params: The replicas' parameters by name, tensors of shape (n, ...), with buffers that training changes, such as
@@ -136,6 +142,17 @@ class Result:
             return None
         row = next((row for row in self.history if row["step"] == self.best_step), {})
         return Best(self.best_step, row, self.best_params, self.run)
+
+    @property
+    def full_length_epsilon(self) -> float | None:
+        """Return the epsilon of all planned steps; None without differential privacy.
+
+        Report it for a model that `keep_best` or early stopping has chosen. If the folder lacks it, it is computed.
+        """
+        selection = self._selection()
+        if selection.private and selection.epsilon is None:
+            return privacy.full_length_epsilon(self._on_its_data())
+        return selection.epsilon
 
     @property
     def warnings(self) -> list[str]:
@@ -304,7 +321,7 @@ class Result:
         from dsgd.study.analysis.data_frames import curves_frame
         from dsgd.study.analysis.keys import Key
 
-        return curves_frame({Key(): self.history}).drop(columns=["run", "diverged"])
+        return curves_frame({Key(): self.history}, [self._selection()]).drop(columns=["run", "diverged"])
 
     def plot(self, *columns: str, **options: Any) -> Figure:
         """Plot columns side by side, by default the test accuracy, and return the matplotlib figure.
@@ -325,17 +342,20 @@ class Result:
         return plot({Key(): rows}, columns, **options)
 
     def __repr__(self) -> str:
-        values = ", ".join(f"{name} {value:.4g}" for name, value in self._last().items())
+        numbers, notes = self._reported()
+        values = ", ".join(f"{name} {value:.4g}" for name, value in numbers.items())
         data = self.data and f"; data: {self.data}"
         warnings = "".join(f"\nwarning: {one}" for one in self.warnings)
-        return f"Result({self._length()}{values and ': '}{values}{data}){warnings}"
+        return "\n".join([f"Result({self._length()}{values and ': '}{values}{data})", *notes]) + warnings
 
     def _repr_html_(self) -> str:
         """Return a small table for notebooks."""
-        rows = "".join(f"<tr><th>{escape(name)}</th><td>{value:.4g}</td></tr>" for name, value in self._last().items())
+        numbers, notes = self._reported()
+        note = f"<p>{escape(' '.join(notes))}</p>" if notes else ""
+        rows = "".join(f"<tr><th>{escape(name)}</th><td>{value:.4g}</td></tr>" for name, value in numbers.items())
         data = f"<p>Data: {escape(self.data)}</p>" if self.data else ""
         warnings = "".join(f"<p><b>Warning:</b> {escape(one)}</p>" for one in self.warnings)
-        return f"<table><caption>{escape(self._length())}</caption>{rows}</table>{warnings}{data}"
+        return f"<table><caption>{escape(self._length())}</caption>{rows}</table>{note}{warnings}{data}"
 
     def _known_run(self) -> Run:
         return _known(self.run)
@@ -365,6 +385,34 @@ class Result:
         simulated = f", {row[SECONDS]:,.5g} simulated seconds" if row.get(SECONDS) is not None else ""
         early = self.stopped_early and f", stopped early ({self.stopped_early})"
         return f"{row.get('step') or self._steps()} steps in {self.seconds:.1f} s{simulated}{early}"
+
+    def _reported(self) -> tuple[dict[str, float], list[str]]:
+        """Return the numbers to print, and the notes on them."""
+        if self.best_step is None and not self.stopped_early:
+            return self._last(), []
+        from dsgd.study.analysis.selections import reported_numbers
+
+        return reported_numbers(self._selection(), self.history, self._last())
+
+    def _selection(self) -> Selection:
+        """Return the selection that the folder records, unless it is gone or extended; else that of the run."""
+        from dsgd.study.analysis.selections import Selection, read_selection, selection_of
+
+        with suppress(OSError, ValueError):
+            if self.folder and json_in(self.folder / "summary.json").get("steps") == self._steps():
+                return read_selection(self.folder, self.history)
+        if (run := self.run) is None:
+            return Selection()
+
+        summary: dict[str, Any] = {"status": "ok", "stopped_early": self.stopped_early}
+        config = {"gradient": {"name": name_of(run.gradient)}}
+        if self.best_step is not None and (criterion := criterion_of(run.keep_best)):
+            summary["best"] = {"step": self.best_step, "column": criterion.column}
+        if self.stopped_early:
+            summary[FULL_EPSILON] = privacy.full_length_epsilon(run)
+        if rule := stopping_rule(run):
+            config["early_stopping"] = {"monitor": rule.monitor}
+        return selection_of(self.history, summary, config)
 
     def _last(self) -> dict[str, float]:
         """Return the main numbers of the last measurement; all of them where none is a main one."""

@@ -29,6 +29,7 @@ from dsgd.recording.signals import status_of
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.mirror import mirror_of, mirrored, storage_option
 from dsgd.storage.run_folder import read_history, steps_of
+from dsgd.study.analysis.selections import selection_fields
 from dsgd.study.run_store import sweep_of
 
 if TYPE_CHECKING:
@@ -106,6 +107,7 @@ def on_all_gpus(config: Config) -> Config:
 def _print_summary(summary: dict[str, Any], folder: Path, as_json: bool) -> None:
     with suppress(OSError, ValueError):  # a log that cannot be read must not hide the summary
         summary = summary | output.symptom_fields(diagnose_folder(read_history(folder), folder))
+    summary = summary | selection_fields(folder)
     output.show(summary, output.of_run(summary), as_json)
 
 

@@ -254,6 +254,13 @@ class Trials:
         `widen` and `confirm_on` are these options as the user types them.
         """
         name, noun = self.setting, "learning rate" if self.setting in RATES else "value"
+        if not (self.maximize or self.minimize):
+            run = self.make(**dict(next(iter(found)).settings))
+            if run.keep_best or stopping_rule(run):
+                yield (
+                    f"{name}: tuning ignores keep_best and early_stopping, and scores the model of the last step; "
+                    "to score the best step, minimize best.validation_loss_mean_model"
+                )
         for arm, choice in choices.items():
             if (best := choice.best) is None:
                 continue

@@ -7,18 +7,32 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.output import cell, columns, symptom_fields, with_notes, with_warnings
+from dsgd.cli.results.row_cache import cached_rows
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose_folder
 from dsgd.quantities import SWEEP_COLUMNS, Quantity, main_columns, number_in
+from dsgd.reports.code_labels import code_labels
 from dsgd.reports.export import csv_text
 from dsgd.reports.formatting import written
 from dsgd.reports.selection import Selection, is_derived, reported_columns, selection_notes, stopped_early
-from dsgd.reports.settings import as_typed
+from dsgd.reports.settings import NOT_THE_RUN, as_typed
 from dsgd.statistics import mean_over_seeds
+from dsgd.storage.run_index import Request
 from dsgd.storage.run_record import Record, flat
 from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.study.analysis.loading import results_of
 from dsgd.study.analysis.selections import read_selection, selection_of
-from dsgd.study.run_store import LENGTHS, RESULTS, Contents, RunStore, StoredRun, read_contents, read_store
+from dsgd.study.run_store import (
+    LENGTHS,
+    RESULTS,
+    Contents,
+    RunStore,
+    StoredRun,
+    listed_runs,
+    read_contents,
+    read_store,
+    settings_text,
+    shared_settings,
+)
 from dsgd.targets import clipped, quantity_in
 
 if TYPE_CHECKING:
@@ -33,21 +47,21 @@ Row = dict[str, Any]
 
 def run_row(label: str, values: Mapping[str, Any], folder: Path) -> Row:
     """Return the row of one run: its swept values, outcome (ok, diverged, failed or missing) and last measurements."""
-    return _row(label, values, str(folder), read_contents(folder))
+    return {"label": label, "values": dict(values), "folder": str(folder)} | _outcome(folder, read_contents(folder))
 
 
-def _row(label: str, values: Mapping[str, Any], folder: str, contents: Contents, config: Row | None = None) -> Row:
+def _outcome(folder: Path, contents: Contents, config: Row | None = None) -> Row:
     state, summary = contents.state, contents.summary
     status = state if state in ("diverged", "unsupported") else summary.get("status", "missing")
-    row = {"label": label, "values": dict(values), "folder": folder, "status": status, "state": state}
+    row = {"status": status, "state": state}
     names = ("steps", "seconds", "diverged_after", "stopped_early", "error")
     row |= {name: summary[name] for name in names if name in summary}
     if state in ("damaged", "unsupported"):
         row["error"] = contents.reason
     measured = contents.rows if state in (*RESULTS, "failed") else []
-    row |= symptom_fields(diagnose_folder(measured, Path(folder)))
+    row |= symptom_fields(diagnose_folder(measured, folder))
     if state in RESULTS:
-        selected = selection_of(measured, summary, config) if config else read_selection(Path(folder), measured)
+        selected = selection_of(measured, summary, config) if config else read_selection(folder, measured)
         row |= selected.fields(measured)
     return row | {"metrics": _last_values(measured)}
 
@@ -63,26 +77,40 @@ def _last_values(history: Sequence[Row]) -> Row:
 
 def summary_of(folder: Path, store: RunStore | None = None) -> Row:
     """Return the summary of all runs that count in a folder, whichever command requested them. It never warns."""
-    store = store or read_store(folder)
-    runs = [run for run in store.runs if not run.replaced]
-    rows = [
-        _row(
-            str(Key(**values)) or run.entry.label,
-            values,
-            str(run.path) if run.entry.name else "",
-            run.contents,
-            run.entry.config,
-        )
-        | ({"label": run.entry.label} if values and values == run.entry.key else {})
-        for run, values in zip(runs, _swept_values(runs, store), strict=True)
-    ]
+    listed = (store or read_store(folder)).runs
+    return _summary(folder, listed, [_outcome(one.path, one.contents, one.entry.config) for one in _counted(listed)])
+
+
+def cached_summary(folder: Path, requests: Sequence[Request]) -> Row:
+    """Return that summary for a job, which writes the CSV files. It reads only the runs that have changed."""
+
+    def read(run: StoredRun) -> Row:
+        contents = read_contents(run.path, config=run.entry.config) if run.entry.name else run.contents
+        return _outcome(run.path, contents, run.entry.config)
+
+    listed = listed_runs(folder, requests)
+    return _summary(folder, listed, cached_rows(folder, _counted(listed), read))
+
+
+def _counted(listed: Sequence[StoredRun]) -> list[StoredRun]:
+    return [run for run in listed if not run.replaced]
+
+
+def _summary(folder: Path, listed: Sequence[StoredRun], outcomes: Sequence[Row]) -> Row:
+    runs = _counted(listed)
+    rows = []
+    for run, values, outcome in zip(runs, _swept_values(runs, listed), outcomes, strict=True):
+        label = run.entry.label
+        if values and values != run.entry.key:
+            label = str(Key(**values))
+        rows.append({"label": label, "values": values, "folder": str(run.path) if run.entry.name else ""} | outcome)
     if not any(run.request.command if run.request.order else run.entry.key for run in runs):  # no order was typed
         rows.sort(key=lambda row: [(0, v) if number_in(v) is not None else (1, str(v)) for v in row["values"].values()])
-    finished = bool(runs) and all(run.state in (*RESULTS, "unsupported") for run in runs)
+    finished = bool(runs) and all(row["state"] in (*RESULTS, "unsupported") for row in rows)
     return {"folder": str(folder), "finished": finished, "table": table_of(rows), "runs": rows}
 
 
-def _swept_values(runs: Sequence[StoredRun], store: RunStore) -> list[Row]:
+def _swept_values(runs: Sequence[StoredRun], listed: Sequence[StoredRun]) -> list[Row]:
     """Return each run's values as the command lines name them, or else the settings in which the runs differ."""
     given = [run.request.fixed | run.entry.key for run in runs]
     names = [name for run in runs for name in run.entry.key]
@@ -90,35 +118,44 @@ def _swept_values(runs: Sequence[StoredRun], store: RunStore) -> list[Row]:
     names = [*dict.fromkeys(names)]
     typed = []
     for run, one in zip(runs, given, strict=True):
-        values = flat(run.entry.config) | one  # a setting that only other commands state has its value here too
+        values = one
+        if not one.keys() >= {*names}:  # a setting that only other commands state has its value here too
+            values = flat(run.entry.config) | one
         typed.append({name: values.get(name, values.get(f"{name}.name")) for name in names})
     by_command = all(run.request.command if run.request.order else run.entry.key for run in runs)
-    if by_command and all(run.request is runs[0].request for run in runs):
+    if by_command and (all(run.request is runs[0].request for run in runs) or _tell_apart(typed, runs)):
         return typed
     records = {i: Record(r.path, r.entry.config, [], [], {}, {}, False) for i, r in enumerate(runs) if r.entry.config}
     keys = [*results_of([*records.values()])]
-    spellings = _spellings(store, keys)
+    spellings = _spellings(listed, keys)
     shown = {}
     for i, key in zip(records, keys, strict=True):
         shown[i] = {spellings.get(name, name): value for name, value in key.shown}
-    # Two commands can differ in what their values do not name, such as the length. A mean must not mix such runs.
-    pairs = {tuple(repr(_setting({"values": one})) for one in (typed[i], shown[i])) for i in shown}
-    hides_length = any(unit in one and unit not in names for one in shown.values() for unit in LENGTHS)
-    if (
-        by_command
-        and not hides_length
-        and len(pairs) == len({pair[0] for pair in pairs}) == len({pair[1] for pair in pairs})
-    ):
-        return typed
     return [shown.get(i, run.entry.key) for i, run in enumerate(runs)]
 
 
-def _spellings(store: RunStore, keys: Sequence[Key]) -> dict[str, str]:
+def _tell_apart(typed: Sequence[Row], runs: Sequence[StoredRun]) -> bool:
+    """Return True if the typed values group the runs as their settings do.
+
+    Two commands can differ in what their values do not name, such as the length. A mean must not mix such runs.
+    """
+    configs = [run.entry.config for run in runs if run.entry.config]
+    for unit in {*LENGTHS} - {*typed[0]}:
+        if any(config.get(unit) != configs[0].get(unit) for config in configs):
+            return False
+    ignored = {"seed", *shared_settings(configs), *(NOT_THE_RUN - {*typed[0]})}
+    texts = [settings_text(config, ignored) for config in configs]
+    settings = [*zip(texts, code_labels(configs), strict=True)]
+    names = [repr(_setting({"values": one})) for one, run in zip(typed, runs, strict=True) if run.entry.config]
+    return len({*zip(names, settings, strict=True)}) == len({*names}) == len({*settings})
+
+
+def _spellings(listed: Sequence[StoredRun], keys: Sequence[Key]) -> dict[str, str]:
     """Return the commands' spelling of each swept setting, by its name in the keys: topology.graph for graph.
 
     Replaced runs count too, so the summary keeps its names when a call from Python repeats a command's runs.
     """
-    by_command = (run for run in store.runs if run.request.command or not run.request.order)
+    by_command = (run for run in listed if run.request.command or not run.request.order)
     spellings = dict.fromkeys(name for run in by_command for name in run.entry.key)
     return {setting_name(keys, spelling): spelling for spelling in spellings}
 

@@ -24,7 +24,7 @@ from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
 from dsgd.cli.plugins import typed_overrides
 from dsgd.cli.results.next_commands import argument
-from dsgd.cli.results.sweep_tables import csv_of_runs, csv_of_table, in_print, run_row, summary_of, table_of
+from dsgd.cli.results.sweep_tables import cached_summary, csv_of_runs, csv_of_table, in_print, run_row, table_of
 from dsgd.cli.train.checks import as_options, check_machine
 from dsgd.config import BESIDE_RUN, ConfigError, content_of, load
 from dsgd.config.checks import check_model
@@ -247,7 +247,8 @@ def ending_sweep(folder: Path, command: str) -> Iterator[None]:
 
 def show_table(folder: Path, summary: dict[str, Any], error: str, as_json: bool) -> None:
     """Write and print a command's table; the CSV files have all runs that count. Raise StudyError if some failed."""
-    whole = summary_of(folder) if len(read_requests(folder)[0]) > 1 else summary
+    requests, _ = read_requests(folder)
+    whole = cached_summary(folder, requests) if len(requests) > 1 else summary
     others = len(whole["runs"]) - len(summary["runs"])
     whole = whole if others > 0 else summary
     write_atomically(folder / "runs.csv", csv_of_runs(whole["runs"]))

@@ -1,0 +1,54 @@
+"""Cache the table rows of a sweep's finished runs, so that a job need not read the logs of all other jobs."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from dsgd._version import __version__
+from dsgd.storage.files import json_in, write_atomically
+from dsgd.storage.run_folder import METRICS
+from dsgd.storage.run_index import INDEX
+from dsgd.storage.run_record import CONFIG
+from dsgd.study.run_store import RESULTS, StoredRun
+
+CACHE = ".rows.json"
+SOURCES = ("summary.json", METRICS, CONFIG)
+
+Row = dict[str, Any]
+
+
+def cached_rows(folder: Path, runs: Sequence[StoredRun], read: Callable[[StoredRun], Row]) -> list[Row]:
+    """Return a row for each run. Call `read` only for runs whose files have changed since the last call.
+
+    Of two jobs that write the cache at once, one loses its new rows, which the next job then reads again.
+    """
+    file = folder / INDEX / CACHE
+    cached = {}
+    with suppress(OSError, ValueError):
+        cached = json_in(file)
+    rows = []
+    finished = {}
+    for run in runs:
+        stamp = _stamp(run.path)  # first, so that a change during the reading is noticed later
+        row = cached[stamp] if stamp in cached else read(run)
+        if stamp and row["state"] in RESULTS:
+            finished[stamp] = row
+        rows.append(row)
+    with suppress(OSError):
+        write_atomically(file, json.dumps(finished))
+    return rows
+
+
+def _stamp(path: Path) -> str | None:
+    """Return a text that changes with a run's files, and in any copy of them; None if one is missing."""
+    try:
+        files = [os.stat(f"{path}/{name}") for name in SOURCES]
+    except OSError:
+        return None
+    versions = (f"{file.st_size}:{file.st_mtime_ns}:{file.st_ctime_ns}" for file in files)
+    return " ".join([path.name, __version__, *versions])

@@ -34,6 +34,12 @@ class Draws:
     rows: Sequence[Row]
     step: int
     place: int
+    shuffled: bool = True  # False if the first training images may not stand for all
+
+    @property
+    def black(self) -> list[float]:
+        """Return the lowest value of each channel in a sample of the training images."""
+        return self.data.black if self.shuffled else self.data._sampled_black
 
     def each(self, draw: Callable[[np.random.Generator], npt.ArrayLike], like: Tensor) -> Tensor:
         """Call `draw` with each replica's generator, and return the results (rows, ...) on the device of `like`."""
@@ -94,7 +100,7 @@ class Crop:
         top, left = draws.each(lambda stream: stream.integers(2 * pad + 1, size=(B, 2)), x).flatten(0, 1).T
         padded = x.new_empty(rows * B, channels, height + 2 * pad, width + 2 * pad)
         for channel in range(channels):
-            padded[:, channel] = draws.data.black[channel] if self.fill == "black" else 0.0
+            padded[:, channel] = draws.black[channel] if self.fill == "black" else 0.0
         padded[..., pad : pad + height, pad : pad + width] = x.flatten(0, 1)
         windows = padded.unfold(2, height, 1).unfold(3, width, 1)
         return windows[torch.arange(rows * B, device=x.device), :, top, left].reshape(x.shape), y

@@ -13,6 +13,7 @@ import numpy.typing as npt
 from dsgd.data.columns import NO_COLUMNS, Columns
 from dsgd.data.described import Description
 from dsgd.data.originals import Original
+from dsgd.data.representatives import seeded_sample
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import IDS, Argument, Call, pad_id_of, takes_texts
 from dsgd.ensemble.kernels.criteria import BINARY, Targets
@@ -219,6 +220,11 @@ class DataSet:
     def black(self) -> list[float]:
         """Return the lowest value of each channel among the first training images."""
         return self.train.x[:DARKEST_OF].min(axis=(0, 2, 3)).tolist()
+
+    @cached_property
+    def _sampled_black(self) -> list[float]:
+        """Return `black` of data that may not be shuffled."""
+        return self.train.x[seeded_sample(len(self.train), DARKEST_OF)].min(axis=(0, 2, 3)).tolist()
 
     @property
     def labels(self) -> Labels:

@@ -1,19 +1,66 @@
-"""Choose representative examples: the first or last ones, or random ones if the data are sorted by class."""
+"""Choose the examples that stand for a data set: a seeded sample of all of them.
+
+The first examples of shuffled built-in data are such a sample. dsgd 0.4 took the first of any data whose labels were
+not sorted, and its folders keep that `legacy` rule.
+"""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.declarations import declared
 from dsgd.ensemble.rng import generator
 
 if TYPE_CHECKING:
-    from dsgd.data.examples import Labels
+    from dsgd.data.examples import DataSource, Labels
     from dsgd.data.partition import Indices
 
 
 SURE = 50  # differing neighbours expected in a stretch: by chance a third as many are found once in 10^8
+
+
+@dataclass(frozen=True)
+class Order:
+    """The known order of a data set's examples. A built-in data set declares it as `_order`.
+
+    Args:
+        train_shuffled: The training examples are in random order.
+        test_shuffled: The test and validation examples are.
+        chronological: A validation set should follow the training examples, as in a stream.
+    """
+
+    train_shuffled: bool = False
+    test_shuffled: bool = False
+    chronological: bool = False
+
+
+SHUFFLED = Order(train_shuffled=True, test_shuffled=True)
+
+
+@dataclass(frozen=True)
+class _OrderTraits:
+    """A data set's own order, or the source whose order it keeps."""
+
+    _order: Order | None = None
+    source: DataSource | None = None
+
+
+def order_of(data: DataSource) -> Order:
+    """Return the order of a data set without loading it. That of a user's class or subclass is unknown."""
+    if not type(data).__module__.startswith("dsgd."):
+        return Order()
+    traits = declared(_OrderTraits, data)
+    if traits._order is None and traits.source is not None:
+        return order_of(traits.source)
+    return traits._order or Order()
+
+
+def seeded_sample(total: int, count: int) -> Indices:
+    """Return `count` random indices below `total`, or all, in ascending order. They are the same in every run."""
+    return np.sort(generator(0, "representatives").permutation(total)[:count])
 
 
 def in_blocks(y: Labels) -> bool:
@@ -30,7 +77,7 @@ def in_blocks(y: Labels) -> bool:
 
 
 def representatives(y: Labels, count: int, blocks: bool, last: bool = False) -> slice | Indices:
-    """Return the indices of `count` examples: the first, or the `last`.
+    """Return the indices of `count` examples of shuffled data, or by the legacy rule: the first, or the `last`.
 
     If the data are sorted in `blocks`, and a class's share is off by more than a third, random ones are taken instead.
     They are the same in every run.
@@ -38,7 +85,7 @@ def representatives(y: Labels, count: int, blocks: bool, last: bool = False) -> 
     part = slice(len(y) - count, None) if last else slice(count)
     if not blocks or (y.ndim == 1 and _alike(y[part], y)):
         return part
-    return np.sort(generator(0, "representatives").permutation(len(y))[:count])
+    return seeded_sample(len(y), count)
 
 
 def _alike(part: Labels, y: Labels) -> bool:

@@ -86,6 +86,7 @@ def _of_mapping(splits: Mapping[str, Any], options: Mapping[str, Any]) -> DataSo
         warnings.warn(f"task: dsgd ignores the split {others[1]!r} ({error})", stacklevel=1)
         return source
     # Folders of dsgd 0.4, which ignored this split, know the data by the hash of the other two.
+    # identity.json has the hash of this one.
     return Own(type(splits).__name__, data.sha256, replace(data, sha256=validated.source.load().sha256))
 
 

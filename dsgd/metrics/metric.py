@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.data.examples import InputTraits
-from dsgd.data.representatives import in_blocks, representatives
+from dsgd.data.representatives import in_blocks, representatives, seeded_sample
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC
 from dsgd.ensemble.kernels.check import EXAMPLES, works_in_float64
@@ -44,21 +44,21 @@ class Split:
     y: Tensor
 
     def head(self, count: int) -> Split:
-        """Return the first `count` examples, or all; random ones if the examples are sorted by class."""
+        """Return `count` examples that stand for all: a fixed random sample, or the first ones of shuffled data."""
         if count >= len(self.y):
-            return Split(self.x[:], self.y)  # which reads inputs that are in a file
-        chosen = representatives(self._labels, count, self._in_blocks)
-        return Split(self.x[chosen], self.y[chosen])
+            return self._like(self.x[:], self.y)  # which reads inputs that are in a file
+        chosen = self._choose(self._labels, count)
+        return self._like(self.x[chosen], self.y[chosen])
 
     def sample(self, count: int) -> Split:
         """Return the examples of `head` for an evaluation in parts: inputs that are too large stay unread."""
-        return self.some(slice(None) if count >= len(self.y) else representatives(self._labels, count, self._in_blocks))
+        return self.some(slice(None) if count >= len(self.y) else self._choose(self._labels, count))
 
     def some(self, chosen: Any) -> Split:
         """Return the examples at a slice or at indices; inputs that are too large to be loaded stay unread."""
         subset = declared(InputTraits, self.x).subset
         unread: Any = subset(chosen) if subset else None
-        return Split(unread if declared(InputTraits, unread).large else self.x[chosen], self.y[chosen])
+        return self._like(unread if declared(InputTraits, unread).large else self.x[chosen], self.y[chosen])
 
     def at_once(self, most: int) -> int:
         """Return the examples of one part of an evaluation: `most`, or fewer if the inputs are large."""
@@ -68,7 +68,13 @@ class Split:
         """Return the indices of such examples among those in `shard`."""
         if count >= len(shard):
             return shard
-        return shard[representatives(self._labels[shard.cpu().numpy()], count, self._in_blocks)]
+        return shard[self._choose(self._labels[shard.cpu().numpy()], count)]
+
+    def _choose(self, y: Labels, count: int) -> slice | Labels:
+        return representatives(y, count, self._in_blocks)
+
+    def _like(self, x: Tensor, y: Tensor) -> Split:
+        return Split(x, y)
 
     @cached_property
     def _labels(self) -> Labels:
@@ -78,6 +84,16 @@ class Split:
     @cached_property
     def _in_blocks(self) -> bool:
         return in_blocks(self._labels)
+
+
+class UnshuffledSplit(Split):
+    """Examples in any order, such as site after site, whose subsets are always drawn."""
+
+    def _choose(self, y: Labels, count: int) -> Labels:
+        return seeded_sample(len(y), count)
+
+    def _like(self, x: Tensor, y: Tensor) -> Split:
+        return UnshuffledSplit(x, y)
 
 
 @dataclass(frozen=True)

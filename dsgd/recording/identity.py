@@ -5,7 +5,8 @@
 `numbers` are the loss and the gradient's length in a trial of the user's module in plain PyTorch. They notice what
 no digest sees, such as a file that the module reads. `fits_outputs` says that the default loss was chosen by
 the module's outputs, and `outline` is what `dsgd.load` compares a module with.
-A run of dsgd's own parts has no such file.
+`sampling` is the rule by which subsets are chosen, and `validation` is the hash of a user's validation split.
+A run of dsgd's own parts on shuffled built-in data has no such file.
 """
 
 from __future__ import annotations
@@ -13,12 +14,15 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, fields, is_dataclass
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
 
 from dsgd.data.changes import files_of
+from dsgd.data.derived.validation import Validated, ValidatedOn
 from dsgd.data.groups import column_digest, column_of
+from dsgd.data.representatives import SHUFFLED, Order, order_of
 from dsgd.errors import InputError
 from dsgd.introspection.digests import HASHED, read
 from dsgd.metrics.perplexity import Perplexity
@@ -40,6 +44,7 @@ Parts = dict[str, dict[str, str]]  # by the place in the configuration, then by 
 Numbers = Sequence[float | None]  # JSON has None for what is not finite
 
 DATA, OTHER_DATA, FILES, SOURCES = "task", "data", "files", "sources"  # places
+SEEDED, LEGACY = "seeded", "legacy"  # sampling rules
 ROUNDING = 1e-3  # relative; threads and machines add in other orders
 
 
@@ -51,16 +56,20 @@ class Identity:
     numbers: Numbers = ()
     fits_outputs: bool = False
     outline: dict[str, Any] = field(default_factory=dict)
+    sampling: str = ""
+    validation: str = ""
 
     def record(self) -> dict[str, Any]:
         """Return the content of the file; empty if the configuration says all."""
-        if not (self.parts or self.numbers):
+        if not (self.parts or self.numbers or self.sampling):
             return {}
         return {
             "parts": self.parts,
             "numbers": [*self.numbers],
             "fits_outputs": self.fits_outputs,
             "outline": self.outline,
+            "sampling": self.sampling,
+            "validation": self.validation,
         }
 
 
@@ -69,10 +78,32 @@ def identity_of(run: Run) -> Identity:
     run = without_network(run)
     sources = dict(own_files(run))
     parts = parts_of(run) | ({SOURCES: sources} if sources else {})
+    sampling = sampling_of(run)
+    validation = validation_digest(run)
     if not is_users(run.model):
-        return Identity(parts)
+        return Identity(parts, sampling=sampling, validation=validation)
     numbers = numbers_of(run)
-    return Identity(parts, numbers, isinstance(run.loss, OfTask), run.checks.outline)
+    return Identity(parts, numbers, isinstance(run.loss, OfTask), run.checks.outline, sampling, validation)
+
+
+def sampling_of(run: Run) -> str:
+    """Return a run's sampling rule; empty for shuffled built-in data, of which both rules take the same examples."""
+    sources = [run.task.data]
+    if isinstance(run.pretraining, Pretrained):
+        sources.append(run.pretraining.data)
+    if all(order_of(source) == SHUFFLED for source in sources):
+        return ""
+    return LEGACY if run.task._legacy else SEEDED
+
+
+def validation_digest(run: Run) -> str:
+    """Hash a validation split that the data's own hash may lack, as that of a mapping does; else return nothing."""
+    if order_of(run.task.data) != Order() or isinstance(run.task.data, Validated | ValidatedOn):
+        return ""
+    split = run.task.data.load().validation
+    if split is None:
+        return ""
+    return read((split.x if split.in_memory else None, split.y, split.owners)).sha256
 
 
 def parts_of(run: Run) -> Parts:
@@ -152,4 +183,17 @@ def recorded_identity(path: Path) -> Identity | None:
     if not texts or not isinstance(numbers, list) or not all(isinstance(one, float | None) for one in numbers):
         raise InputError(f"{path / IDENTITY}: got other content; expected parts and numbers, as dsgd wrote them")
     outline = content["outline"] if isinstance(content.get("outline"), dict) else {}
-    return Identity(content["parts"], numbers, content.get("fits_outputs") is True, outline)
+    sampling = content.get("sampling", "")
+    if sampling not in ("", SEEDED, LEGACY):
+        raise InputError(f"{path / IDENTITY}: got the sampling rule {sampling!r}; expected {SEEDED} or {LEGACY}")
+    validation = str(content.get("validation", ""))
+    return Identity(content["parts"], numbers, content.get("fits_outputs") is True, outline, sampling, validation)
+
+
+def has_other_validation(path: Path, run: Run) -> bool:
+    """Return True if a folder has recorded another validation split than the run's."""
+    with suppress(OSError, ValueError):  # other readers report damaged files and missing data
+        recorded = recorded_identity(path)
+        if recorded and recorded.validation:
+            return recorded.validation != validation_digest(run)
+    return False

@@ -20,6 +20,7 @@ from dsgd.recording.recorded import Listeners, record, refuse_taken
 from dsgd.recording.reopening import reopen_run
 from dsgd.recording.resumed import resume as resume_run
 from dsgd.recording.same_run import in_unit_of, refuse_another_model, refuse_another_run, run_in
+from dsgd.recording.sampling_rule import with_recorded_sampling, with_sampling
 from dsgd.recording.saved_module import check_saved_weights
 from dsgd.recording.timing import with_network
 from dsgd.recording.tracking import check_trackers
@@ -52,7 +53,9 @@ def train_into(
     check_trackers(listeners.track)
     if begun := resume and (path / "config.yaml").is_file():
         check_format(path)
-        run = recorded_run(path, in_unit_of(path, run))
+        run = recorded_run(path, in_unit_of(path, with_recorded_sampling(path, run)))
+    else:
+        run = with_sampling(run, legacy=False)  # it may be the run of an old result
     config = Config(name_like(path.name), run, backend, keeping)
     if begun:
         refuse_another_run(path, run)
@@ -88,7 +91,7 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
         if not isinstance(run.loss, OfTask):
             code["loss"] = run.loss
         return with_network(result_in(path, None, code), path, run)
-    run = recorded_run(path, run)
+    run = recorded_run(path, with_recorded_sampling(path, run))
     result = result_in(path, run)
     refuse_another_model(path, run, result.params, needs_data=False)
     warn_of_faults(path, run)

@@ -10,7 +10,8 @@ from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.errors import ConfigError, InputError
 from dsgd.introspection.digests_0_2 import former_digests
 from dsgd.recording.display.console import say
-from dsgd.recording.identity import recorded_identity
+from dsgd.recording.identity import has_other_validation, recorded_identity
+from dsgd.recording.sampling_rule import with_recorded_sampling
 from dsgd.storage.run_folder import read_environment, read_events
 from dsgd.storage.run_record import flat
 from dsgd.training.engine.result import Result
@@ -65,7 +66,8 @@ def ignored_activation(path: Path, run: Run) -> str:
 
 
 def with_recorded_loss(path: Path, run: Run, warns: bool = True) -> Run:
-    """Return the run with the loss on which the folder's run was trained, and warn if that was the wrong one."""
+    """Return the run with the loss and the sampling rule of the folder's run, and warn if one of them was wrong."""
+    run = with_recorded_sampling(path, run, warns)
     activation = ignored_activation(path, run)
     if not activation:
         return run
@@ -79,6 +81,8 @@ def with_recorded_loss(path: Path, run: Run, warns: bool = True) -> Run:
 
 def refuse_other_shares(path: Path, run: Run) -> None:
     """Raise ConfigError if the replicas would continue on other examples than those of their checkpoint."""
+    if has_other_validation(path, run):
+        raise ConfigError(f"task: got other validation examples than {path} has begun with; expected the same")
     if fault := _faults(path, run).get(INDEX_LISTS):
         raise ConfigError(
             f"{_listed(path, {INDEX_LISTS: fault})}, and the replicas would continue on other shares; train the run in "

@@ -12,9 +12,21 @@ from dsgd.errors import ConfigError, UserError
 from dsgd.introspection.digests import HASHED, UNREADABLE
 from dsgd.introspection.digests_0_2 import former_digests
 from dsgd.recording.display.console import say
-from dsgd.recording.identity import DATA, FILES, SOURCES, Numbers, Parts, agree, numbers_of, parts_of, recorded_identity
+from dsgd.recording.identity import (
+    DATA,
+    FILES,
+    SOURCES,
+    Numbers,
+    Parts,
+    agree,
+    has_other_validation,
+    numbers_of,
+    parts_of,
+    recorded_identity,
+)
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.known_faults import ignored_activation, is_former, read_differently, with_recorded_loss
+from dsgd.recording.sampling_rule import with_recorded_sampling
 from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.run_folder import check_format, jsonable, read_summary, steps_of, unit_of
 from dsgd.storage.safe_yaml import read_file
@@ -95,7 +107,7 @@ def refuse_another_run(path: Path, run: Run) -> None:
         if name in written or not name.endswith((".annotations", ".legacy"))
     }
     # The folder names its own copies of files.
-    if settings and grown and (there := run_in(path)) and without_network(replace(there, **grown)) == run:
+    if settings and grown and (there := run_in(path)) and _is_same(path, replace(there, **grown), run):
         settings = {name: pair for name, pair in settings.items() if name.endswith(".annotations")}  # not part of ==
     own, parts = own_parts(run), dict[str, str]()
     if recorded is None:
@@ -120,6 +132,10 @@ def refuse_another_run(path: Path, run: Run) -> None:
             f"out: got {path}, which holds another run ({_listed(differences)}); expected the folder of this one, or a "
             f"new one{why_data_differ(path, run) if data else ''}"
         )
+
+
+def _is_same(path: Path, stored: Run, run: Run) -> bool:
+    return without_network(with_recorded_sampling(path, stored, warns=False)) == run
 
 
 def _gives_numbers(path: Path, run: Run, kept: Numbers) -> bool:
@@ -196,8 +212,10 @@ def distinct_folders(runs: Mapping[str, Run], folders: Mapping[str, Path]) -> di
     found = {}
     for label, run in runs.items():
         numbers, folder, again = numbers_of(run), folders[label], 1
-        while ignored_activation(folder, run) or (
-            numbers and not agree(taken.setdefault(folder, _numbers_in(folder) or numbers), numbers)
+        while (
+            ignored_activation(folder, run)
+            or has_other_validation(folder, run)
+            or (numbers and not agree(taken.setdefault(folder, _numbers_in(folder) or numbers), numbers))
         ):
             again += 1
             folder = folder.with_name(f"{folders[label].name}-{again}")
@@ -232,12 +250,13 @@ def _settings_of(run: Run) -> dict[str, Any]:
 
 def changed_data(path: Path, run: Run) -> list[str]:
     """Return a sentence if a finished run had other data, which its configuration may name by a file alone."""
+    run = with_recorded_sampling(path, run, warns=False)
     with suppress(FileNotFoundError):
         kept = read_summary(path).get("data_sha256")
         if kept and kept != run.task.data.load().sha256:
             named = ", ".join(files_of(run.task.data)) or described(run)["task"]["name"]
             return [f"task: the examples of {named} differ"]
-    return []
+    return ["task: the validation examples differ"] if has_other_validation(path, run) else []
 
 
 def why_data_differ(path: Path, run: Run) -> str:

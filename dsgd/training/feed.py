@@ -20,6 +20,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.transfers import to_device
 from dsgd.metrics import Split
+from dsgd.metrics.metric import UnshuffledSplit
 
 if TYPE_CHECKING:
     import torch
@@ -30,13 +31,14 @@ if TYPE_CHECKING:
 Augment = Callable[["Tensor", "Tensor", Sequence[int], int], tuple["Tensor", "Tensor"]]
 
 
-def split_on(examples: Examples, device: torch.device, dtype: torch.dtype) -> Split:
+def split_on(examples: Examples, device: torch.device, dtype: torch.dtype, shuffled: bool = True) -> Split:
     """Move examples to the device. Inputs in a file stay there, and are read when they are indexed."""
     import torch
 
     examples = examples.in_float64() if dtype == torch.float64 else examples
     x = _Unread(examples.x, device, dtype)
-    return Split(x[:] if examples.in_memory else cast("Tensor", x), torch.from_numpy(examples.y).to(device))
+    kind = Split if shuffled else UnshuffledSplit
+    return kind(x[:] if examples.in_memory else cast("Tensor", x), torch.from_numpy(examples.y).to(device))
 
 
 @dataclass(eq=False)
@@ -93,12 +95,16 @@ def _lazy_rows(x: object) -> LazyRows | None:
     return inputs if isinstance(inputs, LazyRows) else None
 
 
-def augmenting(augmentations: Sequence[Augmentation], data: DataSet, seed: int) -> Augment | None:
+def augmenting(
+    augmentations: Sequence[Augmentation], data: DataSet, seed: int, shuffled: bool = True
+) -> Augment | None:
     """Return the function that augments the mini-batches of some replicas in a step; None if nothing is to do."""
 
     def augment(x: Tensor, y: Tensor, replicas: Sequence[int], step: int) -> tuple[Tensor, Tensor]:
         for place, augmentation in enumerate(augmentations):
-            x, y = augmentation.apply(x, y, Draws(data, [(seed, replica) for replica in replicas], step, place))
+            x, y = augmentation.apply(
+                x, y, Draws(data, [(seed, replica) for replica in replicas], step, place, shuffled)
+            )
         return x, y
 
     return augment if augmentations else None

@@ -8,10 +8,12 @@ from operator import call as call_module
 from typing import TYPE_CHECKING, Any
 
 from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition, Sampler, sampler
+from dsgd.data.derived.held_out import SplitRule
 from dsgd.data.examples import InputTraits
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.groups import groups_of
-from dsgd.data.partition import IndexLists, Owned
+from dsgd.data.partition import ByColumn, IndexLists, Owned
+from dsgd.data.representatives import SHUFFLED, Order, order_of
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.simplified_batch_norm import normalise_by, normalises
 from dsgd.models import Model
@@ -35,6 +37,19 @@ class Task:
 
     data: DataSource = field(default_factory=Digits)
     partition: Partition = field(default_factory=Iid)
+
+    _legacy = False  # no setting: `dsgd.recording.sampling_rule` sets it for a folder of dsgd 0.4 or earlier
+
+
+def assumed_order(task: Task) -> Order:
+    """Return the order by which a run chooses subsets. The legacy rule takes all data for shuffled."""
+    return SHUFFLED if task._legacy else order_of(task.data)
+
+
+def split_rule(task: Task) -> SplitRule:
+    """Return the rule for the validation splits in a task's data."""
+    sites = str(task.partition.by) if isinstance(task.partition, ByColumn) else None
+    return SplitRule(task._legacy, sites)
 
 
 def mini_batches(task: Task, data: DataSet, n: int, batch_size: int | None, seed: int) -> Sampler:

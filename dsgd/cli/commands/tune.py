@@ -31,7 +31,13 @@ def tune(
     search: Annotated[
         str | None, typer.Option(metavar="KEY", help="Setting to tune; by default lr, or the only list of numbers.")
     ] = None,
-    validation: Annotated[float, typer.Option(help="Fraction or number of training examples to hold out.")] = 0.1,
+    validation: Annotated[
+        float | None,
+        typer.Option(
+            help="Fraction or number of training examples to hold out; by default 0.1, unless the data "
+            "have a validation set."
+        ),
+    ] = None,
     maximize: Annotated[
         str | None, typer.Option(metavar="COLUMN", help="Metric to compare; by default the averaged model's accuracy.")
     ] = None,
@@ -70,7 +76,7 @@ def tune(
     path, overrides = config_and_overrides(arguments, model, data, loss)
     words = [*overrides, *overrides_of(device, insecure_cluster)]
     asked = Asked(read_sweep(words), path, out, workers, (), skip_unsupported, storage)
-    size = int(validation) if validation.is_integer() else validation
+    size = int(validation) if validation is not None and validation.is_integer() else validation
     with known_parts(path, "dsgd.tune", words):
         conduct(
             asked,

@@ -21,6 +21,7 @@ from dsgd.config import Config, ConfigError, load
 from dsgd.config.program_parts import program_parts
 from dsgd.config.sweeps import file_name_of, key_of
 from dsgd.recording.recorded import resume_command
+from dsgd.recording.sampling_rule import with_sampling
 from dsgd.storage import host
 from dsgd.storage.files import json_in
 from dsgd.storage.locks import refuse_busy
@@ -144,7 +145,8 @@ def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
         raise ConfigError(f"{run.path}: got a run whose {' and '.join(own)} only your program has; {again}")
     given = entry.config | {name: value for name, value in request.options.items() if name not in ("track", "workers")}
     stored = load(given)
-    if entry.digest and digest_of(stored.run) != entry.digest:
+    digests = (digest_of(with_sampling(stored.run, legacy)) for legacy in (False, True))  # `place` chooses the rule
+    if entry.digest and entry.digest not in digests:
         raise ConfigError(
             f"{run.path}: got other data, files or plug-ins than it has begun with; restore them, or {again}"
         )

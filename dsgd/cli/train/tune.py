@@ -22,9 +22,9 @@ from dsgd.errors import ConfigError, KnobError
 from dsgd.storage.mirror import mirrored
 from dsgd.storage.run_index import TUNING
 from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import refuse_foreign
+from dsgd.study.run_store import read_requests, refuse_foreign
 from dsgd.study.sweeps.sweep import train_runs
-from dsgd.study.sweeps.tune import Trials, checked_values, format_scores
+from dsgd.study.sweeps.tune import HELD_OUT, Trials, checked_values, format_scores
 from dsgd.study.sweeps.tuning import RATES
 from dsgd.training.run import Run
 
@@ -66,6 +66,11 @@ def conduct(
     warn_of_gpu(config.backend)
     kept = trainer_for(folder / TUNING, config, asked.workers, ())
     kept = replace(kept, keeping=replace(kept.keeping, final_state_mb=0))
+    if options["validation"] is None:
+        # dsgd 0.4 held out a tenth of any data. The same command must find those runs again.
+        begun = any(f"--validation {HELD_OUT} " in one.command for one in read_requests(kept.folder)[0])
+        if begun or any(point.config.run.task.data.load().validation is None for point in points):
+            options["validation"] = HELD_OUT
     flags = {"search": search, **options, "confirm-on": confirm_on}
     again = replace(asked, out=folder).command().replace("dsgd run", "dsgd tune", 1)
     again += "".join(f" --{flag} {shlex.quote(str(given))}" for flag, given in flags.items() if given is not None)
@@ -108,8 +113,11 @@ def conduct(
         rows.append({"values": sweep.values(typed), "best": choice.best, "scores": scores, "command": command})
     said = [*trials.warnings(choices, criterion, found, "--widen", "--confirm-on seed=A,B")]
     size = options["validation"]
-    held_out = f"{100 * size:g} %" if size < 1 else size
-    text = f"Tuned on a validation set: {held_out} of the training examples.\n\n{output.columns(lines)}"
+    examples = "that of the data"
+    if size is not None:
+        held_out = f"{100 * size:g} %" if size < 1 else size
+        examples = f"{held_out} of the training examples"
+    text = f"Tuned on a validation set: {examples}.\n\n{output.columns(lines)}"
     text = output.with_warnings(text, said)
     if commands := [row["command"] for row in rows if row["command"]]:
         text += (

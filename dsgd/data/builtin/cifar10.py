@@ -15,6 +15,7 @@ import numpy as np
 
 from dsgd.data.builtin.cifar_files import PIXELS, TRAIN, examples_of, found, records_of
 from dsgd.data.examples import DataSet, check_train_size
+from dsgd.data.representatives import SHUFFLED
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -35,6 +36,8 @@ class Cifar10:
     """
 
     train_size: int | None = None
+
+    _order = SHUFFLED
 
     def __post_init__(self) -> None:
         check_train_size(self.train_size, TRAIN)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Literal
 
 from dsgd.data.builtin.cifar_files import PIXELS, TRAIN, examples_of, found, records_of
 from dsgd.data.examples import DataSet, check_train_size
+from dsgd.data.representatives import SHUFFLED
 from dsgd.errors import bad_value
 
 if TYPE_CHECKING:
@@ -35,6 +36,8 @@ class Cifar100:
 
     train_size: int | None = None
     labels: Literal["fine", "coarse"] = "fine"
+
+    _order = SHUFFLED
 
     def __post_init__(self) -> None:
         check_train_size(self.train_size, TRAIN)

@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from dsgd.data.examples import DataSet, Examples, Labels, Pixels, check_train_size
+from dsgd.data.representatives import SHUFFLED
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value
 
@@ -38,6 +39,8 @@ class Digits:
     test_size: int = TEST
     split: int = 0
     centred: bool = False
+
+    _order = SHUFFLED
 
     def __post_init__(self) -> None:
         if not 1 <= self.test_size < ALL:

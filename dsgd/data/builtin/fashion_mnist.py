@@ -11,6 +11,7 @@ from pathlib import Path
 from dsgd.data.builtin.folders import data_folders
 from dsgd.data.builtin.idx_images import TRAIN, IdxImages
 from dsgd.data.examples import DataSet, check_train_size
+from dsgd.data.representatives import SHUFFLED
 
 FILES = {
     "train-images-idx3-ubyte": "c59f468a2f672dc815687fe0f83887768d799fd8a3f3276145d20f83aa44d888",
@@ -36,6 +37,8 @@ class FashionMnist:
     """
 
     train_size: int | None = None
+
+    _order = SHUFFLED
 
     def __post_init__(self) -> None:
         check_train_size(self.train_size, TRAIN)

@@ -9,6 +9,7 @@ from functools import cache
 import numpy as np
 
 from dsgd.data.examples import DataSet, Examples
+from dsgd.data.representatives import SHUFFLED
 
 
 @dataclass(frozen=True)
@@ -17,6 +18,8 @@ class NoData:
 
     There is one empty input of shape (0,) with label 0, for training and for testing.
     """
+
+    _order = SHUFFLED
 
     def load(self) -> DataSet:
         """Load the data set with its one empty example."""

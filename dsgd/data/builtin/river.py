@@ -16,6 +16,7 @@ import numpy as np
 import numpy.typing as npt
 
 from dsgd.data.examples import DataSet, Examples
+from dsgd.data.representatives import Order
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least
 
@@ -53,6 +54,8 @@ class River:
     train_size: int = 800
     test_size: int = 400
     split: int = 0
+
+    _order = Order(chronological=True)
 
     def __post_init__(self) -> None:
         if self.stream not in STREAMS:

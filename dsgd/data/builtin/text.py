@@ -22,6 +22,7 @@ import numpy as np
 import numpy.typing as npt
 
 from dsgd.data.examples import DataSet, Examples
+from dsgd.data.representatives import Order
 from dsgd.errors import bad_value
 
 CHARACTERS = "\n" + "".join(map(chr, range(32, 127)))  # all others become "?"
@@ -113,6 +114,8 @@ class Text:
     train_size: int = 100_000
     test_size: int = 4_000
     labels: Literal["last", "each"] = "last"
+
+    _order = Order(chronological=True)
 
     def __post_init__(self) -> None:
         if self.domain not in (allowed := (*DOMAINS, *WHERE_INSTALLED, *TOGETHER)):

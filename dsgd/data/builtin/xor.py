@@ -12,6 +12,7 @@ from functools import lru_cache
 import numpy as np
 
 from dsgd.data.examples import DataSet, Examples, Inputs
+from dsgd.data.representatives import SHUFFLED
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value
 
@@ -37,6 +38,8 @@ class Xor:
     test_size: int = 5000
     split: int = 0
     crossed: bool = False
+
+    _order = SHUFFLED
 
     def __post_init__(self) -> None:
         if self.dimension < 2:

@@ -18,6 +18,7 @@ from dsgd.data.conversion.values import spelt_plainly
 from dsgd.data.described import Column, Description
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
 from dsgd.data.originals import SetAside
+from dsgd.data.representatives import seeded_sample
 from dsgd.ensemble.kernels.arguments import Argument
 from dsgd.ensemble.kernels.criteria import BINARY, IGNORED
 from dsgd.ensemble.process_state import filtered_warnings
@@ -77,7 +78,7 @@ def assembled(
     test = _rounded(test, converted(test.y, kind, "test, example", like, by_token))
     if train.shape != test.shape:
         raise InputError(f"test: got examples of shape {test.shape}; expected {train.shape}, as those of train")
-    seen = train.x if train.in_memory else train.x[:LOOKED_AT]
+    seen = train.x if train.in_memory else train.x[seeded_sample(len(train), LOOKED_AT)]
     least = train.y.shape[1] if train.y.dtype.kind == "f" else 1 + max(int(train.y.max()), int(test.y.max()))
     if train.y.dtype.kind == "f" and classes not in (None, least):
         raise bad_value("classes", classes, f"{least}, the numbers of a label; or labels='classes'")
@@ -95,7 +96,9 @@ def assembled(
             _warn_of_gaps(np.union1d(train.y, test.y), least, remedies.gaps)
         _warn_of_labels(train.y, test.y, names or {})
     if kind == "positions" and not label_shape and seen.ndim == 2 and seen.shape[1] >= train.y.shape[1]:
-        least = max(least, _vocabulary(seen, train.y[: len(seen)], test.x, shifted or NOT_SHIFTED in notes))
+        # A lower bound, which has decided the size of stored models.
+        ids = seen if train.in_memory else train.x[:LOOKED_AT]
+        least = max(least, _vocabulary(ids, train.y[: len(ids)], test.x, shifted or NOT_SHIFTED in notes))
     criterion = {"numbers": "mean_squared_error", "binary": BINARY}.get(kind, "cross_entropy")
     called = tuple(name for name, _ in sorted((names or {}).items(), key=lambda pair: pair[1]))
     description = Description(tuple(columns), called, tuple(notes))

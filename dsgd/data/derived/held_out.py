@@ -2,24 +2,75 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from copy import copy
+from dataclasses import dataclass, fields, is_dataclass, replace
 from hashlib import sha256
+from typing import Any, TypeVar, cast
 
 import numpy as np
 
-from dsgd.data.examples import DataSet, DataSource
+from dsgd.data.examples import DataSet, DataSource, Examples
 from dsgd.data.files.table_examples import Rows
-from dsgd.data.representatives import in_blocks, representatives
+from dsgd.data.partition import Indices
+from dsgd.data.representatives import in_blocks, order_of, representatives, seeded_sample
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least
 
+T = TypeVar("T")
+
 
 @dataclass(frozen=True)
-class HeldOut:
+class SplitRule:
+    """The part of a validation split that its run decides.
+
+    Args:
+        legacy: Split as dsgd 0.4 did, for a folder that has recorded no sampling rule.
+        sites: The column whose values must all keep a training example; by default the owners must.
+    """
+
+    legacy: bool = False
+    sites: str | None = None
+
+
+class ValidationSplit:
+    """A data set that holds out training examples. Its rule is no field, since no configuration or digest has it."""
+
+    _rule = SplitRule()
+
+    def __eq__(self, other: object) -> bool:
+        """Compare the rule too: wrappers cache their data by their source."""
+        if type(other) is not type(self):
+            return NotImplemented
+        return vars(self) | {"_rule": self._rule} == vars(other) | {"_rule": other._rule}
+
+    def __hash__(self) -> int:
+        return hash((vars(self)["source"], vars(self)["size"]))
+
+
+def with_split_rule(part: T, rule: SplitRule) -> T:
+    """Return a data set, or a part that holds some, with this rule in every validation split."""
+    if not is_dataclass(type(part)):
+        return part
+    changes: dict[str, object] = {}
+    if isinstance(part, ValidationSplit) and part._rule != rule:
+        changes["_rule"] = rule
+    for field in fields(cast("Any", part)):
+        inner = getattr(part, field.name)
+        if hasattr(inner, "load") and (changed := with_split_rule(inner, rule)) is not inner:
+            changes[field.name] = changed
+    if changes:
+        part = copy(part)
+        for name, value in changes.items():
+            object.__setattr__(part, name, value)
+    return part
+
+
+@dataclass(frozen=True, eq=False)
+class HeldOut(ValidationSplit):
     """A validation set: test on some of the training examples of `source`, and train on the others.
 
-    Use it to choose hyper-parameters, because the test set of the source is not read. The last examples are held out,
-    or random ones if the examples are sorted by class.
+    Use it to choose hyper-parameters, because the test set of the source is not read. The examples are a random sample,
+    the same in every run. Of a stream or a text they are the last ones.
 
     - `source`: the data set
     - `size`: the number of training examples to test on
@@ -37,16 +88,21 @@ class HeldOut:
         if self.size >= len(whole.train):
             raise bad_value("size", self.size, f"1 to {len(whole.train) - 1}, so that some are left")
         y = whole.train.y
-        tested = representatives(y, self.size, in_blocks(y), last=True)
-        trained = slice(-self.size) if isinstance(tested, slice) else np.delete(np.arange(len(y)), tested)
-        train, test = whole.train.subset(trained), whole.train.subset(tested).loaded()
+        order = order_of(self.source)
+        if self._rule.legacy or order.train_shuffled or order.chronological:
+            tested = representatives(y, self.size, in_blocks(y), last=True)
+        else:
+            tested = seeded_sample(len(y), self.size)
         # Random examples are other data than the last ones, which a stored run may have been trained without.
         found = whole.sha256 if isinstance(tested, slice) else sha256(f"{whole.sha256} drawn".encode()).hexdigest()
+        tested, found = _sparing_sites(whole.train, tested, found, self._rule)
+        trained = slice(-self.size) if isinstance(tested, slice) else np.delete(np.arange(len(y)), tested)
+        train, test = whole.train.subset(trained), whole.train.subset(tested).loaded()
         return replace(whole, train=train, test=test, sha256=found)
 
 
-@dataclass(frozen=True)
-class HeldOutRows:
+@dataclass(frozen=True, eq=False)
+class HeldOutRows(ValidationSplit):
     """A validation set for the partition `index_lists`: the other examples keep the numbers by which they are listed.
 
     Random examples are held out, since the last ones are often all of one replica.
@@ -59,7 +115,44 @@ class HeldOutRows:
         """Load the two parts in the source's order."""
         whole = self.source.load()
         order = generator(0, "held out").permutation(len(whole.train))
-        tested, trained = np.sort(order[: self.size]), np.sort(order[self.size :])
+        tested, found = _sparing_sites(whole.train, np.sort(order[: self.size]), whole.sha256, self._rule)
+        trained = np.delete(np.arange(len(order)), tested)
         left = whole.train.subset(trained)
         train = Rows(left.x, left.y, left.owners, columns=left.columns, rows=trained, in_file=len(whole.train))
-        return replace(whole, train=train, test=whole.train.subset(tested).loaded())
+        return replace(whole, train=train, test=whole.train.subset(tested).loaded(), sha256=found)
+
+
+@dataclass(frozen=True)
+class HeldOutSplit:
+    """The data of `source` with their own validation set in place of the test set, for tuning."""
+
+    source: DataSource
+
+    def load(self) -> DataSet:
+        """Load the training and validation examples."""
+        whole = self.source.load()
+        assert whole.validation is not None
+        return replace(whole, test=whole.validation)
+
+
+def _sparing_sites(
+    train: Examples, tested: slice | Indices, digest: str, rule: SplitRule
+) -> tuple[slice | Indices, str]:
+    """Return the held-out examples and the data's hash. Both change only if a site would lose all its examples."""
+    names = train.owners if rule.sites is None else train.columns.subset(slice(None), len(train)).get(rule.sites)
+    if rule.legacy or names is None:
+        return tested, digest
+    held = np.zeros(len(train), bool)
+    held[tested] = True
+    size = int(held.sum())
+
+    # In a random order with the held-out examples last, the first example of each site stays.
+    order = np.lexsort((generator(0, "sites").random(len(train)), held))
+    staying = np.unique(names[order], return_index=True)[1]
+    if not held[order[staying]].any():
+        return tested, digest
+    free = np.delete(order, staying)
+    if size > len(free):
+        raise bad_value("size", size, f"at most {len(free)}, so that each of {len(staying)} sites keeps an example")
+    chosen = np.sort(free[-size:])
+    return chosen, sha256(f"{digest} without {chosen.tolist()}".encode()).hexdigest()

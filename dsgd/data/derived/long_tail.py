@@ -14,6 +14,7 @@ import numpy as np
 import numpy.typing as npt
 
 from dsgd.data.examples import DataSet, DataSource
+from dsgd.data.representatives import Order, order_of
 from dsgd.ensemble.rng import generator
 from dsgd.errors import KnobError, bad_value
 
@@ -83,6 +84,11 @@ class LongTail:
         """Return the number of training examples of each class, shape (classes,)."""
         shares = [self.imbalance ** (rank / (classes - 1)) for rank in self._ranks(classes)]
         return np.array([int(self.largest * share) for share in shares])
+
+    @property
+    def _order(self) -> Order:
+        # Without a seed, the examples of rare classes all lie at the beginning.
+        return Order() if self.split is None else order_of(self.source)
 
     def _ranks(self, classes: int) -> Indices:
         if self.split is None:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from copy import copy
 from dataclasses import dataclass, replace
 
 import numpy as np
 
 from dsgd.data.columns import columns_of
 from dsgd.data.derived.emerging_classes import EmergingClasses
-from dsgd.data.derived.held_out import HeldOut, HeldOutRows
+from dsgd.data.derived.held_out import HeldOut, HeldOutRows, HeldOutSplit
 from dsgd.data.derived.input_noise import InputNoise
 from dsgd.data.derived.label_noise import LabelNoise
 from dsgd.data.derived.long_tail import LongTail
@@ -28,10 +29,12 @@ def source_rows(source: DataSource) -> Labels:
     """
     # A subclass may select in another way.
     if type(source).__module__.startswith("dsgd."):
-        if isinstance(source, ValidatedOn | LabelNoise | InputNoise | Regression):
+        if isinstance(source, ValidatedOn | HeldOutSplit | LabelNoise | InputNoise | Regression):
             return source_rows(source.source)
         if isinstance(source, Validated | HeldOut | HeldOutRows | LongTail | EmergingClasses):
-            return replace(source, source=_Numbered(source.source)).load().train.columns[ROW]
+            numbered = copy(source)  # `replace` would drop a validation split's rule
+            vars(numbered)["source"] = _Numbered(source.source)
+            return numbered.load().train.columns[ROW]
 
     data = source.load()
     train = data.train
@@ -55,5 +58,6 @@ class _Numbered:
 
     def load(self) -> DataSet:
         data = self.source.load()
-        columns = columns_of({ROW: source_rows(self.source)})
+        own = data.train.columns.subset(slice(None), len(data.train))  # one of them may name the sites
+        columns = columns_of({**own, ROW: source_rows(self.source)})
         return replace(data, train=replace(data.train, columns=columns))

@@ -7,14 +7,15 @@ from hashlib import sha256
 from numbers import Integral
 
 from dsgd.data.conversion.common_length import widened
-from dsgd.data.derived.held_out import HeldOut, HeldOutRows
+from dsgd.data.derived.held_out import HeldOut, HeldOutRows, ValidationSplit, with_split_rule
 from dsgd.data.examples import DataSet, DataSource
 from dsgd.data.files.table_examples import Rows
+from dsgd.data.representatives import Order, order_of
 from dsgd.errors import KnobError, bad_value, check_least
 
 
-@dataclass(frozen=True)
-class Validated:
+@dataclass(frozen=True, eq=False)
+class Validated(ValidationSplit):
     """A validation set beside the test set: random training examples of `source`, which are not trained on.
 
     The metric accuracy then has `validation_` columns. The examples are the same in every run.
@@ -35,7 +36,8 @@ class Validated:
         if self.size >= len(whole.train):
             raise bad_value("size", self.size, f"1 to {len(whole.train) - 1}, so that some are left")
         # Index lists must keep their meaning. A table's examples are shuffled, and know their rows already.
-        parts = (HeldOut if isinstance(whole.train, Rows) else HeldOutRows)(self.source, self.size).load()
+        kind = HeldOut if isinstance(whole.train, Rows) else HeldOutRows
+        parts = with_split_rule(kind(self.source, self.size), self._rule).load()
         return replace(parts, test=whole.test, validation=parts.test)
 
 
@@ -51,6 +53,11 @@ class ValidatedOn:
 
     source: DataSource
     split: DataSource
+
+    @property
+    def _order(self) -> Order:
+        order = order_of(self.source)
+        return replace(order, test_shuffled=order.test_shuffled and order_of(self.split).test_shuffled)
 
     def load(self) -> DataSet:
         """Load the three parts. Raise ValueError if the two data sets are not of one kind."""

@@ -23,6 +23,7 @@ from dsgd.data.files.table_advice import (
 from dsgd.data.files.table_columns import FEW_VALUES, text_above_numbers
 from dsgd.data.files.table_examples import examples_of
 from dsgd.data.files.table_files import Cells, read_cells
+from dsgd.data.representatives import Order
 from dsgd.errors import InputError, bad_value, check_least, check_most
 from topologies.formats.files import version
 
@@ -74,6 +75,8 @@ class Table:
     test_skip: int | None = None
     label_suffix: str = ""
     separator: Literal["auto", "spaces", "tab", "comma", "semicolon"] = "auto"
+
+    _order = Order(train_shuffled=True)
 
     def __post_init__(self) -> None:
         if not 0 < self.test_share < 1:

@@ -233,7 +233,7 @@ class _Losses(Mapping[str, ProbeLoss]):
 
 
 def probe_losses(snapshot: Snapshot, examples: int, float64: bool = True) -> Mapping[str, ProbeLoss]:
-    """Return the loss on the first `examples` training examples around the mean model, named "", and each twin.
+    """Return the loss on `examples` sampled training examples around the mean model, named "", and each twin.
 
     Without `float64` it computes in the run's dtype.
     """
@@ -252,7 +252,7 @@ def probe_losses(snapshot: Snapshot, examples: int, float64: bool = True) -> Map
 
 
 def replica_losses(snapshot: Snapshot, examples: int) -> list[ProbeLoss]:
-    """Return the loss around each counted replica here, on the first `examples` of its own training examples."""
+    """Return the loss around each counted replica here, on a sample of `examples` of its own training examples."""
     judged, d = snapshot.judged(), snapshot.network.layout.d
 
     def split_of(replica: int) -> Split:

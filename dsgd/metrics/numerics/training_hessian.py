@@ -16,7 +16,7 @@ from dsgd.ensemble.kernels.derivatives import Computed, differentiable
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.rng import generator
-from dsgd.metrics.metric import Snapshot, Split
+from dsgd.metrics.metric import Snapshot, Split, UnshuffledSplit
 from dsgd.metrics.numerics.hessian import Hessian, failing_together
 from dsgd.metrics.numerics.probe_loss import LEAST_EXAMPLES, ProbeLoss, examples_in_graphs, hessian_of
 from dsgd.metrics.numerics.training_loss import norm_modes
@@ -92,7 +92,7 @@ def training_hessian(snapshot: Snapshot, evaluated: ProbeLoss) -> Hessian | None
         shuffled = (shard[generator(snapshot.seed, "edge", "batches").permutation(len(shard))] for shard in shards)
         chosen = (shard[: max(size, count // taken)] for shard in shuffled)
         splits = [Split(train.x[own], train.y[own]) for own in chosen]
-    elif in_blocks(evaluated.split.y.cpu().numpy()):
+    elif isinstance(train, UnshuffledSplit) or in_blocks(evaluated.split.y.cpu().numpy()):
         splits = [evaluated.split.some(generator(snapshot.seed, "edge", "batches").permutation(count))]
     batches = [batch for split in splits for batch in batches_of(split, 1 / len(splits))]
     own = [(number, batches[number]) for number in peers.share(range(len(batches)))]

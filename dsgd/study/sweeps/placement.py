@@ -17,6 +17,7 @@ from dsgd.recording.checkpoints import generations, step_of
 from dsgd.recording.display.console import say
 from dsgd.recording.known_faults import ignored_activation
 from dsgd.recording.same_run import distinct_folders
+from dsgd.recording.sampling_rule import with_shared_sampling
 from dsgd.recording.trackers import IDS
 from dsgd.storage.locks import LOCK
 from dsgd.storage.mirror import mirror_of
@@ -78,9 +79,10 @@ def place(
     Raises:
         FileNotFoundError: A run's data are missing.
     """
+    earlier, _ = read_requests(folder)
+    runs = with_shared_sampling(folder, runs, (entry for one in earlier for entry in one.entries))
     names = {label: _names(run, key) for label, run in runs.items()}
     own = {label: f"{prefixes[label]}-{name[:SHORT]}" if prefixes else name for label, (name, _) in names.items()}
-    earlier, _ = read_requests(folder)
     by_seed = defaultdict(list)
     for entry in _latest(earlier):
         by_seed[str(entry.config.get("seed"))].append(entry)

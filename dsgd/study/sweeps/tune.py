@@ -14,8 +14,8 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 from dsgd.backends.session import reusing_workers
-from dsgd.data import HeldOut, IndexLists
-from dsgd.data.derived.held_out import HeldOutRows
+from dsgd.data import DataSource, HeldOut, IndexLists
+from dsgd.data.derived.held_out import HeldOutRows, HeldOutSplit
 from dsgd.data.files.table_examples import Rows
 from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy
@@ -37,6 +37,8 @@ from dsgd.training.validation.fit import check as check_run
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend
+
+HELD_OUT = 0.1  # of the training examples, if the data have no validation set
 
 
 class Tuned(Mapping[Key, Run]):
@@ -96,7 +98,7 @@ def tune(
     make: Callable[..., Run],
     *,
     lr: Iterable[float] | None = None,
-    validation: int | float,
+    validation: int | float | None = None,
     by: Sequence[str] = (),
     tune_on: Mapping[str, Sequence[Any]] | None = None,
     maximize: Compared | None = None,
@@ -124,7 +126,8 @@ def tune(
     Args:
         make: Returns the run for `lr` and one of each of the `values`, given by name.
         lr: The rates to begin with, best at a constant ratio.
-        validation: The number of training examples to hold out, or their share if it is below 1.
+        validation: The number of training examples to hold out, or their share if it is below 1. By default the
+            data's own validation set is used; without one, a tenth is held out.
         by: The names of the `values` that make an arm, which gets its own rate. Scores are means over the others.
         tune_on: Values that replace some of those others while tuning, such as `{"seed": [100, 101]}`.
         maximize: The column to compare, from the runs' own metrics. By default the mean model's accuracy, or its loss
@@ -183,7 +186,7 @@ class Trials:
 
     make: Callable[..., Run]
     others: Mapping[str, Sequence[Any]]
-    validation: int | float
+    validation: int | float | None
     maximize: Compared | None
     minimize: Compared | None
     widen: int
@@ -201,7 +204,8 @@ class Trials:
             raise bad_value("widen", self.widen, "a whole number, at least 0")
         if not callable(self.make):
             raise KnobError("make", f"got a {type(self.make).__name__}; expected a function from lr to a dsgd.Run")
-        _check_validation(self.validation)
+        if self.validation is not None:
+            _check_validation(self.validation)
 
     def choose(
         self,
@@ -314,14 +318,7 @@ class Trials:
         run = self.make(**settings)
         if not isinstance(run, Run):
             raise KnobError("make", f"got a result of type {type(run).__name__}; expected a dsgd.Run")
-        train = run.task.data.load().train
-        examples = len(train)
-        size = max(1, round(self.validation * examples)) if self.validation < 1 else int(self.validation)
-        if size >= examples:
-            raise bad_value("validation", self.validation, f"fewer than the {examples:,} training examples")
-        # A table's examples are shuffled and keep their numbers already.
-        listed = isinstance(run.task.partition, IndexLists) and not isinstance(train, Rows)
-        data = HeldOutRows(run.task.data, size) if listed else HeldOut(run.task.data, size)
+        data = self._data_of(run)
         changes: dict[str, Any] = {"task": replace(run.task, data=data), "snapshot_every": 0, "keep_best": ""}
         changes |= {"early_stopping": None} if stopping_rule(run) else {}  # other data and metrics may lack its column
         if self.maximize or self.minimize:
@@ -329,6 +326,21 @@ class Trials:
         # Tuning reads the first row and the last one of the mean model.
         accuracy = Accuracy(every=run.steps, replicas=False)
         return replace(run, **changes, twins=(), borrow_preconditioner=False, metrics=(accuracy,))
+
+    def _data_of(self, run: Run) -> DataSource:
+        """Return a run's data with validation examples in place of the test set."""
+        data = run.task.data.load()
+        if self.validation is None and data.validation is not None:
+            return HeldOutSplit(run.task.data)
+        amount = self.validation or HELD_OUT
+        train = data.train
+        examples = len(train)
+        size = max(1, round(amount * examples)) if amount < 1 else int(amount)
+        if size >= examples:
+            raise bad_value("validation", amount, f"fewer than the {examples:,} training examples")
+        # A table's examples are shuffled and keep their numbers already.
+        listed = isinstance(run.task.partition, IndexLists) and not isinstance(train, Rows)
+        return HeldOutRows(run.task.data, size) if listed else HeldOut(run.task.data, size)
 
 
 def checked_values(setting: str, given: Iterable[float]) -> list[float]:

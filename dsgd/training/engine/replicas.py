@@ -28,6 +28,7 @@ from dsgd.training import modifiers
 from dsgd.training.engine.evaluation.local_test_sets import own_examples
 from dsgd.training.feed import Feed, split_on
 from dsgd.training.run import Run
+from dsgd.training.task import assumed_order
 
 if TYPE_CHECKING:
     import torch
@@ -51,8 +52,14 @@ class DeviceData:
         import torch
 
         self.dtype: torch.dtype = getattr(torch, run.dtype)
-        self.train, self.test = splits or (split_on(part, device, self.dtype) for part in (data.train, data.test))
-        self.validation = None if data.validation is None else split_on(data.validation, device, self.dtype)
+        order = assumed_order(run.task)
+        self.train, self.test = splits or (
+            split_on(data.train, device, self.dtype, order.train_shuffled),
+            split_on(data.test, device, self.dtype, order.test_shuffled),
+        )
+        self.validation = None
+        if data.validation is not None:
+            self.validation = split_on(data.validation, device, self.dtype, order.test_shuffled)
         self.test_shards = own_examples(run, data, shards, data.test)
         self.validation_shards = own_examples(run, data, shards, data.validation)
         self.shape, self.sha256, self.overview = data.train.shape, data.sha256, overview(data, shards)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.data.representatives import seeded_sample
 from dsgd.ensemble.kernels.arguments import MASK, naming_failures
 from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, losses_of
 from dsgd.ensemble.kernels.draws import drawing
@@ -46,7 +47,6 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
         return network
     import torch
 
-    first = torch.from_numpy(data.train.y[:LOOKED_AT])
     x, y = trial_examples(data, network, like)
     loss, logits = returned(network, own, x, y)
     examples = y.shape[:-1] if data.targets == "soft" else y.shape
@@ -60,7 +60,7 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     if logits is not None and predicts and data.targets == "positions":
         own = _with_shift(own, loss, logits, y, already=_follow_inputs(data, 1) and not data.shifted)
     elif own.causal and logits is not None and logits.dim() == 3 and logits.shape[1] > y.shape[1]:
-        own = _behind_prompt(own, first)
+        own = _behind_prompt(own, torch.from_numpy(data.train.y))
     del logits
     by_token = _weighs_tokens(network, own, loss, x, y)
     if by_token is None and run.micro_batch_size:
@@ -74,9 +74,10 @@ def trial_examples(data: DataSet, network: Network, like: Tensor) -> tuple[Tenso
     """Return three training examples: those with the fewest, a middling number and the most counted labels."""
     import torch
 
-    first = torch.from_numpy(data.train.y[:LOOKED_AT])
-    counts = network.tokens_in(first) if data.targets == "positions" else torch.ones(len(first))
-    order = [i for i in counts.argsort(stable=True).tolist() if counts[i]] or [0]
+    rows = seeded_sample(len(data.train), LOOKED_AT)
+    y = torch.from_numpy(data.train.y[rows])
+    counts = network.tokens_in(y) if data.targets == "positions" else torch.ones(len(y))
+    order = [int(rows[i]) for i in counts.argsort(stable=True).tolist() if counts[i]] or [0]
     return _examples(data, [order[0], order[len(order) // 2], order[-1]], like)
 
 
@@ -89,7 +90,8 @@ def share_of_inputs(data: DataSet, ahead: int) -> float:
     """Return the fraction of the counted labels that are the input token so many positions ahead."""
     if data.targets != "positions" or data.label_shape:
         return 0.0
-    x, y = data.train.x[:LOOKED_AT], data.train.y[:LOOKED_AT]
+    rows = seeded_sample(len(data.train), LOOKED_AT)
+    x, y = data.train.x[rows], data.train.y[rows]
     if data.arguments:
         x = _argument(data, x, "input_ids" if "input_ids" in _names(data) else data.arguments[0].name)
     if x.shape != y.shape:

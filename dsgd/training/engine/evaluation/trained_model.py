@@ -21,6 +21,7 @@ from dsgd.training.engine.initialization import start_network, start_row
 from dsgd.training.feed import split_on
 from dsgd.training.recipe.pretraining import Pretrained, Scratch
 from dsgd.training.spec import is_baseline
+from dsgd.training.task import assumed_order
 from dsgd.training.validation.fit import sampler_of
 from dsgd.training.validation.module_check import check_keeps_state, in_type
 
@@ -78,12 +79,13 @@ def saved_snapshot(
     shards, test_shards, validation_shards = (
         None if own is None else tuple(torch.from_numpy(shard).to(device) for shard in own) for own in owned
     )
+    order = assumed_order(run.task)
     return Snapshot(
         step,
         Params(rows, layout),
         network,
-        split_on(data.train, device, dtype),
-        split_on(data.test, device, dtype),
+        split_on(data.train, device, dtype, order.train_shuffled),
+        split_on(data.test, device, dtype, order.test_shuffled),
         run.smooth,
         run.seed,
         shards=shards,
@@ -91,7 +93,7 @@ def saved_snapshot(
         recalibrate=run.running_statistics == "recalibrate",
         test_shards=test_shards,
         local_parameters=run.local_parameters,
-        validation=None if data.validation is None else split_on(data.validation, device, dtype),
+        validation=None if data.validation is None else split_on(data.validation, device, dtype, order.test_shuffled),
         validation_shards=validation_shards,
     )
 

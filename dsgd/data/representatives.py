@@ -7,17 +7,15 @@ not sorted, and its folders keep that `legacy` rule.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 import numpy as np
+import numpy.typing as npt
 
 from dsgd.declarations import declared
 from dsgd.ensemble.rng import generator
 
-if TYPE_CHECKING:
-    from dsgd.data.examples import DataSource, Labels
-    from dsgd.data.partition import Indices
-
+Indices = npt.NDArray[np.int64]
+Labels = npt.NDArray[np.int64]
 
 SURE = 50  # differing neighbours expected in a stretch: by chance a third as many are found once in 10^8
 
@@ -45,10 +43,10 @@ class _OrderTraits:
     """A data set's own order, or the source whose order it keeps."""
 
     _order: Order | None = None
-    source: DataSource | None = None
+    source: object = None
 
 
-def order_of(data: DataSource) -> Order:
+def order_of(data: object) -> Order:
     """Return the order of a data set without loading it. That of a user's class or subclass is unknown."""
     if not type(data).__module__.startswith("dsgd."):
         return Order()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -44,6 +45,8 @@ if TYPE_CHECKING:
 
 NAMED = 4  # differences in a message
 ABSENT = "nothing"
+# The parts of dsgd's own wrapper around `--model` that differ since 0.4. They say nothing of the user's model.
+OF_WRAPPER = re.compile(r"build\(\)\.(filled(\[\d+\])?|knobs\[\d+\]\[2\]\.hash)")
 WEIGHTS_ALONE = ". dsgd.load(folder, model=...) loads the weights into any module with their names and shapes"
 OTHER_NUMBERS = (
     "model: a trial gives other losses or gradients, so something that it reads has changed, such as a file, a "
@@ -268,6 +271,7 @@ def why_data_differ(path: Path, run: Run) -> str:
 def _of_place(run: Run, place: str, kept: Parts, now: Parts) -> dict[str, str]:
     """Return a sentence for each part that differs at one place of the configuration, by its name."""
     differing = _differing(kept[place], now[place])
+    differing = {name: pair for name, pair in differing.items() if not OF_WRAPPER.fullmatch(name)}
     if place == FILES:
         files = {str(number): file for number, file in enumerate(run.files())}
         return {f"{FILES}.{name}": f"the file {files[name]} differs" for name in differing if name in files}

@@ -193,9 +193,10 @@ def test_labels_that_a_transform_draws_come_with_their_inputs():
 
 
 def test_data_made_of_lazy_data_keep_their_labels_and_draws():
-    prepared = simulation_of(HeldOut(LabelNoise(source=lazy(), share=0.9), 6))
+    noisy = LabelNoise(source=lazy(), share=0.9)
+    prepared = simulation_of(HeldOut(noisy, 6))
     (x, y), (later, _) = prepared.feed.examples(0), prepared.feed.examples(7)
-    assert y.equal(prepared.data.train.y[indices_of(x)])
+    assert y.equal(torch.from_numpy(noisy.load().train.y)[indices_of(x)])
     assert not y.equal(indices_of(x) % 3)
     assert not torch.isin(later[..., 2], x[..., 2]).any()
 

@@ -1,8 +1,10 @@
 """Every subset that stands for a data set is a sample of all of it, and a folder keeps its rule of sampling."""
 
 import json
+import shutil
 from dataclasses import replace
 from functools import cache
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -142,6 +144,18 @@ def test_a_folder_without_the_record_keeps_the_legacy_rule(tmp_path, monkeypatch
     loaded = dsgd.load(tmp_path / "old", run)
     assert loaded.measure(run.metrics[0])[column] == wanted
     assert dsgd.train(loaded.run, out=tmp_path / "new").history[-1][column] != wanted
+
+
+@pytest.mark.slow
+def test_a_released_folder_of_plain_files_is_probed_by_the_legacy_rule(tmp_path, dsgd_command, own_parts):
+    folders = Path(__file__).parents[1] / "released/0.4.0/folders"
+    shutil.copytree(folders / "interrupted_plain_files", tmp_path / "run")
+    for name in ("net.py", "data.py"):
+        shutil.copy(folders / name, tmp_path)
+    for words in ("resume run", "probe run --no-orders"):
+        status, _, err = dsgd_command(*words.split(), "--model", "net.py:Net", "--data", "data.py:load")
+        assert status == 0, err
+        assert "keeps the sampling" in err
 
 
 def rules_in(folder):

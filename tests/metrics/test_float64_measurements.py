@@ -12,6 +12,7 @@ from torch.utils.checkpoint import checkpoint
 
 import dsgd
 from dsgd.data import from_torch, per_replica
+from dsgd.ensemble import generator
 from dsgd.metrics import Explained, Hessian, StabilityEdge
 
 X = torch.randn(16, 2, generator=torch.Generator().manual_seed(0))
@@ -41,11 +42,15 @@ def sharpness(result, between, size=16, training=False):
     model = result.model().double().train(training)
     model.between = between or model.between
     leaves = dict(model.named_parameters())
+    order = slice(None)
+    if result.run.task.data.load().train.owners is None:  # without shards, stored neighbours are no mini-batch
+        order = generator(0, "edge", "batches").permutation(len(Y))
+    batches = X[order].double().split(size)
 
     def loss(row):
         parts = row.split([leaf.numel() for leaf in leaves.values()])
         at = {name: part.view_as(leaves[name]) for name, part in zip(leaves, parts, strict=True)}
-        return functional.cross_entropy(torch.cat([functional_call(model, at, x) for x in X.double().split(size)]), Y)
+        return functional.cross_entropy(torch.cat([functional_call(model, at, x) for x in batches]), Y[order])
 
     hessian = torch.autograd.functional.hessian(loss, nn.utils.parameters_to_vector(leaves.values()))
     return float(torch.linalg.eigvalsh(hessian)[-1])

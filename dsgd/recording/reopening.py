@@ -29,6 +29,7 @@ from dsgd.models.own import Own as OwnModel
 from dsgd.recording.identity import CODE, SOURCES, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.known_faults import with_recorded_loss
+from dsgd.recording.sampling_rule import recorded_task
 from dsgd.storage.run_folder import read_summary, steps_of
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance import plugins
@@ -233,7 +234,7 @@ def _task(path: Path, recorded: Mapping[str, Any], given: Any, home: ModuleType 
             raise ConfigError(f"{error}; for a custom partition, give data=dsgd.Task(data, partition)") from None
         candidates.append(given)
     trained_on = read_summary(path).get("data_sha256")
-    return next((task for task in candidates if _has_examples(task, trained_on)), None)
+    return next((task for task in candidates if _has_examples(recorded_task(path, task), trained_on)), None)
 
 
 def _has_examples(task: Task, sha256: str | None) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -20,12 +21,14 @@ from dsgd.recording.identity import (
     Numbers,
     Parts,
     agree,
+    has_other_validation,
     numbers_of,
     parts_of,
     recorded_identity,
 )
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.known_faults import ignored_activation, is_former, read_differently, with_recorded_loss
+from dsgd.recording.sampling_rule import with_recorded_sampling
 from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.run_folder import check_format, jsonable, read_summary, steps_of, unit_of
 from dsgd.storage.safe_yaml import read_file
@@ -43,6 +46,8 @@ if TYPE_CHECKING:
 
 NAMED = 4  # differences in a message
 ABSENT = "nothing"
+# The parts of dsgd's own wrapper around `--model` that differ since 0.4. They say nothing of the user's model.
+OF_WRAPPER = re.compile(r"build\(\)\.(filled(\[\d+\])?|knobs\[\d+\]\[2\]\.hash)")
 WEIGHTS_ALONE = ". dsgd.load(folder, model=...) loads the weights into any module with their names and shapes"
 OTHER_NUMBERS = (
     "model: a trial gives other losses or gradients, so something that it reads has changed, such as a file, a "
@@ -106,7 +111,7 @@ def refuse_another_run(path: Path, run: Run) -> None:
         if name in written or not name.endswith((".annotations", ".legacy"))
     }
     # The folder names its own copies of files.
-    if settings and grown and (there := run_in(path)) and without_network(replace(there, **grown)) == run:
+    if settings and grown and (there := run_in(path)) and _is_same(path, replace(there, **grown), run):
         settings = {name: pair for name, pair in settings.items() if name.endswith(".annotations")}  # not part of ==
     own, parts = own_parts(run), dict[str, str]()
     if recorded is None:
@@ -131,6 +136,10 @@ def refuse_another_run(path: Path, run: Run) -> None:
             f"out: got {path}, which holds another run ({_listed(differences)}); expected the folder of this one, or a "
             f"new one{why_data_differ(path, run) if data else ''}"
         )
+
+
+def _is_same(path: Path, stored: Run, run: Run) -> bool:
+    return without_network(with_recorded_sampling(path, stored, warns=False)) == run
 
 
 def _gives_numbers(path: Path, run: Run, kept: Numbers) -> bool:
@@ -210,8 +219,10 @@ def distinct_folders(runs: Mapping[str, Run], folders: Mapping[str, Path]) -> di
     found = {}
     for label, run in runs.items():
         numbers, folder, again = numbers_of(run), folders[label], 1
-        while ignored_activation(folder, run) or (
-            numbers and not agree(taken.setdefault(folder, _numbers_in(folder) or numbers), numbers)
+        while (
+            ignored_activation(folder, run)
+            or has_other_validation(folder, run)
+            or (numbers and not agree(taken.setdefault(folder, _numbers_in(folder) or numbers), numbers))
         ):
             again += 1
             folder = folder.with_name(f"{folders[label].name}-{again}")
@@ -246,12 +257,13 @@ def _settings_of(run: Run) -> dict[str, Any]:
 
 def changed_data(path: Path, run: Run) -> list[str]:
     """Return a sentence if a finished run had other data, which its configuration may name by a file alone."""
+    run = with_recorded_sampling(path, run, warns=False)
     with suppress(FileNotFoundError):
         kept = read_summary(path).get("data_sha256")
         if kept and kept != run.task.data.load().sha256:
             named = ", ".join(files_of(run.task.data)) or described(run)["task"]["name"]
             return [f"task: the examples of {named} differ"]
-    return []
+    return ["task: the validation examples differ"] if has_other_validation(path, run) else []
 
 
 def name_inputs(run: Run) -> str:
@@ -274,6 +286,7 @@ def why_data_differ(path: Path, run: Run) -> str:
 def _of_place(run: Run, place: str, kept: Parts, now: Parts) -> dict[str, str]:
     """Return a sentence for each part that differs at one place of the configuration, by its name."""
     differing = _differing(kept[place], now[place])
+    differing = {name: pair for name, pair in differing.items() if not OF_WRAPPER.fullmatch(name)}
     if place == FILES:
         files = {str(number): file for number, file in enumerate(run.files())}
         return {f"{FILES}.{name}": f"the file {files[name]} differs" for name in differing if name in files}

@@ -22,6 +22,7 @@ from dsgd.config import Config, ConfigError, load
 from dsgd.config.program_parts import program_parts
 from dsgd.config.sweeps import file_name_of, key_of
 from dsgd.recording.recorded import resume_command
+from dsgd.recording.sampling_rule import with_sampling
 from dsgd.storage import host
 from dsgd.storage.launch import Launch
 from dsgd.storage.locks import refuse_busy
@@ -159,7 +160,8 @@ def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
         raise ConfigError(f"{run.path}: got a run whose {' and '.join(own)} only your program has; {again}")
     given = entry.config | {name: value for name, value in request.options.items() if name not in ("track", "workers")}
     stored = load(given)
-    if entry.digest and not is_recorded_run(entry, stored.run):
+    variants = (with_sampling(stored.run, legacy) for legacy in (False, True))  # `place` chooses the rule
+    if entry.digest and not any(is_recorded_run(entry, variant) for variant in variants):
         raise other_inputs(run.path, stored.run, again)
     config, unit = load(given, overrides) if overrides else stored, unit_of(entry.config)
     for word in (word for word in overrides if key_of(word) in LENGTHS):

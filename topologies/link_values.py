@@ -10,6 +10,7 @@ import numpy as np
 
 from topologies.arguments import InputError, KnobError
 from topologies.clock import MISSING
+from topologies.formats.files import warn
 from topologies.formats.named_edges import shown
 from topologies.formats.speed_tables import BLANKS, LinkCells
 from topologies.units import WRITTEN
@@ -48,6 +49,29 @@ def link_values(
     if found.column:  # a row serves both directions, unless the way back has a row too
         values = np.where(np.bincount(links, minlength=n * n).reshape(n, n), values, values.T)
     return values, int((counts > 1).sum())
+
+
+def unmeasured_links(latency: np.ndarray) -> np.ndarray:
+    """Return a mask (n, n) of the rows and columns that hold several zeros and no other value."""
+    zero = latency == 0
+    positive = latency > 0
+    senders = (zero.sum(axis=1) > 1) & ~positive.any(axis=1)
+    receivers = (zero.sum(axis=0) > 1) & ~positive.any(axis=0)
+    mask: np.ndarray = zero & (senders[:, None] | receivers) & positive.any()
+    return mask
+
+
+def warn_of_zeros(latency: np.ndarray, names: Sequence[str], where: str) -> None:
+    """Warn of zero latencies between different nodes, and name the node that has the most."""
+    zero = latency == 0
+    if zero.any():
+        counts = zero.sum(axis=0) + zero.sum(axis=1)
+        node = int(counts.argmax())
+        remedy = "set" if unmeasured_links(latency).any() else "leave these cells empty, and set"
+        warn(
+            f"latency: got 0 for {zero.sum()} links{where}, {counts[node]} of them at node {shown(names[node])}; they "
+            f"take no time. If 0 means not measured, {remedy} gaps=median"
+        )
 
 
 def _plain_numbers(read: Callable[[Any], float], cells: np.ndarray) -> np.ndarray | None:

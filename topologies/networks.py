@@ -31,10 +31,11 @@ from topologies.arguments import InputError, KnobError, about, bad_value, check_
 from topologies.clock import COLLECTIVES, MISSING, Speeds
 from topologies.formats import speed_tables
 from topologies.formats.files import named, warn
+from topologies.formats.header_units import standard_unit, unit_in
 from topologies.formats.named_edges import shown
 from topologies.formats.speed_tables import COLUMNS, MATRICES, SELECT, TEXTS, edge_rows, matrix_cells, table_cells
 from topologies.formats.tables import check_thousands
-from topologies.link_values import link_values
+from topologies.link_values import link_values, unmeasured_links, warn_of_zeros
 from topologies.node_names import BY_NAME, Matcher, indices, names_of
 from topologies.randomness import generator
 from topologies.schedules import Schedule
@@ -47,6 +48,7 @@ ByLink = Value | tuple[tuple[Value, ...], ...]
 BY_NODE = {"step_time": TIME, "bandwidth": RATE, "upload": RATE, "download": RATE}
 BY_LINK = {"latency": TIME, "link_bandwidth": RATE}
 EDGES = "edges"  # in place of a file: the edge attributes of the graph
+AS_IN_0_4 = "0.4"  # a value of `legacy`
 ROUND_TRIP = re.compile("rtt|ping|round.?trip", re.I)
 MOST_SPREAD, MOST_SLOWER = 3.0, 1e6
 
@@ -78,7 +80,8 @@ class Custom:
     - `round_trip`: `latency` holds round-trip times, such as pings, which are halved
     - `names`: the name of each node in these files, in place of the graph's names; it selects from a larger file
     - `gaps`: for a link in use that has no value, `refuse` the run, or take the `median` or the `slowest` of the others
-    - `legacy`: read files as dsgd 0.3 did, which ignored the names around a matrix and read 1.000 as 1
+    - `legacy`: read files as dsgd 0.3 did, which ignored the names around a matrix and read 1.000 as 1; or with
+      "0.4" as that release did, which ignored the unit in a matrix's corner and filled no zero latencies
     """
 
     rates = (np.inf, np.inf)  # of upload and download in bytes a second, where no parameter gives them
@@ -102,7 +105,7 @@ class Custom:
     round_trip: bool = False
     names: tuple[str | int, ...] = ()
     gaps: str = "refuse"
-    legacy: bool = False
+    legacy: bool | str = False
 
     def __post_init__(self) -> None:
         for f in fields(self):
@@ -120,9 +123,10 @@ class Custom:
         for knob in BY_LINK:
             if not _is_file(given := getattr(self, knob), MATRICES) and given != EDGES:
                 self._by_link(knob, Matcher(len(given) if isinstance(given, tuple) else 1, ()), [])
-        for knob in ("round_trip", "legacy"):
-            if not isinstance(getattr(self, knob), bool):
-                raise bad_value(knob, getattr(self, knob), "true or false")
+        if not isinstance(self.round_trip, bool):
+            raise bad_value("round_trip", self.round_trip, "true or false")
+        if not isinstance(self.legacy, bool) and self.legacy != AS_IN_0_4:
+            raise bad_value("legacy", self.legacy, f"true or false, or {AS_IN_0_4!r} in quotes")
         if not isinstance(self.names, tuple) or len({*map(str, self.names)}) < len(self.names):
             raise bad_value("names", self.names, "a list with a different name for each node")
         check_name("gaps", self.gaps, ("refuse", "median", "slowest"))
@@ -193,7 +197,8 @@ class Custom:
                 edges = repr(edge_rows(graph)) if getattr(self, knob) == EDGES else edges
         if (key := (n, names, edges)) not in self._read_for:
             notes: list[str] = []
-            self._read_for[key] = self._equal_speeds(Matcher(n, names, bool(self.names), self.legacy), notes), notes
+            nodes = Matcher(n, names, bool(self.names), self.legacy is True)
+            self._read_for[key] = self._equal_speeds(nodes, notes), notes
         return self._read_for[key]
 
     def _equal_speeds(self, nodes: Matcher, notes: list[str]) -> Speeds:
@@ -235,7 +240,10 @@ class Custom:
 
     def _read(self, quantity: Quantity, place: str, given: object, unit: str | None = None) -> float:
         knob, usual = ("time_unit", self.time_unit) if quantity is TIME else ("rate_unit", self.rate_unit)
-        return quantity.read(place, given, unit or usual, f"; or give {knob} for all numbers without a unit")
+        standard = unit and standard_unit(unit, quantity)
+        if unit and not standard:
+            return quantity.read(place, given, None, f"; or such a unit in the header, in place of {unit!r}")
+        return quantity.read(place, given, standard or usual, f"; or give {knob} for all numbers without a unit")
 
     def _by_node(self, knob: str, n: int) -> np.ndarray:
         given, read = getattr(self, knob), partial(self._read, BY_NODE[knob])
@@ -259,23 +267,38 @@ class Custom:
             with named(Path(given)) if in_file else nullcontext():
                 by_row = speed_tables.link_ends(rows)
                 found = table_cells(rows, knob, column) if by_row else matrix_cells(rows, nodes)
-                if found and decimal_comma and not self.legacy:
+                if found and decimal_comma and not nodes.legacy:
                     check_thousands(found.cells)
                 if found and given == EDGES:  # the graph's own names, even if they are numbers
                     index = {label: place for place, label in enumerate(found.labels)}
                     match: Any = [index.get(name, -1) for name in names_of(self._graph) or indices(n)], BY_NAME
                 else:
                     match = found and (nodes if in_file else Matcher(n, ())).match(given, found.labels, found.size)
+            if found and (unpaired := found.unpaired()):
+                if not match:
+                    raise KnobError("", f"got {unpaired}{where}; expected the same names for both{SELECT}")
+                if {found.labels[place] for place in match[0]} & {*found.only_before, *found.only_above}:
+                    warn(f"{knob}: got {unpaired}{where}; if two names mean one node, spell it in one way")
             if not found or not match or (not by_row and found.size < n):
                 got = f"{found.size} x {found.size} values" if found else "no matrix with rows of equal length"
                 wanted = f"{n} x {n}, a row and a column for each of the {n} nodes"
                 hint = SELECT * (found.size > n) if found else "; or a row per link, with the columns source and target"
                 raise KnobError("", f"got {got}{where}; expected {wanted}{hint * in_file}")
-            names, read = nodes.names or nodes.aliases or indices(n), partial(self._read, quantity, "", unit=found.unit)
+            header = found.column or found.corner
+            unit = found.unit
+            if not unit and not self.legacy:
+                unit = unit_in(header, quantity)
+            names, read = nodes.names or nodes.aliases or indices(n), partial(self._read, quantity, "", unit=unit)
             values, repeated = link_values(found, match[0], read, names, where)
+        if not unit and not self.legacy and header.endswith((")", "]")):
+            warn(f"{given}: {shown(header)!r} is not read as a unit; if it has one, write it as in latency (us)")
+        if in_file and quantity is TIME and not self.legacy:
+            if self.gaps != "refuse":
+                values[unmeasured_links(values)] = MISSING
+            warn_of_zeros(values, names, where)
         values[known := values != MISSING] *= scale
-        if quantity is TIME and not self.round_trip and ROUND_TRIP.search(found.column):
-            warn(f"{given}: {found.column!r} is read as the time for one way; for round trips set round_trip=true")
+        if quantity is TIME and not self.round_trip and ROUND_TRIP.search(header):
+            warn(f"{given}: {header!r} is read as the time for one way; for round trips set round_trip=true")
         if filled := self.gaps != "refuse" and bool(known.any()):
             slowest = values[known].min() if quantity.divides else values[known].max()
             values[~known] = slowest if self.gaps == "slowest" else np.median(values[known])

@@ -19,9 +19,11 @@ from topologies.arguments import KnobError, about, bad_value, check_name, whole_
 from topologies.column_stochastic import sums_in, with_exact_columns
 from topologies.connectivity import component_names, components, hearing_pattern
 from topologies.formats.files import (
+    EDGE_LISTS,
     GRAPH_FORMATS,
     MATRIX_FORMATS,
     check_ending,
+    graph_with_header,
     is_file_name,
     matrix_from_file,
     named_graph_from_file,
@@ -166,10 +168,13 @@ def _graph_object(topology: Topology) -> nx.Graph[int]:
             if graph.is_directed()
             else "a connected graph"
         )
+        hint = ""
+        if Path(topology.graph).suffix.lower() in EDGE_LISTS and [*map(len, parts)].count(2) == 1:
+            hint = " (if the first line is a header, name its columns source and target)"
         raise KnobError(
             "graph",
             f"got {topology.graph}, which is disconnected, so that its replicas never agree: its components are "
-            f"{names}; expected {wanted}: join them, or set allow_disconnected",
+            f"{names}{hint}; expected {wanted}: join them, or set allow_disconnected",
         )
     frozen: nx.Graph[int] = nx.freeze(graph)
     return frozen
@@ -187,6 +192,8 @@ def _read(topology: Topology, full: bool = False) -> tuple[nx.Graph[int], tuple[
     with about("graph"):
         graph, names = _file_content(topology.graph, Path.cwd(), version(Path(topology.graph)), full)
     if len(names) != topology.n:
+        if topology.allow_disconnected and (former := graph_with_header(Path(topology.graph), topology.n, full)):
+            return former
         raise bad_value("n", topology.n, f"{len(names)}, the nodes in {topology.graph}")
     return graph, names
 

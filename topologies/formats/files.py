@@ -11,7 +11,7 @@ import inspect
 import json
 import re
 import warnings
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +21,7 @@ from topologies.arguments import InputError
 from topologies.formats.adjacency_lists import read_neighbours
 from topologies.formats.edge_lists import read_edges
 from topologies.formats.edge_tables import read_table
+from topologies.formats.first_lines import read_below_first_line
 from topologies.formats.graph_formats import (
     read_adjacency_array,
     read_adjacency_market,
@@ -49,14 +50,19 @@ def _of_text(read: Callable[[str], NamedEdges]) -> Callable[[Path], NamedEdges]:
     return lambda file: read(read_text(file))
 
 
+def _of_edges(read: Callable[[str], NamedEdges]) -> Callable[[Path], NamedEdges]:
+    return lambda file: read_below_first_line(read, read_text(file))
+
+
+EDGE_LISTS = {".edgelist": read_edges, ".edges": read_edges, ".csv": read_table, ".tsv": read_table}
 GRAPH_FORMATS: dict[str, Callable[[Path], NamedEdges]] = {
-    ".edgelist": _of_text(read_edges),
+    ".edgelist": _of_edges(read_edges),
     ".graphml": read_graphml,
     ".npy": read_adjacency_array,
     ".json": read_json_graph,
-    ".edges": _of_text(read_edges),
-    ".csv": _of_text(read_table),
-    ".tsv": _of_text(read_table),
+    ".edges": _of_edges(read_edges),
+    ".csv": _of_edges(read_table),
+    ".tsv": _of_edges(read_table),
     ".adjlist": _of_text(read_neighbours),
     ".gml": read_gml,
     ".net": _of_text(read_pajek),
@@ -101,6 +107,16 @@ def named_graph_from_file(path: str | PathLike[str], full: bool = False) -> tupl
             "spell it in one way"
         )
     return numbered
+
+
+def graph_with_header(file: Path, n: int, full: bool) -> tuple[nx.Graph[int], tuple[str, ...]] | None:
+    """Return the graph as dsgd 0.4 read it, with a header such as node1,node2 as an edge, if that has n nodes."""
+    with suppress(KeyError, InputError):
+        edges = EDGE_LISTS[file.suffix.lower()](read_text(file))
+        if len(edges.names) == n:
+            warn(f"{file}: its header is read as an edge, since n is {n}; in a new run, leave n out")
+            return edges.numbered(full)
+    return None
 
 
 def warn(sentence: str) -> None:

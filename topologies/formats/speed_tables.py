@@ -13,8 +13,9 @@ import numpy as np
 
 from topologies.arguments import InputError, KnobError, bad_value
 from topologies.explicit import Explicit
-from topologies.formats.edge_lists import HEADERS, gathered, title
+from topologies.formats.edge_lists import gathered
 from topologies.formats.files import GRAPH_FORMATS, is_file_name, named, readable
+from topologies.formats.first_lines import ENDS, OTHER_ENDS, end_columns
 from topologies.formats.matrix_files import read_array
 from topologies.formats.named_edges import shown
 from topologies.formats.tables import check_thousands, rows_of, separator_of
@@ -46,6 +47,7 @@ class LinkCells(NamedTuple):
     """The `cells` (m,) of a file with `size` nodes, each for the link between the two nodes in `pairs` (m, 2).
 
     `labels` are the nodes' names, if it has any. A table with a row per link also has a `column`, and maybe its `unit`.
+    A matrix may have a text in its `corner`, and names that it has `only_before` its rows or `only_above` its columns.
     """
 
     size: int
@@ -54,6 +56,16 @@ class LinkCells(NamedTuple):
     cells: np.ndarray
     column: str = ""
     unit: str | None = None
+    corner: str = ""
+    only_before: Sequence[str] = ()
+    only_above: Sequence[str] = ()
+
+    def unpaired(self) -> str:
+        """Name the nodes that lack a column and those that lack a row; empty unless the matrix has both kinds."""
+        if not (self.only_before and self.only_above):
+            return ""
+        before, above = (shown(", ".join(names)) for names in (self.only_before, self.only_above))
+        return f"a row but no column for {before}, and a column but no row for {above}"
 
 
 def read_nodes(path: str, columns: Mapping[str, ReadCell], nodes: Matcher) -> tuple[dict[str, np.ndarray], str]:
@@ -132,12 +144,12 @@ def link_ends(rows: Any) -> list[int]:
     """Return the columns of sender and receiver in a table with a row per link; empty for a matrix."""
     if not _is_text(rows) or {*rows[0][1:]} & {row[0] for row in rows[1:]}:
         return []
-    heads = [title(cell) for cell in rows[0]]
-    for ending in ("", "node", "name", "id", "region", "city", "host", "site"):
-        for pair in sorted(HEADERS):
-            if {*(ends := [end + ending for end in pair.split()])} <= {*heads}:
-                return [*map(heads.index, ends)]
-    return []
+    if ends := end_columns(rows[0], ENDS):
+        return ends
+    may_be_matrix = len(rows) - len(rows[0]) in (0, 1)
+    if may_be_matrix and not any(usual.search(head) for _, usual in COLUMNS.values() for head in rows[0]):
+        return []
+    return end_columns(rows[0], OTHER_ENDS)
 
 
 def table_cells(rows: list[list[str]], knob: str, column: str | None) -> LinkCells:
@@ -158,6 +170,7 @@ def matrix_cells(rows: Any, nodes: Matcher) -> LinkCells | None:
     """Return the cells of a matrix, which may have names above it, before it, or both; None if it is not square."""
     above: list[str] = []
     before: list[str] = []
+    corner = ""
     if _is_text(rows):
         # The column of names need not be the first.
         at = next((k for k, cell in enumerate(rows[1]) if _are_words([cell]) and cell in rows[0]), 0)
@@ -170,6 +183,7 @@ def matrix_cells(rows: Any, nodes: Matcher) -> LinkCells | None:
             len(rows) != nodes.n or (len(top) > 1 and {*top} == {*indices(len(top))})
         )
         if not NUMBER.match(rows[0][0]) and (numbers or (_are_words(top) and _are_words(left))):
+            corner = rows[0][0]
             above, before, rows = top, left, [cells[1:] for cells in rows[1:]]
         elif (_are_words(top) or tuple(rows[0]) == indices(len(left))) and len(left) == len(rows[0]):
             above, before, rows = rows[0], rows[0], rows[1:]
@@ -191,7 +205,15 @@ def matrix_cells(rows: Any, nodes: Matcher) -> LinkCells | None:
     pairs = np.indices(cells.shape).reshape(2, -1).T
     if above:
         pairs[:, 1] = np.array([index[name] for name in above])[pairs[:, 1]]
-    return LinkCells(len(index) or len(cells), [*index], pairs, cells.ravel())
+    return LinkCells(
+        len(index) or len(cells),
+        [*index],
+        pairs,
+        cells.ravel(),
+        corner=corner,
+        only_before=sorted({*before} - {*above}),
+        only_above=sorted({*above} - {*before}),
+    )
 
 
 def _is_text(rows: Any) -> bool:

@@ -1,0 +1,103 @@
+"""Headers, units, counts and zeros in network and graph files."""
+
+from pathlib import Path
+
+import pytest
+
+from topologies import Topology
+from topologies.networks import Custom
+
+ZEROS = "Source,East,North,West\nEast,,80,0\nNorth,80,,0\nWest,0,0,\n"
+CITIES = "Tokyo,Paris,110\nParis,Lima,98\nLima,Tokyo,125\n"
+LAYOUTS = ["{},a,b\na,0,200\nb,200,0\n", "from,to,{}\na,b,200\n"]
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def speeds(text, n, knob="latency", **settings):
+    Path("t.csv").write_text(text, encoding="utf-8")
+    return getattr(Custom("1 ms", **{knob: "t.csv"}, **settings).speeds(n), knob)
+
+
+def graph(name, text):
+    Path(name).write_text(text)
+    return Topology.from_file(Path(name).resolve())
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize(
+    "header",
+    [
+        "Latency (us)",
+        "LATENCY [US]",
+        "LATENCY_US",
+        "delay in microseconds",
+        "latency/µs",
+        "latencyUsec",
+        "delay\uff08us\uff09",
+    ],
+)
+def test_a_time_unit_in_the_header_wins(layout, header):
+    assert speeds(layout.format(header), 2, time_unit="ms")[0, 1] == pytest.approx(2e-4)
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("header", ["Bandwidth (Mbps)", "BANDWIDTH (MBIT/S)", "throughput in Mb/s", "capacity_mbps"])
+def test_a_rate_unit_in_the_header_wins(layout, header):
+    assert speeds(layout.format(header), 2, "link_bandwidth", rate_unit="GB/s")[0, 1] == 25e6
+
+
+@pytest.mark.parametrize("corner", ["Region(s)", "Region (US)"])
+def test_a_word_in_the_corner_is_no_unit(corner):
+    with pytest.warns(UserWarning, match="not read as a unit"):
+        assert speeds(LAYOUTS[0].format(corner), 2, time_unit="ms")[0, 1] == 0.2
+
+
+def test_an_ambiguous_unit_is_blamed_on_the_header():
+    with pytest.raises(ValueError, match="header, in place of 'MBPS'"):
+        speeds(LAYOUTS[1].format("BANDWIDTH (MBPS)"), 2, "link_bandwidth")
+
+
+def test_zero_latencies_are_named_or_filled():
+    with pytest.warns(UserWarning, match="4 of them at node West"):
+        assert speeds(ZEROS, 3, time_unit="ms")[0, 2] == 0
+    assert speeds(ZEROS, 3, time_unit="ms", gaps="median")[0, 2] == 0.08
+    assert speeds(ZEROS, 3, time_unit="ms", gaps="median", legacy="0.4")[0, 2] == 0
+
+
+def test_a_misspelt_node_is_named():
+    text = "ms,Tokyo,Paris,Lima\nTokio,0,110,125\nParis,110,0,98\nLima,125,98,0\n"
+    with pytest.raises(ValueError, match=r"Tokio.*Tokyo"):
+        speeds(text, 3)
+    with pytest.warns(UserWarning, match=r"Tokio.*Tokyo"):
+        speeds(text, 3, names=("Tokyo", "Paris", "Lima"), gaps="median")
+
+
+@pytest.mark.parametrize("ends", ["src_region,dst_region", "node1,node2", "Site_A,Site_B", "SENDER,RECEIVER"])
+def test_graphs_and_networks_know_the_same_headers(ends):
+    text = f"{ends},LATENCY (MS)\n{CITIES}"
+    assert speeds(text, 3)[0, 1] == 0.11
+    assert graph("excel.csv", f"sep=,\n{text}").n == 3
+    for name, separator in (("g.csv", ","), ("g.tsv", "\t"), ("g.edges", " ")):
+        assert graph(name, text.replace(",", separator)).node_names() == ("Lima", "Paris", "Tokyo")
+
+
+def test_nodes_with_such_names_are_no_header():
+    assert graph("g.csv", "node1,node2\nnode2,hub\n").n == 3
+    assert graph("h.csv", "node1,node2\nnode3,node4\n").n == 4
+    assert speeds("node1,node2,hub\n0,1,2\n1,0,3\n2,3,0\n", 3, time_unit="s")[1, 2] == 3
+
+
+def test_a_stored_run_keeps_its_header_as_an_edge():
+    file = graph("g.csv", f"src_region,dst_region,latency\n{CITIES}").graph
+    with pytest.warns(UserWarning, match="header is read as an edge"):
+        assert Topology(file, 5, allow_disconnected=True).edge_count() == 4
+
+
+def test_a_count_of_nodes_must_agree():
+    assert graph("g.edges", "3\n0 1\n1 0\n1 2\n2 1\n").edge_count() == 2
+    with pytest.raises(ValueError, match="line 1: got '4' above 3 nodes"):
+        graph("h.edges", "4\n0 1\n1 2\n")

@@ -16,11 +16,13 @@ from typing import Any
 
 import torch
 from safetensors import SafetensorError, safe_open
-from safetensors.torch import save_file
 from torch.nn.parallel import DistributedDataParallel
 
 from dsgd.errors import InputError, KnobError
 from dsgd.parallel.trainer_gossip import TrainerGossip, warn
+from dsgd.storage.hashes import HASH_ENTRY, check_hash, damaged, embed_hash
+from dsgd.storage.manifest import file_digest
+from dsgd.storage.shards import write_whole
 
 VERSIONS = "transformers 4.57 to 5.27"
 STATE = "gossip.safetensors"
@@ -235,7 +237,9 @@ def _write(state: Mapping[str, Any], path: Path) -> None:
     parts = {"model": state["tensors"], "memory": progress["memory"] or {}}
     tensors = {f"{part}/{name}": one.contiguous() for part, named in parts.items() for name, one in named.items()}
     rest = progress | {"memory": None if progress["memory"] is None else {}}
-    save_file(tensors, path, metadata={"progress": json.dumps(rest)})
+    hashes = {file.name: file_digest(file) for file in sorted(path.parent.glob("*.pt"))}
+    write_whole(tensors, path, HASH_ENTRY | hashes | {"progress": json.dumps(rest)})
+    embed_hash(path)
 
 
 def _read(path: Path) -> dict[str, Any] | None:
@@ -243,11 +247,16 @@ def _read(path: Path) -> dict[str, Any] | None:
         return None
     try:
         with safe_open(path, "pt") as file:
-            progress = json.loads(file.metadata()["progress"])
+            metadata = file.metadata()
+            progress = json.loads(metadata["progress"])
             parts: dict[str, Any] = {"model": {}, "memory": progress["memory"]}
             for key in file.keys():  # noqa: SIM118 - it is no mapping
                 part, _, name = key.partition("/")
                 parts[part][name] = file.get_tensor(key)
     except (SafetensorError, KeyError, TypeError, ValueError) as error:
         raise InputError(f"checkpoint: got {path}, which is damaged ({error}); expected a rank's state") from error
+    check_hash(path)
+    for other in path.parent.glob("*.pt"):
+        if other.name in metadata and metadata[other.name] != file_digest(other):
+            raise damaged(other, "its SHA-256 differs")
     return {"tensors": parts["model"], "progress": [progress]}

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 Written = TypeVar("Written")
 Write = Callable[["Path"], Mapping[str, Any]] | None  # see `save`
 
+BUFFERS = "buffers"  # in the summary: their dtypes and shapes, which a training state lacks
 ON_FULL_DISK = ("continue", "stop")
 MOST_LAST = 2**28  # bytes; a run among many does not write a larger final state only to delete it
 
@@ -101,6 +102,7 @@ class FolderKeeper:
     in_stack_of: int = 0
     last: int | None = None  # the step of `keep_last`, which is earlier than `steps` in a run that stops early
     has_replicas: bool = False  # `keep_last` has written them
+    trained_names: Sequence[str] = ()  # of the parameters in the final state
     forgets = True
 
     def __post_init__(self) -> None:
@@ -191,6 +193,7 @@ class FolderKeeper:
     def _save_last(self, world: World, write: Write = None) -> Path | None:
         """Write the state after the last step, if there is room for it."""
         self.last, path = world.step, path_of(self.folder.path, world.step)
+        self.trained_names = world.ensemble.params.layout.names
         if self.has_last:  # the run was resumed from it
             return None
         # Written beside the others, it would push the oldest of them out, although it may not stay.
@@ -218,6 +221,10 @@ class FolderKeeper:
     def finish(self, params: Mapping[str, Tensor], traffic: Ledger | None = None, **facts: object) -> dict[str, Any]:
         """Write the result and the summary, and remove the checkpoints that are not kept. Return the summary."""
         path = self.folder.path
+        buffers = {name: leaf for name, leaf in params.items() if name not in self.trained_names}
+        if self.trained_names and buffers:
+            entries = describe(buffers)
+            facts[BUFFERS] = {name: {key: entries[name][key] for key in ("dtype", "shape")} for name in buffers}
         try:
             summary = self.folder.finish(None if self.has_replicas else params, traffic, **facts)
         except OSError as error:

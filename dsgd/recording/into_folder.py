@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +10,8 @@ from dsgd.errors import ConfigError
 from dsgd.models.own import Own
 from dsgd.recording.best_model import read_best
 from dsgd.recording.checkpointing import Keeping
+from dsgd.recording.display.console import say
+from dsgd.recording.input_files import replaced_file
 from dsgd.recording.job import Config
 from dsgd.recording.kept_traffic import kept_ledger
 from dsgd.recording.known_faults import EarlierResult, read_differently, warn_of_faults, with_recorded_loss
@@ -18,11 +19,13 @@ from dsgd.recording.parameter_order import in_order, parameter_names
 from dsgd.recording.partial_result import PartialResult
 from dsgd.recording.recorded import Listeners, record, refuse_taken
 from dsgd.recording.reopening import reopen_run
+from dsgd.recording.restoring import restore_files, warn_of_missing
 from dsgd.recording.resumed import resume as resume_run
 from dsgd.recording.same_run import in_unit_of, refuse_another_model, refuse_another_run, run_in
 from dsgd.recording.saved_module import check_saved_weights
 from dsgd.recording.timing import with_network
 from dsgd.recording.tracking import check_trackers
+from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.log_check import check_log, has_whole_log
 from dsgd.storage.run_folder import (
     check_format,
@@ -58,6 +61,7 @@ def train_into(
         refuse_another_run(path, run)
         if _finished(path) and has_whole_log(path) and steps_of(path) == run.steps:
             warn_of_faults(path, run)
+            warn_of_missing(restore_files(path, lambda: run))
             return with_network(result_in(path, run), path, run)
         run = with_recorded_loss(path, run, warns=False)  # the resume warns
         _, error = resume_run(config, path, listeners, strict=False, other_version=False)
@@ -91,6 +95,8 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
     run = recorded_run(path, run)
     result = result_in(path, run)
     refuse_another_model(path, run, result.params, needs_data=False)
+    if problem := replaced_file(path, run):
+        say(f"warning: {problem}")
     warn_of_faults(path, run)
     return with_network(result, path, run)
 
@@ -115,20 +121,30 @@ def result_in(
     found = summary.get("data_sha256") or ""
     leaves = read_ensemble(path)
 
+    if run is None:
+        check_inputs(path)
+
     reopened = None
-    if code or plugin_files:
+    needs_reopening = bool(code or plugin_files)
+    if not (run or needs_reopening) and (run := run_in(path)):
+        needs_reopening = bool(replaced_file(path, run))  # which takes the folder's copies
+    if needs_reopening:
         with temporary_imports():  # a constructor may import, too
             reopened = reopen_run(path, code or {}, plugin_files)
             check_saved_weights(path, reopened, leaves)
+        if problem := replaced_file(path, reopened.run):
+            say(f"warning: {problem}")
         run = None if reopened.missing else reopened.run
-    elif run := run or run_in(path):
+    elif run:
         run = with_recorded_loss(path, run)
 
     names = parameter_names(path, summary, run)
     counts |= read_best(path, summary, names)
     counts |= {"folder": path.resolve()}
-    with suppress(ValueError, OSError):  # the clock reads the folder again, and names the damage
+    try:
         counts |= {"traffic": kept_ledger(path)}
+    except (ValueError, OSError) as error:  # only the clock needs it
+        say(f"warning: {error}")
     values = in_order(leaves, names), history, summary["seconds"], found
     if run is None:
         return PartialResult(*values, **counts, path=path, reopened=reopened)

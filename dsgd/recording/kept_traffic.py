@@ -20,7 +20,7 @@ from dsgd.errors import InputError
 from dsgd.recording.checkpoints import STATE, generations
 from dsgd.recording.old_traffic import bytes_as_in_0_2, rebuild_ledger
 from dsgd.storage.files import json_in
-from dsgd.storage.run_folder import TRAFFIC
+from dsgd.storage.run_folder import kept_ledger as kept_ledger
 from dsgd.storage.run_record import CONFIG, Record
 from dsgd.training.clock.event_clock import PAIRS
 from dsgd.training.clock.stopwatch import Timeline
@@ -36,17 +36,6 @@ class _Recorded(Consensus):
 
     streaming: Streaming
     all_reduces: bool
-
-
-def kept_ledger(path: Path) -> Ledger | None:
-    """Return the ledger in a folder's traffic.json; None if it has none. Raise InputError if it is damaged."""
-    if not (file := path / TRAFFIC).is_file():
-        return None
-    record = json_in(file)
-    try:
-        return ledger_from(record)
-    except InputError as error:
-        raise InputError(f"{file}: {error}") from None
 
 
 def ledger_and_run(record: Record, run: Run | None = None) -> tuple[Ledger, Run]:

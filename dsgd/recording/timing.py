@@ -11,7 +11,8 @@ from typing import Any
 from dsgd.errors import ConfigError, InputError, KnobError
 from dsgd.recording.kept_traffic import check_bytes, ledger_and_run
 from dsgd.storage.files import write_atomically
-from dsgd.storage.inputs import ANY_ENDING, copy_into, given_names, placed, renamed
+from dsgd.storage.input_hashes import check_inputs, copy_with_hashes
+from dsgd.storage.inputs import ANY_ENDING, given_names, placed, renamed
 from dsgd.storage.inputs import FOLDER as INPUTS
 from dsgd.storage.run_folder import METRICS, jsonable, to_json
 from dsgd.storage.run_record import CONFIG, Record, read_record
@@ -63,6 +64,7 @@ def clock(run: Run | Result | str | PathLike[str], network: Given | None = None)
     if not isinstance(run, str | PathLike):
         raise KnobError("run", f"got an object of type {type(run).__name__}; expected a Run, a result or a folder")
     record = read_record(Path(run))
+    check_inputs(record.path)
     return timeline_in(
         record, chosen or read_network(recorded_config(record.path / CONFIG, record.config).get("network"))
     )
@@ -176,5 +178,7 @@ def set_network(folder: str | Path, run: Run) -> None:
         timed = next((row for row in rows if row["step"] == last.get("step")), *timed_rows([last], None))
         write_atomically(path / "summary.json", to_json(record.summary | {"metrics": timed}, indent=2) + "\n")
     names = given_names(setting, network_files(run.network))
-    copy_into(path, {file: name for file, name in names.items() if path.resolve() not in Path(file).resolve().parents})
+    copy_with_hashes(
+        path, {file: name for file, name in names.items() if path.resolve() not in Path(file).resolve().parents}
+    )
     write_atomically(path / CONFIG, to_text(record.config | renamed(setting, names)))

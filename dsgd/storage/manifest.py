@@ -22,7 +22,7 @@ MANIFEST = "MANIFEST.json"
 
 
 class Damaged(InputError):
-    """The folder does not match its manifest; the message says how."""
+    """A file does not match its hash, or a folder its manifest; the message says how."""
 
 
 @contextlib.contextmanager
@@ -90,10 +90,11 @@ def _aside(path: Path, mark: str = "") -> Path:
 
 
 def _facts(file: Path) -> dict[str, Any]:
-    return {"bytes": file.stat().st_size, "sha256": _digest(file)}
+    return {"bytes": file.stat().st_size, "sha256": file_digest(file)}
 
 
-def _digest(file: Path) -> str:
+def file_digest(file: Path) -> str:
+    """Return the SHA-256 of a file."""
     with file.open("rb") as content:
         return hashlib.file_digest(content, "sha256").hexdigest()
 

@@ -21,6 +21,8 @@ from pathlib import Path, PurePosixPath
 
 from dsgd.errors import ConfigError, InputError
 from dsgd.storage.files import ASIDE, append_line, disk_error, json_in, replacing, rows_of, write_atomically
+from dsgd.storage.hashes import check_hash
+from dsgd.storage.integrity import damage_of
 from dsgd.storage.locks import LINK, LOCK, Busy, locked
 from dsgd.storage.manifest import MANIFEST, Damaged, manifest_of
 from dsgd.storage.shared import MARKER, PART, SHARD, THREADS, Missing, Storage, StorageError, checked_address
@@ -106,7 +108,8 @@ class Mirror:
             self._claim()
         self._uncommitted |= {path: commit} if commit else {}
         files = self._files(path)
-        self._copy([name for name, stamp in files.items() if self._uploaded.get(name) != stamp], upload=True)
+        changed = [name for name, stamp in files.items() if self._uploaded.get(name) != stamp]
+        self._copy([name for name in changed if not self._would_damage(name)], upload=True)
         # A folder that is being deleted must not take the stored checkpoints with it.
         if commit and self.name_of(commit) in files:
             with suppress(Damaged):
@@ -117,6 +120,27 @@ class Mirror:
                 self.check_owner()  # the upload may have taken minutes
                 self.storage.remove(sorted(obsolete, key=lambda name: not name.endswith(MANIFEST)))
             del self._uncommitted[path]
+
+    def _would_damage(self, name: str) -> bool:
+        """Return True if an upload would replace a stored array file by a damaged one."""
+        if name not in self._uploaded:
+            return False
+        path = self.folder / name
+        run = next((parent for parent in path.parents if (parent / "config.yaml").is_file()), self.folder)
+        return bool(damage_of(run, path))
+
+    def restore(self, run: Path, file: Path) -> bool:
+        """Replace a finished run's file by the stored copy if that matches its hash. Return False otherwise."""
+        summary = run / "summary.json"
+        if self._uploaded.get(self.name_of(summary)) != _stamp(summary):  # the storage may have a shorter run
+            return False
+        with suppress(Damaged, Missing), replacing(file) as temporary:
+            with temporary.open("wb") as local:
+                local.writelines(self.storage.read(self.name_of(file)))
+            if not check_hash(temporary):
+                raise Damaged(f"the copy of {file} has no hash")
+            return True
+        return False
 
     def finish(self) -> None:
         """Upload all that has changed, and repeat the commits that have failed."""

@@ -11,6 +11,7 @@ import numpy as np
 
 from dsgd.errors import InputError
 from dsgd.storage.files import replacing
+from dsgd.storage.hashes import PLACEHOLDER, check_hash, damaged, embed_hash
 
 NODES = "nodes.npz"
 MOST_BYTES = 2**31  # unpacked; a file that claims more is damaged
@@ -35,14 +36,18 @@ def write_node_data(folder: Path, nodes: NodeData) -> None:
     """Write the file, completely or not at all."""
     # The differences of ascending indices compress to about a byte each, and to almost nothing for a whole set.
     gaps = np.concatenate([np.diff(shard, prepend=0) for shard in nodes.shards])
-    with replacing(folder / NODES) as temporary, temporary.open("wb") as file:
-        np.savez_compressed(
-            file,
-            counted=nodes.counted,
-            sizes=[len(shard) for shard in nodes.shards],
-            gaps=gaps.astype(np.min_scalar_type(gaps.max(initial=0))),
-            class_counts=nodes.class_counts,
-        )
+    with replacing(folder / NODES) as temporary:
+        with temporary.open("wb") as file:
+            np.savez_compressed(
+                file,
+                counted=nodes.counted,
+                sizes=[len(shard) for shard in nodes.shards],
+                gaps=gaps.astype(np.min_scalar_type(gaps.max(initial=0))),
+                class_counts=nodes.class_counts,
+            )
+        with zipfile.ZipFile(temporary, "a") as archive:
+            archive.comment = PLACEHOLDER
+        embed_hash(temporary)
 
 
 def read_node_data(folder: Path) -> NodeData | None:
@@ -50,10 +55,11 @@ def read_node_data(folder: Path) -> NodeData | None:
     path = folder / NODES
     if not path.is_file():
         return None
+    check_hash(path)
     try:
         return _unpack(path)
     except (ValueError, KeyError, EOFError, MemoryError, RuntimeError, zipfile.BadZipFile, zlib.error) as error:
-        raise InputError(f"{path}: got a damaged file ({error}); expected the one that dsgd wrote: delete it") from None
+        raise damaged(path, error) from None
 
 
 def _unpack(path: Path) -> NodeData:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.ensemble.transfers import to_host
 from dsgd.storage.files import replacing
+from dsgd.storage.hashes import HASH_ENTRY, embed_hash
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -27,12 +28,13 @@ class SavedLeaves(dict[str, "Tensor"]):
 
 
 def write_replicas(
-    path: Path, write: Callable[[Path, dict[str, str] | None], None], size: int, attackers: Sequence[int]
+    path: Path, write: Callable[[Path, dict[str, str]], None], size: int, attackers: Sequence[int]
 ) -> None:
     """Let `write(file, metadata)` write a file of replicas with `size` bytes, completely or not at all."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with replacing(path, size) as temporary:
-        write(temporary, {ATTACKERS: json.dumps([*attackers])} if attackers else None)
+        write(temporary, HASH_ENTRY | ({ATTACKERS: json.dumps([*attackers])} if attackers else {}))
+        embed_hash(temporary)
 
 
 def unshared(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:

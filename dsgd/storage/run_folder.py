@@ -22,10 +22,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.ledger import Ledger, ledger_from
 from dsgd.errors import Diverged, InputError
 from dsgd.errors import describe_error as describe_error
 from dsgd.quantities import REPLICA_ACCURACIES
-from dsgd.storage.files import append_line, flush_file, json_in, json_of, rows_of, write_atomically
+from dsgd.storage.files import append_line, flush_file, json_in, json_of, replacing, rows_of, write_atomically
+from dsgd.storage.hashes import HASH_ENTRY, check_hash, damaged, embed_hash
 
 # Releases offered these names here.
 from dsgd.storage.host import RECORDED_VERSIONS as RECORDED_VERSIONS
@@ -34,8 +36,9 @@ from dsgd.storage.host import environment as environment
 from dsgd.storage.host import git_commit as git_commit
 from dsgd.storage.host import machine as machine
 from dsgd.storage.host import versions as versions
+from dsgd.storage.input_hashes import INPUT_HASHES, copy_with_hashes
 from dsgd.storage.inputs import FOLDER as INPUTS
-from dsgd.storage.inputs import copy_into, given_names, renamed
+from dsgd.storage.inputs import given_names, renamed
 from dsgd.storage.locks import LINK, LOCK
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.storage.snapshots import ATTACKERS, read_leaves, snapshot_path, write_leaves
@@ -45,8 +48,6 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
     from torch import Tensor
-
-    from dsgd.ensemble.ledger import Ledger
 
 Row = dict[str, Any]
 
@@ -107,14 +108,14 @@ class RunFolder:
         }
         folder.path.mkdir(parents=True, exist_ok=True)
         try:
-            copy_into(folder.path, names)
+            copy_with_hashes(folder.path, names)
             for name, text in texts.items():
                 write_atomically(folder.path / name, text)
             length = {} if (unit := unit_of(plain)) == "steps" else {unit: plain[unit], "steps": steps}
             folder.event("started", **length, **({ATTACKERS: [*attackers]} if attackers else {}))
         except OSError:
             shutil.rmtree(folder.path / INPUTS, ignore_errors=True)
-            for name in texts:
+            for name in (*texts, INPUT_HASHES):
                 (folder.path / name).unlink(missing_ok=True)
             raise
         return folder
@@ -219,7 +220,7 @@ class RunFolder:
 
     def _keep(self, traffic: Ledger | None) -> None:
         if traffic is not None:
-            write_atomically(self.path / TRAFFIC, to_json(traffic.record()) + "\n")
+            write_traffic(self.path, traffic)
 
     def _summary(self, status: str, facts: Mapping[str, object]) -> dict[str, Any]:
         return dict(jsonable({"status": status, "run_dir": str(self.path), **facts}))
@@ -232,6 +233,25 @@ class RunFolder:
 
     def _append(self, name: str, row: Mapping[str, object]) -> None:
         append_line(self.path / name, to_json(row))
+
+
+def write_traffic(folder: Path, traffic: Ledger) -> None:
+    """Write a run's ledger with its hash. The file has no line break, which a copy in text mode would change."""
+    content = to_json(HASH_ENTRY | traffic.record()).encode()
+    with replacing(folder / TRAFFIC, len(content)) as temporary:
+        temporary.write_bytes(content)
+        embed_hash(temporary)
+
+
+def kept_ledger(folder: Path) -> Ledger | None:
+    """Return the ledger in a folder's traffic.json; None if it has none. Raise InputError if it is damaged."""
+    if not (file := folder / TRAFFIC).is_file():
+        return None
+    check_hash(file)
+    try:
+        return ledger_from(json_in(file))
+    except InputError:
+        raise damaged(file, "no record of messages") from None
 
 
 def read_history(path: str | Path) -> list[Row]:

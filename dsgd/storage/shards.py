@@ -123,9 +123,18 @@ def template_of(entries: Mapping[str, Any]) -> dict[str, Tensor]:
 
 def header_of(tensors: Tensors, metadata: Mapping[str, str] | None = None) -> bytes:
     """Return the bytes of a safetensors file before those of its tensors."""
-    text = json.dumps(describe(tensors) | ({"__metadata__": metadata} if metadata else {})).encode()
+    text = json.dumps(({"__metadata__": metadata} if metadata else {}) | describe(tensors)).encode()
     text += b" " * (-(8 + len(text)) % 64)
     return len(text).to_bytes(8, "little") + text
+
+
+def write_whole(tensors: Tensors, path: Path, metadata: Mapping[str, str]) -> None:
+    """Write the file that `join_shards` would. Unlike the library, this keeps the order of the metadata."""
+    with path.open("wb") as file:
+        file.write(header_of(tensors, metadata))
+        for tensor in in_file_order(tensors).values():
+            content = TensorBytes([tensor])
+            file.writelines(content.read(start, PIECE) for start in range(0, content.size, PIECE))
 
 
 def join_shards(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -13,9 +14,10 @@ from dsgd.ensemble.torch_files import torch_file_problem
 from dsgd.ensemble.transfers import to_host
 from dsgd.errors import InputError
 from dsgd.platforms import on_windows
+from dsgd.storage.hashes import check_hash, remedy_for
 from dsgd.storage.replica_files import ATTACKERS as ATTACKERS
-from dsgd.storage.replica_files import SavedLeaves, unshared, write_replicas
-from dsgd.storage.shards import LARGE_FILE, map_tensors
+from dsgd.storage.replica_files import SavedLeaves, write_replicas
+from dsgd.storage.shards import LARGE_FILE, map_tensors, write_whole
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -46,7 +48,7 @@ def write_leaves(path: Path, leaves: Mapping[str, Tensor], attackers: Sequence[i
     """
     if not (isinstance(leaves, SavedLeaves) and leaves.path == path and path.exists()):
         size = sum(leaf.nbytes for leaf in leaves.values())
-        write_replicas(path, lambda *where: save_tensors(unshared(leaves), *where), size, attackers)
+        write_replicas(path, partial(write_whole, leaves), size, attackers)
 
 
 def save_tensors(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str] | None = None) -> None:
@@ -79,19 +81,23 @@ def load_tensors(path: Path) -> dict[str, Tensor]:
     return {name: tensor.clone() for name, tensor in tensors.items()} if on_windows() else tensors
 
 
-def read_leaves(path: Path) -> dict[str, Tensor]:
-    """Read the tensors (n, ...) of a safetensors file by name. Raise ValueError if it is not one."""
+def read_leaves(path: Path, verify: bool = True) -> dict[str, Tensor]:
+    """Read the tensors (n, ...) of a safetensors file by name. Raise ValueError if it is not one, or is damaged."""
     from safetensors import SafetensorError
 
     if not path.is_file():
-        raise FileNotFoundError(f"{path}: no such file; expected the folder of a finished run")
+        remedy = f": {remedy_for(path)}" if path.with_name("summary.json").is_file() else ""
+        raise FileNotFoundError(f"{path}: no such file; expected the folder of a finished run{remedy}")
+    if verify:
+        check_hash(path)
     if problem := torch_file_problem(path):
         raise InputError(f"{path}: {problem}")
     try:
         return load_tensors(path)
     except (SafetensorError, OSError) as error:
         raise InputError(
-            f"{path}: got a file that is not safetensors ({error}); expected an ensemble as dsgd writes it"
+            f"{path}: got a file that is not safetensors ({error}); expected an ensemble as dsgd writes it: "
+            + remedy_for(path)
         ) from None
 
 

@@ -94,7 +94,7 @@ def _create(run: Path, line: dict[str, Any]) -> None:
         "env.json": to_json(line["env"], indent=2) + "\n",
         "config.yaml": to_text(line["config"]),
         METRICS: "".join(f"{to_json(row)}\n" for row in line["rows"]),
-        **({TRAFFIC: to_json(line["traffic"]) + "\n"} if "traffic" in line else {}),
+        **({TRAFFIC: to_json(line["traffic"])} if "traffic" in line else {}),
         "summary.json": to_json({**line["summary"], "metrics": line["rows"][-1]}, indent=2) + "\n",
     }
     shutil.rmtree(run, ignore_errors=True)

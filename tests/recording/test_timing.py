@@ -91,7 +91,7 @@ def test_a_run_resumes_on_another_network_with_the_rounds_that_it_recorded(small
     without_data()
     assert dsgd.clock(folder).at(8) == dsgd.clock(dsgd.load(folder)).at(8) == whole.history[-1]["simulated_seconds"]
     edit(folder / "traffic.json", '"steps": 8', '"steps": 9')
-    with pytest.raises(InputError, match=r"traffic\.json: got a damaged record"):
+    with pytest.raises(InputError, match=r"traffic\.json: got a damaged file"):
         dsgd.clock(folder)
 
 

@@ -151,7 +151,7 @@ def test_a_truncated_ensemble_is_named(folder):
     folder.finish({"w": torch.ones(2, 3)})
     file = folder.path / "ensemble.safetensors"
     file.write_bytes(file.read_bytes()[:-1])
-    with pytest.raises(ValueError, match=r"got a file that is not safetensors \(Error while"):
+    with pytest.raises(ValueError, match=r"ensemble\.safetensors: got a damaged file"):
         run_folder.read_ensemble(folder.path)
 
 

@@ -49,9 +49,10 @@ def resume(
     Start from the newest complete checkpoint. The results are the same as without the interruption.
     """
     from dsgd.cli.train.checks import as_options
-    from dsgd.cli.train.resume import suggesting_code
+    from dsgd.cli.train.resume import restore_runs, suggesting_code
     from dsgd.cli.train.resume_all import resume_all
     from dsgd.cli.train.run import go_on
+    from dsgd.storage.integrity import damage_of
     from dsgd.storage.mirror import mirrored
     from dsgd.study.run_store import holds_runs, is_only_tuned
 
@@ -59,6 +60,7 @@ def resume(
     typed += [*(f"--track={name}" for name in track or ()), *[f"--storage={storage}"] * bool(storage)]
     with suggesting_code(run_dir, typed), as_options(), mirrored(run_dir, storage):
         load_code(model, data, loss, run_dir)
+        damaged = restore_runs(run_dir)
         if not (holds_runs(run_dir) or is_only_tuned(run_dir)):
             go_on(run_dir, overrides or [], strict, other_version, as_json, track or ())
         elif strict or other_version:
@@ -68,3 +70,5 @@ def resume(
             status := context.find_root().command.main(words, "dsgd", standalone_mode=False)
         ):
             raise typer.Exit(status)
+    if any(damage_of(run, file) for run, file in damaged):  # more steps may have replaced a file
+        raise typer.Exit(1)

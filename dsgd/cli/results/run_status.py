@@ -22,6 +22,7 @@ from dsgd.config.program_parts import program_parts
 from dsgd.diagnosis import diagnose
 from dsgd.recording.display.advice import resume_call
 from dsgd.storage.files import json_in
+from dsgd.storage.integrity import damaged_files, finished_runs, is_checkpoint
 from dsgd.storage.locks import is_locked
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import METRICS, read_history, read_summary, steps_of
@@ -59,8 +60,8 @@ def listed(root: Path) -> list[Facts]:
     start = root / "runs" if kind_of(root) in OF_MANY else root
     busy = start != root and is_locked(root)
     now = time.time()  # one for all, or a pause between two folders would change their order
-    of_whole = cache(facts)  # each unfinished run asks for the command of its sweep
-    found = [facts(folder, busy, now, of_whole) for folder in _folders(start, DEEPEST)] if start.is_dir() else []
+    of_whole = cache(_status)  # each unfinished run asks for the command of its sweep
+    found = [_status(folder, busy, now, of_whole) for folder in _folders(start, DEEPEST)] if start.is_dir() else []
     # Only the store knows which runs were replaced, and which have no folder yet.
     by_path = {Path(one["folder"]): one for one in found}
     for whole in {root, *(path.parent.parent for path in by_path)}:
@@ -86,7 +87,19 @@ def _folders(folder: Path, depth: int) -> Iterator[Path]:
                 yield from _folders(Path(folder, inside.name), depth - 1)
 
 
-def facts(
+def facts(folder: Path) -> Facts:
+    """Return the status of a folder, with a warning for each damaged array file of its finished runs."""
+    found = _status(folder)
+    for run in finished_runs(folder):
+        for file, message in damaged_files(run).items():
+            found.setdefault("warnings", []).append(message)
+            if run == folder and found["status"] == "ok" and not is_checkpoint(run, file):
+                found["status"] = "damaged"
+                found |= {"error": message, "next": [], "next_in_python": []}
+    return found
+
+
+def _status(
     folder: Path, busy: bool = False, now: float | None = None, of_whole: Callable[[Path], Facts] | None = None
 ) -> Facts:
     """Return the status of a folder, and its age at the time `now`.
@@ -107,7 +120,7 @@ def facts(
         found |= {"status": "damaged", "error": str(error), "metrics": {}}
     if found["status"] == "unfinished" and (busy or is_running(folder)):
         found["status"] = "running"
-    commands, calls = _next(folder, found, of_whole or facts)
+    commands, calls = _next(folder, found, of_whole or _status)
     # A line break inside quotes would show the rest of the word as a command of its own.
     found["next"] = [command for command in commands if not BREAKS.search(command)]
     found["next_in_python"] = calls

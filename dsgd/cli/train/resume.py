@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import shlex
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from dsgd.cli.plugins import known_parts
+from dsgd.cli.plugins import known_parts, refuse_changes
 from dsgd.cli.results.next_commands import argument
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
 from dsgd.config.plugins import ADD_OPTIONS
 from dsgd.recording.display.advice import resume_call
+from dsgd.recording.restoring import restore_files, warn_of_missing
 from dsgd.recording.same_run import in_unit_of, length_given
+from dsgd.storage.input_hashes import check_inputs
+from dsgd.storage.integrity import finished_runs
 from dsgd.storage.log_check import has_whole_log
 from dsgd.storage.run_folder import check_format, is_finished, read_summary, steps_of
 from dsgd.study.run_store import sweep_of
@@ -20,6 +24,8 @@ from dsgd.study.run_store import sweep_of
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
+
+    from dsgd.training.run import Run
 
 OF_SINGLE_RUNS = ("network", "fusion", "plain", "compile")
 CHANGEABLE = [
@@ -40,6 +46,24 @@ def suggesting_code(folder: Path, typed: Sequence[str]) -> Iterator[None]:
         command = " ".join(["dsgd resume", argument(folder), *map(shlex.quote, typed)])
         remedy = f"{folder} needs Python files; if you trust that code, continue by: {command} "
         raise ConfigError(*(problem.replace(ADD_OPTIONS, remedy) for problem in error.problems)) from error
+
+
+def restore_runs(folder: Path) -> list[tuple[Path, Path]]:
+    """Restore the array files of a folder's finished runs. Return (run, file) for those left damaged."""
+    lost = []
+    for run in finished_runs(folder):
+        # The resume itself reports another format, and a damaged summary or configuration.
+        with suppress(ValueError, KeyError, TypeError, AttributeError):
+            check_format(run)
+            lost += [(run, file) for file in restore_files(run, partial(_run_in, run))]
+    warn_of_missing([file for _, file in lost])
+    return [(run, file) for run, file in lost if file.exists()]
+
+
+def _run_in(path: Path) -> Run:
+    run = config_of(path, ()).run
+    refuse_changes(path / "config.yaml", False)
+    return run
 
 
 def finished(path: Path) -> dict[str, Any] | None:
@@ -71,6 +95,10 @@ def refuse_other_settings(overrides: Sequence[str], changeable: Sequence[str] = 
 def config_of(path: Path, overrides: Sequence[str]) -> Config:
     """Read the configuration of a run. Raise ConfigError if it is damaged, or if an override would change results."""
     refuse_other_settings(overrides)
+    try:
+        check_inputs(path)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
     sweep = sweep_of(path)
     in_python = f"dsgd.sweep([run], {str(sweep)!r})" if sweep else resume_call(path)
     with known_parts(path / "config.yaml", in_python):

@@ -1,0 +1,39 @@
+"""Compare the graph, matrix and weight files of a run with those that its folder has recorded."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from dsgd.ensemble.modules.outline import differences
+from dsgd.errors import ConfigError
+from dsgd.introspection.digests import HASHED
+from dsgd.recording.identity import FILES, identity_of, recorded_identity
+from dsgd.storage.manifest import file_digest
+from dsgd.training.run import Run
+
+
+def replaced_file(folder: Path, run: Run) -> str:
+    """Return a message on the first of a run's files that the folder was not trained with; empty if there is none."""
+    files = [file for file in run.files() if file.is_file()]
+    identity = recorded_identity(folder) if files else None
+    if not identity or FILES not in identity.parts:
+        return ""
+    recorded = tuple(digest.removeprefix(HASHED) for digest in identity.parts[FILES].values())
+    for file in files:
+        if not file_digest(file).startswith(recorded):
+            return f"{file}: got another file than {folder} began with; expected the same: put back the original file"
+    return ""
+
+
+def refuse_other_frozen_weights(folder: Path, run: Run) -> None:
+    """Raise ConfigError if the module has other frozen tensors now, as from a file that its constructor reads."""
+    frozen = {}
+    with suppress(ValueError):  # a damaged record must not cost the checkpoint
+        if recorded := recorded_identity(folder):
+            frozen = {name: value for name, value in recorded.outline.items() if isinstance(value, float)}
+    if frozen and (found := differences(frozen, identity_of(run).outline)):
+        raise ConfigError(
+            f"model: got another module than {folder} began with ({found[0]}); expected the same: put back the file "
+            "of weights that it loads"
+        )

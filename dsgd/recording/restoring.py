@@ -1,0 +1,165 @@
+"""Restore the damaged or deleted array files of a finished run. Nothing is trained, and no intact file changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from dsgd.ensemble.params import Layout
+from dsgd.ensemble.state import STATISTICS, World, with_tensors
+from dsgd.errors import UserError
+from dsgd.recording.checkpointing import BUFFERS
+from dsgd.recording.checkpoints import SHARDED, generations, open_state, path_of
+from dsgd.recording.display.console import say
+from dsgd.recording.parameter_order import PARAMETER_NAMES
+from dsgd.recording.recorded import alone_in
+from dsgd.storage.hashes import check_hash
+from dsgd.storage.input_hashes import input_copies
+from dsgd.storage.integrity import damaged_files, is_checkpoint
+from dsgd.storage.manifest import Damaged, manifest_of
+from dsgd.storage.mirror import mirror_of
+from dsgd.storage.node_file import NODES, write_node_data
+from dsgd.storage.run_folder import EVENTS, TRAFFIC, RunFolder, read_ensemble, read_summary, write_traffic
+from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.shards import template_of
+from dsgd.storage.snapshots import BEST, ENSEMBLE, read_leaves, snapshot_path, write_leaves
+from dsgd.training.engine.evaluation.best import MARK, OWNER, PARAMS
+from dsgd.training.engine.nodes import node_data_of
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+    from dsgd.training.run import Run
+
+
+class NoSource(UserError):
+    """The folder lacks what a file is made from."""
+
+
+def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
+    """Restore what a finished run's folder allows, and warn of the damage that remains.
+
+    Args:
+        folder: The run's folder.
+        load_run: Returns the run. Only `nodes.npz` needs it.
+
+    Returns:
+        The results and inputs that are still damaged or missing.
+    """
+    summary = read_summary(folder)
+    damage = damaged_files(folder)
+    damage |= _damaged_shards(folder, damage)
+    steps = _replica_files(folder, summary)
+    expected = [*steps]
+    if PARAMETER_NAMES in summary:  # earlier releases did not write these
+        expected.append(folder / TRAFFIC)
+    if "input_shape" in summary and (folder / EVENTS).is_file():  # a study's runs.jsonl carries neither file
+        expected.append(folder / NODES)
+    missing = [file for file in expected if not file.exists()]
+
+    def state_at(step: int) -> World:
+        checkpoint = path_of(folder, step)
+        if checkpoint in damage or not checkpoint.is_dir():
+            raise NoSource(f"no intact training state of step {step} is kept")
+        return open_state(checkpoint, mirror_of(folder))
+
+    def replicas_at(step: int) -> dict[str, Tensor]:
+        for other in steps:
+            # dsgd 0.4 hashed only its checkpoints.
+            if steps[other] == step and other not in damage and other.is_file() and check_hash(other):
+                return read_leaves(other)
+        is_best = step == steps.get(folder / BEST)
+        return _replicas_in(state_at(summary["steps"] if is_best else step), step, summary)
+
+    def rewrite(file: Path) -> None:
+        if (mirror := mirror_of(folder)) and mirror.restore(folder, file):
+            return
+        if file in steps:
+            write_leaves(file, replicas_at(steps[file]), RunFolder(folder).attackers)
+        elif file.name == NODES:
+            _rewrite_nodes(folder, load_run(), summary)
+        elif file.name == TRAFFIC and (traffic := state_at(summary["steps"]).traffic):
+            write_traffic(folder, traffic)
+        else:
+            raise NoSource("no training state holds it")
+
+    lost = []
+    for file in sorted([*damage, *missing], key=lambda file: file.name == NODES):  # which needs the replicas
+        if is_checkpoint(folder, file):
+            say(f"warning: {damage[file]}")
+        elif file in input_copies(folder):
+            say(f"warning: {damage[file]}")
+            lost.append(file)
+        else:
+            try:
+                with alone_in(folder):
+                    rewrite(file)
+                say(f"{file} was {'damaged' if file in damage else 'missing'}, and is restored")
+            except (UserError, ValueError, OSError) as error:
+                lost.append(file)
+                if file in damage:
+                    remedy = "copy it from a backup, delete it to do without it, or train the run in a new folder"
+                    say(f"warning: {file} is damaged and cannot be restored ({error}); {remedy}")
+    return lost
+
+
+def warn_of_missing(lost: list[Path]) -> None:
+    """Name the deleted files that could not be restored, in one line: users delete weights to save space."""
+    if missing := [file for file in lost if not file.exists()]:
+        others = f" (like {len(missing) - 1} more files)" if missing[1:] else ""
+        say(f"warning: {missing[0]} is missing and cannot be restored{others}; copy it from a backup if you need it")
+
+
+def _replica_files(folder: Path, summary: Mapping[str, Any]) -> dict[Path, int]:
+    """Return the files of replicas that the run has written, each with its step."""
+    steps = {folder / ENSEMBLE: summary["steps"]}
+    if "best" in summary:
+        steps[folder / BEST] = summary["best"]["step"]
+    if every := read_file(folder / "config.yaml").get("snapshot_every"):
+        steps |= {snapshot_path(folder, step): step for step in range(0, summary["steps"] + 1, every)}
+    return steps
+
+
+def _damaged_shards(folder: Path, known: Mapping[Path, str]) -> dict[Path, str]:
+    """Return the checkpoints that have a damaged shard on shared storage, with the message."""
+    mirror = mirror_of(folder)
+    found = {}
+    for checkpoint in generations(folder):
+        if mirror and mirror.has_copy and checkpoint not in known and manifest_of(checkpoint)["format"] == SHARDED:
+            try:
+                open_state(checkpoint, mirror, verify=True)
+            except Damaged as error:
+                found[checkpoint] = f"{error}; restore it from a backup, or delete {checkpoint}"
+    return found
+
+
+def _replicas_in(world: World, step: int, summary: Mapping[str, Any]) -> dict[str, Tensor]:
+    """Return the parameters and buffers (n, ...) that a training state has of a step: its own, or the best."""
+    if world.read_rows:
+        world = with_tensors(world, world.read_rows(range(world.ensemble.params.rows)))
+    params = world.ensemble.params
+    statistics = world.ensemble.buffers.get(STATISTICS)
+    if step != world.step:
+        best = world.ensemble.memory.get(OWNER)
+        if not best or best[MARK][0, 0] != step:
+            raise NoSource(f"the final training state lacks the replicas of step {step}")
+        params = params.like(best[PARAMS])
+        statistics = best.get(STATISTICS)
+
+    leaves = dict(params)
+    if statistics is not None and statistics.numel():
+        if BUFFERS not in summary:
+            raise NoSource("the buffers' shapes are not recorded, so delete summary.json and resume")
+        buffers = template_of(summary[BUFFERS])
+        layout = Layout(tuple(buffers), tuple(tuple(buffer.shape[1:]) for buffer in buffers.values()))
+        for name, leaf in layout.leaves(statistics).items():
+            leaves[name] = leaf if buffers[name].is_floating_point() else leaf.round().to(buffers[name].dtype)
+    return leaves
+
+
+def _rewrite_nodes(folder: Path, run: Run, summary: Mapping[str, Any]) -> None:
+    data = run.task.data.load()
+    if data.sha256 != summary.get("data_sha256"):
+        raise NoSource("the data have changed")
+    write_node_data(folder, node_data_of(run, data, read_ensemble(folder), summary["steps"]))

@@ -1,0 +1,61 @@
+"""Record and check the SHA-256 of the copies in a run's `inputs/`, which keep the user's bytes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+
+from dsgd.storage.files import json_in, write_atomically
+from dsgd.storage.inputs import FOLDER, Names, _copy, copy_into, is_large
+from dsgd.storage.manifest import Damaged, file_digest
+
+INPUT_HASHES = "inputs.json"
+
+
+def copy_with_hashes(folder: Path, names: Names) -> None:
+    """Copy the user's files into a run's folder, and record their hashes."""
+    copies = [_copy(folder, name) for file, name in names.items() if not is_large(file)]
+    if not copies:
+        return
+    recorded = _read(folder)
+    others = {copy: sha256 for copy, sha256 in recorded.items() if copy not in copies}
+    if others != recorded:  # a kill must not leave a new copy with the old hash
+        _write(folder, others)
+    copy_into(folder, names)
+    _write(folder, others | {copy: file_digest(copy) for copy in copies})
+
+
+def input_copies(folder: Path) -> list[Path]:
+    """List the copies that a run's folder holds."""
+    return sorted(path for path in (folder / FOLDER).rglob("*") if path.is_file())
+
+
+def check_copy(folder: Path, copy: Path) -> None:
+    """Raise Damaged if a copy differs from its recorded hash."""
+    recorded = _read(folder).get(copy)
+    if recorded and recorded != file_digest(copy):
+        raise Damaged(
+            f"{copy}: got a damaged or edited file (its SHA-256 differs from that in {INPUT_HASHES}); expected the "
+            "run's input: put back the original file"
+        )
+
+
+def check_inputs(folder: Path) -> None:
+    """Raise Damaged for the first copy that has changed."""
+    for copy in input_copies(folder):
+        check_copy(folder, copy)
+
+
+def _read(folder: Path) -> dict[Path, str]:
+    try:
+        return {folder / name: sha256 for name, sha256 in json_in(folder / INPUT_HASHES).items()}
+    except FileNotFoundError:
+        return {}
+    except ValueError as error:
+        raise Damaged(f"{error}; restore it from a backup, or write {{}} into it") from None
+
+
+def _write(folder: Path, hashes: Mapping[Path, str]) -> None:
+    named = {copy.relative_to(folder).as_posix(): sha256 for copy, sha256 in hashes.items()}
+    write_atomically(folder / INPUT_HASHES, json.dumps(named, indent=2, sort_keys=True) + "\n")

@@ -20,8 +20,8 @@ from dsgd.errors import InputError
 from dsgd.recording.checkpoints import STATE, generations
 from dsgd.recording.old_traffic import bytes_as_in_0_2, rebuild_ledger
 from dsgd.storage.files import json_in
-from dsgd.storage.run_folder import kept_ledger as kept_ledger
 from dsgd.storage.run_record import CONFIG, Record
+from dsgd.storage.traffic_file import kept_ledger as kept_ledger
 from dsgd.training.clock.event_clock import PAIRS
 from dsgd.training.clock.stopwatch import Timeline
 from dsgd.training.provenance.old_tables import recorded_config

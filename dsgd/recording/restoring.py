@@ -20,10 +20,11 @@ from dsgd.storage.integrity import damaged_files, is_checkpoint
 from dsgd.storage.manifest import Damaged, manifest_of
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.node_file import NODES, write_node_data
-from dsgd.storage.run_folder import EVENTS, TRAFFIC, RunFolder, read_ensemble, read_summary, write_traffic
+from dsgd.storage.run_folder import EVENTS, TRAFFIC, RunFolder, read_ensemble, read_summary
 from dsgd.storage.safe_yaml import read_file
 from dsgd.storage.shards import template_of
 from dsgd.storage.snapshots import BEST, ENSEMBLE, read_leaves, snapshot_path, write_leaves
+from dsgd.storage.traffic_file import write_traffic
 from dsgd.training.engine.evaluation.best import MARK, OWNER, PARAMS
 from dsgd.training.engine.nodes import node_data_of
 

@@ -11,10 +11,11 @@ from dsgd.storage.input_hashes import check_copy, input_copies
 from dsgd.storage.inputs import FOLDER as INPUTS
 from dsgd.storage.manifest import Damaged, check_files, manifest_of
 from dsgd.storage.node_file import NODES, read_node_data
-from dsgd.storage.run_folder import TRAFFIC, is_finished, kept_ledger, read_summary
+from dsgd.storage.run_folder import TRAFFIC, is_finished, read_summary
 from dsgd.storage.run_index import TUNING
 from dsgd.storage.run_record import CONFIG, is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE, snapshot_path, snapshot_steps
+from dsgd.storage.traffic_file import kept_ledger
 
 CHECKPOINTS = "checkpoints"
 

@@ -22,12 +22,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.ensemble.ledger import Ledger, ledger_from
 from dsgd.errors import Diverged, InputError
 from dsgd.errors import describe_error as describe_error
 from dsgd.quantities import REPLICA_ACCURACIES
-from dsgd.storage.files import append_line, flush_file, json_in, json_of, replacing, rows_of, write_atomically
-from dsgd.storage.hashes import HASH_ENTRY, check_hash, damaged, embed_hash
+from dsgd.storage.files import append_line, flush_file, json_in, json_of, rows_of, write_atomically
 
 # Releases offered these names here.
 from dsgd.storage.host import RECORDED_VERSIONS as RECORDED_VERSIONS
@@ -43,18 +41,21 @@ from dsgd.storage.locks import LINK, LOCK
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.storage.snapshots import ATTACKERS, read_leaves, snapshot_path, write_leaves
 from dsgd.storage.snapshots import ENSEMBLE as ENSEMBLE
+from dsgd.storage.traffic_file import TRAFFIC as TRAFFIC
+from dsgd.storage.traffic_file import write_traffic
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
     from torch import Tensor
 
+    from dsgd.ensemble.ledger import Ledger
+
 Row = dict[str, Any]
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 RUNS = Path("runs")  # the default folder for runs
 METRICS, EVENTS, IDENTITY = "metrics.jsonl", "events.jsonl", "identity.json"
-TRAFFIC = "traffic.json"
 FORMAT = 1  # of run folders, in env.json; a folder without a number has format 1
 
 
@@ -233,25 +234,6 @@ class RunFolder:
 
     def _append(self, name: str, row: Mapping[str, object]) -> None:
         append_line(self.path / name, to_json(row))
-
-
-def write_traffic(folder: Path, traffic: Ledger) -> None:
-    """Write a run's ledger with its hash. The file has no line break, which a copy in text mode would change."""
-    content = to_json(HASH_ENTRY | traffic.record()).encode()
-    with replacing(folder / TRAFFIC, len(content)) as temporary:
-        temporary.write_bytes(content)
-        embed_hash(temporary)
-
-
-def kept_ledger(folder: Path) -> Ledger | None:
-    """Return the ledger in a folder's traffic.json; None if it has none. Raise InputError if it is damaged."""
-    if not (file := folder / TRAFFIC).is_file():
-        return None
-    check_hash(file)
-    try:
-        return ledger_from(json_in(file))
-    except InputError:
-        raise damaged(file, "no record of messages") from None
 
 
 def read_history(path: str | Path) -> list[Row]:

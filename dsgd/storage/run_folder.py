@@ -34,12 +34,15 @@ from dsgd.storage.host import environment as environment
 from dsgd.storage.host import git_commit as git_commit
 from dsgd.storage.host import machine as machine
 from dsgd.storage.host import versions as versions
+from dsgd.storage.input_hashes import INPUT_HASHES, copy_with_hashes
 from dsgd.storage.inputs import FOLDER as INPUTS
-from dsgd.storage.inputs import copy_into, given_names, renamed
+from dsgd.storage.inputs import given_names, renamed
 from dsgd.storage.locks import LINK, LOCK
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.storage.snapshots import ATTACKERS, read_leaves, snapshot_path, write_leaves
 from dsgd.storage.snapshots import ENSEMBLE as ENSEMBLE
+from dsgd.storage.traffic_file import TRAFFIC as TRAFFIC
+from dsgd.storage.traffic_file import write_traffic
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -53,7 +56,6 @@ Row = dict[str, Any]
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 RUNS = Path("runs")  # the default folder for runs
 METRICS, EVENTS, IDENTITY = "metrics.jsonl", "events.jsonl", "identity.json"
-TRAFFIC = "traffic.json"
 FORMAT = 1  # of run folders, in env.json; a folder without a number has format 1
 
 
@@ -109,14 +111,14 @@ class RunFolder:
         }
         folder.path.mkdir(parents=True, exist_ok=True)
         try:
-            copy_into(folder.path, names)
+            copy_with_hashes(folder.path, names)
             for name, text in texts.items():
                 write_atomically(folder.path / name, text)
             length = {} if (unit := unit_of(plain)) == "steps" else {unit: plain[unit], "steps": steps}
             folder.event("started", **length, **({ATTACKERS: [*attackers]} if attackers else {}), **(digests or {}))
         except OSError:
             shutil.rmtree(folder.path / INPUTS, ignore_errors=True)
-            for name in texts:
+            for name in (*texts, INPUT_HASHES):
                 (folder.path / name).unlink(missing_ok=True)
             raise
         return folder
@@ -221,7 +223,7 @@ class RunFolder:
 
     def _keep(self, traffic: Ledger | None) -> None:
         if traffic is not None:
-            write_atomically(self.path / TRAFFIC, to_json(traffic.record()) + "\n")
+            write_traffic(self.path, traffic)
 
     def _summary(self, status: str, facts: Mapping[str, object]) -> dict[str, Any]:
         return dict(jsonable({"status": status, "run_dir": str(self.path), **facts}))

@@ -53,9 +53,10 @@ def resume(
     """
     from dsgd.cli.train.checks import as_options
     from dsgd.cli.train.directory import in_original_directory
-    from dsgd.cli.train.resume import suggesting_code
+    from dsgd.cli.train.resume import restore_runs, suggesting_code
     from dsgd.cli.train.resume_all import resume_all
     from dsgd.cli.train.run import go_on
+    from dsgd.storage.integrity import damage_of
     from dsgd.storage.launch import launching
     from dsgd.storage.mirror import mirrored
     from dsgd.study.run_store import holds_runs, is_only_tuned
@@ -75,6 +76,7 @@ def resume(
         parts.update(code)
         load_plugins([Path(file) for option, file in code if option == "plugin"])
         load_code(parts["model"], parts["data"], parts["loss"], folder)
+        damaged = restore_runs(folder)
         if not (holds_runs(folder) or is_only_tuned(folder)):
             go_on(folder, overrides, strict, other_version, as_json, track or ())
         elif strict or other_version:
@@ -86,3 +88,5 @@ def resume(
                 status = context.find_root().command.main(words, "dsgd", standalone_mode=False)
             if status:
                 raise typer.Exit(status)
+    if any(damage_of(run, file) for run, file in damaged):  # more steps may have replaced a file
+        raise typer.Exit(1)

@@ -9,12 +9,12 @@ from pathlib import Path
 
 from dsgd.cli.results.next_commands import BEGUN_BY, CODE_OPTIONS, programs_in, stored_command
 from dsgd.config.plugins import ADD_OPTIONS, changed_plugins
-from dsgd.data.changes import hashed
 from dsgd.errors import ConfigError
 from dsgd.recording.same_run import name_inputs
 from dsgd.storage.files import json_in
 from dsgd.storage.inputs import copy_of
 from dsgd.storage.launch import Launch
+from dsgd.storage.manifest import file_digest
 from dsgd.storage.run_index import TUNING, Entry, Request
 from dsgd.study.discovery import study_files
 from dsgd.study.run_store import EQUIVALENCE, differing_settings, read_requests
@@ -32,7 +32,7 @@ def refuse_changed_files(folder: Path, request: Request, remedy: str) -> None:
     for name, sha256 in request.files.items():
         if not Path(name).is_file():
             change = f"{name} is missing in {Path.cwd()}"
-        elif hashed(Path(name)).sha256.hex() != sha256:
+        elif file_digest(Path(name)) != sha256:
             change = f"{name} has changed"
         else:
             continue

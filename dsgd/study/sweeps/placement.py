@@ -10,7 +10,6 @@ from numbers import Real
 from pathlib import Path
 from typing import Any
 
-from dsgd.data.changes import hashed
 from dsgd.declarations import declared
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.introspection.object_contents import ADDRESS
@@ -22,6 +21,7 @@ from dsgd.recording.sampling_rule import with_shared_sampling
 from dsgd.recording.trackers import IDS
 from dsgd.storage.launch import current_launch, directory_digest
 from dsgd.storage.locks import LOCK
+from dsgd.storage.manifest import file_digest
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import TRAFFIC, jsonable, unit_of
 from dsgd.storage.run_index import Entry, Request
@@ -105,7 +105,7 @@ def place(
     request.update(
         directory=directory_digest(),
         configs=launch.configs,
-        files={str(file): hashed(file).sha256.hex() for file in inputs},
+        files={str(file): file_digest(file) for file in inputs},
         plugins=[plugin.record() for plugin in plugins.carried()],
     )
     placed = Placed(runs, folders, Request(entries, **request), earlier, key)

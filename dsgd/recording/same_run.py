@@ -38,7 +38,7 @@ from dsgd.training.provenance.own_parts import described, own_parts
 from dsgd.training.provenance.stored_configs import completed
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
-from topologies.networks import EDGES
+from topologies.networks import AS_IN_0_4, EDGES
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -110,6 +110,8 @@ def refuse_another_run(path: Path, run: Run) -> None:
         for name, pair in settings.items()
         if name in written or not name.endswith((".annotations", ".legacy"))
     }
+    if settings.get("network.legacy") == (False, AS_IN_0_4):  # set by `recorded_run`
+        del settings["network.legacy"]
     # The folder names its own copies of files.
     if settings and grown and (there := run_in(path)) and _is_same(path, replace(there, **grown), run):
         settings = {name: pair for name, pair in settings.items() if name.endswith(".annotations")}  # not part of ==

@@ -13,6 +13,7 @@ from dsgd.cli.plugins import known_parts
 from dsgd.cli.results.run_status import is_program_sweep, kind_of
 from dsgd.config import ConfigError, content_of, load_config
 from dsgd.recording.timing import clock, network_name, timeline_in
+from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.run_record import CONFIG, read_record
 from dsgd.targets import SECONDS
 from dsgd.training.memory.room import in_bytes
@@ -29,6 +30,7 @@ def clocked(path: Path, networks: Sequence[str], knobs: Sequence[str], overrides
             raise ConfigError(f"{path}: got several runs; expected the folder of one, or dsgd table with --network")
         else:
             record = read_record(path)
+            check_inputs(path)
             own, timeline_on = content_of(path / CONFIG).get("network"), partial(timeline_in, record)
             steps = [row["step"] for row in record.rows if "diverged" not in row and row["step"] <= record.steps]
         chosen = networks_of(networks, knobs, own)

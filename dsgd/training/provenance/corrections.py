@@ -17,7 +17,7 @@ from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import ModelTraits, is_users
 from dsgd.models.sim_bn import SimBn
-from dsgd.training.provenance.old_tables import reads_differently
+from dsgd.training.provenance.old_tables import misread_by_0_4, reads_differently
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.validation.module_check import replaces_loss
@@ -90,5 +90,7 @@ def corrections(run: Run) -> Iterator[str]:
         yield FLOAT64_DATA
     if replaces_loss(run):
         yield OWN_LOSS
+    if run.network_decides and misread_by_0_4(run.network, run.topology):
+        yield "units in headers are read"
     if run.network_decides and reads_differently(run.network, run.topology):
         yield "nodes are matched by name"  # not in FAULTS: old_tables.py warns whenever such a folder is read

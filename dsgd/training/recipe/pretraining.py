@@ -200,8 +200,9 @@ class Saved:
     def start(self, model: Model, data: DataSet, seed: int, *whose: Key) -> nn.Module:
         """Return the model with the saved weights: the mean, or those of a replica."""
         module, other = Scratch().start(model, data, seed), Scratch().start(sharing(model), data, seed + 1)
-        read = read_leaves if whose else read_honest_leaves
-        leaves, own, drawn = read(Path(self.path)), module.state_dict(), other.state_dict()
+        # Every run first builds the common start, which checks the hash once for all replicas.
+        leaves = read_leaves(Path(self.path), verify=False) if whose else read_honest_leaves(Path(self.path))
+        own, drawn = module.state_dict(), other.state_dict()
         if any(name in own and leaf.dim() == own[name].dim() + 1 for name, leaf in leaves.items()):
             leaves = {name: _of_run(leaf, self.path, *whose) for name, leaf in leaves.items()}
         leaves = with_tied_names(module, leaves)

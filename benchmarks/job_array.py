@@ -1,12 +1,11 @@
 """Time one more job of an array beside 100 and beside 1,000 finished jobs.
 
-python benchmarks/job_array.py [FOLDER]
+python benchmarks/job_array.py
 
-A job trains two steps, so that its time is all overhead. FOLDER keeps the finished jobs for the next call.
+A job trains two steps, so that its time is all overhead.
 """
 
 import io
-import os
 import shutil
 import subprocess
 import sys
@@ -14,15 +13,17 @@ import time
 from collections.abc import Callable
 from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import replace
-from itertools import count
+from itertools import count, product
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
 from dsgd import cli
+from dsgd.storage.run_index import INDEX
 from dsgd.study.run_store import read_requests
+from dsgd.study.sweeps.catalog import add_to_catalog
 
-PAIRS = 7
+PAIRS = 5
 SIZES = (100, 1000)
 RUN = ["run", "task=digits", "model=linear", "n=2", "steps=2", "--workers=1", "--sweep"]
 ARRAYS: dict[str, Callable[[int], float]] = {"seed": lambda job: job, "lr": lambda job: (job + 1) / 10_000}
@@ -43,42 +44,45 @@ def fill(folder: Path, setting: str, jobs: int) -> None:
     values = ",".join(str(ARRAYS[setting](job)) for job in range(jobs))
     in_new_process([*RUN, f"{setting}={values}", f"--out={folder}"])
     (request,), _ = read_requests(folder)
-    shutil.rmtree(request.place_in(folder))
+    shutil.rmtree(folder / INDEX)
     for order, entry in enumerate(request.entries, start=1):
         seed = entry.config["seed"]
-        replace(
+        job = replace(
             request,
             entries=[replace(entry, key={"seed": seed}, label=f"seed={seed}")],
             fixed=request.fixed | entry.key,
             command=" ".join(["dsgd", *RUN, entry.label]),
             order=order,
             trains=[entry.name],
-        ).write(folder)
+        )
+        job.write(folder)
+        add_to_catalog(folder, job)
 
 
 def measure(root: Path, setting: str) -> None:
     folders = [root / f"{setting}-{size}" for size in SIZES]
     for folder, size in zip(folders, SIZES, strict=True):
-        if not folder.exists():
-            fill(folder, setting, size)
-    jobs = count(SIZES[-1] + len(os.listdir(folders[-1] / "runs")) * len(SIZES))
+        fill(folder, setting, size)
+    jobs = count(SIZES[-1])
 
-    def seconds(start: Callable[[list[str]], None], folder: Path) -> float:
+    def seconds(start: Callable[[list[str]], None], folder: Path, flags: list[str]) -> float:
         began = time.perf_counter()
-        start([*RUN, f"{setting}={ARRAYS[setting](next(jobs))}", f"--out={folder}"])
+        start([*RUN, *flags, f"{setting}={ARRAYS[setting](next(jobs))}", f"--out={folder}"])
         return time.perf_counter() - began
 
-    for name, start in (("the whole job", in_new_process), ("without start-up", in_this_process)):
-        pairs = [[seconds(start, folder) for folder in folders] for _ in range(1 + PAIRS)][1:]  # after a warm-up
+    starts = {"the whole job": in_new_process, "without start-up": in_this_process}
+    for flags, (name, start) in product((["--no-csv"], []), starts.items()):
+        pairs = [[seconds(start, folder, flags) for folder in folders] for _ in range(1 + PAIRS)][1:]  # after a warm-up
         few, many = (median(times) for times in zip(*pairs, strict=True))
         ratio = median(large / small for small, large in pairs)
-        print(f"array over {setting}, {name}: {few:.2f} s and {many:.2f} s, ratio {ratio:.2f}", flush=True)
+        array = " ".join([setting, *flags])
+        print(f"array over {array}, {name}: {few:.2f} s and {many:.2f} s, ratio {ratio:.2f}", flush=True)
 
 
 def main() -> None:
     with TemporaryDirectory() as temporary:
         for setting in ARRAYS:
-            measure(Path(sys.argv[1] if sys.argv[1:] else temporary), setting)
+            measure(Path(temporary), setting)
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from typing import Any
 from dsgd.errors import InputError
 from dsgd.storage.files import json_in, json_of, rows_of, write_atomically
 from dsgd.storage.locks import LINK, LOCK
-from dsgd.storage.run_folder import METRICS, TRAFFIC, read_environment, read_history, to_json, valid_name
+from dsgd.storage.run_folder import IDENTITY, METRICS, TRAFFIC, read_environment, read_history, to_json, valid_name
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.study.run_store import RESULTS, read_contents
 
@@ -83,6 +83,8 @@ def _carried(run: Path, summary: dict[str, Any]) -> dict[str, Any]:
         # The backend may have the address of a cluster.
         "config": {name: value for name, value in read_file(run / "config.yaml").items() if name != "backend"},
         "rows": read_history(run),
+        # Without it, the run would pass for one with the loss and the sampling rule of dsgd 0.4.
+        **({"identity": json_in(run / IDENTITY)} if (run / IDENTITY).is_file() else {}),
         # The clock cannot make it again where the messages depend on the training.
         **({"traffic": json_in(run / TRAFFIC)} if (run / TRAFFIC).is_file() else {}),
     }
@@ -92,6 +94,7 @@ def _create(run: Path, line: dict[str, Any]) -> None:
     """Write the folder's files, the summary last, which marks the run as finished."""
     texts = {
         "env.json": to_json(line["env"], indent=2) + "\n",
+        **({IDENTITY: to_json(line["identity"]) + "\n"} if "identity" in line else {}),
         "config.yaml": to_text(line["config"]),
         METRICS: "".join(f"{to_json(row)}\n" for row in line["rows"]),
         **({TRAFFIC: to_json(line["traffic"])} if "traffic" in line else {}),

@@ -209,15 +209,19 @@ def listed_runs(folder: Path, requests: Sequence[Request]) -> list[StoredRun]:
     return runs
 
 
-def read_requests(folder: Path) -> tuple[list[Request], list[str]]:
+def read_requests(folder: Path, skipped: Mapping[str, Sequence[str]] | None = None) -> tuple[list[Request], list[str]]:
     """Return the folder's requests, oldest first, and warnings about damaged ones.
 
-    Runs that no request lists, as in the folders of dsgd 0.3, form a first request.
+    Runs that no request lists, as in the folders of dsgd 0.3, form a first request. The `skipped` requests are not
+    opened; each is given by the name of its folder, with the names of its runs.
     """
     # A request is written before its runs, so a run that starts during this call is not taken for an old one.
     names = {*names_in(folder / "runs")}
     requests, warnings = [], []
     for name in names_in(folder / INDEX):
+        if skipped and name in skipped:
+            names.difference_update(skipped[name])
+            continue
         try:
             requests.append(read_request(folder.joinpath(INDEX, name, REQUEST)))
         except FileNotFoundError:  # a job that is starting has only its lock
@@ -226,7 +230,7 @@ def read_requests(folder: Path) -> tuple[list[Request], list[str]]:
             warnings.append(f"{error}; its runs count as the oldest: repeat their command, or delete the file")
     names -= {entry.name for request in requests for entry in request.entries}
     if names := {name for name in names if os.path.exists(folder / "runs" / name / CONFIG)}:
-        requests.append(_unindexed(folder, names, has_index=bool(requests or warnings)))
+        requests.append(_unindexed(folder, names, has_index=bool(requests or warnings or skipped)))
     return sorted(requests, key=lambda request: request.order), warnings
 
 

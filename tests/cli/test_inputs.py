@@ -108,7 +108,7 @@ def test_every_name_has_a_place_of_its_own_in_the_folder(tmp_path, name):
     (there := tmp_path / "run").mkdir()
     for file in ("config.yaml", "metrics.jsonl"):
         (there / file).touch()
-    copy = inputs._copy(there, name)
+    copy = inputs.copy_of(there, name)
     assert copy.resolve().is_relative_to(there / "inputs")
     assert inputs._given(str(copy)) == name
 

@@ -122,7 +122,7 @@ def test_a_folder_runs_no_code(fresh_command, own):
 
 def test_another_source_warns_and_other_shapes_are_refused(fresh_command, own):
     fresh_command("run", *CODE, *SHORT, "--out", "a")
-    Path("other.py").write_text(SOURCE + "# edited")
+    Path("other.py").write_text(SOURCE + "EDITED = True")
     for model in ("other.py:Net", runpy.run_path("other.py")["Net"]):
         with pytest.warns(UserWarning, match="source"):
             assert read_history("a")[-1][LOSS] == loss_of(dsgd.load("a", model=model).model(), own)

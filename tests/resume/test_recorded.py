@@ -124,6 +124,9 @@ def test_a_resume_gives_the_original_result_or_names_the_file(command, kind, inp
     assert command(*KINDS[kind], *given, "--out", "whole")[0] == 0
     interrupt(command, *KINDS[kind], *given, "--out", "begun")
 
+    if kind != "study":
+        assert json.loads(command("show", "begun", "--json")[1])["next"] == [" ".join(["dsgd resume begun", *code])]
+
     def resume():
         shutil.rmtree("out", ignore_errors=True)
         before = contents(shutil.copytree("begun", "out"))
@@ -205,6 +208,15 @@ def test_an_equivalence_outlives_the_run_folder_that_configured_it(command):
     shutil.rmtree("one")
     status, _, err = command("resume", "out")
     assert (status, len(results("out"))) == (0, 2), err
+
+
+@pytest.mark.slow
+def test_the_carried_runs_of_a_study_keep_their_sampling_rule(command):
+    assert command("study", "own.py", "--out", "here")[0] == 0
+    os.mkdir("there")
+    shutil.copy("here/runs.jsonl", "there")
+    _, out, err = command("study", "own.py", "seeds=3", "--out", "there", "--json")
+    assert (json.loads(out)["trained"], "sampling" in err) == (1, False)
 
 
 @pytest.mark.slow

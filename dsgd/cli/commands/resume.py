@@ -44,7 +44,9 @@ def resume(
     model: Model = None,
     data: Data = None,
     loss: Loss = None,
-    study: Annotated[str | None, typer.Option("--study", metavar="FILE.py", help="File of your own study.")] = None,
+    study: Annotated[
+        str | None, typer.Option("--study", metavar="FILE.py", help="Python file of a custom study.")
+    ] = None,
 ) -> None:
     """Continue an interrupted run, or many.
 

@@ -51,6 +51,9 @@ def run(
     model: Model = None,
     data: Data = None,
     loss: Loss = None,
+    no_csv: Annotated[
+        bool, typer.Option("--no-csv", help="Write no CSV files of all the sweep's runs; for large job arrays.")
+    ] = False,
 ) -> None:
     """Train a run, or a sweep of runs.
 
@@ -79,7 +82,9 @@ def run(
 
     path, overrides = config_and_overrides(arguments, model, data, loss)
     words = [*overrides, *overrides_of(device, insecure_cluster)]
-    asked = sweep.Asked(sweep.read_sweep(words), path, out, workers, tuple(track or ()), skip_unsupported, storage)
+    asked = sweep.Asked(
+        sweep.read_sweep(words), path, out, workers, tuple(track or ()), skip_unsupported, storage, not no_csv
+    )
     if asked.sweep.swept or as_sweep or (out and is_sweep(out)):
         with known_parts(path, "dsgd.sweep(runs, out='runs/sweep')", words):
             (dry_runs.show_sweep if dry_run else sweep.conduct)(asked, as_json)

@@ -209,6 +209,10 @@ def _next(folder: Path, found: Facts, of_whole: Callable[[Path], Facts]) -> tupl
     if found["status"] == "running":
         return [], []
     if found["kind"] != "run":
+        if found["status"] == "unfinished" and found["kind"] != "study":
+            requests = read_requests(folder / TUNING if found["kind"] == "tuning" else folder)[0]
+            if requests and requests[-1].configs:  # the stored command would read a file that may have changed
+                return [f"dsgd resume {argument(folder)}{_plugins({'config': {'plugins': requests[-1].plugins}})}"], []
         indexed = [one for text in found.get("next", ()) if (one := stored_command(text, found["kind"], folder))]
         if indexed and (found["status"] == "ok" or found["kind"] == "tuning"):
             return indexed, []

@@ -98,7 +98,7 @@ def _counted(listed: Sequence[StoredRun]) -> list[StoredRun]:
 
 def _summary(folder: Path, listed: Sequence[StoredRun], outcomes: Sequence[Row]) -> Row:
     runs = _counted(listed)
-    rows = []
+    rows: list[Row] = []
     for run, values, outcome in zip(runs, _swept_values(runs, listed), outcomes, strict=True):
         label = run.entry.label
         if values and values != run.entry.key:

@@ -96,7 +96,7 @@ def resume_all(
             trainer = trainer_for(
                 folder, first, request.options.get("workers", 0), track or request.options.get("track", ())
             )
-            trainer.request_of(placed).write(folder)  # after an interruption, all runs must have the new length
+            trainer.record(placed)  # after an interruption, all runs must have the new length
             if only:
                 output.say(*(f"the longer run has its own folder: {path}" for path in placed.folders.values()))
             jobs.append((trainer, placed))

@@ -71,11 +71,13 @@ class Asked:
     track: tuple[str, ...] = ()
     skip_unsupported: bool = False
     storage: str | None = None
+    csv: bool = True
 
     def command(self) -> str:
         """Return the command that continues the sweep."""
         words = [*([str(self.path)] if self.path else []), *typed_overrides(self.sweep.words)]
         words += ["--sweep"] * (not self.sweep.swept) + ["--skip-unsupported"] * self.skip_unsupported
+        words += [] if self.csv else ["--no-csv"]
         words += ["--workers", str(self.workers)] if self.workers else []
         words += [word for name in self.track for word in ("--track", name)]
         return shlex.join(["dsgd", "run", *words, *(["--out", str(self.out)] if self.out else []), *named()])
@@ -194,7 +196,7 @@ def conduct(asked: Asked, as_json: bool) -> None:
         )
         rows = [*(run_row(p.label, asked.sweep.values(p.choice), placed.folders[p.label]) for p in points), *skipped]
         facts = {"trained": trained, "seconds": time.perf_counter() - began}
-        show_table(folder, _summary(asked, folder, rows) | facts, error, as_json)
+        show_table(folder, _summary(asked, folder, rows) | facts, error, as_json, asked.csv)
 
 
 def trainer_for(folder: Path, config: Config, workers: int, track: Sequence[str]) -> KeptRuns:
@@ -245,20 +247,31 @@ def ending_sweep(folder: Path, command: str) -> Iterator[None]:
         raise StudyError(f"{disk_error(folder, error)}, then {command}") from None
 
 
-def show_table(folder: Path, summary: dict[str, Any], error: str, as_json: bool) -> None:
+def show_table(folder: Path, summary: dict[str, Any], error: str, as_json: bool, csv: bool = True) -> None:
     """Write and print a command's table; the CSV files have all runs that count. Raise StudyError if some failed."""
-    requests, _ = read_requests(folder)
-    whole = cached_summary(folder, requests) if len(requests) > 1 else summary
-    others = len(whole["runs"]) - len(summary["runs"])
-    whole = whole if others > 0 else summary
-    write_atomically(folder / "runs.csv", csv_of_runs(whole["runs"]))
-    write_atomically(folder / "table.csv", csv_of_table(whole["table"]))
+    others = 0
+    if csv:
+        others = _write_csv_files(folder, summary)
+    else:
+        for outdated in ("runs.csv", "table.csv"):
+            (folder / outdated).unlink(missing_ok=True)
     write_atomically(folder / MARK, run_folder.to_json(summary, indent=2) + "\n")
     output.show(summary, in_print(summary), as_json)
     if others > 0:
         output.say(f"the folder has {others} more run{'s' * (others > 1)}; to see all: dsgd table {argument(folder)}")
     if failed := error or _failures(summary["runs"]):
         raise StudyError(failed)
+
+
+def _write_csv_files(folder: Path, summary: dict[str, Any]) -> int:
+    """Write the files of all runs that count, and return the number of those that the command's summary lacks."""
+    requests, _ = read_requests(folder)
+    whole = cached_summary(folder, requests) if len(requests) > 1 else summary
+    others = len(whole["runs"]) - len(summary["runs"])
+    whole = whole if others > 0 else summary
+    write_atomically(folder / "runs.csv", csv_of_runs(whole["runs"]))
+    write_atomically(folder / "table.csv", csv_of_table(whole["table"]))
+    return others
 
 
 def _summary(asked: Asked, folder: Path, rows: list[dict[str, Any]]) -> dict[str, Any]:

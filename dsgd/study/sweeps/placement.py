@@ -28,7 +28,8 @@ from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE
 from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import LENGTHS, read_requests, replacements, settings_text
+from dsgd.study.run_store import LENGTHS, replacements, settings_text
+from dsgd.study.sweeps.catalog import related_requests
 from dsgd.study.sweeps.network_copies import folder_name
 from dsgd.training import modifiers
 from dsgd.training.constraints.baseline import uses_baseline
@@ -46,7 +47,7 @@ OWN_FILES = ("summary.json", ENSEMBLE, BEST, TRAFFIC, LOCK, IDS, "tensorboard", 
 
 @dataclass(frozen=True)
 class Placed:
-    """Requested runs with their folders, both by label, and the folder's `earlier` requests."""
+    """Requested runs with their folders, both by label, and the `earlier` requests that may concern them."""
 
     runs: Mapping[str, Run]
     folders: Mapping[str, Path]
@@ -82,7 +83,7 @@ def place(
         FileNotFoundError: A run's data are missing.
         ConfigError: A resumed command requests other runs than its folder has recorded.
     """
-    earlier, _ = read_requests(folder)
+    earlier, last_order = related_requests(folder, (jsonable(described(run)) for run in runs.values()))
     runs = with_shared_sampling(folder, runs, (entry for one in earlier for entry in one.entries))
     names = {label: _names(run, key) for label, run in runs.items()}
     own = {label: f"{prefixes[label]}-{name[:SHORT]}" if prefixes else name for label, (name, *_) in names.items()}
@@ -103,6 +104,7 @@ def place(
     launch = current_launch()
     inputs = sorted({file for run in runs.values() for file in run.inputs()})
     request.update(
+        order=last_order + 1,
         directory=directory_digest(),
         configs=launch.configs,
         files={str(file): file_digest(file) for file in inputs},

@@ -39,10 +39,11 @@ from dsgd.recording.tracking import check_trackers, track_afterwards
 from dsgd.storage.locks import Busy, locked, refuse_busy
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import describe_error, name_like
-from dsgd.storage.run_index import Request, live_requests, names_in
+from dsgd.storage.run_index import live_requests, names_in
 from dsgd.storage.run_record import CONFIG
 from dsgd.study.run_store import RESULTS, Contents, is_tuning_run, read_contents, replacements
 from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
+from dsgd.study.sweeps.catalog import add_to_catalog
 from dsgd.study.sweeps.network_copies import Sources, copy_run, retime
 from dsgd.study.sweeps.placement import Placed, start_from_shorter
 from dsgd.study.sweeps.time_left import Remaining
@@ -176,17 +177,20 @@ class KeptRuns:
             raise error
         return len(trained)
 
-    def request_of(self, placed: Placed) -> Request:
-        """Return the request as the folder's latest, with the options that `dsgd resume` needs."""
+    def record(self, placed: Placed) -> None:
+        """Write the request as the folder's latest, with the options that `dsgd resume` needs."""
         options = beside_run(self.backend, self.keeping) | {"track": [*self.track]}
         options["workers"] = int(self.workers) if self.runs_a_worker == 1 or self.workers == 1 else 0
-        return replace(placed.request, order=1 + max((one.order for one in placed.earlier), default=0), options=options)
+        replace(placed.request, options=options).write(self.folder)
+        # Every later job must see runs with the legacy sampling rule, since it takes their rule.
+        if not any(run.task._legacy for run in placed.runs.values()):
+            add_to_catalog(self.folder, placed.request)
 
     @contextmanager
     def _reserved(self, placed: Placed, missing: Sequence[Path], callbacks: bool) -> Iterator[None]:
         """Write the request into the index, and keep other processes from the missing runs during the block."""
         names = [path.name for path in missing]
-        request = replace(self.request_of(placed), callbacks=callbacks, trains=names)
+        request = replace(placed.request, callbacks=callbacks, trains=names)
         own = request.place_in(self.folder)
 
         def refuse_overlap() -> None:
@@ -203,8 +207,9 @@ class KeptRuns:
                 refuse_busy(path)
             # The first check keeps a refused request out of the index. The second sees a job that has started with it.
             refuse_overlap()
-            for one in (*(one for one in placed.earlier if not one.order), request):
+            for one in (one for one in placed.earlier if not one.order):
                 one.write(self.folder)
+            self.record(replace(placed, request=request))
             refuse_overlap()
             gone = {*replacements(self.folder, [*placed.earlier, request])}
             if gone:

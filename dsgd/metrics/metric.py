@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.data.examples import InputTraits
-from dsgd.data.representatives import in_blocks, representatives, seeded_sample
+from dsgd.data.representatives import in_blocks, representatives
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC
 from dsgd.ensemble.kernels.check import EXAMPLES, works_in_float64
@@ -84,16 +84,6 @@ class Split:
     @cached_property
     def _in_blocks(self) -> bool:
         return in_blocks(self._labels)
-
-
-class UnshuffledSplit(Split):
-    """Examples in any order, such as site after site, whose subsets are always drawn."""
-
-    def _choose(self, y: Labels, count: int) -> Labels:
-        return seeded_sample(len(y), count)
-
-    def _like(self, x: Tensor, y: Tensor) -> Split:
-        return UnshuffledSplit(x, y)
 
 
 @dataclass(frozen=True)

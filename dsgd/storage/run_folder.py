@@ -275,13 +275,6 @@ def check_format(path: str | Path) -> None:
             )
 
 
-def start_of(path: Path) -> Row:
-    """Return the event that began a run; empty if it is missing or damaged."""
-    with suppress(OSError, ValueError):
-        return next((event for event in read_events(path) if event.get("event") == "started"), {})
-    return {}
-
-
 def steps_of(path: Path) -> int | None:
     """Return the steps of the whole run; None if a file is damaged, which reading the run will report."""
     try:

@@ -20,7 +20,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.transfers import to_device
 from dsgd.metrics import Split
-from dsgd.metrics.metric import UnshuffledSplit
+from dsgd.metrics.numerics.unshuffled import UnshuffledSplit
 
 if TYPE_CHECKING:
     import torch

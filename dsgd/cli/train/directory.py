@@ -12,8 +12,8 @@ from pathlib import Path
 
 from dsgd.cli.output import say
 from dsgd.storage.launch import directory_digest, find_directory
-from dsgd.storage.run_folder import start_of
 from dsgd.storage.run_index import TUNING
+from dsgd.storage.run_record import start_of
 from dsgd.study.run_store import read_requests
 
 Code = list[tuple[str, str]]  # options with their values, such as ("model", "net.py:Net")

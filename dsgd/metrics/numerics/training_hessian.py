@@ -16,10 +16,11 @@ from dsgd.ensemble.kernels.derivatives import Computed, differentiable
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.rng import generator
-from dsgd.metrics.metric import Snapshot, Split, UnshuffledSplit
+from dsgd.metrics.metric import Snapshot, Split
 from dsgd.metrics.numerics.hessian import Hessian, failing_together
 from dsgd.metrics.numerics.probe_loss import LEAST_EXAMPLES, ProbeLoss, examples_in_graphs, hessian_of
 from dsgd.metrics.numerics.training_loss import norm_modes
+from dsgd.metrics.numerics.unshuffled import UnshuffledSplit
 
 if TYPE_CHECKING:
     from torch import Tensor

@@ -1,4 +1,4 @@
-"""Compare the graph, matrix and weight files of a run with those that its folder has recorded."""
+"""Compare the files that a run or its code reads with what the run's folder has recorded."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ from pathlib import Path
 from dsgd.ensemble.modules.outline import differences
 from dsgd.errors import ConfigError
 from dsgd.introspection.digests import HASHED
-from dsgd.recording.identity import FILES, identity_of, recorded_identity
+from dsgd.recording.identity import FILES, has_other_validation, identity_of, recorded_identity
+from dsgd.recording.known_faults import with_recorded_loss
+from dsgd.recording.same_run import refuse_other_numbers
 from dsgd.storage.manifest import file_digest
+from dsgd.storage.run_folder import Row, read_events
 from dsgd.training.run import Run
 
 
@@ -37,3 +40,25 @@ def refuse_other_frozen_weights(folder: Path, run: Run) -> None:
             f"model: got another module than {folder} began with ({found[0]}); expected the same: put back the file "
             "of weights that it loads"
         )
+
+
+def refuse_hidden_changes(folder: Path, run: Run) -> None:
+    """Raise ConfigError for changes that a run's digest lacks: of its validation split, or of what its module reads."""
+    try:
+        recorded = recorded_identity(folder)
+    except ValueError:  # a damaged record must not cost the run
+        return
+    if recorded is None:
+        return
+    run = with_recorded_loss(folder, run, warns=False)
+    if has_other_validation(folder, run):
+        raise ConfigError(f"task: got other validation examples than {folder} has begun with; expected the same")
+    refuse_other_frozen_weights(folder, run)
+    refuse_other_numbers(folder, run, recorded.numbers)
+
+
+def start_of(path: Path) -> Row:
+    """Return the event that began a run; empty if it is missing or damaged."""
+    with suppress(OSError, ValueError):
+        return next((event for event in read_events(path) if event.get("event") == "started"), {})
+    return {}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -46,7 +46,7 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
         load_run: Returns the run. Only `nodes.npz` needs it.
 
     Returns:
-        The results and inputs that are still damaged or missing.
+        The results and inputs that were damaged or missing, restored or not.
     """
     summary = read_summary(folder)
     damage = damaged_files(folder)
@@ -55,9 +55,11 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
     expected = [*steps]
     if PARAMETER_NAMES in summary:  # earlier releases did not write these
         expected.append(folder / TRAFFIC)
-    if "input_shape" in summary and (folder / EVENTS).is_file():  # a study's runs.jsonl carries neither file
+    if "input_shape" in summary:
         expected.append(folder / NODES)
     missing = [file for file in expected if not file.exists()]
+    if not (folder / EVENTS).is_file():  # a study's runs.jsonl carries neither events nor arrays
+        missing = []
 
     def state_at(step: int) -> World:
         checkpoint = path_of(folder, step)
@@ -77,7 +79,11 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
         if (mirror := mirror_of(folder)) and mirror.restore(folder, file):
             return
         if file in steps:
-            write_leaves(file, replicas_at(steps[file]), RunFolder(folder).attackers)
+            leaves = replicas_at(steps[file])
+            if file in damage:  # it may hold weights that the user has edited
+                aside = file.replace(f"{file}.damaged")
+                say(f"the damaged file is kept as {aside}")
+            write_leaves(file, leaves, RunFolder(folder).attackers)
         elif file.name == NODES:
             _rewrite_nodes(folder, load_run(), summary)
         elif file.name == TRAFFIC and (traffic := state_at(summary["steps"]).traffic):
@@ -85,29 +91,24 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
         else:
             raise NoSource("no training state holds it")
 
-    lost = []
     for file in sorted([*damage, *missing], key=lambda file: file.name == NODES):  # which needs the replicas
-        if is_checkpoint(folder, file):
+        if is_checkpoint(folder, file) or file in input_copies(folder):
             say(f"warning: {damage[file]}")
-        elif file in input_copies(folder):
-            say(f"warning: {damage[file]}")
-            lost.append(file)
         else:
             try:
                 with alone_in(folder):
                     rewrite(file)
                 say(f"{file} was {'damaged' if file in damage else 'missing'}, and is restored")
             except (UserError, ValueError, OSError) as error:
-                lost.append(file)
                 if file in damage:
                     remedy = "copy it from a backup, delete it to do without it, or train the run in a new folder"
                     say(f"warning: {file} is damaged and cannot be restored ({error}); {remedy}")
-    return lost
+    return [file for file in (*damage, *missing) if not is_checkpoint(folder, file)]
 
 
-def warn_of_missing(lost: list[Path]) -> None:
+def warn_of_missing(files: Iterable[Path]) -> None:
     """Name the deleted files that could not be restored, in one line: users delete weights to save space."""
-    if missing := [file for file in lost if not file.exists()]:
+    if missing := [file for file in files if not file.exists()]:
         others = f" (like {len(missing) - 1} more files)" if missing[1:] else ""
         say(f"warning: {missing[0]} is missing and cannot be restored{others}; copy it from a backup if you need it")
 

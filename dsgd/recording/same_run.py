@@ -268,15 +268,17 @@ def changed_data(path: Path, run: Run) -> list[str]:
     return ["task: the validation examples differ"] if has_other_validation(path, run) else []
 
 
+def name_data(run: Run) -> str:
+    """Name a run's data for a message: by their files, or else by the innermost data set."""
+    task = described(run)["task"]
+    while isinstance(task.get("source"), dict):
+        task = task["source"]
+    return f"the examples of {', '.join(files_of(run.task.data)) or task.get('name')}"
+
+
 def name_inputs(run: Run) -> str:
-    """List a run's data files, or else the name of its data, and its other files, for a message."""
-    data = files_of(run.task.data)
-    if not data:
-        task = described(run)["task"]
-        while isinstance(task.get("source"), dict):
-            task = task["source"]
-        data = [f"the examples of {task.get('name')}"]
-    return ", ".join([*data, *map(str, run.files())])
+    """List a run's data and its other files, for a message."""
+    return ", ".join([name_data(run), *map(str, run.files())])
 
 
 def why_data_differ(path: Path, run: Run) -> str:

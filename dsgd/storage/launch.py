@@ -18,11 +18,13 @@ class Launch:
 
     Args:
         configs: The contents of its configuration file, by the file's name. The command reads the file only once.
-        check: Gets the first runs that a resumed command requests, and raises ConfigError if they are new ones.
+        check: Holds each request of a resumed command to the folder's record, and returns it or raises ConfigError.
+        recorded: Its folder has recorded a request of it.
     """
 
     configs: dict[str, dict[str, Any]] = field(default_factory=dict)
-    check: Callable[[Any], None] | None = None
+    check: Callable[[Any], Any] | None = None
+    recorded: bool = False
 
 
 _CURRENT: ContextVar[Launch] = ContextVar("launch")

@@ -163,10 +163,3 @@ def _by_name(parts: Any) -> dict[str, Any]:
         return {}
     named = {str(part["name"]): part for part in parts}
     return named if len(named) == len(parts) else {}
-
-
-def start_of(path: Path) -> Row:
-    """Return the event that began a run; empty if it is missing or damaged."""
-    with suppress(OSError, ValueError):
-        return next((event for event in read_events(path) if event.get("event") == "started"), {})
-    return {}

@@ -40,7 +40,7 @@ RESULTS = ["ensemble.safetensors", "best.safetensors", "nodes.npz", "traffic.jso
 
 
 def contents(folder):
-    return {file: file.read_bytes() for file in Path(folder).rglob("*") if file.is_file()}
+    return {file: file.read_bytes() for file in Path(folder).rglob("*") if file.is_file() and file.suffix != ".damaged"}
 
 
 def flip(file, place=-1):
@@ -80,6 +80,15 @@ def test_one_flipped_byte_in_any_array_file_is_noticed(dsgd_command, own_parts):
     assert load_file("r/ensemble.safetensors")["2.bias"].shape == (3, 2)
     with np.load("r/nodes.npz") as nodes:
         assert nodes["sizes"].sum() == 64
+
+
+def test_a_repair_needs_no_code_and_keeps_the_damaged_weights(fresh_command):
+    Path("model.py").write_text(CNN)
+    fresh_command("run", *TINY, *MODEL, "--out", "r")
+    flip(file := Path("r/ensemble.safetensors"))
+    edited = file.read_bytes()
+    fresh_command("resume", "r")
+    assert (damaged_files(Path("r")), Path(f"{file}.damaged").read_bytes()) == ({}, edited)
 
 
 def test_every_reader_refuses_zeroed_weights(dsgd_command):

@@ -96,6 +96,7 @@ def interrupt(command, *words):
         patch.setattr(Recorder, "stepped", stepped)
         status, _, err = command(*words)
     assert status == 130, err
+    assert "to continue: dsgd resume" in err or words[0] == "study"
 
 
 def results(folder):
@@ -194,10 +195,57 @@ def test_a_folder_of_0_4_refuses_an_edited_configuration_and_an_edited_comment(c
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("kind", [*KINDS][:-1])
+def test_a_changed_file_that_the_constructor_reads_is_refused(command, kind):
+    Path("net.py").write_text(
+        "import numpy\n" + FILES["net.py"].replace("Tanh()", "ELU(numpy.loadtxt('k.txt').item())")
+    )
+    Path("k.txt").write_text("1")
+    interrupt(command, *KINDS[kind], *CODE, "--out", "out")
+    Path("k.txt").write_text("3")
+    status, _, err = command("resume", "out", *CODE)
+    assert (status, "model: " in err) == (2, True), err
+
+
+@pytest.mark.slow
+def test_the_later_rounds_of_a_study_are_held_to_their_data(command):
+    later = "Run(task={'name': 'table', 'file': 'later.csv'}, model='linear', n=2, batch_size=4, steps=4)"
+    first = FILES["own.py"].replace('"steps": 4', '"steps": 2')
+    Path("own.py").write_text(f"{first}def runs_after(settings, results):\n    return {{'later': {later}}}\n")
+    shutil.copy("rows.csv", "later.csv")
+    interrupt(command, "study", "own.py", "--out", "out")
+    Path("later.csv").write_text(FILES["rows.csv"].replace(*EDITS["rows.csv"]))
+    for _ in range(2):
+        status, _, err = command("resume", "out", "--study", "own.py")
+        assert (status, "later.csv have changed" in err) == (2, True), err
+    shutil.copy("rows.csv", "later.csv")
+    assert command("resume", "out", "--study", "own.py")[0] == 0
+
+
+@pytest.mark.slow
+def test_a_sweep_continues_in_the_directory_of_its_unfinished_job(command):
+    interrupt(command, *KINDS["sweep"], *TABLE, "--out", "out")
+    os.chdir("../elsewhere")
+    assert command("run", "task=xor", "model=linear", "n=2", "steps=2", "--out", "../project/out")[0] == 0
+    assert (command("resume", "../project/out")[0], len(results("../project/out"))) == (0, 3)
+
+
+@pytest.mark.slow
+def test_a_moved_project_resumes_from_its_new_directory(command):
+    interrupt(command, *KINDS["sweep"], *TABLE, "--out", "out")
+    os.chdir("..")
+    os.rename("project", "moved")
+    assert "was started in another directory" in command("resume", "moved/out")[2]
+    os.chdir("moved")
+    assert command("resume", "out")[0] == 0
+
+
+@pytest.mark.slow
 def test_a_tuning_ignores_edits_while_it_runs(command, monkeypatch):
     assert command(*KINDS["tuning"], *TABLE, "--out", "whole")[0] == 0
     monkeypatch.setattr(Recorder, "stepped", lambda self, step: edit("c.yaml"))
-    assert command(*KINDS["tuning"], *TABLE, "--out", "out")[0] == 0
+    (row,) = json.loads(command(*KINDS["tuning"], *TABLE, "--out", "out", "--json")[1])["table"]
+    assert dsgd.load_config(row["command"].split()[2], TABLE).optimizer.momentum == 0.5
     assert (len(results("out")), results("out")) == (3, results("whole"))
 
 

@@ -53,7 +53,8 @@ def test_the_csv_files_follow_changes_of_other_runs(job):
     (second / "metrics.jsonl").write_text("")
     job("seed=3")
     assert_current_files()
-    Path("out/run_index/.rows.json").write_text("{")
+    cache = Path("out/run_index/.rows.json")
+    cache.write_text(cache.read_text().replace('"steps": 2', '"steps": 3'))
     job("seed=4")
     assert_current_files()
 

@@ -55,7 +55,7 @@ def resume(
     """
     from dsgd.cli.train.checks import as_options
     from dsgd.cli.train.directory import in_original_directory
-    from dsgd.cli.train.resume import restore_runs, suggesting_code
+    from dsgd.cli.train.resume import finished, restore_runs, suggesting_code
     from dsgd.cli.train.resume_all import resume_all
     from dsgd.cli.train.run import go_on
     from dsgd.storage.integrity import damage_of
@@ -80,7 +80,8 @@ def resume(
         load_code(parts["model"], parts["data"], parts["loss"], folder)
         damaged = restore_runs(folder)
         if not (holds_runs(folder) or is_only_tuned(folder)):
-            go_on(folder, overrides, strict, other_version, as_json, track or ())
+            if typed or not (damaged and finished(folder)):  # the repair of a finished run needs none of its code
+                go_on(folder, overrides, strict, other_version, as_json, track or ())
         elif strict or other_version:
             option = "--strict" if strict else "--other-version"
             raise typer.BadParameter("got a folder of many runs; expected that of a single run", param_hint=option)

@@ -52,7 +52,7 @@ def run(
     data: Data = None,
     loss: Loss = None,
     no_csv: Annotated[
-        bool, typer.Option("--no-csv", help="Write no CSV files of all the sweep's runs; for large job arrays.")
+        bool, typer.Option("--no-csv", help="Remove the sweep's CSV files instead of updating them; for job arrays.")
     ] = False,
 ) -> None:
     """Train a run, or a sweep of runs.

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from dsgd._version import __version__
-from dsgd.storage.files import json_in, write_atomically
+from dsgd.storage.files import json_in, replacing
+from dsgd.storage.hashes import HASH_ENTRY, check_hash, embed_hash
 from dsgd.storage.run_folder import METRICS
 from dsgd.storage.run_index import INDEX
 from dsgd.storage.run_record import CONFIG
@@ -30,7 +31,8 @@ def cached_rows(folder: Path, runs: Sequence[StoredRun], read: Callable[[StoredR
     file = folder / INDEX / CACHE
     cached = {}
     with suppress(OSError, ValueError):
-        cached = json_in(file)
+        if file.is_file() and check_hash(file):
+            cached = json_in(file)
     rows = []
     finished = {}
     for run in runs:
@@ -39,8 +41,10 @@ def cached_rows(folder: Path, runs: Sequence[StoredRun], read: Callable[[StoredR
         if stamp and row["state"] in RESULTS:
             finished[stamp] = row
         rows.append(row)
-    with suppress(OSError):
-        write_atomically(file, json.dumps(finished))
+    content = json.dumps(HASH_ENTRY | finished).encode()
+    with suppress(OSError), replacing(file, len(content)) as temporary:
+        temporary.write_bytes(content)
+        embed_hash(temporary)
     return rows
 
 

@@ -6,15 +6,19 @@ Settings and the user's own code name their files relative to that directory. Th
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import chdir, contextmanager, suppress
 from pathlib import Path
 
 from dsgd.cli.output import say
+from dsgd.errors import ConfigError
+from dsgd.recording.input_files import start_of
 from dsgd.storage.launch import directory_digest, find_directory
 from dsgd.storage.run_index import TUNING
-from dsgd.storage.run_record import start_of
-from dsgd.study.run_store import read_requests
+from dsgd.study.run_store import read_store
+
+NOT_FOUND = re.compile("no such file|is missing in", re.IGNORECASE)
 
 Code = list[tuple[str, str]]  # options with their values, such as ("model", "net.py:Net")
 
@@ -26,15 +30,26 @@ def in_original_directory(folder: Path, code: Code, overrides: Sequence[str]) ->
     Yields:
         The folder and the code, with paths that hold in the block.
     """
-    requests = [*read_requests(folder)[0], *read_requests(folder / TUNING)[0]]
-    digests = {str(start_of(folder).get("directory")), *(request.directory for request in requests)}
+    runs = [*read_store(folder).runs, *read_store(folder / TUNING).runs]
+    # Jobs may have filled the folder from several directories.
+    unfinished = [run for run in runs if run.state in ("waiting", "failed", "damaged")]
+    digests = {str(start_of(folder).get("directory", "")), *(run.request.directory for run in unfinished or runs)}
     directory = find_directory(digests, [folder, *(Path(value) for _, value in code), Path()])
     # A new network's files are named relative to the present directory.
     has_network = any(word.startswith("network") for word in overrides)
-    if directory is None or directory_digest() in digests or has_network:
+    if directory_digest() in digests or has_network:
         yield folder, code
         return
-    say(f"continuing in {directory}, where {folder} was started")
+    if directory is None:
+        try:
+            yield folder, code
+        except ConfigError as error:
+            if not (any(digests) and NOT_FOUND.search(str(error))):
+                raise
+            advice = f"{folder} was started in another directory; resume from the directory that has its files"
+            raise ConfigError(*error.problems, advice) from error
+        return
+    say(f"continuing in {directory}, where {folder} was started; the paths below are relative to it")
     folder = folder.resolve()
     code = [(option, _seen_from(directory, value)) for option, value in code]
     with chdir(directory):

@@ -111,6 +111,7 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
         with terminable(), mirrored(folder, asked.storage, "equivalence"):
             found = conduct(plans, sweep.trainer_for(folder, config, asked.workers, asked.track), command=command)
     except KeyboardInterrupt as error:
+        command = sweep.continuing_command(folder, command)
         output.say(
             f"interrupted; finished runs and checkpoints are kept; to continue: {command}{storage_option(folder)}"
         )
@@ -122,7 +123,7 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
     except OSError as error:
         if not is_unwritten(error, folder):
             raise
-        raise StudyError(f"{disk_error(folder, error)}, then {command}") from None
+        raise StudyError(f"{disk_error(folder, error)}, then {sweep.continuing_command(folder, command)}") from None
     summary = found.summary()
     output.show(summary, in_text(summary), as_json)
     if all(arm.verdict == "diverged" for arm in found.arms.values()):

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
-from functools import partial
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from dsgd.cli.results.next_commands import BEGUN_BY, CODE_OPTIONS, programs_in, stored_command
 from dsgd.config.plugins import ADD_OPTIONS, changed_plugins
 from dsgd.errors import ConfigError
-from dsgd.recording.same_run import name_inputs
+from dsgd.recording.input_files import refuse_hidden_changes, start_of
+from dsgd.recording.same_run import name_data, name_inputs
+from dsgd.recording.sampling_rule import with_sampling
 from dsgd.storage.files import json_in
 from dsgd.storage.inputs import copy_of
 from dsgd.storage.launch import Launch
@@ -18,7 +20,8 @@ from dsgd.storage.manifest import file_digest
 from dsgd.storage.run_index import TUNING, Entry, Request
 from dsgd.study.discovery import study_files
 from dsgd.study.run_store import EQUIVALENCE, differing_settings, read_requests
-from dsgd.study.sweeps.placement import Placed
+from dsgd.study.sweeps.placement import Placed, is_recorded_run
+from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.provenance.plugins import named
 from dsgd.training.run import Run
 
@@ -44,12 +47,22 @@ def refuse_changed_files(folder: Path, request: Request, remedy: str) -> None:
         raise ConfigError(*(f"{folder}: {change}; restore it, or {remedy}" for change in changes))
 
 
-def other_inputs(path: Path, run: Run, remedy: str) -> ConfigError:
-    """Return the error for a run that has its recorded settings, but not its recorded digest."""
-    return ConfigError(
-        f"{path}: got other data, files or plug-ins than it has begun with, or a release of dsgd that corrects its "
-        f"numbers. It reads {name_inputs(run)}; restore them, or {remedy}"
-    )
+def refuse_other_inputs(folder: Path, entry: Entry, run: Run, remedy: str) -> None:
+    """Raise ConfigError if a run has the settings of an entry, but other data, files or code."""
+    path = folder / "runs" / entry.name
+    variants = (with_sampling(run, legacy) for legacy in (False, True))  # `place` chooses the rule
+    if entry.digest and not any(is_recorded_run(entry, variant) for variant in variants):
+        # `refuse_changed_files` has compared the other files.
+        if entry.code_digest and start_of(path).get("data") not in (None, data_digest(run)):
+            raise ConfigError(
+                f"{path}: got other data than it has begun with, since {name_data(run)} have changed; restore them, "
+                f"or {remedy}"
+            )
+        raise ConfigError(
+            f"{path}: got other data, files or plug-ins than it has begun with, or a release of dsgd that corrects its "
+            f"numbers. It reads {name_inputs(run)}; restore them, or {remedy}"
+        )
+    refuse_hidden_changes(path, run)
 
 
 def recorded_command(folder: Path, study: str | None) -> tuple[list[str], Launch] | None:
@@ -82,7 +95,7 @@ def recorded_command(folder: Path, study: str | None) -> tuple[list[str], Launch
         requests = requests[-1:]
     configs = {name: content for name, content in requests[-1].configs.items() if isinstance(content, dict)}
     # The last `--out` counts, so a stranger's command cannot write elsewhere.
-    return [*words[1:], f"--out={folder}"], Launch(configs, partial(_refuse_new_runs, store, requests, remedy))
+    return [*words[1:], f"--out={folder}"], Launch(configs, _RoundCheck(store, requests, remedy))
 
 
 def _with_named_code(words: Sequence[str], study: str | None) -> list[str]:
@@ -111,22 +124,55 @@ def _with_named_code(words: Sequence[str], study: str | None) -> list[str]:
     return replaced
 
 
-def _refuse_new_runs(folder: Path, requests: Sequence[Request], remedy: str, placed: Placed) -> None:
-    """Raise ConfigError unless the folder has requested each of these runs before."""
-    refuse_changed_files(folder, requests[-1], remedy)  # a study's own file is loaded only now
-    recorded = [entry for request in requests for entry in request.entries]
-    names = {entry.name for entry in recorded}
-    by_label: dict[str, Entry] = {entry.label: entry for entry in recorded}
-    source = ", ".join(placed.request.configs) or "its command"
-    for entry in placed.request.entries:
-        if entry.name in names:
-            continue
-        old = by_label.get(entry.label)
-        # dsgd 0.3 has recorded only the runs that had started, and no digests.
-        is_complete = bool(requests[-1].order)
-        if old is None and is_complete:
-            raise ConfigError(f"{folder}: {source} now asks for another run, {entry.label}; restore it, or {remedy}")
-        if old and (settings := differing_settings(old, entry)):
-            raise ConfigError(f"{folder}: {source} now gives another {', '.join(settings)}; restore it, or {remedy}")
-        if is_complete:
-            raise other_inputs(folder, placed.runs[entry.label], remedy)
+@dataclass
+class _RoundCheck:
+    """Raises ConfigError if a round of a resumed command departs from the recorded requests.
+
+    The first round must be a recorded one. Later rounds follow from results, so they may have new runs.
+    """
+
+    folder: Path
+    requests: Sequence[Request]
+    remedy: str
+    is_first: bool = True
+
+    def __call__(self, placed: Placed) -> Placed:
+        if self.is_first:
+            self._drop_earlier_commands(placed)
+            for request in self.requests:  # a study's own file is loaded only now
+                refuse_changed_files(self.folder, request, self.remedy)
+        recorded = [entry for request in self.requests for entry in request.entries]
+        names = {entry.name for entry in recorded}
+        by_label = {entry.label: entry for entry in recorded}
+        for entry in placed.request.entries:
+            if entry.name not in names:
+                self._check_run(placed, entry, by_label.get(entry.label))
+        self.is_first = False
+        # A repeated round keeps its position, so that the next resume still finds the later rounds behind it.
+        for request in self.requests:
+            if request.order and _names(request) == _names(placed.request):
+                return replace(placed, request=replace(placed.request, order=request.order))
+        return placed
+
+    def _drop_earlier_commands(self, placed: Placed) -> None:
+        """Keep the requests from the last one on that had the labels of this first round."""
+        labels = [entry.label for entry in placed.request.entries]
+        orders = [one.order for one in self.requests if [entry.label for entry in one.entries] == labels]
+        self.requests = [one for one in self.requests if one.order >= max(orders, default=0)]
+
+    def _check_run(self, placed: Placed, entry: Entry, old: Entry | None) -> None:
+        change = ""
+        if old is None:
+            if self.requests[-1].order:  # dsgd 0.3 has recorded only the runs that had started
+                change = f"asks for another run, {entry.label}"
+        elif settings := differing_settings(old, entry):
+            change = f"gives another {', '.join(settings)}"
+        else:
+            refuse_other_inputs(self.folder, old, placed.runs[entry.label], self.remedy)
+        if change and self.is_first:
+            source = ", ".join(placed.request.configs) or "its command"
+            raise ConfigError(f"{self.folder}: {source} now {change}; restore it, or {self.remedy}")
+
+
+def _names(request: Request) -> list[str]:
+    return [entry.name for entry in request.entries]

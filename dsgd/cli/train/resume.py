@@ -49,15 +49,15 @@ def suggesting_code(folder: Path, typed: Sequence[str]) -> Iterator[None]:
 
 
 def restore_runs(folder: Path) -> list[tuple[Path, Path]]:
-    """Restore the array files of a folder's finished runs. Return (run, file) for those left damaged."""
-    lost = []
+    """Restore the array files of a folder's finished runs. Return (run, file) for those that were damaged."""
+    affected = []
     for run in finished_runs(folder):
         # The resume itself reports another format, and a damaged summary or configuration.
         with suppress(ValueError, KeyError, TypeError, AttributeError):
             check_format(run)
-            lost += [(run, file) for file in restore_files(run, partial(_run_in, run))]
-    warn_of_missing([file for _, file in lost])
-    return [(run, file) for run, file in lost if file.exists()]
+            affected += [(run, file) for file in restore_files(run, partial(_run_in, run))]
+    warn_of_missing([file for _, file in affected])
+    return [(run, file) for run, file in affected if file.exists()]
 
 
 def _run_in(path: Path) -> Run:

@@ -15,14 +15,13 @@ from dsgd.cli.results.next_commands import stored_command
 from dsgd.cli.results.run_status import call_for_all
 from dsgd.cli.results.sweep_tables import summary_of
 from dsgd.cli.train.checks import as_options, check_machine
-from dsgd.cli.train.recorded_request import other_inputs, recorded_command, refuse_changed_files
+from dsgd.cli.train.recorded_request import recorded_command, refuse_changed_files, refuse_other_inputs
 from dsgd.cli.train.resume import CHANGEABLE, OF_SINGLE_RUNS, refuse_other_settings
 from dsgd.cli.train.sweep import ending_sweep, show_table, train_placed, trainer_for
 from dsgd.config import Config, ConfigError, load
 from dsgd.config.program_parts import program_parts
 from dsgd.config.sweeps import file_name_of, key_of
 from dsgd.recording.recorded import resume_command
-from dsgd.recording.sampling_rule import with_sampling
 from dsgd.storage import host
 from dsgd.storage.launch import Launch
 from dsgd.storage.locks import refuse_busy
@@ -31,7 +30,7 @@ from dsgd.storage.run_index import refuse_reserved
 from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import LENGTHS, RESULTS, StoredRun, is_sweep, read_store
 from dsgd.study.sweeps import StudyError
-from dsgd.study.sweeps.placement import is_recorded_run, place
+from dsgd.study.sweeps.placement import place
 
 
 @as_options()
@@ -92,7 +91,7 @@ def resume_all(
             prefixes = {run.entry.label: file_name_of(run.entry.key) for run in some} if request.command else None
             command = _next_command(some[0], overrides, alone=bool(only))
             own = {label: config.run for label, config in by_label.items()}
-            placed = place(folder, own, keys, prefixes, fixed=request.fixed, command=command)
+            placed = place(folder, own, keys, prefixes, fixed=request.fixed, command=command, configs=request.configs)
             trainer = trainer_for(
                 folder, first, request.options.get("workers", 0), track or request.options.get("track", ())
             )
@@ -108,7 +107,9 @@ def resume_all(
             trained = None if error else sum(count or 0 for count, _ in outcomes)
             told: dict[str, Any] = {"command": resume_command(folder), "versions": host.versions(), "trained": trained}
             told["seconds"] = time.perf_counter() - began
-            show_table(folder, jsonable(summary_of(folder) | told), error, as_json)
+            store = read_store(folder)
+            output.say(*(f"warning: {sentence}" for sentence in store.warnings))
+            show_table(folder, jsonable(summary_of(folder, store) | told), error, as_json)
         elif error:
             raise StudyError(error)
         else:
@@ -160,9 +161,7 @@ def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
         raise ConfigError(f"{run.path}: got a run whose {' and '.join(own)} only your program has; {again}")
     given = entry.config | {name: value for name, value in request.options.items() if name not in ("track", "workers")}
     stored = load(given)
-    variants = (with_sampling(stored.run, legacy) for legacy in (False, True))  # `place` chooses the rule
-    if entry.digest and not any(is_recorded_run(entry, variant) for variant in variants):
-        raise other_inputs(run.path, stored.run, again)
+    refuse_other_inputs(run.path.parents[1], entry, stored.run, again)
     config, unit = load(given, overrides) if overrides else stored, unit_of(entry.config)
     for word in (word for word in overrides if key_of(word) in LENGTHS):
         if key_of(word) != unit or unit in entry.key or config.run.steps < stored.run.steps:

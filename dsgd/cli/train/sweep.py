@@ -31,10 +31,11 @@ from dsgd.config.checks import check_model
 from dsgd.config.overrides import with_overrides
 from dsgd.config.sweeps import file_name_of, key_of, label_of, read_sweep
 from dsgd.recording.display.progress import study_progress
-from dsgd.recording.recorded import warn_of_large_files
+from dsgd.recording.recorded import resume_command, warn_of_large_files
 from dsgd.recording.signals import status_of, terminable
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import disk_error, is_unwritten, write_atomically
+from dsgd.storage.launch import current_launch
 from dsgd.storage.locks import Busy
 from dsgd.storage.mirror import mirrored, storage_option
 from dsgd.storage.run_index import INDEX
@@ -225,9 +226,16 @@ def train_placed(trainer: KeptRuns, placed: Placed) -> tuple[int | None, str]:
             return None, str(failed)
 
 
+def continuing_command(folder: Path, command: str) -> str:
+    """Return the command that continues this one: itself, unless it would read a file that the user may edit."""
+    launch = current_launch()
+    return resume_command(folder) if launch.configs and launch.recorded else command
+
+
 @contextmanager
-def ending_sweep(folder: Path, command: str) -> Iterator[None]:
-    """Say how to continue if a signal or a disk error ends the block."""
+def ending_sweep(folder: Path, command: str, out: Path | None = None) -> Iterator[None]:
+    """Say how to continue if a signal or a disk error ends the block. The `out` of a tuning holds its folder."""
+    out = out or folder
     try:
         with terminable():
             yield
@@ -235,16 +243,16 @@ def ending_sweep(folder: Path, command: str) -> Iterator[None]:
         raise ConfigError(str(error)) from None
     except KeyboardInterrupt as error:
         states = [run.state for run in read_store(folder).runs if run.state not in ("replaced", "unsupported")]
+        command = continuing_command(out, command)
         finished = sum(state in RESULTS for state in states)
         output.say(
-            f"interrupted; {finished} of {len(states)} runs are finished; to continue: {command}"
-            + storage_option(folder)
+            f"interrupted; {finished} of {len(states)} runs are finished; to continue: {command}" + storage_option(out)
         )
         raise typer.Exit(status_of(error)) from None
     except OSError as error:
         if not is_unwritten(error, folder):
             raise
-        raise StudyError(f"{disk_error(folder, error)}, then {command}") from None
+        raise StudyError(f"{disk_error(folder, error)}, then {continuing_command(out, command)}") from None
 
 
 def show_table(folder: Path, summary: dict[str, Any], error: str, as_json: bool, csv: bool = True) -> None:

@@ -7,6 +7,7 @@ import shlex
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from dsgd.backends.session import reusing_workers
@@ -16,11 +17,14 @@ from dsgd.cli.results.next_commands import argument
 from dsgd.cli.train.checks import as_options, check_machine
 from dsgd.cli.train.dry_run import tell_cost
 from dsgd.cli.train.sweep import MARK, Asked, ending_sweep, points_of, trainer_for
-from dsgd.config import load
+from dsgd.config import content_of, load
 from dsgd.config.sweeps import Sweep, key_of, read_sweep
 from dsgd.errors import ConfigError, KnobError
+from dsgd.storage.files import write_atomically
+from dsgd.storage.launch import Launch, launching
 from dsgd.storage.mirror import mirrored
 from dsgd.storage.run_index import TUNING
+from dsgd.storage.safe_yaml import to_text
 from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import read_requests, refuse_foreign
 from dsgd.study.sweeps.sweep import train_runs
@@ -84,12 +88,14 @@ def conduct(
             output.say(f"{len(points)} runs tune {name}, before --widen adds any; the first, on all training examples:")
             tell_cost(config, in_study=True)
             return
-        with ending_sweep(kept.folder, again + storage), mirrored(folder, asked.storage, "sweep"), reusing_workers():
+        with ending_sweep(kept.folder, again, folder), mirrored(folder, asked.storage, "sweep"), reusing_workers():
             supported = {arm: grid for arm, grid in grids.items() if grid}
             choices, criterion, found = trials.choose(supported, {"seed": new_seeds} if new_seeds else {}, train)
     except KnobError as error:
         raise ConfigError(f"{'--' * (error.knob in options)}{error}".replace("make:", f"{name}:", 1)) from None
 
+    if asked.path:
+        asked = replace(asked, path=_tuned_config(asked.path, kept.folder))
     metric = re.sub(r"\btest_", "validation_", criterion.name)
     # The best value is partly the luck of the seeds that chose it, so the final runs get as many new ones.
     unused = 1 + max([*(point.config.run.seed for point in points), *map(int, new_seeds)])
@@ -128,6 +134,18 @@ def conduct(
     unsupported = [{"values": row["values"], "error": row["error"]} for row in skipped]
     output.show(summary | {"unsupported": unsupported, "warnings": said}, text, as_json)
     trials.check(choices)
+
+
+def _tuned_config(path: Path, folder: Path) -> Path:
+    """Return a file with the configuration that was tuned: the user's, or a new one if that has changed since."""
+    tuned = content_of(path)
+    with suppress(ConfigError), launching(Launch()):  # as the next command will read it
+        if content_of(path) == tuned:
+            return path
+    copy = folder / "tuned.yaml"
+    write_atomically(copy, to_text(tuned))
+    output.say(f"{path} has changed since the tuning began; {copy} has the settings that were tuned")
+    return copy
 
 
 def _searched(sweep: Sweep, search: str | None) -> str:

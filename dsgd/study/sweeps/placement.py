@@ -103,17 +103,16 @@ def place(
         entries.append(Entry(folders[label].name, label, settings, digest, config, code_digest=code_digest))
     launch = current_launch()
     inputs = sorted({file for run in runs.values() for file in run.inputs()})
+    request.setdefault("configs", launch.configs)
     request.update(
         order=last_order + 1,
         directory=directory_digest(),
-        configs=launch.configs,
         files={str(file): file_digest(file) for file in inputs},
         plugins=[plugin.record() for plugin in plugins.carried()],
     )
     placed = Placed(runs, folders, Request(entries, **request), earlier, key)
     if launch.check:
-        launch.check(placed)
-        launch.check = None  # later rounds follow from the results of this one
+        placed = launch.check(placed)
     _warn_of_wrong_losses(folder, placed)
     return placed
 

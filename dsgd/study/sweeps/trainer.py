@@ -36,6 +36,7 @@ from dsgd.recording.same_run import edited_sources
 from dsgd.recording.signals import Wish, wishing
 from dsgd.recording.stacks import Member, RecordedStack, stack_of
 from dsgd.recording.tracking import check_trackers, track_afterwards
+from dsgd.storage.launch import current_launch
 from dsgd.storage.locks import Busy, locked, refuse_busy
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import describe_error, name_like
@@ -210,6 +211,7 @@ class KeptRuns:
             for one in (one for one in placed.earlier if not one.order):
                 one.write(self.folder)
             self.record(replace(placed, request=request))
+            current_launch().recorded = True
             refuse_overlap()
             gone = {*replacements(self.folder, [*placed.earlier, request])}
             if gone:

@@ -290,6 +290,9 @@ class Custom:
                 unit = unit_in(header, quantity)
             names, read = nodes.names or nodes.aliases or indices(n), partial(self._read, quantity, "", unit=unit)
             values, repeated = link_values(found, match[0], read, names, where)
+        usual = self.time_unit if quantity is TIME else self.rate_unit
+        if unit and usual and not found.unit and read(1) != self._read(quantity, "", 1):
+            warn(f"{given}: numbers are read in {unit}, as {shown(header)!r} says, and not in {usual}")
         if not unit and not self.legacy and header.endswith((")", "]")):
             warn(f"{given}: {shown(header)!r} is not read as a unit; if it has one, write it as in latency (us)")
         if in_file and quantity is TIME and not self.legacy:

@@ -27,6 +27,7 @@ def graph(name, text):
     return Topology.from_file(Path(name).resolve())
 
 
+@pytest.mark.filterwarnings("ignore:.*numbers are read in")
 @pytest.mark.parametrize("layout", LAYOUTS)
 @pytest.mark.parametrize(
     "header",
@@ -44,6 +45,7 @@ def test_a_time_unit_in_the_header_wins(layout, header):
     assert speeds(layout.format(header), 2, time_unit="ms")[0, 1] == pytest.approx(2e-4)
 
 
+@pytest.mark.filterwarnings("ignore:.*numbers are read in")
 @pytest.mark.parametrize("layout", LAYOUTS)
 @pytest.mark.parametrize("header", ["Bandwidth (Mbps)", "BANDWIDTH (MBIT/S)", "throughput in Mb/s", "capacity_mbps"])
 def test_a_rate_unit_in_the_header_wins(layout, header):
@@ -54,6 +56,36 @@ def test_a_rate_unit_in_the_header_wins(layout, header):
 def test_a_word_in_the_corner_is_no_unit(corner):
     with pytest.warns(UserWarning, match="not read as a unit"):
         assert speeds(LAYOUTS[0].format(corner), 2, time_unit="ms")[0, 1] == 0.2
+
+
+@pytest.mark.filterwarnings("ignore:.*(not read as a unit|for one way)")
+def test_places_and_periods_in_the_corner_are_no_units():
+    places = [
+        "AWS latency EU-US",
+        "Ping from US",
+        "Latency ms US",
+        "RTT ms (US)",
+        "United States (US)",
+        "Latency in US",
+    ]
+    others = ["Latency to region(s)", "Platform(s)", "ping avg over 60 s", "Latency last 24 h", "ping over 9 seconds"]
+    for corner in (*places, *others):
+        assert speeds(LAYOUTS[0].format(corner), 2, time_unit="ms")[0, 1] == 0.2, corner
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_corner_warns_if_it_overrides_another_unit():
+    assert speeds(LAYOUTS[0].format("LATENCY (MS)"), 2, time_unit="ms")[0, 1] == 0.2
+    with pytest.warns(UserWarning, match="read in us.*not in ms"):
+        speeds(LAYOUTS[0].format("Latency (us)"), 2, time_unit="ms")
+
+
+@pytest.mark.parametrize("names", ["server,client1,client2,db", "node1,node2,Linkoping,db", "node1,node2,ping-host,db"])
+def test_the_names_above_a_matrix_are_no_header(names):
+    text = f"{names}\n0,1,1,0\n1,0,1,0\n1,1,0,1\n0,0,1,0\n"
+    with pytest.raises(ValueError, match="got a matrix"):
+        graph("adj.csv", text)
+    assert speeds(f"{names}\n0,1,2,3\n1,0,4,5\n2,4,0,6\n3,5,6,0\n", 4, time_unit="s")[2, 3] == 6
 
 
 def test_an_ambiguous_unit_is_blamed_on_the_header():
@@ -87,6 +119,7 @@ def test_graphs_and_networks_know_the_same_headers(ends):
 
 def test_nodes_with_such_names_are_no_header():
     assert graph("g.csv", "node1,node2\nnode2,hub\n").n == 3
+    assert graph("w.csv", "worker1,worker2\nps1,ps2\n").n == 4
     assert graph("h.csv", "node1,node2\nnode3,node4\n").n == 4
     assert speeds("node1,node2,hub\n0,1,2\n1,0,3\n2,3,0\n", 3, time_unit="s")[1, 2] == 3
 

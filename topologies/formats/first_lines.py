@@ -10,14 +10,17 @@ from topologies.arguments import InputError
 from topologies.formats.edge_lists import HEADERS, NEIGHBOURS, content, gathered, title
 from topologies.formats.named_edges import NamedEdges
 from topologies.formats.tables import rows_of, separator_of
+from topologies.formats.text_matrices import check_no_matrix
 
 USUAL_NOUNS = ("node", "name", "id", "region", "city", "host", "site")
-NOUNS = (*USUAL_NOUNS, "nodeid", "vertex", "zone", "location", "ip", "peer", "server", "client", "worker", "rank", "dc")
+MACHINES = ("peer", "server", "client", "worker", "rank", "dc")  # worker1 is a node, and no column
+NOUNS = (*USUAL_NOUNS, "nodeid", "vertex", "zone", "location", "ip", *MACHINES)
 ROLES = [pair.split() for pair in (*sorted(HEADERS), "source dest", "origin destination", "sender receiver")]
 # The titles of the two columns, in order of precedence. The other ones may also be the names of two nodes.
 ENDS = [(head + noun, tail + noun) for noun in ("", *USUAL_NOUNS) for head, tail in ROLES[: len(HEADERS)]]
 OTHER_ENDS = [(head + noun, tail + noun) for noun in ("", *NOUNS) for head, tail in ROLES]
-OTHER_ENDS += [(noun + head, noun + tail) for noun in NOUNS for head, tail in (*ROLES, ["1", "2"], ["a", "b"])]
+OTHER_ENDS += [(noun + head, noun + tail) for noun in NOUNS for head, tail in (*ROLES, ["a", "b"])]
+OTHER_ENDS += [(f"{noun}1", f"{noun}2") for noun in NOUNS if noun not in MACHINES]
 NUMBERED = re.compile(rf"({'|'.join(NOUNS)})(?:\d+|[a-z])")
 
 
@@ -75,6 +78,7 @@ def _below_header(lines: Sequence[str], first: str) -> NamedEdges | None:
     others |= {title(cell) for column, cell in enumerate(header) if column not in columns}
     if "" in edges.names or titles & others or _nouns(titles) & _nouns(others):
         return None
+    check_no_matrix([header, *rows])
     return edges
 
 

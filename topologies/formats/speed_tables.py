@@ -16,6 +16,7 @@ from topologies.explicit import Explicit
 from topologies.formats.edge_lists import gathered
 from topologies.formats.files import GRAPH_FORMATS, is_file_name, named, readable
 from topologies.formats.first_lines import ENDS, OTHER_ENDS, end_columns
+from topologies.formats.header_units import words_of
 from topologies.formats.matrix_files import read_array
 from topologies.formats.named_edges import shown
 from topologies.formats.tables import check_thousands, rows_of, separator_of
@@ -147,7 +148,10 @@ def link_ends(rows: Any) -> list[int]:
     if ends := end_columns(rows[0], ENDS):
         return ends
     may_be_matrix = len(rows) - len(rows[0]) in (0, 1)
-    if may_be_matrix and not any(usual.search(head) for _, usual in COLUMNS.values() for head in rows[0]):
+    words = words_of(" ".join(rows[0]))
+    has_measure = any(usual.fullmatch(word) for _, usual in COLUMNS.values() for word in words)
+    has_zero_diagonal = all(not "".join(row[k : k + 1]).strip("0.") for k, row in enumerate(rows[-len(rows[0]) :]))
+    if may_be_matrix and (has_zero_diagonal or not has_measure):
         return []
     return end_columns(rows[0], OTHER_ENDS)
 

@@ -36,4 +36,4 @@ class Description:
     columns: tuple[Column, ...] = ()
     classes: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
-    rows: tuple[int, ...] = field(default=(), repr=False)
+    rows: tuple[int, ...] = field(default=(), repr=False, metadata={"dsgd_digest": False})  # those of 0.4 lack it

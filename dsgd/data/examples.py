@@ -181,6 +181,11 @@ class DataSet:
     stacked: tuple[Argument, ...] = ()
     label_shape: tuple[int, ...] = field(default=(), kw_only=True)
 
+    _loads: ClassVar[tuple[Callable[[], DataSet], ...]] = ()  # no field: `inner_splits` sets it, and `replace` drops it
+
+    def __getstate__(self) -> dict[str, object]:
+        return {name: value for name, value in vars(self).items() if name != "_loads"}
+
     @property
     def targets(self) -> Targets:
         """Return the kind of the labels: classes, soft, numbers or positions."""

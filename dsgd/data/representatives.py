@@ -56,9 +56,9 @@ def order_of(data: object) -> Order:
     return traits._order or Order()
 
 
-def seeded_sample(total: int, count: int) -> Indices:
+def seeded_sample(total: int, count: int, *key: int) -> Indices:
     """Return `count` random indices below `total`, or all, in ascending order. They are the same in every run."""
-    return np.sort(generator(0, "representatives").permutation(total)[:count])
+    return np.sort(generator(0, "representatives", *key).permutation(total)[:count])
 
 
 def in_blocks(y: Labels) -> bool:

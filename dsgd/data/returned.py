@@ -13,6 +13,7 @@ from typing import Any
 from dsgd.data.adapters.custom import Own, from_torch, per_replica
 from dsgd.data.conversion.items import items_of
 from dsgd.data.conversion.loaders import is_loader
+from dsgd.data.derived.inner_splits import load_traced
 from dsgd.data.derived.validation import ValidatedOn
 from dsgd.data.examples import DataSet, DataSource
 from dsgd.errors import InputError, bad_value
@@ -27,7 +28,7 @@ MOST_VALUES = 10  # a longer tuple holds examples, not splits
 
 def data_set_of(value: Any, reader: Mapping[str, Any] | None = None) -> DataSet:
     """Return the data set of `source_of`."""
-    return source_of(value, reader).load()
+    return load_traced(source_of(value, reader).load)
 
 
 def source_of(value: Any, reader: Mapping[str, Any] | None = None) -> DataSource:

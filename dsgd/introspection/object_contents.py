@@ -142,7 +142,9 @@ def attributes_of(value: Any, logs: bool) -> Named:
         return
     # What a dataclass holds beside its fields is a cache, if it is a part of a run.
     if is_dataclass(kind) and (not logs or kind.__module__.startswith(("dsgd.", "topologies."))):
-        yield from ((f.name, getattr(value, f.name)) for f in fields(kind) if f.init)
+        yield from (
+            (f.name, getattr(value, f.name)) for f in fields(kind) if f.init and f.metadata.get("dsgd_digest", True)
+        )
         return
     if issubclass(kind, weakref.ref):
         yield "referent", value()

@@ -40,7 +40,7 @@ class Accuracy:
     A light measurement has the mean model and the twins on the test set, and the split `test_sample`: the mean model
     and the replicas on the same few test examples. The last one lacks only the replicas on training examples.
 
-    - `train_examples`: the number of training examples for the training loss, the first ones
+    - `train_examples`: the number of training examples for the training loss, a fixed sample
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     - `replicas`: False to leave out the replicas, which takes a fraction of the time
     - `replica_examples`: evaluate the replicas on so many examples of each split at most; 0 sets no limit

@@ -40,7 +40,7 @@ class Curvature:
 
     Parameters:
 
-    - `examples`: the number of training examples for the loss, the first ones
+    - `examples`: the number of training examples for the loss, a fixed sample
     - `eigenvalues`: how many of the largest eigenvalues to compute
     - `probes`: the number of random vectors for the trace; 0 computes no trace
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)

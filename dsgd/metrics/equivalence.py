@@ -140,7 +140,7 @@ class Equivalence:
     All replicas use the same examples. Names start with `equivalence_` or `own_shards_`; `dsgd.probe` describes the
     values. There are no values while all replicas are equal up to rounding.
 
-    - `probe_size`: the number of training examples for the loss, the first ones
+    - `probe_size`: the number of training examples for the loss, a fixed sample
     - `pairs`: the number of antithetic draws for a network with kinks, such as ReLU
     - `own_shards`: give every replica its own loss, on examples of its own shard, a setting that theorem 1 does not
       cover

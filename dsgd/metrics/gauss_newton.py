@@ -26,7 +26,7 @@ class GaussNewton:
     except at kinks, because an output has no second derivative by a single parameter. Under (f - y)^2 it is 2 mean
     |grad f|^2 (Wen, Li & Ma 2023, arXiv 2307.11007, lemma 4.1).
 
-    - `examples`: the number of training examples, the first ones
+    - `examples`: the number of training examples, a fixed sample
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """
 

@@ -18,7 +18,7 @@ class GradientNoise:
     implicit regulariser of centralized SGD from this noise is lr / (4 B) gradient_variance (Smith et al. 2021, arXiv
     2101.12176).
 
-    - `examples`: the number of training examples, the first ones
+    - `examples`: the number of training examples, a fixed sample
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """
 

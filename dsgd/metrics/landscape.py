@@ -154,7 +154,7 @@ class Landscape:
     - `points`: the number of coordinates along each dimension
     - `reach`: the largest coordinate. The default is 1 for random directions, the point where the quadratic model along
       the first eigenvector has risen by 1, or 1.25 times the distance of the farthest replica.
-    - `examples`: the number of training examples for the loss, the first ones
+    - `examples`: the number of training examples for the loss, a fixed sample
     - `seed`: the seed of random directions
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """

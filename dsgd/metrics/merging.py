@@ -27,7 +27,7 @@ class Merging:
     L(w_j) - L(mean model), for test, train and shards: above zero, merging helps. `shards`, if there are any, compare
     each replica with the mean model on that replica's own examples.
 
-    - `train_examples`: the number of training examples, the first ones
+    - `train_examples`: the number of training examples, a fixed sample
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """
 

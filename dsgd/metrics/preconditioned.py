@@ -27,7 +27,7 @@ class Preconditioned:
     et al. 2022, arXiv 2207.14484. Values are None with other optimizers, before the first step, and for models with
     batch normalisation: it makes the loss independent of some parameters, whose P is nearly 0.
 
-    - `examples`: the number of training examples for the loss, the first ones
+    - `examples`: the number of training examples for the loss, a fixed sample
     - `products`: the most Lanczos steps, each a product with the Hessian
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """

@@ -16,7 +16,7 @@ class Regulariser:
     `regulariser` is the mean of L(w +- delta_j) - L(w) at the mean model. It is tr(H Xi) / 2 to second order, and
     unlike that it sees kinks. `TWIN_regulariser` is the same around each twin, with the same deviations.
 
-    - `examples`: the number of training examples for the loss, the first ones
+    - `examples`: the number of training examples for the loss, a fixed sample
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     """
 

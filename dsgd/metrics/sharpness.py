@@ -35,7 +35,7 @@ class Sharpness:
 
     Parameters:
 
-    - `examples`: the number of training examples for the loss, the first ones
+    - `examples`: the number of training examples for the loss, a fixed sample
     - `samples`: the number of antithetic pairs of draws
     - `rho`: the distance from the model
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)

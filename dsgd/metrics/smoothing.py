@@ -26,7 +26,7 @@ class Smoothing:
     is in the span of the replicas' deviations, `_off` orthogonal to it. All are None while all replicas are equal. The
     gradient of a network with kinks has no Lipschitz constant: the values then grow with the number of `points`.
 
-    - `examples`: the number of training examples for the loss, the first ones
+    - `examples`: the number of training examples for the loss, a fixed sample
     - `directions`: the number of lines in the span, and off it
     - `pairs`: the number of antithetic pairs of noise
     - `points`: the number of points on a line

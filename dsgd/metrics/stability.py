@@ -58,7 +58,7 @@ class StabilityEdge:
     its negative, so 1 is the edge of the ensemble, whatever its shards. It is None if W has negative eigenvalues in the
     other orders.
 
-    - `examples`: the number of training examples for the loss, the first ones
+    - `examples`: the number of training examples for the loss, a fixed sample
     - `products`: the most Lanczos steps, each a product with the Hessian
     - `replicas`: compute the values of the replicas too
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.data.changes import files_of
 from dsgd.data.derived.validation import Validated, ValidatedOn
 from dsgd.data.groups import column_digest, column_of
-from dsgd.data.representatives import SHUFFLED, Order, order_of
+from dsgd.data.representatives import Order, order_of
 from dsgd.errors import InputError
 from dsgd.introspection.digests import HASHED, read
 from dsgd.metrics.perplexity import Perplexity
@@ -33,6 +33,7 @@ from dsgd.training.provenance.fingerprint import own_files, without_network
 from dsgd.training.provenance.own_parts import own_parts
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.recipe.pretraining import Pretrained
+from dsgd.training.task import has_legacy_rule
 from topologies.arguments import about
 
 if TYPE_CHECKING:
@@ -89,12 +90,9 @@ def identity_of(run: Run) -> Identity:
 
 def sampling_of(run: Run) -> str:
     """Return a run's sampling rule; empty for shuffled built-in data, of which both rules take the same examples."""
-    sources = [run.task.data]
-    if isinstance(run.pretraining, Pretrained):
-        sources.append(run.pretraining.data)
-    if all(order_of(source) == SHUFFLED for source in sources):
+    if run._has_shuffled_data():
         return ""
-    return LEGACY if run.task._legacy else SEEDED
+    return LEGACY if has_legacy_rule(run.task) else SEEDED
 
 
 def validation_digest(run: Run) -> str:

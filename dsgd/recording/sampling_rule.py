@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from copy import copy
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dsgd.data.derived.held_out import with_split_rule
 from dsgd.data.representatives import SHUFFLED, order_of
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import SEEDED, recorded_identity, sampling_of
@@ -18,25 +16,19 @@ from dsgd.storage.run_record import CONFIG
 from dsgd.training.run import Run
 from dsgd.training.settings.description import describe
 from dsgd.training.settings.run_fields import read_task
-from dsgd.training.task import Task, split_rule
+from dsgd.training.task import Task, has_legacy_rule, with_rule
 
 
 def with_sampling(run: Run, legacy: bool) -> Run:
     """Return the run with the legacy rule or the seeded one; the same object if that changes nothing."""
-    if run.task._legacy == legacy or not sampling_of(run):
+    if has_legacy_rule(run.task) == legacy or not sampling_of(run):
         return run
-    return replace(run, task=_with_rule(run.task, legacy))
+    return replace(run, task=with_rule(run.task, legacy))
 
 
 def recorded_task(path: Path, task: Task) -> Task:
     """Return the task with the validation splits that it has in a run's folder."""
-    return _with_rule(task, bool(_is_legacy(path)))
-
-
-def _with_rule(task: Task, legacy: bool) -> Task:
-    task = copy(task)
-    vars(task)["_legacy"] = legacy
-    return with_split_rule(task, split_rule(task))
+    return with_rule(task, bool(_is_legacy(path)))
 
 
 def with_recorded_sampling(path: Path, run: Run, warns: bool = True) -> Run:

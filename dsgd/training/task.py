@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass, field
 from operator import call as call_module
 from typing import TYPE_CHECKING, Any
 
 from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition, Sampler, sampler
-from dsgd.data.derived.held_out import SplitRule
+from dsgd.data.derived.held_out import SplitRule, with_split_rule
 from dsgd.data.examples import InputTraits
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.groups import groups_of
@@ -38,18 +39,33 @@ class Task:
     data: DataSource = field(default_factory=Digits)
     partition: Partition = field(default_factory=Iid)
 
-    _legacy = False  # no setting: `dsgd.recording.sampling_rule` sets it for a folder of dsgd 0.4 or earlier
+
+@dataclass(frozen=True)
+class _TaskTraits:
+    _legacy: bool = False  # no setting: `with_rule` sets it for a folder or pickle of dsgd 0.4 or earlier
+
+
+def has_legacy_rule(task: Task) -> bool:
+    """Return True if a task, which may be a custom one, samples as dsgd 0.4 did."""
+    return declared(_TaskTraits, task)._legacy
+
+
+def with_rule(task: Task, legacy: bool) -> Task:
+    """Return the task with the legacy sampling rule or the seeded one."""
+    task = copy(task) if hasattr(task, "__dict__") else Task(task.data, task.partition)
+    vars(task)["_legacy"] = legacy
+    return with_split_rule(task, split_rule(task))
 
 
 def assumed_order(task: Task) -> Order:
     """Return the order by which a run chooses subsets. The legacy rule takes all data for shuffled."""
-    return SHUFFLED if task._legacy else order_of(task.data)
+    return SHUFFLED if has_legacy_rule(task) else order_of(task.data)
 
 
 def split_rule(task: Task) -> SplitRule:
     """Return the rule for the validation splits in a task's data."""
     sites = str(task.partition.by) if isinstance(task.partition, ByColumn) else None
-    return SplitRule(task._legacy, sites)
+    return SplitRule(has_legacy_rule(task), sites)
 
 
 def mini_batches(task: Task, data: DataSet, n: int, batch_size: int | None, seed: int) -> Sampler:

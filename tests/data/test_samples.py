@@ -1,27 +1,34 @@
 """Every subset that stands for a data set is a sample of all of it, and a folder keeps its rule of sampling."""
 
 import json
+import pickle
 import shutil
-from dataclasses import replace
+import sys
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
+from types import ModuleType
 
 import numpy as np
 import pytest
 import torch
+from torch.autograd.functional import jvp
 from torch.nn.functional import cross_entropy
 
 import dsgd
 from dsgd.data import ByColumn, DataSet, Digits, Examples, HeldOut, LabelNoise, LongTail, Own, Shards, Validated
 from dsgd.data.columns import columns_of
 from dsgd.data.derived.source_rows import source_rows
+from dsgd.data.representatives import seeded_sample
+from dsgd.introspection.digests import read
 from dsgd.metrics import Accuracy, Merging
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.recording import into_folder
-from dsgd.recording.identity import recorded_identity
+from dsgd.recording.identity import numbers_of, recorded_identity
 from dsgd.recording.sampling_rule import with_sampling
 from dsgd.study.sweeps import placement
 from dsgd.training.engine.evaluation.trained_model import saved_snapshot
+from dsgd.training.provenance.plain_code import register_part, run_seeded
 
 N, FEW = 1200, 120
 SITES = np.arange(N) * 4 // N
@@ -52,6 +59,19 @@ def losses(x, y, replica=None):
         return cross_entropy(trained().model(replica)(torch.as_tensor(x)), torch.as_tensor(y), reduction="none").numpy()
 
 
+def curvatures(probe, direction):
+    """Return the second derivative of each example's loss along the direction."""
+
+    def each(t):
+        outputs = probe.outputs_at(probe.point + t * direction, torch.from_numpy(X).double())
+        return cross_entropy(outputs, torch.from_numpy(Y), reduction="none")
+
+    def slopes(t):
+        return jvp(each, t, create_graph=True)[1]
+
+    return jvp(slopes, probe.point.new_zeros(()))[1].numpy()
+
+
 def z_scores(name, legacy):
     """Return the distance of each estimate from its value on all examples, in standard errors."""
     keys = [SITES, -SITES, Y, losses(X, Y), np.arange(N) % (N // 4)]
@@ -66,7 +86,13 @@ def z_scores(name, legacy):
     probe = probe_losses(snapshot, FEW)[""]
     held = with_sampling(run_on(HeldOut(data, FEW)), legacy).task.data.load().test
     validation = with_sampling(run_on(Validated(data, FEW)), legacy).task.data.load().validation
+    direction = probe.point
+    ahead, behind = probe.gradients(torch.stack([probe.point + h * direction for h in (1e-6, -1e-6)]))
+    pooled = torch.cat([snapshot.train.head_of(shard, 2) for shard in torch.arange(N).chunk(FEW // 2)])
+    drift = np.arange(N) % (2 * N // FEW) == pooled[0].item()  # the worst case, if all shards share their positions
     estimates = {
+        "curvature": ((ahead - behind) @ direction / 2e-6, curvatures(probe, direction)),
+        "pooled shards": (drift[pooled].mean(), drift),
         "training loss": (accuracy(snapshot)["train_loss_mean_model"], each),
         "replicas": (accuracy(snapshot)["test_loss_replicas_mean"], replicas),
         "light evaluation": (light["test_sample_loss_mean_model"], each),
@@ -119,6 +145,106 @@ def test_a_cached_wrapper_tells_the_rules_apart():
     run = run_on(LabelNoise(HeldOut(data_in(), FEW), 0.1))
     assert not np.array_equal(run.task.data.load().test.x, X[-FEW:])
     assert np.array_equal(with_sampling(run, True).task.data.load().test.x, X[-FEW:])
+
+
+def plain_split():
+    return HeldOut(data_in(), FEW).load()
+
+
+def noisy_split():
+    return LabelNoise(HeldOut(data_in(), FEW), 0.1).load()
+
+
+@cache
+def cached_split():
+    return plain_split()
+
+
+@dataclass(frozen=True)
+class Inner:
+    function: str
+
+    def load(self):
+        return globals()[self.function]()
+
+
+def holds_out_last(run):
+    return np.array_equal(run.task.data.load().test.x, X[-FEW:])
+
+
+@pytest.mark.parametrize("wrapped", [False, True])
+@pytest.mark.parametrize("function", ["plain_split", "noisy_split", "cached_split", None])
+def test_a_split_inside_custom_data_follows_the_rule(function, wrapped):
+    data = Inner(function) if function else Own("loaded", plain_split().sha256, plain_split())
+    run = run_on(LabelNoise(data, 0.2) if wrapped else data)
+    legacy = with_sampling(run, True)
+    assert holds_out_last(pickle.loads(pickle.dumps(legacy)))
+    assert holds_out_last(legacy)
+    assert not holds_out_last(run)
+    assert not holds_out_last(with_sampling(legacy, False))
+
+
+DATA_FILE = """
+import numpy as np
+from dsgd.data import DataSet, Examples, HeldOut, Own
+
+def load():
+    rows = Examples(np.arange(40, dtype="f")[:, None] / 40, np.arange(40) % 2)
+    data = HeldOut(Own("rows", "d", DataSet(rows, rows, 2, "d")), 4).load()
+    return (data.train.x, data.train.y), (data.test.x, data.test.y)
+"""
+
+
+def test_a_split_inside_a_data_function_follows_the_rule(own_parts, monkeypatch):
+    module = ModuleType("split_file")
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    run_seeded(module, lambda module: exec(DATA_FILE, vars(module)))
+    register_part(module, "data.py", "data", "load", "data.py:load")
+    run = run_on("data.py:load")
+    sent = pickle.dumps(with_sampling(run, True))
+    assert pickle.loads(sent).task.data.load().test.x.min() == pytest.approx(0.9)
+    assert run.task.data.load().test.x.min() < 0.8
+
+
+def test_a_pickle_without_the_rule_keeps_the_legacy_rule(monkeypatch):
+    run = run_on(HeldOut(data_in(), FEW))
+    assert not holds_out_last(pickle.loads(pickle.dumps(run)))
+    monkeypatch.delattr(dsgd.Run, "__getstate__")
+    assert holds_out_last(pickle.loads(pickle.dumps(run)))
+
+
+@dataclass(frozen=True)
+class CustomTask:
+    data: object
+    partition: object
+
+
+def test_a_custom_task_has_a_rule(tmp_path):
+    run = run_on(CustomTask(HeldOut(data_in(), FEW), Shards()))
+    dsgd.sweep([run], tmp_path)
+    assert rules_in(tmp_path) == ["seeded"]
+    assert holds_out_last(with_sampling(run, True))
+
+
+def test_a_description_has_the_digest_parts_of_0_4():
+    assert {*read(data_in().load().description).parts} == {"", "columns", "classes", "notes"}
+
+
+def test_saved_weights_of_the_other_rule_get_a_warning(tmp_path, monkeypatch):
+    run = run_on(HeldOut(data_in(), FEW))
+    with monkeypatch.context() as patch:
+        patch.setattr(into_folder, "with_sampling", lambda run, legacy: with_sampling(run, True))
+        dsgd.train(run, out=tmp_path / "old")
+    with pytest.warns(UserWarning, match="examples that this run holds out"):
+        dsgd.train(replace(run, pretraining={"name": "saved", "path": str(tmp_path / "old")}), out=tmp_path / "new")
+
+
+@pytest.mark.parametrize(("legacy", "rows"), [(False, seeded_sample(N, 4)[::2]), (True, [0, 799])])
+def test_the_module_check_follows_the_rule(legacy, rows):
+    module = torch.nn.Linear(5, 3)
+    run = with_sampling(replace(run_on(data_in(), batch_size=2), model=module), legacy)
+    loss = cross_entropy(module(torch.from_numpy(X[rows])), torch.from_numpy(Y[rows]))
+    assert numbers_of(run)[0] == pytest.approx(loss.item(), rel=1e-4)
 
 
 def forget_rule(folder):

@@ -9,6 +9,7 @@ from typing import Any, TypeVar, cast
 
 import numpy as np
 
+from dsgd.data.derived.inner_splits import loads_legacy, note_drawn, with_legacy_load, without_legacy_load
 from dsgd.data.examples import DataSet, DataSource, Examples
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.partition import Indices
@@ -51,10 +52,18 @@ def with_split_rule(part: T, rule: SplitRule) -> T:
     """Return a data set, or a part that holds some, with this rule in every validation split."""
     if not is_dataclass(type(part)):
         return part
+    original = without_legacy_load(part)
+    changed = _with_field_rules(original, rule)
+    if rule.legacy and changed is original and original is not part:
+        return part
+    return cast("T", with_legacy_load(changed) if rule.legacy else changed)
+
+
+def _with_field_rules(part: Any, rule: SplitRule) -> Any:
     changes: dict[str, object] = {}
     if isinstance(part, ValidationSplit) and part._rule != rule:
         changes["_rule"] = rule
-    for field in fields(cast("Any", part)):
+    for field in fields(part):
         inner = getattr(part, field.name)
         if hasattr(inner, "load") and (changed := with_split_rule(inner, rule)) is not inner:
             changes[field.name] = changed
@@ -89,7 +98,7 @@ class HeldOut(ValidationSplit):
             raise bad_value("size", self.size, f"1 to {len(whole.train) - 1}, so that some are left")
         y = whole.train.y
         order = order_of(self.source)
-        if self._rule.legacy or order.train_shuffled or order.chronological:
+        if self._rule.legacy or loads_legacy() or order.train_shuffled or order.chronological:
             tested = representatives(y, self.size, in_blocks(y), last=True)
         else:
             tested = seeded_sample(len(y), self.size)
@@ -98,7 +107,8 @@ class HeldOut(ValidationSplit):
         tested, found = _sparing_sites(whole.train, tested, found, self._rule)
         trained = slice(-self.size) if isinstance(tested, slice) else np.delete(np.arange(len(y)), tested)
         train, test = whole.train.subset(trained), whole.train.subset(tested).loaded()
-        return replace(whole, train=train, test=test, sha256=found)
+        data = replace(whole, train=train, test=test, sha256=found)
+        return data if found == whole.sha256 else note_drawn(data, self.load)
 
 
 @dataclass(frozen=True, eq=False)
@@ -119,7 +129,8 @@ class HeldOutRows(ValidationSplit):
         trained = np.delete(np.arange(len(order)), tested)
         left = whole.train.subset(trained)
         train = Rows(left.x, left.y, left.owners, columns=left.columns, rows=trained, in_file=len(whole.train))
-        return replace(whole, train=train, test=whole.train.subset(tested).loaded(), sha256=found)
+        data = replace(whole, train=train, test=whole.train.subset(tested).loaded(), sha256=found)
+        return data if found == whole.sha256 else note_drawn(data, self.load)
 
 
 @dataclass(frozen=True)
@@ -140,7 +151,7 @@ def _sparing_sites(
 ) -> tuple[slice | Indices, str]:
     """Return the held-out examples and the data's hash. Both change only if a site would lose all its examples."""
     names = train.owners if rule.sites is None else train.columns.subset(slice(None), len(train)).get(rule.sites)
-    if rule.legacy or names is None:
+    if rule.legacy or loads_legacy() or names is None:
         return tested, digest
     held = np.zeros(len(train), bool)
     held[tested] = True

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd.data.representatives import in_blocks
+from dsgd.data.representatives import in_blocks, seeded_sample
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC
 from dsgd.ensemble.kernels.derivatives import Computed, differentiable
 from dsgd.ensemble.kernels.draws import drawing
@@ -88,7 +88,10 @@ def training_hessian(snapshot: Snapshot, evaluated: ProbeLoss) -> Hessian | None
     splits, train, all_shards = [evaluated.split], snapshot.train, snapshot.all_shards
     if all_shards is not None:
         taken = min(len(all_shards), max(LEAST_SHARDS, count // size))
-        shards = (all_shards[j * len(all_shards) // taken] for j in range(taken))
+        owners = np.arange(taken) * len(all_shards) // taken
+        if isinstance(train, UnshuffledSplit):
+            owners = seeded_sample(len(all_shards), taken)
+        shards = (all_shards[j] for j in owners)
         # A shard may be sorted by class, and its mini-batches are not.
         shuffled = (shard[generator(snapshot.seed, "edge", "batches").permutation(len(shard))] for shard in shards)
         chosen = (shard[: max(size, count // taken)] for shard in shuffled)

@@ -49,6 +49,7 @@ from dsgd.study.sweeps.placement import Placed, start_from_shorter
 from dsgd.study.sweeps.time_left import Remaining
 from dsgd.training.engine.loop import BY_CALLBACK, NOT_KEPT, Observer, ObserverTraits
 from dsgd.training.engine.observers import as_observers, stop_hooks, warn_of_hookless
+from dsgd.training.task import has_legacy_rule
 
 GPU_LOST = "this process has lost its GPU; start again in a new process, which trains the other runs first"
 MOST_TRACKED = 16  # runs of a stack; each has threads and open files at its experiment logger
@@ -183,7 +184,7 @@ class KeptRuns:
         options["workers"] = int(self.workers) if self.runs_a_worker == 1 or self.workers == 1 else 0
         replace(placed.request, options=options).write(self.folder)
         # Every later job must see runs with the legacy sampling rule, since it takes their rule.
-        if not any(run.task._legacy for run in placed.runs.values()):
+        if not any(has_legacy_rule(run.task) for run in placed.runs.values()):
             add_to_catalog(self.folder, placed.request)
 
     @contextmanager

@@ -15,6 +15,7 @@ from typing import Any
 
 import numpy as np
 
+from dsgd.data.derived.inner_splits import tracing
 from dsgd.data.examples import DataSet
 from dsgd.data.returned import data_set_of
 from dsgd.ensemble.kernels.draws import own_draws
@@ -106,13 +107,14 @@ def load_data(function: Callable[..., Any], label: str, values: Mapping[str, Any
     import torch
 
     reader = None if "reader" in signature(function).parameters else values.get("reader")
-    with own_draws(torch.device("cpu")) as seed, _calling(label):
+    with own_draws(torch.device("cpu")) as seed, _calling(label), tracing() as trace:
         seed(0)
         if home:
             setters: Any = torch.set_rng_state, random.setstate, np.random.set_state  # as above
             for restore, state in zip(setters, home.__dsgd_generators__, strict=True):
                 restore(state)
-        return data_set_of(_bound(function, values)(), reader)
+        data = data_set_of(_bound(function, values)(), reader)
+    return trace.attach(data, lambda: load_data(function, label, values, home))
 
 
 def _loss(function: Callable[..., Any], label: str) -> type:
@@ -157,7 +159,11 @@ def _calling(label: str) -> Iterator[None]:
 
 
 def _received(kind: type, values: Mapping[str, Any], data: DataSet) -> Any:
-    sys.modules[kind.__module__].__dsgd_data__[source := kind(**values)] = data
+    source = kind(**{name: value for name, value in values.items() if name != "load"})
+    if "load" in values:  # that of the legacy rule, which brings its data
+        vars(source)["load"] = values["load"]
+    else:
+        sys.modules[kind.__module__].__dsgd_data__[source] = data
     return source
 
 

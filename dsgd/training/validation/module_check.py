@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dsgd.data import DataSet, Iid
+from dsgd.data.representatives import seeded_sample
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels import Network, permitted, proposed
 from dsgd.ensemble.kernels.batch_norm import keeping
@@ -32,6 +33,7 @@ from dsgd.training.recipe import losses
 from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
 from dsgd.training.settings.run_subclasses import later_setting
+from dsgd.training.task import assumed_order
 from dsgd.training.validation.loss_choice import activation_of, call_for, chosen_loss, fitting_loss
 from dsgd.training.validation.own_loss import may_have_own_loss
 from dsgd.training.validation.trial_passes import model_loss_of, with_known_loss, without_padding
@@ -92,7 +94,7 @@ def checked(run: Run, data: DataSet, network: Network, like: torch.Tensor) -> Ne
         training = network.by(run.arithmetic)
         tried = replace(network, way="plain" if run.plain else training.way, fusion=training.fusion)
         tried = replace(tried, pass_size=pass_size_of(run, data))
-        verdict = verdict_of(tried, lambda count: _batches(data, network, count, like), _size(run, data), like)
+        verdict = verdict_of(tried, lambda count: _batches(run, data, network, count, like), _size(run, data), like)
         checks.verdicts[like.device.type] = verdict
         if not verdict.habits.repeats:
             names = verdict.habits.outside
@@ -111,7 +113,7 @@ def _with_blocks(run: Run, data: DataSet, network: Network, like: torch.Tensor) 
     if network.way != "vmapped":
         return network
     row = row_of(trained(network.module), network.layout, like)
-    x, _ = _batches(data, network, max(2, min(EXAMPLES, _size(run, data))), like)[0]
+    x, _ = _batches(run, data, network, max(2, min(EXAMPLES, _size(run, data))), like)[0]
     return network.with_fusion(fusion_for(network.detached(), row, x, pass_size_of(run, data)))
 
 
@@ -130,11 +132,14 @@ def _size(run: Run, data: DataSet) -> int:
     return min(batch, run.micro_batch_size or batch, len(data.train))
 
 
-def _batches(data: DataSet, network: Network, count: int, like: torch.Tensor) -> list[Examples]:
+def _batches(run: Run, data: DataSet, network: Network, count: int, like: torch.Tensor) -> list[Examples]:
     """Return two mini-batches from all over the training examples, which may be sorted."""
     import torch
 
-    spread = np.linspace(0, len(data.train) - 1, 2 * count).round().astype(np.int64)
+    rows = np.arange(len(data.train))
+    if not assumed_order(run.task).train_shuffled:
+        rows = seeded_sample(len(rows), 2 * count)
+    spread = rows[np.linspace(0, len(rows) - 1, 2 * count).round().astype(np.int64)]
     chosen = ((data.train.x[some], data.train.y[some]) for some in (spread[::2], spread[1::2]))
     tensors = ((torch.from_numpy(x).to(like), torch.from_numpy(y).to(like.device)) for x, y in chosen)
     return [(network.inputs(x, y), y) for x, y in tensors]
@@ -215,7 +220,7 @@ def _numbers(run: Run) -> tuple[float, ...]:
                 network = proposed_for(run, data, module, network.real, run.loss)  # the numbers that folders store
             plain = Plain(network)
             row = row_of(trained(module), plain.network.layout, like)
-            x, y = _batches(data, network, min(EXAMPLES, _size(run, data)), like)[0]
+            x, y = _batches(run, data, network, min(EXAMPLES, _size(run, data)), like)[0]
             outside = numbers_outside(plain.real.start)
             loss, gradient = plain.once(row, x, y)
             repeats = close(plain.once(row, x, y, backward=False)[0], loss)

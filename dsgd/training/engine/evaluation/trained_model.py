@@ -226,7 +226,7 @@ def without_lost(run: Run, snapshot: Snapshot) -> Snapshot:
 def recalibrated(snapshot: Snapshot) -> tuple[Snapshot, dict[str, str]]:
     """Return the snapshot with running statistics if its network has some and its file none, and a note.
 
-    The statistics of each replica, and of the mean model in `judged`, come from the first training examples, as those
+    The statistics of each replica, and of the mean model in `judged`, come from sampled training examples, as those
     of the mean model do in a run with `running_statistics=recalibrate`.
     """
     if not snapshot.network.statistics_layout.d or snapshot.statistics is not None:

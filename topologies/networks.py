@@ -293,7 +293,8 @@ class Custom:
         usual = self.time_unit if quantity is TIME else self.rate_unit
         if unit and usual and not found.unit and read(1) != self._read(quantity, "", 1):
             warn(f"{given}: numbers are read in {unit}, as {shown(header)!r} says, and not in {usual}")
-        if not unit and not self.legacy and header.endswith((")", "]")):
+        may_be_unit = header.endswith((")", "]")) or header in quantity.units
+        if may_be_unit and not unit and not self.legacy:
             warn(f"{given}: {shown(header)!r} is not read as a unit; if it has one, write it as in latency (us)")
         if in_file and quantity is TIME and not self.legacy:
             if self.gaps != "refuse":

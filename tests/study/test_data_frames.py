@@ -103,6 +103,7 @@ def test_wrong_keywords_get_the_corrected_call(result, method, keywords, hint):
 
 @pytest.mark.slow
 def test_frames_offer_the_best_row(small, tmp_path):
+    pytest.importorskip("pandas")
     runs = dsgd.grid(lambda keep: small(keep_best=keep, measure_every=5), keep=["consensus_distance", ""])
     found = dsgd.sweep(runs, tmp_path)
     frame, table = found.to_dataframe(), found.table()

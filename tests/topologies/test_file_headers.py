@@ -78,6 +78,8 @@ def test_a_corner_warns_if_it_overrides_another_unit():
     assert speeds(LAYOUTS[0].format("LATENCY (MS)"), 2, time_unit="ms")[0, 1] == 0.2
     with pytest.warns(UserWarning, match="read in us.*not in ms"):
         speeds(LAYOUTS[0].format("Latency (us)"), 2, time_unit="ms")
+    with pytest.warns(UserWarning, match="'us' is not read as a unit"):
+        speeds(LAYOUTS[0].format("us"), 2, time_unit="ms")
 
 
 @pytest.mark.parametrize("names", ["server,client1,client2,db", "node1,node2,Linkoping,db", "node1,node2,ping-host,db"])

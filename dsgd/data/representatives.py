@@ -7,6 +7,7 @@ not sorted, and its folders keep that `legacy` rule.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -44,6 +45,11 @@ class _OrderTraits:
 
     _order: Order | None = None
     source: object = None
+
+
+def source_of(data: object) -> Any:
+    """Return the data set that another one wraps, or None."""
+    return declared(_OrderTraits, data).source
 
 
 def order_of(data: object) -> Order:

@@ -22,7 +22,6 @@ from pathlib import Path, PurePosixPath
 from dsgd.errors import ConfigError, InputError
 from dsgd.storage.files import ASIDE, append_line, disk_error, json_in, replacing, rows_of, write_atomically
 from dsgd.storage.hashes import check_hash
-from dsgd.storage.integrity import damage_of
 from dsgd.storage.locks import LINK, LOCK, Busy, locked
 from dsgd.storage.manifest import MANIFEST, Damaged, manifest_of
 from dsgd.storage.shared import MARKER, PART, SHARD, THREADS, Missing, Storage, StorageError, checked_address
@@ -123,6 +122,8 @@ class Mirror:
 
     def _would_damage(self, name: str) -> bool:
         """Return True if an upload would replace a stored array file by a damaged one."""
+        from dsgd.storage.integrity import damage_of  # training needs no YAML
+
         if name not in self._uploaded:
             return False
         path = self.folder / name

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from dsgd.ensemble.ledger import Ledger, ledger_from
 from dsgd.errors import InputError
 from dsgd.storage.files import json_in, replacing
 from dsgd.storage.hashes import HASH_ENTRY, check_hash, damaged, embed_hash
+
+if TYPE_CHECKING:
+    from dsgd.ensemble.ledger import Ledger
 
 TRAFFIC = "traffic.json"
 
@@ -25,6 +28,8 @@ def write_traffic(folder: Path, traffic: Ledger) -> None:
 
 def kept_ledger(folder: Path) -> Ledger | None:
     """Return the ledger in a folder's traffic.json; None if it has none. Raise InputError if it is damaged."""
+    from dsgd.ensemble.ledger import ledger_from  # `dsgd --help` loads no NumPy
+
     if not (file := folder / TRAFFIC).is_file():
         return None
     check_hash(file)

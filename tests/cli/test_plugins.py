@@ -63,7 +63,7 @@ def test_with_the_file_it_is_the_same_run(dsgd_command, trained):
 
 def test_an_edited_file_is_warned_of_and_not_resumed_with(dsgd_command, trained, sign):
     (trained / "summary.json").unlink()
-    sign.write_text(SIGN + "# edited\n")
+    sign.write_text(SIGN + "EDITED = True\n")
     status, _, err = dsgd_command("run", "a/config.yaml", "--plugin", "sign.py", "--dry-run")
     assert (status, err.startswith("warning: the plug-in sign.py has changed: sha256 ")) == (0, True)
     forget()

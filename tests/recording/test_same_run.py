@@ -250,7 +250,9 @@ def former_digest(value):
 
 
 def as_released(monkeypatch):
-    """Let runs be made with the digest of dsgd 0.2.0."""
+    """Let runs be made with the digest and the sampling rule of dsgd 0.2.0."""
+    monkeypatch.setattr("dsgd.training.task.Task._legacy", True, raising=False)
+    monkeypatch.setattr("dsgd.recording.into_folder.with_sampling", lambda run, legacy: run)
     for user in (own, run_fields):
         monkeypatch.setattr(user, "digest", former_digest)
 

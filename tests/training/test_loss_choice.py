@@ -181,6 +181,7 @@ def train_as_before(monkeypatch, train, folder):
     with monkeypatch.context() as patch:
         patch.setattr(loss_choice, "inspect_outputs", lambda *_, **__: None)
         train()
+    (folder / "run_index" / ".catalog.jsonl").unlink(missing_ok=True)
     for file in folder.rglob("identity.json"):
         content = json.loads(file.read_text())
         del content["fits_outputs"]

@@ -16,7 +16,7 @@ from typing import Any
 
 from dsgd.data.adapters.custom import Own
 from dsgd.data.examples import DataSet, DataSource
-from dsgd.declarations import declared
+from dsgd.data.representatives import source_of
 
 Load = Callable[[], DataSet]
 
@@ -87,12 +87,6 @@ class _LegacyLoad:
         return self.reloaded or self.source.load()
 
 
-@dataclass(frozen=True)
-class _SourceTraits:
-    load: Load | None = None
-    source: object = None
-
-
 def with_legacy_load(part: Any) -> Any:
     """Return a user's data set with the legacy rule in its inner splits; any other part as it is."""
     load = _LegacyLoad(part)
@@ -109,7 +103,7 @@ def with_legacy_load(part: Any) -> Any:
 
 def without_legacy_load(part: Any) -> Any:
     """Undo `with_legacy_load`."""
-    load = declared(_SourceTraits, part).load
+    load = vars(part).get("load") if hasattr(part, "__dict__") else None
     return load.source if isinstance(load, _LegacyLoad) else part
 
 
@@ -117,5 +111,4 @@ def rule_key(source: object) -> object:
     """Return the key that a cache needs beside a data set, since equal ones may differ in their inner splits."""
     if source is None:
         return _TRACE.get()
-    traits = declared(_SourceTraits, source)
-    return isinstance(traits.load, _LegacyLoad), rule_key(traits.source)
+    return without_legacy_load(source) is not source, rule_key(source_of(source))

@@ -17,6 +17,7 @@ from dsgd.algorithms.traits import is_built_in
 from dsgd.data import DataSet, DataSource, Sampler
 from dsgd.data.augmentation import Crop, Cutout, Flip, Transform
 from dsgd.data.examples import InputTraits
+from dsgd.data.representatives import source_of
 from dsgd.data.sampling import PoissonSampler
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.simplified_batch_norm import normalises
@@ -135,7 +136,7 @@ def _check_shared_noise(run: RunSpec, settings: Decor) -> None:
 
 def _with_sources(data: DataSource) -> list[DataSource]:
     """Return a data set and those that it wraps, the innermost last."""
-    source: DataSource | None = getattr(data, "source", None)
+    source: DataSource | None = source_of(data)
     return [data, *_with_sources(source)] if source and is_built_in(type(data)) else [data]
 
 

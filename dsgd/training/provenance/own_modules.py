@@ -243,7 +243,8 @@ def _along(wanted: str, home: Sequence[str], beside: Path) -> Iterator[Module]:
         if spec is None or not _is_users(spec):
             return
         if spec.has_location and spec.origin:
-            yield _read(name, spec.origin, getattr(spec.loader, "source", None) if name.startswith(ROOMS) else None)
+            ran = spec.loader.source if isinstance(spec.loader, Loader) and name.startswith(ROOMS) else None
+            yield _read(name, spec.origin, ran)
         within = spec.submodule_search_locations
         if within is None:
             return

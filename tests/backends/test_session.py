@@ -13,7 +13,7 @@ import dsgd
 from dsgd.backends import ProcessesBackend, RayBackend, ray_actors, ray_fleet, ray_tasks
 from dsgd.backends.session import reusing_workers, session_of
 from dsgd.backends.supervisor import supervise
-from dsgd.backends.worker import Offer
+from dsgd.backends.worker import Rank
 from dsgd.cli.train.resume_all import resume_all
 from dsgd.errors import Diverged
 from tests.backends.test_carrier import WithNccl, terms
@@ -47,8 +47,11 @@ class Held:
     every: int = 0
 
     def __call__(self, snapshot):
-        # The driver fetches a copy of the result during the last evaluation, and then frees it.
-        until(lambda: not any(type(one) is Offer for one in gc.get_objects()))
+        # The driver fetches a copy of the result during the last evaluation, and another thread then frees it.
+        # Torch lets this thread run between two freed tensors, so only the lock tells that all are gone.
+        (sitting,) = [one._sitting for one in gc.get_objects() if type(one) is Rank]
+        with sitting.lock:
+            assert sitting.lock.wait_for(lambda: not sitting.offers, DEADLINE)
         gc.collect()
         tensors = sum(one.nbytes for one in gc.get_objects() if type(one) is torch.Tensor)
         files = len(os.listdir("/dev/fd"))

@@ -75,14 +75,17 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
         is_best = step == steps.get(folder / BEST)
         return _replicas_in(state_at(summary["steps"] if is_best else step), step, summary)
 
+    def set_aside(file: Path) -> None:
+        if file in steps and file in damage:  # it may hold weights that the user has edited
+            aside = file.replace(f"{file}.damaged")
+            say(f"the damaged file is kept as {aside}")
+
     def rewrite(file: Path) -> None:
-        if (mirror := mirror_of(folder)) and mirror.restore(folder, file):
+        if (mirror := mirror_of(folder)) and mirror.restore(folder, file, set_aside):
             return
         if file in steps:
             leaves = replicas_at(steps[file])
-            if file in damage:  # it may hold weights that the user has edited
-                aside = file.replace(f"{file}.damaged")
-                say(f"the damaged file is kept as {aside}")
+            set_aside(file)
             write_leaves(file, leaves, RunFolder(folder).attackers)
         elif file.name == NODES:
             _rewrite_nodes(folder, load_run(), summary)

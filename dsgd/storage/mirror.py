@@ -12,7 +12,7 @@ import os
 import re
 import shlex
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
@@ -130,7 +130,7 @@ class Mirror:
         run = next((parent for parent in path.parents if (parent / "config.yaml").is_file()), self.folder)
         return bool(damage_of(run, path))
 
-    def restore(self, run: Path, file: Path) -> bool:
+    def restore(self, run: Path, file: Path, before_replacing: Callable[[Path], None]) -> bool:
         """Replace a finished run's file by the stored copy if that matches its hash. Return False otherwise."""
         summary = run / "summary.json"
         if self._uploaded.get(self.name_of(summary)) != _stamp(summary):  # the storage may have a shorter run
@@ -140,6 +140,7 @@ class Mirror:
                 local.writelines(self.storage.read(self.name_of(file)))
             if not check_hash(temporary):
                 raise Damaged(f"the copy of {file} has no hash")
+            before_replacing(file)
             return True
         return False
 

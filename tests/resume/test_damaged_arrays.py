@@ -136,7 +136,9 @@ def test_shared_storage_restores_and_gets_no_damaged_file(dsgd_command):
     before = contents("shared")
     flip("r/snapshots/step-000002.safetensors")
     flip("r/checkpoints/ckpt-000004/replicas.safetensors")
+    edited = Path("r/snapshots/step-000002.safetensors").read_bytes()
     assert dsgd_command("resume", "r")[0] == 0
+    assert Path("r/snapshots/step-000002.safetensors.damaged").read_bytes() == edited
     assert [path.name for path in damaged_files(Path("r"))] == ["ckpt-000004"]
     assert contents("shared") == before
 

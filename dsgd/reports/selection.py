@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from dsgd.errors import InputError
 from dsgd.quantities import BEST, FULL_EPSILON
 from dsgd.targets import COSTS
 
@@ -131,6 +132,15 @@ def epsilon_notes(columns: Collection[str], selections: Collection[Selection]) -
     if known and "epsilon" in columns and FULL_EPSILON not in columns:
         notes.append(f"The epsilon until an early stop is too low. Report {FULL_EPSILON}: {_span(known, '.4g')}.")
     return notes
+
+
+def check_epsilon_known(columns: Collection[str], selections: Collection[Selection]) -> None:
+    """Raise InputError if a column is the epsilon of the full length, and no private run has recorded it."""
+    if any(one.epsilon is not None for one in selections):
+        return
+    for name in (BEST + "epsilon", FULL_EPSILON):
+        if name in columns and (notes := epsilon_notes([name], selections)):
+            raise InputError(f"got {name!r}, which no run has measured. {notes[0]}")
 
 
 def stopped_early(columns: Iterable[str]) -> str:

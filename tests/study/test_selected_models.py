@@ -158,6 +158,10 @@ def test_a_stopped_run_prints_the_epsilon_of_its_full_length(dsgd_command):
     Path("one/summary.json").write_text(json.dumps(summary))
     assert "too low" in dsgd_command("show", "one")[1]
     assert dsgd.load("one").full_length_epsilon == FULL
+    for column in ("best.epsilon", "full_length_epsilon"):
+        status, _, err = dsgd_command("table", "one", "--y", column)
+        assert status == 2
+        assert "dsgd.load(RUN_DIR).full_length_epsilon" in err
 
 
 def test_a_private_run_warns_of_saved_weights_from_its_data(tmp_path):

@@ -26,6 +26,7 @@ from dsgd.reports.paper import USUAL_WIDTH, Limits
 from dsgd.reports.plots import Series, curves
 from dsgd.reports.selection import (
     Selection,
+    check_epsilon_known,
     epsilon_notes,
     is_derived,
     reported_columns,
@@ -200,7 +201,10 @@ class Results(Mapping[Key, History]):
 
     def _deriving(self, *columns: str) -> Results:
         """Return the runs with their derived columns, if one of these columns needs them."""
-        return self._with_derived() if any(is_derived(str(name)) for name in columns) else self
+        if not any(is_derived(str(name)) for name in columns):
+            return self
+        check_epsilon_known(columns, self._selections().values())
+        return self._with_derived()
 
     def _reported(self, columns: Sequence[str]) -> list[str]:
         """Return the columns that commands and pages show by default in place of these."""

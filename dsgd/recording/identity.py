@@ -23,7 +23,7 @@ from dsgd.data.changes import files_of
 from dsgd.data.derived.validation import Validated, ValidatedOn
 from dsgd.data.groups import column_digest, column_of
 from dsgd.data.representatives import Order, order_of
-from dsgd.errors import InputError
+from dsgd.errors import ConfigError, InputError
 from dsgd.introspection.digests import HASHED, read
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import is_users
@@ -196,3 +196,9 @@ def has_other_validation(path: Path, run: Run) -> bool:
         if recorded and recorded.validation:
             return recorded.validation != validation_digest(run)
     return False
+
+
+def refuse_other_validation(path: Path, run: Run) -> None:
+    """Raise ConfigError if a folder has recorded another validation split than the run's."""
+    if has_other_validation(path, run):
+        raise ConfigError(f"task: got other validation examples than {path} has begun with; expected the same")

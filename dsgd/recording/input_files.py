@@ -8,7 +8,7 @@ from pathlib import Path
 from dsgd.ensemble.modules.outline import differences
 from dsgd.errors import ConfigError
 from dsgd.introspection.digests import HASHED
-from dsgd.recording.identity import FILES, has_other_validation, identity_of, recorded_identity
+from dsgd.recording.identity import FILES, identity_of, recorded_identity, refuse_other_validation
 from dsgd.recording.known_faults import with_recorded_loss
 from dsgd.recording.same_run import refuse_other_numbers
 from dsgd.storage.manifest import file_digest
@@ -51,8 +51,7 @@ def refuse_hidden_changes(folder: Path, run: Run) -> None:
     if recorded is None:
         return
     run = with_recorded_loss(folder, run, warns=False)
-    if has_other_validation(folder, run):
-        raise ConfigError(f"task: got other validation examples than {folder} has begun with; expected the same")
+    refuse_other_validation(folder, run)
     refuse_other_frozen_weights(folder, run)
     refuse_other_numbers(folder, run, recorded.numbers)
 

@@ -10,7 +10,7 @@ from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.errors import ConfigError, InputError
 from dsgd.introspection.digests_0_2 import former_digests
 from dsgd.recording.display.console import say
-from dsgd.recording.identity import has_other_validation, recorded_identity
+from dsgd.recording.identity import recorded_identity, refuse_other_validation
 from dsgd.recording.sampling_rule import with_recorded_sampling
 from dsgd.storage.run_folder import read_environment, read_events
 from dsgd.storage.run_record import flat
@@ -81,8 +81,7 @@ def with_recorded_loss(path: Path, run: Run, warns: bool = True) -> Run:
 
 def refuse_other_shares(path: Path, run: Run) -> None:
     """Raise ConfigError if the replicas would continue on other examples than those of their checkpoint."""
-    if has_other_validation(path, run):
-        raise ConfigError(f"task: got other validation examples than {path} has begun with; expected the same")
+    refuse_other_validation(path, run)
     if fault := _faults(path, run).get(INDEX_LISTS):
         raise ConfigError(
             f"{_listed(path, {INDEX_LISTS: fault})}, and the replicas would continue on other shares; train the run in "

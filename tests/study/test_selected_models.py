@@ -162,6 +162,8 @@ def test_a_stopped_run_prints_the_epsilon_of_its_full_length(dsgd_command):
         status, _, err = dsgd_command("table", "one", "--y", column)
         assert status == 2
         assert "dsgd.load(RUN_DIR).full_length_epsilon" in err
+    with pytest.warns(UserWarning, match="too low"):
+        assert dsgd.load_runs("one").final("full_length_epsilon").mean is None
 
 
 def test_a_private_run_warns_of_saved_weights_from_its_data(tmp_path):

@@ -201,10 +201,7 @@ class Results(Mapping[Key, History]):
 
     def _deriving(self, *columns: str) -> Results:
         """Return the runs with their derived columns, if one of these columns needs them."""
-        if not any(is_derived(str(name)) for name in columns):
-            return self
-        check_epsilon_known(columns, self._selections().values())
-        return self._with_derived()
+        return self._with_derived() if any(is_derived(str(name)) for name in columns) else self
 
     def _reported(self, columns: Sequence[str]) -> list[str]:
         """Return the columns that commands and pages show by default in place of these."""
@@ -223,6 +220,7 @@ class Results(Mapping[Key, History]):
         from dsgd.study.analysis.panels import setting_on_x
 
         if setting_on_x(self, x):
+            check_epsilon_known(columns, self._selections().values())
             self._warn_of_epsilon(*columns)
             return self._deriving(*columns)
         for name in (*columns, x):
@@ -578,6 +576,7 @@ class Results(Mapping[Key, History]):
         )
         found = self._differing_in(rows, columns, over)
         found = found.with_epochs() if names_epochs(*measured) else found
+        check_epsilon_known(measured, found._selections().values())
         found._warn_of_epsilon(*measured)  # CSV has no notes
         return table(
             found._deriving(*measured),

@@ -23,6 +23,9 @@ from dsgd.errors import InputError
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+FEW_SEEDS = 5  # below this number, figures show the single runs: Student's t is 12.7 for two seeds, 4.3 for three
+LEAST_GAP = 0.15  # of the other seeds' mean; a smaller gap does not matter
+NOISE = 1e-6  # a smaller gap is rounding, as in the consensus distance on a complete graph
 BOOTSTRAP_FROM = 20
 RESAMPLES = 9999
 ROUNDING = 1e-12  # relative; values that differ by less are the same
@@ -197,6 +200,28 @@ def mean_over_seeds(
         runs = [value if status == "ok" else None for value, status in zip(runs, statuses, strict=True)]
     used = [value for value in runs if value is not None]
     return SeedMean(_interval(used, method), len(runs) - len(used))
+
+
+def far_from_others(values: Sequence[float | None]) -> int | None:
+    """Return the index of the value that lies far from all others, or None. Missing values do not count.
+
+    Of n values, one is far if its distance from the others' mean exceeds 15 % of that mean plus 4 + 12 / n of their
+    standard deviations. A test on the deviations alone, such as Grubbs's, is of no use for three seeds: two of them
+    often agree by chance. So values of both signs, which have no size to compare a gap with, have no far one.
+
+    >>> far_from_others([0.763, 0.348, 0.799]), far_from_others([0.780, 0.781, 0.760])
+    (1, None)
+    """
+    known = {index: value for index, value in enumerate(values) if value is not None and math.isfinite(value)}
+    if len(known) < 3 or min(known.values()) < 0 < max(known.values()):
+        return None
+    mean = fmean(known.values())
+    farthest = max(known, key=lambda index: abs(known[index] - mean))
+    others = [value for index, value in known.items() if index != farthest]
+    centre = fmean(others)
+    deviations = 4 + 12 / len(known)
+    reach = LEAST_GAP * abs(centre) + deviations * stdev(others) + NOISE
+    return farthest if abs(known[farthest] - centre) > reach else None
 
 
 def mean_interval(values: Sequence[float], level: float = 0.95) -> Interval:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from itertools import zip_longest
 from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
 from dsgd.quantities import BESIDE_METRICS, Quantity, number_in
 from dsgd.reports.plots import Series, traces
-from dsgd.statistics import mean_over_seeds
+from dsgd.statistics import FEW_SEEDS, mean_over_seeds
 from dsgd.targets import clipped, quantity_in
 
 if TYPE_CHECKING:
@@ -55,6 +56,7 @@ LINEAR = re.compile(r"accuracy|^lr$|bytes|seconds|share|auroc|cosine|alignment")
 SPAN = 30  # the ratio of maximum and minimum from which an axis is logarithmic
 LONGEST = 100  # characters of a quantity's name in a figure
 UNBOUNDED = Quantity()
+AUTO = "auto"  # the band that is the 95 % confidence interval, or the single runs if these are few
 
 Points = list[tuple[float, list[float | None]]]  # the places on the x-axis, each with a value for every run
 
@@ -166,18 +168,41 @@ def _aligned(runs: Sequence[Sequence[Row]]) -> list[Sequence[Row]]:
 
 
 def mean_curve(label: str, points: Points, method: str | None, quantity: Quantity = UNBOUNDED) -> Series:
-    """Return the mean over seeds at each point, with a band that stays within the quantity's range."""
+    """Return the mean over seeds at each point, with a band that stays within the quantity's range.
+
+    Points with fewer than FEW_SEEDS values have the single runs too. `method` is one of `mean_over_seeds`, or "auto":
+    Student's interval, but none where the single runs are shown. None gives the mean alone.
+    """
     x = [at for at, _ in points]
-    means = [mean_over_seeds(values, method).interval for _, values in points]
+    means = [mean_over_seeds(values, _method_for(values, method)).interval for _, values in points]
     y = [mean.estimate for mean in means]
+    runs = _single_runs(points) if method else ()
     if all(mean.lo is None for mean in means):
-        return Series(label, x, y)
+        return Series(label, x, y, runs=runs)
     # Rounding may leave a mean itself a little outside the range.
     drawn = [value for value in y if value is not None]
     bounds = Quantity(least=min(quantity.least, *drawn), most=max(quantity.most, *drawn))
     lo = [clipped(mean.lo, bounds) for mean in means]
     hi = [clipped(mean.hi, bounds) for mean in means]
-    return Series(label, x, y, lo, hi)
+    return Series(label, x, y, lo, hi, runs=runs)
+
+
+def _count(values: Sequence[float | None]) -> int:
+    return sum(value is not None for value in values)
+
+
+def _method_for(values: Sequence[float | None], method: str | None) -> str | None:
+    if method != AUTO:
+        return method
+    return "ci" if _count(values) >= FEW_SEEDS else None
+
+
+def _single_runs(points: Points) -> Sequence[Sequence[float | None]]:
+    """Return each run's values at the points that have few; nothing if no mean there has several runs."""
+    few = [values if _count(values) < FEW_SEEDS else [] for _, values in points]
+    if all(_count(values) < 2 for values in few):
+        return ()
+    return [[*run] for run in zip_longest(*few) if _count(run)]
 
 
 def with_count(label: str, runs: Sequence[Sequence[Row]], points: Points) -> str:

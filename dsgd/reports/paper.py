@@ -18,6 +18,7 @@ from dsgd.reports.plots import (
     MOST_MARKERS,
     add_legend,
     bars,
+    draw_runs,
     floats,
     guarded,
     legend_entries,
@@ -315,10 +316,12 @@ def _fill(axes: Axes, panel: Panel, labels: Mapping[str, str], styles: Mapping[s
             axes.errorbar(
                 [x + beside for x in one.x], floats(one.y), yerr=bars(one), capsize=2, **style | {"linestyle": ""}
             )
+            draw_runs(axes, replace(one, x=[x + beside for x in one.x]), style, joined=False)
             continue
         few = panel.scheme and not panel.ticks and len(one.x) > MOST_MARKERS
         every = math.ceil(len(one.x) / FEW_MARKERS) if few else max(1, len(one.x) // MOST_MARKERS)
         axes.plot(one.x, floats(one.y), **style | {"markevery": (place % every, every) if few else every})
+        draw_runs(axes, one, style, joined=not panel.ticks)
         if sum(y is not None for y in one.y) == 1:  # its band would have no width
             axes.errorbar(one.x, floats(one.y), yerr=bars(one), capsize=2, color=style["color"], linestyle="")
         elif one.lo is not None and one.hi is not None:

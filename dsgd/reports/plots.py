@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
+from itertools import groupby
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +15,7 @@ from dsgd.reports.figures import COLOURS, INK, LOW, NARROW, Figure, canvas, rend
 from dsgd.reports.formatting import RAISED, symbols
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from matplotlib.artist import Artist
     from matplotlib.axes import Axes
@@ -30,6 +31,7 @@ CHARACTER = 0.017  # a character's share of the width between the axes
 LONGEST_LINE = 32  # characters of a trace's y-label, which has the height of the axes
 MOST_NAMED = 3 * len(COLOURS)  # the curves that colours and line styles can distinguish
 MOST_IN_ALL = 40_000  # points of all other curves together
+THIN, FAINT = 0.45, 0.55  # a single run's line by the width of its mean's, and its opacity
 WITHIN_TEN = ((1, 1.5, 2, 3, 5, 7), (1, 2, 5), (1,))  # levels in a power of ten, by the number needed
 
 
@@ -38,6 +40,7 @@ class Series:
     """A labelled curve; `lo` and `hi` are the ends of its error bars, `slope` is a fitted power to show.
 
     Points are ordered along x. A y of None is a gap, where nothing was measured; the line is interrupted there.
+    If the curve is a mean over few seeds, `runs` has each single run's y at the same x.
     """
 
     label: str
@@ -46,6 +49,7 @@ class Series:
     lo: Sequence[float | None] | None = None
     hi: Sequence[float | None] | None = None
     slope: float | None = None
+    runs: Sequence[Sequence[float | None]] = ()
 
 
 def log_log(
@@ -86,6 +90,7 @@ def curves(
         for index, curve in enumerate(drawn):
             style = look(index, _with_slope(curve)) | ({} if joined else {"linestyle": ""})
             axes.errorbar(curve.x, floats(curve.y), yerr=bars(curve), capsize=2, **style)
+            draw_runs(axes, curve, style, joined=joined)
         for index, (slope, label) in enumerate(guides):
             _guide(axes, drawn[index % len(drawn)], slope, symbols(label))
         if guides:  # their labels need room between the curves and the ticks
@@ -113,6 +118,7 @@ def traces(
                 continue
             style = look(index, curve.label) | {"markevery": max(1, len(curve.x) // MOST_MARKERS), "markersize": 4}
             axes.plot(curve.x, floats(curve.y), **style)
+            draw_runs(axes, curve, style)
             if curve.lo is not None and curve.hi is not None:
                 ends = (floats(curve.lo), floats(curve.hi))
                 axes.fill_between(curve.x, *ends, color=style["color"], alpha=0.2, linewidth=0)
@@ -122,6 +128,35 @@ def traces(
         plain_log_ticks(axes)
         _legend(drawing, axes)
         return rendered(drawing, title, caption)
+
+
+def draw_runs(axes: Axes, curve: Series, style: Mapping[str, Any], *, joined: bool = True) -> None:
+    """Draw the single runs of a mean as thin lines behind it, or as small points if not `joined`.
+
+    `style` is the mean's, as `look` returns it. The runs get no entry in the legend, and are not among `axes.lines`.
+    """
+    import matplotlib as mpl
+    from matplotlib.collections import LineCollection
+
+    lines: list[list[tuple[float, float]]] = []
+    dots: list[tuple[float, float]] = []
+    for run in curve.runs:
+        for _, stretch in groupby(zip(curve.x, run, strict=True), key=lambda point: point[1] is None):
+            points = [(x, y) for x, y in stretch if y is not None]
+            if joined and len(points) > 1:
+                lines.append(points)
+            else:
+                dots += points
+    faint: dict[str, Any] = {"color": style["color"], "alpha": FAINT, "zorder": 1.5}
+    if lines:
+        width = THIN * mpl.rcParams["lines.linewidth"]
+        dashes = style.get("linestyle") or "-"
+        axes.add_collection(LineCollection(lines, linewidths=width, linestyles=[dashes], **faint), autolim=False)
+        axes.update_datalim([point for line in lines for point in line])
+        axes.autoscale_view()
+    if dots:
+        area = (0.8 * mpl.rcParams["lines.markersize"]) ** 2
+        axes.scatter([x for x, _ in dots], [y for _, y in dots], s=area, linewidths=0, **faint)
 
 
 def _further(axes: Axes, series: Sequence[Series], logarithmic: str) -> None:
@@ -153,7 +188,7 @@ def thinned(curve: Series, most: int = MOST_POINTS) -> Series:
         return [values[i] for i in sorted(kept)]
 
     lo, hi = (None if ends is None else taken(ends) for ends in (curve.lo, curve.hi))
-    return replace(curve, x=taken(curve.x), y=taken(curve.y), lo=lo, hi=hi)
+    return replace(curve, x=taken(curve.x), y=taken(curve.y), lo=lo, hi=hi, runs=tuple(map(taken, curve.runs)))
 
 
 def surface(
@@ -265,6 +300,7 @@ def _drawable(curve: Series, logarithmic: str) -> Series:
     kept = [i for i, x in enumerate(curve.x) if x > 0 or "x" not in logarithmic]
     above = 0.0 if "y" in logarithmic else -math.inf
     x, y = [curve.x[i] for i in kept], [_above(curve.y[i], above) for i in kept]
+    curve = replace(curve, runs=tuple([_above(run[i], above) for i in kept] for run in curve.runs))
     if curve.lo is None or curve.hi is None:
         return replace(curve, x=x, y=y, lo=None, hi=None)
     low, high = ([_above(ends[i], above) for i in kept] for ends in (curve.lo, curve.hi))

@@ -28,6 +28,7 @@ LATER_SETTINGS: dict[str, Any] = {
     "seconds": None,
     "early_stopping": None,
     "fusion": "auto",
+    "lr_scaling": None,
 }
 
 

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from dsgd.training.recipe.losses import OfModel as OfModel
     from dsgd.training.recipe.losses import OfTask as OfTask
     from dsgd.training.recipe.losses import OwnLoss as OwnLoss
+    from dsgd.training.recipe.lr_scaling import LrScaling as LrScaling
     from dsgd.training.recipe.optimizers import AdamW as AdamW
     from dsgd.training.recipe.optimizers import Grouped as Grouped
     from dsgd.training.recipe.optimizers import Lamb as Lamb

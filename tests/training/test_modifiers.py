@@ -32,7 +32,7 @@ from tests.helpers.large import as_if_large
 # The fields of Run that are no modifier's setting, by the reason.
 NO_MODIFIERS = {
     "the problem": "task model loss augment batch_size gradient_noise seed starts pretraining",
-    "a part of the plain step": "topology algorithm local_steps gossip optimizer learning_rate",
+    "a part of the plain step": "topology algorithm local_steps gossip optimizer learning_rate lr_scaling",
     "read by no training pass": "running_statistics",
     "the length": "steps epochs seconds early_stopping",
     "the arithmetic": "dtype micro_batch_size precision compile plain fusion deterministic",

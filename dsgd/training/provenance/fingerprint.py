@@ -109,7 +109,7 @@ def origin(run: Run) -> dict[str, str]:
             {
                 name: value
                 for name, value in described(run).items()
-                if (name not in ("network", "early_stopping") or value) and name != "fusion"
+                if (name not in ("network", "early_stopping", "lr_scaling") or value) and name != "fusion"
             }
         ),
         "data": data_digest(run),

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.declarations import declared
+from dsgd.training.recipe.lr_scaling import LrScaling
 from dsgd.training.settings.early_stopping import EarlyStopping
 from dsgd.training.settings.length import COPIED
 from dsgd.training.settings.registry import PARTS
@@ -36,7 +37,7 @@ def describe(value: Any) -> Any:
         return [describe(item) for item in value]
     if isinstance(value, Mapping):
         return {name: describe(item) for name, item in value.items()}
-    if isinstance(value, EarlyStopping):  # the only one of its kind, so it has no name
+    if isinstance(value, EarlyStopping | LrScaling):  # each is the only one of its kind, and in no table
         return asdict(value)
     if not is_dataclass(value):
         return value

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from dsgd.models import Model
     from dsgd.training.recipe.learning_rates import LearningRate
     from dsgd.training.recipe.losses import Loss
+    from dsgd.training.recipe.lr_scaling import LrScaling
     from dsgd.training.recipe.optimizers import Optimizer
     from dsgd.training.recipe.pretraining import Pretraining
     from dsgd.training.settings.early_stopping import EarlyStopping
@@ -84,6 +85,7 @@ class RunArguments:
             seconds: float | None = ...,
             early_stopping: EarlyStopping | Mapping[str, Any] | None = ...,
             fusion: str = ...,
+            lr_scaling: LrScaling | Named | None = ...,
             *,
             n: int | None = None,
             lr: float | None = None,

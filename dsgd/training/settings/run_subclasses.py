@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 from dsgd.declarations import declared
 from dsgd.gossip.aggregation import WeightedMean
 from dsgd.gossip.attacks.attack import AttackTraits, NoAttack
+from dsgd.training.recipe.lr_scaling import LrScaling
 from dsgd.training.settings.choices import CHOICES
 from dsgd.training.settings.early_stopping import EarlyStopping
 
@@ -28,6 +29,7 @@ LATER: dict[str, tuple[Any, Callable[[object], bool]]] = {
     "seconds": (None, lambda value: False),
     "early_stopping": (None, lambda value: isinstance(value, EarlyStopping)),
     "fusion": ("auto", lambda value: isinstance(value, str) and value in CHOICES["fusion"]),
+    "lr_scaling": (None, lambda value: isinstance(value, LrScaling)),
 }
 
 
@@ -45,7 +47,7 @@ def is_namesake(run: object, name: str) -> bool:
 
 
 def later_setting(run: object, name: str) -> Any:
-    """Return a run's attack, aggregation, seconds, early stopping or fusion in dsgd's sense."""
+    """Return one of a run's settings in `LATER` in dsgd's sense."""
     return LATER[name][0] if is_namesake(run, name) else getattr(run, name)
 
 

@@ -13,6 +13,7 @@ import numpy as np
 from dsgd.introspection.digests import Reading, read
 from dsgd.training.provenance.own_modules import ROOMS
 from dsgd.training.provenance.plugins import carried
+from dsgd.training.recipe.learning_rates import Warmup
 from topologies import ALL_GRAPHS, ALL_WEIGHTS, Topology
 
 if TYPE_CHECKING:
@@ -67,6 +68,8 @@ def _within(place: str, value: Any) -> Iterator[OwnPart]:
     elif isinstance(value, Mapping):
         for name, item in value.items():
             yield from _within(f"{place}.{name}", item)
+    elif isinstance(value, Warmup):  # a configuration has its schedule in its place
+        yield from _within(place, value.schedule)
     elif not _is_ours(type(value)):
         yield OwnPart(place, value)
     elif is_dataclass(value):

@@ -1,12 +1,12 @@
-"""Learning rate schedules: constant, multistep and cosine, with linear warm-up."""
+"""Learning rate schedules: constant, multistep and cosine, and a linear warm-up for any schedule."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, is_dataclass, replace
 from itertools import pairwise
-from typing import Protocol
+from typing import Any, Protocol
 
 from dsgd.declarations import declared
 from dsgd.errors import InputError, bad_value
@@ -14,6 +14,8 @@ from dsgd.training.recipe.torch_scheduler import TorchScheduler
 from topologies.arguments import about
 
 MILESTONES = (0.4, 0.8)
+WARMUP_LENGTHS = ("warmup", "warmup_epochs")
+WARMUP_PARAMETERS = (*WARMUP_LENGTHS, "floor")
 
 
 class LearningRate(Protocol):
@@ -87,14 +89,14 @@ def _check_room(warmup: int, steps: int) -> None:
         raise bad_value("warmup", warmup, f"less than the run's {steps} steps")
 
 
-def _warm_up_steps(schedule: Multistep | Cosine, steps_for: Callable[[float], int], steps: int) -> int:
+def _warm_up_steps(schedule: Multistep | Cosine | Warmup, steps_for: Callable[[float], int], steps: int) -> int:
     if (warmup := steps_for(schedule.warmup_epochs)) >= steps:
         wanted = f"fewer than the run has: they are {warmup} of its {steps} steps"
         raise bad_value("warmup_epochs", schedule.warmup_epochs, wanted)
     return warmup or schedule.warmup
 
 
-def _check_in_steps(schedule: Multistep | Cosine) -> None:
+def _check_in_steps(schedule: Multistep | Cosine | Warmup) -> None:
     if schedule.in_epochs:
         raise InputError("learning_rate: got epochs, whose steps only a run knows; expected steps, or run.rates")
 
@@ -102,6 +104,8 @@ def _check_in_steps(schedule: Multistep | Cosine) -> None:
 @dataclass(frozen=True)
 class Constant:
     """The same learning rate at every step.
+
+    Like any schedule it also takes a linear warm-up, by `warmup` or `warmup_epochs`, and `floor`.
 
     - `lr`: the learning rate
     """
@@ -228,6 +232,79 @@ class Cosine:
 
     def peak(self, steps: int) -> int:
         return self.warmup
+
+
+@dataclass(frozen=True)
+class Warmup:
+    """A schedule whose first learning rates are multiplied by a factor that rises linearly from `floor` to 1.
+
+    The schedule's own steps are not shifted. A configuration has these parameters beside those of the schedule, as in
+    `learning_rate.warmup=20`.
+
+    Args:
+        schedule: A schedule without a warm-up of its own; beside the run's `lr` also a function from a torch optimizer
+            to its scheduler.
+        warmup: The number of steps of the warm-up.
+        floor: The factor at step 0.
+        warmup_epochs: The epochs of the warm-up, in place of `warmup`.
+
+    >>> [Warmup(Constant(2.0), warmup=2, floor=0.5).at(step, 4) for step in range(4)]
+    [1.0, 1.5, 2.0, 2.0]
+    """
+
+    schedule: Any
+    warmup: int = 0
+    floor: float = 0.1
+    warmup_epochs: float = 0.0
+
+    def __post_init__(self) -> None:
+        if isinstance(self.schedule, type) or not (hasattr(self.schedule, "at") or callable(self.schedule)):
+            wanted = "a schedule such as Constant(0.1), or a function that creates a torch scheduler"
+            raise bad_value("schedule", self.schedule, wanted)
+        kind = type(self.schedule)
+        added = added_parameters(kind)
+        if not added:
+            raise bad_value("schedule", kind.__name__, "one without a warm-up of its own: set its parameter instead")
+        if "floor" not in added and self.floor != Warmup.floor:  # a configuration could not tell the two apart
+            raise bad_value("floor", self.floor, f"{Warmup.floor} for {kind.__name__}, which has a floor of its own")
+        _check_warm_up(self.warmup, self.warmup_epochs, self.floor)
+
+    @property
+    def in_epochs(self) -> bool:
+        return bool(self.warmup_epochs) or declared(LearningRateTraits, self.schedule).in_epochs
+
+    def in_steps(self, steps_for: Callable[[float], int], steps: int) -> Warmup:
+        """Return the schedule without epochs."""
+        schedule = self.schedule
+        traits = declared(LearningRateTraits, schedule)
+        if traits.in_epochs and traits.in_steps:
+            schedule = traits.in_steps(steps_for, steps)
+        return replace(self, schedule=schedule, warmup=_warm_up_steps(self, steps_for, steps), warmup_epochs=0.0)
+
+    def check(self, steps: int) -> None:
+        """Raise ValueError unless the warm-up ends before the run, and the schedule fits it."""
+        _check_room(self.warmup, steps)
+        if check := declared(LearningRateTraits, self.schedule).check:
+            check(steps)
+
+    def at(self, step: int, steps: int) -> float:
+        if self.warmup_epochs:
+            _check_in_steps(self)
+        rate: float = self.schedule.at(step, steps)
+        return rate * _warm_up(step, self.warmup, self.floor)
+
+
+def added_parameters(kind: type[Any]) -> tuple[str, ...]:
+    """Return the parameters that `Warmup` adds to a class of schedules; none if it has a warm-up of its own."""
+    own = {f.name for f in fields(kind)} if is_dataclass(kind) else set()
+    if own & {*WARMUP_LENGTHS}:
+        return ()
+    return tuple(name for name in WARMUP_PARAMETERS if name not in own)
+
+
+def without_warmup(schedule: Any) -> Any:
+    """Return the schedule inside a `Warmup`, and any other value as it is."""
+    return schedule.schedule if isinstance(schedule, Warmup) else schedule
 
 
 LEARNING_RATES: dict[str, type[LearningRate]] = {

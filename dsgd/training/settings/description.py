@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.declarations import declared
+from dsgd.training.recipe.learning_rates import WARMUP_PARAMETERS, Warmup
 from dsgd.training.recipe.lr_scaling import LrScaling
 from dsgd.training.settings.early_stopping import EarlyStopping
 from dsgd.training.settings.length import COPIED
@@ -39,6 +40,9 @@ def describe(value: Any) -> Any:
         return {name: describe(item) for name, item in value.items()}
     if isinstance(value, EarlyStopping | LrScaling):  # each is the only one of its kind, and in no table
         return asdict(value)
+    if isinstance(value, Warmup) and is_dataclass(value.schedule):
+        changed = (name for name in WARMUP_PARAMETERS if getattr(value, name) != getattr(Warmup, name))
+        return describe(value.schedule) | {name: getattr(value, name) for name in changed}
     if not is_dataclass(value):
         return value
     shown = (f.name for f in fields(value) if f.repr)  # a user's arrays are identified by their hash

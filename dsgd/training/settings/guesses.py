@@ -11,6 +11,7 @@ from dataclasses import fields, is_dataclass
 from typing import Any
 
 from dsgd.glossary import Row, closest, rows_for, same_word, sections
+from dsgd.training.recipe.learning_rates import added_parameters
 from dsgd.training.settings.choices import CHOICES
 from dsgd.training.settings.registry import KINDS
 from topologies import knobs_of
@@ -121,7 +122,7 @@ class Translation:
             return True
         above = max((one for one in self.components if key.startswith(f"{one}.")), key=len, default=None)
         if above is None:
-            return key.startswith("early_stopping.")
+            return key.startswith(("early_stopping.", "lr_scaling."))
         parameter, chosen = key.removeprefix(f"{above}.").split(".")[0], self._given(above)
         if chosen is None:
             return bool(self._owners(above, parameter))
@@ -319,7 +320,8 @@ def option_value(option: str, value: str) -> str:
 def _parameters(key: str, name: str, component: Any) -> tuple[str, ...]:
     if key == "topology.graph":
         return (*knobs_of(name), "seed")
-    return tuple(field.name for field in fields(component)) if is_dataclass(component) else ()
+    own = tuple(field.name for field in fields(component)) if is_dataclass(component) else ()
+    return (*own, *added_parameters(component)) if key == "learning_rate" else own
 
 
 def flattened(settings: Mapping[str, Any], above: str = "") -> dict[str, Any]:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from dsgd.training.recipe.learning_rates import LEARNING_RATES, Constant
+from dsgd.training.recipe.learning_rates import LEARNING_RATES, Constant, without_warmup
 from dsgd.training.recipe.optimizers import AdamW
 from dsgd.training.recipe.torch_optim import OwnOptimizer, TorchOptimizer
 
@@ -41,7 +41,7 @@ def _names_rate(given: Mapping[str, Any]) -> bool:
     """True if the settings have a rate. A schedule that is an object, or a plug-in, may have one of its own."""
     if given.get("lr") is not None:
         return True
-    schedule = given.get("learning_rate", {})
+    schedule = without_warmup(given.get("learning_rate", {}))
     schedule = {"name": schedule} if isinstance(schedule, str) else schedule
     if isinstance(schedule, Mapping):
         kind = LEARNING_RATES.get(str(schedule.get("name", "constant")))

@@ -37,6 +37,7 @@ from dsgd.storage.run_index import (
 )
 from dsgd.storage.run_record import CONFIG
 from dsgd.storage.safe_yaml import flat, read_file
+from dsgd.study.analysis.keys import FULL_PATHS
 
 State = Literal[
     "waiting", "running", "finished", "stopped early", "diverged", "failed", "damaged", "replaced", "unsupported"
@@ -181,8 +182,11 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
     return Contents("waiting", "interrupted", summary, rows)
 
 
-def read_store(folder: Path) -> RunStore:
-    """Read the state of every run in a folder of many runs. This writes nothing, and works while they train."""
+def read_store(folder: Path, apart: Collection[str] = ()) -> RunStore:
+    """Read the state of every run in a folder of many runs. This writes nothing, and works while they train.
+
+    `apart` are settings by which the reader separates the runs, so that what follows from them needs no warning.
+    """
     requests, warnings = read_requests(folder)
     reserved = {str(name) for request, _ in live_requests(folder) for name in request.trains}
     found = []
@@ -192,7 +196,7 @@ def read_store(folder: Path) -> RunStore:
         found.append(run)
     if found and is_tuning_run(found[0].path, found[0].entry.config):
         warnings.append(f"{folder} holds tuning runs: their test_* columns are validation scores")
-    return RunStore(folder, found, [*warnings, *_ambiguities(folder, found)])
+    return RunStore(folder, found, [*warnings, *_ambiguities(folder, found, apart)])
 
 
 def listed_runs(folder: Path, requests: Sequence[Request]) -> list[StoredRun]:
@@ -378,7 +382,7 @@ def _text(value: Any) -> str:
     return json.dumps(numbers_as_text, sort_keys=True)
 
 
-def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
+def _ambiguities(folder: Path, runs: Sequence[StoredRun], apart: Collection[str]) -> Iterator[str]:
     """Yield warnings about runs that count, or do not, although the user may have meant otherwise."""
     old = [run for run in runs if not run.request.order]
     labels = [(run.entry.label, settings_text(run.entry.config, EXTENT)) for run in old if not run.replaced]
@@ -399,11 +403,15 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
     for run in counted:
         seeds[arm_of[run.path]].add(str(run.entry.config.get("seed")))
     arms = len({*map(frozenset, seeds.values())}) == 1 and not _calls_differ_in_length(counted)
+    # A command that repeats a seed with other typed settings adds an arm too, and not seeds to an earlier one.
+    if counted and all(run.request.command for run in counted) and set.intersection(*seeds.values()):
+        arms = True
     for run, code in zip(counted, code_labels([run.entry.config for run in counted]), strict=True):
         settings = flat(_completed(run.entry.config)) | {"plug-ins": code}
         if digest := run.contents.summary.get("data_sha256"):
             data[_text(run.entry.config.get("task"))].add(digest)
         arm = arm_of[run.path] if arms else ""
+        arm += _text(_named(settings, apart))
         groups[arm + _without_seed(run)].setdefault(id(run.request), []).append(settings)
     differing = {"the contents of the data" for digests in data.values() if len(digests) > 1}
     for by_request in groups.values():
@@ -420,6 +428,12 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun]) -> Iterator[str]:
             f"{folder}: its commands or calls also differ in {', '.join(names)}. The runs of all of them count, so "
             "select some before you take a mean"
         )
+
+
+def _named(settings: Mapping[str, Any], names: Collection[str]) -> dict[str, Any]:
+    """Return the flat settings that a reader means by these names, each a path or the end of one."""
+    ends = tuple(f".{FULL_PATHS.get(name, name)}".removesuffix(".name") for name in names)
+    return {path: value for path, value in settings.items() if f".{path}".removesuffix(".name").endswith(ends)}
 
 
 def _arm(run: StoredRun) -> str:

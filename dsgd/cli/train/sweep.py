@@ -48,6 +48,7 @@ from dsgd.study.sweeps.trainer import KeptRuns, default_workers
 from dsgd.training.engine.workload import workloads
 from dsgd.training.provenance.plugins import named
 from dsgd.training.validation.data_line import data_lines
+from dsgd.training.validation.few_points import few_points_lines
 from dsgd.training.validation.same_graphs import same_graphs_lines
 
 if TYPE_CHECKING:
@@ -184,7 +185,7 @@ def conduct(asked: Asked, as_json: bool) -> None:
     warn_of_gpu(points[0].config.backend)
     warn_of_large_files([*differing.values()], folder)
     runs = [point.config.run for point in points]
-    output.say(*data_lines(runs), *same_graphs_lines(runs), *workloads(runs))
+    output.say(*data_lines(runs), *same_graphs_lines(runs), *workloads(runs), *few_points_lines(runs))
     with ending_sweep(folder, asked.command()), mirrored(folder, asked.storage, "sweep"):
         began, placed = time.perf_counter(), place_points(asked, points, folder)
         (folder / INDEX).mkdir(parents=True, exist_ok=True)  # first, so that other jobs know the folder for a sweep's

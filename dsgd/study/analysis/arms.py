@@ -12,6 +12,7 @@ from dsgd.quantities import number_in
 from dsgd.reports.settings import as_typed
 from dsgd.study.analysis.keys import FULL_PATHS, Key, setting_name, settings_of
 from dsgd.targets import did_you_mean
+from dsgd.training.recipe.lr_scaling import LrScaling
 
 if TYPE_CHECKING:
     from dsgd.study.analysis.histories import History
@@ -22,7 +23,9 @@ Options = TypeVar("Options", bound=Any)
 Networks = Callable[[], Mapping["Key", str]]  # returns the name of each run's network, which may read their folders
 
 RATE = "learning_rate.lr"
-RATES = ("lr", RATE)  # its names in keys
+SCALED_RATE = "scaled_lr"  # no setting: `lr` times the factor of `lr_scaling`
+RATES = ("lr", RATE, SCALED_RATE)  # the names of learning rates in keys
+SCALED_DIGITS = 4  # square roots would fill a table's column
 SEED = "seed"
 
 
@@ -30,6 +33,27 @@ def rate_in(config: Mapping[str, Any]) -> float | None:
     """Return the learning rate in a run's configuration; None for a schedule without the parameter `lr`."""
     schedule = config.get("learning_rate")
     return number_in(schedule.get("lr") if isinstance(schedule, Mapping) else schedule)
+
+
+def scaled_rates(configs: Sequence[Mapping[str, Any]]) -> dict[str, list[float | None]]:
+    """Return the setting `scaled_lr` with each run's learning rate, or nothing if no run has `lr_scaling`."""
+    factors = [*map(_lr_factor, configs)]
+    if all(factor is None for factor in factors):
+        return {}
+    rates: list[float | None] = []
+    for config, factor in zip(configs, factors, strict=True):
+        rate = rate_in(config)
+        if rate is not None and factor is not None:
+            rate = float(f"{rate * factor:.{SCALED_DIGITS}g}")
+        rates.append(rate)
+    return {SCALED_RATE: rates}
+
+
+def _lr_factor(config: Mapping[str, Any]) -> float | None:
+    try:
+        return LrScaling(**config["lr_scaling"]).factor(config["batch_size"], config["topology"]["n"])
+    except (KeyError, TypeError, ValueError):  # the run has no scaling, or its subclass of `Run` uses the name
+        return None
 
 
 def listed(names: str | Iterable[str]) -> list[str]:

@@ -13,7 +13,7 @@ from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named
 from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, with_whole_lists
 from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import CONFIG, Record, flat, read_record
-from dsgd.study.analysis.arms import RATE, rate_in
+from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.analysis.selections import is_private, recorded_selection
 from dsgd.study.run_store import EQUIVALENCE as EQUIVALENCE
@@ -66,17 +66,18 @@ class Reading:
     Args:
         folders: Folders of single runs, or of many.
         replaced: Replaced runs count like the others.
+        apart: Settings by which the reader separates the runs. Differences that follow from them get no warning.
 
     Raises:
         ConfigError: A folder holds no run.
     """
 
-    def __init__(self, folders: Sequence[Path], replaced: bool = False) -> None:
+    def __init__(self, folders: Sequence[Path], replaced: bool = False, apart: Sequence[str] = ()) -> None:
         self.folders, self.warnings = list[tuple[Path, list[StoredRun]]](), list[str]()
         self.records: dict[Path, Record] = {}
         for folder in folders:
             if holds_runs(folder):
-                store = read_store(folder)
+                store = read_store(folder, apart)
                 runs = [replace(run, replaced="") if replaced else run for run in store.runs]
                 if not (folder / SWEEP).is_file():  # the order of all releases, on which rows and colours depend
                     runs.sort(key=lambda run: run.path)
@@ -290,7 +291,7 @@ def _following(
             found[short(name, [*differing, *taken])] = [*map(_value, values)]
     if configs and RATE not in differing and (rate := rate_in(configs[0])) is not None:
         found[short(RATE, [*differing, RATE])] = [rate] * len(configs)
-    return found
+    return found | scaled_rates(configs)
 
 
 def _keys(records: Sequence[Record], differing: Mapping[str, Sequence[Any]], taken: Sequence[str]) -> list[Key]:

@@ -18,7 +18,7 @@ from dsgd.recording.display.progress import study_progress
 from dsgd.recording.train_run import named_backend
 from dsgd.storage.locks import refuse_busy
 from dsgd.storage.mirror import mirrored
-from dsgd.study.analysis.arms import rate_in
+from dsgd.study.analysis.arms import rate_in, scaled_rates
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.run_store import read_contents
 from dsgd.study.sweeps import StudyError
@@ -28,6 +28,7 @@ from dsgd.training.engine.observers import as_observers
 from dsgd.training.provenance.own_parts import own_parts
 from dsgd.training.run import Run
 from dsgd.training.settings.guessed_calls import corrects_calls
+from dsgd.training.validation.few_points import few_points_lines
 from dsgd.training.validation.same_graphs import same_graphs_lines
 
 if TYPE_CHECKING:
@@ -118,6 +119,7 @@ def train_runs(
     _warn_of_late_binding(labels)
     say(*(f"skipped {key}: {reason}" for key, reason in skipped.items()), *same_graphs_lines(labels.values()))
     say_workload(labels.values())
+    say(*few_points_lines(labels.values()))
     refuse_busy(kept.folder)
     placed = place(kept.folder, labels, keys if keyed else None, command=command)
     placed = placed.with_unsupported({str(key): reason for key, reason in skipped.items()}, keys)
@@ -131,13 +133,20 @@ def train_runs(
 
 def _with_rates(runs: Mapping[Key, Run]) -> Mapping[Key, Run]:
     """Return the runs by keys that know their learning rates, for tables, unless a setting of the keys is the rate."""
-    rates = {key: rate_in(run.describe()) for key, run in runs.items()}
     if not all(isinstance(key, Key) for key in runs):
         return runs
+    configs = [run.describe() for run in runs.values()]
+    rates = dict(zip(runs, map(rate_in, configs), strict=True))
+    following = {"lr": [*rates.values()]} | scaled_rates(configs)
     names = {name for key in runs for name, _ in key.settings}
     if "lr" in names or any(all(key.fits({name: rate}) for key, rate in rates.items()) for name in names):
+        del following["lr"]
+    if not following:
         return runs
-    return {key.followed_by({"lr": rates[key]}): run for key, run in runs.items()}
+    return {
+        key.followed_by({name: values[i] for name, values in following.items()}): run
+        for i, (key, run) in enumerate(runs.items())
+    }
 
 
 def _warn_of_late_binding(runs: Mapping[str, Run]) -> None:

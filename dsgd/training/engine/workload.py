@@ -1,4 +1,4 @@
-"""Say before a run what its network makes of it: its steps, its gradients, and how much each node's loss weighs."""
+"""Say before a run what follows from its settings: its steps and gradients, and its scaled learning rate."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from dsgd.training.engine.traffic import planned_ledger
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import tables_in
 from dsgd.training.settings.registry import name_of
+from dsgd.training.settings.run_subclasses import later_setting
 from dsgd.training.validation.asynchrony import check_asynchrony
 from dsgd.training.validation.data_line import MOST_LINES
 from topologies.networks import Custom
 
 MOST_EVENTS = 500_000  # from which the shares of a longer run are taken; a million take some seconds
+MOST_BATCHES = 8  # whose learning rates are listed
 UNEQUAL = 1.05  # the ratio of the largest share to the least, from which on the weights are worth a sentence
 
 
@@ -28,8 +30,25 @@ def file_summaries(run: Run) -> dict[str, str]:
 
 
 def workload(run: Run) -> dict[str, str]:
-    """Return lines by their heads, on the network's files, and on what the network decides of the training."""
-    return file_summaries(run) | _decided(run)
+    """Return lines by their heads: on the network's files, on what it decides, and on the scaled learning rate."""
+    return file_summaries(run) | _decided(run) | _scaled_rates([run])
+
+
+def _scaled_rates(runs: Iterable[Run]) -> dict[str, str]:
+    """Return a line with the largest learning rate of each batch size, if any run has `lr_scaling`."""
+    rates: dict[str, dict[str, None]] = {}
+    for run in runs:
+        scaling = later_setting(run, "lr_scaling")
+        if scaling is None:
+            continue
+        batch = f"batch_size={run.batch_size}"
+        if scaling.base_total_batch_size is not None:
+            batch = f"n={run.topology.n} {batch}"
+        rates.setdefault(f"{batch} ({scaling.name})", {})[f"{run.when(0).lr_max:.4g}"] = None
+    texts = [f"{' or '.join(values)} at {batch}" for batch, values in rates.items()]
+    if len(texts) > MOST_BATCHES:
+        texts = [*texts[:MOST_BATCHES], f"and {len(texts) - MOST_BATCHES} more"]
+    return {"scaled lr": ", ".join(texts)} if texts else {}
 
 
 def _decided(run: Run) -> dict[str, str]:
@@ -49,11 +68,16 @@ def workloads(runs: Iterable[Run]) -> list[str]:
     deciding, firsts = [run for run in runs if run.network_decides], dict[str, Run]()
     for run in deciding:
         firsts.setdefault(name_of(run.scheme), run)
-    return [*files][:MOST_LINES] + [
-        f"{head} of the first run of {name}: {line}" if len(deciding) > 1 else f"{head}: {line}"
-        for name, run in firsts.items()
-        for head, line in _decided(run).items()
-    ]
+    scaled = [f"{head}: {line}" for head, line in _scaled_rates(runs).items()]
+    return (
+        [*files][:MOST_LINES]
+        + scaled
+        + [
+            f"{head} of the first run of {name}: {line}" if len(deciding) > 1 else f"{head}: {line}"
+            for name, run in firsts.items()
+            for head, line in _decided(run).items()
+        ]
+    )
 
 
 def _shares(run: Run, algorithm: AdPsgd) -> str:

@@ -1,0 +1,104 @@
+"""Sweeps over the batch size: the learning rate that follows it, and what is said before and after training."""
+
+from pathlib import Path
+
+import pytest
+
+import dsgd
+from dsgd.study.analysis import panels
+from dsgd.study.analysis.loading import Reading
+from dsgd.study.run_store import read_store
+from dsgd.training.validation.few_points import FEW_POINTS, few_points_lines
+
+SMALL = ["task=digits", "model=linear", "n=4"]
+SCALED = [*SMALL, "lr=0.05", "lr_scaling=linear", "lr_scaling.base_batch_size=8", "learning_rate.warmup=2"]
+NOTE = "note: the curves will have only 3 points; measure_every=1 gives 7"
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("error:.*differ")
+def test_one_command_trains_each_batch_size_at_its_learning_rate(dsgd_command):
+    words = ["run", *SCALED, "batch_size=8,32", "seed=0,1", "steps=4", "--out", "out"]
+    for more in (["--dry-run"], []):
+        status, _, err = dsgd_command(*words, *more)
+        assert status == 0
+        assert "scaled lr: 0.05 at batch_size=8 (linear), 0.2 at batch_size=32 (linear)" in err
+    found = dsgd.load_runs("out")
+    assert [[rows[-1]["lr"] for rows in found.select(batch_size=size).values()] for size in (8, 32)] == [
+        [0.05] * 2,
+        [0.2] * 2,
+    ]
+    status, out, err = dsgd_command("table", "out")
+    assert (status, "differ" in err) == (0, False)
+    assert [line.split()[:3] for line in out.splitlines()[:3]] == [
+        ["batch_size", "lr", "scaled_lr"],
+        ["8", "0.05", "0.05"],
+        ["32", "0.05", "0.2"],
+    ]
+
+
+@pytest.mark.slow
+def test_a_sweep_from_python_shows_the_scaled_rate_and_reuses_the_runs_without_scaling():
+    settings = {"model": "linear", "n": 4, "steps": 2, "batch_size": 32}
+    dsgd.sweep(settings | {"seed": [0]}, "out")
+    found = dsgd.sweep(settings | {"lr_scaling": ["none", "sqrt"], "lr_scaling.base_batch_size": 8}, "out")
+    assert [dict(key.following)["scaled_lr"] for key in found] == [0.1, 0.2]
+    assert len([*Path("out/runs").iterdir()]) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seeds", "warns"), [("0,1", False), ("3,4", True)])
+def test_two_commands_warn_only_if_the_second_may_have_meant_to_add_seeds(dsgd_command, seeds, warns):
+    for words in ("batch_size=8 lr=0.05 seed=0,1,2", f"batch_size=32 lr=0.2 seed={seeds}"):
+        assert dsgd_command("run", *SMALL, "steps=1", *words.split(), "--out", "out")[0] == 0
+    assert bool(read_store(Path("out")).warnings) == warns
+    assert bool(Reading([Path("out")], apart=["algorithm"]).warnings) == warns
+    assert Reading([Path("out")], apart=["batch_size"]).warnings == []
+    assert Reading([Path("out")], apart=["lr"]).warnings == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("more", [[], ["--dry-run"], ["seed=0,1"], ["seed=0,1", "--dry-run"]], ids=str)
+def test_a_command_says_once_that_its_curves_will_have_few_points(dsgd_command, more):
+    status, _, err = dsgd_command("run", *SMALL, "batch_size=128", "epochs=2", "--out", "out", *more)
+    assert (status, err.count(NOTE)) == (0, 1)
+
+
+@pytest.mark.slow
+def test_python_says_so_before_the_first_step(capsys):
+    class Listener:
+        said = None
+
+        def measured(self, *_):
+            self.said = self.said or capsys.readouterr().err or "nothing"
+
+    settings = {"model": "linear", "n": 4, "batch_size": 128, "epochs": 2}
+    dsgd.train(**settings, observers=[listener := Listener()])
+    assert NOTE in listener.said
+    dsgd.sweep(settings | {"seed": [0, 1]}, "out")
+    assert capsys.readouterr().err.count(NOTE) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("length", [{"steps": 4}, {"steps": 150}, {"epochs": 0.5}, {"epochs": 2.01}], ids=str)
+def test_the_note_counts_the_points_that_training_gives(length):
+    settings = {"model": "linear", "n": 4, "metrics": ["consensus"], **length}
+    (note,) = few_points_lines([dsgd.Run(**settings)])
+    every = int(note.partition("measure_every=")[2].split()[0])
+    few, enough = (len(dsgd.train(**settings, measure_every=one).history) for one in (None, every))
+    assert note.endswith(f"only {few} points; measure_every={every} gives {enough}")
+    assert few < FEW_POINTS == panels.FEW_POINTS <= enough
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{"steps": 151}, {"steps": 3}, {"epochs": 4}, {"steps": 99, "measure_every": 50}, {"steps": 99, "metrics": ()}],
+    ids=str,
+)
+def test_no_note_for_enough_points_or_a_chosen_interval_or_nothing_to_gain(settings):
+    assert few_points_lines([dsgd.Run(**settings)]) == []

@@ -11,6 +11,7 @@ from dsgd.backends import BACKENDS
 from dsgd.cli.info.list import NOT_KNOBS, entries
 from dsgd.cli.info.list import TABLES as LISTED
 from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
+from dsgd.training.recipe.lr_scaling import LrScaling
 from dsgd.training.run import TWINS, Run
 from dsgd.training.settings.early_stopping import EarlyStopping
 from dsgd.training.settings.parts import TABLES
@@ -37,6 +38,12 @@ def keys() -> str:
             f"a mapping of {names([f.name for f in fields(EarlyStopping)])}",
             "`null`",
             "see [early stopping](../guides/runs.md#early-stopping)",
+        ),
+        "lr_scaling": Knob(
+            "lr_scaling",
+            f"a mapping of {names([f.name for f in fields(LrScaling)])}",
+            "`null`",
+            "see [learning rate scaling](../guides/sweeps.md#scale-the-learning-rate-with-the-batch-size)",
         ),
         "batch_size": Knob("batch_size", "integer or `full`", "`32`", "at least 1, or full"),
     }

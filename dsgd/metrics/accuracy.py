@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble.objective import Batch, Network
@@ -46,6 +46,8 @@ class Accuracy:
     - `replica_examples`: evaluate the replicas on so many examples of each split at most; 0 sets no limit
     - `light`: measure lightly (None: in runs by epochs)
     - `sample`: the number of test examples in `test_sample`
+    - `only_sample`: before the end, evaluate only the mean model and the twins, and only on `test_sample`
+    - `final_twins`: the names of twins that are evaluated only at the end of the run
     """
 
     by_workers: ClassVar[bool] = True
@@ -56,6 +58,8 @@ class Accuracy:
     replica_examples: int = 0
     light: bool | None = None
     sample: int = 256
+    only_sample: bool = field(default=False, kw_only=True)
+    final_twins: tuple[str, ...] = field(default=(), kw_only=True)
 
     def __post_init__(self) -> None:
         check_every(self.every)
@@ -76,8 +80,13 @@ class Accuracy:
     def __call__(self, snapshot: Snapshot) -> Values:
         values: Values = {}
         judged, peers = snapshot.judged(), snapshot.peers
+        due = {name: p for name, p in judged.twins.items() if snapshot.last or name not in self.final_twins}
         # On GPUs the workers' copies of a twin may drift apart. They share the examples, so all take the first's.
-        judged = replace(judged, twins={name: p.like(peers.agreed(p.matrix)) for name, p in judged.twins.items()})
+        judged = replace(judged, twins={name: p.like(peers.agreed(p.matrix)) for name, p in due.items()})
+        if self.only_sample:
+            values |= self._on_sample(snapshot, judged)
+            if not snapshot.last:
+                return values
         light = snapshot.by_epochs if self.light is None else self.light
         between = light and not snapshot.last
         splits = {} if between else {"train": snapshot.train.sample(self.train_examples)}
@@ -90,7 +99,7 @@ class Accuracy:
                 if name == "test":
                     values |= _of_each_replica(*of_replicas)
             values |= _of_twins(name, judged, split, peers)
-        if self.replicas and light:
+        if self.replicas and light and not self.only_sample:
             sample = snapshot.test.sample(min(self.sample, self.replica_examples or self.sample))
             values |= _of_one("test_sample_{}_mean_model", *evaluate(judged.network, judged.mean, sample, peers))
             values |= _of_replicas("test_sample", *of_all(peers, *evaluate(judged.network, judged.replicas, sample)))
@@ -101,6 +110,13 @@ class Accuracy:
         if self.replicas and snapshot.test_shards is not None:
             values |= _on_own("own_test", judged, snapshot.test, snapshot.test_shards, peers)
         return values | _gaps(values, judged.twins)
+
+    def _on_sample(self, snapshot: Snapshot, judged: Judged) -> Values:
+        """Return the columns of `test_sample` for the mean model, and for the twins that have a curve."""
+        sample = snapshot.test.sample(self.sample)
+        twins = {name: twin for name, twin in judged.twins.items() if name not in self.final_twins}
+        values = _of_one("test_sample_{}_mean_model", *evaluate(judged.network, judged.mean, sample, snapshot.peers))
+        return values | _of_twins("test_sample", replace(judged, twins=twins), sample, snapshot.peers)
 
     def _on_validation(self, snapshot: Snapshot, judged: Judged, split: Split, between: bool) -> Values:
         """Return the columns of the validation set. `between` leaves out the replicas on all its examples."""

@@ -103,7 +103,7 @@ def check_readme_python():
     Path("readme.py").write_text("\n".join([*blocks("python"), WITH_DROPOUT]))
     printed = run("python readme.py")
     assert_shown(printed, "accuracy ")
-    assert "average-direction SAM explains" in printed, printed
+    assert "SAM explains" in printed, printed
     assert Path("runs/mine/report.html").is_file()
     return "the model has README's accuracy, also with dropout; dsgd.equivalence answers"
 
@@ -111,7 +111,7 @@ def check_readme_python():
 def check_commands():
     commands = re.findall(r"^dsgd .*", "".join(blocks("sh")).replace("\\\n", ""), re.MULTILINE)
     *_, answer = map(run, commands)
-    assert answer.startswith("Yes: average-direction SAM explains"), answer
+    assert "SAM explains most of this difference in flatness" in answer, answer
     first, *_ = map(run, COMMANDS)
     summary = dict(line.split() for line in first.splitlines() if line.startswith(tuple(SUMMARY)))
     assert {name: float(summary[name]) for name in SUMMARY} == approx(SUMMARY, rel=0.05)

@@ -7,13 +7,14 @@ from dataclasses import replace
 import pytest
 
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.answer import answer_of
+from dsgd.study.equivalence.answer import answer_of, sentences_of
+from dsgd.study.equivalence.comparison import compared
 from dsgd.study.equivalence.figure import figure_of
 from dsgd.study.equivalence.findings import arm_of, power_of, side_of
 from dsgd.study.equivalence.found import Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
-from dsgd.study.equivalence.tables import digits, hundredths, percent, table_of
+from dsgd.study.equivalence.tables import THEORY, digits, hundredths, overviews_of, percent, table_of
 
 TWINS = ("centralized", "rotated")
 WOBBLE = (-0.02, 0.0, 0.01, 0.02, -0.01)
@@ -38,7 +39,7 @@ def history(seed, share=0.9, sharp=0.5, twin=0.5, apart=1.2, regulariser=0.1, sp
 
 
 def arm(seeds=5, batch=64, **planted):
-    return arm_of(batch, [history(seed, **planted) for seed in range(seeds)], TWINS)
+    return compared(arm_of(batch, [history(seed, **planted) for seed in range(seeds)], TWINS))
 
 
 def changed(twins=TWINS, **columns):
@@ -50,56 +51,67 @@ def rows_of(*arms):
     return {row[0]: row[1:] for row in table_of(arms)[0].rows}
 
 
-GRADIENT = "in the gradient only"
+GRADIENT, AT_LEAST = "in the gradient only", "at least in the gradient"
+ONLY_GRADIENTS = "SAM explains 90 % of the difference in gradients, but not the difference between"
+UNCHANGED = {"sharp": 1.0, "twin": 1.0}
 
 
 @pytest.mark.parametrize(
-    ("planted", "verdict", "said"),
+    ("planted", "verdict", "conclusion", "said"),
     [
-        ({}, "yes", "^Yes: .* explains 90 % .* 0.50 .* as sharp .* 0.50 .* reproduces most of the change.$"),
-        ({"sharp": 2.0, "twin": 2.0}, "yes", "^Yes: .* ends 2.00 .* reproduces most"),
-        ({"sharp": 1.0, "twin": 1.0, "apart": 0.1}, "yes", "^At least partly: .* explains 90 % .* of D-SGD's distance"),
-        ({"sharp": 1.0, "twin": 1.0, "apart": 0.1, "scatter": 0.01}, "yes", "^Yes: .* does not change"),
-        ({"twin": 0.8}, "partly", "^Partly: .* 0.80 .* reproduces part of the change.$"),
-        ({"sharp": 0.94, "twin": 0.94}, "partly", "^At least partly: .* at least 37 % of the change. More seeds"),
-        ({"share": 0.51}, "partly", "^At least partly: .* reproduces most .* More seeds"),
-        ({"twin": 1.0, "apart": 0.1}, "partly", "^Partly: .* does not match. SAM explains 90 %"),
-        ({"share": -0.01}, "partly", "^Partly: .* almost none of .* reproduces most"),
-        ({"twin": 1.0}, GRADIENT, "^In the gradient only: .* 1.00 .* does not match.$"),
-        ({"twin": 2.0}, GRADIENT, "^In the gradient only: .* the opposite change"),
-        ({"twin": 0.1}, GRADIENT, "does not match"),
-        ({"sharp": 0.96, "twin": 0.96}, GRADIENT, "^At least in the gradient: .* is unclear. More seeds"),
-        ({"sharp": 1.0, "twin": 1.0}, GRADIENT, "^At least in the gradient: .* neither shown nor excluded"),
-        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, GRADIENT, "^In the gradient only: .* does not change"),
-        ({"sharp": 1.0, "twin": 1.0, "losses": (1.2, 1.2)}, GRADIENT, "neither shown nor excluded"),
-        ({"sharp": 0.0}, GRADIENT, "^At least in the gradient: .* The sharpness cannot be compared"),
-        ({"share": -0.5, "twin": 1.0}, "no", r"^No: .* almost none of .* \(fraction explained: -50 %"),
-        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "no", "^At most partly: .* an uncertain part"),
-        ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "^Unclear: "),
-        ({"seeds": 1}, "unclear", "^One seed cannot decide: .* 88 % of"),
-        ({"spread": False}, "no spread", "^There is nothing to explain"),
+        ({}, "yes", "yes", "flatter minimum, 50 % less sharp .* SAM explains most of this difference in flatness.$"),
+        ({"sharp": 2.0, "twin": 2.0}, "yes", "yes", "sharper minimum, 2.00 times .* SAM explains most of this"),
+        (UNCHANGED | {"apart": 0.1}, "yes", "at least partly", "equally flat .* at least part .* trained models.$"),
+        (UNCHANGED | {"apart": 0.1, "scatter": 0.01}, "yes", "yes", "equally flat .* most .* trained models.$"),
+        ({"twin": 0.8}, "partly", "partly", "SAM explains part of this difference in flatness.$"),
+        ({"sharp": 0.94, "twin": 0.94}, "partly", "at least partly", "at least part of this difference in flatness.$"),
+        ({"share": 0.51}, "partly", "at least partly", "at least part of this difference in flatness.$"),
+        ({"twin": 1.0, "apart": 0.1}, "partly", "partly", "SAM explains part of .* trained models.$"),
+        ({"share": -0.01}, "partly", "partly", "SAM explains part of this difference in flatness.$"),
+        ({"twin": 1.0}, GRADIENT, GRADIENT, ONLY_GRADIENTS),
+        ({"twin": 2.0}, GRADIENT, GRADIENT, ONLY_GRADIENTS),
+        ({"twin": 0.1}, GRADIENT, GRADIENT, ONLY_GRADIENTS),
+        ({"sharp": 0.96, "twin": 0.96}, GRADIENT, AT_LEAST, "^More seeds .* whether SAM .* 90 % .* not shown"),
+        (UNCHANGED, GRADIENT, AT_LEAST, "equally flat .* 90 % .* not shown"),
+        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, GRADIENT, GRADIENT, f"equally flat .* {ONLY_GRADIENTS}"),
+        (UNCHANGED | {"losses": (1.2, 1.2)}, GRADIENT, AT_LEAST, "not shown"),
+        ({"sharp": 0.0}, GRADIENT, AT_LEAST, "could not be measured"),
+        ({"share": -0.5, "twin": 1.0}, "no", "no", "SAM does not explain"),
+        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "no", "at most partly", "SAM explains at most part"),
+        ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "unclear", "^More seeds .* is unclear.$"),
+        ({"seeds": 1}, "unclear", "unclear", r"^More seeds .* one seed .* \(--seeds 5\)"),
+        ({"spread": False}, "no spread", "nothing to explain", "^D-SGD .* as well .* SAM has nothing to explain"),
     ],
 )
-def test_the_answer_follows_from_both_confidence_limits(planted, verdict, said):
+def test_the_answer_follows_from_both_confidence_limits(planted, verdict, conclusion, said):
     found = arm(**planted)
-    answer = answer_of([found], "fixed")
-    assert found.verdict == verdict
+    answer = answer_of([found])
+    assert (found.verdict, found.conclusion) == (verdict, conclusion)
     assert re.search(said, answer), answer
 
 
 @pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize(
-    ("columns", "said"),
+    ("columns", "answered", "said"),
     [
-        ({"explained_share": None, "explained_unresolved": "rounding"}, "lost in rounding error"),
-        ({"explained_share": None, "explained_unresolved": "sampling"}, "lost in sampling error"),
-        ({"edge_lambda_max": None, "edge_residual": None, "edge_missing": "no Hessian"}, ": no Hessian."),
+        (
+            {"explained_share": None, "explained_unresolved": "rounding"},
+            "Rounding error hides",
+            "lost in rounding error",
+        ),
+        ({"explained_share": None, "explained_unresolved": "sampling"}, "raise --examples", "lost in sampling error"),
+        (
+            {"edge_lambda_max": None, "edge_residual": None, "edge_missing": "no Hessian"},
+            "not be measured",
+            ": no Hessian.",
+        ),
     ],
 )
-def test_a_missing_number_gets_its_reason(small, columns, said):
+def test_a_missing_number_gets_its_reason(small, columns, answered, said):
     histories = [[row | columns for row in history(seed)] for seed in range(2)]
-    found = arm_of(16, histories, TWINS)
-    assert said in answer_of([found], "fixed")
+    found = compared(arm_of(16, histories, TWINS))
+    assert answered in answer_of([found])
+    assert ("SAM" in found.seeds_needed) <= ("edge_missing" in columns)
     assert any(said in note for note in notes_of(Plan(small()), [found], histories))
     assert ("sharpness" in figure_of([found]).caption) == ("edge_missing" not in columns)
 
@@ -136,11 +148,10 @@ def test_a_note_counts_the_runs_without_a_shrunk_fraction(small):
     assert "by 16, 2 of 3 runs" in " ".join(notes_of(Plan(small()), [arm_of(16, histories, TWINS)], histories))
 
 
-@pytest.mark.parametrize(("shards", "said"), [({}, "0.30 from"), ({"explained_heterogeneity": 1.0}, "0.600.")])
-def test_the_baseline_predicts_no_ratio_to_a_twin_that_was_trained_on_shards(shards, said):
+def test_the_baseline_s_prediction_is_in_the_table():
     names = "edge_lambda_max", "distance", "train_loss", "test_loss", "test_accuracy"
-    found = changed((*TWINS, "spectral_sam"), **{f"spectral_sam_{name}": 0.6 for name in names}, **shards)
-    assert f"baseline predicts {said}" in answer_of([found], "fixed")
+    rows = rows_of(changed((*TWINS, "spectral_sam"), **{f"spectral_sam_{name}": 0.6 for name in names}))
+    assert (rows["sharpness: SAM baseline"], rows["sharpness over centralized: SAM baseline"]) == (["0.600"], ["0.30"])
 
 
 def test_the_noise_of_the_rotated_twin_is_not_shown_as_a_negative_fraction():
@@ -173,8 +184,12 @@ def test_the_power_in_the_batch_is_the_planted_one(power):
     found = power_of(histories)
     assert found.lo < power < found.hi < found.lo + 0.05
     arms = [arm_of(batch, [*by_seed.values()], TWINS) for batch, by_seed in histories.items()]
-    answer = answer_of([replace(one, values=one.values | {"power": found}, lr=0.5) for one in arms], "fixed")
-    assert re.search(f"At a fixed learning rate of 0.5, .* exponent {power:.2f} ", answer)
+    # The regulariser of linear theory is lr² / batch size.
+    rates = [0.5 * one.batch ** ((power + 1) / 2) for one in arms]
+    arms = [replace(one, values=one.values | {"power": found}, lr=lr) for one, lr in zip(arms, rates, strict=True)]
+    assert rows_of(*arms)["its scaling exponent in the batch size"][0].startswith(f"{power:.2f} ")
+    assert rows_of(*arms)[THEORY] == [f"{power:.2f}"] * 3
+    assert overviews_of(arms)[2].rows[0] == [text.replace("-", "−") for text in (f"{power:.2f}", str(power))]
 
 
 def test_the_power_takes_only_seeds_with_a_positive_regulariser_at_every_batch():
@@ -185,18 +200,17 @@ def test_the_power_takes_only_seeds_with_a_positive_regulariser_at_every_batch()
 
 
 def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
-    ended = arm_of(256, [], TWINS, ["seed 0: the twin centralized is not finite"])
+    ended = compared(arm_of(256, [], TWINS, ["seed 0: the twin centralized is not finite"]))
     arms = [arm(batch=16), arm(sharp=0.66, twin=1.2), ended]
     arms = [replace(one, values=one.values | {"power": Interval(None, None, None, 0)}) for one in arms]
-    answer, rows = answer_of(arms, "scaled"), rows_of(*arms)
-    assert re.match("Average-direction SAM explains most .* size 16; .* but not .* size 64; .* diverged.* 256", answer)
-    assert (
-        "below its stability threshold at total batch size 16, and at the threshold at total batch size 64." in answer
-    )
-    assert rows["answer"] == ["yes", "in the gradient only", "diverged"]
+    (*_, of_sam, last), rows = sentences_of(answer_of(arms)), rows_of(*arms)
+    assert re.match("SAM explains 90 % of the difference in gradients, and at batch size 16 also", of_sam)
+    assert last == "Training diverged at batch size 256."
+    assert rows["side of the stability threshold"] == ["below", "at", "unknown"]
+    assert rows["SAM explains D-SGD"] == ["yes", "in the gradient only", "diverged"]
     assert rows["seeds that diverged"] == ["0", "0", "1"]
     assert rows["its stability threshold"] == ["0.667", "0.667", "-"]
-    assert answer_of([ended], "fixed").startswith("No answer: the runs diverged (seed 0: the twin centralized")
+    assert answer_of([ended]).startswith("No answer: the runs diverged.")
 
 
 @pytest.mark.parametrize(("early", "scatter", "advised"), [(0.2, 1, True), (2.0, 1, False), (0.2, 20, False)])
@@ -226,7 +240,7 @@ def test_the_data_frame_has_the_labels_and_numbers_of_the_report():
     pytest.importorskip("pandas")
     arms = {64: arm(), 128: arm_of(128, [], TWINS)}
     frame = Found("", "", {}, arms, None, None, None).to_dataframe().set_index(["total batch", "quantity"])
-    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][2:]
+    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][4:-1]
     share = frame.loc[64, "gradient difference explained"]
     assert Interval(share.estimate, share.lo, share.hi, share.seeds) == arms[64].values["share"]
     assert frame.loc[128].estimate.isna().all()

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 from dataclasses import replace
+from html import unescape
 from pathlib import Path
 
 import networkx as nx
@@ -13,6 +14,7 @@ from numpy.polynomial.hermite_e import hermegauss
 from torch import nn
 
 import dsgd
+from dsgd.study.equivalence.answer import sentences_of
 from dsgd.study.equivalence.plan import Plan
 
 ROOT = Path(__file__).parents[2]
@@ -39,7 +41,7 @@ def realistic(shape, classes):
 def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     command = ("equivalence", *RUN, *QUICK, "--out", "runs/mine", "--seeds")
     status, out, err = dsgd_command(*command, "1")
-    assert (status, out.startswith("One seed cannot decide"), "- non-smooth loss: " in out) == (0, True, True)
+    assert (status, out.startswith("More seeds are needed"), "- non-smooth loss: " in out) == (0, True, True)
     assert err.startswith("1 run of 4 steps for D-SGD and 4 twins")
     (first,) = Path("runs/mine/runs").glob("*/summary.json")
     written = first.stat().st_mtime_ns
@@ -51,8 +53,13 @@ def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     assert re.match(r"Data: digits.*mlp.*ring.*4.*4", found["setting"])
 
     page = Path("runs/mine/report.html").read_text("utf-8")
-    assert page.index(found["answer"].partition(":")[0]) < page.index("<svg") < page.index("Data: digits")
-    assert "(answer.svg)" in Path("runs/mine/report.md").read_text("utf-8")
+    order = [*sentences_of(found["answer"]), "SAM on the test set", "How much of D-SGD", "Data: digits"]
+    places = [unescape(re.sub("</?code>", "", page)).index(text) for text in order]
+    assert places == sorted(places)
+    assert re.findall(r"\((\w+\.svg)\)", Path("runs/mine/report.md").read_text("utf-8")) == [
+        "accuracy.svg",
+        "answer.svg",
+    ]
     assert found["answer"] in " ".join(dsgd_command("show", "runs/mine")[1].split())
     assert dsgd_command("resume", str(first.parent))[0] == 0
     assert "all 2 runs are finished" in dsgd_command("resume", "runs/mine")[2]
@@ -93,7 +100,8 @@ def test_twins_cannot_borrow_the_preconditioner_of_sgd(dsgd_command):
 @pytest.mark.usefixtures("undrawn")
 def test_runs_that_all_diverge_give_no_answer(dsgd_command):
     status, out, _ = dsgd_command("equivalence", *RUN, *QUICK, "--seeds", "2", "learning_rate.lr=1e30")
-    assert (status, out.startswith("No answer: the runs diverged (seed 0: ")) == (1, True)
+    assert (status, out.startswith("No answer: the runs diverged."), "first seed 0: " in out) == (1, True, True)
+    assert "dsgd landscape" not in out
 
 
 @pytest.mark.slow
@@ -168,8 +176,10 @@ def test_the_demo_gives_the_answer_of_the_readme(dsgd_command):
     (line,) = re.findall(r"\ndemo:.*\n\t\$\(BIN\)/dsgd (.*)", (ROOT / "Makefile").read_text("utf-8"))
     shutil.copytree(ROOT / "docs" / "examples", "docs/examples")
     status, out, _ = dsgd_command(*line.split())
-    assert ("SAM baseline" in out, len(out.splitlines()) <= 22, max(map(len, out.splitlines())) <= 100) == (True,) * 3
-    (promised,) = re.findall(r"```text\n(Yes: .*?)\n```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL)
+    assert ("SAM baseline" in out, len(out.splitlines()) <= 26, max(map(len, out.splitlines())) <= 100) == (True,) * 3
+    (promised,) = re.findall(
+        r"```text\n(D-SGD generalises .*?)\n```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL
+    )
     # At the edge of stability rounding decides a path, so the numbers vary between machines.
     assert (status, re.sub(r"[\d.\s]", "", out).startswith(re.sub(r"[\d.\s]", "", promised))) == (0, True)
 

@@ -39,6 +39,22 @@ def test_batches_are_totals_and_the_rate_is_fixed_or_scaled(small, rate):
             assert [one.when(t).lr for t in range(20)] == pytest.approx([factor * run.when(t).lr for t in range(20)])
 
 
+@pytest.mark.parametrize("schedule", [{"name": "cosine", "lr": 0.1, "warmup": 3}, ONE_CYCLE])
+@pytest.mark.parametrize(
+    ("rate", "scaling", "factors"),
+    [
+        ("scaled", None, (0.25, 4)),
+        ("sqrt", None, (0.5, 2)),
+        ("fixed", {"name": "sqrt", "base_batch_size": 1}, (1, 4)),
+    ],
+)
+def test_any_schedule_follows_the_batch_size_by_the_option_or_by_the_run(small, schedule, rate, scaling, factors):
+    unscaled = small(learning_rate=schedule)
+    runs = Plan(small(learning_rate=schedule, lr_scaling=scaling), 1, (4, 64), rate, curves=True).runs
+    for (one,), factor in zip(runs.values(), factors, strict=True):
+        assert [one.when(t).lr for t in range(20)] == pytest.approx([factor * unscaled.when(t).lr for t in range(20)])
+
+
 def test_the_twins_are_fair_and_those_of_the_run_join_them(small):
     ((run,),) = Plan(small(twins=["own_spread", "centralized"]), seeds=1).runs.values()
     assert (run.fair_twins, twin_names(run.twins)) == (True, ("centralized", "rotated", "own_spread"))
@@ -86,7 +102,7 @@ def test_points_are_spread_over_the_training_and_avoid_the_moment_after_a_rare_g
         ("rate", {}, {"rate": "linear"}),
         ("rate", {}, {"rate": "scaled"}),
         ("rate", {"batch_size": "full"}, {"rate": "scaled", "batches": [8]}),
-        ("rate", {"learning_rate": ONE_CYCLE}, {"rate": "scaled", "batches": [8]}),
+        ("rate", {"lr_scaling": {"name": "linear", "base_batch_size": 4}}, {"rate": "sqrt", "batches": [8]}),
         ("topology.n", {"n": 1}, {}),
         ("algorithm", {"algorithm": "centralized"}, {}),
         ("gradient", {"gradient": "average_direction_sam"}, {}),

@@ -26,9 +26,12 @@ def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command):
     (note,) = (note for note in found["notes"] if "does not apply" in note)
     assert ("not symmetric" in note, note.endswith("(For topology=exponential.)")) == (True, True)
     assert Path("swept/answer.pdf").read_bytes().startswith(b"%PDF")
+    assert Path("swept/accuracy.pdf").read_bytes().startswith(b"%PDF")
     for arm in found["arms"]:
         cells = f"{arm['settings']['topology']} & unclear & {100 * arm['values']['share']['estimate']:.0f} \\%"
         assert cells in Path("swept/answer.tex").read_text("utf-8")
+        accuracies = (100 * arm["values"][f"test_accuracy_{model}"]["estimate"] for model in ("dsgd", "centralized"))
+        assert "{:.1f} \\% & {:.1f} \\%".format(*accuracies) in Path("swept/answer.tex").read_text("utf-8")
     table = dsgd_command("table", "swept")[1]
     assert ("exponential" in table, "twins" in table) == (True, False)
 
@@ -65,8 +68,9 @@ def test_non_iid_data_get_a_reason_and_one_note_in_place_of_warnings(small, tmp_
     run = small(task={"name": "digits", "train_size": 64, "partition": "dirichlet"}, steps=2)
     found = dsgd.equivalence(run, **QUICK, out=tmp_path)
     ((*_, row),) = dsgd.load_runs(tmp_path).values()
-    assert f"heterogeneity term {row['explained_heterogeneity'] / row['explained_drift']:.2f} times" in found.answer
-    assert f"SAM explains {100 * row['explained_common_share']:.0f} %." in found.answer
+    printed = " ".join(str(found).split())
+    assert f"heterogeneity term {row['explained_heterogeneity'] / row['explained_drift']:.2f} " in printed
+    assert f"common loss {100 * row['explained_common_share']:.0f} %" in printed
     assert found.arms[16].values["shrunk_16"].estimate == row["explained_shrunk_16"]
     assert sum("non-IID" in note for note in found.notes) == 1
 
@@ -75,6 +79,7 @@ def test_non_iid_data_get_a_reason_and_one_note_in_place_of_warnings(small, tmp_
 @pytest.mark.usefixtures("undrawn")
 def test_a_quadratic_loss_has_nothing_to_explain(small):
     found = dsgd.equivalence(small(task="regression", model="linear", lr=0.01), **QUICK)
-    assert found.answer.startswith("There is nothing to explain")
+    assert found.answer.startswith("D-SGD generalises about as well as centralized SGD: its test loss is within 2 %.")
+    assert "SAM has nothing to explain" in found.answer
     assert found.arms[16].values["antithetic_path_share"].estimate == pytest.approx(0, abs=1e-3)
     assert not any("explained" in row[0] for row in found.table.rows)

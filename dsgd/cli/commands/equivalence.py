@@ -37,9 +37,12 @@ def equivalence(
         str | None, typer.Option(metavar="B1,B2,...", help="Total batch sizes over all replicas, to compare.")
     ] = None,
     rate: Annotated[
-        str, typer.Option(metavar="fixed|scaled", help="Keep the learning rate, or scale it with the batch size.")
+        str,
+        typer.Option(
+            metavar="fixed|scaled|sqrt", help="Keep the learning rate, or scale it with the batch size or its root."
+        ),
     ] = "fixed",
-    points: Annotated[int, typer.Option(help="Number of evaluations during training.")] = 4,
+    points: Annotated[int, typer.Option(help="Number of evaluations of gradients and sharpness.")] = 4,
     examples: Annotated[int, typer.Option(help="Training examples for gradients and sharpness.")] = 256,
     orders: Annotated[
         bool, typer.Option("--orders", help="Also measure the theorem's orders, with a hundred times the gradients.")
@@ -68,11 +71,12 @@ def equivalence(
     data: Data = None,
     loss: Loss = None,
 ) -> None:
-    """Measure how much of a run SAM explains.
+    """Compare D-SGD with centralized SGD and SAM.
 
-    Train any run over several seeds, beside centralized SGD and average-direction SAM: dsgd equivalence my.yaml
-    --batches 512,2048,8192. Sweep any setting: dsgd equivalence my.yaml topology=ring,exponential n=8,16. The folder
-    gets a report, the figure as PDF and the table as LaTeX. The same command continues after an interruption.
+    Tell over several seeds whether D-SGD generalises better, whether it ends flatter, and how much average-direction
+    SAM explains: dsgd equivalence my.yaml --batches 512,2048,8192. Sweep any setting: dsgd equivalence my.yaml
+    topology=ring,exponential n=8,16. The folder gets a report, the figures as PDF and the table as LaTeX. The same
+    command continues after an interruption.
     """
     from dsgd.cli.train.equivalence import Asked, answer
 

@@ -1,4 +1,4 @@
-"""`dsgd equivalence`: read a run, measure how much of it SAM explains, and print the answer."""
+"""`dsgd equivalence`: read a run, compare it with centralized SGD and SAM, and print the answer."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
             raise
         raise StudyError(f"{disk_error(folder, error)}, then {sweep.continuing_command(folder, command)}") from None
     summary = found.summary()
-    output.show(summary, in_text(summary), as_json)
+    output.show(summary, in_text(summary, named()), as_json)
     if all(arm.verdict == "diverged" for arm in found.arms.values()):
         raise typer.Exit(1)
 

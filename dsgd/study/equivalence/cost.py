@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -160,7 +161,14 @@ def _seconds_of_measuring(plan: Plan, snapshot: Snapshot) -> float:
 
     judged, some = snapshot.judged(), snapshot.test.head(plan.examples)
     example = _timed(lambda: evaluate(judged.network, judged.mean, some)[0].item()) / len(some.y)
-    judging = models * (len(snapshot.test.y) + min(len(snapshot.train.y), Accuracy().train_examples)) * example
+    accuracy = next(one for one in plan.first.metrics if isinstance(one, Accuracy))
+    judging = models * (len(snapshot.test.y) + min(len(snapshot.train.y), accuracy.train_examples)) * example
+    if accuracy.every:
+        curves = models - len(snapshot.twins.keys() & accuracy.final_twins)
+        one_point = curves * min(len(snapshot.test.y), accuracy.sample) * example
+        if snapshot.recalibrate:
+            one_point += _timed(lambda: snapshot.judged().mean.matrix[0, 0].item())
+        judging += (1 + math.ceil(plan.run.steps / accuracy.every)) * one_point
     return comparing + sharpness + judging
 
 

@@ -1,21 +1,20 @@
-"""Draw the answer: the fraction explained, the sharpness and the theorem's limit, over the steps or over a sweep."""
+"""Draw what SAM explains: the fraction, the sharpness and the theorem's limit, over the steps or over a sweep."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from itertools import groupby
+from dataclasses import replace
+from itertools import groupby, zip_longest
 from textwrap import fill
-from typing import TYPE_CHECKING, Any
-
-import numpy as np
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dsgd.reports.figures import INK, Figure, canvas, rendered
 from dsgd.reports.paper import save
-from dsgd.reports.plots import add_legend, floats, legend_entries, look, plain_log_ticks
-from dsgd.statistics import Interval
-from dsgd.study.equivalence.findings import DIVISORS, DSGD, MISSING, Arm, middle_in_words, value_of
-from dsgd.study.equivalence.tables import TERM_LABELS, has_batches, hundredths, models_of, setting_of
+from dsgd.reports.plots import Series, add_legend, draw_runs, floats, legend_entries, look, plain_log_ticks
+from dsgd.statistics import FEW_SEEDS, Interval
+from dsgd.study.equivalence.findings import DIVISORS, DSGD, MISSING, Arm, middle_in_words, seed_values, value_of
+from dsgd.study.equivalence.tables import TERM_LABELS, has_batches, hundredths, linear_theory, models_of, setting_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -23,8 +22,15 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 DOTTED: dict[str, Any] = {"color": INK, "linestyle": (0, (1, 2)), "linewidth": 1.2}
-LOWEST = -50.0  # per cent; a confidence interval that reaches far below 0 would flatten the curves
+LOWEST = -200.0  # per cent; an axis that reaches further is logarithmic below -100, or it would flatten the curves
 WIDTH, LETTERS = 9.6, 44  # inches of the figure, and the letters that fit below one of two panels
+
+
+class Point(NamedTuple):
+    """A mean over seeds, and each seed's value."""
+
+    mean: Interval
+    seeds: Sequence[float | None]
 
 
 def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
@@ -54,8 +60,11 @@ def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
             if entries := [(handle, fill(text, room)) for handle, text in legend_entries(axes)]:
                 columns = 1 + (2 * max(len(text) for _, text in entries) <= room)
                 add_legend(below, entries, loc="upper left", borderaxespad=0, ncols=columns, fontsize=9)
-        caption = f"{' '.join(captions)} Bands and bars are 95 % confidence intervals over seeds."
-        figure = rendered(drawing, "How much of D-SGD average-direction SAM explains", caption)
+        if any(1 < arm.seeds < FEW_SEEDS for arm in arms):
+            captions.append("Thin lines and small dots are single seeds.")
+        if any(arm.seeds >= FEW_SEEDS for arm in arms):
+            captions.append("Bands and bars are 95 % confidence intervals over seeds.")
+        figure = rendered(drawing, "How much of D-SGD average-direction SAM explains", " ".join(captions))
         if out:
             save(drawing, out)
         return figure
@@ -73,26 +82,28 @@ def _shares(axes: Axes, arms: Sequence[Arm]) -> str:
 
 
 def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
-    models, drawn = models_of(arms), []
+    models = models_of(arms)
     for place, (label, names) in enumerate(models.items()):
         # The SAM twin often lies on D-SGD, which must show through.
         style = look(place, label) | ({"linestyle": "--"} if place else {"linewidth": 2.6, "markersize": 7})
         beside = 0.4 * ((place + 0.5) / len(models) - 0.5)
-        drawn += _quantity(axes, arms, [f"sharpness_{name}" for name in names], style, beside=beside)
+        _quantity(axes, arms, [f"sharpness_{name}" for name in names], style, beside=beside)
     caption = "Where SAM explains D-SGD's sharpness, the SAM twin and the SAM baseline agree with D-SGD."
     label = "D-SGD's threshold"
     if any(arm.course.get("training_sharpness") != arm.course.get(f"sharpness_{DSGD}") for arm in arms):
         style = look(0, "D-SGD, training mode") | {"markerfacecolor": "none", "linestyle": "-."}
-        drawn += _quantity(axes, arms, "training_sharpness", style)
+        _quantity(axes, arms, "training_sharpness", style)
         label = "its threshold"
         caption += " The models are compared in evaluation mode; the stability threshold applies to training mode."
     # Under a falling learning rate the threshold rises without bound, so the models set the axis.
-    top = min(axes.get_ylim()[1], 1.5 * max(drawn))
-    if any(0 < (one.estimate or 0.0) < top for one in _points(arms, "threshold").values()):
-        _quantity(axes, arms, "threshold", DOTTED | {"label": label, "marker": "_" * (len(arms) > 1), "markersize": 24})
+    top = axes.get_ylim()[1]
+    thresholds = {place: point.mean.estimate for place, point in _points(arms, "threshold").items()}
+    if any(0 < (threshold or 0.0) < top for threshold in thresholds.values()):
+        style = DOTTED if len(arms) == 1 else DOTTED | {"linestyle": "", "marker": "_", "markersize": 24}
+        axes.plot([*thresholds], floats([*thresholds.values()]), label=label, **style)
     axes.set(title="Sharpness" + " at the end" * (len(arms) > 1), ylabel="top Hessian eigenvalue")
     if top > 0:
-        axes.set_ylim(0, top)
+        axes.set_ylim(min(0.0, axes.dataLim.y0), top)
     return caption
 
 
@@ -100,7 +111,7 @@ def _shrinking(axes: Axes, arms: Sequence[Arm]) -> str:
     for place, arm in enumerate(arms):
         label = ", ".join(_parts(arm).values()) if len(arms) > 1 else ""
         label = f"{place + 1}: {label}" if _are_numbered(arms) else label
-        points = {math.log2(by): value_of(arm, f"shrunk_{by}") for by in DIVISORS}
+        points = {math.log2(by): _point(arm, f"shrunk_{by}") for by in DIVISORS}
         _curve(axes, points, look(place, label), 100.0, band=len(arms) == 1)
     axes.set_xticks([*map(math.log2, DIVISORS)], [f"1/{by}" if by > 1 else "1" for by in DIVISORS])
     axes.set_xlabel("scale of the deviations")
@@ -113,25 +124,25 @@ def _shrinking(axes: Axes, arms: Sequence[Arm]) -> str:
 
 
 def _terms(axes: Axes, arms: Sequence[Arm]) -> str:
-    drawn = []
     for place, (name, label) in enumerate(TERM_LABELS.items()):
-        drawn += _quantity(axes, arms, name, look(place, label), beside=0.1 * (place - 1))
+        _quantity(axes, arms, name, look(place, label), beside=0.1 * (place - 1))
     axes.set(title="Terms of the gradient difference", ylabel="relative length")
-    axes.set_ylim(0, min(axes.get_ylim()[1], 1.5 * max(1.0, *drawn)))
+    axes.set_ylim(bottom=min(0.0, axes.dataLim.y0))
     return "On sharded data, the gradient difference is the sum of these three vectors."
 
 
 def _regulariser(axes: Axes, arms: Sequence[Arm]) -> str:
     axes.set(title="SAM's regulariser", xlabel="total batch size", ylabel="rise of the loss")
-    axes.set(xscale="log", yscale="log")
     positive = (arm for arm in arms if (value_of(arm, "regulariser").estimate or 0.0) > 0)
     for place, (setting, group) in enumerate(groupby(positive, setting_of)):
         first, *_ = some = [*group]
-        found = {float(arm.batch): arm.values["regulariser"] for arm in some}
+        found = {float(arm.batch): _on_log_axis(_point(arm, "regulariser")) for arm in some}
         _curve(axes, found, look(place, f"{setting} exponent {hundredths(first.values['power'])}".strip()))
-        power, start = -1 if first.lr == some[-1].lr else 1, found[min(found)].estimate or 0.0
+        power = linear_theory(first, arms)
+        start = found[min(found)].mean.estimate or 0.0
         theory = [start * (total / min(found)) ** power for total in found]
-        axes.plot([*found], theory, label="" if place else f"linear theory: {power:+d}", **DOTTED)
+        axes.plot([*found], theory, label="" if place else f"linear theory: {power:g}", **DOTTED)
+    axes.set(xscale="log", yscale="log")
     plain_log_ticks(axes)
     totals = sorted({int(arm.batch) for arm in arms})
     axes.set_xticks(totals, map(str, totals))
@@ -142,11 +153,23 @@ def _regulariser(axes: Axes, arms: Sequence[Arm]) -> str:
     )
 
 
+def _on_log_axis(point: Point) -> Point:
+    """Return a point without what is not positive. Its seeds then stand in for an interval that reaches 0."""
+    seeds = [value if value is not None and value > 0 else None for value in point.seeds]
+    if (point.mean.lo or 0.0) > 0:
+        return Point(point.mean, seeds)
+    return Point(replace(point.mean, lo=None, hi=None), seeds)
+
+
 def _in_percent(axes: Axes, title: str) -> None:
-    lowest = np.nanmin(np.concatenate([[0.0], *(line.get_ydata() for line in axes.lines)]))
+    lowest = min(0.0, axes.dataLim.y0)
     axes.axhline(100, **DOTTED)
     axes.set(title=title, ylabel="fraction explained (%)")
-    axes.set_ylim(max(4 * LOWEST, min(LOWEST, lowest - 10), min(0.0, axes.get_ylim()[0])), 105)
+    if lowest < LOWEST:
+        axes.set_yscale("symlog", linthresh=100)
+        ticks = [-(10**power) for power in range(2, 1 + int(math.log10(-lowest)))]
+        axes.set_yticks([*ticks, 0, 50, 100], [f"{tick:g}".replace("-", "−") for tick in (*ticks, 0, 50, 100)])
+    axes.set_ylim(1.1 * lowest, 105)
 
 
 def _parts(arm: Arm) -> dict[str, str]:
@@ -174,15 +197,24 @@ def _name_arms(axes: Axes, arms: Sequence[Arm], room: int) -> None:
     axes.set(xlabel=", ".join(_parts(arms[0])), xlim=(-0.5, len(arms) - 0.5))
 
 
-def _points(arms: Sequence[Arm], names: str | Sequence[str]) -> Mapping[int, Interval]:
+def _point(arm: Arm, name: str) -> Point:
+    """Return a value of an arm, or the last point of a quantity that only its course has."""
+    if name in arm.values or not arm.course.get(name):
+        return Point(arm.values.get(name, MISSING), seed_values(arm, name))
+    return _course(arm, name)[max(arm.course[name])]
+
+
+def _course(arm: Arm, name: str) -> dict[int, Point]:
+    seeds = [course.get(name, {}) for course in arm.course_by_seed.values()]
+    return {step: Point(mean, [one.get(step) for one in seeds]) for step, mean in arm.course.get(name, {}).items()}
+
+
+def _points(arms: Sequence[Arm], names: str | Sequence[str]) -> Mapping[int, Point]:
     """Return a quantity by step for a single arm, and else by the arm's place. Its name may differ between arms."""
     names = [names] * len(arms) if isinstance(names, str) else names
     if len(arms) == 1:
-        return arms[0].course.get(names[0], {})
-    return {
-        place: arm.values.get(name, [MISSING, *arm.course.get(name, {}).values()][-1])
-        for place, (arm, name) in enumerate(zip(arms, names, strict=True))
-    }
+        return _course(arms[0], names[0])
+    return dict(enumerate(map(_point, arms, names)))
 
 
 def _quantity(
@@ -192,8 +224,8 @@ def _quantity(
     style: dict[str, Any],
     unit: float = 1.0,
     beside: float = 0.0,
-) -> list[float]:
-    """Draw a quantity as a curve over the steps, or as a point `beside` each arm's place. Return its estimates."""
+) -> None:
+    """Draw a quantity as a curve over the steps, or as a point `beside` each arm's place."""
     points = _points(arms, names)
     if len(arms) == 1:
         _curve(axes, {float(step): one for step, one in points.items()}, style, unit, band=len(points) > 1)
@@ -201,22 +233,31 @@ def _quantity(
         axes.set(xlabel="step", xlim=(-0.04 * last, 1.04 * last) if last else None)
     else:
         _curve(axes, {place + beside: one for place, one in points.items()}, style | {"linestyle": ""}, unit)
-    return [one.estimate for one in points.values() if one.estimate is not None]
 
 
 def _curve(
-    axes: Axes, points: Mapping[float, Interval], style: dict[str, Any], unit: float = 1.0, band: bool = False
+    axes: Axes, points: Mapping[float, Point], style: dict[str, Any], unit: float = 1.0, band: bool = False
 ) -> None:
-    """Draw the estimates, if there are any, with their intervals as bars or as a band."""
-    if not any(one.n for one in points.values()):
+    """Draw the estimates, if there are any, with their intervals as bars or as a band. Few seeds are drawn singly."""
+    if not any(mean.n for mean, _ in points.values()):
         return
+
+    def scaled(values: Sequence[float | None]) -> list[float | None]:
+        return [None if value is None else unit * value for value in values]
+
+    y, lo, hi, singles = [], [], [], []
+    for mean, seeds in points.values():
+        # The interval of a single seed is that of its draws.
+        has_interval = mean.lo is not None and not 1 < mean.n < FEW_SEEDS
+        y.append(mean.estimate)
+        lo.append(mean.lo if has_interval else None)
+        hi.append(mean.hi if has_interval else None)
+        singles.append(scaled(seeds) if mean.n > 1 and not has_interval else [])
     x = list(points)
-    y, lo, hi = (
-        [unit * value for value in floats(values)]
-        for values in zip(*((one.estimate, one.lo, one.hi) for one in points.values()), strict=True)
-    )
-    axes.plot(x, y, **style)
+    axes.plot(x, floats(scaled(y)), **style)
+    draw_runs(axes, Series("", x, y, runs=[*zip_longest(*singles)]), style, joined=band)
+    ends = floats(scaled(lo)), floats(scaled(hi))
     if band:
-        axes.fill_between(x, lo, hi, color=style["color"], alpha=0.15, linewidth=0)
+        axes.fill_between(x, *ends, color=style["color"], alpha=0.15, linewidth=0)
     else:
-        axes.vlines(x, lo, hi, color=style["color"], linewidth=1.0)
+        axes.vlines(x, *ends, color=style["color"], linewidth=1.0)

@@ -22,6 +22,7 @@ LEAST_CHANGE = 1.01  # a smaller factor between two models' sharpness counts as 
 DSGD = "dsgd"  # stands for the mean of the replicas, beside the names of the twins
 NOTHING = "nothing to explain"
 DIVISORS = (1, 2, 4, 16)  # of the deviations, in the columns `explained_shrunk_*`
+CURVES = ("accuracy", "loss")  # on a sample of the test set, in `Arm.course` as `curve_NAME_MODEL`
 TERMS = {"sam_term": "correction", "heterogeneity_term": "heterogeneity", "remainder_term": "remainder"}
 
 
@@ -42,6 +43,13 @@ class Arm:
         missing: The reason why the `share` or the `sharpness` has no value, by these names.
         settings: The values of the swept settings.
         lr: The largest learning rate of the schedule.
+        by_seed: The numbers behind `values`, by seed and name.
+        course_by_seed: The numbers behind `course`, by seed, name and step.
+        generalisation: How D-SGD generalises beside centralized SGD: "better", "worse", "equal", "unclear",
+            "centralized failed", "D-SGD failed", "both failed" or "diverged".
+        flatness: How D-SGD ends beside centralized SGD: "flatter", "sharper", "equal", "unclear" or "unknown".
+        seeds_needed: For each open question ("generalisation", "flatness", "SAM"), about how many seeds in all would
+            decide it; None if no feasible number would.
     """
 
     batch: Total
@@ -55,6 +63,11 @@ class Arm:
     missing: dict[str, str] = field(default_factory=dict)
     settings: dict[str, Any] = field(default_factory=dict)
     lr: float | None = None
+    by_seed: dict[int, dict[str, float | None]] = field(default_factory=dict)
+    course_by_seed: dict[int, dict[str, dict[int, float | None]]] = field(default_factory=dict)
+    generalisation: str = "unclear"
+    flatness: str = "unknown"
+    seeds_needed: dict[str, int | None] = field(default_factory=dict)
 
     @property
     def seeds(self) -> int:
@@ -62,12 +75,47 @@ class Arm:
         return self.values.get(f"train_loss_{DSGD}", MISSING).n
 
 
-def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], diverged: Sequence[str] = ()) -> Arm:
-    """Return the findings of one batch's finished runs, one history for each seed."""
+def arm_of(
+    batch: Total,
+    histories: Sequence[History],
+    twins: Sequence[str],
+    diverged: Sequence[str] = (),
+    seeds: Sequence[int] = (),
+) -> Arm:
+    """Return the measurements of one batch's finished runs: one history for each of the `seeds`, by default from 0.
+
+    `comparison.compared` adds what follows from them about generalisation and flatness.
+    """
     if not histories:
         return Arm(batch, "diverged", {}, {}, tuple(twins), tuple(diverged), "diverged")
-    # The rows of one step, one for each seed.
-    at: dict[int, Sequence[Row]] = {rows[0]["step"]: rows for rows in zip(*histories, strict=True)}
+    by_seed, course_by_seed = {}, {}
+    for seed, history in zip(seeds or range(len(histories)), histories, strict=True):
+        own_values, own_course = _estimates([history], twins)
+        by_seed[seed] = {name: one.estimate for name, one in own_values.items()}
+        course_by_seed[seed] = {
+            name: {step: one.estimate for step, one in points.items()} for name, points in own_course.items()
+        }
+
+    values, course = _estimates(histories, twins)
+    compared = [row for history in histories for row in history if "explained_drift" in row]
+    reasons = [history[-1]["edge_missing"] for history in histories if history[-1].get("edge_missing")]
+    missing = {"sharpness": reasons[0]} if reasons else {}
+    if compared and not values["share"].n:
+        missing["share"] = min({*map(why_unresolved, compared)} - {"zero"}, default="zero")
+    verdict = verdict_of(values) if compared else "no spread"
+    conclusion = conclusion_of(values) if compared and missing.get("share") != "zero" else NOTHING
+    side = side_of(values["threshold_ratio"])
+    arm = Arm(batch, verdict, values, course, tuple(twins), tuple(diverged), conclusion, side, missing)
+    return replace(arm, by_seed=by_seed, course_by_seed=course_by_seed)
+
+
+def _estimates(
+    histories: Sequence[History], twins: Sequence[str]
+) -> tuple[dict[str, Interval], dict[str, dict[int, Interval]]]:
+    """Return an arm's `values` and `course`."""
+    # The rows of one step, one for each seed. Some steps have only a point of the curves.
+    logged: dict[int, Sequence[Row]] = {rows[0]["step"]: rows for rows in zip(*histories, strict=True)}
+    at = {step: rows for step, rows in logged.items() if "edge_predicted" in rows[0]}
     ends, later = at[max(at)], [step for step in at if step]
     middle = halfway(later)
     compared = [row for history in histories for row in history if "explained_drift" in row]
@@ -97,6 +145,9 @@ def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], div
         course[f"sharpness_{model}"] = {step: of_positive(row.get(column) for row in at[step]) for step in at}
         values[f"sharpness_{model}"] = course[f"sharpness_{model}"][max(at)]
         values |= _of_model(model, ends)
+        course |= _curves(model, logged)
+    for name in CURVES:
+        values[f"{name}_difference"] = interval(_difference(row, f"test_{name}") for row in ends)
     for order in ("correction", "residual"):
         slopes = [mean(row.get(f"equivalence_slope_{order}") for row in rows) for rows in histories]
         values |= {f"order_{order}": interval(slopes)} if "equivalence_slope_residual" in _columns(histories) else {}
@@ -115,15 +166,7 @@ def arm_of(batch: Total, histories: Sequence[History], twins: Sequence[str], div
         common = interval(_over_training(history, "common_share", "common_drift") for history in histories)
         values["common_share"] = _at_most_one(common)
         course["common_share"] = {step: _share_at(at[step], "common_share") for step in later}
-
-    reasons = [row["edge_missing"] for row in ends if row.get("edge_missing")]
-    missing = {"sharpness": reasons[0]} if reasons else {}
-    if compared and not values["share"].n:
-        missing["share"] = min({*map(why_unresolved, compared)} - {"zero"}, default="zero")
-    verdict = verdict_of(values) if compared else "no spread"
-    conclusion = conclusion_of(values) if compared and missing.get("share") != "zero" else NOTHING
-    side = side_of(values["threshold_ratio"])
-    return Arm(batch, verdict, values, course, tuple(twins), tuple(diverged), conclusion, side, missing)
+    return values, course
 
 
 def middle_in_words(arms: Sequence[Arm]) -> tuple[str, str]:
@@ -141,6 +184,11 @@ def middle_in_words(arms: Sequence[Arm]) -> tuple[str, str]:
 def value_of(arm: Arm, name: str) -> Interval:
     """Return a value of an arm, or the empty interval if the arm has none of that name."""
     return arm.values.get(name, MISSING)
+
+
+def seed_values(arm: Arm, name: str) -> list[float | None]:
+    """Return each seed's number behind a value of an arm."""
+    return [values.get(name) for values in arm.by_seed.values()]
 
 
 def why_unresolved(row: Row) -> str:
@@ -290,6 +338,24 @@ def _of_model(model: str, ends: Sequence[Row]) -> dict[str, Interval]:
     if model != DSGD:
         values[f"distance_{model}"] = of_positive(row[f"{model}_distance"] for row in ends)
     return values
+
+
+def _curves(model: str, logged: Mapping[int, Sequence[Row]]) -> dict[str, dict[int, Interval]]:
+    """Return the curves of D-SGD or a twin that the runs have recorded."""
+    curves = {}
+    for name in CURVES:
+        column = _column(f"test_sample_{name}", model)
+        measured = {step: rows for step, rows in logged.items() if rows[0].get(column) is not None}
+        if measured:
+            points = {step: interval(row[column] for row in rows) for step, rows in measured.items()}
+            curves[f"curve_{name}_{model}"] = points
+    return curves
+
+
+def _difference(row: Row, name: str) -> float | None:
+    """Return D-SGD's value minus the centralized twin's."""
+    own, centralized = (row[_column(name, model)] for model in (DSGD, CENTRALIZED))
+    return None if own is None or centralized is None else float(own - centralized)
 
 
 def _of_sam_twin(ends: Sequence[Row], twin: str) -> dict[str, Interval]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import shlex
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from html import escape
 from pathlib import Path
@@ -13,22 +14,25 @@ from dsgd._imports import import_pandas
 from dsgd.reports.figures import Figure
 from dsgd.reports.formatting import plain, without_controls
 from dsgd.reports.pages import Table, inline, template
-from dsgd.reports.paper import ENDINGS, check_ending
+from dsgd.reports.paper import ENDINGS, check_ending, drawn, save
 from dsgd.statistics import Interval
+from dsgd.storage.files import write_atomically
 from dsgd.storage.run_folder import jsonable
 from dsgd.study.analysis.keys import Key
-from dsgd.study.equivalence.answer import QUESTION
+from dsgd.study.equivalence.answer import QUESTION, sentences_of
 from dsgd.study.equivalence.assumptions import TITLES
+from dsgd.study.equivalence.curves import panels_of
 from dsgd.study.equivalence.figure import figure_of
 from dsgd.study.equivalence.findings import MISSING, Arm
 from dsgd.study.equivalence.plan import Total
-from dsgd.study.equivalence.tables import overview_of, quantities_of
+from dsgd.study.equivalence.tables import overviews_of, quantities_of
 from dsgd.study.report import prose
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
 
-FIGURE = "answer.svg"
+FIGURE, CURVES = "answer.svg", "accuracy.svg"
+NEXT = {"landscape": "landscapes.pdf", "spectrum": "spectra.pdf"}  # commands that draw more of a folder
 BREAKS = "Assumptions of the theorem that this run breaks"
 BREAKS_NONE = "This run breaks none of the theorem's assumptions that dsgd checks."
 WIDTH = 100
@@ -36,10 +40,10 @@ WIDTH = 100
 
 @dataclass(frozen=True, repr=False)
 class Found:
-    """How much of a run average-direction SAM explains. Printed, it shows answer, table and broken assumptions.
+    """How D-SGD compares with centralized SGD and SAM. Printed, it shows answer, table and broken assumptions.
 
     Args:
-        answer: The answer in a few sentences.
+        answer: The answer in at most four sentences.
         setting: A line of data, model, graph, n and steps.
         assumptions: The theorem's assumptions that the run breaks, by name, each with what it means.
         arms: The findings at each total batch size: `found.arms[512].values["share"]`. In a sweep the keys are those
@@ -47,9 +51,10 @@ class Found:
         power: The regulariser's scaling exponent in the batch size; None without several batch sizes. In a sweep,
             each arm has that of its setting as `values["power"]`.
         table: All numbers with their intervals.
-        figure: The figure of the answer, as SVG.
+        figure: The figure of how much SAM explains, as SVG.
         notes: What else a reader must know of these numbers.
         folder: The folder with the runs and report.html; None if there is none.
+        curves: The figure of test accuracy and loss, as SVG.
     """
 
     answer: str
@@ -61,9 +66,11 @@ class Found:
     figure: Figure
     notes: list[str] = field(default_factory=list)
     folder: Path | None = None
+    curves: Figure | None = None
 
     def summary(self) -> dict[str, Any]:
         """Return the findings as plain values, as `dsgd equivalence --json` prints them."""
+        overviews = [str(table).rpartition("\n\n")[0] for table in overviews_of([*self.arms.values()])]
         found: dict[str, Any] = jsonable(
             {
                 "answer": self.answer,
@@ -72,7 +79,7 @@ class Found:
                 "arms": [asdict(arm) for arm in self.arms.values()],
                 "power": None if self.power is None else asdict(self.power),
                 "table": [self.table.columns, *self.table.rows],
-                "overview": str(overview_of([*self.arms.values()])).rpartition("\n\n")[0].replace("−", "-"),
+                "overview": "\n\n".join(overviews).replace("−", "-"),
                 "notes": self.notes,
                 "folder": self.folder,
             }
@@ -82,16 +89,17 @@ class Found:
     def to_dataframe(self) -> pd.DataFrame:
         """Return the report's numbers as a pandas DataFrame, with one row per arm and quantity.
 
-        The swept settings, `total batch`, `learning rate` and `answer` describe the arm. `quantity` is the report's
-        label. `estimate`, `lo` and `hi` give its 95 % confidence interval over so many `seeds`. Percentages are
-        fractions, and a missing value is NaN.
+        The swept settings, `total batch`, `learning rate`, `generalisation` and `answer` (`Arm.conclusion`) describe
+        the arm. `quantity` is the report's label. `estimate`, `lo` and `hi` give its 95 % confidence interval over so
+        many `seeds`. Percentages and points are fractions, and a missing value is NaN.
         """
         arms = list(self.arms.values())
         # If every seed has diverged, each arm still gets a row with that answer.
         quantities = {one.label: one.intervals for one in quantities_of(arms)} or {"": [MISSING] * len(arms)}
         rows = []
         for place, arm in enumerate(arms):
-            setting = arm.settings | {"total batch": arm.batch, "learning rate": arm.lr, "answer": arm.conclusion}
+            setting = arm.settings | {"total batch": arm.batch, "learning rate": arm.lr}
+            setting |= {"generalisation": arm.generalisation, "answer": arm.conclusion}
             for label, intervals in quantities.items():
                 value = intervals[place]
                 numbers = {"estimate": value.estimate, "lo": value.lo, "hi": value.hi, "seeds": value.n}
@@ -99,12 +107,27 @@ class Found:
         return import_pandas().DataFrame(rows).astype({"estimate": float, "lo": float, "hi": float})
 
     def save(self, path: str | Path) -> None:
-        """Write the figure as a .pdf, .svg or .png file, or the table of the main numbers as a .tex or .md file."""
+        """Write `figure` as a .pdf, .svg or .png file, or the main numbers as a .tex or .md file."""
         check_ending(file := Path(path), (*ENDINGS, ".tex", ".md"))
         if file.suffix.lower() in ENDINGS:
             figure_of([*self.arms.values()], file)
+            return
+        tables = overviews_of([*self.arms.values()])
+        if file.suffix.lower() == ".tex":
+            write_atomically(file, "\n\\medskip\n\n".join(table.latex() for table in tables))
         else:
-            overview_of([*self.arms.values()]).save(file)
+            write_atomically(file, "\n".join(table.markdown() for table in tables))
+
+    def save_curves(self, path: str | Path) -> None:
+        """Write the curves of test accuracy and loss as a .pdf, .svg or .png file, sized for a paper."""
+        check_ending(file := Path(path), ENDINGS)
+        save(drawn(panels_of([*self.arms.values()])), file)
+
+    @property
+    def _figures(self) -> dict[str, Figure]:
+        """Return the figures in the report's order, by the names of their files."""
+        first = {CURVES: self.curves} if self.curves else {}
+        return first | {FIGURE: self.figure}
 
     def __repr__(self) -> str:
         return in_text(self.summary())
@@ -112,23 +135,25 @@ class Found:
     def _repr_html_(self) -> str:
         """Return answer, figure and numbers for notebooks."""
         rest = in_text(self.summary()).partition("\n\n")[2]
-        return f"<p><b>{escape(self.answer)}</b></p>{inline([self.figure])[0][1]}<pre>{escape(rest)}</pre>"
+        figures = "".join(svg for _, svg in inline([*self._figures.values()]))
+        return f"<p><b>{escape(self.answer)}</b></p>{figures}<pre>{escape(rest)}</pre>"
 
     def page(self) -> str:
         """Return the report as one HTML page."""
         words = {"question": QUESTION, "breaks": BREAKS, "breaks_none": BREAKS_NONE, "titles": TITLES}
-        return without_controls(
-            template("equivalence.html.j2").render(found=self, drawn=inline([self.figure]), **words)
-        )
+        is_decided = all(arm.seeds and not arm.seeds_needed for arm in self.arms.values())
+        answer = {"sentences": sentences_of(self.answer), "is_decided": is_decided}
+        figures = inline([*self._figures.values()])
+        return without_controls(template("equivalence.html.j2").render(found=self, drawn=figures, **answer, **words))
 
     def markdown(self) -> str:
-        """Return the report as Markdown, which shows the figure from a file beside it."""
+        """Return the report as Markdown, which shows the figures from files beside it."""
         lines = [self.table.columns, ["---"] * len(self.table.columns), *self.table.rows]
         broken = [f"- **{plain(TITLES.get(name, name))}**: {plain(why)}" for name, why in self.assumptions.items()]
         parts = [
             f"# {QUESTION}",
             f"**{prose(self.answer)}**",
-            f"![{self.figure.title}]({FIGURE})",
+            *(f"![{figure.title}]({name})" for name, figure in self._figures.items()),
             plain(self.setting),
             *([f"## {BREAKS}", "\n".join(broken)] if broken else [BREAKS_NONE]),
             f"## {self.table.title}",
@@ -139,8 +164,8 @@ class Found:
         return "\n\n".join(parts) + "\n"
 
 
-def in_text(summary: Mapping[str, Any]) -> str:
-    """Format a summary for the terminal."""
+def in_text(summary: Mapping[str, Any], code_options: Sequence[str] = ()) -> str:
+    """Format a summary for the terminal. `code_options`, such as --model, are for the commands that it suggests."""
 
     def listed(title: str, items: list[str]) -> str:
         return "\n".join([f"{title}:", *(fill(f"- {item}", WIDTH, subsequent_indent="  ") for item in items)])
@@ -149,8 +174,16 @@ def in_text(summary: Mapping[str, Any]) -> str:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     table = "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
     broken = [f"{TITLES.get(name, name)}: {why}" for name, why in summary["assumptions"].items()]
-    parts = [fill(summary["answer"], WIDTH), fill(summary["setting"], WIDTH), summary.get("overview", table)]
+    sentences = sentences_of(summary["answer"])
+    answer = "\n".join(fill(sentence, WIDTH, break_on_hyphens=False) for sentence in sentences)
+    parts = [answer, fill(summary["setting"], WIDTH), summary.get("overview", table)]
     parts.append(listed(BREAKS, broken) if broken else BREAKS_NONE)
     parts += [listed("Notes", summary["notes"])] if summary["notes"] else []
-    parts += [f"report: {Path(summary['folder'], 'report.html')}"] if summary["folder"] else []
+    if folder := summary["folder"]:
+        lines = [f"report: {Path(folder, 'report.html')}"]
+        if any(arm["values"] for arm in summary["arms"]):
+            place = f"./{folder}" if str(folder).startswith("-") else str(folder)
+            commands = (["dsgd", name, place, *code_options, "--out", file] for name, file in NEXT.items())
+            lines += [f"next:   {shlex.join(command)}" for command in commands]
+        parts.append("\n".join(lines))
     return "\n\n".join(parts)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -20,20 +20,23 @@ from dsgd.recording.train_run import named_backend
 from dsgd.reports.figures import standalone
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import write_atomically
+from dsgd.storage.launch import current_launch
 from dsgd.storage.locks import locked
 from dsgd.storage.mirror import mirrored
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import EQUIVALENCE
 from dsgd.study.equivalence.answer import answer_of
 from dsgd.study.equivalence.assumptions import broken
+from dsgd.study.equivalence.comparison import compared
 from dsgd.study.equivalence.cost import Cost, cost_of
+from dsgd.study.equivalence.curves import curves_of
 from dsgd.study.equivalence.figure import figure_of
 from dsgd.study.equivalence.findings import Arm, History, arm_of, power_of
-from dsgd.study.equivalence.found import FIGURE, Found
+from dsgd.study.equivalence.found import CURVES, FIGURE, Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan, Rate, Total, naming, plans_of
 from dsgd.study.equivalence.tables import setting_of, table_of
-from dsgd.study.run_store import RESULTS, read_contents, refuse_foreign
+from dsgd.study.run_store import RESULTS, read_contents, read_requests, refuse_foreign
 from dsgd.study.setting import setting_line
 from dsgd.study.sweeps.placement import Placed, place, plain_settings
 from dsgd.study.sweeps.trainer import KeptRuns
@@ -45,8 +48,8 @@ from dsgd.training.validation.fit import check, rehearse
 if TYPE_CHECKING:
     from dsgd.backends import Backend
 
-REPORTS = ("report.html", "report.md", FIGURE)
-PDF, LATEX = "answer.pdf", "answer.tex"
+REPORTS = ("report.html", "report.md", FIGURE, CURVES)
+PDF, CURVES_PDF, LATEX = "answer.pdf", "accuracy.pdf", "answer.tex"
 
 Plans = Mapping[Key, Plan]  # by the swept settings
 
@@ -71,7 +74,7 @@ def equivalence(
     track: Sequence[str] = (),
     storage: str | Path | None = None,
 ) -> Found:
-    """Measure how much of a run's difference from centralized training average-direction SAM explains.
+    """Measure whether D-SGD generalises better than centralized SGD, and how much average-direction SAM explains.
 
     Each seed trains D-SGD, a centralized twin, SAM twins and the SAM baseline on the same mini-batches. The run's own
     twins join them; its metrics are replaced.
@@ -80,13 +83,15 @@ def equivalence(
         run: Any run of two or more replicas. For a sweep, the runs of `dsgd.grid`, without a setting for the seed.
         seeds: The number of seeds, from the run's seed on. Intervals need two or more.
         batches: Total batches, each a multiple of n; all take the run's steps. Without them, the run's own batch.
-        rate: The learning rate is "fixed", or "scaled" by a batch over the run's own total batch.
-        points: The number of measurements during the training.
+        rate: The learning rate is "fixed", "scaled" by a batch over the run's own total batch, or by the "sqrt" of
+            that. A run with `lr_scaling` follows its own rule.
+        points: The number of measurements of gradients and sharpness during the training.
         examples: The training examples on which gradients and sharpness are measured.
         orders: Also measure the orders in the spread that the theorem states. It takes a hundred times the gradients.
         borrow_preconditioner: Let the twins divide by the replicas' second moments, under an adaptive optimizer.
         baseline: Also train the centralized SAM baseline, the twin `spectral_sam`, wherever it applies.
-        out: The folder for the runs, report.html, answer.pdf and answer.tex. Finished runs in it are reused.
+        out: The folder for the runs, report.html, accuracy.pdf, answer.pdf and answer.tex. Finished runs in it are
+            reused.
         backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
         workers: The processes that train at the same time, as for `dsgd.sweep`.
         progress: Say the cost first, and show the progress.
@@ -125,14 +130,17 @@ def conduct(plans: Plans, store: KeptRuns, *, progress: bool = True, command: st
     with locked(folder):
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
         write_atomically(folder / EQUIVALENCE, run_folder.to_json({"command": command, "finished": False}) + "\n")
-        for name in (*REPORTS, PDF, LATEX):
+        for name in (*REPORTS, PDF, CURVES_PDF, LATEX):
             (folder / name).unlink(missing_ok=True)
         with study_progress() if progress and missing else nullcontext(store.progress) as count:
             replace(store, progress=count, accepts_divergence=True).train_missing(placed)
         found = _found(plans, folders, folder if kept else None)
         if kept:
-            for name, text in zip(REPORTS, (found.page(), found.markdown(), standalone(found.figure)), strict=True):
+            assert found.curves is not None
+            texts = (found.page(), found.markdown(), standalone(found.figure), standalone(found.curves))
+            for name, text in zip(REPORTS, texts, strict=True):
                 write_atomically(folder / name, text)
+            found.save_curves(folder / CURVES_PDF)
             found.save(folder / LATEX)
             facts = {"command": command, "finished": True, "runs": len(runs), "versions": host.versions()}
             write_atomically(folder / EQUIVALENCE, run_folder.to_json(facts | found.summary(), indent=2) + "\n")
@@ -182,13 +190,39 @@ def _check_start(plans: Plans, folder: Path) -> None:
 def _prepared(plans: Plans, folder: Path) -> tuple[Plans, Placed]:
     """Return the plans to follow in a folder, and their runs. Raise ValueError if they cannot start, or go there."""
     _check_start(plans, folder)
+    # The folder of an earlier release goes on with its kind of runs, so that no finished run is trained again.
+    earlier = _of_earlier_releases(plans) if (folder / "runs").is_dir() else []
+    if earlier and _resumes_without_curves(folder):
+        plans = earlier.pop(0)
     placed = _placed(plans, folder)
-    # Runs of dsgd 0.3 have fewer twins. Their folder goes on with those, so that no finished run is trained again.
-    if Key() in plans and (folder / "runs").is_dir() and not any(map(Path.exists, placed.folders.values())):
-        earlier = {Key(): replace(plans[Key()], baseline=False, extended=False)}
-        if any(map(Path.exists, (stored := _placed(earlier, folder)).folders.values())):
-            return earlier, stored
+    if not any(map(Path.exists, placed.folders.values())):
+        for other in earlier:
+            stored = _placed(other, folder)
+            if any(map(Path.exists, stored.folders.values())):
+                return other, stored
     return plans, placed
+
+
+def _of_earlier_releases(plans: Plans) -> list[Plans]:
+    """Return the plans of dsgd 0.4, which had no curves, and of dsgd 0.3, which had fewer twins and no sweeps."""
+    releases: list[Plans] = []
+    with suppress(KnobError):  # these releases could not scale every schedule
+        of_0_4 = {key: replace(plan, curves=False) for key, plan in plans.items()}
+        for plan in of_0_4.values():
+            _ = plan.runs
+        releases.append(of_0_4)
+        if Key() in plans:
+            releases.append({Key(): replace(of_0_4[Key()], baseline=False, extended=False)})
+    return releases
+
+
+def _resumes_without_curves(folder: Path) -> bool:
+    """True if `dsgd resume` holds this command to a request without curves. It refuses even to place other runs."""
+    requests, _ = read_requests(folder)
+    if current_launch().check is None or not requests:
+        return False
+    metrics = [metric for entry in requests[-1].entries for metric in entry.config.get("metrics", ())]
+    return not any(isinstance(metric, dict) and metric.get("only_sample") for metric in metrics)
 
 
 def _placed(plans: Plans, folder: Path) -> Placed:
@@ -237,7 +271,8 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
                     diverged.append(f"seed {run.seed}: {summary['error'].partition(';')[0]}")
                 else:
                     histories[total][run.seed] = run_folder.read_history(path)
-            arm = arm_of(total, [*histories[total].values()], twin_names(seeded[0].twins), diverged)
+            by_seed = histories[total]
+            arm = compared(arm_of(total, [*by_seed.values()], twin_names(seeded[0].twins), diverged, [*by_seed]))
             own.append(replace(arm, settings=plain_settings(key), lr=seeded[0].when(0).lr_max))
         power = {"power": power_of(histories)} if len(own) > 1 else {}
         for arm in own:
@@ -255,8 +290,9 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
     every, first = [*arms.values()], next(iter(plans.values()))
     rates = {arm.lr for arm in every}
     rate = f" Learning rate: {every[0].lr:g}." * (len(rates) == 1)
+    sampled = any(plan.curve_examples < len(plan.run.task.data.load().test) for plan in plans.values())
     return Found(
-        answer_of(every, first.rate),
+        answer_of(every),
         f"{setting_line(plan.first for plan in plans.values())}{rate} {_seeds(first)}",
         {name: " ".join(sentences) for name, sentences in texts.items() if name},
         arms,
@@ -265,6 +301,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
         figure_of(every, folder and folder / PDF),
         texts.get("", []),
         folder,
+        curves_of(every, sampled),
     )
 
 

@@ -8,7 +8,8 @@ from collections.abc import Iterator, Sequence
 from dsgd.algorithms import CombineThenAdapt
 from dsgd.gradients.spectral_sam import POINTS
 from dsgd.models.own import Own
-from dsgd.study.equivalence.answer import UNRESOLVED
+from dsgd.statistics import far_from_others
+from dsgd.study.equivalence.comparison import BOTH_FAILED, CENTRALIZED_FAILED, DSGD_FAILED, failures, has_accuracy
 from dsgd.study.equivalence.findings import (
     DIVISORS,
     DSGD,
@@ -18,14 +19,21 @@ from dsgd.study.equivalence.findings import (
     History,
     change_of,
     path_of,
+    seed_values,
     why_unresolved,
 )
-from dsgd.study.equivalence.plan import BASELINE, Plan
+from dsgd.study.equivalence.plan import BASELINE, CENTRALIZED, Plan
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.run import FULL
 from dsgd.training.settings.run_fields import stopping_rule
 
 UNSETTLED = 0.1  # a Lanczos residual above this share of the eigenvalue
+UNRESOLVED = {
+    "zero": "is zero, as for a quadratic loss",
+    "rounding": "is lost in rounding error",
+    "sampling": "is lost in sampling error (raise --examples)",
+}
+FAILED = {CENTRALIZED_FAILED: "Centralized SGD", DSGD_FAILED: "D-SGD", BOTH_FAILED: "D-SGD and centralized SGD"}
 
 
 def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> Iterator[str]:
@@ -35,13 +43,19 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         yield f"Early stopping is off: the comparison needs all {run.steps} steps of every run."
     if not plan.extended:
         yield (
-            "This folder continues runs of dsgd 0.3, which lack the SAM baseline and several measurements. "
-            "To get them, use a new folder."
+            "This folder continues runs of dsgd 0.3, which lack the curves, the SAM baseline and several "
+            "measurements. To get them, use a new folder."
         )
+    elif not plan.curves:
+        yield "This folder continues runs of dsgd 0.4, which lack the curves. To get them, use a new folder."
+    if len(plan.batches) > 1 and run.lr_scaling is not None:
+        yield f"The learning rate follows the batch size by the run's lr_scaling ({run.lr_scaling.name})."
     for arm in arms:
         at = f" at total batch size {arm.batch}" * (len(arms) > 1)
         if arm.diverged:
             yield f"{len(arm.diverged)} of {plan.seeds} seeds diverged{at} and are left out, first {arm.diverged[0]}."
+        yield from _of_failures(arm, at)
+        yield from _of_far_seeds(arm, at)
         if any(BASELINE in sentence for sentence in arm.diverged):
             yield "The SAM baseline diverged. --no-baseline (in Python, baseline=False) trains without it."
         if plan.baseline and BASELINE not in arm.twins:
@@ -96,6 +110,31 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         yield f"The sharpness has not converged in {plan.lanczos_steps} Lanczos steps in some runs, and may be too low."
     if len(arms) > 1:
         yield f"Every batch size gets the same {run.steps} steps, so a larger one sees more examples."
+
+
+def _of_failures(arm: Arm, at: str) -> Iterator[str]:
+    failed = failures(arm)
+    for failure, who in FAILED.items():
+        if seeds := [seed for seed, found in failed.items() if found == failure]:
+            yield (
+                f"{who} failed to train{at} in {len(seeds)} of {arm.seeds} seeds, first in seed {seeds[0]}: the loss "
+                "rose or hardly fell. Try another learning rate, a warm-up or more steps."
+            )
+
+
+def _of_far_seeds(arm: Arm, at: str) -> Iterator[str]:
+    """Point out a seed whose final accuracy, or else loss, is far from the others. It may decide a mean alone."""
+    name, form = ("accuracy", ".1%") if has_accuracy(arm) else ("loss", ".3g")
+    for label, model in (("D-SGD", DSGD), ("centralized SGD", CENTRALIZED), ("the SAM twin", arm.twins[1])):
+        values = seed_values(arm, f"test_{name}_{model}")
+        if (far := far_from_others(values)) is None:
+            continue
+        others = [value for place, value in enumerate(values) if place != far and value is not None]
+        own, least, most = (format(value, form).replace("%", " %") for value in (values[far], min(others), max(others)))
+        yield (
+            f"Seed {[*arm.by_seed][far]} is far from the others{at}: {label} ends with a test {name} of {own}, "
+            f"against {least} to {most}."
+        )
 
 
 def _is_below_edge(arm: Arm) -> bool:

@@ -18,10 +18,11 @@ from dsgd.metrics import Accuracy, Consensus, Equivalence, Explained, Metric, St
 from dsgd.study.analysis.keys import Key
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.recipe.learning_rates import LearningRate
+from dsgd.training.recipe.lr_scaling import LrScaling
 from dsgd.training.run import FULL, Run, twin_names
 from dsgd.training.settings.run_fields import stopping_rule
 
-Rate = Literal["fixed", "scaled"]
+Rate = Literal["fixed", "scaled", "sqrt"]
 Total = int | str  # a total batch in examples, or "full"
 
 CENTRALIZED, ANTITHETIC, BASELINE = "centralized", "antithetic_rotation", "spectral_sam"
@@ -31,6 +32,10 @@ MOST_LANCZOS_STEPS = 48
 # eigenvector lets the iteration pause at the second eigenvalue.
 TOLERANCE = 0.002
 MOST_SEEDS = 1000
+RULES = {"scaled": "linear", "sqrt": "sqrt"}  # the rule of `lr_scaling` for each `rate` but "fixed"
+CURVE_POINTS = 10  # at least, after step 0
+# The test examples of a curve's point. A longer run can afford more of them.
+CURVE_EXAMPLES, CURVE_EXAMPLES_PER_STEP = 500, 2
 
 
 @dataclass(frozen=True)
@@ -38,7 +43,8 @@ class Plan:
     """A run and the measurements that are asked of it; `dsgd.equivalence` describes the arguments.
 
     `extended` adds the antithetic twin and the shrinking deviations. With it or `adaptive`, Lanczos stops at
-    convergence. Without these and `baseline`, the runs are those of dsgd 0.3 and of the study `flatness`.
+    convergence. `curves` adds the test accuracy and loss during the training. Without `curves` the runs are those of
+    dsgd 0.4. Without any of these and `baseline`, they are those of dsgd 0.3 and of the study `flatness`.
     """
 
     run: Run
@@ -52,6 +58,7 @@ class Plan:
     baseline: bool = False
     extended: bool = False
     adaptive: bool = False
+    curves: bool = False
 
     def __post_init__(self) -> None:
         if not isinstance(self.run, Run):
@@ -62,7 +69,7 @@ class Plan:
         if self.seeds > MOST_SEEDS:
             raise bad_value("seeds", self.seeds, f"their number, at most {MOST_SEEDS}; the run's seed is the first")
         if self.rate not in get_args(Rate):
-            raise bad_value("rate", self.rate, "fixed or scaled")
+            raise bad_value("rate", self.rate, "fixed, scaled or sqrt")
         if self.run.topology.n < 2:
             raise bad_value("topology.n", self.run.n, "at least 2: a single replica is centralized training")
         if isinstance(self.run.scheme, Centralized):
@@ -77,12 +84,16 @@ class Plan:
                 raise bad_value("batches", total, f"a multiple of {n}: a total over the run's {n} replicas")
         if len(set(self.batches)) < len(self.batches):
             raise bad_value("batches", list(self.batches), "each total once")
-        if self.rate == "scaled" and not self.batches:
+        if self.rate == "fixed":
+            return
+        if not self.batches:
             raise KnobError(
-                "rate", "got scaled without batches; expected the totals that the learning rate is scaled to"
+                "rate", f"got {self.rate} without batches; expected the totals that the learning rate is scaled to"
             )
-        if self.rate == "scaled" and self.run.batch_size == FULL:
-            raise KnobError("rate", "got scaled with batch_size full; expected the batch_size that lr belongs to")
+        if self.run.batch_size == FULL:
+            raise KnobError("rate", f"got {self.rate} with batch_size full; expected the batch_size that lr belongs to")
+        if self.run.lr_scaling is not None:
+            raise KnobError("rate", f"got {self.rate} for a run with lr_scaling; expected one of the two")
 
     @property
     def own_total(self) -> Total:
@@ -102,6 +113,11 @@ class Plan:
         return [*range(self.every, self.run.steps, self.every), self.run.steps]
 
     @property
+    def curve_examples(self) -> int:
+        """Return the most test examples of a point of the curves."""
+        return max(CURVE_EXAMPLES, CURVE_EXAMPLES_PER_STEP * self.run.steps)
+
+    @property
     def lanczos_steps(self) -> int:
         """Return the most Hessian products for one eigenvalue."""
         return MOST_LANCZOS_STEPS if self.extended or self.adaptive else LANCZOS_STEPS
@@ -112,9 +128,14 @@ class Plan:
         sharpness = StabilityEdge(self.examples, self.lanczos_steps, replicas=False, every=self.every, twins=True)
         if self.lanczos_steps != LANCZOS_STEPS:  # no figure draws the antithetic twin
             sharpness = replace(sharpness, tolerance=TOLERANCE, final_twins=(ANTITHETIC,))
+        accuracy = Accuracy(every=0, replicas=False)
+        if self.curves:
+            every = max(1, self.run.steps // CURVE_POINTS)
+            undrawn = (ANTITHETIC, BASELINE)
+            accuracy = replace(accuracy, every=every, sample=self.curve_examples, only_sample=True, final_twins=undrawn)
         metrics: list[Metric] = [
             Consensus(every=self.every),
-            Accuracy(every=0, replicas=False),
+            accuracy,
             Explained(self.examples, every=self.every, shrink_at=halfway(self.steps) if self.extended else None),
             sharpness,
             *([Equivalence(probe_size=self.examples, every=self.every, trace_kinks=True)] if self.orders else []),
@@ -124,7 +145,7 @@ class Plan:
         changes: dict[str, Any] = {"twins": [CENTRALIZED, sam], "fair_twins": True, "snapshot_every": 0}
         changes |= {"keep_best": ""}  # the run's metrics give way to these
         changes |= {"early_stopping": None} if stopping_rule(self.run) else {}  # all seeds need the same steps
-        changes |= {"steps": self.run.steps, "learning_rate": self.run.rates}  # epochs would differ with the batch
+        changes |= {"steps": self.run.steps, "learning_rate": self.run.unscaled_rates}  # epochs differ with the batch
         changes |= {"borrow_preconditioner": self.borrow_preconditioner or self.run.borrow_preconditioner}
         ours = replace(self.run, metrics=tuple(metrics), **changes)
         run = replace(ours, twins=(*ours.twins, *(twin for twin in self.run.twins if twin not in ours.twins)))
@@ -147,7 +168,10 @@ class Plan:
         run = replace(run, batch_size=total // run.n)
         if self.rate == "fixed":
             return run
-        return replace(run, learning_rate=_scaled(run.learning_rate, total / int(self.own_total), run.steps))
+        base = int(self.own_total)
+        if self.rate == "scaled" and not self.curves:  # the keys of dsgd 0.3 and 0.4 have the factor in the schedule
+            return replace(run, learning_rate=_scaled(run.learning_rate, total / base, run.steps))
+        return replace(run, lr_scaling=LrScaling(RULES[self.rate], base_total_batch_size=base))
 
 
 def plans_of(runs: Run | Mapping[Key, Run], **options: Any) -> dict[Key, Plan]:
@@ -164,7 +188,7 @@ def plans_of(runs: Run | Mapping[Key, Run], **options: Any) -> dict[Key, Plan]:
     plans = {}
     for key, run in runs.items():
         with naming(key):
-            plans[key] = Plan(run, extended=True, **options)
+            plans[key] = Plan(run, extended=True, curves=True, **options)
             _ = plans[key].runs  # a setting may refuse twins
     return plans
 

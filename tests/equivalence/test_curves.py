@@ -1,0 +1,121 @@
+"""The equivalence's figures: test accuracy and loss, single runs for few seeds, and folders without curves."""
+
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from matplotlib.collections import LineCollection, PathCollection
+
+import dsgd
+from dsgd.metrics import Accuracy
+from dsgd.reports.paper import drawn
+from dsgd.study.equivalence import figure
+from dsgd.study.equivalence.curves import panels_of
+from dsgd.study.equivalence.plan import Plan
+from tests.helpers.planted_arms import arm, history, in_sweep
+
+QUICK = {"seeds": 1, "points": 1, "examples": 16, "progress": False}
+
+
+def scattered(seeds, **planted):
+    return arm([history(seed, gain=0.15 * (-1) ** seed, scatter=40, **planted) for seed in range(seeds)])
+
+
+def test_each_batch_size_has_a_column_with_shared_axes():
+    panels = panels_of(in_sweep([scattered(2)] * 4, [{"n": 4}, {"n": 8}], [64, 512]))
+    by_place = {panel.place: (panel.ylabel, panel.group, panel.title) for panel in panels}
+    assert by_place[0, 1] == ("test accuracy", "accuracy", "n=4, total batch size 512, lr 0.5")
+    assert by_place[3, 0] == ("test loss", "loss", "n=8, total batch size 64, lr 0.5")
+    assert [one.label for one in panels[0].series] == ["D-SGD", "centralized SGD", "SAM"]
+    assert [run[-1] for run in panels[0].series[0].runs] == pytest.approx([0.95, 0.65])
+    assert [panel.ylabel for panel in panels_of([scattered(2, classes=False)])] == ["test loss"]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+@pytest.mark.parametrize("batches", [[64], [64, 512]])
+@pytest.mark.parametrize("seeds", [2, 4, 5])
+def test_few_seeds_are_drawn_singly_and_no_interval_leaves_the_axes(monkeypatch, seeds, batches):
+    arms = in_sweep([scattered(seeds, terms=(0.2, 1.0, 0.1))] * len(batches), [{}], batches)
+    drawings = [drawn(panels_of(arms))]
+    monkeypatch.setattr(figure, "rendered", lambda drawing, *_: drawings.append(drawing))
+    figure.figure_of(arms)
+    for axes in (axes for drawing in drawings for axes in drawing.axes if axes.lines):
+        singles, intervals = [], []
+        for one in axes.collections:
+            is_single = isinstance(one, PathCollection) or (isinstance(one, LineCollection) and one.get_alpha())
+            points = [one.get_offsets()] if isinstance(one, PathCollection) else [p.vertices for p in one.get_paths()]
+            heights = [y for some in points for _, y in some if np.isfinite(y)]
+            (singles if is_single else intervals).extend(heights)
+        bottom, top = axes.get_ylim()
+        assert all(bottom <= y <= top for y in singles + intervals), axes.get_ylabel()
+        if axes.get_yscale() != "log":  # there the seeds also stand in for an interval that reaches 0
+            assert (bool(singles), bool(intervals)) == (seeds < 5, seeds >= 5), axes.get_ylabel()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_the_curves_are_those_of_plain_pytorch_and_change_no_other_number(small, tmp_path, monkeypatch):
+    monkeypatch.setattr("dsgd.study.equivalence.plan.CURVE_EXAMPLES", 50)
+    run = small(n=2, lr=0.5)
+    found = dsgd.equivalence(run, **QUICK, out=tmp_path)
+    course = found.arms[16].course
+    assert [*course["curve_accuracy_average_direction_sam"]] == [*range(0, 21, 2)]
+    assert "a fixed sample" in found.curves.caption
+
+    test = run.task.data.load().test
+    labels = torch.from_numpy(test.y[:50])
+    for model, settings in (("dsgd", {}), ("centralized", {"algorithm": "centralized"})):
+        logits = dsgd.train(replace(run, steps=6, **settings)).model()(torch.from_numpy(test.x[:50]).double()).detach()
+        loss = torch.nn.functional.cross_entropy(logits, labels)
+        assert course[f"curve_loss_{model}"][6].estimate == pytest.approx(float(loss))
+        assert course[f"curve_accuracy_{model}"][6].estimate == pytest.approx(
+            np.mean(logits.argmax(1).numpy() == test.y[:50])
+        )
+
+    (rows,) = dsgd.load_runs(tmp_path).values()
+    assert {name.partition("test_sample")[0] for name in rows[1] if "test" in name} == {
+        "",
+        "centralized_",
+        "average_direction_sam_",
+    }
+    without = dsgd.train(Plan(run, 1, points=1, examples=16, baseline=True, extended=True).first).history[-1]
+    assert {name: rows[-1][name] for name in without} == without
+
+    found.save_curves(tmp_path / "mine.svg")
+    with pytest.raises(ValueError, match="ends in"):
+        found.save_curves(tmp_path / "mine.tex")
+
+
+def test_a_plan_without_curves_measures_the_accuracy_as_released(small):
+    assert Plan(small()).first.metrics[1] == Accuracy(every=0, replicas=False)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_a_released_folder_gets_final_points_and_a_note(dsgd_command, release):
+    shutil.copytree(Path(__file__).parents[1] / "released" / release / "folders" / "equivalence", "equivalence")
+    before = {path: path.read_bytes() for path in Path("equivalence").glob("runs/*/*.jsonl")}
+    status, out, err = dsgd_command("resume", "equivalence", "--json")
+    assert status == 0, err
+    assert before == {path: path.read_bytes() for path in Path("equivalence").glob("runs/*/*.jsonl")}
+    assert f"runs of dsgd {release[:3]}, which lack the curves" in json.loads(out)["notes"][0]
+    assert "only final values" in Path("equivalence/report.html").read_text("utf-8")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_a_sweep_of_0_4_with_scaled_learning_rates_is_not_trained_again(small, tmp_path, monkeypatch):
+    runs = dsgd.grid(lambda lr: small(n=2, lr=lr, steps=1), lr=[0.1])
+    asked = QUICK | {"batches": [4, 16], "rate": "scaled", "out": tmp_path}
+    with monkeypatch.context() as release:
+        release.setattr("dsgd.study.equivalence.plan.Plan", lambda run, curves, **options: Plan(run, **options))
+        dsgd.equivalence(runs, **asked)
+    folders = sorted(tmp_path.glob("runs/*"))
+    assert [one.lr for one in dsgd.equivalence(runs, **asked).arms.values()] == [0.05, 0.2]
+    assert sorted(tmp_path.glob("runs/*")) == folders

@@ -1,0 +1,73 @@
+"""Histories of `dsgd equivalence` with planted results, and the arms that follow from them."""
+
+import math
+from dataclasses import replace
+from itertools import product
+
+from dsgd.statistics import Interval
+from dsgd.study.equivalence.comparison import compared
+from dsgd.study.equivalence.findings import arm_of
+
+TWINS = ("centralized", "rotated")
+WOBBLE = (-0.02, 0.0, 0.01, 0.02, -0.01)
+INITIAL_LOSS = 2.3
+
+
+def history(
+    seed,
+    *,
+    accuracy=0.8,
+    gain=0.0,
+    loss=0.5,
+    trained=(0.3, 0.3),
+    classes=True,
+    share=0.9,
+    sharp=0.5,
+    twin=0.5,
+    terms=None,
+    spread=True,
+    scatter=1.0,
+):
+    """The twins end with `accuracy` and a test loss of 0.5, and D-SGD with `accuracy + gain` and `loss`.
+
+    `trained` has the training losses of D-SGD and of the twins. D-SGD is `sharp` times as sharp as the centralized
+    twin, and the SAM twin `twin` times. `terms` are the lengths of SAM's term, heterogeneity term and remainder.
+    """
+    off = scatter * WOBBLE[seed % len(WOBBLE)]
+    ends = {"{}_mean_model": (accuracy + gain, loss + off / 100, trained[0])}
+    ends |= {f"{name}_{{}}": (accuracy, 0.5, trained[1]) for name in TWINS}
+    rows = []
+    for step in range(0, 21, 2):
+        row = {"step": step, "lr": 0.5}
+        for column, (final_accuracy, final_loss, train_loss) in ends.items():
+            left = 1 - step / 20
+            row[column.format("test_sample_accuracy")] = final_accuracy * (1 - left / 2) if classes else None
+            row[column.format("test_sample_loss")] = final_loss + left * (INITIAL_LOSS - final_loss)
+            if step == 20:
+                row[column.format("test_accuracy")] = final_accuracy if classes else None
+                row |= {column.format("test_loss"): final_loss, column.format("train_loss"): train_loss}
+        if step % 10 == 0:
+            row |= {"consensus_distance": 0.3, "edge_predicted": 4 / 3, "edge_residual": 0.0}
+            row |= {"edge_lambda_max": 2 * sharp * math.exp(off), "centralized_edge_lambda_max": 2.0}
+            row |= {"rotated_edge_lambda_max": 2 * twin * math.exp(-off)}
+            row |= {"centralized_distance": 1.0, "rotated_distance": 1.2 * math.exp(off)}
+        if step in (10, 20) and spread:
+            row |= {"explained_share": min(1.0, share + off), "explained_drift": 1.0}
+            row |= {"explained_regulariser": 0.1 + off, "explained_shrunk_1": share - 10 * abs(off)}
+            for name, length in zip(("correction", "heterogeneity", "remainder"), terms or (), strict=False):
+                row[f"explained_{name}"] = length * math.exp(off)
+        rows.append(row)
+    return rows
+
+
+def arm(histories):
+    return replace(compared(arm_of(64, histories, TWINS)), lr=0.5)
+
+
+def in_sweep(arms, settings, batches):
+    """Give the arms each combination of swept settings and batch size."""
+    power = {"power": Interval(-1.0, None, None, 1)} if len(batches) > 1 else {}
+    return [
+        replace(one, settings=setting, batch=batch, values=one.values | power, lr=0.5)
+        for one, (setting, batch) in zip(arms, product(settings, batches), strict=True)
+    ]

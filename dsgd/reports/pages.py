@@ -16,11 +16,12 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.reports.column_blocks import Block, blocks
 from dsgd.reports.figures import check_inert
 from dsgd.reports.formatting import symbols, written
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from jinja2 import Template
     from markupsafe import Markup
@@ -35,6 +36,8 @@ NUMBER = re.compile(r"−?\d+(\.\d+)?")  # as printed
 SUBSCRIPT = re.compile(r"(?<!\w)(?:([^\W\d_])_(\w+)|(mean|sum|min|max)_(\w)(?!\w))")
 JOINT = re.compile(r"(?<=[^\W\d_])([._/=])(?=[^\W\d_])")  # where a long name may continue on the next line
 MOST_ROWS = 24  # longer tables are folded
+# The width of a table in its own em, within the two widths of the style sheet's body and beside a vertical scroll bar.
+NARROW_PAGE, WIDE_PAGE = 60.0, 66.5
 
 
 @dataclass(frozen=True)
@@ -67,7 +70,9 @@ def template(name: str, **filters: Callable[..., Any]) -> Template:
 
     folder, script = FileSystemLoader(TEMPLATES), (TEMPLATES / "page.js").read_text(encoding="utf-8")
     pages = Environment(loader=folder, autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True)
-    pages.filters |= {f.__name__: f for f in (exact, frames, number, symbols, typeset, written)} | filters
+    pages.filters |= {
+        f.__name__: f for f in (column_blocks, exact, frames, number, symbols, typeset, written)
+    } | filters
     digest = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
     pages.globals |= {"script": Markup(script), "script_hash": f"sha256-{digest}"}
     pages.globals |= {"most_rows": MOST_ROWS, "refresh": 0}
@@ -80,6 +85,12 @@ def inline(figures: Sequence[Figure]) -> list[tuple[Figure, Markup]]:
 
     # check_inert has read every figure, so its text may pass unescaped
     return [(figure, Markup(check_inert(figure.svg))) for figure in figures]
+
+
+def column_blocks(table: Table, wide: bool = False, bold: Collection[tuple[int, int]] = ()) -> list[Block]:
+    """Return the blocks of columns in which a page shows a table; `bold` has each bold cell's row and column."""
+    texts = [[number(cell) for cell in row] for row in table.rows]
+    return blocks(table.columns, texts, WIDE_PAGE if wide else NARROW_PAGE, {place for _, place in bold})
 
 
 def frames(found: Frames) -> str:

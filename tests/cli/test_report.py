@@ -73,7 +73,7 @@ def test_the_page_shows_curves_network_tables_and_how_to_repeat_the_run(dsgd_com
     assert [one["names"] for one in frames] == [["step 0", "step 2", "step 4"]] * 3
     nodes = ["Graph: ring, n = 4: test accuracy", "Class counts"]
     assert named[:12] == [*main, "Test accuracy over bytes", *nodes, *graphs, "Spectrum of W"]
-    tables = [attrs["data-name"] for tag, attrs in page.elements if tag == "table"]
+    tables = [attrs["data-name"] for tag, attrs in page.elements if tag == "table" and "data-repeated" not in attrs]
     assert tables == ["Latest values", "Measurements", "Replicas", "Network", "Configuration", "Events"]
     text = " ".join(page.text.split())
     assert "Finished: 4 of 4 steps" in text
@@ -285,9 +285,9 @@ def test_watching_ends_with_the_run_and_leaves_a_page_that_stays(dsgd_command, f
 BROWSER = next(filter(None, map(shutil.which, NAMES)), None)
 
 
-def in_chromium(page, profile):
+def in_chromium(page, profile, *further):
     """What Chromium made of a page, and what it logged."""
-    options = [*QUIET, *OFFLINE, "--disable-quic", "--no-sandbox", f"--user-data-dir={profile}"]
+    options = [*QUIET, *OFFLINE, "--disable-quic", "--no-sandbox", f"--user-data-dir={profile}", *further]
     command = [str(BROWSER), *options, "--enable-logging=stderr", "--dump-dom", page.resolve().as_uri()]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=True)
     return done.stdout, done.stderr

@@ -23,27 +23,33 @@ const save = (name, kind, text) => {
 const inert = text => (/^[=+\-@\t\r\n]/.test(text) && isNaN(text) ? `'${text}` : text);
 const quoted = text => (/[",\n\r]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text);
 
-for (const table of document.querySelectorAll("table")) {
-  const rows = table.tBodies[0];
-  const heads = [...table.tHead.rows[0].cells];
-  heads.forEach((head, place) => {
+// A wide table stands in blocks of columns, which have the same title and the same rows.
+for (const table of document.querySelectorAll("table[data-name]")) {
+  const id = table.getAttribute("aria-labelledby");
+  const blocks = [table, ...document.querySelectorAll(`table[data-repeated][aria-labelledby="${id}"]`)];
+  const heads = blocks.flatMap(block => [...block.tHead.rows[0].cells]);
+  for (const head of heads) {
     head.replaceChildren(button([...head.childNodes], "", () => {
       const down = head.getAttribute("aria-sort") === "ascending";
-      const value = row => shown(row.cells[place]);
-      const sorted = [...rows.rows].sort((a, b) => {
-        const gap = (value(a) === "") - (value(b) === "");
-        return gap || (down ? -1 : 1) * order(value(a), value(b));
+      const values = [...head.closest("table").tBodies[0].rows].map(row => shown(row.cells[head.cellIndex]));
+      const sorted = [...values.keys()].sort((a, b) => {
+        const gap = (values[a] === "") - (values[b] === "");
+        return gap || (down ? -1 : 1) * order(values[a], values[b]);
       });
       heads.forEach(other => other.removeAttribute("aria-sort"));
       head.setAttribute("aria-sort", down ? "descending" : "ascending");
-      rows.append(...sorted);
+      for (const block of blocks) {
+        const rows = [...block.tBodies[0].rows];
+        block.tBodies[0].append(...sorted.map(line => rows[line]));
+      }
     }));
-  });
+  }
   const name = table.dataset.name;
-  const title = document.getElementById(table.getAttribute("aria-labelledby"));
+  const title = document.getElementById(id);
   if (name && title) {
-    const csv = () => [table.tHead, rows].flatMap(part => [...part.rows]).map(
-      row => [...row.cells].map(cell => quoted(inert(shown(cell)))).join(",")).join("\n") + "\n";
+    const cells = line => blocks.flatMap(block => [...block.rows[line].cells].slice(block.dataset.repeated ?? 0));
+    const csv = () => [...table.rows].map(
+      (_, line) => cells(line).map(cell => quoted(inert(shown(cell)))).join(",")).join("\n") + "\n";
     title.append(button(["CSV"], `Save ${name} as CSV`, () => save(name, "text/csv", csv())));
   }
 }

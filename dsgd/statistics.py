@@ -202,12 +202,13 @@ def mean_over_seeds(
     return SeedMean(_interval(used, method), len(runs) - len(used))
 
 
-def far_from_others(values: Sequence[float | None]) -> int | None:
+def far_from_others(values: Sequence[float | None], least_gap: float = LEAST_GAP) -> int | None:
     """Return the index of the value that lies far from all others, or None. Missing values do not count.
 
-    Of n values, one is far if its distance from the others' mean exceeds 15 % of that mean plus 4 + 12 / n of their
-    standard deviations. A test on the deviations alone, such as Grubbs's, is of no use for three seeds: two of them
-    often agree by chance. So values of both signs, which have no size to compare a gap with, have no far one.
+    Of n values, one is far if its distance from the others' mean exceeds the share `least_gap` of that mean plus
+    4 + 12 / n of their standard deviations. A test on the deviations alone, such as Grubbs's, is of no use for three
+    seeds: two of them often agree by chance. So values of both signs, which have no size to compare a gap with, have no
+    far one.
 
     >>> far_from_others([0.763, 0.348, 0.799]), far_from_others([0.780, 0.781, 0.760])
     (1, None)
@@ -219,8 +220,8 @@ def far_from_others(values: Sequence[float | None]) -> int | None:
     farthest = max(known, key=lambda index: abs(known[index] - mean))
     others = [value for index, value in known.items() if index != farthest]
     centre = fmean(others)
-    deviations = 4 + 12 / len(known)
-    reach = LEAST_GAP * abs(centre) + deviations * stdev(others) + NOISE
+    deviation = math.hypot(*(value - centre for value in others)) / math.sqrt(len(others) - 1)
+    reach = least_gap * abs(centre) + (4 + 12 / len(known)) * deviation + NOISE
     return farthest if abs(known[farthest] - centre) > reach else None
 
 

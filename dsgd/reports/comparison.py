@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose
 from dsgd.errors import one_line
-from dsgd.quantities import number_in
+from dsgd.quantities import MAIN_COLUMNS, number_in
 from dsgd.reports import measurements
+from dsgd.reports.far_seeds import far_seed
 from dsgd.reports.formatting import without_controls
 from dsgd.reports.pages import Table, template
 from dsgd.reports.part_names import with_named_parts
@@ -125,10 +126,21 @@ class Comparison:
         averaged = any(len(some) > 1 for some in self.curves.values())
         whose = column.whose if averaged else column.label
         title = ", ".join(part for part in (measurements.title(column.quantity), whose) if part)
-        said = "Means over seeds, with 95 % confidence intervals." if averaged else ""
+        said = measurements.means_caption(curves) if averaged else ""
         if any(len({record.steps for record in some}) > 1 for some in self.curves.values()):
             said += " Their runs differ in length; a mean ends with the shortest."
-        return measurements.trace(title, column.quantity, curves, said, self.axis)
+        said += "".join(f" {sentence[0].upper()}{sentence[1:]}." for sentence in self.far_seeds(column.name))
+        return measurements.trace(title, column.quantity, curves, said.strip(), self.axis)
+
+    def far_seeds(self, column: str) -> list[str]:
+        """Return a warning for each curve with a seed whose last value of a column is far from the others'."""
+        last = {record.path: value for record, value in zip(self.records, self.metrics[column], strict=True)}
+        found = []
+        for label, some in self.curves.items():
+            seeds = [record.config.get("seed") for record in some]
+            if far := far_seed(column, seeds, [number_in(last[record.path]) for record in some]):
+                found.append(far.sentence(label, measurements.in_words(column)))
+        return found
 
 
 @dataclass
@@ -184,11 +196,13 @@ def _curves(
 
 def render(found: Comparison) -> str:
     """Return the HTML page."""
+    main = next((name for name in MAIN_COLUMNS if name in found.metrics), None)
+    far = found.far_seeds(main) if main else []
     page = template("compare.html.j2").render(
         name=f"{len(found.records)} runs compared",
         kicker="dsgd compare",
         headline=[_headline(found)],
-        warnings=count_symptoms(found.symptoms),
+        warnings=[*count_symptoms(found.symptoms), *far],
         boards=sections(found.figures, found.constant),
         tables=found.tables,
     )

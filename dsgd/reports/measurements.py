@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
 from dsgd.quantities import BESIDE_METRICS, Quantity, number_in
-from dsgd.reports.plots import Series, traces
+from dsgd.reports.plots import Series, runs_note, traces
 from dsgd.statistics import FEW_SEEDS, mean_over_seeds
 from dsgd.targets import clipped, quantity_in
 
@@ -132,11 +132,11 @@ def series(rows: Sequence[Mapping[str, Any]], column: Column, label: str, x: str
 
 
 def over_seeds(runs: Sequence[Sequence[Row]], column: Column, label: str, x: str = "step") -> Series:
-    """Return the mean of a column over several runs with its 95 % interval; a single run has its own band."""
+    """Return the mean of a column over several runs with its 95 % interval or the few runs; one run has its band."""
     if len(runs) == 1:
         return series(runs[0], column, label, x)
     points = at_common_steps(runs, column.name, x)
-    return mean_curve(with_count(label, runs, points), points, "ci", quantity_in(runs, column.name))
+    return mean_curve(with_count(label, runs, points), points, AUTO, quantity_in(runs, column.name))
 
 
 def at_common_steps(runs: Sequence[Sequence[Row]], column: str, x: str) -> Points:
@@ -203,6 +203,14 @@ def _single_runs(points: Points) -> Sequence[Sequence[float | None]]:
     if all(_count(values) < 2 for values in few):
         return ()
     return [[*run] for run in zip_longest(*few) if _count(run)]
+
+
+def means_caption(*plots: Sequence[Series]) -> str:
+    """Return the sentences that say what stands beside the means of these plots; empty if nothing does."""
+    runs = runs_note(*plots)
+    if any(curve.lo for series in plots for curve in series):
+        return f"Means over seeds, with 95 % confidence intervals. {runs}".strip()
+    return f"Means over seeds. {runs}" if runs else ""
 
 
 def with_count(label: str, runs: Sequence[Sequence[Row]], points: Points) -> str:

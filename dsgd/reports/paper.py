@@ -22,9 +22,11 @@ from dsgd.reports.plots import (
     floats,
     guarded,
     legend_entries,
+    legible_runs,
     look,
     plain_log_ticks,
     power_of_ten,
+    runs_note,
     thinned,
 )
 from dsgd.storage.files import replacing
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from matplotlib.axis import Axis
     from matplotlib.figure import Figure as Drawing
 
+    from dsgd.reports.far_seeds import FarSeed
     from dsgd.reports.plots import Series
 
 Limits = tuple[float | None, float | None]
@@ -68,7 +71,10 @@ PRINTED = STYLE | {
 CHARACTER, LINE = 0.055, 0.15  # inches of the legend's text
 BESIDE = 0.1  # of the distance between names on the x-axis
 DASHES = ("-", (0, (4, 1.5)), (0, (1, 1.2)), (0, (5, 1.3, 1, 1.3)), (0, (8, 2)), (0, (4, 1.2, 1, 1.2, 1, 1.2)))
-BELOW = 3  # a logarithmic axis follows a band down to this factor below the lowest curve
+BELOW, NEARLY_ZERO = 3, 100  # factors below the lowest curve: where a band that reaches 0 ends, and what counts as 0
+CUT_BAND = "▽: the band goes lower."
+FAR = "Far from the other seeds"
+MOST_FAR = 4  # seeds that are named above a figure
 REMARK = re.compile(r"(.*?)( \((?:\d+ of \d+|diverged)\))?", re.DOTALL)  # a curve's name, and the count of its runs
 
 
@@ -95,6 +101,15 @@ class Scheme:
 
 
 @dataclass(frozen=True)
+class FarInPanel:
+    """A seed far from the others of its mean: `where` names that mean, and `unit` is the unit of the y-axis."""
+
+    where: str
+    seed: FarSeed
+    unit: Unit
+
+
+@dataclass(frozen=True)
 class Panel:
     """One pair of axes with curves and their bands; `logarithmic` names axes: "x", "y" or "xy".
 
@@ -102,6 +117,7 @@ class Panel:
     numbers, the x-axis is labelled there alone. The ticks of x and y count in `units`, while the series stay as they
     are. `incomplete` names the curves that lack runs, with their counts, for a line above the figure. Panels of one
     `group` have the same y-axis. `place` is the row and column in a grid; by default panels stand side by side.
+    `over_setting` draws single runs as points. `far` has the seeds that are far from the others, for the same line.
     """
 
     xlabel: str
@@ -116,6 +132,8 @@ class Panel:
     group: str = ""
     place: tuple[int, int] | None = None
     limits: tuple[Limits | None, Limits | None] = (None, None)
+    over_setting: bool = False
+    far: Sequence[FarInPanel] = ()
 
     @property
     def named(self) -> bool:
@@ -198,14 +216,44 @@ def drawn(
             entries = [(handle, text) for text, handle in handles.items()]
             add_legend(drawing, entries, loc="outside lower center", ncols=across)
             lines = math.ceil(len(entries) / across)
-        if short := dict.fromkeys(_renamed(text, labels) for panel in panels for text in panel.incomplete):
-            note = fill(f"Runs that count: {'; '.join(short)}", int(width / CHARACTER))
+        if notes := _notes(panels, labels):
+            note = "\n".join(fill(text, int(width / CHARACTER)) for text in notes)
             drawing.suptitle(note, fontsize=6.5)
             lines += len(note.splitlines())
         drawing.set_figheight(height or tall + LINE * lines)
         room = int(((drawing.get_figheight() - LINE * lines) / rows - AXIS) / LETTER)
         _wrap_labels(drawing.axes, int((width / columns - AXIS) / LETTER), room)
     return drawing
+
+
+def explanations(panels: Sequence[Panel]) -> list[str]:
+    """Return the sentences on single runs and on cut bands that the figure needs. Labels can replace them."""
+    runs = runs_note(*(panel.series for panel in panels), joined=not panels[0].over_setting)
+    found = [runs] if runs else []
+    if any(map(_log_floor, panels)):
+        found.append(CUT_BAND)
+    return found
+
+
+def _notes(panels: Sequence[Panel], labels: Mapping[str, str]) -> list[str]:
+    """Return the lines above the figure."""
+    notes = [" ".join(labels.get(text, text) for text in explanations(panels)).strip()]
+    if short := dict.fromkeys(_renamed(text, labels) for panel in panels for text in panel.incomplete):
+        notes.append(f"Runs that count: {'; '.join(short)}")
+
+    # A seed that is far in several panels is named once, with its value in the first.
+    far: dict[tuple[str, object], str] = {}
+    for panel in panels:
+        for one in panel.far:
+            value = f"{_renamed(panel.ylabel, labels)} {one.seed.text(one.unit.size)} {one.unit.name}".strip()
+            where = f" of {_renamed(one.where, labels)}" if one.where else ""
+            far.setdefault((one.where, one.seed.seed), f"seed {one.seed.seed}{where} ({value})")
+    named = [*far.values()][:MOST_FAR]
+    if len(far) > MOST_FAR:
+        named.append(f"{len(far) - MOST_FAR} more")
+    if named and (opening := labels.get(FAR, FAR)):
+        notes.append(f"{opening}: {'; '.join(named)}")
+    return [note for note in notes if note]
 
 
 def draw_for_page(panels: Sequence[Panel], title: str, caption: str) -> Figure:
@@ -215,8 +263,9 @@ def draw_for_page(panels: Sequence[Panel], title: str, caption: str) -> Figure:
     columns = 1 + max(panel.place[1] for panel in panels if panel.place)
     panels = [replace(panel, series=[thinned(curve, 120) for curve in panel.series]) for panel in panels]
     style: Any = PRINTED | {"svg.fonttype": "none"}
+    in_caption = {runs_note(*(panel.series for panel in panels)): ""}
     with mpl.rc_context(style):
-        return rendered(drawn(panels, min(7.4, 2.2 + 1.6 * columns)), title, caption.strip())
+        return rendered(drawn(panels, min(7.4, 2.2 + 1.6 * columns), labels=in_caption), title, caption.strip())
 
 
 def _wrap_labels(every: Sequence[Axes], across: int, upright: int) -> None:
@@ -308,29 +357,28 @@ def _fill(axes: Axes, panel: Panel, labels: Mapping[str, str], styles: Mapping[s
     x, y = (_renamed(text, labels) for text in (panel.xlabel, panel.ylabel))
     axes.set(xlabel=panel.units[0].after(x), ylabel=panel.units[1].after(y), title=_renamed(panel.title, labels))
     axes.set(**{f"{axis}scale": "log" for axis in panel.logarithmic})
-    for place, one in enumerate(panel.series):
-        style = styles.get(one.label) or look(place, "")
+    floor = _log_floor(panel)
+    for place, curve in enumerate(panel.series if panel.over_setting else legible_runs(panel.series)):
+        style = styles.get(curve.label) or look(place, "")
+        beside = 0.0
         if panel.named:
             apart = min(BESIDE, 0.8 / len(panel.series))  # so that error bars do not cover each other
             beside = apart * (place - (len(panel.series) - 1) / 2)
-            axes.errorbar(
-                [x + beside for x in one.x], floats(one.y), yerr=bars(one), capsize=2, **style | {"linestyle": ""}
-            )
-            draw_runs(axes, replace(one, x=[x + beside for x in one.x]), style, joined=False)
+        one = _cut_band(axes, replace(curve, x=[x + beside for x in curve.x]), floor, style["color"])
+        draw_runs(axes, one, style, joined=not panel.over_setting)
+        if panel.named:
+            axes.errorbar(one.x, floats(one.y), yerr=bars(one), capsize=2, **style | {"linestyle": ""})
             continue
         few = panel.scheme and not panel.ticks and len(one.x) > MOST_MARKERS
         every = math.ceil(len(one.x) / FEW_MARKERS) if few else max(1, len(one.x) // MOST_MARKERS)
         axes.plot(one.x, floats(one.y), **style | {"markevery": (place % every, every) if few else every})
-        draw_runs(axes, one, style, joined=not panel.ticks)
-        if sum(y is not None for y in one.y) == 1:  # its band would have no width
+        if sum(y is not None for y in one.lo or one.y) == 1:  # its band would have no width
             axes.errorbar(one.x, floats(one.y), yerr=bars(one), capsize=2, color=style["color"], linestyle="")
         elif one.lo is not None and one.hi is not None:
             alpha = 0.1 if panel.group and panel.scheme else 0.15
             axes.fill_between(one.x, floats(one.lo), floats(one.hi), color=style["color"], alpha=alpha, linewidth=0)
     if "x" not in panel.logarithmic:
         axes.locator_params(axis="x", nbins=6, steps=(1, 2, 5, 10))
-    if "y" in panel.logarithmic:
-        _limit_log_axis(axes, panel.series)
 
 
 def _set_ticks(axes: Axes, panel: Panel, labels: Mapping[str, str]) -> None:
@@ -346,13 +394,25 @@ def _set_ticks(axes: Axes, panel: Panel, labels: Mapping[str, str]) -> None:
         axes.minorticks_off()
 
 
-def _limit_log_axis(axes: Axes, series: Sequence[Series]) -> None:
-    """Let a band that comes close to 0 run into the lower edge; it would stretch the axis by many powers of ten."""
-    values = [y for one in series for y in one.y if y is not None]
-    ends = [y for one in series for y in (*(one.lo or ()), *(one.hi or ())) if y is not None]
-    if values and ends and min(ends) < min(values) / BELOW:
-        bottom, top = min(values) / BELOW, max(values + ends)
-        axes.set_ylim(bottom, top * (top / bottom) ** 0.05)
+def _log_floor(panel: Panel) -> float:
+    """Return the height at which bands end that reach 0, or nearly, on a logarithmic axis; 0 if none does."""
+    values = [y for one in panel.series for run in (one.y, *one.runs) for y in run if y is not None]
+    ends = [y for one in panel.series for y in one.lo or () if y is not None]
+    if "y" not in panel.logarithmic or not values or not ends:
+        return 0.0
+    shown = [end for end in ends if end >= min(values) / NEARLY_ZERO]
+    if len(shown) == len(ends):
+        return 0.0
+    return min([min(values) / BELOW, *shown])
+
+
+def _cut_band(axes: Axes, curve: Series, floor: float, colour: str) -> Series:
+    """Return the curve with a band that stays above the floor, and mark where it would go lower."""
+    if not floor or curve.lo is None:
+        return curve
+    if cut := [x for x, end in zip(curve.x, curve.lo, strict=True) if end is not None and end < floor]:
+        axes.scatter(cut, [floor] * len(cut), s=9, marker="v", facecolors="none", edgecolors=colour, linewidths=0.5)
+    return replace(curve, lo=[None if end is None else max(end, floor) for end in curve.lo])
 
 
 def _count_in(axis: Axis, unit: Unit) -> None:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 ENDINGS = (".tex", ".md", ".csv")
+FAR_NOTE = "(seed k: x): far from the other seeds; counts in the mean."
 SPECIAL = {"\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "±": r"$\pm$", "−": "$-$"}
 SPECIAL |= {sign: f"\\{sign}" for sign in "&%$#_{}"}
 # LaTeX's default fonts have other signs in these places: < is an inverted !, and | a dash.
@@ -44,6 +45,7 @@ class Entry:
         best: It is printed in bold.
         ends: The interval of a median, in the column's unit.
         flagged: One of its runs failed to learn or oscillates. It is printed with a dagger.
+        far: A seed that is far from the others, with its value, such as "seed 1: 34.8".
     """
 
     text: str
@@ -53,11 +55,12 @@ class Entry:
     best: bool = False
     ends: tuple[float, float] | None = None
     flagged: bool = False
+    far: str = ""
 
     def marked(self, text: str, bold: str, dagger: str = " †") -> str:
         """Return this form of the cell's text with the remark, and in the pattern `bold` if it is the best."""
         text = (bold % text if self.best else text) + dagger * self.flagged
-        return text + (f" ({self.remark})" if self.remark else "")
+        return text + "".join(f" ({remark})" for remark in (self.remark, self.far) if remark)
 
 
 @dataclass(frozen=True)
@@ -73,6 +76,7 @@ class PaperTable:
         texts: The texts that labels can replace.
         costs: For each cell and target, its settings and the medians as plain values.
         constant: The indices of the columns with a setting that all runs share. LaTeX has a note in their place.
+        far_seeds: A warning for each seed that a cell names as far from the others.
     """
 
     heads: Sequence[tuple[str, ...]]
@@ -83,6 +87,7 @@ class PaperTable:
     texts: Sequence[str] = ()
     costs: Sequence[Mapping[str, Any]] = ()
     constant: Sequence[int] = ()
+    far_seeds: Sequence[str] = ()
 
     @property
     def columns(self) -> list[str]:
@@ -110,6 +115,8 @@ class PaperTable:
         body = [" & ".join(map(_in_latex, row)) + r" \\" for row in self.entries]
         comments = [f"% {one_line(line)}" for note in self._notes("Bold") for line in note.splitlines()]
         parts = [rf"\begin{{tabular}}{{{aligned}}}", r"\toprule", *heads, r"\midrule", *body, r"\bottomrule"]
+        if self.far_seeds:
+            parts.append(rf"\multicolumn{{{len(self.heads)}}}{{l}}{{\footnotesize {escaped(FAR_NOTE)}}} \\")
         return "\n".join([*comments, *parts, r"\end{tabular}", ""])
 
     def markdown(self) -> str:
@@ -150,7 +157,12 @@ class PaperTable:
         return "\n".join([*aligned, "", *map(one_line, self._notes("*"))])
 
     def _notes(self, mark: str) -> list[str]:
-        return [*self.notes, *([f"{mark}: the best {self.compared}."] if self.compared else [])]
+        notes = [*self.notes]
+        if self.far_seeds:
+            notes.append(FAR_NOTE)
+        if self.compared:
+            notes.append(f"{mark}: the best {self.compared}.")
+        return notes
 
     def _numeric(self) -> list[bool]:
         return [any(one.mean is not None or one.ends for one in column) for column in zip(*self.entries, strict=True)]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
-from itertools import groupby
+from itertools import groupby, pairwise
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +31,7 @@ CHARACTER = 0.017  # a character's share of the width between the axes
 LONGEST_LINE = 32  # characters of a trace's y-label, which has the height of the axes
 MOST_NAMED = 3 * len(COLOURS)  # the curves that colours and line styles can distinguish
 MOST_IN_ALL = 40_000  # points of all other curves together
+MOST_WITH_RUNS = 6  # with more curves, the lines of their single runs hide each other
 THIN, FAINT = 0.45, 0.55  # a single run's line by the width of its mean's, and its opacity
 WITHIN_TEN = ((1, 1.5, 2, 3, 5, 7), (1, 2, 5), (1,))  # levels in a power of ten, by the number needed
 
@@ -86,7 +87,7 @@ def curves(
     with canvas() as (drawing, axes):
         axes.set(xlabel=symbols(xlabel), ylabel=symbols(ylabel))
         axes.set(**{f"{axis}scale": "log" for axis in logarithmic})
-        drawn = [_drawable(curve, logarithmic) for curve in series]
+        drawn = [_drawable(curve, logarithmic) for curve in (legible_runs(series) if joined else series)]
         for index, curve in enumerate(drawn):
             style = look(index, _with_slope(curve)) | ({} if joined else {"linestyle": ""})
             axes.errorbar(curve.x, floats(curve.y), yerr=bars(curve), capsize=2, **style)
@@ -110,10 +111,11 @@ def traces(
     interval. A curve without points keeps its colour, but has no label. Curves after the first 21 are thin lines
     without labels or bands.
     """
+    named = legible_runs(series[:MOST_NAMED])
     with canvas(LOW, NARROW) as (drawing, axes):
         axes.set(xlabel=symbols(xlabel), ylabel=fill(symbols(ylabel), LONGEST_LINE))
         axes.set(**{f"{axis}scale": "log" for axis in logarithmic})
-        for index, curve in enumerate(_drawable(thinned(one), logarithmic) for one in series[:MOST_NAMED]):
+        for index, curve in enumerate(_drawable(thinned(one), logarithmic) for one in named):
             if not curve.x:
                 continue
             style = look(index, curve.label) | {"markevery": max(1, len(curve.x) // MOST_MARKERS), "markersize": 4}
@@ -157,6 +159,28 @@ def draw_runs(axes: Axes, curve: Series, style: Mapping[str, Any], *, joined: bo
     if dots:
         area = (0.8 * mpl.rcParams["lines.markersize"]) ** 2
         axes.scatter([x for x, _ in dots], [y for _, y in dots], s=area, linewidths=0, **faint)
+
+
+def legible_runs(series: Sequence[Series]) -> Sequence[Series]:
+    """Return the curves of one plot. If many have single runs, each run keeps only its last value."""
+    if sum(bool(curve.runs) for curve in series) <= MOST_WITH_RUNS:
+        return series
+    return [replace(curve, runs=tuple(map(_last_alone, curve.runs))) for curve in series]
+
+
+def _last_alone(run: Sequence[float | None]) -> list[float | None]:
+    last = max((place for place, y in enumerate(run) if y is not None), default=None)
+    return [y if place == last else None for place, y in enumerate(run)]
+
+
+def runs_note(*plots: Sequence[Series], joined: bool = True) -> str:
+    """Return the sentence that explains the single runs in these plots; empty if they have none."""
+    runs = [run for series in plots for curve in legible_runs(series) for run in curve.runs]
+    if not runs:
+        return ""
+    if joined and any(None not in pair for run in runs for pair in pairwise(run)):
+        return "Thin lines are single runs."
+    return "Small points are single runs."
 
 
 def _further(axes: Axes, series: Sequence[Series], logarithmic: str) -> None:

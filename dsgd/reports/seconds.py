@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from dsgd.quantities import MAIN_COLUMNS, Quantity, number_in
 from dsgd.reports import measurements
 from dsgd.reports.digits import bytes_unit
-from dsgd.reports.measurements import SPAN, UNBOUNDED, Points, in_words, is_wide, mean_curve, title, with_count
+from dsgd.reports.measurements import AUTO, SPAN, UNBOUNDED, Points, in_words, is_wide, mean_curve, title, with_count
 from dsgd.reports.plots import Series, traces
 from dsgd.targets import SECONDS, quantity_in
 
@@ -52,10 +52,10 @@ def _between(curve: Sequence[tuple[float, float | None]], at: float) -> float | 
 
 
 def over_seconds(label: str, runs: Sequence[Sequence[Row]], column: str, quantity: Quantity = UNBOUNDED) -> Series:
-    """Return the mean of a column over the simulated seconds with Student's 95 % interval, without diverged runs."""
+    """Return the mean of a column over the simulated seconds as `over_seeds` does, without diverged runs."""
     ended = [rows for rows in runs if rows and "diverged" not in rows[-1]]
     points = at_common_seconds(ended, column)
-    return mean_curve(with_count(label, runs, points), points, "ci", quantity)
+    return mean_curve(with_count(label, runs, points), points, AUTO, quantity)
 
 
 def end_far_apart(curves: Sequence[Series]) -> bool:
@@ -90,10 +90,11 @@ def cost_figures(curves: Mapping[str, Sequence[Sequence[Row]]], networks: Sequen
         found = [measurements.over_seeds(runs, column, label, BYTES) for label, runs in curves.items()]
         found = [replace(curve, x=[sent / unit.size for sent in curve.x]) for curve in found]
         axes["bytes"] = unit.after("bytes sent by all replicas"), found
-    said = "Means over seeds, with 95 % confidence intervals." * any(len(runs) > 1 for runs in curves.values())
+    averaged = any(len(runs) > 1 for runs in curves.values())
     figures = []
     for name, (xlabel, found) in axes.items():
         log = "x" * end_far_apart(found) + "y" * is_wide(column.quantity, found)
         head = f"{title(column.quantity)} over {name}"
+        said = measurements.means_caption(found) if averaged else ""
         figures.append(traces(head, found, xlabel, in_words(column.quantity), said, logarithmic=log))
     return figures

@@ -180,7 +180,7 @@ def test_runs_of_a_sweep_are_drawn_as_means_over_seeds(dsgd_command, runs):
     assert dsgd_command("compare", "sweep", "--out", "sweep.html", "--json")[0] == 0
     page = (runs / "sweep.html").read_text().replace("\u00a0", " ")
     assert "6 runs compared" in page
-    assert "Means over seeds, with 95 % confidence intervals." in page
+    assert "Means over seeds. Thin lines are single runs." in page
     folders = sorted((runs / "sweep" / "runs").iterdir())
     records = [read_record(folder) for folder in folders]
     found = comparison(records)
@@ -190,8 +190,8 @@ def test_runs_of_a_sweep_are_drawn_as_means_over_seeds(dsgd_command, runs):
     expected = [mean_interval([record.rows[k][column.name] for record in records[:3]]) for k in range(3)]
     assert curve.x == [0.0, 2.0, 4.0]
     assert curve.y == pytest.approx([one.estimate for one in expected])
-    assert curve.lo == pytest.approx([max(0.0, one.lo) for one in expected])
-    assert curve.hi == pytest.approx([one.hi for one in expected])
+    assert curve.runs == [[row[column.name] for row in record.rows] for record in records[:3]]
+    assert (curve.lo, curve.hi) == (None, None)
     assert [*comparison(records[2:]).curves] == ["graph=complete, seed=2", "graph=ring (3 seeds)"]
     status, _, err = dsgd_command("report", "sweep")
     assert (status, " finished." in err) == (0, True)

@@ -25,7 +25,7 @@ def found():
 
 
 def test_over_steps_a_curve_is_the_mean_over_seeds_with_its_interval(found):
-    curve = panel(found, "loss").series[0]
+    curve = panel(found, "loss", look=Look(band="ci")).series[0]
     assert (curve.label, curve.x) == ("ring, n = 4", [0, 10, 20])
     expected = t_interval([14, 15, 16])
     assert (curve.y[-1], curve.lo[-1], curve.hi[-1]) == pytest.approx((15, expected.lo, expected.hi))
@@ -133,7 +133,7 @@ def test_the_bands_are_those_of_numpy():
     ],
 )
 def test_a_band_stays_within_the_range_of_its_quantity(column, values, percent, ends):
-    curve = panel(ending_with(column, values), column, look=Look(percent=percent)).series[0]
+    curve = panel(ending_with(column, values), column, look=Look(band="ci", percent=percent)).series[0]
     assert [*curve.lo, *curve.hi] == pytest.approx(ends, rel=1e-3)
 
 
@@ -141,10 +141,12 @@ def test_a_band_stays_within_the_range_of_its_quantity(column, values, percent, 
 def test_a_logarithmic_axis_leaves_out_zeros_and_is_not_stretched_by_a_band():
     curves = {0: (0, 1e-3, 1.0), 1: (0, 9e-3, 1.1)}
     found = Results({Key(seed=s): [{"step": t, "loss": y} for t, y in enumerate(ys)] for s, ys in curves.items()})
-    axes = found.plot("loss").axes[0]
+    axes = found.plot("loss", band="ci").axes[0]
     assert axes.get_yscale() == "log"
     assert np.isnan(axes.lines[0].get_ydata()[0])
-    assert axes.get_ylim()[0] == pytest.approx(5e-3 / 3)
+    lowest = axes.collections[-1].get_paths()[0].vertices[:, 1].min()
+    assert lowest == pytest.approx(1e-3 / 3)  # of the lowest run
+    assert lowest / 2 < axes.get_ylim()[0] < lowest
 
 
 def test_colours_follow_one_setting_and_dashes_another(found):

@@ -60,8 +60,8 @@ def plot(
         str | None, typer.Option("--ylim", metavar="LOW,HIGH", help="Limits of the y-axis; one end may be empty.")
     ] = None,
     band: Annotated[
-        str, typer.Option("--band", metavar="KIND", help="ci (95 % confidence interval), std, range or none.")
-    ] = "ci",
+        str, typer.Option("--band", metavar="KIND", help="auto, ci (95 % confidence interval), std, range or none.")
+    ] = "auto",
     percent: Percent = False,
     log: Annotated[
         str | None, typer.Option("--log", metavar="AXES", help="x, y, xy or none; by default where the range is wide.")
@@ -74,7 +74,8 @@ def plot(
     """Draw a figure for a paper.
 
     Each --y has a panel. Runs that differ in the seed alone become one curve, their mean with its 95 % confidence
-    interval. With --network the x-axis is simulated wall-clock time, and each network has a panel.
+    interval. Below five seeds the single runs replace the interval, unless you give --band. With --network the x-axis
+    is simulated wall-clock time, and each network has a panel.
     """
     from dsgd.cli.results.paper import plotted
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import warnings
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.drawing import create_folder
@@ -43,7 +44,7 @@ def plotted(
     Raises:
         ConfigError: A folder, column or option is wrong, or the file cannot be written.
     """
-    from dsgd.reports.paper import ENDINGS, check_ending, drawn, save
+    from dsgd.reports.paper import ENDINGS, FAR, check_ending, drawn, explanations, save
     from dsgd.study.analysis.arms import arms_of
     from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, setting_on_x, swept_settings
 
@@ -67,17 +68,26 @@ def plotted(
     with _naming("--y or --x"):
         found = found.with_epochs() if names_epochs(*shown, x) else found
         parts = panels(found._for_plot(shown, x), shown, x, Look(**look), found.networks)
-    drawing = drawn(parts, *size, _labels(labels, [text for one in parts for text in one.texts]))
+    texts = [*(text for one in parts for text in one.texts), *explanations(parts)]
+    if any(one.far for one in parts):
+        texts.append(FAR)
+    drawing = drawn(parts, *size, _labels(labels, texts))
     create_folder(out, "--out")
     with told_as("out", out):
         save(drawing, out)
-    if (bands := max(sum(bool(curve.lo) for curve in one.series) for one in parts)) > MOST_BANDS and not parts[0].named:
+    bands = max(sum(bool(curve.lo or curve.runs) for curve in one.series) for one in parts)
+    if bands > MOST_BANDS and not parts[0].named:
         swept = [",".join(names) for names in swept_settings(arms_of(found)) if against_setting not in names]
         split = zip(("hue", "col", "row"), [*swept[:2], ",".join(swept[2:])], strict=False)
         remedy = (" ".join(f"--{option} {names}" for option, names in split if names) + ", or ") * (len(swept) > 1)
-        warnings.warn(f"{bands} bands share one panel; try {remedy}--band none", stacklevel=1)
+        warnings.warn(
+            f"{bands} curves with bands or single runs share one panel; try {remedy}--band none", stacklevel=1
+        )
     if against_setting and (lacking := sum(one.get(against_setting) is None for one in arms_of(found).settings)):
         warnings.warn(f"x: got {x!r}, which {lacking} of {len(found)} runs lack; dsgd table shows all", stacklevel=1)
+    for part in parts:
+        for far in part.far:
+            warnings.warn(far.seed.sentence(far.where, far.unit.after(part.ylabel), far.unit.size), stacklevel=1)
     if not against_setting and (hint := few_points(parts)):
         warnings.warn(hint, stacklevel=1)
     return {"runs": len(found), "y": [*shown], "x": x, "figure": str(out)}
@@ -136,9 +146,10 @@ def tabulated(
         made = found.tabulate(*shown, **layout)
         if labels:
             made = found.tabulate(*shown, **layout, labels=_labels(labels, made.texts))
-    # Scripts parse the cells of the JSON, so only its notes tell of failed runs.
-    rows = [[cell.replace(" †", "") if isinstance(cell, str) else cell for cell in row] for row in made.rows]
-    values: dict[str, Any] = {"columns": made.columns, "rows": rows, "notes": [*made.notes]}
+    # Scripts parse the cells of the JSON, so only its notes tell of failed runs and far seeds.
+    unmarked = replace(made, entries=[[replace(one, flagged=False, far="") for one in row] for row in made.entries])
+    notes = [*made.notes, *(f"{sentence}." for sentence in made.far_seeds)]
+    values: dict[str, Any] = {"columns": made.columns, "rows": unmarked.rows, "notes": notes}
     values |= {"costs": [*made.costs]} if made.costs else {}
     fixed = None
     if not labels and not any(options.values()):  # scripts rely on the columns and units of this JSON and CSV

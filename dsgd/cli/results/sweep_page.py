@@ -12,13 +12,15 @@ from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
 from dsgd.diagnosis import count_symptoms, diagnose
 from dsgd.quantities import BESIDE_METRICS, FULL_EPSILON, MAIN_COLUMNS, SWEEP_COLUMNS, main_columns, number_in
+from dsgd.reports.column_blocks import split_columns
 from dsgd.reports.comparison import Overview
-from dsgd.reports.measurements import axis_of
+from dsgd.reports.measurements import AUTO, axis_of, means_caption
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import draw_for_page
 from dsgd.reports.plots import MOST_NAMED
 from dsgd.reports.seconds import BYTES, end_far_apart
 from dsgd.reports.selection import selection_notes
+from dsgd.statistics import FEW_SEEDS
 from dsgd.study.analysis.arms import arms_of, value_text
 from dsgd.study.analysis.networks import without_networks
 from dsgd.study.analysis.outcomes import diverged, in_print, outcome
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
 
 MOST_PANELS = 12  # of one metric
 MOST_EVALUATIONS = 10  # of a single run, after the first
+LONGEST_LINE = 120  # characters of a single run's evaluations that fit beside each other
 
 
 def metrics_of(results: Results) -> list[str]:
@@ -78,6 +81,7 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
         found.means = Table("Final values", means.columns, means.rows, caption, names=True)
         found.best = {(i, j) for i, row in enumerate(means.entries) for j, cell in enumerate(row) if cell.best}
         found.exported = [_exported("Final values", means)]
+        found.warnings = [*found.warnings, *means.far_seeds]
         if finished._reported(metrics) != metrics and (last := table_of_means(finished, last=True)):
             found.exported = [_exported("Final values", last), _exported("Selected models", means)]
     curves = [name for name in metrics if name not in (BYTES, SECONDS)][:3]
@@ -98,13 +102,13 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
         series = [curve for part in parts for curve in part.series]
         if x == BYTES and end_far_apart(series):
             parts = panels(runs, columns, x, replace(look, log="x" + parts[0].logarithmic))
-        bands = "Means over seeds, with 95 % confidence intervals. " * any(curve.lo for curve in series)
+        bands = means_caption(*(part.series for part in parts))
         caption += "A mean ends with its shortest run. " * stopped
         if any(c.x and {*c.y} == {None} for part in parts if part.logarithmic for c in part.series):
             caption += "A logarithmic axis cannot show the curves that stay at 0. "
         hint = "" if found.figures else few_points(parts)
         hint += "for simulated time, add --network wan" * (x == BYTES and SECONDS not in metrics)
-        return draw_for_page(parts, title, bands + caption + f"{hint.capitalize()}." * bool(hint))
+        return draw_for_page(parts, title, f"{bands} {caption}" + f"{hint.capitalize()}." * bool(hint))
 
     x = axis_of(reading.records[path].config for path, _ in started._recorded.values())
     # A run by epochs evaluates some metrics only at its end.
@@ -141,8 +145,16 @@ def _choose_look(results: Results, metric: str) -> tuple[Look, str]:
             limited.append(f"{name} = {', '.join(map(value_text, kept))}")
         room, colours = (room // len(kept), colours) if place else (room, len(kept))
     caption = f"Only {'; '.join(limited)}, as in the best runs; dsgd plot draws the others. " * bool(limited)
-    band = "ci" if colours <= MOST_BANDS else None
+    seeds = max(map(len, arms.groups([name for option in options for name in option]).values()))
+    band = AUTO if colours <= MOST_BANDS or 1 < seeds < FEW_SEEDS else None
     return Look(options[0], band=band, percent=True, col=options[1], row=options[2]), caption
+
+
+def _evaluations(lines: Sequence[Sequence[str]]) -> str:
+    """Align a run's evaluations. Columns that do not fit continue below, with the step."""
+    widths = [2 + max(map(len, column)) for column in zip(*lines, strict=True)]
+    blocks = split_columns(widths, 1, LONGEST_LINE)
+    return "\n\n".join(output.columns([[line[place] for place in block] for line in lines]) for block in blocks)
 
 
 def _single_runs(reading: Reading, started: Results, metrics: Sequence[str], reported: Sequence[str]) -> Overview:
@@ -164,7 +176,7 @@ def _single_runs(reading: Reading, started: Results, metrics: Sequence[str], rep
         rows.append([label, run.state, *(one.of(history) for one in finals), ", ".join(one.name for one in own)])
         every = max(1, math.ceil((len(history) - 1) / MOST_EVALUATIONS))
         lines = [[output.cell(row.get(k)) for k in ("step", *metrics)] for row in (*history[:-1:every], *history[-1:])]
-        text = [output.columns([["step", *map(in_print, metrics)], *lines]), f"dsgd report {argument(run.path)}"]
+        text = [_evaluations([["step", *map(in_print, metrics)], *lines]), f"dsgd report {argument(run.path)}"]
         details.append((". ".join(filter(None, [run.state, reason, *map(str, own)])), text * bool(history)))
     caption = "Click a run for its evaluations, and for the command that writes its full report."
     caption = " ".join([caption, *selection_notes([*metrics, *added], started._selections().values())])

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli.output import cell, columns, symptom_fields, with_notes, with_warnings
 from dsgd.cli.results.row_cache import cached_rows
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose_folder
-from dsgd.quantities import SWEEP_COLUMNS, Quantity, main_columns, number_in
+from dsgd.quantities import BEST, MAIN_COLUMNS, SWEEP_COLUMNS, Quantity, main_columns, number_in
 from dsgd.reports.code_labels import code_labels
 from dsgd.reports.export import csv_text
+from dsgd.reports.far_seeds import far_seed
 from dsgd.reports.formatting import written
 from dsgd.reports.selection import Selection, is_derived, reported_columns, selection_notes, stopped_early
 from dsgd.reports.settings import NOT_THE_RUN, as_typed
@@ -226,11 +227,26 @@ def in_print(summary: Mapping[str, Any]) -> str:
         ill.append((f"{stopped} of {len(summary['runs'])} runs", stopped_early(names)))
     symptoms = count_symptoms([Symptom(**one) for one in row.get("symptoms", ())] for row in summary["runs"])
     parts = [
-        with_warnings(with_notes(columns([heads, *lines]), notes), symptoms),
+        with_warnings(with_notes(columns([heads, *lines]), notes), [*symptoms, *_far_seeds(ended, names)]),
         *([columns(ill)] if ill else []),
         f"sweep: {summary['folder']}",
     ]
     return "\n\n".join(parts)
+
+
+def _far_seeds(ended: Sequence[Row], names: Sequence[str]) -> list[str]:
+    """Return a warning for each seed that is far from the others in one of these columns, the main one first."""
+    groups: dict[str, list[Row]] = {}
+    for row in ended:
+        groups.setdefault(" ".join(f"{name}={_value(value)}" for name, value in _setting(row).items()), []).append(row)
+    main_first = sorted(names, key=lambda name: name.removeprefix(BEST) != MAIN_COLUMNS[0])
+    found: dict[tuple[str, object], str] = {}
+    for where, rows in groups.items():
+        seeds = [row["values"].get("seed") for row in rows]
+        for name in main_first:
+            if far := far_seed(name, seeds, [number_in(_all_values(row).get(name)) for row in rows]):
+                found.setdefault((where, far.seed), far.sentence(where, name))
+    return [*found.values()]
 
 
 def _value(value: Any) -> str:

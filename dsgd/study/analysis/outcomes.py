@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from dsgd.errors import InputError
 from dsgd.quantities import BEST, FULL_EPSILON, LOWER, Quantity, number_in
 from dsgd.quantities import MAIN_COLUMNS as MAIN
+from dsgd.reports.far_seeds import FarSeed, far_seed
 from dsgd.reports.measurements import in_words
 from dsgd.reports.selection import AT_BEST
 from dsgd.targets import Target, check_measured, quantity_in
@@ -17,6 +18,7 @@ from dsgd.targets import column_of as column_of
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
+    from dsgd.study.analysis.arms import Arms
     from dsgd.study.analysis.histories import History
 
 WHOSE = {"_mean_model": "", "_replicas_mean": " of replicas", "_replicas_worst": " of the worst replica"}
@@ -53,6 +55,13 @@ class Outcome:
             reached = (row for row in rows if target.is_reached(number_in(row.get(target.column))))
             return number_in(next(reached, {}).get(self.column))
         return next((number_in(row[self.column]) for row in reversed(rows) if self.column in row), None)
+
+    def far_seed(self, arms: Arms, runs: Sequence[int]) -> FarSeed | None:
+        """Return the seed whose number is far from the others', among the runs of these numbers."""
+        if self.target:
+            return None
+        seeds = [arms.settings[run].get("seed") for run in runs]
+        return far_seed(self.column, seeds, [self.of(arms.histories[run]) for run in runs])
 
     def why_none(self, runs: Sequence[History]) -> str:
         """Say in a word or two why none of these runs has a number."""

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError, bad_value
 from dsgd.quantities import Quantity, number_in
-from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread
-from dsgd.reports.measurements import Points, at_common_steps, is_wide, mean_curve, with_count
-from dsgd.reports.paper import DASHES, Limits, Panel, Scheme
+from dsgd.reports.digits import PERCENT, PLAIN, SPREADS, Unit, bytes_unit, check_spread
+from dsgd.reports.measurements import AUTO, Points, at_common_steps, is_wide, mean_curve, with_count
+from dsgd.reports.paper import DASHES, FarInPanel, Limits, Panel, Scheme
 from dsgd.reports.part_names import NETWORK
 from dsgd.reports.plots import Series
 from dsgd.reports.seconds import at_common_seconds, end_far_apart, seconds_label
@@ -52,7 +52,7 @@ class Look:
 
     hue: Names = ()
     style: Names = ()
-    band: str | None = "ci"
+    band: str | None = AUTO
     percent: bool | Sequence[str] = False
     log: str | None = None
     over: str | Sequence[str] = ()
@@ -62,7 +62,7 @@ class Look:
     ylim: Limits | None = None
 
     def __post_init__(self) -> None:
-        check_spread("band", self.band)
+        check_spread("band", self.band, (AUTO, *SPREADS))
         if self.log not in (None, "", "x", "y", "xy"):
             raise bad_value("log", self.log, "x, y, xy or none")
 
@@ -237,7 +237,27 @@ def panel(
         for name, count in counts.items()
         if count and scheme
     ]
-    return Panel(in_print(along.column if along else x), y.name, series, log, ticks, units, scheme, short)
+    far = _far_seeds(arms, curves, y, where, "" if along else x)
+    xlabel = in_print(along.column if along else x)
+    return Panel(xlabel, y.name, series, log, ticks, units, scheme, short, over_setting=along is None, far=far)
+
+
+def _far_seeds(
+    arms: Arms, curves: Mapping[str, list[int]], y: Outcome, facets: Sequence[str], setting: str
+) -> list[FarInPanel]:
+    """Return the seeds whose last value is far from the others': of each curve, or at each value of a setting."""
+    found = []
+    for name, runs in curves.items():
+        means: dict[str, list[int]] = {}
+        for run in runs:
+            # The last values of unfinished runs are those of different steps.
+            if arms.settings[run].get("state") != "unfinished":
+                means.setdefault(named_value(setting, arms.settings[run].get(setting)), []).append(run)
+        for point, some in means.items():
+            if seed := y.far_seed(arms, some):
+                where = ", ".join(filter(None, [*facets, name, point]))
+                found.append(FarInPanel(where, seed, PERCENT if y.percent else PLAIN))
+    return found
 
 
 def _curves(arms: Arms, look: Look, x: str, hidden: set[str]) -> tuple[dict[str, list[int]], Scheme | None]:
@@ -347,15 +367,20 @@ def _series(label: str, points: Points, y: Outcome, x: Outcome | None, band: str
 
 def _positive(curve: Series, log: str) -> Series:
     """Leave a gap at each point that a logarithmic axis cannot show."""
-    shown = [
-        None if y is None or ("y" in log and y <= 0) or ("x" in log and x <= 0) else y
-        for x, y in zip(curve.x, curve.y, strict=True)
-    ]
+    shown = _on_axes(curve.x, curve.y, log)
     lo, hi = (
         ends and [None if y is None else end for y, end in zip(shown, ends, strict=True)]
         for ends in (curve.lo, curve.hi)
     )
-    return replace(curve, y=shown, lo=lo, hi=hi)
+    runs = tuple(_on_axes(curve.x, run, log) for run in curve.runs)
+    return replace(curve, y=shown, lo=lo, hi=hi, runs=runs)
+
+
+def _on_axes(xs: Sequence[float], ys: Sequence[float | None], log: str) -> list[float | None]:
+    return [
+        None if y is None or ("y" in log and y <= 0) or ("x" in log and x <= 0) else y
+        for x, y in zip(xs, ys, strict=True)
+    ]
 
 
 def _unit(quantity: Outcome | None, values: Sequence[float | None]) -> Unit:

@@ -20,7 +20,7 @@ from dsgd.errors import InputError, UserError
 from dsgd.glossary import attribute_hint
 from dsgd.quantities import FULL_EPSILON
 from dsgd.reports.figures import Figure
-from dsgd.reports.measurements import mean_curve
+from dsgd.reports.measurements import AUTO, mean_curve, means_caption
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import USUAL_WIDTH, Limits
 from dsgd.reports.plots import Series, curves
@@ -33,6 +33,7 @@ from dsgd.reports.selection import (
     selection_notes,
     stopped_early,
 )
+from dsgd.statistics import FEW_SEEDS
 from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
@@ -54,6 +55,15 @@ if TYPE_CHECKING:
     from dsgd.training.run import Run
 
 Made = TypeVar("Made")
+
+
+class _Usual(str):
+    """The band of a figure for which nobody has given one: the confidence interval, unless the seeds are few."""
+
+    __slots__ = ()
+
+
+USUAL_BAND = _Usual("ci")
 
 
 # With `skip_unsupported: bool`, type checkers would refuse `grid(make, **values)`.
@@ -399,16 +409,20 @@ class Results(Mapping[Key, History]):
         return Table(title, (by, *columns), rows, " ".join([self._caption(stopped_early(columns)), *notes]))
 
     def curves(self, title: str, by: str, column: str, xlabel: str = "step") -> Figure:
-        """Return a figure for a study's report: a column's mean and 95 % interval by step, for each value of `by`."""
+        """Return a figure for a study's report: a column's mean and 95 % interval by step, for each value of `by`.
+
+        Below five seeds, the single runs replace the interval.
+        """
         column = column_of(self.values(), column)
         series = [_mean_curve(str(value), self.select(**{by: value}), column) for value in self.values_of(by)]
         self._warn_of_divergence()
-        return curves(title, series, xlabel, column, self._caption("stopped early; a mean ends with its shortest run"))
+        caption = self._caption("stopped early; a mean ends with its shortest run", means_caption(series))
+        return curves(title, series, xlabel, column, caption)
 
-    def _caption(self, ending: str) -> str:
+    def _caption(self, ending: str, opening: str = "Means over seeds, with 95 % confidence intervals.") -> str:
         stopped = len(self._stopped_early())
         note = f" {stopped} of {len(self)} runs {ending}."
-        return "Means over seeds, with 95 % confidence intervals." + note * bool(stopped)
+        return (opening + note).strip() if stopped else opening
 
     def with_epochs(self) -> Results:
         """Return the runs with the column `epoch`, also those that were given in steps. This may load their data.
@@ -473,7 +487,7 @@ class Results(Mapping[Key, History]):
         labels: Mapping[str, str] | None = None,
         hue: Names = (),
         style: Names = (),
-        band: str | None = "ci",
+        band: str | None = USUAL_BAND,
         percent: bool | Sequence[str] = False,
         log: str | None = None,
         over: str | Sequence[str] = (),
@@ -497,7 +511,8 @@ class Results(Mapping[Key, History]):
             hue: The setting that chooses the colour, or several. `{"graph": ["ring", "star"]}` selects and orders.
             style: The same for the dashes.
             band: "ci" for Student's 95 % interval, "std" for one standard deviation, "range" from the least to the
-                greatest value, or None.
+                greatest value, or None for the mean alone. Below five seeds the single runs are drawn too. Without
+                this argument, or with "auto", they replace the interval.
             percent: Show accuracies and other shares in per cent; or the names of the columns to show so.
             log: The logarithmic axes: "x", "y", "xy" or "". By default those whose values have a wide range.
             over: Settings to average over, beside the seed.
@@ -518,6 +533,7 @@ class Results(Mapping[Key, History]):
         found = self._differing_in(hue, style, over, x, col, row)
         found = found.with_epochs() if names_epochs(*columns, x) else found
         found = found._for_plot(columns, x)
+        band = AUTO if band is USUAL_BAND else band
         look = Look(hue, style, band, percent, log, over, col, row, xlim, ylim)
         return plot(found, columns, x, out, width, height, labels, found.networks, **vars(look))
 
@@ -561,7 +577,8 @@ class Results(Mapping[Key, History]):
             target: Give the median steps, bytes and seconds to this value, or to several, such as 0.8 or
                 "test_loss_mean_model <= 0.5". `measured` may then choose among these three.
             flag: Annotate as `dsgd table` does. Cells get † if a run failed to learn or oscillates, which otherwise
-                causes a warning, and LaTeX has a note in place of a column with a setting that all runs share.
+                causes a warning, as does a seed far from the others, which its cell then names. LaTeX has a note in
+                place of a column with a setting that all runs share.
 
         Returns:
             The table, with the methods `latex`, `markdown`, `csv` and `save`.
@@ -606,9 +623,12 @@ def _mean_curve(label: str, runs: Results, column: str) -> Series:
     ended = [rows for rows in runs.values() if not has_diverged(rows)]
     # Beyond the end of a run that stopped early, the mean would jump to that of the remaining runs.
     common = set.intersection(*({row["step"] for row in rows} for rows in ended)) if runs._stopped_early() else None
-    for row in (row for rows in ended for row in rows if common is None or row["step"] in common):
-        if (value := row.get(column)) is not None:
-            points.setdefault(row["step"], []).append(value)
+    for run, rows in enumerate(ended):
+        for row in rows:
+            if (value := row.get(column)) is not None and (common is None or row["step"] in common):
+                # Each run keeps its place among the values, so that its line can be drawn.
+                values = points.setdefault(row["step"], [])
+                values += [*[None] * (run - len(values)), value]
     if common is None and len({max(row["step"] for row in rows) for rows in ended if rows}) > 1:
         warnings.warn(f"the runs of {label} end at different steps, so later means have fewer runs", stacklevel=3)
-    return mean_curve(label, sorted(points.items()), "study")
+    return mean_curve(label, sorted(points.items()), "study" if len(ended) >= FEW_SEEDS else AUTO)

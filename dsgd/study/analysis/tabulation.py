@@ -117,6 +117,12 @@ class _Grid:
     def runs(self, place: Place) -> list[History]:
         return [self.arms.histories[run] for run in self.cells[place]]
 
+    def name_of(self, place: Place) -> str:
+        """Return the settings in which a cell differs from others."""
+        settings = zip([*self.rows, *self.columns], [*place[0], *place[1]], strict=True)
+        names = [named_value(name, value) for name, value in settings if len(self.arms.groups([name])) > 1]
+        return ", ".join(filter(None, names))
+
     @property
     def histories(self) -> dict[Place, list[History]]:
         return {place: self.runs(place) for place in self.cells}
@@ -154,17 +160,25 @@ def table(
     compared, among = _compared(grid, layout)
     last, costs = [one for one in outcomes if not one.goal], [one for one in outcomes if one.goal]
     blocks: list[Block] = []
+    far: dict[tuple[Place, object], str] = {}  # one sentence for a seed, however many of its numbers are far
     for one, better in zip(last, _directions(last, layout, bool(costs)), strict=True):
         unit, entries = _numbers(grid, one, layout)
-        blocks.append((unit.after(layout.label(one.name)), _with_best(entries, among, better)))
+        head = unit.after(layout.label(one.name))
+        for place, runs in grid.cells.items():
+            if seed := one.far_seed(arms, runs):
+                far.setdefault((place, seed.seed), seed.sentence(grid.name_of(place), head, unit.size))
+                if layout.flag:
+                    entries[place] = replace(entries[place], far=f"seed {seed.seed}: {seed.text(unit.size)}")
+        blocks.append((head, _with_best(entries, among, better)))
     numbers = [entry for _, entries in blocks for entry in entries.values()]
     blocks += _cost_blocks(grid, costs, among, layout)
     marked = any(entry.best for _, entries in blocks for entry in entries.values())
 
     by_run = [(symptoms or {}).get(key, ()) for key in arms.keys]
     if not layout.flag:  # programs rely on the text of the cells
-        for sentence in count_symptoms(by_run):
+        for sentence in (*count_symptoms(by_run), *far.values()):
             warnings.warn(sentence, stacklevel=4)
+        far = {}
         by_run = [()] * len(by_run)
     flagged = {place for place, runs in grid.cells.items() if any(by_run[run] for run in runs)}
     blocks = [(head, {at: replace(one, flagged=at in flagged) for at, one in cells.items()}) for head, cells in blocks]
@@ -196,7 +210,8 @@ def table(
     asked = [*listed(layout.rows), *listed(layout.show or ())] if layout.flag else grid.left
     constant = [i for i, name in enumerate(grid.left) if name not in asked and len(arms.groups([name])) == 1]
     texts = _texts(grid, outcomes)
-    return PaperTable(heads, body, notes, spread, compared * marked, texts, _costs(grid, costs), constant)
+    cost_values = _costs(grid, costs)
+    return PaperTable(heads, body, notes, spread, compared * marked, texts, cost_values, constant, [*far.values()])
 
 
 def _arranged(

@@ -12,13 +12,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Sequence
+    from collections.abc import Callable, Container, Sequence
 
 PADDING, ARROW = 1.0, 1.2  # beside a cell's text, and after the head of the sorted column
 UNBROKEN, WIDEST = 12.0, 20.0  # a cell stays on one line up to the first; no column needs more than the second
 LINES = 3  # a longer cell gets the width for about this number of lines
 BOLD = 1.1
 NARROW_SIGNS, WIDE_SIGNS = frozenset(" .,:;()[]/-'fijlrtI"), frozenset("mwMW%@")
+BEFORE_BRACKET, WORD = re.compile(r"\s(?=[\[(])"), re.compile(r"[^\W\d]{2}")
 BREAK = re.compile(r"\s+|(?<=[^\W\d_][._/=])(?=[^\W\d_])")  # where `pages.typeset` lets a line end
 
 
@@ -39,12 +40,19 @@ def blocks(heads: Sequence[str], rows: Sequence[Sequence[str]], room: float, bol
 
     `bold` has the indices of the columns with bold cells.
     """
-    widths = [_column_width(head, {row[place] for row in rows}, place in bold) for place, head in enumerate(heads)]
-    keys = _key_columns(rows, widths, room / 2)
-    return [
-        Block({place: widths[place] for place in columns}, keys if number else 0)
-        for number, columns in enumerate(split_columns(widths, keys, room))
-    ]
+    cells = [{row[place] for row in rows} for place in range(len(heads))]
+
+    def split(cell_width: Callable[[str], float]) -> list[Block]:
+        bodies = [max(map(cell_width, texts), default=0.0) for texts in cells]
+        widths = [_column_width(head, bodies[place], place in bold) for place, head in enumerate(heads)]
+        keys = _key_columns(rows, widths, room / 2)
+        return [
+            Block({place: widths[place] for place in columns}, keys if number else 0)
+            for number, columns in enumerate(split_columns(widths, keys, room))
+        ]
+
+    # Short cells wrap only where that saves a block.
+    return min(split(_unbroken_width), split(_wrapped_width), key=len)
 
 
 def split_columns(widths: Sequence[float], keys: int, room: float) -> list[list[int]]:
@@ -76,19 +84,28 @@ def _key_columns(rows: Sequence[Sequence[str]], widths: Sequence[float], room: f
     return count
 
 
-def _column_width(head: str, cells: set[str], bold: bool) -> float:
-    body = max(map(_cell_width, cells), default=0.0)
+def _column_width(head: str, body: float, bold: bool) -> float:
     if bold:
         body *= BOLD
     needed = max(body, _longest_word(head) + ARROW)
     return math.ceil(10 * (min(needed, WIDEST) + PADDING)) / 10
 
 
-def _cell_width(text: str) -> float:
+def _unbroken_width(text: str) -> float:
     whole = _text_width(text)
     if whole <= UNBROKEN:
         return whole
     return max(UNBROKEN, whole / LINES, _longest_word(text))
+
+
+def _wrapped_width(text: str) -> float:
+    """Return the width of a cell whose interval or remark stands below its number, and whose words wrap."""
+    widths = []
+    for part in BEFORE_BRACKET.split(text):
+        whole = _text_width(part)
+        is_number = whole <= UNBROKEN and not WORD.search(part)
+        widths.append(whole if is_number else max(_longest_word(part), whole / LINES))
+    return max(widths)
 
 
 def _longest_word(text: str) -> float:

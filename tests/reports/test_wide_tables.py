@@ -66,6 +66,10 @@ def test_a_narrow_table_stays_whole(table):
     assert [*block.widths] == [*range(len(table.columns))]
 
 
+def test_intervals_go_below_their_means_before_a_table_is_split():
+    assert len(column_blocks(Table("", "abcdefg", [["0.42 [0.20, 0.63]"] * 7]))) == 1
+
+
 def test_a_runs_evaluations_continue_below():
     heads = [f"a metric with a long name {i}" for i in range(9)]
     text = _evaluations([["step", *heads], ["20", *["0.5"] * 9]])

@@ -9,7 +9,7 @@ from dsgd.quantities import Quantity
 from dsgd.reports.digits import PERCENT, PLAIN
 from dsgd.reports.figures import Figure
 from dsgd.reports.measurements import AUTO, SPAN, UNBOUNDED, Points, mean_curve
-from dsgd.reports.paper import BELOW, Panel, draw_for_page
+from dsgd.reports.paper import Panel, draw_for_page
 from dsgd.reports.plots import Series
 from dsgd.statistics import FEW_SEEDS
 from dsgd.study.equivalence.comparison import has_accuracy
@@ -92,12 +92,9 @@ def _points(arm: Arm, name: str, model: str) -> Points:
 
 
 def _is_wide(series: Sequence[Series]) -> bool:
-    """True if the curves need a logarithmic axis, and it can hold their bands."""
-    means = [value for one in series for value in one.y if value is not None]
-    lowest = [value for one in series for ends in (one.lo or (), *one.runs) for value in ends if value is not None]
-    if not means or min(means) <= 0:
-        return False
-    return max(means) >= SPAN * min(means) and min(lowest, default=min(means)) >= min(means) / BELOW
+    """True if the curves need a logarithmic axis, and it can hold them."""
+    values = [value for one in series for run in (one.y, *one.runs) for value in run if value is not None]
+    return bool(values) and 0 < SPAN * min(values) <= max(values)
 
 
 def _title(arm: Arm) -> str:

@@ -268,7 +268,8 @@ def _take_file(path: Path, names: Sequence[str]) -> Tensors:
 def _portable(outcome: Outcome, sent: Callable[[Tensors], Any] = own_leaves) -> Outcome:
     """Return a result or an error that another process can unpickle, also without a GPU."""
     if isinstance(outcome, Result):
-        return replace(outcome, params=sent(outcome.params), best_params=sent(outcome.best_params), run=None)
+        outcome = replace(outcome, params=sent(outcome.params), best_params=sent(outcome.best_params))
+        return replace(outcome, twin_params=sent(outcome.twin_params), run=None)
     if isinstance(trained := vars(outcome).get("result"), Result):
         vars(outcome)["result"] = _portable(trained)
     vars(outcome)["user_line"] = place_of(outcome)  # pickle drops the traceback

@@ -229,7 +229,7 @@ class Audience:
         self.observers, self.keeper, self.world = observers, keeper, world
         self.keep_last = declared(KeeperTraits, keeper).keep_last
         self.traits, self.storage_worked = declared(ShardTraits, keeper), False
-        self.replicas: dict[str, dict[str, Any]] = {}  # the result and the best ones, mapped from files
+        self.replicas: dict[str, dict[str, Any]] = {}  # the result, the best ones and the twins, mapped from files
         self.history: list[Any] = []
         self.answers: list[bool] = []  # of the callbacks, for the first worker
         self._asked = -1, False  # the last step that they were asked about, and their answer
@@ -349,9 +349,10 @@ class Attempt:
 
     def _completed(self, result: Result) -> Result:
         """Add to a worker's result what has come before it."""
-        params, best = (self.audience.replicas.get(kind, {}) for kind in ("result", "best"))
+        params, best, twins = (self.audience.replicas.get(kind, {}) for kind in ("result", "best", "twins"))
+        result = replace(result, params=params, best_params=best, twin_params=twins)
         history, count = self.audience.history, len(self.places)
-        return replace(result, params=params, best_params=best, history=history, places=count, run=self.run)
+        return replace(result, history=history, places=count, run=self.run)
 
     def _begin(self) -> None:
         terms = self.terms

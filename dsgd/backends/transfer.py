@@ -36,7 +36,7 @@ class ShardTraits:
     Args:
         keep_shards: A method `(world, shards)` that saves a checkpoint; `world` has the template. It returns the saved
             state, or None if it has saved none.
-        keep_replicas: A method `(step, shards)` that saves and returns a snapshot, the result or the best replicas.
+        keep_replicas: A method `(step, shards)` that saves and returns the tensors of any other kind.
         shard_storage: The address of the shared storage, which every worker tests before it trains.
         scratch_folder: A folder for temporary files.
     """
@@ -50,7 +50,7 @@ class ShardTraits:
 class WorkerShards:
     """The copies of one `kind` that the workers hold for the driver. All methods raise PlaceLost.
 
-    The kind is "state", "snapshot", "result" or "best". For a state, `world` has all but the tensors' numbers.
+    The kind is "state", "snapshot", "result", "best" or "twins". For a state, `world` has all but the tensors' numbers.
     """
 
     def __init__(self, workers: Sequence[Place], blocks: Blocks, kind: str, timeout: float) -> None:
@@ -58,6 +58,8 @@ class WorkerShards:
         self.template, self.world = workers[0].ask("describe", kind)(timeout)
         self.size = sum(tensor.nbytes for tensor in self.template.values())
         shards = [*zip(workers, blocks, strict=True), (workers[0], ())]
+        if kind == "twins":  # one row, of which every worker has a copy
+            shards = [(workers[0], (0,))]
         self._shards = [(worker, replicas) for worker, replicas in shards if segments(self.template, replicas)[0]]
 
     def write(self, path: Path, metadata: Mapping[str, str] | None = None) -> None:

@@ -348,7 +348,7 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
 
 def _numbers_of(result: Result) -> Result:
     """Return a result without what the driver has already, or pulls in pieces."""
-    return replace(result, params={}, best_params={}, history=[], run=None)
+    return replace(result, params={}, best_params={}, twin_params={}, history=[], run=None)
 
 
 def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None) -> Result:
@@ -382,6 +382,8 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
         result = simulate(simulation, ((_Asker if job.asks_to_stop else _Teller)(keeper),), world, keeper)
         if result.best_step is not None:
             keeper.offer("best", result.best_step, result.best_params)
+        if result.twin_params:
+            keeper.offer("twins", sitting.step, result.twin_params)
         return result
 
 
@@ -457,7 +459,8 @@ class _Keeper:
 
     def offer(self, kind: str, step: int, tensors: Tensors, whole: World | None = None) -> None:
         """Copy the tensors for the driver, once it has saved the previous ones of their kind. All workers call it."""
-        sitting, n = self.sitting, self.run.n
+        sitting = self.sitting
+        n = 1 if kind == "twins" else self.run.n
         with sitting.lock:
             sitting.lock.wait_for(lambda: kind not in sitting.offers)
         template = named_tensors(whole) if whole else {name: empty_like(one, rows=n) for name, one in tensors.items()}

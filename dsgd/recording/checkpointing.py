@@ -36,7 +36,7 @@ from dsgd.storage.mirror import Superseded, mirror_of
 from dsgd.storage.replica_files import SavedLeaves, write_replicas
 from dsgd.storage.shards import describe
 from dsgd.storage.shared import StorageError
-from dsgd.storage.snapshots import BEST, ENSEMBLE, load_tensors, snapshot_path, write_leaves
+from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS, load_tensors, snapshot_path, write_leaves
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -147,10 +147,12 @@ class FolderKeeper:
         return open_state(path, self.mirror) if path else None
 
     def keep_replicas(self, step: int, shards: WorkerShards) -> dict[str, Tensor]:
-        """Write a snapshot, the result or the best replicas from the workers, and map the file."""
+        """Write a snapshot, the result, the best replicas or the twins from the workers, and map the file."""
         run = self.folder.path
-        path = {"snapshot": snapshot_path(run, step), "result": run / ENSEMBLE, "best": run / BEST}[shards.kind]
-        self.fitted(lambda: write_replicas(path, shards.write, shards.size, self.folder.attackers))
+        paths = {"snapshot": snapshot_path(run, step), "result": run / ENSEMBLE, "best": run / BEST}
+        path = paths.get(shards.kind, run / TWINS)
+        attackers = self.folder.attackers if shards.kind in paths else ()
+        self.fitted(lambda: write_replicas(path, shards.write, shards.size, attackers))
         tensors = load_tensors(path)
         leaves = SavedLeaves({name: tensors[name] for name in shards.template})
         leaves.path = path

@@ -26,6 +26,7 @@ from dsgd.recording.sampling_rule import with_recorded_sampling, with_sampling
 from dsgd.recording.saved_module import check_saved_weights
 from dsgd.recording.timing import with_network
 from dsgd.recording.tracking import check_trackers
+from dsgd.recording.twin_models import read_twins
 from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.log_check import check_log, has_whole_log
 from dsgd.storage.run_folder import (
@@ -38,6 +39,7 @@ from dsgd.storage.run_folder import (
     steps_of,
 )
 from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.snapshots import TWINS
 from dsgd.training.engine.loop import Result
 from dsgd.training.provenance.old_tables import recorded_run
 from dsgd.training.provenance.own_modules import temporary_imports
@@ -143,6 +145,8 @@ def result_in(
 
     names = parameter_names(path, summary, run)
     counts |= read_best(path, summary, names)
+    if (path / TWINS).is_file():
+        counts |= {"twin_params": read_twins(path)}
     counts |= {"folder": path.resolve()}
     try:
         counts |= {"traffic": kept_ledger(path)}

@@ -59,6 +59,9 @@ class PartialResult(Result):
         custom = [f"the custom {name}" for name in ("optimizer", "gradient") if name in self._known.missing]
         return found | {"left_out": ", ".join(filter(None, [found["left_out"], *custom]))}
 
+    def _run_for_metrics(self) -> Run:
+        return self._complete_for(FOR_METRICS)._on_its_data()
+
     def _module(self, leaves: Mapping[str, Tensor], replica: int | None, step: int) -> nn.Module:
         run = self._run_for(FOR_MODELS)
         if not self._known.missing.keys() & {"task", "loss"}:
@@ -110,7 +113,7 @@ def load_call(folder: Path, config: Mapping[str, Any], lacking: Collection[str] 
     arguments = {option: text for option, text in arguments.items() if ".py:" in str(config.get(SETTINGS[option]))}
     if plugins := [str(one["file"]) for one in files if not one.keys() & SETTINGS.keys()]:
         arguments["plugins"] = repr(plugins)
-    if not files:
+    if not arguments:  # the files may have been loaded for another run
         if {*lacking} - {*SETTINGS.values()}:
             return f"dsgd.load({str(folder)!r}, run)"
         for option, setting in SETTINGS.items():

@@ -14,6 +14,7 @@ from dsgd.recording.checkpoints import SHARDED, generations, open_state, path_of
 from dsgd.recording.display.console import say
 from dsgd.recording.parameter_order import PARAMETER_NAMES
 from dsgd.recording.recorded import alone_in
+from dsgd.recording.twin_models import HAS_TWINS, twins_in
 from dsgd.storage.hashes import check_hash
 from dsgd.storage.input_hashes import input_copies
 from dsgd.storage.integrity import damaged_files, is_checkpoint
@@ -23,7 +24,7 @@ from dsgd.storage.node_file import NODES, write_node_data
 from dsgd.storage.run_folder import EVENTS, TRAFFIC, RunFolder, read_ensemble, read_summary
 from dsgd.storage.safe_yaml import read_file
 from dsgd.storage.shards import template_of
-from dsgd.storage.snapshots import BEST, ENSEMBLE, read_leaves, snapshot_path, write_leaves
+from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS, read_leaves, snapshot_path, write_leaves
 from dsgd.storage.traffic_file import write_traffic
 from dsgd.training.engine.evaluation.best import MARK, OWNER, PARAMS
 from dsgd.training.engine.nodes import node_data_of
@@ -57,6 +58,8 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
         expected.append(folder / TRAFFIC)
     if "input_shape" in summary:
         expected.append(folder / NODES)
+    if HAS_TWINS in summary:
+        expected.append(folder / TWINS)
     missing = [file for file in expected if not file.exists()]
     if not (folder / EVENTS).is_file():  # a study's runs.jsonl carries neither events nor arrays
         missing = []
@@ -76,7 +79,7 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
         return _replicas_in(state_at(summary["steps"] if is_best else step), step, summary)
 
     def set_aside(file: Path) -> None:
-        if file in steps and file in damage:  # it may hold weights that the user has edited
+        if file.suffix == ".safetensors" and file in damage:  # it may hold weights that the user has edited
             aside = file.replace(f"{file}.damaged")
             say(f"the damaged file is kept as {aside}")
 
@@ -87,6 +90,10 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
             leaves = replicas_at(steps[file])
             set_aside(file)
             write_leaves(file, leaves, RunFolder(folder).attackers)
+        elif file.name == TWINS:
+            leaves = twins_in(state_at(summary["steps"]))
+            set_aside(file)
+            write_leaves(file, leaves)
         elif file.name == NODES:
             _rewrite_nodes(folder, load_run(), summary)
         elif file.name == TRAFFIC and (traffic := state_at(summary["steps"]).traffic):

@@ -14,7 +14,7 @@ from dsgd.storage.node_file import NODES, read_node_data
 from dsgd.storage.run_folder import TRAFFIC, is_finished, read_summary
 from dsgd.storage.run_index import TUNING
 from dsgd.storage.run_record import CONFIG, is_running
-from dsgd.storage.snapshots import BEST, ENSEMBLE, snapshot_path, snapshot_steps
+from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS, snapshot_path, snapshot_steps
 from dsgd.storage.traffic_file import kept_ledger
 
 CHECKPOINTS = "checkpoints"
@@ -30,7 +30,7 @@ def finished_runs(folder: Path) -> Iterator[Path]:
 
 def damaged_files(run: Path) -> dict[Path, str]:
     """Return the damaged array files and checkpoints of a run, each with a message that has the remedy."""
-    files = [run / name for name in (ENSEMBLE, BEST, NODES, TRAFFIC)]
+    files = [run / name for name in (ENSEMBLE, BEST, TWINS, NODES, TRAFFIC)]
     files += [snapshot_path(run, step) for step in snapshot_steps(run)]
     checkpoints = [path for path in sorted(run.glob(f"{CHECKPOINTS}/ckpt-*")) if not path.suffix]
     paths = [*filter(Path.is_file, files), *input_copies(run), *checkpoints]

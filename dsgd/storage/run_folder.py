@@ -3,7 +3,7 @@
     config.yaml  env.json  metrics.jsonl  events.jsonl  snapshots/step-000200.safetensors  ensemble.safetensors
     summary.json  checkpoints/ckpt-000200 (see dsgd.recording.checkpoints)  inputs/ (see dsgd.storage.inputs)
     identity.json (see dsgd.recording.identity)  best.safetensors (see dsgd.recording.best_model)
-    traffic.json (see dsgd.ensemble.ledger)
+    traffic.json (see dsgd.ensemble.ledger)  twins.safetensors (see dsgd.recording.twin_models)
 
 All files are YAML, JSON and safetensors, so reading them cannot run code. JSON contains null instead of NaN and
 infinities. `summary.json` is written last and atomically, so a folder without it is an unfinished run.

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 FOLDER, ENSEMBLE, BEST = "snapshots", "ensemble.safetensors", "best.safetensors"
+TWINS = "twins.safetensors"
 
 
 def snapshot_path(run: Path, step: int) -> Path:

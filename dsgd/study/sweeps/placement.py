@@ -26,7 +26,7 @@ from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import TRAFFIC, jsonable, unit_of
 from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import is_running
-from dsgd.storage.snapshots import BEST, ENSEMBLE
+from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS
 from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import LENGTHS, replacements, settings_text
 from dsgd.study.sweeps.catalog import related_requests
@@ -42,7 +42,8 @@ from dsgd.training.validation.module_check import undone_activation
 from topologies import NETWORKS
 
 SHORT = 8  # characters of the digest in a folder's name that begins with the run's settings
-OWN_FILES = ("summary.json", ENSEMBLE, BEST, TRAFFIC, LOCK, IDS, "tensorboard", "wandb")  # that a longer run makes anew
+# The files that a longer run makes anew
+OWN_FILES = ("summary.json", ENSEMBLE, BEST, TWINS, TRAFFIC, LOCK, IDS, "tensorboard", "wandb")
 
 
 @dataclass(frozen=True)

@@ -104,6 +104,8 @@ class Result:
         stopped_early: The reason why the run ended before its last step; empty if it did not.
         execution: The execution path in words: the size of the fused blocks, or the reason against them. Empty for a
             folder of dsgd 0.4 or earlier.
+        twin_params: The twins' parameters (1, ...) on the CPU, named `TWIN/params/NAME`, and their flattened buffers
+            `TWIN/statistics`. Empty for a folder of dsgd 0.4 or earlier.
     """
 
     params: dict[str, Tensor]
@@ -123,6 +125,7 @@ class Result:
     folder: Path | None = field(default=None, compare=False)
     stopped_early: str = ""
     execution: str = ""
+    twin_params: dict[str, Tensor] = field(default_factory=dict)
 
     if not TYPE_CHECKING:
 
@@ -133,7 +136,7 @@ class Result:
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         # A pickle of 0.2.0 lacks the later fields, and the class has no default for one with a factory.
-        vars(self).update({"best_params": {}} | state)
+        vars(self).update({"best_params": {}, "twin_params": {}} | state)
 
     @property
     def best(self) -> Best | None:
@@ -233,7 +236,7 @@ class Result:
     def measure(
         self, metric: str | Metric, /, *, device: str | torch.device | None = None, **parameters: Any
     ) -> Values:
-        """Measure the trained replicas, and return the metric's columns. A result has no twins.
+        """Measure the trained replicas, and return the metric's columns. The twins are left out.
 
         Args:
             metric: The name of a metric, or a metric.
@@ -378,6 +381,10 @@ class Result:
             got = f"other examples in {', '.join(files)} than the run was trained on"
             raise InputError(f"task: got {got}; expected the same: put them back")
         return run
+
+    def _run_for_metrics(self) -> Run:
+        """Return the run with all that a metric of the loss needs. Raise InputError if some of it is missing."""
+        return self._on_its_data()
 
     def _length(self) -> str:
         """Return the steps with the time that they took here, and on the run's network if it has one."""

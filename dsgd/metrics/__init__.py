@@ -23,6 +23,7 @@ from dsgd.metrics.regulariser import Regulariser
 from dsgd.metrics.running_loss import RunningLoss
 from dsgd.metrics.sharpness import Sharpness
 from dsgd.metrics.smoothing import Smoothing
+from dsgd.metrics.spectrum import SpectralDensity
 from dsgd.metrics.stability import StabilityEdge
 from dsgd.metrics.step_rule import StepRule
 from dsgd.metrics.uncertainty import Uncertainty
@@ -49,6 +50,7 @@ METRICS: dict[str, type[Metric]] = {
     "explained": Explained,
     "running_loss": RunningLoss,
     "regulariser": Regulariser,
+    "spectrum": SpectralDensity,
 }
 
 __all__ = [
@@ -76,6 +78,7 @@ __all__ = [
     "Sharpness",
     "Smoothing",
     "Snapshot",
+    "SpectralDensity",
     "Spectrum",
     "Split",
     "StabilityEdge",

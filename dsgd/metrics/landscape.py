@@ -18,21 +18,27 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, ClassVar
 
+from dsgd.ensemble.kernels.arithmetic import tensor_float
+from dsgd.ensemble.objective import Network
 from dsgd.ensemble.params import Params, normalisation_names
 from dsgd.ensemble.perturbations import cloud
 from dsgd.ensemble.rng import normal
 from dsgd.errors import bad_value, check_least, check_most
+from dsgd.metrics.accuracy import ROWS_AT_ONCE, evaluate
 from dsgd.metrics.consensus import equal_up_to_rounding
-from dsgd.metrics.metric import Snapshot, Values, check_every
+from dsgd.metrics.metric import Snapshot, Split, Values, check_every
 from dsgd.metrics.numerics.hessian import top_eigenvalues
-from dsgd.metrics.numerics.probe_loss import NUMBERS_AT_ONCE, ProbeLoss, named, probe_losses
+from dsgd.metrics.numerics.probe_loss import NUMBERS_AT_ONCE, ProbeLoss, computes_in_float32, named, probe_losses
+from dsgd.metrics.numerics.training_loss import Tick, silent
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 ROOM = 1.25  # size of the replicas' plane relative to the farthest replica
+LEAST_RISE = 1e-3  # of the loss over the grid, relative, of which float32 still gives about four digits
 
 
 def landscape(centre: Tensor, directions: Tensor, at: Tensor, loss: Callable[[Tensor], Tensor]) -> Tensor:
@@ -131,9 +137,9 @@ class Kind:
 
 
 KINDS: dict[str, Kind] = {
-    "random": Kind(random_directions, "filter norms along a random direction", "along another"),
-    "eigenvectors": Kind(eigenvectors, "distance along the first Hessian eigenvector", "along the second"),
-    "replicas": Kind(replica_directions, "distance along the replicas' widest axis", "along their second"),
+    "random": Kind(random_directions, "random direction 1 (filter norms)", "random direction 2 (filter norms)"),
+    "eigenvectors": Kind(eigenvectors, "Hessian eigenvector 1 (distance)", "Hessian eigenvector 2 (distance)"),
+    "replicas": Kind(replica_directions, "replicas' axis 1 (distance)", "replicas' axis 2 (distance)"),
 }
 
 
@@ -141,9 +147,9 @@ KINDS: dict[str, Kind] = {
 class Landscape:
     """Training loss on a line or a plane around the averaged model and around each twin.
 
-    `landscape_KIND_loss` and `TWIN_landscape_KIND_loss` are the losses, in float64, at the coordinates
+    `landscape_KIND_loss` and `TWIN_landscape_KIND_loss` are the losses at the coordinates
     `landscape_KIND_at`. On a plane, number j points + i of the values is that at x = at[i], y = at[j]. Values that are
-    not finite are None.
+    not finite are None. A float32 run is measured in float32, unless the losses overflow or are nearly equal.
 
     For eigenvectors and replicas, `_replicas_x` and, on a plane, `_replicas_y` are the replicas' own coordinates, and
     `_replicas_share` is the share of Tr Xi along these directions. There are no values if there are fewer directions
@@ -181,7 +187,23 @@ class Landscape:
         if self.reach is not None and not 0 < self.reach < math.inf:
             raise bad_value("reach", self.reach, "a number above 0 and finite")
 
+    @property
+    def work(self) -> int:
+        """Return the number of losses for one model."""
+        return int(self.points**self.dimensions)
+
     def __call__(self, snapshot: Snapshot) -> Values:
+        return self.measure(snapshot)
+
+    def reach_at(self, snapshot: Snapshot) -> float:
+        """Return the largest coordinate of the grid around the averaged model."""
+        if self.reach is not None:
+            return self.reach
+        around = probe_losses(snapshot, self.examples)[""]
+        return KINDS[self.kind].directions(around, snapshot.params.matrix, self.dimensions, self.seed).reach
+
+    def measure(self, snapshot: Snapshot, tick: Tick = silent) -> Values:
+        """Return the columns, and tell `tick` of the losses that are taken."""
         import torch
 
         prefix, replicas = f"landscape_{self.kind}", snapshot.params.matrix
@@ -193,8 +215,17 @@ class Landscape:
         reach = along[""].reach if self.reach is None else self.reach
         at = torch.linspace(-reach, reach, self.points, dtype=torch.float64)
         values: Values = {f"{prefix}_at": at.tolist()}
+        judged = snapshot.judged()
         for name, around in models.items():
-            found = landscape(around.point, along[name].rows, at.to(around.point), around.losses)
+            grid = partial(landscape, around.point, along[name].rows, at.to(around.point))
+            found = None
+            if computes_in_float32(snapshot):
+                centre = judged.twins[name] if name else judged.mean
+                examples = Split(around.split.x.to(replicas.dtype), around.split.y)
+                evaluated = partial(_evaluated, judged.network, centre, examples)
+                found = grid(_in_blocks(evaluated, tick))
+            if found is None or not _is_resolved(found):
+                found = grid(_in_blocks(around.losses, tick))
             values[named(name, f"{prefix}_loss")] = [loss if math.isfinite(loss) else None for loss in found.tolist()]
         return values | ({} if self.kind == "random" else _of_replicas(prefix, replicas, along[""].rows))
 
@@ -205,6 +236,34 @@ class Landscape:
             around.hessian.products(around.point[None])
         around.losses(snapshot.params.matrix.double())
         return {}
+
+
+def _evaluated(network: Network, centre: Params, split: Split, rows: Tensor) -> Tensor:
+    """Return the losses at parameters (k, d) with the buffers of `centre`, by the fused passes of an evaluation."""
+    points = centre.matrix.to(split.x.dtype).repeat(len(rows), 1)
+    points[:, : rows.shape[1]] = rows
+    with tensor_float(allowed=False, cuda=rows.is_cuda):
+        return evaluate(network, centre.like(points), split)[0]
+
+
+def _in_blocks(loss: Callable[[Tensor], Tensor], tick: Tick) -> Callable[[Tensor], Tensor]:
+    """Return the same function of rows, which reports its progress after each block of an evaluation."""
+    import torch
+
+    def counted(rows: Tensor) -> Tensor:
+        found = []
+        for block in rows.split(ROWS_AT_ONCE):
+            found.append(loss(block))
+            tick(len(block))
+        return torch.cat(found)
+
+    return counted
+
+
+def _is_resolved(losses: Tensor) -> bool:
+    """True if float32 losses are finite, and differ by much more than their rounding error."""
+    rise = float(losses.max() - losses.min())
+    return math.isfinite(rise) and rise > LEAST_RISE * max(1.0, float(losses.abs().max()))
 
 
 def _of_replicas(prefix: str, replicas: Tensor, axes: Tensor) -> Values:

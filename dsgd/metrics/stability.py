@@ -20,7 +20,7 @@ from dsgd.gossip import PeerLost
 from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.metric import Snapshot, Values, check_every
 from dsgd.metrics.numerics.hessian import Hessian, NoHessian, failing_together, largest_ritz_value
-from dsgd.metrics.numerics.probe_loss import ProbeLoss, probe_losses, replica_losses
+from dsgd.metrics.numerics.probe_loss import ProbeLoss, computes_in_float32, probe_losses, replica_losses
 from dsgd.metrics.numerics.training_hessian import training_hessian
 from dsgd.metrics.step_rule import StepRule
 
@@ -86,8 +86,7 @@ class StabilityEdge:
             raise bad_value("tolerance", self.tolerance, "a fraction of the eigenvalue, at least 0 and below 1")
 
     def __call__(self, snapshot: Snapshot) -> Values:
-        matrix, leaves = snapshot.params.matrix, snapshot.network.module.parameters()
-        if self.tolerance >= 1e-3 and matrix.itemsize == 4 and all(leaf.itemsize >= 4 for leaf in leaves):
+        if self.tolerance >= 1e-3 and computes_in_float32(snapshot):
             with suppress(_NeedsFloat64):
                 return self._measure(snapshot, float64=False)
         return self._measure(snapshot, float64=True)

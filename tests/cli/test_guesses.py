@@ -192,9 +192,9 @@ def test_a_parameter_of_a_replaced_component_is_not_lost_silently():
 
 
 def test_an_unknown_metric_is_not_suggested():
-    with pytest.raises(dsgd.UserError, match="got 'spectrum'") as refused:
-        dsgd.train(n=3, steps=1).measure("spectrum")
-    assert "=spectrum" not in str(refused.value)
+    with pytest.raises(dsgd.UserError, match="got 'eigengap'") as refused:
+        dsgd.train(n=3, steps=1).measure("eigengap")
+    assert "=eigengap" not in str(refused.value)
 
 
 def test_the_help_shows_key_value_pairs_that_work(dsgd_command):

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd.ensemble.gpu_errors import is_fatal
-from dsgd.ensemble.kernels.arithmetic import tensor_float
+from dsgd.ensemble.kernels.arithmetic import tensor_float, unrounded_products
 from dsgd.ensemble.kernels.derivatives import check_differentiable
 from dsgd.ensemble.rng import generator
 from dsgd.gossip import PeerLost
@@ -290,6 +290,45 @@ def top_eigenvalues(hessian: Hessian, count: int = 1, seed: int = 0) -> Spectrum
     return Spectrum(values, vectors, (products - values[:, None] * vectors).norm(dim=1))
 
 
+def lanczos_steps(
+    product: Callable[[Tensor], Tensor], start: Tensor, reduce: Callable[[Tensor], Tensor] | None = None, kept: int = 0
+) -> Iterator[tuple[list[float], list[float]]]:
+    """Yield the growing Lanczos matrix of a symmetric operator after each step. The caller ends the iteration.
+
+    The matrix has the diagonal `alphas` and the off-diagonal `betas[1:-1]`. `betas[-1]` is the length of the residual.
+
+    Args:
+        product: The operator, from (d,) to (d,).
+        start: The first direction (d,).
+        reduce: For workers, a function that turns each one's inner products into the numbers that all of them use.
+        kept: Keep so many first directions, and orthogonalise the later ones against them.
+    """
+
+    def shared(own: Tensor) -> Tensor:
+        return reduce(own) if reduce else own
+
+    def dot(a: Tensor, b: Tensor) -> float:
+        return float(shared((a * b).sum()))  # BLAS would add millions of float32 numbers one after another
+
+    before = v = start / math.sqrt(dot(start, start))
+    del start
+    basis = v.new_empty(kept, len(v))
+    alphas, betas = list[float](), [0.0]
+    while True:
+        away = product(v).sub(before, alpha=betas[-1])
+        alphas.append(dot(away, v))
+        away.sub_(v, alpha=alphas[-1])
+        if len(alphas) <= kept:
+            basis[len(alphas) - 1] = v
+        if kept:
+            earlier = basis[: len(alphas)]
+            with unrounded_products():
+                away.sub_(shared(earlier @ away) @ earlier)
+        betas.append(math.sqrt(dot(away, away)))
+        yield alphas, betas
+        before, v = v, away.div_(betas[-1])
+
+
 def largest_ritz_value(
     product: Callable[[Tensor], Tensor],
     start: Tensor,
@@ -311,18 +350,11 @@ def largest_ritz_value(
     """
     from scipy.linalg import eigh_tridiagonal
 
-    def dot(a: Tensor, b: Tensor) -> float:
-        own = (a * b).sum()  # BLAS would add millions of float32 numbers one after another
-        return float(reduce(own) if reduce else own)
-
-    before = v = start / math.sqrt(dot(start, start))
+    steps, precision = lanczos_steps(product, start, reduce), CONVERGED.get(start.itemsize, 0.0)
     del start
-    alphas, betas, value, residual = list[float](), [0.0], 0.0, math.inf
+    value, residual = 0.0, math.inf
     while True:
-        away = product(v).sub(before, alpha=betas[-1])
-        alphas.append(dot(away, v))
-        away.sub_(v, alpha=alphas[-1])
-        betas.append(math.sqrt(dot(away, away)))
+        alphas, betas = next(steps)
         if not math.isfinite(betas[-1]):
             return math.nan, math.nan
         top = len(alphas) - 1
@@ -331,13 +363,12 @@ def largest_ritz_value(
         # The bound of the step before still holds, widened by the change of the value.
         previous = residual
         residual = min(abs(betas[-1] * float(vectors[-1, 0])), residual + abs(float(values[0]) - value))
-        value, rounding = float(values[0]), CONVERGED.get(v.itemsize, 0.0) * max(*betas, *map(abs, alphas))
+        value, rounding = float(values[0]), precision * max(*betas, *map(abs, alphas))
         # From a start that is nearly orthogonal to the top eigenvector, the value first settles at the second
         # eigenvalue, and the residual levels off. So a residual that falls slowly must become much smaller.
         enough = tolerance * abs(value) / (1 if 3 * residual < previous else 20) if top else 0.0
         if len(alphas) >= products or residual <= max(rounding, enough):
             return value, max(residual, rounding)
-        before, v = v, away.div_(betas[-1])
 
 
 def trace_samples(hessian: Hessian, probes: int, seed: int = 0, known: Tensor | None = None) -> Tensor:

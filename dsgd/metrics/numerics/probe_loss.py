@@ -251,6 +251,12 @@ def probe_losses(snapshot: Snapshot, examples: int, float64: bool = True) -> Map
     return _Losses({"": judged.mean, **judged.twins}, around)
 
 
+def computes_in_float32(snapshot: Snapshot) -> bool:
+    """True for a float32 run whose module has no frozen weights of lower precision."""
+    leaves = snapshot.network.module.parameters()
+    return snapshot.params.matrix.itemsize == 4 and all(leaf.itemsize >= 4 for leaf in leaves)
+
+
 def replica_losses(snapshot: Snapshot, examples: int) -> list[ProbeLoss]:
     """Return the loss around each counted replica here, on a sample of `examples` of its own training examples."""
     judged, d = snapshot.judged(), snapshot.network.layout.d

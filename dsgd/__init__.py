@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.one_run import load as load
     from dsgd.study.analysis.results import grid as grid
     from dsgd.study.equivalence.measure import equivalence as equivalence
+    from dsgd.study.geometry import plot_landscapes as plot_landscapes
+    from dsgd.study.geometry import plot_spectra as plot_spectra
     from dsgd.study.sweeps.sweep import sweep as sweep
     from dsgd.study.sweeps.tune import tune as tune
     from dsgd.training.engine.loop import Result as Result

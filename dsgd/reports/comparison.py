@@ -13,6 +13,8 @@ from dsgd.quantities import MAIN_COLUMNS, number_in
 from dsgd.reports import measurements
 from dsgd.reports.far_seeds import far_seed
 from dsgd.reports.formatting import without_controls
+from dsgd.reports.geometry import TITLE as GEOMETRY
+from dsgd.reports.geometry import geometry_figures
 from dsgd.reports.pages import Table, template
 from dsgd.reports.part_names import with_named_parts
 from dsgd.reports.run import COSTS, cell, sections
@@ -116,7 +118,12 @@ class Comparison:
         further = [column for column in every if column not in main]
         costs = cost_figures({label: [one.rows for one in some] for label, some in self.curves.items()}, self.networks)
         boards = [("Curves", [*map(self._overlaid, main)]), ("Further curves", [*map(self._overlaid, further)])]
-        return boards + [(COSTS, costs)] * bool(costs)
+        boards += [(COSTS, costs)] * bool(costs)
+        firsts = {some[0].path for some in self.curves.values()}  # a mean over seeds has no landscape
+        labelled = zip(self.labels, self.records, strict=True)
+        if geometry := geometry_figures({label: record for label, record in labelled if record.path in firsts}):
+            boards.append((GEOMETRY, geometry))
+        return boards
 
     def _overlaid(self, column: measurements.Column) -> Figure:
         curves = [
@@ -148,7 +155,8 @@ class Overview:
     """The contents of a sweep's page.
 
     `details` has a sentence and blocks of text for each row of `runs`. `best` has the row and column of each bold cell
-    of `means`, and `exported` has the means with all digits. `costs` are the figures over bytes and simulated seconds.
+    of `means`, and `exported` has the means with all digits. `costs` are the figures over bytes and simulated seconds,
+    and `geometry` has the landscapes and spectra.
     """
 
     runs: Table
@@ -159,6 +167,7 @@ class Overview:
     exported: Sequence[Table] = ()
     figures: list[Figure] = field(default_factory=list)
     costs: list[Figure] = field(default_factory=list)
+    geometry: list[Figure] = field(default_factory=list)
 
 
 def comparison(
@@ -211,13 +220,14 @@ def render(found: Comparison) -> str:
 
 def render_sweep(name: str, headline: str, sweep: Overview, refresh: int = 0, found: Comparison | None = None) -> str:
     """Return the HTML page of a sweep. For `dsgd compare` it ends with all curves and tables of the comparison."""
+    further = [board for board in found.figures if board[0] not in (COSTS, GEOMETRY)] if found else []
     page = template("sweep.html.j2").render(
         name=name,
         kicker="dsgd compare" if found else "dsgd report",
         headline=headline,
         sweep=sweep,
-        opening=sections([("", sweep.figures), (COSTS, sweep.costs)], {}),
-        boards=sections([board for board in found.figures if board[0] != COSTS], found.constant) if found else [],
+        opening=sections([("", sweep.figures), (COSTS, sweep.costs), (GEOMETRY, sweep.geometry)], {}),
+        boards=sections(further, found.constant) if found else [],
         tables=found.tables if found else [],
         refresh=refresh,
     )

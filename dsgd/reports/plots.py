@@ -242,7 +242,7 @@ def surface(
             shades = [to_rgba(INK, DENSEST * (k + 1) / len(levels)) for k in range(len(levels))]
             axes.contourf(x, y, grid, levels, colors=shades, extend="max")
             lines = axes.contour(x, y, grid, levels, colors=[INK], linewidths=0.8, linestyles="solid", alpha=0.6)
-            axes.clabel(lines, fmt=dict(zip(levels, _told_apart(levels), strict=True)), fontsize=8, colors=[INK])
+            axes.clabel(lines, fmt=dict(zip(levels, level_labels(levels), strict=True)), fontsize=8, colors=[INK])
         for place, mark in enumerate(marks):
             axes.plot(mark.x, floats(mark.y), **look(place, mark.label) | {"linestyle": ""})
         axes.set_aspect("equal")
@@ -275,7 +275,7 @@ def _over_powers(low: float, high: float) -> list[float]:
     return levels[:: math.ceil(len(levels) / MOST_LEVELS)]
 
 
-def _told_apart(levels: Sequence[float]) -> list[str]:
+def level_labels(levels: Sequence[float]) -> list[str]:
     """Format the levels with as few digits as distinguish them."""
     digits = [[f"{level:.{count}g}" for level in levels] for count in range(6, 18)]
     texts = [[power_of_ten(level) for level in levels], *digits]

@@ -10,6 +10,8 @@ from dsgd.diagnosis import diagnose
 from dsgd.quantities import FULL_EPSILON, REPLICA_ACCURACIES, REPORT_CARDS, number_in
 from dsgd.reports import measurements
 from dsgd.reports.formatting import duration, symbols, without_controls
+from dsgd.reports.geometry import TITLE as GEOMETRY
+from dsgd.reports.geometry import geometry_figures
 from dsgd.reports.graphs import Marks
 from dsgd.reports.network import Network, network
 from dsgd.reports.nodes import draw_by_node, draw_class_counts
@@ -65,7 +67,8 @@ class RunReport:
     `further` are the figures beyond the main metrics. `constant` are the quantities that never change, which have none.
     With `program_parts`, the settings that no command can create, `command` is a Python call. `costs` are the curves
     over seconds and bytes, and `network_name` names the network of the seconds. The `roster` says who took part.
-    `nodes` are the figures of the nodes' accuracies and class counts. `selection` has the best step.
+    `nodes` are the figures of the nodes' accuracies and class counts. `selection` has the best step. `geometry` are
+    the figures of loss landscapes and Hessian spectra.
     """
 
     record: Record
@@ -83,12 +86,14 @@ class RunReport:
     roster: Roster = field(default_factory=Roster)
     nodes: list[Figure] = field(default_factory=list)
     selection: Selection = field(default_factory=Selection)
+    geometry: list[Figure] = field(default_factory=list)
 
     @property
     def boards(self) -> list[tuple[str, list[Figure]]]:
         return [
             ("Curves", self.curves),
             (COSTS, self.costs),
+            (GEOMETRY, self.geometry),
             ("Nodes", self.nodes),
             ("Network", self.network),
             ("Further metrics", self.further),
@@ -96,7 +101,7 @@ class RunReport:
 
     @property
     def figures(self) -> list[Figure]:
-        return [*self.curves, *self.network, *self.further, *self.costs, *self.nodes]
+        return [*self.curves, *self.network, *self.further, *self.costs, *self.nodes, *self.geometry]
 
 
 def run_report(
@@ -147,6 +152,7 @@ def run_report(
         notes.append(f"Absent at times: {who}.")
     costs = cost_figures({"": [[row for row in record.rows if "diverged" not in row]]}, [network_name])
     report = RunReport(record, command, main, graphs, further, tables, found.gap, notes, constant)
+    report = replace(report, geometry=geometry_figures({"": record}))
     return replace(report, costs=costs, network_name=network_name, roster=roster, nodes=nodes, selection=selection)
 
 

@@ -75,7 +75,7 @@ def test_a_file_that_is_no_configuration_is_refused(dsgd_command, tmp_path, cont
         (["probe", "."], r"^\.: got a folder without config.yaml and ensemble.safetensors"),
         (["landscape", "gone", "--out", "a.svg"], "^gone: no such folder"),
         (["landscape", ".", "--out", "a.svg"], r"^\.: got a folder without config.yaml and"),
-        (["landscape", "gone", "--out", "a.png"], "^--out: a.png does not end in .svg; give a name that does$"),
+        (["landscape", "gone", "--out", "a.jpg"], r"^--out: got a.jpg; expected a name that ends in \.pdf, \.svg or"),
         (["landscape", "gone", "--out", "b/a.svg"], "^gone: no such folder"),
         (["landscape", "gone", "--out", "a.svg", "--kind", "valley"], "^--kind: "),
         (["landscape", "gone", "--out", "a.svg", "--points", "1"], "^--points: got 1; expected at least 2$"),

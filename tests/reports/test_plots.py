@@ -195,7 +195,7 @@ def test_contour_lines_carry_their_values_and_marks_their_names():
     bare, drawn = (
         plane([x + y for y in X for x in X], marks) for marks in ((), (replicas, Series("mean", [0.4], [0.5])))
     )
-    levels = plots._told_apart(plots.contour_levels([0.2, 2.0]))
+    levels = plots.level_labels(plots.contour_levels([0.2, 2.0]))
     assert len(set(levels) & set(texts(bare))) > len(levels) / 2
     assert {"replicas", "mean", "lr²", "Ξ"} <= set(texts(drawn))
     assert "replicas" not in texts(bare)
@@ -250,7 +250,7 @@ def test_over_many_powers_of_ten_some_are_left_out():
     ],
 )
 def test_levels_are_written_as_short_as_they_are_told_apart(levels, labels):
-    assert plots._told_apart(levels) == labels
+    assert plots.level_labels(levels) == labels
 
 
 GRAPHS = {

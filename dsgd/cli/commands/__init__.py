@@ -11,7 +11,7 @@ from dsgd.cli.commands.clock import clock
 from dsgd.cli.commands.compare import compare
 from dsgd.cli.commands.doctor import doctor
 from dsgd.cli.commands.equivalence import equivalence
-from dsgd.cli.commands.landscape import landscape
+from dsgd.cli.commands.landscape import landscape, spectrum
 from dsgd.cli.commands.list import list_table
 from dsgd.cli.commands.plot import plot
 from dsgd.cli.commands.probe import probe
@@ -38,6 +38,7 @@ COMMANDS: Mapping[str, Callable[..., Any]] = {
     "clock": clock,
     "probe": probe,
     "landscape": landscape,
+    "spectrum": spectrum,
     "topology show": topology_show,
     "list": list_table,
     "bench": bench,

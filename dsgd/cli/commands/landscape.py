@@ -1,4 +1,4 @@
-"""Arguments and help of `dsgd landscape`."""
+"""Arguments and help of `dsgd landscape` and `dsgd spectrum`."""
 
 from pathlib import Path
 from typing import Annotated
@@ -6,21 +6,31 @@ from typing import Annotated
 import typer
 
 from dsgd.cli import completion, output
-from dsgd.cli.options import (
-    Data,
-    Json,
-    Loss,
-    Model,
-    Plugin,
-    folder_argument,
-    local_path,
-)
-from dsgd.cli.plugins import load_code
+from dsgd.cli.commands.plot import Labels
+from dsgd.cli.options import Data, Device, Json, Loss, Model, Plugin, folder_argument, local_path
+
+Folders = Annotated[
+    list[str],
+    folder_argument(
+        "RUN_DIR ... [key=value]...",
+        "Folders of runs, sweeps or equivalences, which give the first seed of each setting. Settings select runs.",
+    ),
+]
+Out = Annotated[
+    Path, typer.Option("--out", metavar="FILE", callback=local_path, help="The figure: .pdf, .svg or .png.")
+]
+Step = Annotated[int | None, typer.Option(help="Use the snapshot of this step instead of the last.")]
+Examples = Annotated[int, typer.Option(help="Number of training examples in the loss.")]
+Twins = Annotated[
+    str | None,
+    typer.Option(metavar="A,B|none", help="Twins to draw. By default all; of an equivalence, centralized and SAM."),
+]
+Width = Annotated[float | None, typer.Option("--width", metavar="INCHES", help="At most 6.75 by default.")]
 
 
 def landscape(
-    run_dir: Annotated[Path, folder_argument("RUN_DIR", "Folder of a finished run.")],
-    out: Annotated[Path, typer.Option("--out", metavar="FILE.svg", callback=local_path, help="File to draw into.")],
+    run_dir: Folders,
+    out: Out,
     kind: Annotated[
         str,
         typer.Option(
@@ -29,25 +39,58 @@ def landscape(
             autocompletion=completion.names_of("landscapes"),
         ),
     ] = "random",
-    step: Annotated[int | None, typer.Option(help="Use the snapshot of this step instead of the last.")] = None,
+    surface: Annotated[bool, typer.Option("--surface", help="Draw surfaces in place of contours.")] = False,
+    step: Step = None,
     plugin: Plugin = None,
     reach: Annotated[
-        float | None, typer.Option(help="Distance from the averaged model; the default depends on the kind.")
+        float | None, typer.Option(help="Distance from each model; the default depends on the kind.")
     ] = None,
     points: Annotated[int, typer.Option(help="Number of points along each direction.")] = 31,
-    examples: Annotated[int, typer.Option(help="Number of training examples in the loss.")] = 1000,
+    examples: Examples = 1000,
+    twins: Twins = None,
+    width: Width = None,
+    label: Labels = None,
+    device: Device = None,
     as_json: Json = False,
     model: Model = None,
     data: Data = None,
     loss: Loss = None,
 ) -> None:
-    """Draw the loss landscape around the averaged model.
+    """Draw loss landscapes on shared levels and axes.
 
-    Use the saved replicas of a finished run, and a plane of two directions.
+    Each finished run gives the training loss on a plane around its averaged model, and around its twins.
     """
-    from dsgd.cli.results.landscape import draw_landscape, landscape_metric
+    from dsgd.cli.results.landscape import Asked, draw_landscape
 
-    load_code(model, data, loss, run_dir)
-    found = draw_landscape(run_dir, landscape_metric(kind, points, reach, examples), step, out)
-    brief = {name: value for name, value in found.items() if not isinstance(value, list)}
-    output.show(found, output.pairs(brief), as_json)
+    asked = Asked(run_dir, out, step, twins, width, label or [], device, (model, data, loss))
+    found, text = draw_landscape(asked, surface, kind=kind, points=points, reach=reach, examples=examples)
+    output.show(found, text, as_json)
+
+
+def spectrum(
+    run_dir: Folders,
+    out: Out,
+    products: Annotated[int, typer.Option(help="Lanczos steps per probe; more resolve finer detail.")] = 64,
+    probes: Annotated[int, typer.Option(help="Number of random vectors; more reduce the noise.")] = 2,
+    examples: Examples = 1000,
+    step: Step = None,
+    twins: Twins = None,
+    width: Width = None,
+    label: Labels = None,
+    device: Device = None,
+    plugin: Plugin = None,
+    as_json: Json = False,
+    model: Model = None,
+    data: Data = None,
+    loss: Loss = None,
+) -> None:
+    """Draw the spectral density of the Hessian.
+
+    Each finished run gives the distribution of the eigenvalues at its averaged model and at its twins, by stochastic
+    Lanczos quadrature. For the spectrum of a graph, see dsgd topology show.
+    """
+    from dsgd.cli.results.landscape import Asked, draw_spectrum
+
+    asked = Asked(run_dir, out, step, twins, width, label or [], device, (model, data, loss))
+    found, text = draw_spectrum(asked, products=products, probes=probes, examples=examples)
+    output.show(found, text, as_json)

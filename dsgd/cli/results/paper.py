@@ -51,8 +51,7 @@ def plotted(
     with _naming("--out"):
         check_ending(out, ENDINGS)
     for option, inches in zip(("--width", "--height"), size, strict=True):
-        if inches is not None and not NARROWEST <= inches <= WIDEST:
-            refuse(option, f"got {inches:g}; expected inches from {NARROWEST:g} to {WIDEST:g}")
+        check_inches(option, inches)
     look, reading = _in_python(options), Reading(runs, replaced)
     named = [x, *(name for option in OF_SETTINGS for name in look.get(option, ()))]
     found = reading.results(states := (*RESULTS, *UNFINISHED))._differing_in(named)
@@ -71,7 +70,7 @@ def plotted(
     texts = [*(text for one in parts for text in one.texts), *explanations(parts)]
     if any(one.far for one in parts):
         texts.append(FAR)
-    drawing = drawn(parts, *size, _labels(labels, texts))
+    drawing = drawn(parts, *size, read_labels(labels, texts))
     create_folder(out, "--out")
     with told_as("out", out):
         save(drawing, out)
@@ -93,13 +92,19 @@ def plotted(
     return {"runs": len(found), "y": [*shown], "x": x, "figure": str(out)}
 
 
+def check_inches(option: str, inches: float | None) -> None:
+    """Raise ConfigError for a size of a figure that is out of range."""
+    if inches is not None and not NARROWEST <= inches <= WIDEST:
+        refuse(option, f"got {inches:g}; expected inches from {NARROWEST:g} to {WIDEST:g}")
+
+
 def _on_networks(found: Results, networks: Sequence[str]) -> Results:
     """Return the runs, on the networks if any are given."""
     with naming_network():
         return found.on(*networks) if networks else found
 
 
-def _labels(given: Sequence[str], texts: Sequence[str]) -> dict[str, str]:
+def read_labels(given: Sequence[str], texts: Sequence[str]) -> dict[str, str]:
     """Read TEXT=NEW words, whose TEXT may itself have signs of equality."""
     found = {}
     for word in given:
@@ -145,7 +150,7 @@ def tabulated(
     with _naming("--y"):
         made = found.tabulate(*shown, **layout)
         if labels:
-            made = found.tabulate(*shown, **layout, labels=_labels(labels, made.texts))
+            made = found.tabulate(*shown, **layout, labels=read_labels(labels, made.texts))
     # Scripts parse the cells of the JSON, so only its notes tell of failed runs and far seeds.
     unmarked = replace(made, entries=[[replace(one, flagged=False, far="") for one in row] for row in made.entries])
     notes = [*made.notes, *(f"{sentence}." for sentence in made.far_seeds)]

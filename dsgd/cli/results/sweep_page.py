@@ -14,6 +14,7 @@ from dsgd.diagnosis import count_symptoms, diagnose
 from dsgd.quantities import BESIDE_METRICS, FULL_EPSILON, MAIN_COLUMNS, SWEEP_COLUMNS, main_columns, number_in
 from dsgd.reports.column_blocks import split_columns
 from dsgd.reports.comparison import Overview
+from dsgd.reports.geometry import geometry_figures
 from dsgd.reports.measurements import AUTO, axis_of, means_caption
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import draw_for_page
@@ -22,6 +23,7 @@ from dsgd.reports.seconds import BYTES, end_far_apart
 from dsgd.reports.selection import selection_notes
 from dsgd.statistics import FEW_SEEDS
 from dsgd.study.analysis.arms import arms_of, value_text
+from dsgd.study.analysis.first_seeds import lowest_seeds
 from dsgd.study.analysis.networks import without_networks
 from dsgd.study.analysis.outcomes import diverged, in_print, outcome
 from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, swept_settings
@@ -84,6 +86,8 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
         found.warnings = [*found.warnings, *means.far_seeds]
         if finished._reported(metrics) != metrics and (last := table_of_means(finished, last=True)):
             found.exported = [_exported("Final values", last), _exported("Selected models", means)]
+    records = {key: reading.records[path] for key, (path, _) in finished._recorded.items()}
+    found.geometry = geometry_figures(lowest_seeds({key: one for key, one in records.items() if one.status == "ok"}))
     curves = [name for name in metrics if name not in (BYTES, SECONDS)][:3]
     if not curves or all(map(diverged, started.values())):
         return found

@@ -32,7 +32,11 @@ def plot(
     **look: Any,
 ) -> Figure:
     """Draw the runs, and save the figure if `out` is given. `Results.plot` explains the options."""
-    figure = drawn(panels(results, columns, x, Look(**look), networks), width, height, labels)
+    return finished_figure(drawn(panels(results, columns, x, Look(**look), networks), width, height, labels), out)
+
+
+def finished_figure(figure: Figure, out: str | Path | None) -> Figure:
+    """Save the figure if `out` is given, and let notebooks display it."""
     if out is not None:
         save(figure, Path(out))
     # By itself, Jupyter displays a matplotlib figure only after pyplot has drawn one.

@@ -1,0 +1,264 @@
+"""Measure and draw the loss landscapes and Hessian spectra of several finished runs, on shared scales."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from dsgd.ensemble.gpu_errors import naming_gpu_errors
+from dsgd.ensemble.heap import keeping_freed_memory
+from dsgd.errors import ConfigError, InputError, KnobError, bad_value
+from dsgd.metrics import Landscape, Snapshot, SpectralDensity
+from dsgd.recording.twin_models import read_twins
+from dsgd.reports.landscapes import draw_landscapes
+from dsgd.reports.models import MOST_MODELS, MeasuredRun, model_names
+from dsgd.reports.paper import ENDINGS, check_ending
+from dsgd.reports.spectra import NODES, draw_spectra
+from dsgd.study.analysis.figure import finished_figure
+from dsgd.study.analysis.first_seeds import first_seeds, of_equivalence
+from dsgd.study.analysis.one_run import load
+from dsgd.study.run_store import holds_runs
+from dsgd.training.engine.evaluation.finished_run import Progress, counting, current_device
+from dsgd.training.engine.evaluation.trained_model import finished_snapshot
+from dsgd.training.engine.evaluation.trained_twins import with_twins
+from dsgd.training.engine.result import Result
+from dsgd.training.run import Run, twin_names
+from dsgd.training.settings.registry import name_of
+
+if TYPE_CHECKING:
+    import torch
+    from matplotlib.figure import Figure
+
+Runs = Result | str | Path | Sequence[Result | str | Path] | Mapping[str, Result | str | Path]
+
+
+@dataclass(frozen=True)
+class FinishedRun:
+    """A run to measure. It is loaded when its turn comes, so that memory holds the replicas of one run at a time.
+
+    Args:
+        label: Its name in the figure.
+        load: Returns the run and its replicas.
+        twin_params: Returns the tensors of its twins; None at a step for which no twins are saved.
+        twins: The names of its twins.
+        folder: Its folder, if it has one.
+    """
+
+    label: str
+    load: Callable[[], tuple[Run, Snapshot]]
+    twin_params: Callable[[], Mapping[str, torch.Tensor]] | None
+    twins: Sequence[str]
+    folder: Path | None = None
+
+
+def plot_landscapes(
+    runs: Runs,
+    out: str | Path | None = None,
+    *,
+    kind: str = "random",
+    surface: bool = False,
+    points: int = 31,
+    reach: float | None = None,
+    examples: int = 1000,
+    twins: Sequence[str] | None = None,
+    width: float | None = None,
+    labels: Mapping[str, str] | None = None,
+    device: str | torch.device | None = None,
+    **loading: Any,
+) -> Figure:
+    """Draw the loss landscapes of finished runs and their twins on shared levels and axes, as `dsgd landscape` does.
+
+    Args:
+        runs: A result or a folder, a list of them, or a mapping from their titles to them. The folder of a sweep or an
+            equivalence stands for the first seed of each setting.
+        out: A .pdf, .svg or .png file for the figure.
+        kind: The directions: random, eigenvectors or replicas.
+        surface: Draw surfaces in place of contours.
+        points: The number of points along each direction.
+        reach: The largest coordinate. The default depends on the kind, and is the same for all models.
+        examples: The number of training examples in the loss.
+        twins: The names of the twins to draw. By default all; of an equivalence, the centralized and the SAM twin.
+        width: Inches of the whole figure.
+        labels: Other texts for the names of runs and models.
+        device: The torch device to compute on, such as "cuda".
+        loading: The arguments of `dsgd.load` for folders: `model`, `data`, `loss`, `plugins`, and settings that select
+            runs, such as `seed=1`.
+
+    Returns:
+        The matplotlib figure. `result.measure("landscape")` gives the numbers of one run.
+    """
+    metric = Landscape(kind, points=points, reach=reach, examples=examples)
+    _check_out(out)
+    measured = measure_runs(_finished_runs(runs, device, loading), metric, twins)
+    drawing = draw_landscapes(measured, kind, surface, width, labels)
+    assert drawing is not None
+    return finished_figure(drawing, out)
+
+
+def plot_spectra(
+    runs: Runs,
+    out: str | Path | None = None,
+    *,
+    products: int = 64,
+    probes: int = 2,
+    examples: int = 1000,
+    twins: Sequence[str] | None = None,
+    width: float | None = None,
+    labels: Mapping[str, str] | None = None,
+    device: str | torch.device | None = None,
+    **loading: Any,
+) -> Figure:
+    """Draw the spectral densities of the Hessians of finished runs and their twins, as `dsgd spectrum` does.
+
+    `products` are the Lanczos steps for each of the random `probes`. The other arguments are those of
+    `dsgd.plot_landscapes`.
+
+    Returns:
+        The matplotlib figure. `result.measure("spectrum")` gives the numbers of one run.
+    """
+    metric = SpectralDensity(examples, products, probes)
+    _check_out(out)
+    measured = measure_runs(_finished_runs(runs, device, loading), metric, twins)
+    drawing = draw_spectra(measured, width, labels)
+    assert drawing is not None
+    return finished_figure(drawing, out)
+
+
+def measure_runs(
+    runs: Sequence[FinishedRun],
+    metric: Landscape | SpectralDensity,
+    twins: Sequence[str] | None = None,
+    progress: Progress | None = None,
+) -> list[MeasuredRun]:
+    """Measure the averaged model and the chosen twins of each run. The rows also have `step`, `n` and `examples`.
+
+    Raises:
+        KnobError: No run has one of the `twins`, there are too many models, or a run has no such landscape or spectrum.
+    """
+    chosen = _chosen_twins(runs, twins)
+    models = sum(1 + len(names) for names in chosen)
+    if models > MOST_MODELS:
+        wanted = f"at most {MOST_MODELS}: select runs by their settings, such as n=16, or fewer twins"
+        raise KnobError("runs", f"got {models} models for one figure; expected {wanted}")
+    tick = counting(progress, models * metric.work)
+
+    if isinstance(metric, Landscape) and metric.kind != "random" and len(runs) > 1:
+        metric = replace(metric, reach=max(_reach_of(run, metric) for run in runs))
+
+    measured = []
+    losses = set()
+    for finished, names in zip(runs, chosen, strict=True):
+        run, snapshot = _with_chosen_twins(finished, names)
+        with naming_gpu_errors(run.plain), keeping_freed_memory(), current_device(snapshot):
+            row = metric.measure(snapshot, tick)
+        _check_measured(finished, run, metric, row)
+        row |= {"step": snapshot.step, "n": run.n, "examples": min(metric.examples, len(snapshot.train.y))}
+        algorithm = run.algorithm if isinstance(run.algorithm, str) else name_of(run.algorithm)
+        measured.append(MeasuredRun(finished.label, row, model_names(algorithm, [*snapshot.twins])))
+        losses.add((run.task.data.load().sha256, repr(run.loss)))
+        del snapshot  # before the next run's replicas
+    if len(losses) > 1:
+        warnings.warn("the runs have different data or losses, so their scales may not be comparable", stacklevel=2)
+    return measured
+
+
+def _reach_of(run: FinishedRun, metric: Landscape) -> float:
+    if metric.reach is not None:
+        return metric.reach
+    _, snapshot = run.load()
+    with current_device(snapshot):
+        return metric.reach_at(snapshot)
+
+
+def _chosen_twins(runs: Sequence[FinishedRun], asked: Sequence[str] | None) -> list[list[str]]:
+    """Return the twins to measure for each run."""
+    if asked is not None:
+        asked = [asked] if isinstance(asked, str) else asked
+        known = dict.fromkeys(name for run in runs for name in run.twins)
+        for name in asked:
+            if name not in known:
+                raise bad_value(
+                    "twins", name, f"some of {', '.join(known)}" if known else "none: the runs have no twins"
+                )
+        if asked and any(run.twin_params is None for run in runs):
+            raise KnobError("twins", "got twins at the step of a snapshot; expected the end of training, or no twins")
+        return [[name for name in run.twins if name in asked] for run in runs]
+
+    chosen: list[list[str]] = []
+    for run in runs:
+        if run.twin_params is None:
+            chosen.append([])
+        elif run.folder and of_equivalence(run.folder):
+            chosen.append([*run.twins[:2]])
+        else:
+            chosen.append([*run.twins])
+    return chosen
+
+
+def _with_chosen_twins(finished: FinishedRun, names: Sequence[str]) -> tuple[Run, Snapshot]:
+    run, snapshot = finished.load()
+    if not names or finished.twin_params is None:
+        return run, snapshot
+    leaves = {name: leaf for name, leaf in finished.twin_params().items() if name.partition("/")[0] in names}
+    if not leaves:
+        where = finished.folder or finished.label
+        warnings.warn(f"{where} has not kept the weights of its twins; to draw them, train it anew", stacklevel=3)
+    return run, with_twins(run, snapshot, leaves)
+
+
+def _check_measured(
+    finished: FinishedRun, run: Run, metric: Landscape | SpectralDensity, row: Mapping[str, Any]
+) -> None:
+    where = finished.folder or finished.label or "the result"
+    if isinstance(metric, Landscape) and not row:
+        raise KnobError(
+            "kind", f"got {metric.kind}, which has no plane for the {run.n} replicas in {where}; expected random"
+        )
+    if isinstance(metric, SpectralDensity) and not row[NODES]:
+        raise InputError(f"{where}: got a model whose Hessian is not finite; expected one that has not diverged")
+
+
+def _check_out(out: str | Path | None) -> None:
+    if out is not None:
+        check_ending(Path(out), ENDINGS)
+
+
+def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mapping[str, Any]) -> list[FinishedRun]:
+    """Return the runs that the first argument of the functions above names."""
+    code = {name: value for name, value in loading.items() if name in ("model", "data", "loss", "plugins")}
+    settings = {name: value for name, value in loading.items() if name not in code}
+    given: list[Any]
+    if isinstance(runs, Mapping):
+        titles, given = [*map(str, runs)], [*runs.values()]
+    else:
+        given = [*runs] if isinstance(runs, list | tuple) else [runs]
+        titles = [""] * len(given)
+    if not given or not all(isinstance(one, Result | str | Path) for one in given):
+        raise bad_value("runs", type(runs).__name__, "results or folders: one, a list, or a mapping from their titles")
+    if settings and not any(holds_runs(Path(one)) for one in given if not isinstance(one, Result)):
+        wanted = "model, data, loss or plugins: settings select among the runs of a sweep"
+        raise ConfigError(f"{next(iter(settings))}: got it for single runs; expected {wanted}")
+
+    def of_result(label: str, result: Result) -> FinishedRun:
+        def twin_params() -> Mapping[str, torch.Tensor]:
+            return result.twin_params or (read_twins(result.folder) if result.folder else {})
+
+        run = result._run_for_metrics()
+
+        def replicas() -> tuple[Run, Snapshot]:
+            return run, finished_snapshot(run, result.params, result._steps(), device)
+
+        return FinishedRun(label, replicas, twin_params, twin_names(run.twins), result.folder)
+
+    found = []
+    for number, (title, one) in enumerate(zip(titles, given, strict=True), start=1):
+        if isinstance(one, Result):
+            default = one.folder.name if one.folder else f"run {number}"
+            found.append(of_result(title or (default if len(given) > 1 else ""), one))
+            continue
+        for label, path, _ in first_seeds(Path(one), settings, title, alone=len(given) == 1):
+            found.append(of_result(label, load(path, **code)))
+    return found

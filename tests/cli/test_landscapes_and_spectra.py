@@ -1,0 +1,286 @@
+"""`dsgd landscape`, `dsgd spectrum` and their Python forms compare several runs and twins on shared scales."""
+
+import json
+import re
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+
+import dsgd
+from dsgd.ensemble.kernels import vmap
+from dsgd.ensemble.rng import normal
+from dsgd.reports.landscapes import draw_landscapes
+from dsgd.reports.models import MeasuredRun
+from dsgd.reports.spectra import draw_spectra
+
+NET = """
+from torch import nn
+
+class Net(nn.Sequential):
+    def __init__(self):
+        super().__init__(nn.Conv2d(1, 3, 3), nn.BatchNorm2d(3), nn.ReLU(), nn.Flatten(), nn.Linear(108, 10))
+"""
+SMALL = ["task=digits", "task.train_size=64", "n=4", "steps=6", "batch_size=8", "lr=0.5"]
+MLP = [*SMALL, "model.widths=[4]"]
+MODEL = ["--model", "net.py:Net"]
+QUICK = {"landscape": ["--points", "3"], "spectrum": ["--products", "4", "--probes", "1"]}
+
+
+@pytest.fixture
+def command(dsgd_command):
+    """Run a command that must succeed, beside a model file. Return its JSON if it prints any."""
+    Path("net.py").write_text(NET)
+
+    def run(*words):
+        status, out, err = dsgd_command(*words)
+        assert status == 0, err
+        return json.loads(out) if "--json" in words else out
+
+    return run
+
+
+def plain_landscape(module, x, y, at):
+    """The losses of Li et al.'s filter-normalised plane, by a plain loop in float64."""
+    module = module.double().eval()
+    centre = {name: leaf.detach().clone() for name, leaf in module.named_parameters()}
+    sizes = [leaf.numel() for leaf in centre.values()]
+    directions = []
+    for k in range(2):
+        direction = {}
+        noises = normal((sum(sizes),), 0, "landscape", k).split(sizes)
+        for (name, leaf), noise in zip(centre.items(), noises, strict=True):
+            filters = noise.double().view(len(leaf), -1)
+            scale = leaf.view(len(leaf), -1).norm(dim=1, keepdim=True) / filters.norm(dim=1, keepdim=True)
+            direction[name] = (filters * scale).view_as(leaf) if leaf.dim() > 1 else 0.0
+        directions.append(direction)
+    losses = []
+    with torch.no_grad():
+        for b in at:
+            for a in at:
+                for name, leaf in module.named_parameters():
+                    leaf.copy_(centre[name] + a * directions[0][name] + b * directions[1][name])
+                losses.append(float(nn.functional.cross_entropy(module(x.double()), y)))
+    return losses
+
+
+@pytest.mark.slow
+def test_landscapes_are_fused_and_equal_plain_pytorch(command, monkeypatch):
+    command("run", *SMALL, *MODEL, "twins=[centralized]", "fair_twins=true", "--out", "ring")
+    command("run", *SMALL, *MODEL, "algorithm=centralized", "--out", "central")
+    blocks = []
+    forward = vmap.FusedPass.forward
+    monkeypatch.setattr(vmap.FusedPass, "forward", lambda self, *a: (blocks.append(self.rows), forward(self, *a))[1])
+    found = command("landscape", "ring", "central", *MODEL, "--points", "5", "--out", "both.pdf", "--json")
+    assert [(one["label"], one["twin"]) for one in found["models"]] == [
+        ("ring", None),
+        ("ring", "centralized"),
+        ("central", None),
+    ]
+    assert sum(rows.stop - rows.start for rows in blocks if rows.stop - rows.start > 4) >= 3 * 25
+    assert Path("both.pdf").read_bytes().startswith(b"%PDF")
+
+    # The centralized twin is the centralized run.
+    for one, folder in zip(found["models"], ("ring", "central", "central"), strict=True):
+        result = dsgd.load(folder, model="net.py:Net")
+        train = result.run.task.data.load().train
+        x, y = torch.from_numpy(train.x), torch.from_numpy(train.y)
+        assert one["loss"] == pytest.approx(plain_landscape(result.model(), x, y, one["at"]), rel=2e-5)
+
+
+@pytest.mark.slow
+def test_losses_that_float32_cannot_tell_apart_are_taken_in_float64(command):
+    command("run", *MLP, "--out", "ring")
+    found = command("landscape", "ring", "--points", "3", "--reach", "1e-6", "--out", "a.svg", "--json")
+    result = dsgd.load("ring")
+    train = result.run.task.data.load().train
+    wanted = plain_landscape(result.model(), torch.from_numpy(train.x), torch.from_numpy(train.y), found["at"])
+    assert np.array(found["loss"]) - found["loss"][4] == pytest.approx(np.array(wanted) - wanted[4], rel=1e-3)
+
+
+def plane(label, sharpness):
+    at = np.linspace(-1, 1, 5)
+    losses = 0.1 + sharpness * (at[:, None] ** 2 + at**2)
+    return MeasuredRun(label, {"landscape_random_at": [*at], "landscape_random_loss": [*losses.flat]}, {"": "D-SGD"})
+
+
+def test_a_sharper_model_crosses_more_of_the_same_levels():
+    flat, sharp, bar = draw_landscapes([plane("flat", 6.0), plane("sharp", 37.0)], "random").axes
+    (flat_fill, flat_lines), (sharp_fill, sharp_lines) = flat.collections, sharp.collections
+    assert [*flat_fill.levels] == [*sharp_fill.levels]
+    assert (flat_fill.levels[0], flat_fill.levels[-1]) == (0.1, 74.1)
+    assert len(sharp_lines.levels) > len(flat_lines.levels)
+    assert [axes.get_title("left") for axes in (flat, sharp)] == ["flat\nloss 0.1 to 12.1", "sharp\nloss 0.1 to 74.1"]
+    assert (bar.get_ylabel(), [*bar.get_yticks()]) == ("training loss", [*flat_fill.levels[1:-1]])
+
+
+@pytest.mark.slow
+def test_surfaces_share_their_height():
+    flat, sharp, _ = draw_landscapes([plane("flat", 6.0), plane("sharp", 37.0)], "random", surface=True).axes
+    assert flat.get_zlim() == sharp.get_zlim() == (0.0, 74.1)
+
+
+@pytest.mark.slow
+def test_spectra_share_their_axes_and_mark_the_largest_eigenvalues():
+    def run(label, own, twins):
+        row = {"spectrum_nodes": [0.0, own], "centralized_spectrum_nodes": [0.0, twins]}
+        row |= {"spectrum_weights": [0.999, 0.001], "centralized_spectrum_weights": [0.999, 0.001]}
+        return MeasuredRun(label, row, {"": "D-SGD", "centralized": "centralized"})
+
+    small, large = draw_spectra([run("small", 2.0, 3.0), run("large", 4.0, 18.0)]).axes
+    assert (small.get_xlim(), small.get_ylim()) == (large.get_xlim(), large.get_ylim())
+    assert [text.get_text().strip() for text in large.texts] == ["4", "18"]
+    at, values = large.lines[1].get_data()
+    outlier = np.array(values)[np.array(at) > 10]
+    assert outlier.max() > large.get_ylim()[0]
+    assert outlier.sum() * (at[1] - at[0]) == pytest.approx(0.001, rel=0.2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("values", [[None] * 4, [1.0] * 4, [None, 1.0, 2.0, "x"], [-3.0, 0.0, 1.0, 1e300], [1.0] * 3])
+def test_flat_missing_and_malformed_losses_are_drawn_or_left_out(values):
+    run = MeasuredRun("", {"landscape_random_at": [-1.0, 1.0], "landscape_random_loss": values}, {"": "D-SGD"})
+    for surface in (False, True):
+        drawing = draw_landscapes([run], "random", surface)
+        assert (drawing is None) == (len(values) == 3)
+        if drawing:
+            drawing.draw_without_rendering()
+
+
+@pytest.mark.slow
+def test_an_equivalence_gives_dsgd_and_two_twins_of_its_first_seed_at_each_batch_size(command, undrawn):
+    options = ["--seeds", "2", "--batches", "16,32", "--points", "1", "--examples", "16", "--workers", "1"]
+    command("equivalence", *MLP, *options, "--out", "both")
+    for name, quick in QUICK.items():
+        models = command(name, "both", *quick, "--out", "a.svg", "--json")["models"]
+        names = ["D-SGD", "centralized", "SAM twin"]
+        assert [(one["label"], one["model"]) for one in models] == [
+            (f"total batch = {total}", name) for total in (16, 32) for name in names
+        ]
+        assert all("seed-0" in one["run_dir"] for one in models)
+    models = command("spectrum", "both", "seed=1", "batch=32", "--twins", "spectral_sam", "--out", "a.png", "--json")
+    assert [(one["model"], "batch-32_seed-1" in one["run_dir"]) for one in models["models"]] == [
+        ("D-SGD", True),
+        ("SAM baseline", True),
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("statistics", ["mix", "recalibrate"])
+@pytest.mark.parametrize("fair", ["true", "false"])
+def test_saved_twins_give_the_numbers_of_the_runs_own_metrics_and_its_report_draws_them(command, statistics, fair):
+    metrics = "metrics=[{name: landscape, points: 3}, {name: spectrum, products: 4, probes: 1}]"
+    settings = [*MLP, "model.norm=batch", f"running_statistics={statistics}", f"fair_twins={fair}"]
+    command("run", *settings, "twins=[centralized]", metrics, "--out", "ring")
+    row = dsgd.load("ring").history[-1]
+    for name, key, column in ("landscape", "loss", "landscape_random_loss"), ("spectrum", "nodes", "spectrum_nodes"):
+        own, twin = command(name, "ring", *QUICK[name], "--out", "a.svg", "--json")["models"]
+        assert own[key] == pytest.approx(row[column], rel=1e-4)
+        assert twin[key] == pytest.approx(row[f"centralized_{column}"], rel=1e-4)
+        assert twin[key] != own[key]
+    if (statistics, fair) == ("mix", "true"):
+        command("report", "ring")
+        titles = re.findall(r'<figure data-name="([^"]*)"', Path("ring/report.html").read_text("utf-8"))
+        assert {"Loss landscape along random directions", "Hessian spectrum"} <= {*titles}
+
+
+@pytest.mark.slow
+def test_twins_have_their_own_file_for_which_the_final_state_stands_in(command, dsgd_command):
+    words = ["landscape", "ring", "--points", "3", "--out", "a.svg", "--json"]
+    command("run", *MLP, "model.norm=batch", "twins=[centralized,rotated]", "fair_twins=true", "--out", "ring")
+    file, wanted = Path("ring/twins.safetensors"), command(*words)
+    assert len(wanted["models"]) == 3
+
+    content = file.read_bytes()
+    file.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
+    status, _, err = dsgd_command(*words)
+    assert (status, "twins.safetensors" in err) == (2, True)
+    command("resume", "ring")
+    assert file.read_bytes() == content
+
+    file.unlink()  # as dsgd 0.4 left it
+    assert command(*words) == wanted
+    shutil.rmtree("ring/checkpoints")
+    with pytest.warns(UserWarning, match="has not kept the weights of its twins"):
+        assert command(*words)["models"] == wanted["models"][:1]
+    file.write_bytes(content)
+    assert command(*words) == wanted
+
+
+@pytest.mark.slow
+def test_workers_return_and_save_the_same_twins(small, tmp_path):
+    run = small(model={"name": "mlp", "widths": [4], "norm": "batch"}, twins=["centralized", "rotated"], steps=3)
+    here = dsgd.train(run, device="cpu").twin_params
+    assert {name.partition("/")[0] for name in here if name.endswith("/statistics")} == {"centralized", "rotated"}
+    backend = {"name": "processes", "actors": 2, "device": "cpu"}
+    torch.testing.assert_close(dsgd.train(run, backend=backend).twin_params, here)
+    dsgd.train(run, backend=backend, out=tmp_path / "ring")
+    torch.testing.assert_close(dsgd.load(tmp_path / "ring").twin_params, here)
+
+
+@pytest.mark.slow
+def test_planes_of_eigenvectors_have_one_reach_and_a_sweep_is_labelled_by_its_settings(command):
+    command("run", *MLP[:-2], MLP[-1], "lr=0.5,0.05", "seed=0,1", "--out", "rates")
+    words = ["--kind", "eigenvectors", "--points", "3", "--out", "a.svg", "--json"]
+    alone = [command("landscape", "rates", f"lr={lr}", *words)["reach"] for lr in (0.05, 0.5)]
+    models = command("landscape", "rates", "--label", "lr = 0.5=fast", *words)["models"]
+    assert [(one["label"], one["reach"]) for one in models] == [("lr = 0.05", max(alone)), ("lr = 0.5", max(alone))]
+    assert min(alone) < max(alone)
+    assert ">fast</text>" in Path("a.svg").read_text("utf-8")
+
+
+@pytest.mark.slow
+def test_pages_of_many_runs_draw_the_first_seed_of_each_setting(command):
+    metrics = "metrics=[consensus, {name: landscape, points: 3, dimensions: 1}, {name: spectrum, products: 4}]"
+    command("run", *MLP, "topology=ring,complete", "seed=3,2", metrics, "--out", "graphs")
+    command("report", "graphs")
+    command("compare", *map(str, Path("graphs/runs").glob("*seed-3*")), "--out", "both.html")
+    for file, seed in ("graphs/report.html", 2), ("both.html", 3):
+        page = Path(file).read_text("utf-8")
+        for title in "Loss landscape along random directions", "Hessian spectrum":
+            (figure,) = re.findall(f'<figure data-name="{title}".*?</figure>', page, re.DOTALL)
+            assert all(text in figure for text in ("ring</text>", "complete</text>", f"step 6, with seed {seed}."))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", QUICK)
+def test_mistakes_are_named_and_nothing_is_written(command, dsgd_command, name):
+    command("run", *MLP, "twins=[centralized]", "snapshot_every=3", "--out", "ring")
+    for words, message in {
+        ("--twins", "sam"): "--twins: got 'sam'; expected some of centralized",
+        ("--twins", "centralized", "--step", "3"): "--twins: got twins at the step of a snapshot",
+        ("seed=1",): "seed: got it for single runs",
+        ("gone",): "gone: no such folder",
+        ("--label", "torus=a"): "--label: got torus=a",
+        ("--width", "0"): "--width: got 0",
+    }.items():
+        status, out, err = dsgd_command(name, "ring", *words, *QUICK[name], "--out", "a.pdf")
+        assert (status, out, message in err) == (2, "", True), err
+    assert not Path("a.pdf").exists()
+
+
+@pytest.mark.slow
+def test_python_draws_results_and_folders_of_a_module(tmp_path):
+    def net():
+        return nn.Sequential(nn.Flatten(), nn.Linear(64, 10))
+
+    settings = {"task": "digits", "model": net, "n": 4, "steps": 3, "device": "cpu"}
+    ring = dsgd.train(**settings, twins=["centralized"])
+    dsgd.train(**settings, topology="complete", out=tmp_path / "complete")
+    runs = {"ring": ring, "all to all": tmp_path / "complete"}
+    figure = dsgd.plot_landscapes(runs, tmp_path / "a.pdf", points=3, examples=32, model=net)
+    titles = [axes.get_title("left").splitlines()[:2] for axes in figure.axes[:-1]]
+    assert titles == [["ring", "D-SGD"], ["ring", "centralized"], ["all to all", "D-SGD"]]
+    assert (tmp_path / "a.pdf").is_file()
+
+    (axes,) = dsgd.plot_spectra(runs, twins=[], products=8, examples=32, model=net).axes
+    largest = ring.measure("spectrum", products=8, examples=32)["spectrum_lambda_max"]
+    assert [line.get_label() for line in axes.lines] == [*runs]
+    assert axes.texts[0].get_text().strip() == f"{largest:.3g}"
+    with pytest.raises(dsgd.UserError, match="model="):
+        dsgd.plot_spectra(tmp_path / "complete")
+    with pytest.warns(UserWarning, match="different data"):
+        dsgd.plot_spectra([ring, dsgd.train(task="xor", n=4, steps=1)], products=2, examples=8, twins=[])

@@ -37,7 +37,6 @@ from dsgd.storage.run_index import (
 )
 from dsgd.storage.run_record import CONFIG
 from dsgd.storage.safe_yaml import flat, read_file
-from dsgd.study.analysis.keys import FULL_PATHS
 
 State = Literal[
     "waiting", "running", "finished", "stopped early", "diverged", "failed", "damaged", "replaced", "unsupported"
@@ -432,7 +431,7 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun], apart: Collection[str]
 
 def _named(settings: Mapping[str, Any], names: Collection[str]) -> dict[str, Any]:
     """Return the flat settings that a reader means by these names, each a path or the end of one."""
-    ends = tuple(f".{FULL_PATHS.get(name, name)}".removesuffix(".name") for name in names)
+    ends = tuple(f".{name}".removesuffix(".name") for name in names)
     return {path: value for path, value in settings.items() if f".{path}".removesuffix(".name").endswith(ends)}
 
 

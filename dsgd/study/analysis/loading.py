@@ -14,6 +14,7 @@ from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, w
 from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import CONFIG, Record, flat, read_record
 from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates
+from dsgd.study.analysis.keys import FULL_PATHS
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.analysis.selections import is_private, recorded_selection
 from dsgd.study.run_store import EQUIVALENCE as EQUIVALENCE
@@ -77,7 +78,7 @@ class Reading:
         self.records: dict[Path, Record] = {}
         for folder in folders:
             if holds_runs(folder):
-                store = read_store(folder, apart)
+                store = read_store(folder, [FULL_PATHS.get(name, name) for name in apart])
                 runs = [replace(run, replaced="") if replaced else run for run in store.runs]
                 if not (folder / SWEEP).is_file():  # the order of all releases, on which rows and colours depend
                     runs.sort(key=lambda run: run.path)

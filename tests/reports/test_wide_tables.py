@@ -39,6 +39,7 @@ document.title = JSON.stringify(found);
 
 def probed(page, folder):
     """Open a page 1,200 pixels wide, measure it, sort by a column of a later block, and save the first table."""
+    assert 'data-repeated="' in page, "no table of this page is wide"
     page = re.sub(r'<meta http-equiv="Content-Security-Policy".*?>', "", page)
     (folder / "probed.html").write_text(page.replace("</body>", f"<script>{PROBE}</script></body>"), "utf-8")
     made = in_chromium(folder / "probed.html", folder / "profile", "--window-size=1200,900")[0]
@@ -97,7 +98,7 @@ def test_in_chromium_blocks_fit_the_narrow_page_and_sort_and_save_as_one(tmp_pat
 @pytest.mark.usefixtures("undrawn")
 @pytest.mark.filterwarnings("ignore:keep_best")
 def test_in_chromium_the_pages_of_a_sweep_a_run_and_a_comparison_fit(dsgd_command, tmp_path):
-    words = ["algorithm=adapt_then_combine,gradient_tracking", "seed=0,1", "keep_best=test_loss_mean_model"]
+    words = ["algorithm=adapt_then_combine,gradient_tracking", "seed=0,1,2,3", "keep_best=test_loss_mean_model"]
     assert dsgd_command("run", *SMALL, *words, "network=wan", "--out", "sweep")[0] == 0
     assert dsgd_command("run", *SMALL, "twins=[centralized, sam]", "--out", "twins")[0] == 0
     runs = [str(run) for run in Path("sweep/runs").iterdir()]

@@ -63,7 +63,7 @@ def test_the_curves_are_those_of_plain_pytorch_and_change_no_other_number(small,
     monkeypatch.setattr("dsgd.study.equivalence.plan.CURVE_EXAMPLES", 50)
     run = small(n=2, lr=0.5)
     found = dsgd.equivalence(run, **QUICK, out=tmp_path)
-    course = found.arms[16].course
+    course = found.arms[8].course
     assert [*course["curve_accuracy_average_direction_sam"]] == [*range(0, 21, 2)]
     assert "a fixed sample" in found.curves.caption
 

@@ -79,7 +79,7 @@ def test_non_iid_data_get_a_reason_and_one_note_in_place_of_warnings(small, tmp_
 @pytest.mark.usefixtures("undrawn")
 def test_a_quadratic_loss_has_nothing_to_explain(small):
     found = dsgd.equivalence(small(task="regression", model="linear", lr=0.01), **QUICK)
-    assert "D-SGD's test loss" in found.answer
+    assert "D-SGD's test accuracy" in found.answer
     assert "SAM has nothing to explain" in found.answer
     assert found.arms[16].values["antithetic_path_share"].estimate == pytest.approx(0, abs=1e-3)
     assert not any("explained" in row[0] for row in found.table.rows)

@@ -33,8 +33,8 @@ def test_one_command_trains_each_batch_size_at_its_learning_rate(dsgd_command):
         [0.05] * 2,
         [0.2] * 2,
     ]
-    status, out, err = dsgd_command("table", "out")
-    assert (status, "differ" in err) == (0, False)
+    status, out, _ = dsgd_command("table", "out")
+    assert status == 0
     assert [line.split()[:3] for line in out.splitlines()[:3]] == [
         ["batch_size", "lr", "scaled_lr"],
         ["8", "0.05", "0.05"],
@@ -53,12 +53,15 @@ def test_a_sweep_from_python_shows_the_scaled_rate_and_reuses_the_runs_without_s
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seeds", "warns"), [("0,1", False), ("3,4", True)])
-def test_two_commands_warn_only_if_the_second_may_have_meant_to_add_seeds(dsgd_command, seeds, warns):
+def test_two_commands_warn_only_if_the_second_may_have_meant_to_add_seeds(dsgd_command, recwarn, seeds, warns):
     for words in ("batch_size=8 lr=0.05 seed=0,1,2", f"batch_size=32 lr=0.2 seed={seeds}"):
         assert dsgd_command("run", *SMALL, "steps=1", *words.split(), "--out", "out")[0] == 0
     assert bool(read_store(Path("out")).warnings) == warns
-    assert bool(Reading([Path("out")], apart=["algorithm"]).warnings) == warns
-    assert Reading([Path("out")], apart=["batch_size"]).warnings == []
+    plot = "plot out --col batch_size --out out.svg"
+    for words in ("table out --over batch_size", "table out --rows batch_size", plot):
+        recwarn.clear()
+        assert dsgd_command(*words.split())[0] == 0
+        assert any("also differ" in str(one.message) for one in recwarn) == (warns and "--over" in words)
     assert Reading([Path("out")], apart=["lr"]).warnings == []
 
 

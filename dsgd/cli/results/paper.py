@@ -12,7 +12,7 @@ from dsgd.cli.drawing import create_folder
 from dsgd.cli.results.report import naming_network, told_as
 from dsgd.errors import InputError, KnobError
 from dsgd.reports.selection import selection_notes
-from dsgd.study.analysis.loading import UNFINISHED, Reading, load_runs
+from dsgd.study.analysis.loading import UNFINISHED, Reading
 from dsgd.study.analysis.outcomes import main_column, names_epochs
 from dsgd.study.run_store import RESULTS
 from dsgd.training.settings.problems import refuse
@@ -52,7 +52,8 @@ def plotted(
         check_ending(out, ENDINGS)
     for option, inches in zip(("--width", "--height"), size, strict=True):
         check_inches(option, inches)
-    look, reading = _in_python(options), Reading(runs, replaced)
+    look = _in_python(options)
+    reading = Reading(runs, replaced, _separating(look))
     named = [x, *(name for option in OF_SETTINGS for name in look.get(option, ()))]
     found = reading.results(states := (*RESULTS, *UNFINISHED))._differing_in(named)
     # An unfinished run has no final value to plot against a setting, and no record of its traffic for a network.
@@ -141,7 +142,10 @@ def tabulated(
     if out is not None:
         with _naming("--out"):
             check_ending(out, ENDINGS)
-    found, layout = _on_networks(load_runs(*runs, replaced=replaced), networks), _in_python(options)
+    layout = _in_python(options)
+    reading = Reading(runs, replaced, _separating(layout))
+    reading.check(RESULTS)
+    found = _on_networks(reading.results(RESULTS), networks)
     layout["flag"] = True
     to_csv = out is not None and out.suffix.lower() == ".csv"
     shown = columns
@@ -189,6 +193,11 @@ def _in_python(options: Mapping[str, Any]) -> dict[str, Any]:
         elif given is not None:
             found[name] = _settings(given) if name in OF_SETTINGS else given
     return found
+
+
+def _separating(options: Mapping[str, Any]) -> list[str]:
+    """Return the settings by which the options of `_in_python` put runs into different curves or cells."""
+    return [name for option in OF_SETTINGS if option not in ("over", "show") for name in options.get(option, ())]
 
 
 def _settings(words: Sequence[str]) -> dict[str, list[str] | None]:

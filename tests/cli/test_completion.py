@@ -29,7 +29,7 @@ def complete(dsgd_command, monkeypatch, capsys):
 
 
 def test_commands_are_completed(complete):
-    assert set(complete("dsgd s")) == {"study", "studies", "show"}
+    assert set(complete("dsgd s")) == {"study", "studies", "show", "spectrum"}
 
 
 def test_names_of_studies_and_parts_are_completed(complete):

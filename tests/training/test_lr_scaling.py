@@ -79,7 +79,7 @@ def test_scaling_multiplies_every_rate_and_the_span_of_any_schedule(schedule):
 def test_only_a_total_base_follows_the_number_of_nodes(gradient):
     def factors(**base):
         return [
-            Run(n=n, batch_size=8, gradient=gradient, lr_scaling=LrScaling("linear", **base)).lr_factor for n in (4, 8)
+            Run(n=n, batch_size=8, gradient=gradient, lr_scaling=LrScaling("linear", **base))._lr_factor for n in (4, 8)
         ]
 
     assert factors(base_batch_size=4) == [2, 2]
@@ -163,3 +163,11 @@ def test_a_scheduler_in_a_warm_up_starts_from_the_optimizers_learning_rate():
 def test_a_warm_up_needs_a_schedule_that_has_none(schedule):
     with pytest.raises(ValueError, match=r"^schedule: got"):
         Warmup(schedule, 2)
+
+
+def test_a_subclass_keeps_its_own_lr_factor():
+    @dataclass(frozen=True)
+    class Decayed(Run):
+        lr_factor: float = 0.1
+
+    assert Decayed().when(0).lr == 0.1

@@ -21,6 +21,7 @@ from dsgd.training.recipe.learning_rates import LearningRate
 from dsgd.training.recipe.lr_scaling import LrScaling
 from dsgd.training.run import FULL, Run, twin_names
 from dsgd.training.settings.run_fields import stopping_rule
+from dsgd.training.settings.run_subclasses import later_setting
 
 Rate = Literal["fixed", "scaled", "sqrt"]
 Total = int | str  # a total batch in examples, or "full"
@@ -92,7 +93,7 @@ class Plan:
             )
         if self.run.batch_size == FULL:
             raise KnobError("rate", f"got {self.rate} with batch_size full; expected the batch_size that lr belongs to")
-        if self.run.lr_scaling is not None:
+        if later_setting(self.run, "lr_scaling") is not None:
             raise KnobError("rate", f"got {self.rate} for a run with lr_scaling; expected one of the two")
 
     @property
@@ -145,7 +146,7 @@ class Plan:
         changes: dict[str, Any] = {"twins": [CENTRALIZED, sam], "fair_twins": True, "snapshot_every": 0}
         changes |= {"keep_best": ""}  # the run's metrics give way to these
         changes |= {"early_stopping": None} if stopping_rule(self.run) else {}  # all seeds need the same steps
-        changes |= {"steps": self.run.steps, "learning_rate": self.run.unscaled_rates}  # epochs differ with the batch
+        changes |= {"steps": self.run.steps, "learning_rate": self.run._unscaled_rates}  # epochs differ with the batch
         changes |= {"borrow_preconditioner": self.borrow_preconditioner or self.run.borrow_preconditioner}
         ours = replace(self.run, metrics=tuple(metrics), **changes)
         run = replace(ours, twins=(*ours.twins, *(twin for twin in self.run.twins if twin not in ours.twins)))

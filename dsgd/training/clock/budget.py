@@ -40,7 +40,7 @@ def steps_within(run: RunSpec, seconds: float) -> int:
     # A learning rate schedule needs the steps, and changes no message.
     probe, budget = copy(run), seconds * (1 + ROUNDING)
     vars(probe).update(steps=FIRST_STEPS, learning_rate=Constant())
-    vars(probe).update(unscaled_rates=Constant(), rates=Constant(), lr_factor=1.0)
+    vars(probe).update(_unscaled_rates=Constant(), rates=Constant(), _lr_factor=1.0)
     _check(probe)
     modifiers.require(probe, modifiers.Keeps.PLANNING, "a budget of seconds")
     watch, layouts, steps = stopwatch_of(probe, run.network), layouts_of(probe), FIRST_STEPS * run.local_steps

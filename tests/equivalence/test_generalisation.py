@@ -48,12 +48,21 @@ def gaining(gain, **planted):
         (0.2, {"trained": (0.3, 2.2)}, "centralized failed", "Centralized SGD failed to train .*"),
         (-0.2, {"trained": (2.9, 0.3)}, "D-SGD failed", ".* D-SGD failed to train .*"),
         (0.0, {"trained": (2.3, 2.3)}, "both failed", "Neither D-SGD nor centralized SGD lowered the loss.*"),
+        (0.02, {"label_noise": 3.0}, "better", "D-SGD generalises better .*"),
+        (0.03, {"trained": (2.2, 0.3)}, "better", "D-SGD's test accuracy is 3.0 points higher .* loss is worse."),
+        (-0.03, {"trained": (0.3, 2.2)}, "worse", "D-SGD's test accuracy is 3.0 points lower .* loss is better."),
     ],
 )
 def test_a_decided_answer_begins_with_the_generalisation(gain, planted, outcome, said):
     found = gaining(gain, **planted)
     assert found.generalisation == outcome
     assert re.fullmatch(said, sentences_of(answer_of([found]))[0])
+
+
+def test_many_seeds_keep_students_interval():
+    gains = [0.001 * seed**1.5 - 0.03 for seed in range(20)]
+    difference = arm([history(seed, gain=gain) for seed, gain in enumerate(gains)]).values["accuracy_difference"]
+    assert (difference.lo, difference.hi) == pytest.approx(stats.ttest_1samp(gains, 0).confidence_interval())
 
 
 def test_the_difference_is_paired():

@@ -27,11 +27,13 @@ def history(
     terms=None,
     spread=True,
     scatter=1.0,
+    label_noise=0.0,
 ):
     """The twins end with `accuracy` and a test loss of 0.5, and D-SGD with `accuracy + gain` and `loss`.
 
     `trained` has the training losses of D-SGD and of the twins. D-SGD is `sharp` times as sharp as the centralized
     twin, and the SAM twin `twin` times. `terms` are the lengths of SAM's term, heterogeneity term and remainder.
+    No test loss is below the training loss, to which noisy labels then add `label_noise`.
     """
     off = scatter * WOBBLE[seed % len(WOBBLE)]
     ends = {"{}_mean_model": (accuracy + gain, loss + off / 100, trained[0])}
@@ -40,12 +42,13 @@ def history(
     for step in range(0, 21, 2):
         row = {"step": step, "lr": 0.5}
         for column, (final_accuracy, final_loss, train_loss) in ends.items():
+            final_loss = max(final_loss, train_loss)
             left = 1 - step / 20
             row[column.format("test_sample_accuracy")] = final_accuracy * (1 - left / 2) if classes else None
             row[column.format("test_sample_loss")] = final_loss + left * (INITIAL_LOSS - final_loss)
             if step == 20:
                 row[column.format("test_accuracy")] = final_accuracy if classes else None
-                row |= {column.format("test_loss"): final_loss, column.format("train_loss"): train_loss}
+                row |= {column.format("test_loss"): final_loss, column.format("train_loss"): train_loss + label_noise}
         if step % 10 == 0:
             row |= {"consensus_distance": 0.3, "edge_predicted": 4 / 3, "edge_residual": 0.0}
             row |= {"edge_lambda_max": 2 * sharp * math.exp(off), "centralized_edge_lambda_max": 2.0}

@@ -82,5 +82,6 @@ def equivalence(
 
     path, overrides = config_and_overrides(arguments, model, data, loss)
     words = (*overrides, *overrides_of(device, insecure_cluster))
+    rate = "scaled" if rate == "linear" else rate  # as lr_scaling names it
     asked = Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers, borrow_preconditioner)
     answer(replace(asked, track=tuple(track or ()), baseline=not no_baseline, storage=storage), dry_run, as_json)

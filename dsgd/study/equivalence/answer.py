@@ -102,8 +102,9 @@ def _of_seeds(arms: Sequence[Arm]) -> str:
         return f"More seeds are needed to tell {question}: perhaps {guess} in all, but try --seeds {NEXT_SEEDS} first."
     if total is None:
         return f"The seeds differ so much that even {most_feasible(trained)} may not tell {question}."
-    needed = f"More seeds are needed to tell {question}: about {total} in all (--seeds {total})"
-    return f"{needed} would decide some settings." if len(feasible) < len(undecided) else f"{needed}."
+    amount = "perhaps" if trained < FEW_SEEDS else "about"  # so few seeds hardly tell their variance
+    needed = f"More seeds are needed to tell {question}: {amount} {total} in all (--seeds {total})"
+    return f"{needed}, though some settings need more." if len(feasible) < len(undecided) else f"{needed}."
 
 
 def _of_divergence(arms: Sequence[Arm]) -> str:

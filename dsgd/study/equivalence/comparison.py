@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from statistics import fmean
 
@@ -18,6 +18,7 @@ from dsgd.study.equivalence.findings import (
     Arm,
     change_of,
     interval,
+    paired_interval,
     seed_values,
     value_of,
 )
@@ -62,8 +63,9 @@ def failures(arm: Arm) -> dict[int, str]:
     """Return the seeds in which D-SGD, its centralized twin or both failed to train. Runs without curves have none."""
     found = {}
     for seed, values in arm.by_seed.items():
-        initial = arm.course_by_seed[seed].get(f"curve_loss_{DSGD}", {}).get(0)
-        own, centralized = (values[f"train_loss_{model}"] for model in (DSGD, CENTRALIZED))
+        curves = arm.course_by_seed[seed]
+        initial = curves.get(f"curve_loss_{DSGD}", {}).get(0)
+        own, centralized = (_least_final_loss(values, curves, model) for model in (DSGD, CENTRALIZED))
         if not initial or own is None or centralized is None:
             continue
         own_fall = (initial - own) / abs(initial)
@@ -75,6 +77,15 @@ def failures(arm: Arm) -> dict[int, str]:
         elif centralized_fall > CLEAR_PROGRESS and own_fall < LEAST_PROGRESS * centralized_fall:
             found[seed] = DSGD_FAILED
     return found
+
+
+def _least_final_loss(
+    values: Mapping[str, float | None], curves: Mapping[str, Mapping[int, float | None]], model: str
+) -> float | None:
+    """Return the lower of the final training and test loss: overfitting raises one, and noisy labels the other."""
+    curve = curves.get(f"curve_loss_{model}", {})
+    losses = values[f"train_loss_{model}"], curve.get(max(curve, default=0))
+    return min((loss for loss in losses if loss is not None), default=None)
 
 
 def is_heterogeneous(arm: Arm) -> bool:
@@ -98,10 +109,14 @@ def _generalisation(arm: Arm) -> str:
     failed = [*failures(arm).values()]
     if failed.count(BOTH_FAILED) > arm.seeds / 2:
         return BOTH_FAILED
-    outcome = _outcome(*_gains(arm))
-    for failure, consequence in ((CENTRALIZED_FAILED, "better"), (DSGD_FAILED, "worse")):
-        if failed.count(failure) > arm.seeds / 2 or (failure in failed and outcome == consequence):
-            return failure
+    gains, margin = _gains(arm)
+    outcome = _outcome(gains, margin)
+    # A failure explains only a difference against the model that has failed.
+    failure = CENTRALIZED_FAILED if sum(gains) > 0 else DSGD_FAILED
+    if outcome in ("better", "worse") and failure in failed:
+        return failure
+    if outcome == "unclear" and failed.count(failure) > arm.seeds / 2:
+        return failure
     return outcome
 
 
@@ -118,7 +133,7 @@ def _loss_gains(arm: Arm) -> tuple[list[float], float]:
 
 
 def _outcome(gains: Sequence[float], margin: float) -> str:
-    found = interval(gains)
+    found = paired_interval(gains)
     if found.lo is None or found.hi is None:
         return "unclear"
     # Accuracies are counts, so a few seeds often tie by chance. Their interval then has no width.

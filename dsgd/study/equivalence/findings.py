@@ -147,7 +147,7 @@ def _estimates(
         values |= _of_model(model, ends)
         course |= _curves(model, logged)
     for name in CURVES:
-        values[f"{name}_difference"] = interval(_difference(row, f"test_{name}") for row in ends)
+        values[f"{name}_difference"] = paired_interval(_difference(row, f"test_{name}") for row in ends)
     for order in ("correction", "residual"):
         slopes = [mean(row.get(f"equivalence_slope_{order}") for row in rows) for rows in histories]
         values |= {f"order_{order}": interval(slopes)} if "equivalence_slope_residual" in _columns(histories) else {}
@@ -283,6 +283,11 @@ def regulariser_of(history: History) -> float | None:
 def interval(values: Iterable[float | None]) -> Interval:
     """Return the mean of the values that are there, with its interval."""
     return mean_over_seeds(values, "study").interval
+
+
+def paired_interval(differences: Iterable[float | None]) -> Interval:
+    """Return the mean with Student's interval. The bootstrap's would claim a difference too often at 20 seeds."""
+    return mean_over_seeds(differences, "ci").interval
 
 
 def of_positive(values: Iterable[float | None]) -> Interval:

@@ -32,7 +32,8 @@ if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
 
 FIGURE, CURVES = "answer.svg", "accuracy.svg"
-NEXT = {"landscape": "landscapes.pdf", "spectrum": "spectra.pdf"}  # commands that draw more of a folder
+# The commands that draw more of a folder. Only the plane of eigenvectors shows the sharpness that the answer compares.
+NEXT = {"landscape": ("--kind", "eigenvectors", "--out", "landscapes.pdf"), "spectrum": ("--out", "spectra.pdf")}
 BREAKS = "Assumptions of the theorem that this run breaks"
 BREAKS_NONE = "This run breaks none of the theorem's assumptions that dsgd checks."
 WIDTH = 100
@@ -183,7 +184,7 @@ def in_text(summary: Mapping[str, Any], code_options: Sequence[str] = ()) -> str
         lines = [f"report: {Path(folder, 'report.html')}"]
         if any(arm["values"] for arm in summary["arms"]):
             place = f"./{folder}" if str(folder).startswith("-") else str(folder)
-            commands = (["dsgd", name, place, *code_options, "--out", file] for name, file in NEXT.items())
+            commands = (["dsgd", name, place, *code_options, *options] for name, options in NEXT.items())
             lines += [f"next:   {shlex.join(command)}" for command in commands]
         parts.append("\n".join(lines))
     return "\n\n".join(parts)

@@ -307,4 +307,5 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
 
 def _seeds(plan: Plan) -> str:
     seeds = f"{plan.seeds} seeds from {plan.run.seed}" if plan.seeds > 1 else f"Seed {plan.run.seed}"
-    return f"{seeds}, measured on up to {plan.examples} training examples."
+    tested = len(plan.first.task.data.load().test)
+    return f"{seeds}, measured on up to {plan.examples} training examples, and tested on {tested:,}."

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from dsgd.algorithms import CombineThenAdapt
 from dsgd.gradients.spectral_sam import POINTS
 from dsgd.models.own import Own
-from dsgd.statistics import far_from_others
+from dsgd.reports.far_seeds import far_seed
 from dsgd.study.equivalence.comparison import BOTH_FAILED, CENTRALIZED_FAILED, DSGD_FAILED, failures, has_accuracy
 from dsgd.study.equivalence.findings import (
     DIVISORS,
@@ -26,6 +26,7 @@ from dsgd.study.equivalence.plan import BASELINE, CENTRALIZED, Plan
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.run import FULL
 from dsgd.training.settings.run_fields import stopping_rule
+from dsgd.training.settings.run_subclasses import later_setting
 
 UNSETTLED = 0.1  # a Lanczos residual above this share of the eigenvalue
 UNRESOLVED = {
@@ -48,8 +49,8 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         )
     elif not plan.curves:
         yield "This folder continues runs of dsgd 0.4, which lack the curves. To get them, use a new folder."
-    if len(plan.batches) > 1 and run.lr_scaling is not None:
-        yield f"The learning rate follows the batch size by the run's lr_scaling ({run.lr_scaling.name})."
+    if len(plan.batches) > 1 and (scaling := later_setting(run, "lr_scaling")):
+        yield f"The learning rate follows the batch size by the run's lr_scaling ({scaling.name})."
     for arm in arms:
         at = f" at total batch size {arm.batch}" * (len(arms) > 1)
         if arm.diverged:
@@ -110,6 +111,8 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         yield f"The sharpness has not converged in {plan.lanczos_steps} Lanczos steps in some runs, and may be too low."
     if len(arms) > 1:
         yield f"Every batch size gets the same {run.steps} steps, so a larger one sees more examples."
+    if len(arms) > 1 and run.epochs is not None:
+        yield f"epochs={run.epochs} holds at batch_size={run.batch_size}. For equal epochs, sweep batch_size instead."
 
 
 def _of_failures(arm: Arm, at: str) -> Iterator[str]:
@@ -126,13 +129,12 @@ def _of_far_seeds(arm: Arm, at: str) -> Iterator[str]:
     """Point out a seed whose final accuracy, or else loss, is far from the others. It may decide a mean alone."""
     name, form = ("accuracy", ".1%") if has_accuracy(arm) else ("loss", ".3g")
     for label, model in (("D-SGD", DSGD), ("centralized SGD", CENTRALIZED), ("the SAM twin", arm.twins[1])):
-        values = seed_values(arm, f"test_{name}_{model}")
-        if (far := far_from_others(values)) is None:
+        far = far_seed(f"test_{name}_mean_model", [*arm.by_seed], seed_values(arm, f"test_{name}_{model}"))
+        if far is None:
             continue
-        others = [value for place, value in enumerate(values) if place != far and value is not None]
-        own, least, most = (format(value, form).replace("%", " %") for value in (values[far], min(others), max(others)))
+        own, least, most = (format(value, form).replace("%", " %") for value in (far.value, far.least, far.most))
         yield (
-            f"Seed {[*arm.by_seed][far]} is far from the others{at}: {label} ends with a test {name} of {own}, "
+            f"Seed {far.seed} is far from the others{at}: {label} ends with a test {name} of {own}, "
             f"against {least} to {most}."
         )
 

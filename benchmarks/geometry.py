@@ -58,10 +58,10 @@ def by_pyhessian(module: nn.Module, x: Tensor, y: Tensor, seed: int) -> Rule:
     return np.array(nodes, dtype=float), np.array(weights, dtype=float)
 
 
-def by_curvlinops(module: nn.Module, x: Tensor, y: Tensor, seed: int) -> Rule:
+def by_curvlinops(module: nn.Module, x: Tensor, y: Tensor, batch: int, seed: int) -> Rule:
     """Only the Lanczos steps are taken, without the search for the ends of the spectrum that precedes them."""
     torch.manual_seed(seed)
-    batches = [*zip(x.split(BATCH), y.split(BATCH), strict=True)]
+    batches = [*zip(x.split(batch), y.split(batch), strict=True)]
     operator = import_module("curvlinops").HessianLinearOperator(
         module, nn.CrossEntropyLoss(), [*module.parameters()], batches, check_deterministic=False
     )
@@ -94,7 +94,8 @@ def spectrum(rounds: int = 5) -> None:
         for order, memory_format in FORMATS.items():
             own = in_format(module, memory_format)
             ways[f"PyHessian, {order}"] = partial(by_pyhessian, own, x, y)
-            ways[f"curvlinops, {order}"] = partial(by_curvlinops, own, x, y)
+            for batch in (BATCH, EXAMPLES):
+                ways[f"curvlinops, {order}, batches of {batch}"] = partial(by_curvlinops, own, x, y, batch)
         ways["dsgd"](0)
         taken = [{way: timed(partial(work, seed)) for way, work in ways.items()} for seed in range(rounds)]
         ours = pooled([one["dsgd"][1] for one in taken])
@@ -103,6 +104,7 @@ def spectrum(rounds: int = 5) -> None:
             ratio = median(one["dsgd"][0] / one[way][0] for one in taken)
             agreement = compared(pooled([one[way][1] for one in taken]), ours)
             print(f"{name}, {way}: {seconds:.2f} s, dsgd over it {ratio:.2f}; {agreement}", flush=True)
+        print(f"{name}, control with all eigenvalues 0: {compared((np.zeros(1), np.ones(1)), ours)}")
 
 
 def dense(probes: int = 8) -> None:
@@ -120,7 +122,7 @@ def dense(probes: int = 8) -> None:
     ways = {
         "dsgd": partial(by_dsgd, snapshot),
         "PyHessian": partial(by_pyhessian, module, x, y),
-        "curvlinops": partial(by_curvlinops, module, x, y),
+        "curvlinops": partial(by_curvlinops, module, x, y, EXAMPLES),
     }
     for way, work in ways.items():
         print(f"{way}: {compared(pooled([work(seed) for seed in range(probes)]), wanted)}", flush=True)

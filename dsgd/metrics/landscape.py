@@ -218,13 +218,14 @@ class Landscape:
         judged = snapshot.judged()
         for name, around in models.items():
             grid = partial(landscape, around.point, along[name].rows, at.to(around.point))
-            found = None
             if computes_in_float32(snapshot):
                 centre = judged.twins[name] if name else judged.mean
                 examples = Split(around.split.x.to(replicas.dtype), around.split.y)
                 evaluated = partial(_evaluated, judged.network, centre, examples)
                 found = grid(_in_blocks(evaluated, tick))
-            if found is None or not _is_resolved(found):
+                if not _is_resolved(found):
+                    found = grid(around.losses)
+            else:
                 found = grid(_in_blocks(around.losses, tick))
             values[named(name, f"{prefix}_loss")] = [loss if math.isfinite(loss) else None for loss in found.tolist()]
         return values | ({} if self.kind == "random" else _of_replicas(prefix, replicas, along[""].rows))

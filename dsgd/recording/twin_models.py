@@ -35,6 +35,8 @@ def read_twins(path: Path) -> dict[str, Tensor]:
     """
     if (path / TWINS).is_file():
         return read_leaves(path / TWINS)
+    if not (path / "summary.json").is_file():  # the last evaluation was interrupted
+        return {}
     checkpoint = path_of(path, read_summary(path).get("steps", 0))
     if not checkpoint.is_dir() or damage_of(path, checkpoint):
         return {}

@@ -12,8 +12,8 @@ import numpy as np
 
 from dsgd.reports.figures import INK, canvas
 from dsgd.reports.formatting import without_controls
-from dsgd.reports.models import MeasuredRun, columns_for, curve_panels
-from dsgd.reports.paper import LETTER, PAGE, PRINTED, Panel, drawn
+from dsgd.reports.models import MeasuredRun, columns_for, curve_panels, groups_of
+from dsgd.reports.paper import LETTER, PAGE, PRINTED, Panel, drawn, renamed
 from dsgd.reports.plots import Series, add_legend, contour_levels, floats, legend_entries, level_labels
 
 if TYPE_CHECKING:
@@ -21,10 +21,11 @@ if TYPE_CHECKING:
     from matplotlib.cm import ScalarMappable
     from matplotlib.figure import Figure as Drawing
 
-LOSS = "training loss"
+LOSS, RISE = "training loss", "rise of the training loss from the centre"
+AVERAGE_CURVATURE = "Random directions show the average curvature, which need not rank models as their sharpness does."
 BAR = 0.75  # inches of the colour bar with its labels
 LARGEST = 2.6  # inches of a panel
-DEPTH = 100  # the levels reach down to this factor below the highest loss of the flattest model
+DEPTH = 50  # the levels reach down to this factor below the highest rise of the flattest model
 
 
 @dataclass(frozen=True)
@@ -37,12 +38,25 @@ class Plane:
     place: tuple[int, int]
     replicas: Series | None = None
 
+    @property
+    def centre(self) -> float:
+        """Return the loss of the model; with an even number of points, the mean of the four around it."""
+        middle = slice((len(self.at) - 1) // 2, len(self.at) // 2 + 1)
+        return float(self.losses[middle, middle].mean())
+
+    @property
+    def rises(self) -> np.ndarray:
+        """Return the losses above the centre's. On levels of the loss itself, a model with a lower one looks wider."""
+        return self.losses - self.centre
+
 
 def caption_of(runs: Sequence[MeasuredRun], kind: str) -> str:
     """Say how to read the figure of these runs."""
-    caption = "The training loss around each model, which lies at the centre."
+    caption = "The training loss around each model, which lies at the centre. Planes show its rise from there."
     if sum(len(run.models) for run in runs) > 1:
-        caption += " All share their scales, so the sharper model reaches high losses sooner."
+        caption += " All models share their scales."
+    if kind == "random":
+        caption += f" {AVERAGE_CURVATURE}"
     if len(runs) == 1 and isinstance(share := runs[0].row.get(f"landscape_{kind}_replicas_share"), float):
         caption += f" The figure shows {share:.0%} of the replicas' squared distances from the averaged model."
     return caption
@@ -86,38 +100,34 @@ def _has_dimensions(run: MeasuredRun, kind: str, dimensions: int) -> bool:
 
 
 def _planes(runs: Sequence[MeasuredRun], kind: str, labels: Mapping[str, str]) -> list[Plane]:
-    """Return a plane for each model. Runs with twins have a row each, and other runs fill the rows."""
-    has_twins = any(len(run.models) > 1 for run in runs)
+    """Return a plane for each model. Each of several groups has a row, and a single group fills the rows."""
+    groups = groups_of(runs)
     planes = []
-    for number, run in enumerate(runs):
-        at = np.array(floats(run.numbers(f"landscape_{kind}_at")))
-        x, y = (run.numbers(f"landscape_{kind}_replicas_{axis}") for axis in "xy")
-        replicas = Series("replicas", floats(x), y) if x and len(x) == len(y) else None
-        for column, (model, name) in enumerate(run.models.items()):
+    for number, (common, members) in enumerate(groups.items()):
+        for column, (name, run, model) in enumerate(members):
+            at = np.array(floats(run.numbers(f"landscape_{kind}_at")))
             losses = np.array(floats(run.numbers(f"landscape_{kind}_loss", model))).reshape(len(at), len(at))
-            parts = [run.label, name] if has_twins else [run.label]
-            title = "\n".join(labels.get(part, part) for part in parts if part)
-            if not has_twins:
-                place = divmod(number, columns_for(len(runs)))
-            elif len(runs) == 1:
-                place = divmod(column, columns_for(len(run.models)))
-            else:
-                place = number, column
-            planes.append(Plane(title, at, losses, place, None if model else replicas))
+            x, y = (run.numbers(f"landscape_{kind}_replicas_{axis}", model) for axis in "xy")
+            replicas = Series("replicas", floats(x), y) if x and len(x) == len(y) else None
+            title = "\n".join(renamed(part, labels) for part in (common, name) if part)
+            place = (number, column) if len(groups) > 1 else divmod(column, columns_for(len(members)))
+            planes.append(Plane(title, at, losses, place, replicas))
     return planes
 
 
 def shared_levels(planes: Sequence[Plane]) -> list[float]:
-    """Return the bounds of the colours: the lowest loss of all planes, round levels, and the highest loss."""
-    finite = [plane.losses[np.isfinite(plane.losses)] for plane in planes]
-    finite = [losses for losses in finite if losses.size]
-    if not finite:
+    """Return the bounds of the colours: the lowest rise of all planes, round levels, and the highest rise."""
+    finite = [plane.rises[np.isfinite(plane.rises)] for plane in planes]
+    finite = [rises for rises in finite if rises.size]
+    low = float(min((rises.min() for rises in finite), default=0.0))
+    high = float(max((rises.max() for rises in finite), default=0.0))
+    if not low < high:
         return []
-    low = float(min(losses.min() for losses in finite))
-    high = float(max(losses.max() for losses in finite))
-    # A loss near 0 at the centre would spend most levels on one point of the grid.
-    floor = max(low, float(min(losses.max() for losses in finite)) / DEPTH) if low >= 0 else low
-    return [low, *contour_levels([floor, high]), high] if low < high else []
+    if high <= -low:  # the models are far from a minimum
+        return [low, *contour_levels([low, high]), high]
+    # Levels in equal ratios tell flat models apart as well as sharp ones.
+    floor = min(float(rises.max()) for rises in finite if rises.max() > 0) / DEPTH
+    return [low, *contour_levels([floor, high]), high]
 
 
 def _draw_planes(planes: Sequence[Plane], names: tuple[str, str], surface: bool, width: float | None) -> Drawing:
@@ -135,10 +145,12 @@ def _draw_planes(planes: Sequence[Plane], names: tuple[str, str], surface: bool,
     reach = max(float(np.abs(plane.at).max()) for plane in planes) or 1.0
     levels = shared_levels(planes)
 
-    with canvas(rows * (side - 0.15 + 0.135 * lines) + 0.3, width) as (drawing, whole):
+    height = rows * (side + 0.135 * lines + (0.1 if surface else -0.15)) + 0.35
+    with canvas(height, width) as (drawing, whole):
         settings: Any = mpl.rcParams
         settings.update(PRINTED | {"grid.linewidth": 0.3})
         whole.remove()
+        drawing.set_layout_engine("constrained", h_pad=0.06, rect=(0, 0, 1, 0.985))
         grid = drawing.add_gridspec(rows, columns)
         colours = None
         if levels:
@@ -157,7 +169,7 @@ def _draw_planes(planes: Sequence[Plane], names: tuple[str, str], surface: bool,
             axes.set_title(title)
 
         if colours:
-            bar = drawing.colorbar(colours, ax=drawing.axes, label=LOSS, aspect=18 * rows, shrink=0.85, pad=0.02)
+            bar = drawing.colorbar(colours, ax=drawing.axes, label=RISE, aspect=18 * rows, shrink=0.85, pad=0.02)
             bar.set_ticks(levels[1:-1], labels=level_labels(levels[1:-1]))
             bar.minorticks_off()
         if surface:
@@ -172,15 +184,17 @@ def _draw_planes(planes: Sequence[Plane], names: tuple[str, str], surface: bool,
 
 
 def _title(plane: Plane, letters: int) -> str:
-    """Return the name of a plane, and the range of its losses."""
-    finite = plane.losses[np.isfinite(plane.losses)]
-    losses = f"loss {finite.min():.3g} to {finite.max():.3g}" if finite.size else "no finite loss"
-    lines = [fill(without_controls(line), letters) for line in plane.title.splitlines()]
-    return "\n".join([*lines, losses.replace("-", "−") if finite.size and finite.min() < 0 else losses])
+    """Return the name of a plane, and the loss of its model."""
+    loss = f"loss {plane.centre:.3g} at the centre".replace("loss -", "loss −")
+    lines = [
+        *map(without_controls, plane.title.splitlines()),
+        loss if math.isfinite(plane.centre) else "no finite loss",
+    ]
+    return "\n".join(fill(line, letters) for line in lines)
 
 
 def _draw_contours(axes: Axes, plane: Plane, levels: Sequence[float], colours: ScalarMappable | None) -> None:
-    losses = np.ma.masked_invalid(plane.losses)
+    losses = np.ma.masked_invalid(plane.rises)
     if colours and losses.count():
         axes.contourf(plane.at, plane.at, losses, levels, cmap=colours.cmap, norm=colours.norm)
         if crossed := [level for level in levels if losses.min() < level < losses.max()]:
@@ -197,11 +211,11 @@ def _draw_surface(axes: Any, plane: Plane, levels: Sequence[float], colours: Sca
     from matplotlib.ticker import MaxNLocator
 
     x, y = np.meshgrid(plane.at, plane.at)
-    if colours and np.isfinite(plane.losses).any():
+    if colours and np.isfinite(plane.rises).any():
         stride = math.ceil(len(plane.at) / 64)
         look = {"cmap": colours.cmap, "norm": colours.norm, "edgecolor": (0, 0, 0, 0.25), "linewidth": 0.1}
-        axes.plot_surface(x, y, plane.losses, rstride=stride, cstride=stride, **look)
-        axes.set_zlim(min(0.0, levels[0]) if levels[-1] > 2 * levels[0] else levels[0], levels[-1])
+        axes.plot_surface(x, y, plane.rises, rstride=stride, cstride=stride, **look)
+        axes.set_zlim(levels[0], levels[-1])
     axes.view_init(elev=28, azim=-55)
     axes.set_box_aspect((1, 1, 0.85), zoom=0.98)
     axes.tick_params(pad=-3, labelsize=6)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dsgd.quantities import number_in
 from dsgd.reports.figures import Figure, rendered
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
 
 MOST_ACROSS = 4  # panels in a row
 MOST_MODELS = 24  # in one figure
+SETTINGS = re.compile(r", (?=[\w. ]+ = )")  # between those of a label
 TWIN_NAMES = {
     "rotated": "SAM twin",
     "average_direction_sam": "SAM twin",
@@ -64,16 +66,39 @@ def columns_for(count: int) -> int:
     return math.ceil(count / math.ceil(count / MOST_ACROSS))
 
 
+class Member(NamedTuple):
+    """A model among those that are compared: its name there, its run, and the prefix of its columns."""
+
+    name: str
+    run: MeasuredRun
+    model: str
+
+
+def groups_of(runs: Sequence[MeasuredRun]) -> dict[str, list[Member]]:
+    """Return the models that belong side by side, by their common title.
+
+    These are a run and its twins. Without twins, they are the runs that differ only in the first setting of the labels.
+    """
+    has_twins = any(len(run.models) > 1 for run in runs)
+    groups: dict[str, list[Member]] = {}
+    for run in runs:
+        first, *others = SETTINGS.split(run.label)
+        for model, name in run.models.items():
+            if has_twins:
+                groups.setdefault(run.label, []).append(Member(name, run, model))
+            else:
+                groups.setdefault(", ".join(others), []).append(Member(first, run, model))
+    return groups
+
+
 def curve_panels(runs: Sequence[MeasuredRun], empty: Panel, curve: Callable[[MeasuredRun, str], Series]) -> list[Panel]:
-    """Return panels like `empty` with a curve for each model: one panel per run if there are twins, else one in all."""
-    if all(len(run.models) == 1 for run in runs):
-        series = [replace(curve(run, model), label=run.label) for run in runs for model in run.models]
-        return [replace(empty, series=series, place=(0, 0))]
-    across = columns_for(len(runs))
+    """Return a panel like `empty` for each group of models, with a curve for each model."""
+    groups = groups_of(runs)
+    across = columns_for(len(groups))
     panels = []
-    for number, run in enumerate(runs):
-        series = [replace(curve(run, model), label=name) for model, name in run.models.items()]
-        panels.append(replace(empty, series=series, title=run.label, group=empty.ylabel, place=divmod(number, across)))
+    for number, (title, members) in enumerate(groups.items()):
+        series = [replace(curve(member.run, member.model), label=member.name) for member in members]
+        panels.append(replace(empty, series=series, title=title, group=empty.ylabel, place=divmod(number, across)))
     return panels
 
 

@@ -182,7 +182,7 @@ def drawn(
     curves = dict.fromkeys(one.label for panel in panels for one in panel.series if one.label)
     styles = {
         label: (_style(scheme, label, panels[0].named) if scheme else look(place, ""))
-        | {"label": guarded(_renamed(label, labels))}
+        | {"label": guarded(renamed(label, labels))}
         for place, label in enumerate(curves)
     }
     with mpl.rc_context():
@@ -238,15 +238,15 @@ def explanations(panels: Sequence[Panel]) -> list[str]:
 def _notes(panels: Sequence[Panel], labels: Mapping[str, str]) -> list[str]:
     """Return the lines above the figure."""
     notes = [" ".join(labels.get(text, text) for text in explanations(panels)).strip()]
-    if short := dict.fromkeys(_renamed(text, labels) for panel in panels for text in panel.incomplete):
+    if short := dict.fromkeys(renamed(text, labels) for panel in panels for text in panel.incomplete):
         notes.append(f"Runs that count: {'; '.join(short)}")
 
     # A seed that is far in several panels is named once, with its value in the first.
     far: dict[tuple[str, object], str] = {}
     for panel in panels:
         for one in panel.far:
-            value = f"{_renamed(panel.ylabel, labels)} {one.seed.text(one.unit.size)} {one.unit.name}".strip()
-            where = f" of {_renamed(one.where, labels)}" if one.where else ""
+            value = f"{renamed(panel.ylabel, labels)} {one.seed.text(one.unit.size)} {one.unit.name}".strip()
+            where = f" of {renamed(one.where, labels)}" if one.where else ""
             far.setdefault((one.where, one.seed.seed), f"seed {one.seed.seed}{where} ({value})")
     named = [*far.values()][:MOST_FAR]
     if len(far) > MOST_FAR:
@@ -303,7 +303,7 @@ def _remarked(text: str) -> tuple[str, str]:
     return found[1][1:], (found[2] or "")[not found[1] :]
 
 
-def _renamed(text: str, labels: Mapping[str, str]) -> str:
+def renamed(text: str, labels: Mapping[str, str]) -> str:
     """Return a text for print. A label replaces all of it, the name of a curve, or one setting in that name."""
     name, remark = (text, "") if text in labels else _remarked(text)
     parts = [name] if name in labels else name.split(", ")
@@ -334,7 +334,7 @@ def _add_legends(drawing: Drawing, scheme: Scheme, labels: Mapping[str, str], po
             own |= {"linestyle": "-", "marker": ""} if kind == 0 else {"linestyle": "", "marker": MARKERS[place]}
         return Line2D([], [], **own)
 
-    texts = {kind: [_renamed(name, labels) for name in names] for kind, names in enumerate(scheme.names) if any(names)}
+    texts = {kind: [renamed(name, labels) for name in names] for kind, names in enumerate(scheme.names) if any(names)}
     most = max(map(len, texts.values()), default=0)
 
     def wide(lines: int) -> float:
@@ -346,7 +346,7 @@ def _add_legends(drawing: Drawing, scheme: Scheme, labels: Mapping[str, str], po
         entries = [(handle(kind, place), guarded(text)) for place, text in enumerate(some)]
         # Legends stand on their last line, so empty entries bring the titles to one height.
         entries += [(Line2D([], [], linestyle=""), " ")] * (across * lines - len(some))
-        title = _renamed(scheme.titles[kind], labels)
+        title = renamed(scheme.titles[kind], labels)
         options = {"alignment": "left", "handlelength": 2.6, "columnspacing": 1.2}
         add_legend(drawing, entries, loc=f"outside lower {side}", ncols=across, title=title, **options)
         drawing.legends[-1].get_title().set_fontstyle("italic")
@@ -354,8 +354,8 @@ def _add_legends(drawing: Drawing, scheme: Scheme, labels: Mapping[str, str], po
 
 
 def _fill(axes: Axes, panel: Panel, labels: Mapping[str, str], styles: Mapping[str, dict[str, Any]]) -> None:
-    x, y = (_renamed(text, labels) for text in (panel.xlabel, panel.ylabel))
-    axes.set(xlabel=panel.units[0].after(x), ylabel=panel.units[1].after(y), title=_renamed(panel.title, labels))
+    x, y = (renamed(text, labels) for text in (panel.xlabel, panel.ylabel))
+    axes.set(xlabel=panel.units[0].after(x), ylabel=panel.units[1].after(y), title=renamed(panel.title, labels))
     axes.set(**{f"{axis}scale": "log" for axis in panel.logarithmic})
     floor = _log_floor(panel)
     for place, curve in enumerate(panel.series if panel.over_setting else legible_runs(panel.series)):
@@ -387,7 +387,7 @@ def _set_ticks(axes: Axes, panel: Panel, labels: Mapping[str, str]) -> None:
     for axis, unit in zip((axes.xaxis, axes.yaxis), panel.units, strict=True):
         _count_in(axis, unit)
     if panel.named:
-        axes.set_xticks(range(len(panel.ticks)), [_renamed(str(tick), labels) for tick in panel.ticks])
+        axes.set_xticks(range(len(panel.ticks)), [renamed(str(tick), labels) for tick in panel.ticks])
         axes.margins(x=0.15)
     elif panel.ticks:
         axes.set_xticks([float(tick) for tick in panel.ticks], [f"{float(tick):g}" for tick in panel.ticks])

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd.reports.models import MeasuredRun, curve_panels
+from dsgd.reports.models import MeasuredRun, curve_panels, groups_of
 from dsgd.reports.paper import COLUMN, PAGE, Panel, drawn
 from dsgd.reports.plots import Series
 
@@ -19,10 +19,11 @@ if TYPE_CHECKING:
 NODES, WEIGHTS = "spectrum_nodes", "spectrum_weights"
 WIDTH = 1 / 150  # of the Gaussian kernel, by the range of all eigenvalues in the figure
 POINTS = 600
+LISTED = 4  # values in a column of the corner
 ROOM_BELOW = 30  # the factor between the lowest peak of a largest eigenvalue and the end of the axis
 CAPTION = (
     "The density of the eigenvalues of the training loss's Hessian, by stochastic Lanczos quadrature. All curves have "
-    "the same Gaussian smoothing. The numbers mark each model's largest eigenvalue: the further right, the sharper."
+    "the same Gaussian smoothing. The further right a model's largest eigenvalue lies, the sharper the model is."
 )
 
 
@@ -51,7 +52,9 @@ def draw_spectra(
         return None
     low = min(nodes.min() for nodes, _ in rules)
     high = max(nodes.max() for nodes, _ in rules)
-    span = (high - low) or abs(high) or 1.0
+    span = (float(high) - float(low)) or abs(high) or 1.0
+    if not 1e-100 < span < 1e100:  # no axis can show it
+        return None
     kernel = WIDTH * span
     at = np.linspace(low - 0.04 * span, high + 0.04 * span, POINTS)
 
@@ -68,9 +71,8 @@ def draw_spectra(
     panels = curve_panels(runs, empty, curve)
     drawing = drawn(panels, width or (PAGE if len(panels) > 1 else COLUMN), labels=labels)
 
-    largest = (quadrature_in(run, model)[0].max(initial=-math.inf) for run in runs for model in run.models)
-    for axes, panel in zip(drawing.axes, panels, strict=True):
-        _mark_largest(axes, [next(largest) for _ in panel.series])
+    for axes, members in zip(drawing.axes, groups_of(runs).values(), strict=True):
+        _mark_largest(axes, [quadrature_in(one.run, one.model)[0].max(initial=-math.inf) for one in members])
     for legend in drawing.legends:
         for handle in legend.get_lines():
             handle.set_marker("")
@@ -78,15 +80,14 @@ def draw_spectra(
 
 
 def _mark_largest(axes: Axes, eigenvalues: Sequence[float]) -> None:
-    """Write each curve's largest eigenvalue above its place, at heights that keep equal ones apart."""
-    left, right = axes.get_xlim()
-    along = axes.get_xaxis_transform()
+    """Mark each curve's largest eigenvalue on the axis, and list the values in the corner that outliers leave free."""
+    style: dict[str, Any] = {"transform": axes.transAxes, "fontsize": 7, "ha": "right", "va": "top"}
+    axes.text(1, 1, "▲ largest eigenvalue", **style)
     for number, (line, eigenvalue) in enumerate(zip([*axes.lines], eigenvalues, strict=True)):
         line.set(marker="", linewidth=0.9)
         if not math.isfinite(eigenvalue):
             continue
-        height = 0.9 - number * min(0.1, 0.45 / len(eigenvalues))
         colour = line.get_color()
-        axes.vlines(eigenvalue, 0, height, transform=along, color=colour, linestyle=":", linewidth=0.7)
-        side = "right" if eigenvalue > right - 0.15 * (right - left) else "left"
-        axes.text(eigenvalue, height, f" {eigenvalue:.3g} ", transform=along, color=colour, ha=side, fontsize=7)
+        axes.scatter([eigenvalue], [0.025], s=12, color=colour, marker="^", transform=axes.get_xaxis_transform())
+        column, row = divmod(number, LISTED)
+        axes.text(1 - 0.16 * column, 0.91 - 0.09 * row, f"{eigenvalue:.3g}", color=colour, **style)

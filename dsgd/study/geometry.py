@@ -12,14 +12,17 @@ from dsgd.ensemble.gpu_errors import naming_gpu_errors
 from dsgd.ensemble.heap import keeping_freed_memory
 from dsgd.errors import ConfigError, InputError, KnobError, bad_value
 from dsgd.metrics import Landscape, Snapshot, SpectralDensity
+from dsgd.recording.into_folder import result_in
 from dsgd.recording.twin_models import read_twins
 from dsgd.reports.landscapes import draw_landscapes
 from dsgd.reports.models import MOST_MODELS, MeasuredRun, model_names
 from dsgd.reports.paper import ENDINGS, check_ending
 from dsgd.reports.spectra import NODES, draw_spectra
+from dsgd.storage.run_record import read_record
 from dsgd.study.analysis.figure import finished_figure
-from dsgd.study.analysis.first_seeds import first_seeds, of_equivalence
+from dsgd.study.analysis.first_seeds import first_seeds, labelled, of_equivalence
 from dsgd.study.analysis.one_run import load
+from dsgd.study.analysis.results import Results
 from dsgd.study.run_store import holds_runs
 from dsgd.training.engine.evaluation.finished_run import Progress, counting, current_device
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot
@@ -32,7 +35,9 @@ if TYPE_CHECKING:
     import torch
     from matplotlib.figure import Figure
 
-Runs = Result | str | Path | Sequence[Result | str | Path] | Mapping[str, Result | str | Path]
+Source = Result | Results | str | Path
+Runs = Source | Sequence[Source] | Mapping[str, Source]
+SAM_TWINS = {"rotated", "average_direction_sam"}
 
 
 @dataclass(frozen=True)
@@ -72,8 +77,8 @@ def plot_landscapes(
     """Draw the loss landscapes of finished runs and their twins on shared levels and axes, as `dsgd landscape` does.
 
     Args:
-        runs: A result or a folder, a list of them, or a mapping from their titles to them. The folder of a sweep or an
-            equivalence stands for the first seed of each setting.
+        runs: A result or a folder, a list of them, or a mapping from their titles to them. The results of `dsgd.sweep`,
+            or the folder of a sweep or an equivalence, stand for the first seed of each setting.
         out: A .pdf, .svg or .png file for the figure.
         kind: The directions: random, eigenvectors or replicas.
         surface: Draw surfaces in place of contours.
@@ -133,7 +138,7 @@ def measure_runs(
     twins: Sequence[str] | None = None,
     progress: Progress | None = None,
 ) -> list[MeasuredRun]:
-    """Measure the averaged model and the chosen twins of each run. The rows also have `step`, `n` and `examples`.
+    """Measure each run's averaged model and chosen twins. The rows also have `step`, `n`, `seed` and `examples`.
 
     Raises:
         KnobError: No run has one of the `twins`, there are too many models, or a run has no such landscape or spectrum.
@@ -155,7 +160,12 @@ def measure_runs(
         with naming_gpu_errors(run.plain), keeping_freed_memory(), current_device(snapshot):
             row = metric.measure(snapshot, tick)
         _check_measured(finished, run, metric, row)
-        row |= {"step": snapshot.step, "n": run.n, "examples": min(metric.examples, len(snapshot.train.y))}
+        row |= {
+            "step": snapshot.step,
+            "n": run.n,
+            "seed": run.seed,
+            "examples": min(metric.examples, len(snapshot.train.y)),
+        }
         algorithm = run.algorithm if isinstance(run.algorithm, str) else name_of(run.algorithm)
         measured.append(MeasuredRun(finished.label, row, model_names(algorithm, [*snapshot.twins])))
         losses.add((run.task.data.load().sha256, repr(run.loss)))
@@ -178,6 +188,8 @@ def _chosen_twins(runs: Sequence[FinishedRun], asked: Sequence[str] | None) -> l
     if asked is not None:
         asked = [asked] if isinstance(asked, str) else asked
         known = dict.fromkeys(name for run in runs for name in run.twins)
+        if "sam" in asked and "sam" not in known:  # the twin that figures call so
+            asked = [*(name for name in asked if name != "sam"), *([*(known.keys() & SAM_TWINS)] or ["sam"])]
         for name in asked:
             if name not in known:
                 raise bad_value(
@@ -231,14 +243,16 @@ def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mappi
     code = {name: value for name, value in loading.items() if name in ("model", "data", "loss", "plugins")}
     settings = {name: value for name, value in loading.items() if name not in code}
     given: list[Any]
-    if isinstance(runs, Mapping):
+    if isinstance(runs, Mapping) and not isinstance(runs, Results):
         titles, given = [*map(str, runs)], [*runs.values()]
     else:
         given = [*runs] if isinstance(runs, list | tuple) else [runs]
         titles = [""] * len(given)
-    if not given or not all(isinstance(one, Result | str | Path) for one in given):
-        raise bad_value("runs", type(runs).__name__, "results or folders: one, a list, or a mapping from their titles")
-    if settings and not any(holds_runs(Path(one)) for one in given if not isinstance(one, Result)):
+    for one in given or [given]:
+        if not isinstance(one, Source):
+            wanted = "the result of dsgd.train or dsgd.sweep, or a folder such as an equivalence's `found.folder`"
+            raise bad_value("runs", type(one).__name__, wanted)
+    if settings and not any(holds_runs(Path(one)) for one in given if isinstance(one, str | Path)):
         wanted = "model, data, loss or plugins: settings select among the runs of a sweep"
         raise ConfigError(f"{next(iter(settings))}: got it for single runs; expected {wanted}")
 
@@ -246,7 +260,12 @@ def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mappi
         def twin_params() -> Mapping[str, torch.Tensor]:
             return result.twin_params or (read_twins(result.folder) if result.folder else {})
 
-        run = result._run_for_metrics()
+        try:
+            run = result._run_for_metrics()
+        except InputError as error:
+            if not str(error).startswith("run: missing"):
+                raise
+            raise InputError(f"{error}. This function takes the same keyword arguments") from None
 
         def replicas() -> tuple[Run, Snapshot]:
             return run, finished_snapshot(run, result.params, result._steps(), device)
@@ -258,7 +277,15 @@ def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mappi
         if isinstance(one, Result):
             default = one.folder.name if one.folder else f"run {number}"
             found.append(of_result(title or (default if len(given) > 1 else ""), one))
-            continue
-        for label, path, _ in first_seeds(Path(one), settings, title, alone=len(given) == 1):
-            found.append(of_result(label, load(path, **code)))
+        elif isinstance(one, Results):
+            if any(key not in one._recorded for key in one):
+                raise KnobError("runs", "got results without folders; expected those of dsgd.sweep or dsgd.load_runs")
+            known = dict(one._recorded.values())
+            for label, path, _ in labelled({key: read_record(one._recorded[key][0]) for key in one}, title):
+                found.append(
+                    of_result(label, load(path, **code) if known[path] is None else result_in(path, known[path]))
+                )
+        else:
+            for label, path, _ in first_seeds(Path(one), settings, title, alone=len(given) == 1):
+                found.append(of_result(label, load(path, **code)))
     return found

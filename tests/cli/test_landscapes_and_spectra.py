@@ -26,6 +26,7 @@ class Net(nn.Sequential):
 """
 SMALL = ["task=digits", "task.train_size=64", "n=4", "steps=6", "batch_size=8", "lr=0.5"]
 MLP = [*SMALL, "model.widths=[4]"]
+ALGORITHMS = ("consensus", "centralized")
 MODEL = ["--model", "net.py:Net"]
 QUICK = {"landscape": ["--points", "3"], "spectrum": ["--products", "4", "--probes", "1"]}
 
@@ -101,9 +102,9 @@ def test_losses_that_float32_cannot_tell_apart_are_taken_in_float64(command):
     assert np.array(found["loss"]) - found["loss"][4] == pytest.approx(np.array(wanted) - wanted[4], rel=1e-3)
 
 
-def plane(label, sharpness):
+def plane(label, sharpness, centre=0.1):
     at = np.linspace(-1, 1, 5)
-    losses = 0.1 + sharpness * (at[:, None] ** 2 + at**2)
+    losses = centre + sharpness * (at[:, None] ** 2 + at**2)
     return MeasuredRun(label, {"landscape_random_at": [*at], "landscape_random_loss": [*losses.flat]}, {"": "D-SGD"})
 
 
@@ -111,16 +112,35 @@ def test_a_sharper_model_crosses_more_of_the_same_levels():
     flat, sharp, bar = draw_landscapes([plane("flat", 6.0), plane("sharp", 37.0)], "random").axes
     (flat_fill, flat_lines), (sharp_fill, sharp_lines) = flat.collections, sharp.collections
     assert [*flat_fill.levels] == [*sharp_fill.levels]
-    assert (flat_fill.levels[0], flat_fill.levels[-1]) == (0.1, 74.1)
+    assert (flat_fill.levels[0], flat_fill.levels[-1]) == (0.0, 74.0)
     assert len(sharp_lines.levels) > len(flat_lines.levels)
-    assert [axes.get_title("left") for axes in (flat, sharp)] == ["flat\nloss 0.1 to 12.1", "sharp\nloss 0.1 to 74.1"]
-    assert (bar.get_ylabel(), [*bar.get_yticks()]) == ("training loss", [*flat_fill.levels[1:-1]])
+    assert sharp.get_title("left") == "sharp\nloss 0.1 at the centre"
+    assert [*bar.get_yticks()] == [*flat_fill.levels[1:-1]]
+
+
+@pytest.mark.slow
+def test_a_higher_loss_at_the_centre_does_not_look_sharper():
+    low, high, _ = draw_landscapes([plane("low", 1.0, 0.125), plane("high", 1.0, 1.5)], "random").axes
+    for one, other in zip(low.collections[1].allsegs, high.collections[1].allsegs, strict=True):
+        assert np.concatenate(one) == pytest.approx(np.concatenate(other))
+
+
+@pytest.mark.slow
+def test_two_swept_settings_make_a_grid_with_the_methods_side_by_side(command):
+    command("run", *MLP[:4], MLP[-1], "batch_size=16,4", "algorithm=consensus,centralized", "--out", "grid")
+    expected = [(f"batch_size = {size}", f"algorithm = {name}") for size in (4, 16) for name in ALGORITHMS]
+    for runs in "grid", dsgd.load_runs("grid"):
+        *panels, _ = dsgd.plot_landscapes(runs, points=3).axes
+        assert [tuple(axes.get_title("left").splitlines()[:2]) for axes in panels] == expected
+        assert [axes.get_subplotspec().rowspan.start for axes in panels] == [0, 0, 1, 1]
+    panels = dsgd.plot_spectra("grid", products=4).axes
+    assert [(axes.get_title("left"), line.get_label()) for axes in panels for line in axes.lines] == expected
 
 
 @pytest.mark.slow
 def test_surfaces_share_their_height():
     flat, sharp, _ = draw_landscapes([plane("flat", 6.0), plane("sharp", 37.0)], "random", surface=True).axes
-    assert flat.get_zlim() == sharp.get_zlim() == (0.0, 74.1)
+    assert flat.get_zlim() == sharp.get_zlim() == (0.0, 74.0)
 
 
 @pytest.mark.slow
@@ -132,7 +152,7 @@ def test_spectra_share_their_axes_and_mark_the_largest_eigenvalues():
 
     small, large = draw_spectra([run("small", 2.0, 3.0), run("large", 4.0, 18.0)]).axes
     assert (small.get_xlim(), small.get_ylim()) == (large.get_xlim(), large.get_ylim())
-    assert [text.get_text().strip() for text in large.texts] == ["4", "18"]
+    assert [text.get_text() for text in large.texts] == ["▲ largest eigenvalue", "4", "18"]
     at, values = large.lines[1].get_data()
     outlier = np.array(values)[np.array(at) > 10]
     assert outlier.max() > large.get_ylim()[0]
@@ -161,6 +181,8 @@ def test_an_equivalence_gives_dsgd_and_two_twins_of_its_first_seed_at_each_batch
             (f"total batch = {total}", name) for total in (16, 32) for name in names
         ]
         assert all("seed-0" in one["run_dir"] for one in models)
+    models = command("spectrum", "both", "--twins", "sam", *QUICK["spectrum"], "--out", "a.svg", "--json")["models"]
+    assert [one["twin"] for one in models] == [None, "rotated"] * 2
     models = command("spectrum", "both", "seed=1", "batch=32", "--twins", "spectral_sam", "--out", "a.png", "--json")
     assert [(one["model"], "batch-32_seed-1" in one["run_dir"]) for one in models["models"]] == [
         ("D-SGD", True),
@@ -204,6 +226,9 @@ def test_twins_have_their_own_file_for_which_the_final_state_stands_in(command, 
     file.unlink()  # as dsgd 0.4 left it
     assert command(*words) == wanted
     shutil.rmtree("ring/checkpoints")
+    with pytest.warns(UserWarning, match="has not kept the weights of its twins"):
+        assert command(*words)["models"] == wanted["models"][:1]
+    Path("ring/summary.json").unlink()  # as after an interrupted last evaluation
     with pytest.warns(UserWarning, match="has not kept the weights of its twins"):
         assert command(*words)["models"] == wanted["models"][:1]
     file.write_bytes(content)
@@ -279,8 +304,11 @@ def test_python_draws_results_and_folders_of_a_module(tmp_path):
     (axes,) = dsgd.plot_spectra(runs, twins=[], products=8, examples=32, model=net).axes
     largest = ring.measure("spectrum", products=8, examples=32)["spectrum_lambda_max"]
     assert [line.get_label() for line in axes.lines] == [*runs]
-    assert axes.texts[0].get_text().strip() == f"{largest:.3g}"
+    assert axes.texts[1].get_text() == f"{largest:.3g}"
     with pytest.raises(dsgd.UserError, match="model="):
         dsgd.plot_spectra(tmp_path / "complete")
+    swept = dsgd.sweep({"topology": ["ring", "complete"], "model": net, "n": 4, "steps": 1}, tmp_path / "graphs")
+    (axes,) = dsgd.plot_spectra(swept, products=2, examples=8).axes
+    assert [line.get_label().rpartition(" = ")[2] for line in axes.lines] == ["ring", "complete"]
     with pytest.warns(UserWarning, match="different data"):
         dsgd.plot_spectra([ring, dsgd.train(task="xor", n=4, steps=1)], products=2, examples=8, twins=[])

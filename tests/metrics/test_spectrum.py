@@ -119,6 +119,16 @@ def test_finite_differences_are_taken_in_float64():
 
 
 @pytest.mark.slow
+def test_a_loss_near_zero_is_measured_in_float64():
+    result = trained("linear", steps=200, lr=1.0)
+    for leaf in result.params.values():
+        leaf *= 8  # saturates the softmax
+    assert result.measure("accuracy")["train_loss_mean_model"] < 1e-6
+    wanted = np.linalg.eigvalsh(dense_hessian(result))[-1]
+    assert result.measure("spectrum", products=16, probes=1)["spectrum_lambda_max"] == pytest.approx(wanted, rel=1e-4)
+
+
+@pytest.mark.slow
 def test_a_twin_has_its_own_spectrum(small, snapshot_of):
     snapshot = snapshot_of(small(twins=["centralized"], learning_rate=0.5))
     metric = SpectralDensity(64, products=8, probes=1)

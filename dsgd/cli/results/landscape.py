@@ -21,8 +21,8 @@ from dsgd.errors import InputError, KnobError
 from dsgd.metrics import Landscape, Snapshot, SpectralDensity
 from dsgd.recording.twin_models import read_twins
 from dsgd.reports import spectra
-from dsgd.reports.landscapes import caption_of, draw_landscapes
-from dsgd.reports.models import MeasuredRun, as_figure, model_names
+from dsgd.reports.landscapes import AVERAGE_CURVATURE, caption_of, draw_landscapes
+from dsgd.reports.models import SETTINGS, MeasuredRun, as_figure, model_names
 from dsgd.reports.paper import ENDINGS, check_ending, save
 from dsgd.storage.safe_yaml import read_text
 from dsgd.study.analysis.first_seeds import first_seeds
@@ -79,7 +79,10 @@ def draw_landscape(asked: Asked, surface: bool, **parameters: Any) -> tuple[Fact
     if len(runs) == 1:
         title = f"Landscape of {Path(models[0]['run_dir']).resolve().name}, step {models[0]['step']}"
     _write(drawing, asked.out, title, caption_of(runs, metric.kind))
-    return _summary(models, ["loss_least", "loss_greatest"])
+    found, text = _summary(models, ["seed", "loss_least", "loss_greatest"])
+    if len(models) > 1 and metric.kind == "random":
+        text = output.with_notes(text, [AVERAGE_CURVATURE, "--kind eigenvectors shows the sharpest directions."])
+    return found, text
 
 
 def draw_spectrum(asked: Asked, **parameters: Any) -> tuple[Facts, str]:
@@ -93,7 +96,7 @@ def draw_spectrum(asked: Asked, **parameters: Any) -> tuple[Facts, str]:
     progress = Lines(subject="The figure", unit=("product", "Hessian-vector products"))
     runs, models = _measure(asked, _metric(SpectralDensity, parameters), progress, facts)
     _write(spectra.draw_spectra(runs, asked.width, _labels(asked, runs)), asked.out, "Hessian spectra", spectra.CAPTION)
-    return _summary(models, ["lambda_max", "lambda_min"])
+    return _summary(models, ["seed", "lambda_max", "lambda_min"])
 
 
 def _metric(kind: type[Metric], parameters: Mapping[str, Any]) -> Metric:
@@ -139,7 +142,7 @@ def _measure(
         assert source.folder
         for model, name in run.models.items():
             found: Facts = {"run_dir": str(source.folder), "label": run.label, "model": name, "twin": model or None}
-            found |= {"step": run.row["step"], "n": run.row["n"]}
+            found |= {"step": run.row["step"], "n": run.row["n"], "seed": run.row["seed"]}
             models.append(found | facts(run, model) | notes[source.folder])
     return runs, models
 
@@ -170,7 +173,7 @@ def _finished_runs(asked: Asked, load: Callable[[Path], tuple[Run, Snapshot]]) -
 
 
 def _labels(asked: Asked, runs: Sequence[MeasuredRun]) -> dict[str, str]:
-    texts = [text for run in runs for text in (run.label, *run.models.values()) if text]
+    texts = [text for run in runs for text in (run.label, *SETTINGS.split(run.label), *run.models.values()) if text]
     return read_labels(asked.labels, [*texts, "averaged model"])
 
 
@@ -187,7 +190,7 @@ def _write(drawing: Drawing | None, out: Path, title: str, caption: str) -> None
 
 def _summary(models: Sequence[Facts], shown: Sequence[str]) -> tuple[Facts, str]:
     """Return the facts of the first averaged model with those of all `models`, and a line for each of several."""
-    first = {name: value for name, value in models[0].items() if name not in ("label", "model", "twin")}
+    first = {name: value for name, value in models[0].items() if name not in ("label", "model", "twin", "seed")}
     if len(models) == 1:
         text = output.pairs({name: value for name, value in first.items() if not isinstance(value, list)})
     else:

@@ -6,13 +6,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from dsgd.errors import bad_value
+from dsgd.errors import InputError, bad_value
 from dsgd.quantities import number_in
 from dsgd.reports.settings import as_typed
 from dsgd.storage.run_record import CONFIG, Record, read_record
 from dsgd.study.analysis.arms import SEED
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import Reading
+from dsgd.study.analysis.panels import COMPARED
 from dsgd.study.run_store import EQUIVALENCE, State, holds_runs
 
 TRAINED: tuple[State, ...] = ("finished", "stopped early")
@@ -48,12 +49,22 @@ def first_seeds(folder: Path, settings: Mapping[str, Any], title: str = "", alon
     reading.check(TRAINED)
     settings = dict(settings)
     total = settings.pop(TOTAL, None) if (folder / EQUIVALENCE).is_file() else None
-    results = reading.results(TRAINED).select(**settings)
+    try:
+        results = reading.results(TRAINED).select(**settings)
+    except InputError as error:
+        if "batch_size" not in settings or not (folder / EQUIVALENCE).is_file():
+            raise
+        raise InputError(f"{error} (per replica); {TOTAL}={settings['batch_size']} selects by the total") from None
     paths = {run.path for run in reading.runs if total in (None, run.entry.key.get(TOTAL))}
     records = {key: reading.records[path] for key in results if (path := results._recorded[key][0]) in paths}
     if not records:
         raise bad_value(TOTAL, total, "one of the equivalence's total batch sizes")
     prefix = title or ("" if alone else name)
+    return labelled(records, prefix)
+
+
+def labelled(records: Mapping[Key, Record], prefix: str = "") -> list[ChosenRun]:
+    """Return the runs of `lowest_seeds`, with a prefix before each label."""
     return [
         ChosenRun(", ".join(filter(None, (prefix, label))), record.path, record.twins)
         for label, record in lowest_seeds(records).items()
@@ -69,7 +80,9 @@ def lowest_seeds(records: Mapping[Key, Record]) -> dict[str, Record]:
     chosen = [*first.values()]
     names = dict.fromkeys(name for settings, _ in chosen for name in settings)
     differing = [name for name in names if len({repr(settings.get(name)) for settings, _ in chosen}) > 1]
-    chosen.sort(key=lambda one: [_order(one[0].get(name)) for name in differing])
+    differing.sort(key=lambda name: name not in COMPARED)  # figures put the values of the first side by side
+    orders = {name: _in_order([settings.get(name) for settings, _ in chosen]) for name in differing}
+    chosen.sort(key=lambda one: [orders[name].index(one[0].get(name)) for name in (*differing[1:], *differing[:1])])
 
     # A setting whose first seed has diverged shows another seed, and says so.
     seeds_differ = len({repr(record.config.get(SEED)) for _, record in chosen}) > 1
@@ -97,6 +110,8 @@ def _settings_of(key: Key, record: Record) -> dict[str, Any]:
     return settings
 
 
-def _order(value: Any) -> tuple[float, str]:
-    number = number_in(value)
-    return (0.0, str(value)) if number is None else (number, "")
+def _in_order(values: Sequence[Any]) -> list[Any]:
+    """Sort numbers. Other values stay in the order of the runs, as in the figures of `dsgd plot`."""
+    if all(number_in(value) is not None for value in values):
+        return sorted(values)
+    return [*values]

@@ -165,7 +165,8 @@ def _draw_planes(planes: Sequence[Plane], names: tuple[str, str], surface: bool,
             else:
                 _draw_contours(axes, plane, levels, colours)
                 row, column = plane.place
-                axes.tick_params(labelleft=not column, labelbottom=(row + 1, column) not in taken)
+                is_lowest = (row + 1, column) not in taken
+                axes.tick_params(labelleft=not column, labelbottom=is_lowest, bottom=is_lowest)
             axes.set_title(title)
 
         if colours:

@@ -1,6 +1,5 @@
 """`dsgd landscape`, `dsgd spectrum` and their Python forms compare several runs and twins on shared scales."""
 
-import json
 import re
 import shutil
 from pathlib import Path
@@ -32,16 +31,9 @@ QUICK = {"landscape": ["--points", "3"], "spectrum": ["--products", "4", "--prob
 
 
 @pytest.fixture
-def command(dsgd_command):
-    """Run a command that must succeed, beside a model file. Return its JSON if it prints any."""
+def command(fresh_command):
     Path("net.py").write_text(NET)
-
-    def run(*words):
-        status, out, err = dsgd_command(*words)
-        assert status == 0, err
-        return json.loads(out) if "--json" in words else out
-
-    return run
+    return fresh_command
 
 
 def plain_landscape(module, x, y, at):

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dsgd.quantities import Quantity
 from dsgd.reports.digits import PERCENT, PLAIN
 from dsgd.reports.figures import Figure
-from dsgd.reports.measurements import AUTO, SPAN, UNBOUNDED, Points, mean_curve
+from dsgd.reports.measurements import AUTO, SPAN, Points, mean_curve
 from dsgd.reports.paper import Panel, draw_for_page
 from dsgd.reports.plots import Series
 from dsgd.statistics import FEW_SEEDS
@@ -20,6 +20,7 @@ from dsgd.study.equivalence.tables import has_batches
 TITLE = "D-SGD, centralized SGD and SAM on the test set"
 MOST_COLUMNS = 4
 FRACTION = Quantity(least=0.0, most=1.0)
+LOSS = Quantity(least=0.0)
 
 
 def curves_of(arms: Sequence[Arm], sampled: bool = False) -> Figure:
@@ -75,7 +76,8 @@ def _columns(arms: Sequence[Arm]) -> int:
 
 def _series(arm: Arm, name: str) -> list[Series]:
     models = {"D-SGD": DSGD, "centralized SGD": CENTRALIZED, "SAM": arm.twins[1]}
-    quantity = FRACTION if name == "accuracy" else UNBOUNDED
+    # The range widens for a curve with negative values, which a custom loss may have.
+    quantity = FRACTION if name == "accuracy" else LOSS
     return [mean_curve(label, _points(arm, name, model), AUTO, quantity) for label, model in models.items()]
 
 

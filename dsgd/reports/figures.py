@@ -89,12 +89,13 @@ class Frames:
 
 @dataclass(frozen=True)
 class Figure:
-    """A titled drawing: `svg` is one <svg> element for an HTML page."""
+    """A titled drawing: `svg` is one <svg> element for an HTML page. A `wide` one has a row of its own there."""
 
     title: str
     svg: str
     caption: str = ""
     frames: Frames | None = None
+    wide: bool = False
 
 
 class Titled(Protocol):

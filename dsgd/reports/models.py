@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dsgd.quantities import number_in
-from dsgd.reports.figures import Figure, rendered
+from dsgd.reports.figures import NARROW, Figure, rendered
 from dsgd.reports.paper import PRINTED, Panel
 from dsgd.reports.plots import Series
 
@@ -108,4 +108,4 @@ def as_figure(drawing: Drawing, title: str, caption: str) -> Figure:
 
     style: Any = PRINTED | {"svg.fonttype": "none"}
     with mpl.rc_context(style):
-        return rendered(drawing, title, caption)
+        return replace(rendered(drawing, title, caption), wide=drawing.get_figwidth() > NARROW)

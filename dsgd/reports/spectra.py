@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from dsgd.reports.figures import INK
 from dsgd.reports.models import MeasuredRun, curve_panels, groups_of
 from dsgd.reports.paper import COLUMN, PAGE, Panel, drawn
 from dsgd.reports.plots import Series
@@ -82,7 +83,7 @@ def draw_spectra(
 def _mark_largest(axes: Axes, eigenvalues: Sequence[float]) -> None:
     """Mark each curve's largest eigenvalue on the axis, and list the values in the corner that outliers leave free."""
     style: dict[str, Any] = {"transform": axes.transAxes, "fontsize": 7, "ha": "right", "va": "top"}
-    axes.text(1, 1, "▲ largest eigenvalue", **style)
+    axes.text(1, 1, "▲ largest eigenvalue", color=INK, **style)
     for number, (line, eigenvalue) in enumerate(zip([*axes.lines], eigenvalues, strict=True)):
         line.set(marker="", linewidth=0.9)
         if not math.isfinite(eigenvalue):

@@ -252,7 +252,7 @@ def _of_sam(trained: Sequence[Arm], arms: Sequence[Arm]) -> str:
         return _of_one_conclusion("at least partly", trained)
     if set(outcomes) <= {*OF_GRADIENTS, *OF_MODELS} and all(map(_explains_gradients, trained)):
         amount = "most" if all(arm.conclusion == "yes" for arm in explained) else "part"
-        what = "that in flatness" if all(map(_explains_flatness, explained)) else "that in the final weights"
+        what = "that in flatness" if all(map(_explains_flatness, explained)) else "that between the models"
         both = f"{_of_gradients(trained)}, and {_where(explained, arms)} also {amount} of {what}."
         if _is_short(both):
             return both

@@ -323,7 +323,10 @@ def lanczos_steps(
         if kept:
             earlier = basis[: len(alphas)]
             with unrounded_products():
-                away.sub_(shared(earlier @ away) @ earlier)
+                overlaps = earlier @ away
+            overlaps = shared(overlaps)  # not within that block, whose lock would keep a peer's thread waiting
+            with unrounded_products():
+                away.sub_(overlaps @ earlier)
         betas.append(math.sqrt(dot(away, away)))
         yield alphas, betas
         before, v = v, away.div_(betas[-1])

@@ -78,6 +78,9 @@ SCRIPTS = [
 def shortened(line):
     """Return a command with a short run, equivalence or study in place of a long one."""
     line = re.sub(r"(?<= )steps=\d+", "steps=8", line)
+    line = re.sub(r"(?<=\.)warmup=\d+", "warmup=2", line)
+    if line.startswith(("dsgd landscape", "dsgd spectrum")) and "--examples" not in line:
+        return f"{line} --examples 8"
     if line.startswith("dsgd equivalence"):
         return line + "".join(f" {one} 2" for one in ("--seeds", "--points") if one not in line)
     return line.replace("study consensus_distance", "study momentum_and_adam")

@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import shutil
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,8 @@ DOCS = Path(__file__).parents[2] / "docs"
 TEXT = "\n".join(page.read_text(encoding="utf-8") for page in sorted(DOCS.rglob("*.md")) if page.stem != "tutorial")
 FILES = dict(re.findall(r"```python\n# (\w+\.py)\n(.*?)```", TEXT, re.DOTALL))
 SHELL = "".join(re.findall(r"```sh\n(.*?)```", TEXT, re.DOTALL)).replace("\\\n", "")
-COMMANDS = re.findall(r"^dsgd .*--(?:plugin|model|data) .*$", SHELL, re.MULTILINE)
+# A command, with those after it that draw its folder
+COMMANDS = re.findall(r"^dsgd .*--(?:plugin|model|data) .*(?:\ndsgd (?:landscape|spectrum) .*)*", SHELL, re.MULTILINE)
 TRACKED = re.findall(r"```python\n((?:(?!```).)*import track\b.*?)```", TEXT, re.DOTALL)
 
 
@@ -20,13 +22,16 @@ TRACKED = re.findall(r"```python\n((?:(?!```).)*import track\b.*?)```", TEXT, re
 @pytest.mark.parametrize("line", COMMANDS)
 @pytest.mark.parametrize("size", ["short", pytest.param("as written", marks=pytest.mark.thorough)])
 def test_the_commands_run_with_the_files_of_the_examples(dsgd_command, line, size, request):
+    commands = line.splitlines()
     if size == "short":
-        line = shortened(line)
+        commands = [*map(shortened, commands)]
         request.getfixturevalue("undrawn")
     for name, source in FILES.items():
         Path(name).write_text(source)
-    status, out, err = dsgd_command(*shlex.split(line)[1:])
-    assert (status, bool(out)) == (0, True), err
+    shutil.copytree(DOCS / "examples", "docs/examples")
+    for command in commands:
+        status, out, err = dsgd_command(*shlex.split(command)[1:])
+        assert (status, bool(out)) == (0, True), err
 
 
 @pytest.mark.parametrize("script", TRACKED)

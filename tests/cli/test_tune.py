@@ -114,7 +114,10 @@ def test_an_interrupted_tuning_continues_and_its_commands_fill_one_sweep(dsgd_co
     store = read_store(Path("out"))
     trained = [(run.entry.config["task"]["name"], run.entry.config["learning_rate"]["lr"]) for run in store.runs]
     assert (trained, store.warnings) == ([("digits", row["best"]) for row in table for _ in range(2)], [])
+    # Another rate for a seed of the tuned runs is one more arm. With a new seed, it may have been meant to add to one.
     assert dsgd_command("run", *TUNE[1:], "lr=0.01", "seed=2")[0] == 0
+    assert read_store(Path("out")).warnings == []
+    assert dsgd_command("run", *TUNE[1:], "lr=0.02", "seed=9")[0] == 0
     assert "also differ in" in read_store(Path("out")).warnings[0]
 
 

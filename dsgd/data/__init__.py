@@ -24,6 +24,7 @@ from dsgd.data.derived.input_noise import InputNoise
 from dsgd.data.derived.label_noise import LabelNoise
 from dsgd.data.derived.long_tail import LongTail
 from dsgd.data.derived.regression import Regression
+from dsgd.data.derived.resized import Resized
 from dsgd.data.derived.validation import Validated, ValidatedOn, with_validation
 from dsgd.data.examples import DataSet, DataSource, DataTraits, Examples
 from dsgd.data.files.arrays import Arrays
@@ -64,6 +65,7 @@ DATASETS: dict[str, type[DataSource]] = {
     "libsvm": Libsvm,
     "validated": Validated,
     "validated_on": ValidatedOn,
+    "resized": Resized,
 }
 
 __all__ = [
@@ -105,6 +107,7 @@ __all__ = [
     "Partition",
     "PartitionTraits",
     "Regression",
+    "Resized",
     "River",
     "Sampler",
     "Shards",

@@ -14,6 +14,7 @@ from dsgd.data.derived.input_noise import InputNoise
 from dsgd.data.derived.label_noise import LabelNoise
 from dsgd.data.derived.long_tail import LongTail
 from dsgd.data.derived.regression import Regression
+from dsgd.data.derived.resized import Resized
 from dsgd.data.derived.validation import Validated, ValidatedOn
 from dsgd.data.examples import DataSet, DataSource, Labels
 from dsgd.data.files.table_examples import Rows
@@ -29,7 +30,7 @@ def source_rows(source: DataSource) -> Labels:
     """
     # A subclass may select in another way.
     if type(source).__module__.startswith("dsgd."):
-        if isinstance(source, ValidatedOn | HeldOutSplit | LabelNoise | InputNoise | Regression):
+        if isinstance(source, ValidatedOn | HeldOutSplit | LabelNoise | InputNoise | Regression | Resized):
             return source_rows(source.source)
         if isinstance(source, Validated | HeldOut | HeldOutRows | LongTail | EmergingClasses):
             numbered = copy(source)  # `replace` would drop a validation split's rule

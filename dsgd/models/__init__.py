@@ -6,6 +6,7 @@ from dsgd._imports import lazy as _lazy
 from dsgd.models.activations import ACTIVATIONS
 from dsgd.models.cnn import Cnn
 from dsgd.models.cosine import Cosine
+from dsgd.models.imagenet_resnet import ImagenetResNet
 from dsgd.models.linear import Linear
 from dsgd.models.mlp import Mlp
 from dsgd.models.model import Model, ModelTraits, StartTraits
@@ -33,6 +34,7 @@ MODELS: dict[str, type[Model]] = {
     "neural_lm": NeuralLm,
     "transformer": Transformer,
     "gpt": Gpt,
+    "imagenet_resnet": ImagenetResNet,
 }
 
 __all__ = [
@@ -41,6 +43,7 @@ __all__ = [
     "Cnn",
     "Cosine",
     "Gpt",
+    "ImagenetResNet",
     "Linear",
     "Mlp",
     "Model",

@@ -22,7 +22,7 @@ def load_weights(model: nn.Module, path: Path) -> None:
         FileNotFoundError: The file does not exist.
         ValueError: It belongs to another model, or has parameters that are not finite.
     """
-    load_leaves(model, _state_dict(path), path)
+    load_leaves(model, read_state_dict(path), path)
 
 
 def load_leaves(model: nn.Module, given: Mapping[str, Tensor], path: Path) -> None:
@@ -53,7 +53,8 @@ def with_tied_names(model: nn.Module, given: Mapping[str, Tensor]) -> dict[str, 
     return tied | dict(given)
 
 
-def _state_dict(path: Path) -> dict[str, Tensor]:
+def read_state_dict(path: Path) -> dict[str, Tensor]:
+    """Read a safetensors file. Raise FileNotFoundError if it is missing, and InputError for another format."""
     from safetensors import SafetensorError
     from safetensors.torch import load_file
 

@@ -71,7 +71,7 @@ class Choco(BuiltIn):
     def check(self, run: Any) -> None:
         """Refuse also a run in which `pull` would not be (W - I) known."""
         super().check(run)
-        if self.start == "common" and run.starts != "same":
+        if self.start == "common" and run.starts == "own":
             wanted = "same, or algorithm.start=zero, with which choco's first messages carry the weights"
             raise bad_value("starts", run.starts, wanted)
         if run.not_finite == "quarantine":

@@ -69,7 +69,7 @@ class Needs:
             self.check_field(field, run, name)
         if self.least_eigenvalue:
             _check_eigenvalues(run, name, self.least_eigenvalue(run.gossip_every(0)))
-        if self.same_start and run.starts != "same":
+        if self.same_start and run.starts == "own":
             raise bad_value("starts", run.starts, f"same with {name}, which sends only how the replicas change")
 
     def check_field(self, field: str, run: Settings, name: str) -> None:

@@ -12,6 +12,7 @@ from dsgd.metrics.features import Features
 from dsgd.metrics.gauges import Gauges
 from dsgd.metrics.gauss_newton import GaussNewton
 from dsgd.metrics.gradient_noise import GradientNoise
+from dsgd.metrics.head_curvature import HeadCurvature
 from dsgd.metrics.landscape import Landscape
 from dsgd.metrics.merging import Merging
 from dsgd.metrics.metric import Metric, MetricTraits, Snapshot, Split, Values
@@ -51,6 +52,7 @@ METRICS: dict[str, type[Metric]] = {
     "running_loss": RunningLoss,
     "regulariser": Regulariser,
     "spectrum": SpectralDensity,
+    "head_curvature": HeadCurvature,
 }
 
 __all__ = [
@@ -66,6 +68,7 @@ __all__ = [
     "Gauges",
     "GaussNewton",
     "GradientNoise",
+    "HeadCurvature",
     "Hessian",
     "Landscape",
     "Merging",

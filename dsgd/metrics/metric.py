@@ -118,6 +118,7 @@ class Snapshot:
         local_parameters: The patterns for the names of the parameters that stay with their replica.
         validation: The validation examples, if the data have some.
         validation_shards: The indices of each replica's own ones; None if they have none.
+        first_statistics: Give the mean model the first replica's running statistics, in place of their mean.
     """
 
     step: int
@@ -144,6 +145,7 @@ class Snapshot:
     local_parameters: tuple[str, ...] = ()
     validation: Split | None = None
     validation_shards: tuple[Tensor, ...] | None = None
+    first_statistics: bool = field(default=False, kw_only=True)
 
     @property
     def all_shards(self) -> tuple[Tensor, ...] | None:
@@ -152,14 +154,18 @@ class Snapshot:
 
     @collective_property
     def mean_statistics(self) -> Tensor | None:
-        """Return the mean (1, numbers) of all replicas' running statistics. Workers must first read it together."""
-        return None if self.statistics is None else self.peers.mean(self.statistics).to(self.statistics.dtype)
+        """Return the mean model's running statistics (1, numbers). Workers must first read them together."""
+        if self.statistics is None:
+            return None
+        if self.first_statistics:
+            return self.peers.first(self.statistics)
+        return self.peers.mean(self.statistics).to(self.statistics.dtype)
 
     def judged(self) -> Judged:
         """Return the models for an evaluation: the replicas, their mean and the twins.
 
-        The mean model has the mean of the replicas' running statistics, or with `recalibrate` those of 10,000 training
-        examples. The twins have their own. Of state in Python the mean model has that of the first replica.
+        The mean model has `mean_statistics`, or with `recalibrate` the running statistics of 10,000 training examples.
+        The twins have their own. Of state in Python the mean model has that of the first replica.
         """
         import torch
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import pairwise
 from statistics import geometric_mean
@@ -166,6 +166,8 @@ class Uncertainty:
     - `noise`: the noise of shifted inputs, in standard deviations of the inputs
     - `bins`: the number of bins of the calibration error
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
+    - `replicas`: False to leave out the predictor `replicas`, which takes a pass for each replica
+    - `shifts`: False to leave out the shifted inputs, which take two thirds of the time
     """
 
     samples: int = 64
@@ -173,6 +175,8 @@ class Uncertainty:
     noise: float = 1.0
     bins: int = BINS
     every: int | None = 0
+    replicas: bool = field(default=True, kw_only=True)
+    shifts: bool = field(default=True, kw_only=True)
 
     def __post_init__(self) -> None:
         check_every(self.every)
@@ -191,8 +195,9 @@ class Uncertainty:
         values: Values = {}
         for name, row in {"mean_model": judged.mean, **judged.twins}.items():
             values |= exam.marks(name, exam.answers(given(row)))
-        apart = not equal_up_to_rounding(judged.replicas.matrix)
-        values |= exam.marks("replicas", exam.answers(given(judged.replicas), apart))
+        if self.replicas:
+            apart = not equal_up_to_rounding(judged.replicas.matrix)
+            values |= exam.marks("replicas", exam.answers(given(judged.replicas), apart))
         return values | (self._of_draws(exam, snapshot.params, judged.mean, snapshot.seed) if self.samples else {})
 
     def try_out(self, snapshot: Snapshot) -> Values:
@@ -216,7 +221,7 @@ class Uncertainty:
         order = generator(seed, "uncertainty", "halves").permutation(len(y))
         turned = {"rotated": x.rot90(1, (-2, -1))} if _square(x) else {}
         numbers = network.call == Call(layout=network.call.layout) and not embeds_tokens(network.module)
-        shifted = {**turned, "noisy": self._noisy(x, seed)} if numbers else {}
+        shifted = {**turned, "noisy": self._noisy(x, seed)} if numbers and self.shifts else {}
         return Exam(network, {TEST: x, **shifted}, y, order < len(y) // 2, self.bins)
 
     def _noisy(self, x: Tensor, seed: int) -> Tensor:

@@ -45,7 +45,7 @@ def check_settings(run: RunSpec) -> None:
     planned = type(run.gossip) in (Once, Partial, Repeated)
     require(planned, "gossip", name_of(run.gossip), f"once, partial or repeated: {fixed}")
     require(type(run.gradient) is Plain or is_baseline(run), "gradient", name_of(run.gradient), "plain")
-    require(run.starts == "same", "starts", run.starts, "same: the baseline's deviations start at 0")
+    require(run.starts != "own", "starts", run.starts, "same or mean: the baseline's deviations start at 0")
     require(not isinstance(run.batch_size, str), "batch_size", run.batch_size, "mini-batches, whose noise it needs")
     for one in modifiers.active(run):
         require(one.setting == "clip_norm", one.setting, one.noun, "plain D-SGD, which the baseline predicts")

@@ -78,19 +78,40 @@ def start_network(
 def starts(run: Run, network: Network, replicas: Sequence[int], dtype: torch.dtype) -> tuple[Tensor, Tensor]:
     """Return the initial parameters (rows, d) and buffers (rows, numbers) of these replicas.
 
-    They are those of the network's module, or each replica's own.
+    They are those of the network's module, each replica's own, or the mean of all nodes' own.
     """
     row, kept = start_row(network, dtype)
+    if run.starts == "mean":
+        row, kept = _mean_start(run, network, row, kept)
     matrix, buffers = new_matrix(len(replicas), row).copy_(row), kept.repeat(len(replicas), 1)
     if run.starts == "own":
-        data = run.task.data.load()
         for i, replica in enumerate(replicas):
-            # On the CPU, so that all devices get the same
-            own = run.pretraining.start(run.model, data, run.seed, replica)
-            start_training(own)
-            _check_architecture(own, network)
-            matrix[i : i + 1], buffers[i : i + 1] = start_row(replace(network, module=own.to(row.device)), dtype)
+            matrix[i : i + 1], buffers[i : i + 1] = _own_start(run, network, replica, row)
     return matrix, buffers
+
+
+def _own_start(run: Run, network: Network, replica: int, like: Tensor) -> tuple[Tensor, Tensor]:
+    """Return the parameters (1, d) and buffers (1, numbers) that a replica draws for itself."""
+    # On the CPU, so that all devices get the same
+    own = run.pretraining.start(run.model, run.task.data.load(), run.seed, replica)
+    start_training(own)
+    _check_architecture(own, network)
+    return start_row(replace(network, module=own.to(like.device)), like.dtype)
+
+
+def _mean_start(run: Run, network: Network, row: Tensor, buffers: Tensor) -> tuple[Tensor, Tensor]:
+    """Return the mean of all nodes' own starts, in the types of `row` and `buffers`."""
+    import torch
+
+    # Sums in float64 leave the weights as they are where all nodes agree, as in a pretrained body.
+    row_sum = torch.zeros_like(row, dtype=torch.float64)
+    buffer_sum = torch.zeros_like(buffers, dtype=torch.float64)
+    n = run.topology.n  # `spectral_sam` has one replica for all nodes
+    for node in range(n):
+        own_row, own_buffers = _own_start(run, network, node, row)
+        row_sum += own_row
+        buffer_sum += own_buffers
+    return (row_sum / n).to(row.dtype), (buffer_sum / n).to(buffers.dtype)
 
 
 def _check_architecture(own: nn.Module, network: Network) -> None:

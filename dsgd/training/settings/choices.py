@@ -8,8 +8,8 @@ FULL = "full"
 CHOICES = {
     "dtype": ("float32", "float64"),
     "not_finite": ("stop", "quarantine"),
-    "running_statistics": ("mix", "local", "recalibrate"),
-    "starts": ("same", "own"),
+    "running_statistics": ("mix", "local", "recalibrate", "first"),
+    "starts": ("same", "own", "mean"),
     "precision": ("full", "tf32", "bf16"),
     "optimizer_state": (LOCAL, *MIXINGS),
     "fusion": ("auto", "always", "never"),

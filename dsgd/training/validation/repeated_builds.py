@@ -80,8 +80,8 @@ def build_and_compare(run: Run, data: DataSet, start: Scratch) -> nn.Module:
 
 def _expected_to_differ(run: Run, start: Scratch) -> str | None:
     """Name the models that the user expects to have different initial weights, if there are any."""
-    if run.starts == "own":
-        return "all replicas, despite starts=own,"
+    if run.starts != "same":
+        return f"all replicas, despite starts={run.starts},"
     # A run does not know the other runs. But of several seeds, at least one is not the default.
     if run.seed != 0 and start.seed is None:
         return "runs with different seeds"

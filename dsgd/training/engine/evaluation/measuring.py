@@ -126,6 +126,7 @@ def snapshot_here(simulation: Simulation, world: World, replicas: Sequence[int])
         statistics=state.buffers.get(STATISTICS),
         twin_statistics=simulation.twins.statistics(world.twins, simulation.data.train),
         recalibrate=run.running_statistics == "recalibrate",
+        first_statistics=run.running_statistics == "first",
         test_shards=on_device(simulation.data.test_shards),
         replicas=tuple(replicas),
         losses=state.memory.get(LOSSES, {}).get("sums"),

@@ -91,6 +91,7 @@ def saved_snapshot(
         shards=shards,
         statistics=statistics,
         recalibrate=run.running_statistics == "recalibrate",
+        first_statistics=run.running_statistics == "first",
         test_shards=test_shards,
         local_parameters=run.local_parameters,
         validation=None if data.validation is None else split_on(data.validation, device, dtype, order.test_shuffled),
@@ -167,8 +168,10 @@ def with_weights(
     rows = _averaged_replicas(run, parameters, step) if replica is None else [replica]
     for name, tensor in tensors_of(in_type(module, getattr(torch, run.dtype))).items():
         if name in leaves:
-            total = sum(leaves[name][j].double() for j in rows)  # all rows together may not fit into memory
-            tensor.data = from_real(cast("Tensor", total) / len(rows), tensor.dtype).to(tensor.device)
+            of_first = run.running_statistics == "first" and not tensor.requires_grad
+            averaged = rows[:1] if of_first else rows
+            total = sum(leaves[name][j].double() for j in averaged)  # all rows together may not fit into memory
+            tensor.data = from_real(cast("Tensor", total) / len(averaged), tensor.dtype).to(tensor.device)
     module.eval()
     return module
 
@@ -196,6 +199,7 @@ def _average_into(snapshot: Snapshot, run: Run, leaves: Mapping[str, Tensor]) ->
     for row, layout in (params.matrix, params.layout), (snapshot.statistics, snapshot.network.statistics_layout):
         if row is None:
             continue
+        averaged = kept[:1] if row is snapshot.statistics and snapshot.first_statistics else kept
         # Blocks of the whole row, with the remainder in the last, round as one mean of all columns does on a CPU.
         for left, right in pairwise([0, *range(COLUMNS, layout.d - COLUMNS, COLUMNS), layout.d]):
             parts = [
@@ -203,7 +207,7 @@ def _average_into(snapshot: Snapshot, run: Run, leaves: Mapping[str, Tensor]) ->
                 for name, (start, size, _) in layout.spans.items()
                 if max(left, start) < min(right, start + size)
             ]
-            row[0, left:right] = torch.cat([part.expand(n, -1)[kept].to(row) for part in parts], dim=1).mean(dim=0)
+            row[0, left:right] = torch.cat([part.expand(n, -1)[averaged].to(row) for part in parts], dim=1).mean(dim=0)
     return replace(snapshot, replicas=tuple(kept[:1]))
 
 

@@ -57,7 +57,7 @@ class FairTwin:
         run, own = self.run, replicas.params
         buffers = {name: tensor.clone() for name, tensor in replicas.buffers.items()}
         state = self._averaged(State(own, buffers))
-        if run.starts == "same":  # a mean of equal numbers may round
+        if run.starts != "own":  # a mean of equal numbers may round
             state = state.at(own.like(own.matrix.clone()))
         p = own if self.spreads else state.params
         state = state.remember("gradient", self.method.init(p)).remember("optimizer", run.optimizer.init(p))

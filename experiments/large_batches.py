@@ -3,9 +3,9 @@
 Question   At a total batch of 8,192 D-SGD is reported to be up to five points more accurate than C-SGD. Does that hold
            on real images where each method has its own learning rate, with and without momentum? What is due to the
            replicas' covariance Ξ, to the order of mixing and update, and to W?
-Claim      Zhu et al. 2023 (ICML, arXiv 2306.02913): with momentum 0.9, D-SGD generalises better at large batches. Cao
-           et al. 2024 (arXiv 2406.20006): `adapt_then_combine` (ATC) is the more accurate order. The study `flatness`
-           has the claims on the minimum.
+Claim      Zhu et al. 2023 (ICML, arXiv 2306.02913): D-SGD generalises better at large batches; their released scripts
+           and logs use no momentum. Cao et al. 2024 (arXiv 2406.20006): `adapt_then_combine` (ATC) is the more accurate
+           order. The study `flatness` has the claims on the minimum.
 Measured   Test accuracy of the mean model on Fashion-MNIST after 15 epochs at any batch, with warm-up and cosine.
            Average-direction SAM (AD-SAM) on the ring's Ξ has that covariance alone. The lazy ring, W' = (I + W) / 2,
            has no negative eigenvalues. SAM, LAMB and post-local SGD are what others take for large batches.
@@ -15,6 +15,9 @@ Controls   On the complete graph ATC is C-SGD. Momentum, and LAMB, make C-SGD mo
 Expect     At |B| = 8,192 without momentum the ring is less accurate than C-SGD, and ATC more. With momentum neither is
            more accurate.
 Takes      smoke 8 seconds; standard an hour and a half of one core; long, a CNN, about six; paper needs a GPU.
+
+The preset `paper` asks this question for a ResNet-18 on CIFAR-10: from scratch, at 32 pixels, with tuned cosine rates,
+and with a C-SGD that normalises over the whole batch. The authors' protocol is the preset `paper` of `headline`.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import pairwise, product
+from itertools import product
 from statistics import fmean
 from typing import Any
 
@@ -35,7 +38,7 @@ from dsgd.reports import Series, curves
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.analysis.histories import History, judged, seeds_of
+from dsgd.study.analysis.histories import History, first_crossing, judged, seeds_of
 from dsgd.study.checks import check_lists
 from dsgd.study.claims import at_least, between
 from dsgd.study.sweeps.tuning import Choice, choose_rate, scores_of
@@ -251,7 +254,7 @@ class Tuned:
         gains: dict[Key, float | None] = {}
         for seed in ours:
             curves = _course(ours[seed], method), _course(theirs[seed], CENTRALIZED)
-            one, other = (_accuracy_at(max(curve[-1][0] for curve in curves), curve) for curve in curves)
+            one, other = (first_crossing(curve, max(curve[-1][0] for curve in curves)) for curve in curves)
             diverged = "diverged" in {*ours[seed][-1], *theirs[seed][-1]}
             gains[seed] = None if diverged or one is None or other is None else 100 * (one - other)
         return Measured(gains)
@@ -277,14 +280,6 @@ def _course(rows: History, method: str) -> list[tuple[float, float]]:
     """Training loss and test accuracy over the training."""
     loss, accuracy = _column(method, "train_loss"), _column(method, "test_accuracy")
     return [(row[loss], row[accuracy]) for row in rows if loss in row]
-
-
-def _accuracy_at(loss: float, course: list[tuple[float, float]]) -> float | None:
-    """The test accuracy where the training loss first falls to `loss`, between two measurements if need be."""
-    for (before, low), (after, high) in pairwise(course):
-        if after <= loss < before:
-            return low + (high - low) * (before - loss) / (before - after)
-    return None
 
 
 def report(settings: Settings, found: Results) -> Report:

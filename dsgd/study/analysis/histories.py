@@ -172,6 +172,14 @@ def ends_by(runs: Iterable[History], name: str) -> dict[float, list[History]]:
     return {value: [rows for rows in ends if rows[0][name] == value] for value in sorted({e[0][name] for e in ends})}
 
 
+def first_crossing(course: Sequence[tuple[float, float]], level: float) -> float | None:
+    """Return y where x first falls to `level`, interpolated between two points (x, y); None if it never does."""
+    for (before, earlier), (after, later) in pairwise(course):
+        if after <= level < before:
+            return earlier + (later - earlier) * (before - level) / (before - after)
+    return None
+
+
 def reach(values: Sequence[float]) -> str:
     """Format the smallest and the largest value."""
     return f"{min(values):.4g} to {max(values):.4g}" if values else "not available"

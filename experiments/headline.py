@@ -1,0 +1,306 @@
+"""The paper's headline: why does centralized SGD lose accuracy at a large batch size, and does D-SGD generalize better?
+
+Question   Zhu et al. fine-tune an ImageNet ResNet-18 at a total batch size of 8,192 and the learning rate 0.8. D-SGD
+           is 4 to 5.5 points more accurate than centralized SGD (C-SGD) there, and 2.5 from scratch. What causes that?
+Claim      Zhu et al. 2023 (ICML, arXiv 2306.02913): D-SGD generalizes better at large batch sizes, because it is
+           average-direction SAM. Ours: with these weights the new last layer, the head, is far above its stability
+           threshold, and that causes the loss of C-SGD.
+Measured   Part `cause`: the same weights on 512 images, with and without a lower learning rate for the head.
+           Part `generalization`: a CNN with batch normalisation from scratch, until its training loss is near 0.
+           Part `protocol`, in the presets paper and paper_short: the authors' experiment on CIFAR-10.
+Tuning     None. The learning rates are the paper's.
+Controls   Weights with a flat head do not collapse. The CNN's training losses end below 0.05. In the protocol, C-SGD
+           loses accuracy at the larger batch size, as published.
+Expect     The head causes the collapse. From scratch D-SGD has the lower test loss, but not the higher accuracy.
+           Prediction for the protocol: the slow head gives C-SGD back at least 4 of the 6 points that it loses.
+Takes      smoke 8 seconds; demo 3 minutes; standard 3 hours of one core; paper_short and paper need a GPU for days.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
+
+from dsgd.data import Cifar10, Digits, FashionMnist, Resized, Shards
+from dsgd.errors import bad_value, check_least
+from dsgd.metrics import Accuracy, HeadCurvature, RunningLoss, Uncertainty
+from dsgd.models import Cnn, ImagenetResNet, Model, ResNet8
+from dsgd.study import Claim, Key, Measured, Report, Results, grid, parts
+from dsgd.study.analysis.histories import History, first_crossing, seeds_of
+from dsgd.study.checks import check_lists
+from dsgd.study.claims import at_least, at_most, between
+from dsgd.training import Grouped, Multistep, Run, Task
+
+question = "Why does centralized SGD lose accuracy in the paper's experiment, and does D-SGD generalize better?"
+accepts_divergence = True
+
+CAUSE, GENERALIZATION, PROTOCOL = "cause", "generalization", "protocol"
+CENTRALIZED, RING, GRID, EXPONENTIAL = "C-SGD", "ring", "grid", "exponential"
+LOW_RATE, SLOW_HEAD, SLOW_RING, FLAT_HEAD = "C-SGD, lr 0.1", "C-SGD, slow head", "ring, slow head", "C-SGD, flat head"
+ROTATED, SPECTRAL = "rotated", "spectral_sam"
+
+WEIGHTS, FLAT_WEIGHTS = "timm/resnet18.tv_in1k", "timm/resnet18.a1_in1k"
+SMALL_LR, LARGE_LR = 0.1, 0.8  # the paper's, for batch sizes that differ by the same factor
+SLOW = Grouped(("fc.*",), lr_factor=0.05)  # the head at 0.04
+WARMUP, DECAYS = 60, (2400, 4800)  # steps of the protocol
+CHANCE = 0.1
+
+ARMS: dict[str, dict[str, Any]] = {
+    LOW_RATE: {"algorithm": "centralized"},
+    CENTRALIZED: {"algorithm": "centralized"},
+    RING: {},
+    SLOW_HEAD: {"algorithm": "centralized", "optimizer": SLOW},
+    SLOW_RING: {"optimizer": SLOW},
+    FLAT_HEAD: {"algorithm": "centralized"},
+    GRID: {"topology": "grid"},
+    EXPONENTIAL: {"topology": "exponential"},
+    SPECTRAL: {"gradient": SPECTRAL},
+}
+OF_CAUSE = (LOW_RATE, CENTRALIZED, RING, SLOW_HEAD, SLOW_RING, FLAT_HEAD)
+FROM_SCRATCH = (CENTRALIZED, RING, EXPONENTIAL)
+OF_PAPER = (CENTRALIZED, RING, GRID, EXPONENTIAL)
+TWINS = {RING: (ROTATED, SPECTRAL), EXPONENTIAL: (ROTATED,)}  # spectral_sam needs an undirected graph
+
+
+@dataclass(frozen=True)
+class Settings:
+    """What a preset fixes. The parts `cause` and `protocol` fine-tune `model`, and `generalization` trains `cnn`."""
+
+    seeds: int = 10
+    seed: int = 100
+    looks: int = 1
+    parts: tuple[str, ...] = (CAUSE, GENERALIZATION)
+    data: FashionMnist | Digits | Cifar10 = field(default_factory=FashionMnist)
+    n: int = 16  # but the part `cause` has four replicas
+    batch_size: int = 32  # per replica; the small batch size is an eighth of it
+
+    model: Model = field(default_factory=lambda: ImagenetResNet(WEIGHTS))
+    flat_model: Model = field(default_factory=lambda: ImagenetResNet(FLAT_WEIGHTS))
+    images: int = 512
+    size: int = 16
+    steps: int = 80
+    cause_seeds: int = 5
+
+    cnn: Model = field(default_factory=lambda: Cnn((16, 32, 64), "relu", norm="batch", pooling="max"))
+    cnn_images: int = 3072
+    cnn_size: int = 14
+    cnn_steps: int = 1500
+
+    def __post_init__(self) -> None:
+        check_lists(parts=self.parts)
+        if unknown := [part for part in self.parts if part not in (CAUSE, GENERALIZATION, PROTOCOL)]:
+            raise bad_value("parts", unknown[0], f"one of {CAUSE}, {GENERALIZATION}, {PROTOCOL}")
+        if self.batch_size < 16 or self.batch_size % 8:
+            raise bad_value("batch_size", self.batch_size, "a multiple of 8 from 16 on, since an eighth is compared")
+        check_least(self, n=2, cause_seeds=1, steps=WARMUP + 1 if PROTOCOL in self.parts else 2, cnn_steps=2)
+
+    @property
+    def batch_sizes(self) -> tuple[int, int]:
+        """Return the small and the large batch size per replica."""
+        return self.batch_size // 8, self.batch_size
+
+    def task(self, images: int, size: int, rgb: bool) -> Task:
+        """Return the first training images at another size, in fixed random shards."""
+        return Task(Resized(replace(self.data, train_size=images), size, rgb), Shards())
+
+
+TINY = Settings(2, 10, data=Digits(test_size=60), n=4, batch_size=16, images=64, size=4, steps=3)
+TINY = replace(TINY, model=ResNet8(norm="batch"), flat_model=ResNet8("tanh", norm="batch"))
+PAPER = Settings(3, parts=(PROTOCOL,), data=Cifar10(), batch_size=512, images=50_000, size=56)
+PAPER = replace(PAPER, model=ImagenetResNet(WEIGHTS, stem_stride=1))
+presets = {
+    "smoke": replace(TINY, cnn=Cnn((4,), "relu", norm="batch", pooling="max"), cnn_images=64, cnn_size=4, cnn_steps=4),
+    "standard": Settings(),
+    "paper_short": replace(PAPER, steps=1200),
+    "paper": replace(PAPER, steps=6000),
+}
+
+
+def runs(settings: Settings) -> dict[Key, Run]:
+    """Return the runs of the chosen parts."""
+    seeds = seeds_of(settings)
+    found = {}
+    if CAUSE in settings.parts:
+        found[CAUSE] = grid(partial(_fine_tuning, settings), seed=seeds[: settings.cause_seeds], method=OF_CAUSE)
+    if GENERALIZATION in settings.parts:
+        make = partial(_from_scratch, settings)
+        found[GENERALIZATION] = grid(make, batch_size=settings.batch_sizes, seed=seeds, method=FROM_SCRATCH)
+    if PROTOCOL in settings.parts:
+        make = partial(_protocol, settings)
+        published = grid(make, batch_size=settings.batch_sizes, seed=seeds, method=OF_PAPER)
+        added = grid(make, batch_size=[settings.batch_size], seed=seeds, method=(SLOW_HEAD, SLOW_RING, SPECTRAL))
+        found[PROTOCOL] = published | added
+    return parts(**found)
+
+
+def _run(method: str, **settings: Any) -> Run:
+    return Run(**{"topology": "ring"} | ARMS[method] | settings)
+
+
+def _fine_tuning(settings: Settings, method: str, seed: int) -> Run:
+    lr = SMALL_LR if method == LOW_RATE else LARGE_LR
+    return _run(
+        method,
+        task=settings.task(settings.images, settings.size, rgb=True),
+        model=settings.flat_model if method == FLAT_HEAD else settings.model,
+        n=4,
+        batch_size=settings.batch_size,
+        learning_rate=Multistep(lr, warmup=settings.steps // 8, milestones=(0.8,)),
+        steps=settings.steps,
+        seed=seed,
+        running_statistics="recalibrate",
+        metrics=(Accuracy(replicas=False, every=0), RunningLoss(every=1), HeadCurvature(every=settings.steps)),
+    )
+
+
+def _from_scratch(settings: Settings, method: str, batch_size: int, seed: int) -> Run:
+    steps = settings.cnn_steps
+    is_large = batch_size == settings.batch_size
+    # C-SGD is expected to pass D-SGD's last training loss early, so its curve needs more points.
+    points = 20 if method == CENTRALIZED else 6
+    every = max(1, steps // points) if is_large else 0
+    calibration = Uncertainty(samples=0, every=every, replicas=False, shifts=False)
+    return _run(
+        method,
+        task=settings.task(settings.cnn_images, settings.cnn_size, rgb=False),
+        model=settings.cnn,
+        n=settings.n,
+        batch_size=batch_size,
+        learning_rate=Multistep(LARGE_LR if is_large else SMALL_LR, warmup=steps // 50, milestones=(0.8,)),
+        steps=steps,
+        seed=seed,
+        running_statistics="recalibrate",
+        twins=TWINS.get(method, ()) if is_large else (),
+        metrics=(Accuracy(replicas=False, every=every), calibration),
+    )
+
+
+def _protocol(settings: Settings, method: str, batch_size: int, seed: int) -> Run:
+    is_large = batch_size == settings.batch_size
+    milestones = tuple(step / settings.steps for step in DECAYS if step < settings.steps)
+    return _run(
+        method,
+        task=settings.task(settings.images, settings.size, rgb=True),
+        model=settings.model,
+        n=settings.n,
+        batch_size=batch_size,
+        learning_rate=Multistep(LARGE_LR if is_large else SMALL_LR, WARMUP, milestones=milestones),
+        steps=settings.steps,
+        seed=seed,
+        starts="mean" if method in (CENTRALIZED, SLOW_HEAD, SPECTRAL) else "own",
+        running_statistics="first",
+        twins=(ROTATED,) if method == RING and is_large else (),
+        measure_every=50,
+        metrics=(Accuracy(2000, replicas=False), RunningLoss(every=10), HeadCurvature(every=settings.steps)),
+    )
+
+
+def _last(runs: Results, method: str, quantity: str, twin: str = "") -> Measured:
+    """Return a final value of the averaged model or of a twin. Accuracy and ECE are in percent."""
+    if quantity == "test_accuracy":
+        return runs.final_or(CHANCE, _column(quantity, twin), method=method).percent
+    found = runs.final_or(None, _column(quantity, twin), method=method)
+    return found.percent if quantity == "ece" else found
+
+
+def _column(quantity: str, twin: str = "") -> str:
+    if quantity in ("ece", "nll_calibrated"):
+        return f"{quantity}_{twin or 'mean_model'}"
+    return f"{twin}_{quantity}" if twin else f"{quantity}_mean_model"
+
+
+def _gain(runs: Results, method: str, quantity: str, twin: str = "") -> Measured:
+    """Return a final value less that of C-SGD with the same seed."""
+    return _last(runs, method, quantity, twin).minus(_last(runs, CENTRALIZED, quantity))
+
+
+def _gain_at_equal_loss(runs: Results, method: str, quantity: str) -> Measured:
+    """Return the same, with each run where its training loss first falls to the higher of the two final ones."""
+    gains: dict[Key, float | None] = {}
+    for key, rows in runs.select(method=method).items():
+        (baseline,) = runs.select(method=CENTRALIZED, seed=key["seed"]).values()
+        gain = None
+        if "diverged" not in rows[-1] and "diverged" not in baseline[-1]:
+            curves = _course(rows, quantity), _course(baseline, quantity)
+            level = max(curve[-1][0] for curve in curves)
+            ours, theirs = (first_crossing(curve, level) for curve in curves)
+            gain = None if ours is None or theirs is None else ours - theirs
+        gains[Key(seed=key["seed"])] = gain
+    return Measured(gains) if quantity in ("test_loss", "nll_calibrated") else Measured(gains).percent
+
+
+def _course(rows: History, quantity: str) -> list[tuple[float, float]]:
+    """Return a quantity over the logarithm of the training loss, which falls about exponentially."""
+    return [(math.log(max(row[_column("train_loss")], 1e-12)), row[_column(quantity)]) for row in rows]
+
+
+def _fraction(part: Measured, whole: Measured) -> Measured:
+    """Return the ratio of two means, linearised by seed (the delta method): one seed's `whole` may be near 0."""
+    if part.mean is None or not whole.mean:
+        return part.map(lambda _: None)
+    ratio, scale = part.mean / whole.mean, whole.mean
+    return Measured.across([part, whole], lambda pair: ratio + (pair[0] - ratio * pair[1]) / scale)
+
+
+def _highest_loss(runs: Results, method: str) -> Measured:
+    def highest(rows: History) -> float | None:
+        return None if "diverged" in rows[-1] else max(row.get("running_loss") or 0.0 for row in rows)
+
+    return runs.measure(highest, method=method)
+
+
+def _cause_claims(runs: Results) -> Iterator[Claim]:
+    accuracy = {method: _last(runs, method, "test_accuracy") for method in OF_CAUSE}
+    lost = accuracy[LOW_RATE].minus(accuracy[CENTRALIZED])
+    yield at_least("C-SGD collapses", lost, 20.0, "accuracy at lr 0.1 less that at 0.8 >= 20 points")
+    left = accuracy[SLOW_HEAD].minus(accuracy[LOW_RATE])
+    yield between("the slow head restores it", left, -5.0, 5.0, "accuracy less that at lr 0.1 is 0 +- 5 points")
+    behind = accuracy[SLOW_RING].minus(accuracy[SLOW_HEAD])
+    yield at_most("slow head: the ring is less accurate", behind, 0.0, "accuracy less that of C-SGD < 0")
+    yield at_most("a flat head has no spike", _highest_loss(runs, FLAT_HEAD), 5.0, "highest loss < 5", "control")
+
+
+def _generalization_claims(runs: Results) -> Iterator[Claim]:
+    for graph in (RING, EXPONENTIAL):
+        yield at_least(f"{graph}: more accurate", _gain(runs, graph, "test_accuracy"), 0.0, "gain in accuracy > 0")
+    for quantity, name in (("test_loss", "test loss"), ("ece", "ECE")):
+        for graph in (RING, EXPONENTIAL):
+            criterion = f"{name} less that of C-SGD < 0"
+            yield at_most(f"{graph}: lower {name}", _gain(runs, graph, quantity), 0.0, criterion)
+            equal = _gain_at_equal_loss(runs, graph, quantity)
+            yield at_most(f"{graph}: lower {name} at equal training loss", equal, 0.0, criterion)
+    for graph, twins in TWINS.items():
+        for twin in twins:
+            fraction = _fraction(_gain(runs, graph, "test_loss", twin), _gain(runs, graph, "test_loss"))
+            criterion = "its change of the test loss over that of D-SGD is 1 +- 0.5"
+            yield between(f"{graph}: {twin} reproduces it", fraction, 0.5, 1.5, criterion)
+    losses = Measured.across([_last(runs, method, "train_loss") for method in FROM_SCRATCH], max)
+    yield at_most("training has converged", losses, 0.05, "highest final training loss < 0.05", "control")
+
+
+def _protocol_claims(small: Results, large: Results) -> Iterator[Claim]:
+    gain = partial(_gain, large, quantity="test_accuracy")
+    for graph in (RING, GRID, EXPONENTIAL):
+        yield at_least(f"protocol, {graph}: more accurate", gain(graph), 0.0, "gain in accuracy > 0")
+    yield at_least("protocol: the slow head restores C-SGD", gain(SLOW_HEAD), 4.0, "gain in accuracy >= 4 points")
+    for name, theirs in ((ROTATED, gain(RING, twin=ROTATED)), (SPECTRAL, gain(SPECTRAL))):
+        criterion = "its gain over that of the ring is 1 +- 0.5"
+        yield between(f"protocol: {name} reproduces the ring", _fraction(theirs, gain(RING)), 0.5, 1.5, criterion)
+    lost = _last(small, CENTRALIZED, "test_accuracy").minus(_last(large, CENTRALIZED, "test_accuracy"))
+    criterion = "accuracy at the small batch size less that at the large one >= 3 points"
+    yield at_least("protocol: C-SGD loses accuracy", lost, 3.0, criterion, "control")
+
+
+def report(settings: Settings, found: Results) -> Report:
+    """Return the claims of the chosen parts."""
+    claims: list[Claim] = []
+    if CAUSE in settings.parts:
+        claims += _cause_claims(found.select(part=CAUSE))
+    if GENERALIZATION in settings.parts:
+        claims += _generalization_claims(found.select(part=GENERALIZATION, batch_size=settings.batch_size))
+    if PROTOCOL in settings.parts:
+        claims += _protocol_claims(*(found.select(part=PROTOCOL, batch_size=size) for size in settings.batch_sizes))
+    return Report(claims)

@@ -24,6 +24,7 @@ class Recorded:
     outcome: Result | Exception | None = None
     environment: Mapping[str, Any] = field(default_factory=dict)
     seconds: float = 0.0
+    events: list[tuple[str, dict[str, object]]] = field(default_factory=list)
 
     def stepped(self, step: int) -> None:
         """Ignore steps: when the recording is replayed, all steps are done."""
@@ -35,10 +36,12 @@ class Recorded:
         self.told.append(("snapshotted", (step, own_leaves(params))))
 
     def event(self, event: str, **details: object) -> None:
-        """Ignore events: a run in one process has none."""
+        self.events.append((event, details))
 
     def tell(self, observer: Observer) -> None:
         """Replay the recording to an observer."""
+        for event, details in self.events:
+            observer.event(event, **details)
         for method, arguments in self.told:
             getattr(observer, method)(*arguments)
 

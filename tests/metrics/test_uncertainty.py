@@ -288,3 +288,10 @@ def test_at_the_end_of_a_run_alone_unless_asked(small):
 def test_knobs_out_of_range_are_refused(wrong, said):
     with pytest.raises(ValueError, match=said):
         Uncertainty(**wrong)
+
+
+def test_without_replicas_and_shifts_the_other_columns_stay(small):
+    snapshot = after(small())
+    everything = Uncertainty(samples=0)(snapshot)
+    kept = {name: value for name, value in everything.items() if "replicas" not in name and "ood" not in name}
+    assert Uncertainty(samples=0, replicas=False, shifts=False)(snapshot) == kept != everything

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from dsgd.recording.display.console import say
+from dsgd.training.engine.evaluation.initial_stability import UNSTABLE
 from dsgd.training.engine.evaluation.measuring_time import SLOW_MEASURING
 from dsgd.training.engine.loop import NOT_KEPT, Observer, ObserverTraits
 from dsgd.training.engine.workload import workloads
@@ -23,7 +24,7 @@ def say_workload(runs: Iterable[Run]) -> None:
 
 
 def _say_advice(event: str, **details: object) -> None:
-    if event in (SLOW_MEASURING, NOT_KEPT):
+    if event in (SLOW_MEASURING, NOT_KEPT, UNSTABLE):
         say(str(details["sentence"]))
 
 

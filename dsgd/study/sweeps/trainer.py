@@ -48,6 +48,7 @@ from dsgd.study.sweeps.catalog import add_to_catalog
 from dsgd.study.sweeps.network_copies import Sources, copy_run, retime
 from dsgd.study.sweeps.placement import Placed, start_from_shorter
 from dsgd.study.sweeps.time_left import Remaining
+from dsgd.training.engine.evaluation.initial_stability import UNSTABLE
 from dsgd.training.engine.loop import BY_CALLBACK, NOT_KEPT, Observer, ObserverTraits
 from dsgd.training.engine.observers import as_observers, stop_hooks, warn_of_hookless
 from dsgd.training.task import has_legacy_rule
@@ -241,14 +242,18 @@ class KeptRuns:
         def measured(label: str, row: Mapping[str, Any]) -> None:
             latest[label] = in_words(dict(row)).replace(" test ", f" {split} ") or latest.get(label, "")
 
-        def event(name: str, sentence: object = "", **details: object) -> None:
+        def event(label: str, name: str, sentence: object = "", **details: object) -> None:
+            # One run stands for all, whose numbers differ by seed. Tuning tries unstable learning rates on purpose.
+            if name == UNSTABLE and not tuning and name not in warned:
+                warned.add(name)
+                say(f"{sentence} (first in the run {label})")
             if name in (NOT_KEPT, "place_lost", "scaling") and sentence not in warned:
                 warned.add(sentence)
                 say(str(sentence))
 
         def listeners(label: str, step: int) -> Listeners:
             left.starts(label, step)
-            meter = ObserverTraits(partial(stepped, label), partial(measured, label), event=event)
+            meter = ObserverTraits(partial(stepped, label), partial(measured, label), event=partial(event, label))
             observers = (*missing[label], meter)
             return Listeners(
                 self.track, observers, progress=False, in_python=not _is_command(), names=self._names(label)

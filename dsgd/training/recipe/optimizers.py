@@ -343,6 +343,10 @@ class Grouped:
     def update_with(self, grads: Params, memory: Memory, p: Params, lr: float, put: Replace) -> tuple[Scaled, Memory]:
         return self._by_group(grads, memory, p, lr, NOTHING, put)
 
+    def contains(self, name: str) -> bool:
+        """Return True if the parameter of this name is in the group, and not among the rest."""
+        return any(fnmatchcase(name, pattern) for pattern in self.parameters)
+
     def _by_group(
         self, grads: Params, memory: Memory, p: Params, lr: float, spare: Spare, put: Replace | None = None
     ) -> tuple[Scaled, Memory]:
@@ -367,7 +371,7 @@ class Grouped:
 
     def _groups(self, layout: Layout) -> list[tuple[str, Optimizer, float, list[str]]]:
         """Return the prefix of each group's memory, its optimizer, the factor of its rate, and its parameters."""
-        chosen = [name for name in layout.names if any(fnmatchcase(name, pattern) for pattern in self.parameters)]
+        chosen = [name for name in layout.names if self.contains(name)]
         others = [name for name in layout.names if name not in chosen]
         groups = [("group.", self.optimizer, self.lr_factor, chosen), ("rest.", self.rest, 1.0, others)]
         return groups if others else groups[:1]

@@ -1,0 +1,126 @@
+"""Warn before the first step if the learning rate is far above the stability threshold of the model's last layer.
+
+The threshold is that of the averaged model, which every graph shares. Training often survives a few times that
+threshold, since the first steps lower the curvature. `python -m benchmarks.initial_stability` counts false alarms and
+misses for the factor `FAR`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from dsgd.algorithms.traits import is_built_in
+from dsgd.ensemble.gpu_errors import is_fatal
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.ensemble.resources import ran_out
+from dsgd.ensemble.state import STATISTICS, World
+from dsgd.gradients import Plain, Sam, SpectralSam, Usam
+from dsgd.metrics.head_curvature import Head, head_of
+from dsgd.metrics.step_rule import StepRule
+from dsgd.training import modifiers
+from dsgd.training.modifiers import Keeps
+from dsgd.training.recipe.optimizers import Grouped, Optimizer, Sgd
+from dsgd.training.recipe.torch_optim import OwnOptimizer, TorchOptimizer
+
+if TYPE_CHECKING:
+    from dsgd.training.engine.simulation import Simulation
+    from dsgd.training.run import Run
+
+UNSTABLE = "unstable_learning_rate"  # the event
+FAR = 8.0  # times the threshold
+MOST_EXAMPLES = 128
+
+
+@dataclass(frozen=True)
+class InitialStability:
+    """The head of a run's initial model, its highest learning rate in the run, and the highest that is stable."""
+
+    head: Head
+    lr: float
+    threshold: float
+
+    @property
+    def ratio(self) -> float:
+        return self.lr / self.threshold
+
+    def warning(self) -> str:
+        """Return the warning about the learning rate; empty unless it is far above the threshold."""
+        if not self.ratio > FAR:
+            return ""
+        layer, names = self.head.layer, self.head.parameters
+        pattern = names[0] if len(names) == 1 else f"{layer}.*"
+        grouped = f"{{name: grouped, parameters: [{pattern}], lr_factor: {1 / self.ratio:.1g}}}"
+        return (
+            f"warning: the learning rate {self.lr:.3g} is {self.ratio:.0f} times the stability threshold "
+            f"{self.threshold:.2g} of the last layer, {layer}, so the loss will probably spike or diverge; "
+            f"lower lr, or slow that layer alone with optimizer={grouped}"
+        )
+
+
+def initial_stability(simulation: Simulation, world: World) -> InitialStability | None:
+    """Measure the head of the first replica here, on one mini-batch. Return None if no threshold is known."""
+    run, network, state = simulation.run, simulation.network, world.ensemble
+    # The head of a language model is a large part of it, and often tied to its first layer.
+    if not _takes_plain_gradients(run) or not _has_sgd(run.optimizer) or network.targets == "positions":
+        return None
+    # No more examples than a step has in memory at once
+    batch = simulation.data.train.head(min(network.pass_size or MOST_EXAMPLES, MOST_EXAMPLES))
+    buffers = state.buffers[STATISTICS][0] if state.buffers else None
+    try:
+        with filtered_warnings("ignore"):
+            head = head_of(network, state.params.matrix[0], buffers, batch)
+    except Exception as error:  # a module that trains need not have second derivatives
+        if is_fatal(error) and not ran_out(error):
+            raise
+        return None
+    if head is None or not head.curvature > 0:
+        return None
+
+    optimizer, factor = _group_of(run.optimizer, head.parameters[0])
+    sgd = _as_sgd(optimizer)
+    if sgd is None:
+        return None
+    limit = StepRule(1.0, sgd.momentum, sgd.nesterov).edge()
+    return InitialStability(head, factor * run.when(0).lr_max, limit / head.curvature)
+
+
+def _takes_plain_gradients(run: Run) -> bool:
+    """False if the gradient or the update may be clipped, rescaled or replaced."""
+    known = type(run.gradient) in (Plain, Sam, Usam, SpectralSam) and is_built_in(type(run.scheme))
+    return known and not modifiers.breaking(run, Keeps.GRADIENT)
+
+
+def _has_sgd(optimizer: Optimizer) -> bool:
+    if type(optimizer) is Grouped:
+        return _has_sgd(optimizer.optimizer) or _has_sgd(optimizer.rest)
+    return _as_sgd(optimizer) is not None
+
+
+def _group_of(optimizer: Optimizer, name: str) -> tuple[Optimizer, float]:
+    """Return the optimizer that updates a parameter, and the factor of its learning rate."""
+    if type(optimizer) is not Grouped:
+        return optimizer, 1.0
+    if not optimizer.contains(name):
+        return _group_of(optimizer.rest, name)
+    inner, factor = _group_of(optimizer.optimizer, name)
+    return inner, factor * optimizer.lr_factor
+
+
+def _as_sgd(optimizer: Optimizer) -> Sgd | None:
+    """Return the momentum of dsgd's or torch's SGD, as an `Sgd`; None for any other optimizer."""
+    import torch
+
+    options: Any = None
+    if type(optimizer) is Sgd:
+        return optimizer
+    if type(optimizer) is TorchOptimizer and optimizer.kind.lower() == "sgd":
+        options = optimizer.options
+    elif type(optimizer) is OwnOptimizer:
+        create = optimizer.create if isinstance(optimizer.create, partial) else partial(optimizer.create)
+        options = create.keywords if create.func is torch.optim.SGD else None
+    if options is None or options.get("dampening") or not 0 <= options.get("momentum", 0) < 1:
+        return None
+    sgd = Sgd(options.get("momentum", 0.0))
+    return replace(sgd, nesterov=bool(sgd.momentum and options.get("nesterov")))

@@ -165,7 +165,8 @@ wheel-check: $(VENV)/installed-dev
 TRACK := build/track
 PACKAGES := -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
 WITH_TRAINERS := -k "example_with or test_trainers"
-TRACK_TESTS := models/test_hugging_face.py models/test_hugging_face_loss.py training/test_trackers.py cli/test_tracking.py \
+TRACK_TESTS := models/test_published_resnets.py \
+	models/test_hugging_face.py models/test_hugging_face_loss.py training/test_trackers.py cli/test_tracking.py \
 	data/test_own_data.py data/test_data_files.py data/test_hugging_face_texts.py data/test_lazy_hugging_face.py \
 	data/test_table_settings.py::test_vectors_in_parquet_are_named \
 	study/test_data_frames.py cli/test_means_over_seeds.py::test_data_frames docs/test_extending.py::test_a_run_is_tracked \
@@ -176,7 +177,7 @@ track-check: $(VENV)/installed-dev
 	$(BIN)/python -m venv --without-pip $(TRACK)
 	$(BIN)/python $(PACKAGES) > "$$($(TRACK)/bin/python $(PACKAGES))/locked.pth"
 	$(TRACK)/bin/python -m pip install --quiet --no-compile --no-build-isolation --constraint constraints.txt \
-		--editable ".[track,train]" datasets pillow transformers accelerate lightning
+		--editable ".[track,train,hub]" datasets pillow transformers accelerate lightning
 	OMP_NUM_THREADS=1 $(TRACK)/bin/python -m pytest -rs $(QUICK_AND_SLOW) $(addprefix tests/,$(TRACK_TESTS))
 	$(TRACK)/bin/python -m pytest -rs -m "cluster and not thorough" tests/parallel $(WITH_TRAINERS)
 

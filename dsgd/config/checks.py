@@ -10,6 +10,7 @@ from dsgd.backends.processes import ProcessesBackend
 from dsgd.declarations import declared
 from dsgd.ensemble.resources import available
 from dsgd.training.memory import Room, given_memory
+from dsgd.training.run import user_files
 from dsgd.training.settings.named_topology import blame_topology
 from dsgd.training.settings.problems import REFUSALS, ConfigError, collected, refused
 from dsgd.training.validation.fit import check, check_fit, mixing
@@ -85,7 +86,7 @@ def _check_files(run: Run) -> None:
     """Check all files except those of the topology, whose graph and matrix have just been read."""
     topology = topology_of(mixing(run.topology))
     elsewhere = topology.files() if topology else ()
-    missing = [path for path in run.files() if path not in elsewhere and not path.is_file()]
+    missing = [path for path in user_files(run) if path not in elsewhere and not path.is_file()]
     if missing:
         raise ConfigError(*(f"{path}: no such file; correct its path in the configuration" for path in missing))
 

@@ -61,8 +61,12 @@ class ImagenetResNet:
             raise bad_value("weights", self.weights, "one of timm's plain ResNets, such as timm/resnet18.tv_in1k")
 
     def files(self) -> tuple[Path, ...]:
-        """Return the file with the initial weights, if any. This downloads it if need be."""
-        return () if self.weights is None else (weights_file(self.weights),)
+        """Return the file with the initial weights, if they are given by a path."""
+        return (Path(self.weights),) if self.weights and not is_hub_name(self.weights) else ()
+
+    def downloaded_files(self) -> tuple[Path, ...]:
+        """Return that file if they are given by a name. This downloads it if need be."""
+        return (weights_file(self.weights),) if self.weights and is_hub_name(self.weights) else ()
 
     def build(self, shape: tuple[int, ...], classes: int) -> nn.Module:
         """Build a module from images (batch, 3, height, width) to logits (batch, classes).

@@ -12,13 +12,14 @@ from dsgd.recording.identity import FILES, identity_of, recorded_identity, refus
 from dsgd.recording.known_faults import with_recorded_loss
 from dsgd.recording.same_run import refuse_other_numbers
 from dsgd.storage.manifest import file_digest
+from dsgd.storage.inputs import copy_of, given_names
 from dsgd.storage.run_folder import Row, read_events
-from dsgd.training.run import Run
+from dsgd.training.run import Run, user_files
 
 
 def replaced_file(folder: Path, run: Run) -> str:
     """Return a message on the first of a run's files that the folder was not trained with; empty if there is none."""
-    files = [file for file in run.files() if file.is_file()]
+    files = [file for file in user_files(run) if file.is_file()]
     identity = recorded_identity(folder) if files else None
     if not identity or FILES not in identity.parts:
         return ""
@@ -27,6 +28,12 @@ def replaced_file(folder: Path, run: Run) -> str:
         if not file_digest(file).startswith(recorded):
             return f"{file}: got another file than {folder} began with; expected the same: put back the original file"
     return ""
+
+
+def has_only_copies(folder: Path, run: Run) -> bool:
+    """Return True if some of a run's files are gone, and the folder has a copy of each of these."""
+    gone = [name for name in given_names(run.describe(), user_files(run)) if not Path(name).is_file()]
+    return bool(gone) and all(copy_of(folder, name).is_file() for name in gone)
 
 
 def refuse_other_frozen_weights(folder: Path, run: Run) -> None:

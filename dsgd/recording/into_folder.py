@@ -11,7 +11,7 @@ from dsgd.models.own import Own
 from dsgd.recording.best_model import read_best
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.display.console import say
-from dsgd.recording.input_files import replaced_file
+from dsgd.recording.input_files import has_only_copies, replaced_file
 from dsgd.recording.job import Config
 from dsgd.recording.kept_traffic import kept_ledger
 from dsgd.recording.known_faults import EarlierResult, read_differently, warn_of_faults, with_recorded_loss
@@ -132,7 +132,8 @@ def result_in(
     reopened = None
     needs_reopening = bool(code or plugin_files)
     if not (run or needs_reopening) and (run := run_in(path)):
-        needs_reopening = bool(replaced_file(path, run))  # which takes the folder's copies
+        # Reopening takes the folder's copies of the files.
+        needs_reopening = bool(replaced_file(path, run)) or has_only_copies(path, run)
     if needs_reopening:
         with temporary_imports():  # a constructor may import, too
             reopened = reopen_run(path, code or {}, plugin_files)

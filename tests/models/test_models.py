@@ -40,6 +40,7 @@ CASES = [
     ResNet8(activation="gelu", groups=4),
     ResNet18(),
     ResNet20("evo"),
+    Cnn(channels=(4, 6), activation="gelu", pooling="max"),
     Quadratic(dimension=7, curvature=(1.0, -2.0, 0.1)),
     QuadraticRegression(outputs=3, parameters=6),
     Mlp(widths=(5,), init="lecun"),
@@ -268,5 +269,17 @@ def test_the_table_of_models_is_tested():
         "quadratic_regression",
         "cosine",
         *of_tokens,
+        "imagenet_resnet",  # in test_imagenet_resnet
     ]
-    assert {type(spec) for spec in CASES} == set(MODELS.values()) - {MODELS[name] for name in of_tokens}
+    elsewhere = {MODELS[name] for name in (*of_tokens, "imagenet_resnet")}
+    assert {type(spec) for spec in CASES} == set(MODELS.values()) - elsewhere
+
+
+def test_a_cnn_with_batch_norm_and_max_pooling_is_torchs():
+    model = Cnn((3,), "relu", norm="batch", pooling="max")
+    layers = torch.nn.Conv2d(1, 3, 3, padding=1, bias=False), torch.nn.BatchNorm2d(3), torch.nn.MaxPool2d(2)
+    plain = torch.nn.Sequential(*layers, torch.nn.ReLU(), torch.nn.Flatten(), torch.nn.Linear(48, 10))
+    module, x = model.build(DIGITS, 10), torch.randn(5, *DIGITS)
+    assert not plain.load_state_dict(module.state_dict(), strict=False).unexpected_keys
+    torch.testing.assert_close(module(x), plain(x))
+    assert (model.least_batch_size, Cnn(pooling="max").smooth) == (2, False)

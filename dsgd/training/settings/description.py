@@ -49,17 +49,19 @@ def describe(value: Any) -> Any:
     return {"name": _name_of(value)} | {name: describe(getattr(value, name)) for name in shown}
 
 
-def files_in(value: Any) -> Iterator[Path]:
-    """Yield the user's files that a part names, or the parts inside it."""
+def files_in(value: Any, downloaded: bool = False) -> Iterator[Path]:
+    """Yield the user's files that a part names, or the parts inside it; or the `downloaded` files instead."""
     # The method `files` of a run inside a part would name the files of its fields a second time.
-    if not hasattr(value, COPIED) and (files := declared(FileTraits, value).files):
-        yield from files()
+    if not hasattr(value, COPIED):
+        traits = declared(FileTraits, value)
+        files = traits.downloaded_files if downloaded else traits.files
+        yield from files() if files else ()
     if isinstance(value, tuple):
         for item in value:
-            yield from files_in(item)
+            yield from files_in(item, downloaded)
     elif is_dataclass(value):
         for f in fields(value):
-            yield from files_in(getattr(value, f.name))
+            yield from files_in(getattr(value, f.name), downloaded)
 
 
 def describe_topology(schedule: Any) -> dict[str, Any]:

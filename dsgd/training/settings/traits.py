@@ -17,9 +17,12 @@ class FileTraits:
     Args:
         files: A method that returns the user's files that also decide the result. They count in the run's key, and are
             copied into its folder.
+        downloaded_files: A method that downloads files if need be, and returns their paths on this machine. They count
+            in the run's key too, but are not copied.
     """
 
     files: Callable[[], Iterable[Path]] | None = None
+    downloaded_files: Callable[[], Iterable[Path]] | None = None
 
 
 @dataclass(frozen=True)

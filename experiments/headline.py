@@ -13,22 +13,26 @@ Controls   Weights with a flat head do not collapse. The CNN's training losses e
            loses accuracy at the larger batch size, as published.
 Expect     The head causes the collapse. From scratch D-SGD has the lower test loss, but not the higher accuracy.
            Prediction for the protocol: the slow head gives C-SGD back at least 4 of the 6 points that it loses.
-Takes      smoke 8 seconds; demo 3 minutes; standard 3 hours of one core; paper_short and paper need a GPU for days.
+Takes      smoke 8 seconds; standard 3 hours of one core; paper_short and paper need a GPU for days.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from statistics import median
 from typing import Any
 
 from dsgd.data import Cifar10, Digits, FashionMnist, Resized, Shards
 from dsgd.errors import bad_value, check_least
 from dsgd.metrics import Accuracy, HeadCurvature, RunningLoss, Uncertainty
 from dsgd.models import Cnn, ImagenetResNet, Model, ResNet8
-from dsgd.study import Claim, Key, Measured, Report, Results, grid, parts
+from dsgd.reports import Series, curves
+from dsgd.reports.estimates import estimates
+from dsgd.statistics import mean_interval
+from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, Verdicts, grid, parts
 from dsgd.study.analysis.histories import History, first_crossing, seeds_of
 from dsgd.study.checks import check_lists
 from dsgd.study.claims import at_least, at_most, between
@@ -47,6 +51,8 @@ SMALL_LR, LARGE_LR = 0.1, 0.8  # the paper's, for batch sizes that differ by the
 SLOW = Grouped(("fc.*",), lr_factor=0.05)  # the head at 0.04
 WARMUP, DECAYS = 60, (2400, 4800)  # steps of the protocol
 CHANCE = 0.1
+RING_LIMIT = 2 / 3  # of lr times curvature: 1 plus the smallest eigenvalue of W, for an even n
+EARLY_STEPS = 600  # of the figure of the loss
 
 ARMS: dict[str, dict[str, Any]] = {
     LOW_RATE: {"algorithm": "centralized"},
@@ -63,6 +69,33 @@ OF_CAUSE = (LOW_RATE, CENTRALIZED, RING, SLOW_HEAD, SLOW_RING, FLAT_HEAD)
 FROM_SCRATCH = (CENTRALIZED, RING, EXPONENTIAL)
 OF_PAPER = (CENTRALIZED, RING, GRID, EXPONENTIAL)
 TWINS = {RING: (ROTATED, SPECTRAL), EXPONENTIAL: (ROTATED,)}  # spectral_sam needs an undirected graph
+PUBLISHED = {  # by total batch size: means of the last five evaluations in the authors' logs, of one seed
+    1024: {CENTRALIZED: "94.0", RING: "94.7", GRID: "94.6", EXPONENTIAL: "94.7"},
+    8192: {CENTRALIZED: "88.2", RING: "92.2", GRID: "92.6", EXPONENTIAL: "93.7"},
+}
+FREE: dict[str, Any] = {"seeds": 1, "seed": 0, "looks": 1, "steps": 6000}  # other changes depart from those logs
+
+SHOWN = {  # the heading and the digits of a quantity
+    "train_loss": ("training loss", 4),
+    "test_loss": ("test loss", 3),
+    "nll_calibrated": ("calibrated test loss", 3),
+    "ece": ("ECE, %", 2),
+    "test_accuracy": ("accuracy, %", 2),
+}
+INTERVALS = "Means over seeds with 95 % confidence intervals."
+DEFINITIONS = {
+    "C-SGD": "centralized SGD; as in D-SGD, batch normalisation sees one replica's mini-batch",
+    "head": "the last layer, which is drawn anew; a slow head has a twentieth of the learning rate",
+    "flat head": "the head on other pretrained weights, whose features are short",
+    "head curvature": "the largest eigenvalue of the training loss's Hessian within the head",
+    "threshold": "the highest stable learning rate of the head: 2 / curvature for C-SGD, a third of that on a ring",
+    "gain": "a value of the averaged model less that of C-SGD with the same seed",
+    "ECE": "the expected calibration error on the test set",
+    "calibrated test loss": "the test loss after temperature scaling",
+    "equal training loss": "where each run's training loss first falls to the higher of the two final ones",
+    ROTATED: "average-direction SAM on the same mini-batches, with the covariance of D-SGD's replicas",
+    SPECTRAL: "average-direction SAM that predicts this covariance from the graph's eigenvalues",
+}
 
 
 @dataclass(frozen=True)
@@ -295,12 +328,198 @@ def _protocol_claims(small: Results, large: Results) -> Iterator[Claim]:
 
 
 def report(settings: Settings, found: Results) -> Report:
-    """Return the claims of the chosen parts."""
+    """Return the claims, tables and figures of the chosen parts."""
     claims: list[Claim] = []
+    tables: list[Table] = []
+    figures: list[Figure] = []
     if CAUSE in settings.parts:
-        claims += _cause_claims(found.select(part=CAUSE))
+        runs = found.select(part=CAUSE)
+        claims += _cause_claims(runs)
+        tables.append(_cause_table(runs))
+        figures += [_accuracies("Test accuracy after fine-tuning", runs, OF_CAUSE), _spikes("Fine-tuning", runs)]
     if GENERALIZATION in settings.parts:
-        claims += _generalization_claims(found.select(part=GENERALIZATION, batch_size=settings.batch_size))
+        small, large = (found.select(part=GENERALIZATION, batch_size=size) for size in settings.batch_sizes)
+        claims += _generalization_claims(large)
+        tables += [
+            _scratch_table(settings, large, TWINS),
+            _equal_loss_table(large),
+            _scratch_table(settings, small, {}),
+        ]
+        figures.append(_test_over_training_loss(large))
     if PROTOCOL in settings.parts:
-        claims += _protocol_claims(*(found.select(part=PROTOCOL, batch_size=size) for size in settings.batch_sizes))
-    return Report(claims)
+        small, large = (found.select(part=PROTOCOL, batch_size=size) for size in settings.batch_sizes)
+        claims += _protocol_claims(small, large)
+        tables += [_protocol_table(settings, runs) for runs in (large, small)]
+        figures.append(_accuracies("Test accuracy in the protocol", large, large.values_of("method")))
+        figures.append(_spikes("The protocol", large))
+    answer = _answer(settings, Verdicts.of(claims))
+    return Report(claims, tables, figures, [*_notes(settings, found)], answer, DEFINITIONS)
+
+
+def _head_curvature(runs: Results, method: str) -> Measured:
+    return runs.measure(lambda rows: rows[0].get("head_lambda_max"), method=method)
+
+
+def _cause_table(runs: Results) -> Table:
+    columns = ("method", "lr of the head", "initial head curvature", "threshold of C-SGD", "threshold of the ring")
+    rows = []
+    for method in OF_CAUSE:
+        lr = SMALL_LR if method == LOW_RATE else LARGE_LR
+        if method in (SLOW_HEAD, SLOW_RING):
+            lr *= SLOW.lr_factor
+        curvature = _head_curvature(runs, method)
+        thresholds = [f"{limit / curvature.mean:.2g}" if curvature.mean else None for limit in (2, RING_LIMIT)]
+        measured = _highest_loss(runs, method), _last(runs, method, "test_accuracy")
+        rows.append((method, f"{lr:g}", _cell(curvature, 1), *thresholds, *(_cell(one, 1) for one in measured)))
+    return Table("Fine-tuning", (*columns, "highest loss", "accuracy, %"), rows, INTERVALS)
+
+
+def _scratch_table(settings: Settings, runs: Results, twins: Mapping[str, Sequence[str]]) -> Table:
+    rows = []
+    for method in FROM_SCRATCH:
+        for twin in ("", *twins.get(method, ())):
+            cells = [_cell(_last(runs, method, quantity, twin), digits) for quantity, (_, digits) in SHOWN.items()]
+            gain = _cell(_gain(runs, method, "test_accuracy", twin), 2) if method != CENTRALIZED else ""
+            rows.append((f"{method}: {twin}" if twin else method, *cells, gain))
+    columns = ("method", *(name for name, _ in SHOWN.values()), "gain in accuracy")
+    return Table(f"From scratch, total batch size {_total(settings, runs):,}", columns, rows, INTERVALS)
+
+
+def _equal_loss_table(runs: Results) -> Table:
+    shown = {quantity: column for quantity, column in SHOWN.items() if quantity != "train_loss"}
+    rows = [
+        (graph, *(_cell(_gain_at_equal_loss(runs, graph, quantity), digits) for quantity, (_, digits) in shown.items()))
+        for graph in (RING, EXPONENTIAL)
+    ]
+    columns = ("method", *(name for name, _ in shown.values()))
+    return Table("From scratch, D-SGD less C-SGD at equal training loss", columns, rows, INTERVALS)
+
+
+def _protocol_table(settings: Settings, runs: Results) -> Table:
+    total = _total(settings, runs)
+    published = PUBLISHED.get(total, {}) if replace(settings, **FREE) == replace(PAPER, **FREE) else {}
+    rows = []
+    for method in runs.values_of("method"):
+        measured = _head_curvature(runs, method), _highest_loss(runs, method), _last(runs, method, "test_accuracy")
+        rows.append((method, *(_cell(one, 1) for one in measured), published.get(method, "")))
+    if SPECTRAL in runs.values_of("method"):
+        rows.append((f"{RING}: {ROTATED}", "", "", _cell(_last(runs, RING, "test_accuracy", ROTATED), 1), ""))
+    columns = ("method", "initial head curvature", "highest loss", "accuracy, %", "published, %")
+    return Table(f"The protocol, total batch size {total:,}", columns, rows, INTERVALS)
+
+
+def _total(settings: Settings, runs: Results) -> int:
+    return int(settings.n * runs.values_of("batch_size")[0])
+
+
+def _cell(values: Measured, digits: int) -> str:
+    return values.sample.cell(digits)
+
+
+def _accuracies(title: str, runs: Results, methods: Sequence[str]) -> Figure:
+    rows = {method: mean_interval(_last(runs, method, "test_accuracy").available) for method in methods}
+    return estimates(title, rows, "percent", f"The learning rate is {LARGE_LR} unless it is named. {INTERVALS}", ())
+
+
+def _spikes(part: str, runs: Results) -> Figure:
+    series = []
+    for method in runs.values_of("method"):
+        by_step = runs.course("running_loss", method=method).reduce("seed", median).values
+        steps = [key["step"] for key in by_step if 0 < key["step"] <= EARLY_STEPS]
+        series.append(Series(method, steps, [by_step[Key(step=step)] for step in steps]))
+    title = f"{part}: the loss of the mini-batches"
+    return curves(title, series, "step", "training loss", "Medians over seeds.", logarithmic="y")
+
+
+def _test_over_training_loss(runs: Results) -> Figure:
+    series = []
+    for method in FROM_SCRATCH:
+        training, test = (
+            runs.after_start().course(_column(loss), method=method).reduce("seed", median)
+            for loss in ("train_loss", "test_loss")
+        )
+        series.append(test.points(method, training))
+    caption = "A point is one evaluation, as the median over seeds. Training moves from right to left."
+    title = "From scratch: test loss over training loss"
+    return curves(title, series, "training loss", "test loss", caption, logarithmic="x", joined=False)
+
+
+def _answer(settings: Settings, found: Verdicts) -> str:
+    """Return a sentence for each part, two of which open the report, and a paragraph on the SAM twins."""
+    sentences = []
+    if PROTOCOL in settings.parts:
+        sentences.append(_protocol_answer(found))
+    if CAUSE in settings.parts:
+        sentences.append(_cause_answer(found))
+    if GENERALIZATION in settings.parts:
+        sentences.append(_generalization_answer(found))
+    paragraphs = [" ".join(sentences[:2]), *sentences[2:]]
+    if GENERALIZATION in settings.parts:
+        paragraphs.append(_twins_answer(found))
+    return "\n\n".join(paragraphs)
+
+
+def _cause_answer(found: Verdicts) -> str:
+    restores = "the slow head restores it"
+    lost = found.number("C-SGD collapses", form="+.0f", times=-1)
+    return (
+        f"In fine-tuning, the paper's learning rate changes centralized SGD's accuracy by {lost} points against "
+        f"{SMALL_LR}, and by {found.number(restores, form='+.1f')} if only the last layer is slowed, which "
+        f"{found.verb('restore', restores)} it to within 5 points."
+    )
+
+
+def _generalization_answer(found: Verdicts) -> str:
+    accurate, lower, equal = (
+        [f"{graph}: {claim}" for graph in (RING, EXPONENTIAL)]
+        for claim in ("more accurate", "lower test loss", "lower test loss at equal training loss")
+    )
+    if not found.hold("training has converged"):
+        return (
+            "From scratch the training loss is not shown to end near 0, so the runs compare speed, not generalization."
+        )
+    return (
+        f"From scratch, D-SGD {found.verb('be', *accurate)} more accurate ({found.number(*accurate, form='+.1f')} "
+        f"points); it {found.verb('lower', *lower)} the final test loss, and {found.verb('lower', *equal)} it at "
+        "equal training loss."
+    )
+
+
+def _twins_answer(found: Verdicts) -> str:
+    names = [f"{graph}: {twin} reproduces it" for graph, twins in TWINS.items() for twin in twins]
+    return (
+        f"Average-direction SAM {found.verb('reproduce', *names)} D-SGD's change of the final test loss to within a "
+        f"half: its change is {found.number(*names)} times as large."
+    )
+
+
+def _protocol_answer(found: Verdicts) -> str:
+    accurate = [f"protocol, {graph}: more accurate" for graph in (RING, GRID, EXPONENTIAL)]
+    restores = "protocol: the slow head restores C-SGD"
+    return (
+        f"In the protocol, D-SGD {found.verb('be', *accurate)} more accurate than centralized SGD "
+        f"({found.number(*accurate, form='+.1f')} points), and slowing the last layer {found.verb('give', restores)} "
+        f"centralized SGD 4 points or more ({found.number(restores, form='+.1f')})."
+    )
+
+
+def _notes(settings: Settings, found: Results) -> Iterator[str]:
+    if diverged := [str(key) for key, rows in found.items() if "diverged" in rows[-1]]:
+        yield f"These runs diverged, and count with an accuracy of {CHANCE:.0%}: {'; '.join(diverged)}."
+    yield "All seeds share the training images. They differ in the shards, the mini-batches and the new weights."
+    if CAUSE in settings.parts:
+        yield (
+            f"Fine-tuning has 4 replicas, {settings.images:,} images and {min(settings.seeds, settings.cause_seeds)} "
+            "seeds. It imitates the start of the paper's runs, and cannot show which method ends more accurate there. "
+            "The weights with the flat head differ from the paper's in other ways too."
+        )
+    if GENERALIZATION in settings.parts:
+        yield (
+            "From scratch, both batch sizes take the same number of steps, as in the paper. At equal training loss, "
+            "the run that would end lower is stopped early, possibly before its learning rate falls."
+        )
+    if PROTOCOL in settings.parts:
+        yield (
+            f"Unlike dsgd, the authors' code warms up by max(0.1, step / {WARMUP}), divides the pixels by standard "
+            "deviations that are a fifth smaller, and drops the incomplete last mini-batch of each epoch."
+        )

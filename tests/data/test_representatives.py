@@ -62,6 +62,7 @@ def test_of_dsgds_own_data_the_first_are_taken():
         "libsvm",
         "validated",
         "validated_on",
+        "resized",
     }:
         try:
             sources.append(DATASETS[name]())

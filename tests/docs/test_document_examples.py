@@ -27,6 +27,7 @@ NOT_RUN = {
     r"dsgd run ring\.yaml backend=ray|.*backend\.address=auto": "needs a Ray cluster: tests/backends",
     r"dsgd run task=digits .*backend=ray": "starts Ray: tests/environments/check.py",
     r"dsgd study (equivalence|topology_comparison|global_merging)": "takes minutes; tests/study/test_studies.py",
+    r"dsgd (study headline|run docs/examples/fine_tuning)": "downloads weights: tests/docs/test_paper_guide.py",
     r"torchrun |python docs/examples/": "needs several ranks: tests/parallel",
     r"dsgd run task=libsvm ": "needs the files of a9a: tests/data/test_libsvm.py",
     r"dsgd resume ": "needs a run that was interrupted: tests/resume",
@@ -114,17 +115,19 @@ def test_the_commands_of_a_document_run(document, size, users_folder, dsgd_comma
             shutil.rmtree(words[words.index("--out") + 1], ignore_errors=True)
         status, out, err = dsgd_command(*words)
         assert (status, bool(out)) == (0, True), f"{line}: {err}"
+        assert "times the stability threshold" not in " ".join(err.split()), line
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("document", "script"), SCRIPTS, ids=[f"{document}-{k}" for k, (document, _) in enumerate(SCRIPTS)]
 )
-def test_the_scripts_of_a_document_run(document, script, tmp_path, monkeypatch, own_parts, request):
+def test_the_scripts_of_a_document_run(document, script, tmp_path, monkeypatch, own_parts, request, capsys):
     if not RENDERED.search(script):
         request.getfixturevalue("undrawn")
     monkeypatch.chdir(tmp_path)
     exec(script, {"__name__": "script"})
+    assert "times the stability threshold" not in " ".join(capsys.readouterr().err.split())
 
 
 @pytest.mark.parametrize("document", [document for document in DOCUMENTS if blocks(document, "yaml")])

@@ -49,7 +49,8 @@ def taken(batch, way):
 def test_the_rule_takes_the_way_meant_for_the_model(name):
     model, way = CHOSEN[name]
     assert way_of(model.build(SHAPE, CLASSES), getattr(model, "criterion", "cross_entropy")) == way
-    others = {MODELS[name] for name in ("resnet18", "resnet20", "neural_lm", "transformer", "gpt")}  # in tests/models
+    in_tests_of_models = ("resnet18", "resnet20", "imagenet_resnet", "neural_lm", "transformer", "gpt")
+    others = {MODELS[name] for name in in_tests_of_models}
     assert {type(model) for model, _ in CHOSEN.values()} | others == set(MODELS.values())
 
 

@@ -33,6 +33,7 @@ NEEDS = {  # beside the part's name
     "transformer": {"task": TEXT},
     "gpt": {"task": replace(TEXT, labels="each")},
     "resnet18": {"n": 1},
+    "imagenet_resnet": {"n": 1, "model": {"name": "imagenet_resnet", "stem_stride": 1}, "lr": 1e-4},
     "dp_sgd": {"task": dsgd.Task(Digits(train_size=128), Shards())},
     "decor": {"task": dsgd.Task(Digits(train_size=128), Shards())},
     "d2": {"graph": "path"},
@@ -119,7 +120,7 @@ def last_state(run, device, before_last=lambda: None):
 
 
 @pytest.mark.parametrize("name", CASES)
-@pytest.mark.thorough_cases("resnet20")  # resnet8 has its layers
+@pytest.mark.thorough_cases("resnet20", "imagenet_resnet")  # resnet8 and test_protocol have their layers
 def test_a_step(small, no_waiting, name):
     run = small(**CASES[name])
     found = last_state(run, "cuda", *([] if name in DECIDE_BY_NUMBERS else [no_waiting]))

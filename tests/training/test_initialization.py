@@ -101,3 +101,10 @@ def test_a_start_from_a_file_is_no_start_of_ones_own(small, tmp_path):
     with pytest.raises(ValueError, match="starts: "):
         small(model=model, starts="own")
     assert small(model=Mlp((8,)), starts="own").starts == "own"
+
+
+def test_mean_starts_are_the_mean_of_the_own_ones_in_every_worker(small):
+    mean = start(small(n=5, starts="own")).mean(dim=0)
+    torch.testing.assert_close(start(small(n=5, starts="mean", algorithm="centralized")), mean.expand(5, -1))
+    torch.testing.assert_close(start(small(n=5, starts="mean"), rows=(3, 4)), mean.expand(2, -1))
+    torch.testing.assert_close(start(small(n=5, starts="mean", gradient="spectral_sam")), mean[None])

@@ -4,6 +4,7 @@ import pytest
 import torch
 from torch import nn
 
+import dsgd
 from dsgd.ensemble.kernels import network
 from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
@@ -17,6 +18,7 @@ from dsgd.metrics import Accuracy
 from dsgd.metrics.accuracy import evaluate
 from dsgd.models import Mlp, ResNet8
 from dsgd.training.engine.evaluation.measuring import whole_snapshot
+from dsgd.training.engine.evaluation.trained_model import with_weights
 from dsgd.training.engine.simulation import Simulation
 from topologies import Static, Topology
 
@@ -178,3 +180,18 @@ def test_without_batch_normalisation_there_are_none(small):
     snapshot = whole_snapshot(simulation, world)
     assert world.ensemble.buffers == {}
     assert snapshot.judged().network is snapshot.network
+
+
+@pytest.mark.parametrize("backend", ["local", pytest.param("processes", marks=pytest.mark.slow)])
+def test_with_first_the_averaged_model_has_the_first_replicas_statistics(backend, small, tmp_path):
+    run = small(n=4, model=NORMALISED, batch_size=8, steps=4, running_statistics="first", metrics=[Accuracy()])
+    result = dsgd.train(run, backend=backend, out=tmp_path / "run")
+    test = run.task.data.load().test
+    for source in (result, dsgd.load(tmp_path / "run")):
+        averaged = source.model()
+        assert statistics_of(averaged).equal(statistics_of(source.model(0)))
+        assert not statistics_of(averaged).equal(statistics_of(source.model(1)))
+        loss = nn.functional.cross_entropy(averaged(torch.tensor(test.x).double()), torch.tensor(test.y))
+        assert loss.item() == pytest.approx(result.history[-1]["test_loss_mean_model"], rel=1e-10)
+    without_data = with_weights(NORMALISED.build((1, 8, 8), 10), run, result.params, None, run.steps)
+    torch.testing.assert_close(without_data.state_dict(), averaged.state_dict())

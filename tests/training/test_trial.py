@@ -221,7 +221,7 @@ def try_all(run):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("model", [name for name in MODELS if name != "resnet18"])  # resnet8 has its layers
+@pytest.mark.parametrize("model", [name for name in MODELS if name not in ("resnet18", "imagenet_resnet")])  # too large
 @pytest.mark.thorough_cases("resnet20")
 def test_every_metric_works_on_every_model_of_dsgd(small, model):
     """So runs need not try these pairs."""

@@ -70,6 +70,7 @@ def cases():
     for name in KINDS["model"].table:
         found[f"model={name}"] = {"task": DIGITS, "model": name} | NEEDS.get(name, {}) | {"steps": 2}
     found["model=resnet18"] |= {"n": 2, "steps": 1, "batch_size": 2, "task": Digits(train_size=12, test_size=2)}
+    del found["model=imagenet_resnet"]  # its batch normalisation is that of resnet20
     found["model=quadratic"] |= {"model": {"name": "quadratic", "curvature": 1.0}, "gradient_noise": 1.0}
     found |= {f"loss={name}": {"loss": name} for name in KINDS["loss"].table}
     found["loss=of_model"] |= {"task": texts(), "model": Language(), "batch_size": 3}

@@ -1,0 +1,53 @@
+"""The preset `paper` of the study `headline` is the authors' protocol."""
+
+from dataclasses import replace
+
+import pytest
+
+from dsgd.data import Cifar10, Digits, Resized, Shards
+from dsgd.models import ImagenetResNet
+from dsgd.study import Key, Measured, conduct
+from dsgd.training import Sgd, Task
+from tests.helpers.committed import unframed
+from tests.helpers.protocol import assert_equals_plain_loop, study
+from tests.helpers.torch_resnet import narrow_weights
+
+PUBLISHED = ("C-SGD", "ring", "grid", "exponential")
+
+
+@pytest.mark.parametrize(("preset", "steps"), [("paper", 6000), ("paper_short", 1200)])
+@pytest.mark.parametrize(("batch_size", "lr"), [(64, 0.1), (512, 0.8)])
+def test_the_settings_are_the_authors(preset, steps, batch_size, lr):
+    runs = study().runs(study().presets[preset])
+    assert len(runs) == 3 * (2 * len(PUBLISHED) + 3)
+    factors = {0: 0.1, 30: 0.55, 60: 1, 1199: 1, 2399: 1, 2400: 0.1, 4799: 0.1, 4800: 0.01, 5999: 0.01}
+    for method in PUBLISHED:
+        run = runs[Key(part="protocol", batch_size=batch_size, seed=100, method=method)]
+        assert run.task == Task(Resized(Cifar10(50_000), 56, rgb=True), Shards())
+        assert run.model == ImagenetResNet("timm/resnet18.tv_in1k", stem_stride=1)
+        assert (run.n, run.batch_size, run.steps, run.optimizer, run.augment) == (16, batch_size, steps, Sgd(), ())
+        for step in (step for step in factors if step < steps):
+            assert run.when(step).lr == pytest.approx(lr * factors[step])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", [*PUBLISHED, "C-SGD, slow head", "ring, slow head"])
+def test_its_steps_equal_a_plain_loop_of_the_protocol(method, tmp_path, monkeypatch):
+    assert_equals_plain_loop(method, *narrow_weights(tmp_path, monkeypatch), large=method != "grid")
+
+
+@pytest.mark.thorough
+def test_the_preset_runs_to_a_report_on_stand_in_data(tmp_path, monkeypatch):
+    model = replace(study().presets["paper"].model, weights=narrow_weights(tmp_path, monkeypatch)[0])
+    small = {"data": Digits(test_size=20), "images": 64, "size": 4, "batch_size": 16, "n": 4, "steps": 61, "seeds": 1}
+    summary = conduct(study(), "paper", out=tmp_path / "out", changes=small | {"model": model})
+    assert len(summary["claims"]) == 7
+    assert [*unframed(tmp_path / "out")] == []
+    assert "88.2" not in (tmp_path / "out" / "report.md").read_text()
+
+
+def test_a_fraction_is_the_ratio_of_means_although_one_seed_divides_by_zero():
+    def measured(*values):
+        return Measured({Key(seed=seed): value for seed, value in enumerate(values)})
+
+    assert study()._fraction(measured(1.0, 2.0, 3.0), measured(0.0, 4.0, 8.0)).available == [0.75, 0.5, 0.25]

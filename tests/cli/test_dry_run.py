@@ -153,3 +153,10 @@ def test_an_alarm_that_rings_as_a_block_ends_is_caught_too():
         with within(2e-6 * (1 + microseconds % 60)):
             sum(range(microseconds))
     assert not signal.getitimer(signal.ITIMER_REAL)[0]
+
+
+@pytest.mark.parametrize("statistics", ["local", "recalibrate", "first"])
+def test_the_step_is_tried_with_running_statistics_that_are_not_mixed(statistics, dsgd_command):
+    status, _, err = dsgd_command("run", *SMALL, "model.norm=batch", f"running_statistics={statistics}", "--dry-run")
+    assert status == 0, err
+    assert "not tried" not in err

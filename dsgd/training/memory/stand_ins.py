@@ -70,7 +70,8 @@ def small_run(run: Run, layout: Layout, frozen: int, buffers: int, normalizes: b
     shards = sampler_of(run, data).shards
     train, test = (_blank(len(part), positions) for part in (data.train, data.test))
     build = partial(_module_class(), layout, frozen, positions, buffers, normalizes)
-    model: Any = _Model(build, is_users(run.model))
+    # `Run` accepts other running statistics than mixed ones only if the model declares batch normalisation.
+    model: Any = _Model(build, is_users(run.model), 1 if run.running_statistics == "mix" else 2)
     if isinstance(run.model, Own) and run.model.module is not None:  # with the copies that such a model has
         model = own_model(build())
     return replace(
@@ -154,6 +155,7 @@ class _Partition:
 class _Model:
     create: Callable[[], nn.Module]
     of_user: bool
+    least_batch_size: int
     smooth: bool = True
 
     def build(self, shape: tuple[int, ...], classes: int) -> nn.Module:

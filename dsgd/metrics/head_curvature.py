@@ -1,8 +1,8 @@
-"""The curvature of the training loss in the last layer, the head, which no normalisation layer follows.
+"""The curvature of the training loss in the last layer, the head.
 
 The loss does not depend on the scale of a layer before a normalisation. If its steps are too long, its weights grow and
-its curvature falls, so the Hessian's largest eigenvalue says little about whether training can start. The head has no
-such remedy. Its curvature is about the squared length of the mean feature over the number of classes.
+its curvature falls, so the Hessian's largest eigenvalue says little about whether training can start. A head usually
+has no such remedy. Its curvature is at least about the squared length of the mean feature over the number of classes.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 PRODUCTS = 20  # the most Lanczos steps
 TOLERANCE = 0.01
+INVARIANT = 0.1  # the relative error of H w = -g that a normalisation's epsilon may cause
 
 
 @dataclass(frozen=True)
@@ -58,11 +59,15 @@ class HeadCurvature:
 
 @dataclass(frozen=True)
 class Head:
-    """A model's last layer: its name, its parameters' names, and the largest eigenvalue of the Hessian in these."""
+    """A model's last layer: its name, its parameters' names, and the largest eigenvalue of the Hessian in these.
+
+    It is `scale_invariant` if a normalisation follows it, as in a cosine classifier.
+    """
 
     layer: str
     parameters: tuple[str, ...]
     curvature: float
+    scale_invariant: bool
 
 
 def head_of(network: Network, row: Tensor, buffers: Tensor | None, batch: Split) -> Head | None:
@@ -83,7 +88,7 @@ def head_of(network: Network, row: Tensor, buffers: Tensor | None, batch: Split)
         layer = last.rpartition(".")[0]
         # Parameters of the module itself belong to no common layer.
         names = tuple(name for name in leaves if name.rpartition(".")[0] == layer) if layer else (last,)
-        return Head(layer or last, names, _largest_eigenvalue(loss, [leaves[name] for name in names]))
+        return _measured(layer or last, loss, {name: leaves[name] for name in names})
 
 
 def _nearest(loss: Tensor, leaves: Mapping[str, Tensor]) -> str | None:
@@ -107,9 +112,11 @@ def _nearest(loss: Tensor, leaves: Mapping[str, Tensor]) -> str | None:
     return vector
 
 
-def _largest_eigenvalue(loss: Tensor, leaves: list[Tensor]) -> float:
-    """Return it for the Hessian in these parameters. A product passes only through what follows them."""
+def _measured(layer: str, loss: Tensor, parameters: Mapping[str, Tensor]) -> Head:
+    """Return the head with these parameters. A product with their Hessian passes only through what follows them."""
     import torch
+
+    leaves = [*parameters.values()]
 
     def flat_gradient(of: Tensor, differentiable: bool) -> Tensor:
         found = torch.autograd.grad(of, leaves, retain_graph=True, create_graph=differentiable, materialize_grads=True)
@@ -117,10 +124,15 @@ def _largest_eigenvalue(loss: Tensor, leaves: list[Tensor]) -> float:
 
     gradient = flat_gradient(loss, differentiable=True)
     if not gradient.requires_grad:  # the loss is linear
-        return 0.0
+        return Head(layer, (*parameters,), 0.0, scale_invariant=False)
 
     def product(v: Tensor) -> Tensor:
         return flat_gradient(gradient @ v, differentiable=False)
 
     start = torch.from_numpy(generator(0, "head").standard_normal(len(gradient))).to(gradient.detach())
-    return largest_ritz_value(product, start, PRODUCTS, TOLERANCE)[0]
+    curvature, _ = largest_ritz_value(product, start, PRODUCTS, TOLERANCE)
+
+    # If L(c w) = L(w), then g(c w) = g(w) / c. Its derivative at c = 1 is H w = -g.
+    w = torch.cat([leaf.detach().flatten() for leaf in leaves])
+    invariant = (product(w) + gradient).norm() < INVARIANT * gradient.norm()
+    return Head(layer, (*parameters,), curvature, bool(invariant))

@@ -60,7 +60,7 @@ def test_the_warning_comes_first_names_the_layer_and_its_remedy_works(capsys):
     sentence, *steps = heard(lr=0.8)
     assert steps == [1, 2, 3]
     assert "the learning rate 0.8 is" in sentence
-    assert "the last layer, fc," in sentence
+    assert "the last layer 'fc'," in sentence
     assert sentence in capsys.readouterr().err
     remedy = dsgd.load_config(None, ["task=digits", re.search("optimizer=.*}", sentence)[0]]).optimizer
     assert 0.5 < stability(lr=0.8, optimizer=remedy).ratio < 1.5
@@ -107,6 +107,16 @@ def test_the_ratio_follows_the_highest_learning_rate_of_the_head(settings, facto
 )
 def test_no_threshold_is_claimed_for_steps_of_bounded_length(settings):
     assert stability(lr=50.0, **settings) is None
+
+
+@pytest.mark.parametrize("norm", [nn.BatchNorm1d, nn.LayerNorm])
+def test_a_normalised_head_has_no_threshold(norm):
+    assert stability(model=nn.Sequential(nn.Flatten(), nn.Linear(64, 10), norm(10)), lr=2.0) is None
+
+
+def test_no_optimizer_is_suggested_that_would_drop_the_runs_own():
+    for optimizer in (Sgd(0.9), Grouped(("fc.*",), lr_factor=0.5)):
+        assert stability(lr=8.0, optimizer=optimizer).warning().endswith("with the optimizer grouped")
 
 
 def test_the_warning_begins_at_its_factor():
@@ -170,4 +180,13 @@ def test_a_recorded_run_passes_it_on():
 @pytest.mark.filterwarnings("ignore:loss rose")
 def test_workers_say_it_once():
     settings = {"model": "linear", "lr": 50.0}
-    assert heard(**settings, backend={"name": "processes", "actors": 2})[0] == heard(**settings)[0]
+    said = [one for one in heard(**settings, backend={"name": "processes", "actors": 2}) if isinstance(one, str)]
+    assert said == heard(**settings)[:1]
+
+
+def test_the_other_workers_wait_for_the_check(monkeypatch):
+    log = []
+    monkeypatch.setattr("dsgd.training.engine.loop.initial_stability", lambda *_: log.append("check"))
+    monkeypatch.setattr(Local, "await_leader", lambda self: log.append("wait"))
+    dsgd.train(**SETTINGS, lr=0.01, observers=[SimpleNamespace(stepped=log.append)])
+    assert log[log.index("check") :][:3] == ["check", "wait", 1]

@@ -7,6 +7,7 @@ misses for the factor `FAR`.
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -35,11 +36,15 @@ MOST_EXAMPLES = 128
 
 @dataclass(frozen=True)
 class InitialStability:
-    """The head of a run's initial model, its highest learning rate in the run, and the highest that is stable."""
+    """The head of a run's initial model, its highest learning rate in the run, and the highest that is stable.
+
+    `plain_sgd` is True if the run has the default optimizer, so that a parameter group can replace it without loss.
+    """
 
     head: Head
     lr: float
     threshold: float
+    plain_sgd: bool
 
     @property
     def ratio(self) -> float:
@@ -50,12 +55,15 @@ class InitialStability:
         if not self.ratio > FAR:
             return ""
         layer, names = self.head.layer, self.head.parameters
-        pattern = names[0] if len(names) == 1 else f"{layer}.*"
-        grouped = f"{{name: grouped, parameters: [{pattern}], lr_factor: {1 / self.ratio:.1g}}}"
+        remedy = "the optimizer grouped"
+        if self.plain_sgd:  # Python and the command line both read this spelling
+            pattern = names[0] if len(names) == 1 else f"{layer}.*"
+            grouped = {"name": "grouped", "parameters": [pattern], "lr_factor": float(f"{1 / self.ratio:.1g}")}
+            remedy = f"optimizer={json.dumps(grouped)} (in a shell within single quotes)"
         return (
             f"warning: the learning rate {self.lr:.3g} is {self.ratio:.0f} times the stability threshold "
-            f"{self.threshold:.2g} of the last layer, {layer}, so the loss will probably spike or diverge; "
-            f"lower lr, or slow that layer alone with optimizer={grouped}"
+            f"{self.threshold:.2g} of the last layer {layer!r}, so the loss will probably spike or diverge; "
+            f"lower lr, or slow that layer alone with {remedy}"
         )
 
 
@@ -75,7 +83,7 @@ def initial_stability(simulation: Simulation, world: World) -> InitialStability 
         if is_fatal(error) and not ran_out(error):
             raise
         return None
-    if head is None or not head.curvature > 0:
+    if head is None or head.scale_invariant or not head.curvature > 0:
         return None
 
     optimizer, factor = _group_of(run.optimizer, head.parameters[0])
@@ -83,7 +91,7 @@ def initial_stability(simulation: Simulation, world: World) -> InitialStability 
     if sgd is None:
         return None
     limit = StepRule(1.0, sgd.momentum, sgd.nesterov).edge()
-    return InitialStability(head, factor * run.when(0).lr_max, limit / head.curvature)
+    return InitialStability(head, factor * run.when(0).lr_max, limit / head.curvature, run.optimizer == Sgd())
 
 
 def _takes_plain_gradients(run: Run) -> bool:

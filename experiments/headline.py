@@ -29,6 +29,7 @@ from dsgd.data import Cifar10, Digits, FashionMnist, Resized, Shards
 from dsgd.errors import bad_value, check_least
 from dsgd.metrics import Accuracy, HeadCurvature, RunningLoss, Uncertainty
 from dsgd.models import Cnn, ImagenetResNet, Model, ResNet8
+from dsgd.models.hub import is_hub_name
 from dsgd.reports import Series, curves
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import mean_interval
@@ -46,7 +47,6 @@ CENTRALIZED, RING, GRID, EXPONENTIAL = "C-SGD", "ring", "grid", "exponential"
 LOW_RATE, SLOW_HEAD, SLOW_RING, FLAT_HEAD = "C-SGD, lr 0.1", "C-SGD, slow head", "ring, slow head", "C-SGD, flat head"
 ROTATED, SPECTRAL = "rotated", "spectral_sam"
 
-WEIGHTS, FLAT_WEIGHTS = "timm/resnet18.tv_in1k", "timm/resnet18.a1_in1k"
 SMALL_LR, LARGE_LR = 0.1, 0.8  # the paper's, for batch sizes that differ by the same factor
 SLOW = Grouped(("fc.*",), lr_factor=0.05)  # the head at 0.04
 WARMUP, DECAYS = 60, (2400, 4800)  # steps of the protocol
@@ -73,7 +73,7 @@ PUBLISHED = {  # by total batch size: means of the last five evaluations in the 
     1024: {CENTRALIZED: "94.0", RING: "94.7", GRID: "94.6", EXPONENTIAL: "94.7"},
     8192: {CENTRALIZED: "88.2", RING: "92.2", GRID: "92.6", EXPONENTIAL: "93.7"},
 }
-FREE: dict[str, Any] = {"seeds": 1, "seed": 0, "looks": 1, "steps": 6000}  # other changes depart from those logs
+FLAT_FROM = 1200  # the step from which their curves are flat
 
 SHOWN = {  # the heading and the digits of a quantity
     "train_loss": ("training loss", 4),
@@ -86,7 +86,7 @@ INTERVALS = "Means over seeds with 95 % confidence intervals."
 DEFINITIONS = {
     "C-SGD": "centralized SGD; as in D-SGD, batch normalisation sees one replica's mini-batch",
     "head": "the last layer, which is drawn anew; a slow head has a twentieth of the learning rate",
-    "flat head": "the head on other pretrained weights, whose features are short",
+    "flat head": "the head on other pretrained weights, whose features have a small norm",
     "head curvature": "the largest eigenvalue of the training loss's Hessian within the head",
     "threshold": "the highest stable learning rate of the head: 2 / curvature for C-SGD, a third of that on a ring",
     "gain": "a value of the averaged model less that of C-SGD with the same seed",
@@ -100,7 +100,10 @@ DEFINITIONS = {
 
 @dataclass(frozen=True)
 class Settings:
-    """What a preset fixes. The parts `cause` and `protocol` fine-tune `model`, and `generalization` trains `cnn`."""
+    """What a preset fixes. The parts `cause` and `protocol` fine-tune a ResNet; `generalization` trains a CNN.
+
+    The models' parameters are settings of their own, since an override such as `model.weights` would reset the others.
+    """
 
     seeds: int = 10
     seed: int = 100
@@ -110,14 +113,16 @@ class Settings:
     n: int = 16  # but the part `cause` has four replicas
     batch_size: int = 32  # per replica; the small batch size is an eighth of it
 
-    model: Model = field(default_factory=lambda: ImagenetResNet(WEIGHTS))
-    flat_model: Model = field(default_factory=lambda: ImagenetResNet(FLAT_WEIGHTS))
+    weights: str | None = "timm/resnet18.tv_in1k"
+    flat_weights: str | None = "timm/resnet18.a1_in1k"
+    stem_stride: int = 2
+    stand_in: bool = False  # a ResNet-8 without weights, for the preset smoke
     images: int = 512
     size: int = 16
     steps: int = 80
     cause_seeds: int = 5
 
-    cnn: Model = field(default_factory=lambda: Cnn((16, 32, 64), "relu", norm="batch", pooling="max"))
+    cnn_channels: tuple[int, ...] = (16, 32, 64)
     cnn_images: int = 3072
     cnn_size: int = 14
     cnn_steps: int = 1500
@@ -135,19 +140,23 @@ class Settings:
         """Return the small and the large batch size per replica."""
         return self.batch_size // 8, self.batch_size
 
+    def resnet(self, flat_head: bool = False) -> Model:
+        """Return the model to fine-tune."""
+        if self.stand_in:
+            return ResNet8("tanh" if flat_head else "relu", norm="batch")
+        return ImagenetResNet(self.flat_weights if flat_head else self.weights, stem_stride=self.stem_stride)
+
     def task(self, images: int, size: int, rgb: bool) -> Task:
         """Return the first training images at another size, in fixed random shards."""
         return Task(Resized(replace(self.data, train_size=images), size, rgb), Shards())
 
 
-TINY = Settings(2, 10, data=Digits(test_size=60), n=4, batch_size=16, images=64, size=4, steps=3)
-TINY = replace(TINY, model=ResNet8(norm="batch"), flat_model=ResNet8("tanh", norm="batch"))
-PAPER = Settings(3, parts=(PROTOCOL,), data=Cifar10(), batch_size=512, images=50_000, size=56)
-PAPER = replace(PAPER, model=ImagenetResNet(WEIGHTS, stem_stride=1))
+TINY = Settings(2, 10, data=Digits(test_size=60), n=4, batch_size=16, images=64, size=4, steps=3, stand_in=True)
+PAPER = Settings(3, parts=(PROTOCOL,), data=Cifar10(), batch_size=512, images=50_000, size=56, stem_stride=1)
 presets = {
-    "smoke": replace(TINY, cnn=Cnn((4,), "relu", norm="batch", pooling="max"), cnn_images=64, cnn_size=4, cnn_steps=4),
+    "smoke": replace(TINY, cnn_channels=(4,), cnn_images=64, cnn_size=4, cnn_steps=4),
     "standard": Settings(),
-    "paper_short": replace(PAPER, steps=1200),
+    "paper_short": replace(PAPER, steps=FLAT_FROM),
     "paper": replace(PAPER, steps=6000),
 }
 
@@ -178,7 +187,7 @@ def _fine_tuning(settings: Settings, method: str, seed: int) -> Run:
     return _run(
         method,
         task=settings.task(settings.images, settings.size, rgb=True),
-        model=settings.flat_model if method == FLAT_HEAD else settings.model,
+        model=settings.resnet(flat_head=method == FLAT_HEAD),
         n=4,
         batch_size=settings.batch_size,
         learning_rate=Multistep(lr, warmup=settings.steps // 8, milestones=(0.8,)),
@@ -199,7 +208,7 @@ def _from_scratch(settings: Settings, method: str, batch_size: int, seed: int) -
     return _run(
         method,
         task=settings.task(settings.cnn_images, settings.cnn_size, rgb=False),
-        model=settings.cnn,
+        model=Cnn(settings.cnn_channels, "relu", norm="batch", pooling="max"),
         n=settings.n,
         batch_size=batch_size,
         learning_rate=Multistep(LARGE_LR if is_large else SMALL_LR, warmup=steps // 50, milestones=(0.8,)),
@@ -217,10 +226,10 @@ def _protocol(settings: Settings, method: str, batch_size: int, seed: int) -> Ru
     return _run(
         method,
         task=settings.task(settings.images, settings.size, rgb=True),
-        model=settings.model,
+        model=settings.resnet(),
         n=settings.n,
         batch_size=batch_size,
-        learning_rate=Multistep(LARGE_LR if is_large else SMALL_LR, WARMUP, milestones=milestones),
+        learning_rate=Multistep(LARGE_LR if is_large else SMALL_LR, WARMUP, milestones=milestones, from_zero=True),
         steps=settings.steps,
         seed=seed,
         starts="mean" if method in (CENTRALIZED, SLOW_HEAD, SPECTRAL) else "own",
@@ -322,7 +331,8 @@ def _protocol_claims(small: Results, large: Results) -> Iterator[Claim]:
     for name, theirs in ((ROTATED, gain(RING, twin=ROTATED)), (SPECTRAL, gain(SPECTRAL))):
         criterion = "its gain over that of the ring is 1 +- 0.5"
         yield between(f"protocol: {name} reproduces the ring", _fraction(theirs, gain(RING)), 0.5, 1.5, criterion)
-    lost = _last(small, CENTRALIZED, "test_accuracy").minus(_last(large, CENTRALIZED, "test_accuracy"))
+    at_small, at_large = (_last(runs, CENTRALIZED, "test_accuracy").reduce("batch_size") for runs in (small, large))
+    lost = at_small.minus(at_large)
     criterion = "accuracy at the small batch size less that at the large one >= 3 points"
     yield at_least("protocol: C-SGD loses accuracy", lost, 3.0, criterion, "control")
 
@@ -397,15 +407,24 @@ def _equal_loss_table(runs: Results) -> Table:
 
 def _protocol_table(settings: Settings, runs: Results) -> Table:
     total = _total(settings, runs)
-    published = PUBLISHED.get(total, {}) if replace(settings, **FREE) == replace(PAPER, **FREE) else {}
+    published = PUBLISHED[total] if _is_the_papers(settings) else {}
     rows = []
     for method in runs.values_of("method"):
         measured = _head_curvature(runs, method), _highest_loss(runs, method), _last(runs, method, "test_accuracy")
         rows.append((method, *(_cell(one, 1) for one in measured), published.get(method, "")))
     if SPECTRAL in runs.values_of("method"):
         rows.append((f"{RING}: {ROTATED}", "", "", _cell(_last(runs, RING, "test_accuracy", ROTATED), 1), ""))
-    columns = ("method", "initial head curvature", "highest loss", "accuracy, %", "published, %")
+    columns = ("method", "initial head curvature", "highest loss of 10 steps", "accuracy, %", "published, %")
     return Table(f"The protocol, total batch size {total:,}", columns, rows, INTERVALS)
+
+
+def _is_the_papers(settings: Settings) -> bool:
+    """Return True if the authors' accuracies are comparable. A file of weights is taken to be their checkpoint."""
+    fixed = ("data", "n", "batch_size", "stem_stride", "stand_in", "images", "size")
+    same = all(getattr(settings, name) == getattr(PAPER, name) for name in fixed)
+    weights = settings.weights or ""
+    their_weights = weights.partition("@")[0] == PAPER.weights or (weights != "" and not is_hub_name(weights))
+    return same and their_weights and settings.steps >= FLAT_FROM
 
 
 def _total(settings: Settings, runs: Results) -> int:
@@ -424,9 +443,9 @@ def _accuracies(title: str, runs: Results, methods: Sequence[str]) -> Figure:
 def _spikes(part: str, runs: Results) -> Figure:
     series = []
     for method in runs.values_of("method"):
-        by_step = runs.course("running_loss", method=method).reduce("seed", median).values
-        steps = [key["step"] for key in by_step if 0 < key["step"] <= EARLY_STEPS]
-        series.append(Series(method, steps, [by_step[Key(step=step)] for step in steps]))
+        medians = runs.course("running_loss", method=method).reduce("seed", median).values
+        early = {key["step"]: loss for key, loss in medians.items() if 0 < key["step"] <= EARLY_STEPS}
+        series.append(Series(method, [*early], [*early.values()]))
     title = f"{part}: the loss of the mini-batches"
     return curves(title, series, "step", "training loss", "Medians over seeds.", logarithmic="y")
 
@@ -520,6 +539,7 @@ def _notes(settings: Settings, found: Results) -> Iterator[str]:
         )
     if PROTOCOL in settings.parts:
         yield (
-            f"Unlike dsgd, the authors' code warms up by max(0.1, step / {WARMUP}), divides the pixels by standard "
-            "deviations that are a fifth smaller, and drops the incomplete last mini-batch of each epoch."
+            "Unlike dsgd, the authors' code divides the pixels by standard deviations that are a fifth smaller, and "
+            "drops the incomplete last mini-batch of each epoch. The twin is evaluated with the mean of its running "
+            "statistics, all other models with the first replica's."
         )

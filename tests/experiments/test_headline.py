@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd.config import changes
 from dsgd.data import Cifar10, Digits, Resized, Shards
 from dsgd.models import ImagenetResNet
 from dsgd.study import Key, Measured, conduct
@@ -20,7 +21,7 @@ PUBLISHED = ("C-SGD", "ring", "grid", "exponential")
 def test_the_settings_are_the_authors(preset, steps, batch_size, lr):
     runs = study().runs(study().presets[preset])
     assert len(runs) == 3 * (2 * len(PUBLISHED) + 3)
-    factors = {0: 0.1, 30: 0.55, 60: 1, 1199: 1, 2399: 1, 2400: 0.1, 4799: 0.1, 4800: 0.01, 5999: 0.01}
+    factors = {0: 0.1, 5: 0.1, 30: 0.5, 60: 1, 1199: 1, 2399: 1, 2400: 0.1, 4799: 0.1, 4800: 0.01, 5999: 0.01}
     for method in PUBLISHED:
         run = runs[Key(part="protocol", batch_size=batch_size, seed=100, method=method)]
         assert run.task == Task(Resized(Cifar10(50_000), 56, rgb=True), Shards())
@@ -38,12 +39,29 @@ def test_its_steps_equal_a_plain_loop_of_the_protocol(method, tmp_path, monkeypa
 
 @pytest.mark.thorough
 def test_the_preset_runs_to_a_report_on_stand_in_data(tmp_path, monkeypatch):
-    model = replace(study().presets["paper"].model, weights=narrow_weights(tmp_path, monkeypatch)[0])
+    weights = narrow_weights(tmp_path, monkeypatch)[0]
     small = {"data": Digits(test_size=20), "images": 64, "size": 4, "batch_size": 16, "n": 4, "steps": 61, "seeds": 1}
-    summary = conduct(study(), "paper", out=tmp_path / "out", changes=small | {"model": model})
+    summary = conduct(study(), "paper", out=tmp_path / "out", changes=small | {"weights": weights})
     assert len(summary["claims"]) == 7
     assert [*unframed(tmp_path / "out")] == []
     assert "88.2" not in (tmp_path / "out" / "report.md").read_text()
+
+
+@pytest.mark.parametrize(
+    ("word", "comparable"),
+    [
+        ("weights=r18.safetensors", True),
+        ("steps=1200", True),
+        ("weights=null", False),
+        ("steps=100", False),
+        ("n=8", False),
+    ],
+)
+def test_an_override_keeps_the_network_and_may_hide_the_published_accuracies(word, comparable):
+    paper = study().presets["paper"]
+    settings = replace(paper, **changes(paper, [word]))
+    assert settings.resnet().stem_stride == 1
+    assert study()._is_the_papers(settings) == comparable
 
 
 def test_a_fraction_is_the_ratio_of_means_although_one_seed_divides_by_zero():

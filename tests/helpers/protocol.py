@@ -21,7 +21,7 @@ def preset_run(method, weights, large=True):
     """Return a run of the preset in float64, with smaller data and the given weights."""
     paper = study().presets["paper"]
     small = {"data": Digits(test_size=20), "images": 16 * N, "size": 10, "batch_size": 16, "seeds": 1}
-    runs = study().runs(replace(paper, model=replace(paper.model, weights=weights), **small))
+    runs = study().runs(replace(paper, weights=weights, **small))
     key = Key(part="protocol", batch_size=16 if large else 2, seed=paper.seed, method=method)
     return replace(runs[key], dtype="float64")
 
@@ -48,7 +48,7 @@ def plain_loop(method, checkpoint, heads, batches, test, peak):
         return workers[0] | {name: torch.stack([worker[name] for worker in workers]).mean(dim=0) for name in names}
 
     for step, (x, y) in enumerate(batches):
-        lr = peak * (0.1 + 0.9 * step / 60)
+        lr = peak * max(0.1, step / 60)
         if graph == "C-SGD":
             centre = averaged()
             workers = [{name: tensor.clone() for name, tensor in centre.items()} for _ in workers]
@@ -87,4 +87,3 @@ def assert_equals_plain_loop(method, path, checkpoint, device="cpu", large=True)
     torch.testing.assert_close(found, expected, rtol=1e-7, atol=1e-8)
     values = run.metrics[0](whole_snapshot(simulation, world))
     torch.testing.assert_close(values["test_loss_mean_model"], loss, rtol=1e-7, atol=0)
-    return max((found[name] - expected[name]).abs().max().item() for name in found)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass, fields, is_dataclass, replace
+from dataclasses import dataclass, field, fields, is_dataclass, replace
 from itertools import pairwise
 from typing import Any, Protocol
 
@@ -135,6 +135,7 @@ class Multistep:
     - `decay`: the factor at each milestone
     - `warmup_epochs`: the epochs of the warm-up, in place of `warmup`
     - `milestone_epochs`: the epochs after which the rate falls, in place of `milestones`
+    - `from_zero`: warm up by the factor max(`floor`, step / `warmup`), as the code of Zhu et al. does
     """
 
     lr: float = 0.1
@@ -144,6 +145,7 @@ class Multistep:
     decay: float = 0.1
     warmup_epochs: float = 0.0
     milestone_epochs: tuple[float, ...] = ()
+    from_zero: bool = field(default=False, kw_only=True)
 
     def __post_init__(self) -> None:
         _positive(self.lr)
@@ -180,7 +182,8 @@ class Multistep:
     def at(self, step: int, steps: int) -> float:
         _check_in_steps(self)
         passed = sum(step >= round(m * steps) for m in self.milestones)
-        return self.lr * _warm_up(step, self.warmup, self.floor) * self.decay**passed
+        factor = max(self.floor, _warm_up(step, self.warmup, 0.0 if self.from_zero else self.floor))
+        return self.lr * factor * self.decay**passed
 
     def peak(self, steps: int) -> int:
         """Return the step with the largest rate: the end of the warm-up, a milestone, or the step before one."""

@@ -16,12 +16,13 @@ import sys
 import time
 import warnings
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
 from pathlib import Path
 from statistics import fmean, median
+from typing import Any
 
 import torch
 
@@ -30,8 +31,9 @@ from dsgd.data import Digits, FashionMnist, Resized
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
 from dsgd.metrics import Accuracy
-from dsgd.models import Cnn, ImagenetResNet, Linear, Mlp, ResNet8
-from dsgd.training import Sgd
+from dsgd.models import Cnn, ImagenetResNet, Linear, Mlp, Model, ResNet8
+from dsgd.quantities import number_in
+from dsgd.training import Multistep, Sgd
 from dsgd.training.engine.evaluation.initial_stability import FAR, initial_stability
 from dsgd.training.engine.simulation import Simulation
 
@@ -41,7 +43,7 @@ MARGIN = 0.05
 VERDICTS = {(True, False): "found", (True, True): "false alarm", (False, False): "missed", (False, True): "healthy"}
 RATES = (0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0)
 RECIPES = (("centralized", 0.0, 0), ("consensus", 0.0, 30), ("consensus", 0.9, 0))  # algorithm, momentum, warm-up
-MODELS = {
+MODELS: dict[str, Model] = {
     "linear": Linear(),
     "mlp, tanh": Mlp((64,), "tanh"),
     "mlp, relu": Mlp((64, 64), "relu"),
@@ -49,6 +51,8 @@ MODELS = {
     "cnn, batch norm": Cnn((8, 16), "relu", norm="batch", pooling="max"),
     "resnet8": ResNet8(norm="batch"),
 }
+
+Stored = dict[str, Any]  # a line of runs.jsonl
 
 
 @dataclass(frozen=True)
@@ -91,14 +95,14 @@ def count(title: str, ladders: list[list[Outcome]]) -> None:
 
 def studies() -> None:
     """Check one seed of each stored configuration, and judge it by the mean over its seeds."""
-    ladders: dict[str, dict[float, list[dict]]] = defaultdict(lambda: defaultdict(list))
+    ladders: dict[str, dict[float, list[Stored]]] = defaultdict(lambda: defaultdict(list))
     for file in sorted(RESULTS.rglob("runs.jsonl")):
         for stored in map(json.loads, file.read_text(encoding="utf-8").splitlines()):
             config = stored["config"]
             others = {name: value for name, value in config.items() if name not in ("seed", "learning_rate", "name")}
             ladders[json.dumps(others, sort_keys=True)][config["learning_rate"]["lr"]].append(stored)
 
-    def outcomes(ladder: dict[float, list[dict]]) -> Iterator[Outcome]:
+    def outcomes(ladder: dict[float, list[Stored]]) -> Iterator[Outcome]:
         first_lr, (first, *_) = next(iter(ladder.items()))
         dropped = ("metrics", "twins", "fair_twins", "borrow_preconditioner", "plugins")
         run = dsgd.load_config({name: value for name, value in first["config"].items() if name not in dropped})
@@ -116,11 +120,11 @@ def sweep() -> None:
     for name, (algorithm, momentum, warmup) in product(MODELS, RECIPES):
         ladder = []
         for lr in RATES:
-            schedule = {"name": "multistep", "lr": lr, "warmup": warmup, "milestones": [0.8]}
+            schedule = Multistep(lr, warmup, milestones=(0.8,))
             run = dsgd.Run(task=Digits(), model=MODELS[name], n=4, batch_size=16, algorithm=algorithm, steps=100)
-            run = replace(run, optimizer=Sgd(momentum), learning_rate=schedule, metrics=[Accuracy(1, 0, False)])
+            run = replace(run, optimizer=Sgd(momentum), learning_rate=schedule, metrics=(Accuracy(1, 0, False),))
             try:
-                accuracy = dsgd.backends.train(run, device="cpu").history[-1][ACCURACY]
+                accuracy = number_in(dsgd.backends.train(run, device="cpu").history[-1][ACCURACY]) or 0.0
             except Diverged:
                 accuracy = 0.0
             label = f"{name}, {algorithm}, momentum {momentum}, warm-up {warmup}, lr {lr}"
@@ -148,7 +152,7 @@ def cost() -> None:
         print(f"cost, {name}: {1000 * check:.0f} ms, as much as {steps:.2g} steps; the first call takes {first} ms")
 
 
-def _seconds(call: partial[object]) -> float:
+def _seconds(call: Callable[[], object]) -> float:
     began = time.process_time()
     call()
     return time.process_time() - began

@@ -40,7 +40,7 @@ def weights_file(weights: str) -> Path:
         return Path(hf_hub_download(name["repository"], FILE, revision=name["revision"]))
     except Exception as error:  # their types depend on the version of the package, and on its HTTP client
         reason = str(error).strip().partition("\n")[0]
-        wanted = f"a model on Hugging Face with a file {FILE}, or a path such as ./{weights}"
+        wanted = f"the exact name of a model on Hugging Face with a file {FILE}, or a path such as ./{weights}"
         raise KnobError(
             "weights", f"got {weights}, which cannot be downloaded ({reason}); expected {wanted}"
         ) from error

@@ -56,7 +56,9 @@ class ImagenetResNet:
             raise bad_value("stem_stride", self.stem_stride, "1 or 2")
         if self.weights is None:
             return
-        object.__setattr__(self, "weights", str(self.weights))  # a configuration cannot hold a Path
+        if not isinstance(self.weights, str):  # a configuration cannot hold a Path, which must not turn into a name
+            path = str(self.weights)
+            object.__setattr__(self, "weights", f"./{path}" if is_hub_name(path) else path)
         if is_hub_name(self.weights) and self.weights.startswith("timm/") and not OF_TIMM.fullmatch(self.weights):
             raise bad_value("weights", self.weights, "one of timm's plain ResNets, such as timm/resnet18.tv_in1k")
 
@@ -79,7 +81,7 @@ class ImagenetResNet:
         if self.weights is None:
             return self._random(self.depth or 18, shape[0], classes)
         if shape[0] != 3:
-            wanted = "3 channels; the data set resized with rgb=true repeats those of grey images"
+            wanted = "3 channels; for grey images, use the task resized with rgb=true"
             raise InputError(f"got imagenet_resnet with weights for images of shape {shape}; expected {wanted}")
 
         state = read_state_dict(weights_file(self.weights))

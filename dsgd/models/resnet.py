@@ -84,7 +84,7 @@ class ResNet18:
         check_activation(self.activation)
         check_norm(self.norm, NORMS)
         _check_groups(self.groups, 64)
-        if isinstance(self.weights, str) and is_hub_name(self.weights) and not Path(self.weights).exists():
+        if str(self.weights).startswith("timm/resnet") and is_hub_name(str(self.weights)):
             raise bad_value("weights", self.weights, f"a file; for a name on Hugging Face, {FOR_IMAGENET}")
 
     @property

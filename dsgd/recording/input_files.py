@@ -11,8 +11,8 @@ from dsgd.introspection.digests import HASHED
 from dsgd.recording.identity import FILES, identity_of, recorded_identity, refuse_other_validation
 from dsgd.recording.known_faults import with_recorded_loss
 from dsgd.recording.same_run import refuse_other_numbers
-from dsgd.storage.manifest import file_digest
 from dsgd.storage.inputs import copy_of, given_names
+from dsgd.storage.manifest import file_digest
 from dsgd.storage.run_folder import Row, read_events
 from dsgd.training.run import Run, user_files
 

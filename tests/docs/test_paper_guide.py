@@ -40,4 +40,4 @@ def test_the_laptop_part_runs(dsgd_command, tmp_path, monkeypatch):
     for words in (words for words in LINES if words[0] != "study"):
         status, _, err = dsgd_command(*words, *(smaller if words in RUNS else []))
         assert status == 0, err
-    assert Path("loss.png").is_file()
+    assert Path("runs/loss.png").is_file()

@@ -129,6 +129,7 @@ def test_a_name_without_the_package_names_the_extra(monkeypatch):
 def test_a_path_is_never_sent_to_the_hub(path):
     assert not is_hub_name(path)
     assert ImagenetResNet(path).files() == (Path(path),)
+    assert ImagenetResNet(Path(path)).files() == (Path(path),)
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from dsgd.ensemble.rng import stream_key
 from dsgd.gossip import Local
 from dsgd.gradients.plain import Plain
 from dsgd.models import Mlp, ResNet18
+from dsgd.parallel import Gossip
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.task import Task
 
@@ -108,3 +109,9 @@ def test_mean_starts_are_the_mean_of_the_own_ones_in_every_worker(small):
     torch.testing.assert_close(start(small(n=5, starts="mean", algorithm="centralized")), mean.expand(5, -1))
     torch.testing.assert_close(start(small(n=5, starts="mean"), rows=(3, 4)), mean.expand(2, -1))
     torch.testing.assert_close(start(small(n=5, starts="mean", gradient="spectral_sam")), mean[None])
+
+
+def test_a_training_loop_of_the_users_refuses_mean_starts():
+    model = torch.nn.Linear(1, 1)
+    with pytest.raises(ValueError, match="starts: got 'mean'; expected one of same, own"):
+        Gossip(model, torch.optim.SGD(model.parameters(), lr=0.1), starts="mean")

@@ -17,8 +17,8 @@ class FileTraits:
     Args:
         files: A method that returns the user's files that also decide the result. They count in the run's key, and are
             copied into its folder.
-        downloaded_files: A method that downloads files if need be, and returns their paths on this machine. They count
-            in the run's key too, but are not copied.
+        downloaded_files: A method of a model that downloads files if need be, and returns their paths on this machine.
+            They count in the run's key too, but are not copied.
     """
 
     files: Callable[[], Iterable[Path]] | None = None

@@ -602,6 +602,11 @@ def multistep(steps, lr, warmup, floor, milestones, decay):
     return [rate * factor for rate, factor in zip(rates, warming(warmup, floor), strict=False)] + rates[warmup:]
 
 
+def multistep_from_zero(steps, lr, warmup, floor, from_zero):
+    rates = multistep(steps, lr, 0, floor, (0.4, 0.8), 0.1)
+    return [rate * min(1, max(floor, step / warmup)) for step, rate in enumerate(rates)]
+
+
 def cosine(steps, lr, warmup, floor, final):
     falling = scheduled(steps - warmup, lr, "CosineAnnealingLR", {"T_max": steps - warmup, "eta_min": final * lr})
     return [lr * factor for factor in warming(warmup, floor)] + falling

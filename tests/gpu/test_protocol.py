@@ -22,7 +22,7 @@ def test_its_steps_equal_a_plain_loop_of_the_protocol(method, tmp_path, monkeypa
 @pytest.mark.filterwarnings("ignore:task.partition", "ignore:loss rose")
 def test_a_run_measures_what_it_does_on_a_cpu(method, tmp_path, monkeypatch):
     run = preset_run(method, narrow_weights(tmp_path, monkeypatch)[0])
-    run = replace(run, n=4, steps=2, learning_rate=0.08)
+    run = replace(run, topology={"graph": "ring", "n": 4}, steps=2, learning_rate=0.08)
     on_gpu, on_cpu = (dsgd.train(run, device=device).history for device in ("cuda", "cpu"))
     assert on_gpu[0] == pytest.approx(on_cpu[0], rel=1e-6)
     assert on_gpu[-1]["test_loss_mean_model"] == pytest.approx(on_cpu[-1]["test_loss_mean_model"], rel=1e-6)

@@ -20,7 +20,7 @@ from tests.fuzz.configurations import drawn
 from tests.fuzz.guarded import answered, contents
 from tests.helpers.waiting import DEADLINE
 
-SAMPLE = 180
+SAMPLE = 240
 MANY = int(os.environ.get("DSGD_FUZZ", "2000"))
 FIRST = int(os.environ.get("DSGD_FUZZ_FROM", "0"))
 MOST_PARAMETERS, MOST_OF_A_KNOB = 200_000, 10_000  # of all replicas, of a run that is trained; samples, probes, pairs

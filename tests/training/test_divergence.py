@@ -46,7 +46,7 @@ class Seen:
         raise AssertionError(step)
 
     def event(self, event, **details):
-        raise AssertionError(event)
+        assert event == "unstable_learning_rate"  # the only one that such a run may have
 
 
 @dataclass(frozen=True)

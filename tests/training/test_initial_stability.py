@@ -138,6 +138,24 @@ def test_the_check_leaves_no_trace(plain, monkeypatch):
     torch.testing.assert_close(checked[::2], unchecked[::2], rtol=0, atol=0)
 
 
+def test_the_check_takes_one_forward_pass_and_no_backward_pass_through_the_body():
+    passes = []
+
+    class Counted(LongFeatures):
+        def forward(self, x):
+            features = self.body(x)
+            passes.append(("forward", len(x)))
+            if features.requires_grad:
+                features.register_hook(lambda grad: passes.append("backward"))
+            return self.fc(features)
+
+    simulation = Simulation(dsgd.Run(**SETTINGS, model=Counted), Local(2), torch.device("cpu"))
+    world = simulation.start()
+    passes.clear()
+    assert initial_stability(simulation, world)
+    assert passes == [("forward", 16)]
+
+
 def test_a_module_without_second_derivatives_trains():
     class Once(torch.autograd.Function):
         @staticmethod

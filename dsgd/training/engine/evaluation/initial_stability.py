@@ -55,13 +55,14 @@ class InitialStability:
         if not self.ratio > FAR:
             return ""
         layer, names = self.head.layer, self.head.parameters
+        times = float(f"{self.ratio:.2g}")
         remedy = "the optimizer grouped"
         if self.plain_sgd:  # Python and the command line both read this spelling
             pattern = names[0] if len(names) == 1 else f"{layer}.*"
             grouped = {"name": "grouped", "parameters": [pattern], "lr_factor": float(f"{1 / self.ratio:.1g}")}
             remedy = f"optimizer={json.dumps(grouped)} (in a shell within single quotes)"
         return (
-            f"warning: the learning rate {self.lr:.3g} is {self.ratio:.0f} times the stability threshold "
+            f"warning: the learning rate {self.lr:.3g} is {times:g} times the stability threshold "
             f"{self.threshold:.2g} of the last layer {layer!r}, so the loss will probably spike or diverge; "
             f"lower lr, or slow that layer alone with {remedy}"
         )

@@ -84,10 +84,13 @@ def count(title: str, ladders: list[list[Outcome]]) -> None:
                 continue
             best = max(other.accuracy for other in ladder if other.lr <= one.lr)
             works = one.accuracy >= best - MARGIN and one.accuracy > 0.2  # twice that of guessing
+            if works and one.ratio > FAR and one.lr == min(other.lr for other in ladder):
+                print(f"  no lower rate to compare: {one.label}: ratio {one.ratio:.1f}, accuracy {one.accuracy:.3f}")
+                continue
             judged.append((one.ratio, works))
             if one.ratio > FAR and works:
                 print(f"  false alarm: {one.label}: ratio {one.ratio:.1f}, accuracy {one.accuracy:.3f} of {best:.3f}")
-    print(f"{title}: {len(judged)} of {sum(map(len, ladders))} configurations have a known threshold")
+    print(f"{title}: {len(judged)} of {sum(map(len, ladders))} configurations are judged")
     for factor in (FAR / 4, FAR / 2, FAR, 2 * FAR):
         verdicts = Counter(VERDICTS[ratio > factor, works] for ratio, works in judged)
         print(f"  warning above {factor:g} times the threshold: {dict(sorted(verdicts.items()))}", flush=True)

@@ -1,6 +1,6 @@
 """Warn before the first step if the learning rate is far above the stability threshold of the model's last layer.
 
-The threshold is that of the averaged model, which every graph shares. Training often survives a few times that
+The threshold is that of the averaged model, which every graph shares. Training often survives several times that
 threshold, since the first steps lower the curvature. `python -m benchmarks.initial_stability` counts false alarms and
 misses for the factor `FAR`.
 """
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from dsgd.training.run import Run
 
 UNSTABLE = "unstable_learning_rate"  # the event
-FAR = 8.0  # times the threshold
+FAR = 16.0  # times the threshold
 MOST_EXAMPLES = 128
 
 

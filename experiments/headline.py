@@ -88,7 +88,7 @@ DEFINITIONS = {
     "head": "the last layer, which is drawn anew; a slow head has a twentieth of the learning rate",
     "flat head": "the head on other pretrained weights, whose features have a small norm",
     "head curvature": "the largest eigenvalue of the training loss's Hessian within the head",
-    "threshold": "the highest stable learning rate of the head: 2 / curvature for C-SGD, a third of that on a ring",
+    "threshold": "the head's highest stable learning rate at the start: 2 / curvature, a third of that on a ring",
     "gain": "a value of the averaged model less that of C-SGD with the same seed",
     "ECE": "the expected calibration error on the test set",
     "calibrated test loss": "the test loss after temperature scaling",
@@ -380,8 +380,10 @@ def _cause_table(runs: Results) -> Table:
         curvature = _head_curvature(runs, method)
         thresholds = [f"{limit / curvature.mean:.2g}" if curvature.mean else None for limit in (2, RING_LIMIT)]
         measured = _highest_loss(runs, method), _last(runs, method, "test_accuracy")
-        rows.append((method, f"{lr:g}", _cell(curvature, 1), *thresholds, *(_cell(one, 1) for one in measured)))
-    return Table("Fine-tuning", (*columns, "highest loss", "accuracy, %"), rows, INTERVALS)
+        cells = [_cell(one, 1) for one in measured]
+        gain = "" if method == CENTRALIZED else _cell(_gain(runs, method, "test_accuracy"), 1)
+        rows.append((method, f"{lr:g}", _cell(curvature, 1), *thresholds, *cells, gain))
+    return Table("Fine-tuning", (*columns, "highest loss", "accuracy, %", "gain in accuracy"), rows, INTERVALS)
 
 
 def _scratch_table(settings: Settings, runs: Results, twins: Mapping[str, Sequence[str]]) -> Table:
@@ -414,6 +416,8 @@ def _protocol_table(settings: Settings, runs: Results) -> Table:
         rows.append((method, *(_cell(one, 1) for one in measured), published.get(method, "")))
     if SPECTRAL in runs.values_of("method"):
         rows.append((f"{RING}: {ROTATED}", "", "", _cell(_last(runs, RING, "test_accuracy", ROTATED), 1), ""))
+        lead = _last(runs, SLOW_RING, "test_accuracy").minus(_last(runs, SLOW_HEAD, "test_accuracy"))
+        rows.append(("slow head: ring less C-SGD", "", "", _cell(lead, 1), ""))
     columns = ("method", "initial head curvature", "highest loss of 10 steps", "accuracy, %", "published, %")
     return Table(f"The protocol, total batch size {total:,}", columns, rows, INTERVALS)
 
@@ -464,7 +468,7 @@ def _test_over_training_loss(runs: Results) -> Figure:
 
 
 def _answer(settings: Settings, found: Verdicts) -> str:
-    """Return a sentence for each part, two of which open the report, and a paragraph on the SAM twins."""
+    """Return a sentence for each part, two of which open the report, and the details."""
     sentences = []
     if PROTOCOL in settings.parts:
         sentences.append(_protocol_answer(found))
@@ -472,6 +476,8 @@ def _answer(settings: Settings, found: Verdicts) -> str:
         sentences.append(_cause_answer(found))
     if GENERALIZATION in settings.parts:
         sentences.append(_generalization_answer(found))
+    if settings.seeds == 1:
+        sentences[0] = f"On one seed, so without any test of significance: {sentences[0]}"
     paragraphs = [" ".join(sentences[:2]), *sentences[2:]]
     if GENERALIZATION in settings.parts:
         paragraphs.append(_twins_answer(found))
@@ -479,46 +485,71 @@ def _answer(settings: Settings, found: Verdicts) -> str:
 
 
 def _cause_answer(found: Verdicts) -> str:
-    restores = "the slow head restores it"
-    lost = found.number("C-SGD collapses", form="+.0f", times=-1)
+    collapses, restores = "C-SGD collapses", "the slow head restores it"
+    change = (
+        f"In fine-tuning, the learning rate {LARGE_LR} changes centralized SGD's accuracy by "
+        f"{found.number(collapses, form='+.0f', times=-1)} points against {SMALL_LR}"
+    )
+    if found.count("refuted", collapses):
+        return f"{change}, which is no collapse."
     return (
-        f"In fine-tuning, the paper's learning rate changes centralized SGD's accuracy by {lost} points against "
-        f"{SMALL_LR}, and by {found.number(restores, form='+.1f')} if only the last layer is slowed, which "
-        f"{found.verb('restore', restores)} it to within 5 points."
+        f"{change}; slowing the last layer alone leaves {found.number(restores, form='+.1f')} points, and "
+        f"{found.verb('restore', restores)} the accuracy to within 5."
     )
 
 
 def _generalization_answer(found: Verdicts) -> str:
-    accurate, lower, equal = (
-        [f"{graph}: {claim}" for graph in (RING, EXPONENTIAL)]
-        for claim in ("more accurate", "lower test loss", "lower test loss at equal training loss")
-    )
     if not found.hold("training has converged"):
-        return (
-            "From scratch the training loss is not shown to end near 0, so the runs compare speed, not generalization."
-        )
+        return "From scratch the training loss is not shown to end near 0, so the runs compare speed alone."
+
+    def by_graph(claim: str, form: str) -> str:
+        return " and ".join(found.number(f"{graph}: {claim}", form=form) for graph in (RING, EXPONENTIAL))
+
+    accurate = [f"{graph}: more accurate" for graph in (RING, EXPONENTIAL)]
     return (
-        f"From scratch, D-SGD {found.verb('be', *accurate)} more accurate ({found.number(*accurate, form='+.1f')} "
-        f"points); it {found.verb('lower', *lower)} the final test loss, and {found.verb('lower', *equal)} it at "
-        "equal training loss."
+        f"From scratch, {_more_accurate(found, accurate)} ({by_graph('more accurate', '+.2f')} points on the ring and "
+        f"the exponential graph); its test loss differs by {by_graph('lower test loss', '+.2f')} at the end, and by "
+        f"{by_graph('lower test loss at equal training loss', '+.2f')} at equal training loss."
     )
+
+
+def _more_accurate(found: Verdicts, claims: Sequence[str]) -> str:
+    if found.hold(*claims):
+        return "D-SGD is more accurate"
+    if found.count("supported", *claims):
+        return "D-SGD is shown to be more accurate on only some graphs"
+    if found.count("refuted", *claims) == len(claims):
+        return "D-SGD is less accurate"
+    return "D-SGD is not shown to be more accurate"
 
 
 def _twins_answer(found: Verdicts) -> str:
-    names = [f"{graph}: {twin} reproduces it" for graph, twins in TWINS.items() for twin in twins]
-    return (
-        f"Average-direction SAM {found.verb('reproduce', *names)} D-SGD's change of the final test loss to within a "
-        f"half: its change is {found.number(*names)} times as large."
-    )
+    sentences = []
+    for graph, twins in TWINS.items():
+        if not found.hold("training has converged", f"{graph}: lower test loss"):
+            sentences.append(f"On the {graph} graph, no lower test loss is shown that SAM could reproduce.")
+            continue
+        for twin in twins:
+            claim = f"{graph}: {twin} reproduces it"
+            sentences.append(
+                f"On the {graph} graph, {twin} changes the final test loss {found.number(claim)} times as much as "
+                f"D-SGD, and {found.verb('match', claim)} it to within a half."
+            )
+    return " ".join(sentences)
 
 
 def _protocol_answer(found: Verdicts) -> str:
     accurate = [f"protocol, {graph}: more accurate" for graph in (RING, GRID, EXPONENTIAL)]
-    restores = "protocol: the slow head restores C-SGD"
+    restores, loses = "protocol: the slow head restores C-SGD", "protocol: C-SGD loses accuracy"
+    first = f"In the protocol, {_more_accurate(found, accurate)} ({found.number(*accurate, form='+.1f')} points)"
+    if not found.hold(loses):
+        return (
+            f"{first}, but the control is not met: centralized SGD {found.verb('lose', loses)} 3 points or more at "
+            f"the large batch size ({found.number(loses, form='.1f')})."
+        )
     return (
-        f"In the protocol, D-SGD {found.verb('be', *accurate)} more accurate than centralized SGD "
-        f"({found.number(*accurate, form='+.1f')} points), and slowing the last layer {found.verb('give', restores)} "
-        f"centralized SGD 4 points or more ({found.number(restores, form='+.1f')})."
+        f"{first}, and slowing the last layer {found.verb('give', restores)} centralized SGD 4 points or more "
+        f"({found.number(restores, form='+.1f')})."
     )
 
 
@@ -529,13 +560,15 @@ def _notes(settings: Settings, found: Results) -> Iterator[str]:
     if CAUSE in settings.parts:
         yield (
             f"Fine-tuning has 4 replicas, {settings.images:,} images and {min(settings.seeds, settings.cause_seeds)} "
-            "seeds. It imitates the start of the paper's runs, and cannot show which method ends more accurate there. "
-            "The weights with the flat head differ from the paper's in other ways too."
+            "seeds. It changes the learning rate at one batch size, and stops before a collapse ends. So it "
+            "cannot show which method ends more accurate in the paper. The weights with the flat head differ from the "
+            "paper's in other ways too."
         )
     if GENERALIZATION in settings.parts:
         yield (
             "From scratch, both batch sizes take the same number of steps, as in the paper. At equal training loss, "
-            "the run that would end lower is stopped early, possibly before its learning rate falls."
+            "the run that would end lower is stopped early, possibly before its learning rate falls. A small batch size "
+            "that leaves a high training loss compares speed, not generalization."
         )
     if PROTOCOL in settings.parts:
         yield (

@@ -1,5 +1,6 @@
 """The preset `paper` of the study `headline` is the authors' protocol."""
 
+from collections import defaultdict
 from dataclasses import replace
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 from dsgd.config import changes
 from dsgd.data import Cifar10, Digits, Resized, Shards
 from dsgd.models import ImagenetResNet
-from dsgd.study import Key, Measured, conduct
+from dsgd.study import Key, Measured, Verdicts, conduct
 from dsgd.training import Sgd, Task
 from tests.helpers.committed import unframed
 from tests.helpers.protocol import assert_equals_plain_loop, study
@@ -62,6 +63,31 @@ def test_an_override_keeps_the_network_and_may_hide_the_published_accuracies(wor
     settings = replace(paper, **changes(paper, [word]))
     assert settings.resnet().stem_stride == 1
     assert study()._is_the_papers(settings) == comparable
+
+
+@pytest.mark.parametrize(
+    ("verdicts", "said"),
+    [
+        ({}, "D-SGD is more accurate"),
+        ({"protocol, grid: more accurate": "inconclusive"}, "on only some graphs"),
+        ({"protocol: C-SGD loses accuracy": "refuted"}, "the control is not met: centralized SGD does not lose"),
+        ({"C-SGD collapses": "refuted"}, "which is no collapse"),
+        ({"the slow head restores it": "inconclusive"}, "is not shown to restore"),
+        ({"training has converged": "inconclusive"}, "compare speed alone"),
+        ({"ring: lower test loss": "inconclusive"}, "On the ring graph, no lower test loss is shown"),
+        (
+            {"ring: rotated reproduces it": "refuted"},
+            "rotated changes the final test loss 1.00 times as much as D-SGD, and does not",
+        ),
+    ],
+)
+def test_the_answer_follows_the_verdicts(verdicts, said):
+    found = Verdicts([])
+    found._rows = defaultdict(lambda: {"verdict": "supported", "estimate": 1.0})
+    found._rows.update({name: {"verdict": verdict, "estimate": 1.0} for name, verdict in verdicts.items()})
+    settings = replace(study().presets["standard"], parts=("cause", "generalization", "protocol"))
+    assert said in study()._answer(settings, found)
+    assert study()._answer(replace(settings, seeds=1), found).startswith("On one seed, so without any test")
 
 
 def test_a_fraction_is_the_ratio_of_means_although_one_seed_divides_by_zero():

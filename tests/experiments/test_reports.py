@@ -52,6 +52,7 @@ DENIALS = {  # a pattern of claims, and words that the answer opens with if and 
     "edge_of_stability": ("D-(GD|USAM) (equal|shards) .*", "With gossip it does not"),
     "flatness": ("AD-SAM has its flatness.*", "SAM does not always match"),
     "global_merging": ("skewed, rare: as centralized", "does not come that near after rare gossip"),
+    "headline": ("protocol: the slow head restores C-SGD", "does not give centralized SGD 4 points"),
     "gradient_smoothing": ("smooth early: along the span", "spread does not"),
     "private_gossip": ("the twin predicts tr H.*", "twin does not predict"),
     "regularization_tradeoff": ("flatter", "does not go closely with a flatter"),

@@ -567,8 +567,8 @@ def _notes(settings: Settings, found: Results) -> Iterator[str]:
     if GENERALIZATION in settings.parts:
         yield (
             "From scratch, both batch sizes take the same number of steps, as in the paper. At equal training loss, "
-            "the run that would end lower is stopped early, possibly before its learning rate falls. A small batch size "
-            "that leaves a high training loss compares speed, not generalization."
+            "the run that would end lower is stopped early, possibly before its learning rate falls. A small batch "
+            "size that leaves a high training loss compares speed, not generalization."
         )
     if PROTOCOL in settings.parts:
         yield (

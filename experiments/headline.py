@@ -441,7 +441,8 @@ def _cell(values: Measured, digits: int) -> str:
 
 def _accuracies(title: str, runs: Results, methods: Sequence[str]) -> Figure:
     rows = {method: mean_interval(_last(runs, method, "test_accuracy").available) for method in methods}
-    return estimates(title, rows, "percent", f"The learning rate is {LARGE_LR} unless it is named. {INTERVALS}", ())
+    caption = f"The learning rate is {LARGE_LR} unless it is named. {INTERVALS}"
+    return estimates(title, rows, "test accuracy, %", caption, ())
 
 
 def _spikes(part: str, runs: Results) -> Figure:

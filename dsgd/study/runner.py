@@ -80,6 +80,8 @@ def pilot_notes(study: Study, command: str) -> list[str]:
             return []
         verdicts = [claim["verdict"] for claim in pilot["claims"] if claim["kind"] == "claim"]
         found = f"{verdicts.count('supported')} of {len(verdicts)} claims were supported"
+        if set(verdicts) == {"not tested"}:
+            found = "no claim was tested for significance"
         return [
             f"The criteria were set on a pilot, in which {found}: {pilot['command']}",
             *([pilot["note"]] if "note" in pilot else []),

@@ -87,6 +87,9 @@ def test_the_report_names_the_pilot_beside_the_study_but_not_in_the_pilot_itself
     assert "The noise was chosen." in judged
     run_study(study, seed=5, out=tmp_path / "pilot")
     assert "The noise was chosen." not in (tmp_path / "pilot" / "report.md").read_text()
+    file.write_text(json.dumps(pilot | {"claims": [claims[0] | {"verdict": "not tested"}]}))
+    run_study(study)
+    assert "in which no claim was tested for significance: " in (tmp_path / "out" / "report.md").read_text()
     file.write_text('{"command": ""}')
     with pytest.raises(StudyError, match=r"fake\.json: got a pilot without 'claims'"):
         run_study(study)

@@ -42,11 +42,11 @@ def test_a_result_and_its_runs_name_commits_that_this_repository_holds(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sorted(name for name in ALL if name.startswith(("flatness", "baseline"))))
+@pytest.mark.parametrize("name", sorted(name for name in ALL if name.startswith(("flatness", "baseline", "headline"))))
 def test_the_committed_runs_give_the_committed_verdicts(name, monkeypatch):
     summary, histories = summary_of(name), portable.histories_in(RESULTS / name / portable.FILE)
     study = find_study(summary["study"])
-    monkeypatch.setattr(study, "_figure", lambda cells: None)
+    monkeypatch.setattr(study, "_figure", lambda cells: None, raising=False)
     settings = replace(study.presets[summary["preset"]], seeds=summary["seeds"])
     report = study.report(settings, Results({key: histories[str(key)] for key in study.runs(settings)}))
     found = {

@@ -127,6 +127,14 @@ def test_the_table_of_large_batches_has_the_cells_of_its_reports():
         assert cells.split(" | ") == [base[2], *(ring[3] for ring in rings)]
 
 
+def test_the_intervals_of_the_papers_experiment_are_those_of_its_report():
+    section = README.partition("## The paper's experiment")[2].partition("\n## ")[0]
+    said = re.findall(r"[−\d.]+ \[[−\d., ]+\]", section)
+    committed = {with_interval(one, digits) for one in claims("headline").values() for digits in (1, 2)}
+    assert len(said) >= 5
+    assert set(said) <= committed
+
+
 def test_the_table_of_papers_is_read():
     assert len(ROWS) >= 8
 

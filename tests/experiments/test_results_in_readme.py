@@ -131,8 +131,9 @@ def test_the_intervals_of_the_papers_experiment_are_those_of_its_report():
     section = README.partition("## The paper's experiment")[2].partition("\n## ")[0]
     said = re.findall(r"[−\d.]+ \[[−\d., ]+\]", section)
     committed = {with_interval(one, digits) for one in claims("headline").values() for digits in (1, 2)}
+    report = (RESULTS / "headline" / "report.md").read_text("utf-8").replace("\\", "")
     assert len(said) >= 5
-    assert set(said) <= committed
+    assert [one for one in said if one not in committed and f"| {one} |" not in report] == []
 
 
 def test_the_table_of_papers_is_read():

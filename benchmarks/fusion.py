@@ -11,13 +11,10 @@ equivalence is timed once.
 
 from __future__ import annotations
 
-import platform
-import re
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from pathlib import Path
 from statistics import median
 from typing import Any
 
@@ -30,7 +27,7 @@ from dsgd.ensemble.threads import torch_threads
 
 from .custom_modules import CLASSES, MODULES
 from .memory import peak
-from .speed import advancing, simulation_of, timed
+from .speed import advancing, cpu_name, simulation_of, timed
 from .suite import CUSTOM
 from .workloads import Step, Workload
 
@@ -137,13 +134,6 @@ def memory(workloads: Sequence[Workload]) -> Table:
 TABLES: dict[str, Callable[[Sequence[Workload]], Table]] = {
     table.__name__: table for table in (steps, threads, equivalence, memory)
 }
-
-
-def cpu_name() -> str:
-    """Return the processor's model."""
-    listing = Path("/proc/cpuinfo")
-    found = re.search(r"model name\s*: (.*)", listing.read_text()) if listing.exists() else None
-    return found[1] if found else platform.processor()
 
 
 def main(table: str = "steps", *cases: str) -> None:

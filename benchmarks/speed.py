@@ -8,9 +8,12 @@ copy of the (n, d) matrix.
 
 from __future__ import annotations
 
+import platform
+import re
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, replace
+from pathlib import Path
 from statistics import median, quantiles
 from typing import Any
 
@@ -28,6 +31,13 @@ WARM_UP, LEAST = 3, 7  # rounds
 MOST_MODULES = 64  # above, a loop over modules takes seconds a step
 
 Contenders = Callable[[Workload, Simulation], Mapping[str, Step]]
+
+
+def cpu_name() -> str:
+    """Return the processor's model."""
+    listing = Path("/proc/cpuinfo")
+    found = re.search(r"model name\s*: (.*)", listing.read_text()) if listing.exists() else None
+    return found[1] if found else platform.processor()
 
 
 def simulation_of(workload: Workload, device: str = "cpu", **changes: Any) -> Simulation:

@@ -14,10 +14,12 @@ from dsgd.storage.run_folder import to_json
 
 from . import gpu_speed
 from .memory import peak
-from .speed import Contenders, measured
+from .speed import Contenders, cpu_name, measured
 from .workloads import Workload
 
 Row = dict[str, Any]
+
+LABELS = {"ours": "dsgd", "centralised": "centralized"}  # in the figure, for keys of speed.json
 
 CUSTOM = (  # users' modules at the small batch size of decentralized learning
     Workload("digits", 16, 8),
@@ -40,14 +42,13 @@ BRIEF = (
     Workload("cnn", threads=2),
 )
 FULL = (
-    *(Workload(n=n, batch_size=b) for n, b in product((16, 64, 256, 1024), (8, 32, 128)) if n * b <= 2**15),
-    *(Workload(n=n, graph=graph) for n, graph in product((16, 64, 256), ("exponential", "complete"))),
-    *(Workload(model, batch_size=b, threads=t) for model, b, t in product(("cnn", "resnet8"), (8, 32), (1, 2))),
-    *(Workload("cnn", n=64), Workload("resnet8", n=64)),
-    *(Workload(n=n, threads=2) for n in (16, 64, 256, 1024)),
-    *(Workload(batch_size=b, threads=2) for b in (8, 128)),
-    *CUSTOM,
-    Workload("lenet", 64, 8, threads=2),
+    *(Workload(n=n) for n in (16, 64, 256, 1024)),
+    *(Workload(batch_size=size) for size in (8, 128)),
+    *(Workload(n=64, graph=graph) for graph in ("exponential", "complete")),
+    *(Workload(n=n, threads=2) for n in (16, 64)),
+    Workload(batch_size=128, threads=2),
+    *(Workload(model, threads=threads) for model, threads in product(("cnn", "resnet8"), (1, 2))),
+    *(workload for workload in CUSTOM if workload.model in ("lenet", "bn16", "gn_lenet", "bn_resnet8", "encoder")),
 )
 ON_GPU = (
     *(Workload(n=n) for n in (16, 256, 1024)),
@@ -109,12 +110,12 @@ def _faster(row: Mapping[str, Any], others: Sequence[str]) -> list[str]:
 
 def write(folder: Path, found: Sequence[Row], device: str) -> None:
     """`speed.json`, `speed.md` and `speed.svg` with the facts of the machine."""
-    facts = environment(device)
+    facts = environment(device) | {"processor": cpu_name()}
     folder.mkdir(parents=True, exist_ok=True)
     write_atomically(folder / "speed.json", to_json({"machine": facts, "rows": found}, indent=1) + "\n")
-    named = ", ".join(f"{k} {v}" for k, v in facts.items() if not isinstance(v, dict))
-    versions = ", ".join(f"{k} {v}" for k, v in facts["versions"].items())
-    text = f"# Speed and memory\n\n{named}; {versions}.\n\n{table(found)}"
+    hardware = f"{facts['processor']}, {facts['cpus']} cores, device {facts['device']}"
+    versions = ", ".join(f"{name} {version}" for name, version in facts["versions"].items() if version)
+    text = f"# Speed and memory\n\nMeasured by `dsgd bench` on {hardware}; {versions}.\n\n{table(found)}"
     write_atomically(folder / "speed.md", text)
     if len(_growing(found)) > 1:
         write_atomically(folder / "speed.svg", _figure(_growing(found)))
@@ -135,5 +136,6 @@ def _figure(grown: Sequence[Row]) -> str:
     for name in ["floor", *shown]:
         points = [(row["n"], row["floor"] if name == "floor" else row["seconds"].get(name)) for row in grown]
         kept = [(n, value) for n, value in points if value is not None]
-        series.append(Series(name, [n for n, _ in kept], [value for _, value in kept]))
+        label = LABELS.get(name, name)
+        series.append(Series(label, [n for n, _ in kept], [value for _, value in kept]))
     return log_log("Seconds per step", series, "replicas n", "seconds per step", "MLP 784-200-10, ring, B = 32").svg

@@ -261,7 +261,7 @@ def test_the_order_of_a_custom_module_without_recorded_names(instance, tmp_path)
     assert [*dsgd.load(tmp_path, None if instance else run).params] == ORDER
 
 
-@pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"])
 def test_folders_of_earlier_releases(release):
     result = dsgd.load(RELEASED / release / "folders/finished")
     assert [*result.params] == [*dict(result.model().named_parameters())]

@@ -1,0 +1,75 @@
+name: own_sweep
+task:
+  name: digits
+  train_size: null
+  test_size: 360
+  split: 0
+  centred: false
+  partition: {name: iid}
+model: {name: network, sha256: '844e6203cc663c470a94153ac4316d3aceaf500d6bcdf9f93457311f62d602b9', smooth: false}
+topology:
+  graph: {name: ring, seed: 0}
+  weights: auto
+  allow_disconnected: false
+  n: 4
+  schedule: {name: static}
+algorithm: consensus
+local_steps: 1
+gossip: {name: once}
+gradient: {name: plain}
+optimizer: {name: sgd, momentum: 0.0, nesterov: false, weight_decay: 0.0, decay: all}
+learning_rate: {name: constant, lr: 0.1}
+twins: []
+batch_size: 4
+gradient_noise: 0.0
+steps: 21
+seed: 1
+dtype: float64
+not_finite: stop
+measure_every: 7
+snapshot_every: 0
+metrics:
+- {name: consensus, every: null, offsets: false}
+- name: accuracy
+  train_examples: 10000
+  every: null
+  replicas: true
+  replica_examples: 0
+  light: null
+  sample: 256
+  only_sample: false
+  final_twins: []
+- {name: ModuleFunction, of: weight_norm, sha256: '745314db05a5065d25c9adde2e0fda0cccf8d83833337001b3dcdfbd9953c34f'}
+running_statistics: mix
+starts: same
+pretraining: {name: scratch, seed: null}
+loss: {name: of_task}
+augment: []
+clip_norm: 0.0
+micro_batch_size: 0
+precision: full
+compile: false
+all_reduce: false
+plain: false
+fair_twins: false
+deterministic: false
+epochs: null
+optimizer_state: local
+borrow_preconditioner: false
+local_parameters: []
+own_tests: false
+keep_best: ''
+links: {name: reliable}
+network: null
+attack: {name: none}
+aggregation: {name: weighted_mean}
+seconds: null
+early_stopping: null
+fusion: auto
+lr_scaling: null
+max_staleness: null
+checkpoint_every: 0
+on_full_disk: continue
+checkpoint_minutes: 10.0
+final_state_mb: 0
+backend: {name: local, device: auto}

@@ -1,4 +1,7 @@
-"""The commands and scripts in the documents run; those that do not are listed here with the reason."""
+"""The commands and scripts in the documents run; those that do not are listed here with the reason.
+
+README has test_readme.py.
+"""
 
 import re
 import shlex
@@ -12,7 +15,7 @@ from dsgd.config import read
 from dsgd.storage.safe_yaml import read_text
 
 ROOT = Path(__file__).parents[2]
-DOCUMENTS = ["README.md", "CONTRIBUTING.md", "docker/README.md", "experiments/results/README.md"]
+DOCUMENTS = ["CONTRIBUTING.md", "docker/README.md", "experiments/results/README.md"]
 DOCUMENTS += [str(path.relative_to(ROOT)) for path in sorted((ROOT / "docs").rglob("*.md"))]
 DOCUMENTS = [
     document for document in DOCUMENTS if document != "docs/start/tutorial.md"
@@ -25,7 +28,6 @@ NOT_RUN = {
     r"docker |kubectl |PRESET=|cd docker|mkdir ": "needs Docker or Kubernetes: tests/test_docker.py",
     r"export |ray |test -e ": "needs a Ray cluster: tests/backends",
     r"dsgd run ring\.yaml backend=ray|.*backend\.address=auto": "needs a Ray cluster: tests/backends",
-    r"dsgd run task=digits .*backend=ray": "starts Ray: tests/environments/check.py",
     r"dsgd study (equivalence|topology_comparison|global_merging)": "takes minutes; tests/study/test_studies.py",
     r"dsgd (study headline|run docs/examples/fine_tuning|plot runs/low-rate)": "tests/docs/test_paper_guide.py",
     r"torchrun |python docs/examples/": "needs several ranks: tests/parallel",
@@ -70,7 +72,6 @@ RUN = {
 SCRIPTS = [
     (document, script)
     for document in DOCUMENTS
-    if document != "README.md"  # whose examples test_documents.py runs
     for script in blocks(document, "python")
     if not reason(script, ELSEWHERE)
 ]

@@ -26,22 +26,6 @@ def test_verdicts_in_documents_are_those_of_the_committed_results():
     assert {study: tuple(verdicts) for study, *verdicts in listed} == {one: counted(one) for one in there}
 
 
-README = [
-    pytest.param(example, printed, marks=[pytest.mark.slow] if printed else [])
-    for example, printed in re.findall(
-        r"```python\n(.*?)```(?:\n\n```text\n(.*?)```)?", (ROOT / "README.md").read_text("utf-8"), re.DOTALL
-    )
-]
-
-
-@pytest.mark.parametrize(("example", "printed"), README, ids=range(len(README)))
-def test_an_example_of_the_readme_prints_what_it_says(example, printed, capsys):
-    exec(example, {})
-    for found, promised in zip(capsys.readouterr().out.split(), printed.split(), strict=bool(printed)):
-        number = re.fullmatch(r"[\d.]+", promised)
-        assert float(found) == pytest.approx(float(promised), rel=0.05) if number else found == promised
-
-
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize("preset", ["smoke", pytest.param("standard", marks=pytest.mark.thorough)])
 def test_the_study_of_the_documents_prints_what_it_says(preset, dsgd_command):

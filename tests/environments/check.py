@@ -3,7 +3,7 @@
 import json
 import os
 import platform
-import re
+import runpy
 import shlex
 import shutil
 import subprocess
@@ -17,14 +17,14 @@ from pathlib import Path
 from pytest import approx  # noqa: PT013  # pytest does not run this file
 
 HERE = Path(__file__).resolve().parent
-README = (HERE.parents[1] / "README.md").read_text("utf-8")
+README = runpy.run_path(str(HERE.parent / "helpers" / "readme.py"))
 VARIABLES = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "DSGD_"))}
 VARIABLES |= {"OMP_NUM_THREADS": "1", "PYTHONNOUSERSITE": "1"}
 COMMANDS = (
     "dsgd run task=digits topology=ring n=16 lr=0.1 steps=300",
-    "dsgd report runs/graphs",
     "dsgd run task=digits lr=0.3 steps=100 measure_every=10 algorithm=adapt_then_combine,choco,ad_psgd network=mobile"
     " --out runs/slow",
+    "dsgd report runs/slow",
     "dsgd plot runs/slow --x seconds --out slow.pdf",
     "dsgd table runs/slow --target 80% --rows algorithm",
     "dsgd run task=digits steps=100 topology=torus algorithm=adapt_then_combine attack=sign_flip"
@@ -35,6 +35,10 @@ COMMANDS = (
 SUMMARY = {"test_accuracy_mean_model": 0.92222, "test_accuracy_replicas_worst": 0.90556, "consensus_distance": 0.073329}
 # Dropout uses private parts of torch. Some builds draw other masks from the same seed, and get another distance.
 WITH_DROPOUT = """
+import dsgd
+import torch
+from torch import nn
+
 def net(shape, classes):
     return nn.Sequential(nn.Flatten(), nn.Linear(64, 32), nn.ReLU(), nn.Dropout(0.1), nn.Linear(32, classes))
 
@@ -76,21 +80,9 @@ def run(command, status=0):
     return ended.stdout
 
 
-def blocks(language):
-    return re.findall(rf"```{language}\n(.*?)```", README, re.DOTALL)
-
-
-def assert_shown(printed, beginning):
-    """Compare the output with README's block of this beginning, within the tolerance of tests/docs."""
-
-    def parse(text):
-        rows = (line.split() for line in text.splitlines())
-        return [[float(word) if re.fullmatch(r"\d+(\.\d+)?", word) else word for word in row] for row in rows]
-
-    (shown,) = (block for block in blocks("text") if block.startswith(beginning))
-    for row in parse(shown):
-        expected = [approx(word, rel=0.05) if isinstance(word, float) else word for word in row]
-        assert expected in parse(printed), f"README shows {row}; got\n{printed}"
+def run_python(script):
+    Path("script.py").write_text(script)
+    return run("python script.py")
 
 
 def check_wheel():
@@ -99,24 +91,27 @@ def check_wheel():
     return f"dsgd {version('dsgd')} is imported from the environment"
 
 
-def check_readme_python():
-    Path("readme.py").write_text("\n".join([*blocks("python"), WITH_DROPOUT]))
-    printed = run("python readme.py")
-    assert_shown(printed, "accuracy ")
+def check_readme():
+    outputs = README["follow"](run, run_python)
+    assert len(outputs) == 3, outputs
+    for shown, printed in outputs:
+        assert README["missing_lines"](shown, printed) == [], f"README shows\n{shown}got\n{printed}"
+    return "README's three examples print what it shows"
+
+
+def check_dropout():
+    printed = run_python(WITH_DROPOUT)
     assert "SAM explains" in printed, printed
     assert Path("runs/mine/report.html").is_file()
-    return "the model has README's accuracy, also with dropout; dsgd.equivalence answers"
+    return "a model with dropout has the expected accuracy; dsgd.equivalence answers"
 
 
 def check_commands():
-    commands = re.findall(r"^dsgd .*", "".join(blocks("sh")).replace("\\\n", ""), re.MULTILINE)
-    *_, answer = map(run, commands)
-    assert "SAM explains most of this difference in flatness" in answer, answer
     first, *_ = map(run, COMMANDS)
     summary = dict(line.split() for line in first.splitlines() if line.startswith(tuple(SUMMARY)))
     assert {name: float(summary[name]) for name in SUMMARY} == approx(SUMMARY, rel=0.05)
     assert Path("slow.pdf").read_bytes().startswith(b"%PDF")
-    return f"README's {len(commands)} commands and {len(COMMANDS)} others run, with the expected figures"
+    return f"{len(COMMANDS)} commands run, with the expected figures"
 
 
 def flatten(value, path=""):
@@ -155,7 +150,7 @@ def main():
     memfd = "with" if hasattr(os, "memfd_create") else "without"
     print(f"Python {platform.python_version()} ({memfd} os.memfd_create), {packages}", flush=True)
     failed = False
-    for check in (check_wheel, check_readme_python, check_commands, check_ray, check_resume):
+    for check in (check_wheel, check_readme, check_dropout, check_commands, check_ray, check_resume):
         folder, start = tempfile.mkdtemp(prefix="dsgd-"), time.monotonic()
         os.chdir(folder)
         try:

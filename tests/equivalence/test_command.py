@@ -172,16 +172,18 @@ def test_the_orders_of_a_smooth_loss_are_two_and_three(small):
 
 
 @pytest.mark.thorough
-def test_the_demo_gives_the_answer_of_the_readme(dsgd_command):
+def test_the_demo_finds_a_flatter_minimum_that_sam_explains(dsgd_command):
     (line,) = re.findall(r"\ndemo:.*\n\t\$\(BIN\)/dsgd (.*)", (ROOT / "Makefile").read_text("utf-8"))
     shutil.copytree(ROOT / "docs" / "examples", "docs/examples")
     status, out, _ = dsgd_command(*line.split())
     assert ("SAM baseline" in out, len(out.splitlines()) <= 26, max(map(len, out.splitlines())) <= 100) == (True,) * 3
-    (promised,) = re.findall(
-        r"```text\n(D-SGD generalises .*?)\n```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL
-    )
+    assert status == 0
     # At the edge of stability rounding decides a path, so the numbers vary between machines.
-    assert (status, re.sub(r"[\d.\s]", "", out).startswith(re.sub(r"[\d.\s]", "", promised))) == (0, True)
+    assert re.sub(r"[\d.]*\d", "0", out).splitlines()[:3] == [
+        "D-SGD generalises worse than centralized SGD: its test accuracy is 0 points lower.",
+        "D-SGD ends in a flatter minimum, 0 % less sharp than centralized SGD's.",
+        "SAM explains most of this difference in flatness.",
+    ]
 
 
 def test_two_replicas_are_not_explained_by_construction(small):

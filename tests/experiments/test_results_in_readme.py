@@ -3,6 +3,7 @@
 import json
 import re
 from functools import cache
+from math import exp
 from pathlib import Path
 
 import pytest
@@ -17,9 +18,10 @@ NUMBERED_ITEM = re.compile(r"^\d\. (.*(?:\n   .*)*)", re.M)
 FINDINGS = NUMBERED_ITEM.findall((ROOT / "README.md").read_text("utf-8"))
 FIRST_SCREEN = NUMBERED_ITEM.findall("\n".join(README.splitlines()[:30]))
 ANSWERS = (  # the first screen's topics, each with its study, claim, verdict, and the digits shown
+    ("more accurate", "headline", "ring: more accurate", "inconclusive", 2),
     ("equivalent to SAM", "equivalence", "s = 1, lr 0.1", "supported", 2),
     ("centralized baseline", "baseline", "predicts held-out: tanh MLP 100, 4-regular graph of 24", "supported", 2),
-    ("batch size", "flatness", "at the edge the batch does not matter", "supported", 2),
+    ("survive a large batch size", "flatness", "at the edge the batch does not matter", "supported", 2),
     ("uncertainty", "uncertainty", "errors: Xi above the mean model's entropy", "refuted", 3),
     ("smooth the gradient", "gradient_smoothing", "smooth late: along the span", "refuted", 2),
     ("non-IID", "baseline", "Dirichlet(0.1): D-SGD is not flatter", "inconclusive", 2),
@@ -92,14 +94,34 @@ def test_numbers_of_a_row_are_committed_estimates(study, says):
     assert numbers_in(says) <= rounded(one["estimate"] for one in claims(study).values())
 
 
-def test_readme_has_one_figure_and_at_most_four_findings_with_the_estimates_of_their_studies():
+def test_readme_has_one_figure_and_three_findings():
     assert (ROOT / "README.md").read_text("utf-8").count("![") == 1
-    assert 1 <= len(FINDINGS) <= 4
-    for finding in FINDINGS:
-        studies = re.findall(r"results/([\w/]+)/report\.md", finding)
-        estimates = rounded(one["estimate"] for study in studies for one in claims(study).values())
-        assert studies
-        assert numbers_in(finding) <= estimates | set(map(abs, estimates)), finding
+    assert len(FINDINGS) == 3
+
+
+def test_the_first_finding_has_the_flatness_at_every_batch_size():
+    found = [one["estimate"] for name, one in claims("flatness").items() if name.startswith("the ring is flatter")]
+    (percent,) = re.findall(r"about (\d+) %", FINDINGS[0])
+    assert [100 * (1 - exp(one)) for one in found] == pytest.approx([float(percent)] * 4, abs=1.5)
+
+
+def test_the_second_finding_has_the_fractions_explained_with_relu():
+    report = (RESULTS / "flatness" / "report.md").read_text("utf-8")
+    table = report.partition("## Stability and accuracy")[2].partition("Means")[0]
+    _, _, *rows = (line.split(" | ") for line in table.strip().splitlines())
+    fractions = [int(row[6]) for row in rows if "GELU" not in row[0]]
+    for text in (FINDINGS[1], README):
+        assert f"{min(fractions)} to {max(fractions)} %" in text
+
+
+def test_the_third_finding_has_the_lost_accuracy():
+    report = (RESULTS / "baseline" / "report.md").read_text("utf-8")
+    tables = report.partition("## At the threshold")[2].partition("## Shards")[0]
+    rows = re.findall(r"^\| (?!star).* \| ([\d.]+) \| [\d.]+ \| ([\d.]+) \|$", tables, re.M)
+    losses = [float(centralized) - float(decentralized) for decentralized, centralized in rows]
+    for text in (FINDINGS[2], README):
+        assert f"{len(losses)} settings" in text
+        assert f"{min(losses):.1f} to {max(losses):.1f} points" in " ".join(text.split())
 
 
 def test_the_figure_of_the_results_page_is_that_of_the_committed_report():
@@ -150,6 +172,10 @@ def test_the_table_of_the_equivalence_is_that_of_the_committed_claims():
 
 def test_the_speed_in_readme_is_that_of_the_committed_benchmark():
     rows = json.loads((ROOT / "benchmarks" / "results" / "speed.json").read_text("utf-8"))["rows"]
-    workload = {"model": "mlp", "n": 16, "batch_size": 32, "graph": "ring", "threads": 1}
+    workload = {"model": "lenet", "n": 64, "batch_size": 8, "graph": "ring", "threads": 1}
     (row,) = (row for row in rows if workload.items() <= row.items())
-    assert f"takes {row['over_centralised']:.1f} times as long" in (ROOT / "README.md").read_text("utf-8")
+    peers = row["times_faster_than"]
+    text = " ".join((ROOT / "README.md").read_text("utf-8").split())
+    assert f"takes {row['over_centralised']:.1f} times as long as one" in text
+    assert f"takes {peers['pfl']:.1f} times as long as dsgd" in text
+    assert peers["pfl"] < peers["gossipy"]

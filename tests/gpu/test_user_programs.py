@@ -1,17 +1,14 @@
-"""README's Python examples and the programs of earlier releases run unchanged on a machine with a GPU."""
+"""README's examples and the programs of earlier releases run unchanged on a machine with a GPU."""
 
-import re
 import runpy
-from pathlib import Path
 
 import pytest
 
+from tests.helpers import readme
 from tests.released.test_programs import NUMBER, PROGRAMS
 
 pytestmark = pytest.mark.gpu
 
-README = (Path(__file__).parents[2] / "README.md").read_text("utf-8")
-EXAMPLES = re.findall(r"```python\n(.*?)```(?:\n\n```text\n(.*?)```)?", README, re.DOTALL)
 QUICK = ("0.1.0-own_8", "0.1.0-readme_3", "0.2.0-own_module", "0.2.0-python_", "0.2.0-data_", "0.3.0-modules_")
 NAMED = {f"{path.parts[-3]}-{path.stem}": path for path in PROGRAMS}
 CASES = [
@@ -25,12 +22,10 @@ def words_of(output):
     return NUMBER.sub("0", output).split()
 
 
-def test_the_examples_of_the_readme(gpu, tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    for example, printed in EXAMPLES:
-        exec(example, {})
-        found = capsys.readouterr().out
-        assert not printed or words_of(found) == words_of(printed)
+@pytest.mark.usefixtures("own_parts", "undrawn")
+def test_the_examples_of_the_readme(gpu, dsgd_command, capsys):
+    _, (shown, printed), _ = readme.follow_in_process(dsgd_command, capsys, readme.shortened)
+    assert words_of(printed) == words_of(shown)
     assert gpu.launches
 
 

@@ -1,0 +1,40 @@
+"""README's examples run in order. tests/environments/check.py compares their numbers, from an installed wheel."""
+
+import runpy
+from math import inf
+
+import pytest
+
+from tests.helpers import readme
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("own_parts", "undrawn")
+def test_the_examples_print_the_rows_that_readme_shows(dsgd_command, capsys):
+    table, accuracy, equivalence = readme.follow_in_process(dsgd_command, capsys, readme.shortened)
+    shown, printed = table
+    assert readme.missing_lines(shown.replace("(GB)", "(MB)"), printed, rel=inf) == []
+    assert readme.missing_lines(*accuracy, rel=inf) == []
+
+    shown, printed = equivalence
+    rows = shown.partition("\n\n")[2]  # a few steps give other sentences
+    assert rows
+    assert readme.missing_lines(rows, printed, rel=inf) == []
+
+
+def test_other_words_and_numbers_are_noticed():
+    printed = "ring  70.7 ± 8.3\ntorus 84.0"
+    assert readme.missing_lines("ring 71 ± 8.2\n\ntorus 84.0", printed) == []
+    assert readme.missing_lines("ring 80.7 ± 8.3\nstar 84.0", printed) == ["ring 80.7 ± 8.3", "star 84.0"]
+
+
+def test_the_picture_has_the_settings_of_the_first_example():
+    settings = runpy.run_path(str(readme.ROOT / "docs" / "pictures" / "opening.py"))["SETTINGS"]
+    del settings["measure_every"]
+    words = set()
+    for name, value in settings.items():
+        values = value if isinstance(value, list | range) else [value]
+        words.add(f"{name}={','.join(map(str, values))}")
+
+    command = readme.README.partition("dsgd run ")[2].partition(" --out")[0]
+    assert set(command.replace("\\", "").split()) == words

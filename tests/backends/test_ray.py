@@ -476,4 +476,5 @@ def test_a_cluster_without_gpus_is_asked_for_some_and_those_that_torch_cannot_us
         scaled.result(DEADLINE)
         for node in nodes:
             node.kill_all_processes(check_alive=False, allow_graceful=True)
-    assert [event for event, _ in seen.events] == ["scaling"]
+    assert [event for event, _ in seen.events] == ["scaling", "place_lost"]  # a GPU that fails gets one restart
+    assert "torch sees no GPU here" in seen.events[1][1]["sentence"]

@@ -27,8 +27,10 @@ def short_run(**settings):
     return dsgd.Run(**{"task": task, "n": 3, "steps": 2, "batch_size": 7, "lr": 0.01, "metrics": ()} | settings)
 
 
+@pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize(("name", "n", "way"), CASES)
-def test_training_evaluation_and_the_equivalence(gpu, name, n, way):
+def test_training_evaluation_and_the_equivalence(gpu, monkeypatch, name, n, way):
+    monkeypatch.setattr("dsgd.study.equivalence.plan.MOST_LANCZOS_STEPS", 2)  # later products take the same views
     run = short_run(model=ARCHITECTURES[name], n=n, metrics=["accuracy"], **WAYS[way])
     result = dsgd.train(run, device="cuda")
     assert result.kernels == way, result.execution

@@ -181,7 +181,9 @@ def test_a_task_sends_and_resumes_a_large_state_in_pieces(small, tmp_path, monke
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("release", "step"), [("0.1.0", 62), ("0.2.0", 12), ("0.3.0", 12), ("0.4.0", 12), ("0.5.0", 12)])
+@pytest.mark.parametrize(
+    ("release", "step"), [("0.1.0", 62), ("0.2.0", 12), ("0.3.0", 12), ("0.4.0", 12), ("0.5.0", 12)]
+)
 @pytest.mark.parametrize("storage", [(), ("--storage", "shared")])
 @pytest.mark.covering("release", "storage")
 def test_the_checkpoints_of_all_releases_resume_on_workers(dsgd_command, tmp_path, release, step, storage):

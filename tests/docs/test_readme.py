@@ -1,4 +1,4 @@
-"""README's examples run in order. tests/environments/check.py compares their numbers, from an installed wheel."""
+"""README's examples run in order. tests/environments/check.py compares all their numbers, from an installed wheel."""
 
 import runpy
 from math import inf
@@ -14,7 +14,7 @@ def test_the_examples_print_the_rows_that_readme_shows(dsgd_command, capsys):
     table, accuracy, equivalence = readme.follow_in_process(dsgd_command, capsys, readme.shortened)
     shown, printed = table
     assert readme.missing_lines(shown.replace("(GB)", "(MB)"), printed, rel=inf) == []
-    assert readme.missing_lines(*accuracy, rel=inf) == []
+    assert readme.missing_lines(*accuracy) == []
 
     shown, printed = equivalence
     rows = shown.partition("\n\n")[2]  # a few steps give other sentences

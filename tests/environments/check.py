@@ -11,6 +11,7 @@ import sys
 import tempfile
 import time
 import traceback
+from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 
@@ -69,7 +70,7 @@ def net(shape, classes):
 """
 
 
-def run(command, status=0):
+def run(command, status=0, may_warn=True):
     """Run a program of this environment, and return its standard output."""
     program, *arguments = shlex.split(command, comments=True)
     words = [Path(sys.executable).with_name(program), *arguments]
@@ -77,6 +78,7 @@ def run(command, status=0):
     output = f"{command}: status {ended.returncode}\n{ended.stdout}{ended.stderr}"
     assert ended.returncode == status, output
     assert "Traceback" not in ended.stderr, output
+    assert may_warn or "warning: " not in output, output
     return ended.stdout
 
 
@@ -92,7 +94,7 @@ def check_wheel():
 
 
 def check_readme():
-    outputs = README["follow"](run, run_python)
+    outputs = README["follow"](partial(run, may_warn=False), run_python)
     assert len(outputs) == 3, outputs
     for shown, printed in outputs:
         assert README["missing_lines"](shown, printed) == [], f"README shows\n{shown}got\n{printed}"

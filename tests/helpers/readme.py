@@ -48,8 +48,9 @@ def follow_in_process(dsgd_command, capsys, rewrite):
 
 
 def shortened(command):
-    """Return a command with a few steps and seeds, in one process."""
-    command = re.sub(r" backend\S+", "", command)
+    """Return a command in one process, with a few steps and seeds unless it is the single run on Ray."""
+    if "backend=ray" in command:
+        return re.sub(r" backend\S+", "", command)
     command = re.sub(r"seed=\S+", "seed=0,1", command)
     if command.startswith("dsgd equivalence"):
         return re.sub(r"steps=\d+", "steps=4 --seeds 2 --points 1 --examples 16", command)

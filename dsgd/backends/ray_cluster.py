@@ -37,6 +37,8 @@ SETTINGS = {  # a cluster that does not answer is given up after seconds, not a 
 }
 ONE_NODE = {"RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}  # Ray then listens on 127.0.0.1 alone
 EARLY = {"RAY_enable_worker_prestart": "1"}  # processes for actors start while this one still waits for the cluster
+# At Ray's niceness of 15, other programs can keep a worker from importing torch before its start times out.
+NORMAL_PRIORITY = {"RAY_worker_niceness": "0"}
 UNUSED = ("start_api_server", "start_monitor", "start_log_monitor")  # methods of Ray's Node
 MODE, TOKEN, TOKEN_PATH = "RAY_AUTH_MODE", "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH"
 
@@ -55,7 +57,7 @@ def connected(address: str = "local", insecure: bool = False, cpus: float = 1) -
     """
     needs_posix("backend=ray")
     tls_context()  # Ray's own programs abort over a certificate that is missing
-    with settings(SETTINGS | (ONE_NODE | EARLY if address == "local" else {})):
+    with settings(SETTINGS | (ONE_NODE | EARLY | NORMAL_PRIORITY if address == "local" else {})):
         keep_token_private(make=address == "local")
         if address != "local" and has_token():
             os.environ.setdefault(MODE, "token")

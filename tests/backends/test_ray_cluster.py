@@ -28,6 +28,21 @@ def test_ray_is_told_to_report_to_nobody(home, monkeypatch):
     assert "RAY_USAGE_STATS_ENABLED" not in os.environ
 
 
+@pytest.mark.parametrize(
+    ("address", "given", "expected"), [("local", None, "0"), ("local", "5", "5"), ("auto", None, None)]
+)
+def test_local_workers_have_normal_priority_unless_the_user_lowers_it(home, monkeypatch, address, given, expected):
+    ray, name = pytest.importorskip("ray"), "RAY_worker_niceness"
+    monkeypatch.delenv(name)
+    if given:
+        monkeypatch.setenv(name, given)
+    monkeypatch.setattr(ray, "is_initialized", lambda: True)
+    monkeypatch.setattr(ray_cluster, "check_head", lambda: None)
+    with ray_cluster.connected(address):
+        assert os.environ.get(name) == expected
+    assert os.environ.get(name) == given
+
+
 @pytest.mark.parametrize("accepted", [True, False])
 def test_an_open_cluster_is_accepted_on_the_command_line(home, monkeypatch, capsys, accepted):
     """The flag reaches the backend, and the backend's connection."""

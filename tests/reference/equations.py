@@ -566,11 +566,14 @@ def repeated(s, x, times):
 
 
 def until(s, x, trace_xi, most):
-    """Kong et al. 2021."""
+    """Kong et al. 2021. As documented, dsgd also stops once a further round has not brought the replicas nearer."""
+    before = float("inf")
     for _ in range(most):
         x = s.round(x)
-        if not any(s.present) or x[s.present].var(0, correction=0).sum() <= trace_xi:
+        now = x[s.present].var(0, correction=0).sum() if any(s.present) else 0
+        if now <= trace_xi or now >= (1 - 1e-6) * before:
             break
+        before = now
     return x
 
 

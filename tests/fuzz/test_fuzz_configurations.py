@@ -84,7 +84,8 @@ def trained(room, case):
         faults.append(f"failed without a sentence: {answer.err}")
     if answer.status in (0, 1):
         told = json.loads(answer.out)
-        told.pop("symptoms", None)  # computed from the history, and not stored
+        for key in ("symptoms", "derived", "selection"):  # computed from the history, and not stored
+            told.pop(key, None)
         faults += [] if json.loads((out / "summary.json").read_text()) == told else ["the summary is another"]
     shutil.rmtree(out, ignore_errors=True)
     if (after := contents(room)) != before:

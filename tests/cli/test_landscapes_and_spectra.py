@@ -304,3 +304,12 @@ def test_python_draws_results_and_folders_of_a_module(tmp_path):
     assert [line.get_label().rpartition(" = ")[2] for line in axes.lines] == ["ring", "complete"]
     with pytest.warns(UserWarning, match="different data"):
         dsgd.plot_spectra([ring, dsgd.train(task="xor", n=4, steps=1)], products=2, examples=8, twins=[])
+
+
+@pytest.mark.parametrize("command", ["landscape", "spectrum"])
+def test_a_run_without_its_log_is_refused_in_a_sentence(dsgd_command, command):
+    Path("run").mkdir()
+    Path("run/config.yaml").write_text("task: digits\n", "utf-8")
+    status, _, err = dsgd_command(command, "run", "--out", "figure.svg")
+    assert status == 2
+    assert "got a folder without metrics.jsonl" in err

@@ -134,7 +134,7 @@ def _measure(
         runs = measure_runs(finished, metric, twins, progress)
     except KnobError as error:
         raise ConfigError(re.sub("^(kind|twins): ", r"--\1: ", str(error))) from None
-    except InputError as error:
+    except (InputError, FileNotFoundError) as error:
         raise ConfigError(str(error)) from None
 
     models = []

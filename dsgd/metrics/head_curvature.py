@@ -70,7 +70,9 @@ class Head:
     scale_invariant: bool
 
 
-def head_of(network: Network, row: Tensor, buffers: Tensor | None, batch: Split) -> Head | None:
+def head_of(
+    network: Network, row: Tensor, buffers: Tensor | None, batch: Split, products: int = PRODUCTS
+) -> Head | None:
     """Return the head of the model `row` (d,) on a mini-batch; None if the loss depends on no real parameter."""
     import torch
 
@@ -88,7 +90,7 @@ def head_of(network: Network, row: Tensor, buffers: Tensor | None, batch: Split)
         layer = last.rpartition(".")[0]
         # Parameters of the module itself belong to no common layer.
         names = tuple(name for name in leaves if name.rpartition(".")[0] == layer) if layer else (last,)
-        return _measured(layer or last, loss, {name: leaves[name] for name in names})
+        return _measured(layer or last, loss, {name: leaves[name] for name in names}, products)
 
 
 def _nearest(loss: Tensor, leaves: Mapping[str, Tensor]) -> str | None:
@@ -112,7 +114,7 @@ def _nearest(loss: Tensor, leaves: Mapping[str, Tensor]) -> str | None:
     return vector
 
 
-def _measured(layer: str, loss: Tensor, parameters: Mapping[str, Tensor]) -> Head:
+def _measured(layer: str, loss: Tensor, parameters: Mapping[str, Tensor], products: int) -> Head:
     """Return the head with these parameters. A product with their Hessian passes only through what follows them."""
     import torch
 
@@ -130,7 +132,7 @@ def _measured(layer: str, loss: Tensor, parameters: Mapping[str, Tensor]) -> Hea
         return flat_gradient(gradient @ v, differentiable=False)
 
     start = torch.from_numpy(generator(0, "head").standard_normal(len(gradient))).to(gradient.detach())
-    curvature, _ = largest_ritz_value(product, start, PRODUCTS, TOLERANCE)
+    curvature, _ = largest_ritz_value(product, start, products, TOLERANCE)
 
     # If L(c w) = L(w), then g(c w) = g(w) / c. Its derivative at c = 1 is H w = -g.
     w = torch.cat([leaf.detach().flatten() for leaf in leaves])

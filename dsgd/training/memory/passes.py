@@ -21,9 +21,11 @@ from dsgd.ensemble.modules.modes import start_training
 from dsgd.ensemble.modules.verdict import BY_MODULE, Fusion
 from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
-from dsgd.metrics import Explained
+from dsgd.metrics import Explained, Split
+from dsgd.metrics.head_curvature import head_of
 from dsgd.metrics.numerics.kinks import noting_kinks
 from dsgd.models.own import sharing
+from dsgd.training.engine.evaluation.initial_stability import checked_examples
 from dsgd.training.engine.initialization import start_row
 from dsgd.training.memory.allocations import Allocations, harmless, recorded
 from dsgd.training.memory.stand_ins import Work, leaves_no_trace
@@ -65,6 +67,7 @@ class Passes:
         item: The bytes of a number in these passes.
         smooth: The loss counts as smooth.
         plan: Returns the blocks of a fused pass, given its examples over those of the larger trial pass.
+        head: The bytes of the check of the learning rate, which comes before the first step.
     """
 
     ways: dict[int, str]
@@ -73,6 +76,7 @@ class Passes:
     item: int
     smooth: bool
     plan: Callable[[float], Fusion]
+    head: float
 
     def blocks_of(self, work: Work, threads: int) -> list[slice]:
         """Return the fused blocks of this work; none if it is not fused."""
@@ -157,7 +161,7 @@ def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float, hessia
                     found = Batch(judging, x[:count], y[:count], shared=True).logits(judged)
                     judging.criterion_of(found, y[None, :count])
                     outputs = found.nbytes / count
-        return [0, *accumulate(size for size, kind in allocations.changes if kind != "allocator")]
+        return _taken(allocations)
 
     growths = {}
     for order in (1, 0):
@@ -174,7 +178,31 @@ def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float, hessia
         smooth = not kinks
     ways = {0: judging.way, 1: training.way, 2: "plain"}
     plan = _plan_of(network, row[0], network.inputs(x, y), pass_size_of(run, run.task.data.load()), cuda)
-    return Passes(ways, growths, outputs, x.element_size(), smooth, plan)
+    head = _head_bytes(run, network, row[0], buffers[0] if buffers.shape[1] else None, Split(x, y), most)
+    return Passes(ways, growths, outputs, x.element_size(), smooth, plan, head)
+
+
+def _head_bytes(run: Run, network: Network, row: Tensor, buffers: Tensor | None, few: Split, most: float) -> float:
+    """Return `Passes.head`. The check takes second derivatives of all that follows the last layer with parameters."""
+    examples = min(checked_examples(run, network), len(run.task.data.load().train))
+    if not examples:
+        return 0
+
+    def course(count: int) -> list[int]:
+        with recorded(allocations := Allocations(most)):
+            # Further products take no more memory, and their number would depend on the examples.
+            head_of(network, row, buffers, Split(few.x[:count], few.y[:count]), products=1)
+        return _taken(allocations)
+
+    try:
+        return Growth(*map(course, FEW)).peak(examples)
+    except Exception:  # the run then omits the check
+        return 0
+
+
+def _taken(allocations: Allocations) -> list[int]:
+    """Return the bytes of the heap after each change."""
+    return [0, *accumulate(size for size, kind in allocations.changes if kind != "allocator")]
 
 
 def _plan_of(network: Network, row: Tensor, x: Tensor, examples: int, cuda: bool) -> Callable[[float], Fusion]:

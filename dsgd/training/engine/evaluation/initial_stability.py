@@ -26,6 +26,7 @@ from dsgd.training.recipe.optimizers import Grouped, Optimizer, Sgd
 from dsgd.training.recipe.torch_optim import OwnOptimizer, TorchOptimizer
 
 if TYPE_CHECKING:
+    from dsgd.ensemble.objective import Network
     from dsgd.training.engine.simulation import Simulation
     from dsgd.training.run import Run
 
@@ -71,11 +72,10 @@ class InitialStability:
 def initial_stability(simulation: Simulation, world: World) -> InitialStability | None:
     """Measure the head of the first replica here, on one mini-batch. Return None if no threshold is known."""
     run, network, state = simulation.run, simulation.network, world.ensemble
-    # The head of a language model is a large part of it, and often tied to its first layer.
-    if not _takes_plain_gradients(run) or not _has_sgd(run.optimizer) or network.targets == "positions":
+    examples = checked_examples(run, network)
+    if not examples:
         return None
-    # No more examples than a step has in memory at once
-    batch = simulation.data.train.head(min(network.pass_size or MOST_EXAMPLES, MOST_EXAMPLES))
+    batch = simulation.data.train.head(examples)
     buffers = state.buffers[STATISTICS][0] if state.buffers else None
     try:
         with filtered_warnings("ignore"):
@@ -93,6 +93,15 @@ def initial_stability(simulation: Simulation, world: World) -> InitialStability 
         return None
     limit = StepRule(1.0, sgd.momentum, sgd.nesterov).edge()
     return InitialStability(head, factor * run.when(0).lr_max, limit / head.curvature, run.optimizer == Sgd())
+
+
+def checked_examples(run: Run, network: Network) -> int:
+    """Return the size of the mini-batch on which the head is measured; 0 if the run has no such check."""
+    # The head of a language model is a large part of it, and often tied to its first layer.
+    if not _takes_plain_gradients(run) or not _has_sgd(run.optimizer) or network.targets == "positions":
+        return 0
+    # No more examples than a step has in memory at once
+    return min(network.pass_size or MOST_EXAMPLES, MOST_EXAMPLES)
 
 
 def _takes_plain_gradients(run: Run) -> bool:

@@ -56,7 +56,7 @@ def draw_graph(axes: Axes, runs: Results, name: str, colour: str) -> None:
 
     gigabytes = result.history[-1]["bytes_sent"] / 1e9
     axes.set_title(name, loc="center", color=colour, fontweight="bold")
-    traffic = f"{graph.degree[0]} neighbours\n{gigabytes:.2f} GB sent in all"
+    traffic = f"{graph.degree[0]} neighbours\n{gigabytes:.2f} GB sent in total"
     axes.text(0.5, -0.03, traffic, transform=axes.transAxes, ha="center", va="top")
 
 

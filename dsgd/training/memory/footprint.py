@@ -212,7 +212,8 @@ def _beside_state(
 
     steps = course.stages["steps"]
     idle, step, start = steps.peak, peak(steps), peak(course.stages["start"])
-    start = max(start, state + course.modules + (gaps * passes.head if passes else 0))
+    if passes:
+        start = max(start, state + course.modules + passes.head_vectors + gaps * passes.head_activations)
     # The CUDA graph of a training pass keeps its activations during measurements.
     kept = max((activations(work) for work in steps.beside if is_graph(work)), default=0)
     measuring = kept + peak(course.stages["measurements"])

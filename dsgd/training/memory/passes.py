@@ -67,7 +67,8 @@ class Passes:
         item: The bytes of a number in these passes.
         smooth: The loss counts as smooth.
         plan: Returns the blocks of a fused pass, given its examples over those of the larger trial pass.
-        head: The bytes of the check of the learning rate, which comes before the first step.
+        head_vectors: The bytes of the check of the learning rate before the first step, without its activations.
+        head_activations: The bytes that the check's examples add.
     """
 
     ways: dict[int, str]
@@ -76,7 +77,8 @@ class Passes:
     item: int
     smooth: bool
     plan: Callable[[float], Fusion]
-    head: float
+    head_vectors: float
+    head_activations: float
 
     def blocks_of(self, work: Work, threads: int) -> list[slice]:
         """Return the fused blocks of this work; none if it is not fused."""
@@ -179,25 +181,34 @@ def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float, hessia
     ways = {0: judging.way, 1: training.way, 2: "plain"}
     plan = _plan_of(network, row[0], network.inputs(x, y), pass_size_of(run, run.task.data.load()), cuda)
     head = _head_bytes(run, network, row[0], buffers[0] if buffers.shape[1] else None, Split(x, y), most)
-    return Passes(ways, growths, outputs, x.element_size(), smooth, plan, head)
+    return Passes(ways, growths, outputs, x.element_size(), smooth, plan, *head)
 
 
-def _head_bytes(run: Run, network: Network, row: Tensor, buffers: Tensor | None, few: Split, most: float) -> float:
-    """Return `Passes.head`. The check takes second derivatives of all that follows the last layer with parameters."""
+def _head_bytes(
+    run: Run, network: Network, row: Tensor, buffers: Tensor | None, few: Split, most: float
+) -> tuple[float, float]:
+    """Return the bytes of the vectors and of the activations in the check of the learning rate.
+
+    The check takes second derivatives of all that follows the last layer with parameters.
+    """
     examples = min(checked_examples(run, network), len(run.task.data.load().train))
     if not examples:
-        return 0
+        return 0, 0
 
     def course(count: int) -> list[int]:
         with recorded(allocations := Allocations(most)):
             # Further products take no more memory, and their number would depend on the examples.
-            head_of(network, row, buffers, Split(few.x[:count], few.y[:count]), products=1)
+            head_of(network, row, buffers, Split(few.x[:count], few.y[:count]), products=2)
         return _taken(allocations)
 
     try:
-        return Growth(*map(course, FEW)).peak(examples)
+        growth = Growth(*map(course, FEW))
+    except MemoryError:
+        raise
     except Exception:  # the run then omits the check
-        return 0
+        return 0, 0
+    vectors = max(0, growth.peak(0))
+    return vectors, growth.peak(examples) - vectors
 
 
 def _taken(allocations: Allocations) -> list[int]:

@@ -7,7 +7,7 @@ our own derivation.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, ClassVar
@@ -19,8 +19,9 @@ from dsgd.errors import bad_value, check_least
 from dsgd.gossip import PeerLost
 from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.metric import Snapshot, Values, check_every
+from dsgd.metrics.numerics.fixed_scale import find_scale, row_lengths, with_recomputed_statistics
 from dsgd.metrics.numerics.hessian import Hessian, NoHessian, failing_together, largest_ritz_value
-from dsgd.metrics.numerics.probe_loss import ProbeLoss, computes_in_float32, probe_losses, replica_losses
+from dsgd.metrics.numerics.probe_loss import ProbeLoss, computes_in_float32, named, probe_losses, replica_losses
 from dsgd.metrics.numerics.training_hessian import training_hessian
 from dsgd.metrics.step_rule import StepRule
 
@@ -66,6 +67,8 @@ class StabilityEdge:
     - `tolerance`: stop once the residual is below this fraction of the eigenvalue. From 0.001 on, the averaged model
       and the twins of a float32 run are measured in float32, unless the loss is nearly 0 or needs finite differences.
     - `final_twins`: the names of twins whose eigenvalue is computed only at the end of the run
+    - `fixed_scale`: at the end of the run, add `edge_fixed_lambda_max`, the eigenvalue with rows of length 1 before
+      each normalization and recomputed running statistics. `edge_scale` says whether the model allows that.
     """
 
     by_workers: ClassVar[bool] = True
@@ -78,6 +81,7 @@ class StabilityEdge:
     twins: bool = False
     tolerance: float = field(default=0.0, kw_only=True)
     final_twins: tuple[str, ...] = field(default=(), kw_only=True)
+    fixed_scale: bool = field(default=False, kw_only=True)
 
     def __post_init__(self) -> None:
         check_every(self.every)
@@ -98,13 +102,9 @@ class StabilityEdge:
         try:
             training = training_hessian(snapshot, around[""])
             trained = mean if training is None else self._of(training, rule, seed, missing)
-        except PeerLost:
-            raise
         except (RuntimeError, ValueError) as error:  # the values of evaluation mode still hold
-            if is_fatal(error) and not ran_out(error):
+            if _ends_measurement(error, snapshot):
                 raise
-            if peers.communicator and ran_out(error) and not hasattr(error, "in_all_workers"):
-                raise  # the other workers wait in a sum that this one would skip
             trained, reason = dict.fromkeys(mean), str(error).partition("\n")[0]
             missing.append(f"the Hessian cannot be computed in training mode ({reason})")
         training = None  # frees its graphs
@@ -117,6 +117,8 @@ class StabilityEdge:
             if snapshot.last or twin not in self.final_twins:
                 own = mean if at_start else self._largest(around[twin].hessian, seed, missing)
                 values |= {f"{twin}_edge_{name}": own[name] for name in ("lambda_max", "residual")}
+        if self.fixed_scale and snapshot.last:
+            values |= self._at_fixed_scale(snapshot, around, missing)
         del around
 
         if self.replicas:
@@ -135,12 +137,42 @@ class StabilityEdge:
         """Take the fewest Lanczos steps, for the mean model alone."""
         return replace(self, products=2, replicas=False)(snapshot)
 
-    def _largest(self, hessian: Hessian, seed: int, missing: list[str]) -> dict[str, float | None]:
-        """Return the largest eigenvalue and its residual; or None for both, and add the reason to `missing`."""
+    def _at_fixed_scale(self, snapshot: Snapshot, around: Mapping[str, ProbeLoss], missing: list[str]) -> Values:
+        """Return `edge_scale`, and the eigenvalues at a fixed scale if the model has one."""
+        try:
+            scale, layers, reason = find_scale(snapshot, around[""])
+            values: Values = {"edge_scale": scale}
+            if reason:
+                values["edge_scale_reason"] = reason
+            if scale in ("plain", "trained"):
+                return values
+            for model in around if self.twins else [""]:
+                loss = with_recomputed_statistics(snapshot, around[model])
+                lengths = row_lengths(loss, layers)
+                largest = self._largest(loss.hessian, snapshot.seed, missing, lengths)
+                values |= {named(model, f"edge_fixed_{name}"): value for name, value in largest.items()}
+                del loss  # frees its graphs
+        except (RuntimeError, ValueError) as error:  # the values at the trained scale still hold
+            if _ends_measurement(error, snapshot):
+                raise
+            cause = str(error).partition("\n")[0]
+            return {"edge_scale": "trained", "edge_scale_reason": f"rescaling failed ({cause})"}
+        return values
+
+    def _largest(
+        self, hessian: Hessian, seed: int, missing: list[str], lengths: Tensor | None = None
+    ) -> dict[str, float | None]:
+        """Return the largest eigenvalue and its residual; or None for both, and add the reason to `missing`.
+
+        With `lengths` (d,), the diagonal of D, they are those of D H D.
+        """
         point, narrow = hessian.point, hessian.point.itemsize < 8
 
         def product(v: Tensor) -> Tensor:
-            found = hessian.products(v[None])[0]
+            if lengths is None:
+                found = hessian.products(v[None])[0]
+            else:
+                found = hessian.products((lengths * v)[None])[0].mul_(lengths)
             if narrow and (hessian.by_differences or abs(hessian.loss) < LEAST_LOSS_IN_FLOAT32):
                 raise _NeedsFloat64
             return found
@@ -208,6 +240,15 @@ class StabilityEdge:
         stream = generator(snapshot.seed, "edge")
         start = (peers.column_slice(_normal(stream, like)) for _ in range(n))
         return largest_ritz_value(product, torch.cat([*start]), self.products, self.tolerance, peers.total)[0]
+
+
+def _ends_measurement(error: Exception, snapshot: Snapshot) -> bool:
+    """True if the measurement cannot go on without the part that raised this error."""
+    if isinstance(error, PeerLost):
+        return True
+    if ran_out(error):  # the other workers may wait in a sum that this one would skip
+        return snapshot.peers.communicator is not None and not hasattr(error, "in_all_workers")
+    return is_fatal(error)
 
 
 def _gamma(loss: Hessian, g: Tensor, rule: StepRule) -> float:

@@ -1,7 +1,7 @@
 """Start a Ray cluster for a run, or connect to a running one; refuse one that is open to a network.
 
 Ray authenticates by a token, in RAY_AUTH_TOKEN, in the file that RAY_AUTH_TOKEN_PATH names, or in ~/.ray/auth_token. It
-reads its settings from the environment when it is imported, so these are made here, before.
+reads its settings from the environment when it is imported, and keeps them until `_reload_settings`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -57,16 +57,20 @@ def connected(address: str = "local", insecure: bool = False, cpus: float = 1) -
     """
     needs_posix("backend=ray")
     tls_context()  # Ray's own programs abort over a certificate that is missing
-    with settings(SETTINGS | (ONE_NODE | EARLY | NORMAL_PRIORITY if address == "local" else {})):
+    wanted = SETTINGS | (ONE_NODE | EARLY | NORMAL_PRIORITY if address == "local" else {})
+    with ExitStack() as afterwards, settings(wanted):
         keep_token_private(make=address == "local")
-        if address != "local" and has_token():
-            os.environ.setdefault(MODE, "token")
         import ray
 
         if ray.is_initialized():
             check_head()
             yield
             return
+        # Ray up to 2.58 asks for no token by default, not even for a local cluster.
+        if address == "local" or has_token():
+            os.environ.setdefault(MODE, "token")
+        # Once the environment is restored, so that the program's own `ray.init` agrees with the processes it starts.
+        afterwards.callback(_reload_settings)
         with _hushed():
             with children_shielded() if address == "local" else nullcontext(), _own_signals():
                 _connect(address, insecure, cpus)
@@ -74,6 +78,17 @@ def connected(address: str = "local", insecure: bool = False, cpus: float = 1) -
                 yield
             finally:
                 _disconnect()
+
+
+def _reload_settings() -> None:
+    """Make Ray read its settings and its token anew, unless it is connected. It caches both across a shutdown."""
+    import ray
+
+    if ray.is_initialized():
+        return
+    core: Any = ray._raylet
+    core.Config.initialize("")
+    core.AuthenticationTokenLoader.instance().reset_cache()
 
 
 @contextmanager
@@ -101,6 +116,7 @@ def start_cluster(cpus: int, **options: Any) -> None:
     from ray._private import ray_constants
     from ray._private.node import Node
 
+    _reload_settings()
     skipped: dict[str, Any] = dict.fromkeys(UNUSED, lambda node, **_: None)
     # Ray has no settings for these, and has missed ONE_NODE if the program imported it earlier.
     is_open = not ONE_NODE.items() <= os.environ.items() and ray_constants.ENABLE_RAY_CLUSTER
@@ -125,6 +141,7 @@ def _connect(address: str, insecure: bool, cpus: float) -> None:
         start_cluster(max(usable_cores(), math.ceil(cpus)), logging_level=logging.ERROR)
         return
     locked = address != "auto" and check_lock(address, insecure)
+    _reload_settings()
     try:
         ray.init(address=address, log_to_driver=False, logging_level=logging.ERROR)
     except (ConnectionError, RuntimeError, ValueError) as error:

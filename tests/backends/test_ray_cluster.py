@@ -43,6 +43,40 @@ def test_local_workers_have_normal_priority_unless_the_user_lowers_it(home, monk
     assert os.environ.get(name) == given
 
 
+@pytest.mark.parametrize("address", ["local", "127.0.0.1:6379"])
+@pytest.mark.parametrize(("given", "expected"), [(None, "token"), ("token", "token"), ("disabled", "disabled")])
+def test_an_imported_ray_uses_the_token_for_each_connection_and_no_longer(home, monkeypatch, address, given, expected):
+    """The modes are read before `ray.init`, whose own default depends on the version of Ray."""
+    core = pytest.importorskip("ray")._raylet
+
+    def modes():
+        """The mode of the processes that Ray starts, and that of this process."""
+        uses_token = core.get_authentication_mode() == core.AuthenticationMode.TOKEN
+        return os.environ.get(MODE), "token" if uses_token else "disabled"
+
+    at_init = []
+    monkeypatch.setattr("ray.is_initialized", lambda: False)
+    monkeypatch.setattr("ray.init", lambda **_: at_init.append(modes()))
+    monkeypatch.setattr(ray_cluster, "check_lock", lambda *_: True)
+    monkeypatch.setattr(ray_cluster, "_disconnect", lambda: None)
+    keep_token_private(make=address != "local")
+    if given:
+        monkeypatch.setenv(MODE, given)
+    for _ in range(2):
+        with ray_cluster.connected(address):
+            assert at_init.pop() == (expected, expected)
+        assert modes() == (given, given or "disabled")
+
+
+@pytest.mark.parametrize("address", ["local", "auto"])
+def test_the_users_own_connection_keeps_its_mode(home, monkeypatch, address):
+    monkeypatch.setattr("ray.is_initialized", lambda: True)
+    monkeypatch.setattr(ray_cluster, "check_head", lambda: None)
+    keep_token_private(make=True)
+    with ray_cluster.connected(address):
+        assert MODE not in os.environ
+
+
 @pytest.mark.parametrize("accepted", [True, False])
 def test_an_open_cluster_is_accepted_on_the_command_line(home, monkeypatch, capsys, accepted):
     """The flag reaches the backend, and the backend's connection."""

@@ -4,7 +4,8 @@
 The directions d are, by kind,
     random        keyed Gaussians, filter-normalised: each filter (or row) of d has the norm of the weights' own filter,
                   without biases and normalisation parameters (Li et al. 2018, arXiv 1712.09913), so that
-                  x = 1 changes every filter by its own length
+                  x = 1 changes every filter by its own length. Where nothing else trains, the paper's directions are
+                  zero, so each of these tensors is then one filter
     eigenvectors  of the largest eigenvalues of the Hessian at w, of length 1
     replicas      the principal axes of the replicas' deviations from their mean, of length 1: no other plane through
                   the mean is closer to the replicas
@@ -16,14 +17,15 @@ are those of the centre.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+import warnings
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble.kernels.arithmetic import tensor_float
 from dsgd.ensemble.objective import Network
-from dsgd.ensemble.params import Params, normalisation_names
+from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import cloud
 from dsgd.ensemble.rng import normal
 from dsgd.errors import bad_value, check_least, check_most
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
 
 ROOM = 1.25  # size of the replicas' plane relative to the farthest replica
 LEAST_RISE = 1e-3  # of the loss over the grid, relative, of which float32 still gives about four digits
+ROUNDING = 1e-13  # relative difference of float64 losses that count as equal
 
 
 def landscape(centre: Tensor, directions: Tensor, at: Tensor, loss: Callable[[Tensor], Tensor]) -> Tensor:
@@ -54,15 +57,26 @@ def landscape(centre: Tensor, directions: Tensor, at: Tensor, loss: Callable[[Te
     return torch.cat([loss(centre + block @ directions) for block in blocks])
 
 
+def is_constant(losses: Sequence[float | None]) -> bool:
+    """True if the losses are finite and equal up to rounding, so that their landscape shows nothing."""
+    finite = [loss for loss in losses if loss is not None and math.isfinite(loss)]
+    if not finite or len(finite) < len(losses):
+        return False
+    return math.isclose(min(finite), max(finite), rel_tol=ROUNDING)
+
+
 def filter_normalised(noise: Params, centre: Params) -> Tensor:
-    """Scale each filter of `noise` (k, d) to the norm of that in `centre` (1, d); zero for biases and normalisation."""
+    """Scale each filter of `noise` (k, d) to the norm of that in `centre` (1, d).
+
+    Vectors and scalars, such as biases, get zeros unless nothing else trains. A filter of zeros always gets zeros.
+    """
     import torch
 
-    left_alone = normalisation_names(centre) | {name for name in centre if name.rpartition(".")[2] == "bias"}
+    perturbed = centre.layout.weight_names or centre.layout.names
 
     def scaled(name: str) -> Tensor:
         filters, own = _filters(noise[name]), _filters(centre[name])
-        factors = 0.0 if name in left_alone else own.norm(dim=2, keepdim=True) / filters.norm(dim=2, keepdim=True)
+        factors = own.norm(dim=2, keepdim=True) / filters.norm(dim=2, keepdim=True) if name in perturbed else 0.0
         return (filters * factors).flatten(1)
 
     return torch.cat([scaled(name) for name in noise], dim=1)
@@ -150,6 +164,7 @@ class Landscape:
     `landscape_KIND_loss` and `TWIN_landscape_KIND_loss` are the losses at the coordinates
     `landscape_KIND_at`. On a plane, number j points + i of the values is that at x = at[i], y = at[j]. Values that are
     not finite are None. A float32 run is measured in float32, unless the losses overflow or are nearly equal.
+    A grid with an even number of points misses the model itself, whose loss is then `landscape_KIND_centre`.
 
     For eigenvectors and replicas, `_replicas_x` and, on a plane, `_replicas_y` are the replicas' own coordinates, and
     `_replicas_share` is the share of Tr Xi along these directions. There are no values if there are fewer directions
@@ -193,7 +208,13 @@ class Landscape:
         return int(self.points**self.dimensions)
 
     def __call__(self, snapshot: Snapshot) -> Values:
-        return self.measure(snapshot)
+        values = self.measure(snapshot)
+        losses = values.get("landscape_random_loss")
+        if isinstance(losses, list) and is_constant(losses):
+            warnings.warn(
+                "landscape: the loss is constant along random directions; try kind=eigenvectors", stacklevel=2
+            )
+        return values
 
     def reach_at(self, snapshot: Snapshot) -> float:
         """Return the largest coordinate of the grid around the averaged model."""
@@ -228,6 +249,9 @@ class Landscape:
             else:
                 found = grid(_in_blocks(around.losses, tick))
             values[named(name, f"{prefix}_loss")] = [loss if math.isfinite(loss) else None for loss in found.tolist()]
+            if self.points % 2 == 0:
+                own_loss = float(around.losses(around.point[None]))
+                values[named(name, f"{prefix}_centre")] = own_loss if math.isfinite(own_loss) else None
         return values | ({} if self.kind == "random" else _of_replicas(prefix, replicas, along[""].rows))
 
     def try_out(self, snapshot: Snapshot) -> Values:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from dsgd.quantities import number_in
 from dsgd.reports.figures import INK, canvas
 from dsgd.reports.formatting import without_controls
 from dsgd.reports.models import MeasuredRun, columns_for, curve_panels, groups_of
@@ -30,17 +31,23 @@ DEPTH = 50  # the levels reach down to this factor below the highest rise of the
 
 @dataclass(frozen=True)
 class Plane:
-    """The losses (points, points) around one model, with NaN for those that are not finite, and its place in a grid."""
+    """The losses (points, points) around one model, with NaN for those that are not finite, and its place in a grid.
+
+    `own_loss` is the model's loss where an even number of points misses it. Folders up to dsgd 0.5 lack it.
+    """
 
     title: str
     at: np.ndarray
     losses: np.ndarray
     place: tuple[int, int]
     replicas: Series | None = None
+    own_loss: float | None = None
 
     @property
     def centre(self) -> float:
-        """Return the loss of the model; with an even number of points, the mean of the four around it."""
+        """Return the loss of the model; where it was not measured, the mean of the four around it."""
+        if self.own_loss is not None:
+            return self.own_loss
         middle = slice((len(self.at) - 1) // 2, len(self.at) // 2 + 1)
         return float(self.losses[middle, middle].mean())
 
@@ -50,6 +57,13 @@ class Plane:
         return self.losses - self.centre
 
 
+def constant_models(runs: Sequence[MeasuredRun], kind: str) -> list[bool]:
+    """Return for each model of these runs whether its loss is the same on the whole grid."""
+    from dsgd.metrics.landscape import is_constant
+
+    return [is_constant(run.numbers(f"landscape_{kind}_loss", model)) for run in runs for model in run.models]
+
+
 def caption_of(runs: Sequence[MeasuredRun], kind: str) -> str:
     """Say how to read the figure of these runs."""
     caption = "The training loss around each model, which lies at the centre. Planes show its rise from there."
@@ -57,6 +71,8 @@ def caption_of(runs: Sequence[MeasuredRun], kind: str) -> str:
         caption += " All models share their scales."
     if kind == "random":
         caption += f" {AVERAGE_CURVATURE}"
+        if any(constant_models(runs, kind)):
+            caption += " Where the loss is constant along them, try kind=eigenvectors."
     if len(runs) == 1 and isinstance(share := runs[0].row.get(f"landscape_{kind}_replicas_share"), float):
         caption += f" The figure shows {share:.0%} of the replicas' squared distances from the averaged model."
     return caption
@@ -111,7 +127,8 @@ def _planes(runs: Sequence[MeasuredRun], kind: str, labels: Mapping[str, str]) -
             replicas = Series("replicas", floats(x), y) if x and len(x) == len(y) else None
             title = "\n".join(renamed(part, labels) for part in (common, name) if part)
             place = (number, column) if len(groups) > 1 else divmod(column, columns_for(len(members)))
-            planes.append(Plane(title, at, losses, place, replicas))
+            own_loss = number_in(run.value(f"landscape_{kind}_centre", model))
+            planes.append(Plane(title, at, losses, place, replicas, own_loss))
     return planes
 
 
@@ -127,6 +144,7 @@ def shared_levels(planes: Sequence[Plane]) -> list[float]:
         return [low, *contour_levels([low, high]), high]
     # Levels in equal ratios tell flat models apart as well as sharp ones.
     floor = min(float(rises.max()) for rises in finite if rises.max() > 0) / DEPTH
+    floor = max(floor, low)  # an even grid may lie wholly above its centre
     return [low, *contour_levels([floor, high]), high]
 
 
@@ -186,7 +204,14 @@ def _draw_planes(planes: Sequence[Plane], names: tuple[str, str], surface: bool,
 
 def _title(plane: Plane, letters: int) -> str:
     """Return the name of a plane, and the loss of its model."""
-    loss = f"loss {plane.centre:.3g} at the centre".replace("loss -", "loss −")
+    from dsgd.metrics.landscape import is_constant
+
+    loss = f"loss {plane.centre:.3g} at the centre"
+    if is_constant([plane.centre, *plane.losses.flat]):
+        loss = f"constant loss {plane.centre:.3g}"
+    elif plane.own_loss is None and len(plane.at) % 2 == 0:
+        loss = f"mean loss {plane.centre:.3g} around the centre"
+    loss = loss.replace("loss -", "loss −")
     lines = [
         *map(without_controls, plane.title.splitlines()),
         loss if math.isfinite(plane.centre) else "no finite loss",

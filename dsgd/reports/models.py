@@ -42,9 +42,13 @@ class MeasuredRun:
     row: Mapping[str, Any]
     models: Mapping[str, str]
 
+    def value(self, column: str, model: str = "") -> Any:
+        """Return a model's entry in a column; None if it has none."""
+        return self.row.get(f"{model}_{column}" if model else column)
+
     def numbers(self, column: str, model: str = "") -> list[float | None]:
         """Return a model's column of numbers, with None for any other entry; empty if the column is no list."""
-        values = self.row.get(f"{model}_{column}" if model else column)
+        values = self.value(column, model)
         return [number_in(value) for value in values] if isinstance(values, list) else []
 
     def having(self, column: str) -> MeasuredRun:

@@ -14,7 +14,7 @@ from dsgd.errors import ConfigError, InputError, KnobError, bad_value
 from dsgd.metrics import Landscape, Snapshot, SpectralDensity
 from dsgd.recording.into_folder import result_in
 from dsgd.recording.twin_models import read_twins
-from dsgd.reports.landscapes import draw_landscapes
+from dsgd.reports.landscapes import constant_models, draw_landscapes
 from dsgd.reports.models import MOST_MODELS, MeasuredRun, model_names
 from dsgd.reports.paper import ENDINGS, check_ending
 from dsgd.reports.spectra import NODES, draw_spectra
@@ -170,6 +170,8 @@ def measure_runs(
         measured.append(MeasuredRun(finished.label, row, model_names(algorithm, [*snapshot.twins])))
         losses.add((run.task.data.load().sha256, repr(run.loss)))
         del snapshot  # before the next run's replicas
+    if measured and all(constant_models(measured, "random")):
+        raise KnobError("kind", "got random, along whose directions the loss is constant; expected eigenvectors")
     if len(losses) > 1:
         warnings.warn("the runs have different data or losses, so their scales may not be comparable", stacklevel=2)
     return measured

@@ -8,13 +8,18 @@ import numpy as np
 import pytest
 import torch
 from torch import nn
+from torch.utils.data import TensorDataset
 
 import dsgd
+from dsgd.data import NoData
 from dsgd.ensemble.kernels import vmap
 from dsgd.ensemble.rng import normal
-from dsgd.reports.landscapes import draw_landscapes
+from dsgd.metrics.landscape import KINDS
+from dsgd.models import Quadratic
+from dsgd.reports.landscapes import caption_of, draw_landscapes
 from dsgd.reports.models import MeasuredRun
 from dsgd.reports.spectra import draw_spectra
+from dsgd.training.engine.evaluation.trained_model import finished_snapshot
 
 NET = """
 from torch import nn
@@ -36,28 +41,115 @@ def command(fresh_command):
     return fresh_command
 
 
-def plain_landscape(module, x, y, at):
-    """The losses of Li et al.'s filter-normalised plane, by a plain loop in float64."""
-    module = module.double().eval()
-    centre = {name: leaf.detach().clone() for name, leaf in module.named_parameters()}
-    sizes = [leaf.numel() for leaf in centre.values()]
-    directions = []
-    for k in range(2):
-        direction = {}
-        noises = normal((sum(sizes),), 0, "landscape", k).split(sizes)
-        for (name, leaf), noise in zip(centre.items(), noises, strict=True):
-            filters = noise.double().view(len(leaf), -1)
-            scale = leaf.view(len(leaf), -1).norm(dim=1, keepdim=True) / filters.norm(dim=1, keepdim=True)
-            direction[name] = (filters * scale).view_as(leaf) if leaf.dim() > 1 else 0.0
-        directions.append(direction)
-    losses = []
-    with torch.no_grad():
-        for b in at:
-            for a in at:
-                for name, leaf in module.named_parameters():
-                    leaf.copy_(centre[name] + a * directions[0][name] + b * directions[1][name])
-                losses.append(float(nn.functional.cross_entropy(module(x.double()), y)))
-    return losses
+def trained_leaves(module):
+    return {name: leaf.detach() for name, leaf in module.double().named_parameters() if leaf.requires_grad}
+
+
+def plain_loss(module, x, y):
+    """The trained parameters as a vector, and the loss in float64 as a function of such a vector."""
+    leaves = trained_leaves(module.eval())
+
+    def loss(point):
+        parts = point.split([leaf.numel() for leaf in leaves.values()])
+        moved = {name: part.view_as(leaves[name]) for name, part in zip(leaves, parts, strict=True)}
+        return nn.functional.cross_entropy(torch.func.functional_call(module, moved, x.double()), y)
+
+    return nn.utils.parameters_to_vector(leaves.values()), loss
+
+
+def plain_random_direction(module, seed, number):
+    """Li et al.'s filter-normalised direction."""
+    leaves = trained_leaves(module).values()
+    only_vectors = all(leaf.dim() < 2 for leaf in leaves)
+    sizes = [leaf.numel() for leaf in leaves]
+    parts = []
+    for leaf, noise in zip(leaves, normal((sum(sizes),), seed, "landscape", number).split(sizes), strict=True):
+        filters = noise.double().view(len(leaf) if leaf.dim() > 1 else 1, -1)
+        scale = leaf.view_as(filters).norm(dim=1, keepdim=True) / filters.norm(dim=1, keepdim=True)
+        parts.append((filters * scale).flatten() * (leaf.dim() > 1 or only_vectors))
+    return torch.cat(parts)
+
+
+def plain_landscape(module, x, y, at, directions=None):
+    """The losses on a plane, by default the random one, by a plain loop."""
+    centre, loss = plain_loss(module, x, y)
+    first, second = directions or [plain_random_direction(module, 0, number) for number in range(2)]
+    return [float(loss(centre + a * first + b * second)) for b in at for a in at]
+
+
+def plain_directions(result, kind, x, y, seed):
+    if kind == "random":
+        return [plain_random_direction(result.model(), seed, number) for number in range(2)]
+    centre, loss = plain_loss(result.model(), x, y)
+    if kind == "eigenvectors":
+        axes = torch.linalg.eigh(torch.autograd.functional.hessian(loss, centre)).eigenvectors.T.flip(0)
+    else:
+        replicas = torch.stack([plain_loss(result.model(j), x, y)[0] for j in range(result.run.n)])
+        axes = torch.linalg.svd(replicas - centre).Vh
+    return [axis * axis[axis.abs().argmax()].sign() for axis in axes[:2]]
+
+
+def normalized_net():
+    """Its cell has biases that are not called `bias`."""
+    return nn.Sequential(nn.Linear(3, 3), nn.BatchNorm1d(3), nn.Dropout(0.2), nn.RNNCell(3, 2))
+
+
+def net_of_biases():
+    net = nn.Sequential(nn.Linear(3, 3), nn.LayerNorm(3), nn.Tanh(), nn.Linear(3, 2))
+    for leaf in net.parameters():
+        leaf.requires_grad_(leaf.dim() == 1)
+    return net
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"model": net_of_biases},
+        {"model": normalized_net},
+        {"model": normalized_net, "running_statistics": "recalibrate", "dtype": "float64"},
+    ],
+    ids=["biases", "batch norm", "recalibrated"],
+)
+def test_every_option_gives_plain_pytorchs_losses_around_the_results_model(settings):
+    x, y = normal((40, 3), 0, "inputs").float(), torch.arange(40) % 2
+    task = [TensorDataset(x[:32], y[:32]), TensorDataset(x[32:], y[32:])]
+    result = dsgd.train(task=task, n=4, steps=3, batch_size=4, lr=0.5, device="cpu", **settings)
+    sample = finished_snapshot(result.run, result.params, 3).train.head(24)
+    x, y = sample.x, sample.y
+    centre, loss = plain_loss(result.model(), x, y)
+    for kind in KINDS:
+        first, second = plain_directions(result, kind, x, y, seed=1)
+        row = result.measure("landscape", kind=kind, examples=24, seed=1, points=3, dimensions=1)
+        expected = [float(loss(centre + a * first)) for a in row[f"landscape_{kind}_at"]]
+        assert row[f"landscape_{kind}_loss"] == pytest.approx(expected, rel=1e-4)
+
+        row = result.measure("landscape", kind=kind, examples=24, seed=1, points=2, reach=0.5)
+        expected = plain_landscape(result.model(), x, y, [-0.5, 0.5], [first, second])
+        assert row[f"landscape_{kind}_loss"] == pytest.approx(expected, rel=1e-4)
+        assert row[f"landscape_{kind}_centre"] == pytest.approx(float(loss(centre)), rel=1e-6)
+        assert np.ptp(expected) > 1e-3
+
+
+def test_a_model_of_zeros_gets_no_blank_figure():
+    result = dsgd.train(task=dsgd.Task(NoData()), model=Quadratic(2, (1.0, 2.0)), batch_size="full", n=2, steps=1)
+    with pytest.raises(dsgd.UserError, match=r"^kind: .*eigenvectors"):
+        dsgd.plot_landscapes(result, points=3)
+    with pytest.warns(UserWarning, match="eigenvectors"):
+        row = result.measure("landscape", points=3)
+    assert "eigenvectors" in caption_of([MeasuredRun("", row, {"": "D-SGD"})], "random")
+
+
+@pytest.mark.parametrize(
+    ("losses", "centre", "title"),
+    [
+        ([2.0, 3.0, 3.0, 4.0], 0.5, "loss 0.5 at the centre"),
+        ([2.0, 3.0, 3.0, 4.0], None, "mean loss 3 around the centre"),
+        ([2.0] * 4, None, "constant loss 2"),
+    ],
+)
+def test_the_title_of_an_even_grid_says_which_loss_it_gives(losses, centre, title):
+    row = {"landscape_random_at": [-1.0, 1.0], "landscape_random_loss": losses, "landscape_random_centre": centre}
+    assert draw_landscapes([MeasuredRun("", row, {"": "D-SGD"})], "random").axes[0].get_title("left") == title
 
 
 @pytest.mark.slow

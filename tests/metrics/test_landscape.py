@@ -108,12 +108,13 @@ def test_every_filter_of_a_random_direction_is_as_long_as_the_weights_own(small,
                     assert not row.any()
 
 
-def test_a_vector_that_is_no_bias_is_one_filter():
-    layout = Layout(("w", "bias"), ((3,), (2,)))
-    found = filter_normalised(
-        Params(torch.tensor([[0.0, 5, 0, 7, 7]]), layout), Params(torch.tensor([[3.0, 4, 0, 1, 1]]), layout)
-    )
-    assert found.tolist() == [[0.0, 5.0, 0.0, 0.0, 0.0]]
+@pytest.mark.parametrize(
+    ("shape", "expected"), [((1, 3), [0, 5, 0, 0, 0, 0, 0]), ((3,), [0, 5, 0, 2, 0, 0, 0])], ids=["matrix", "vector"]
+)
+def test_vectors_move_only_if_nothing_else_trains_and_zeros_never(shape, expected):
+    layout = Layout(("w", "in_proj_bias", "bias"), (shape, (2,), (2,)))
+    noise, centre = torch.tensor([[0.0, 1, 0, 4, 0, 7, 7]]), torch.tensor([[3.0, 4, 0, 0, 2, 0, 0]])
+    assert filter_normalised(Params(noise, layout), Params(centre, layout)).tolist() == [expected]
 
 
 def test_random_directions_are_keyed_by_the_metrics_seed_and_are_the_same_at_every_step(trained):

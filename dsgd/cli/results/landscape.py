@@ -69,6 +69,8 @@ def draw_landscape(asked: Asked, surface: bool, **parameters: Any) -> tuple[Fact
         found = {"kind": metric.kind, "examples": run.row["examples"], "reach": run.row[f"{prefix}at"][-1]}
         found |= {"loss_least": min(finite, default=None), "loss_greatest": max(finite, default=None)}
         found |= {"at": run.row[f"{prefix}at"], "loss": losses}
+        if f"{prefix}centre" in run.row:
+            found["centre"] = run.value(f"{prefix}centre", model)
         if not model:
             found |= {name.removeprefix(prefix): value for name, value in run.row.items() if name.startswith(prefix)}
         return found

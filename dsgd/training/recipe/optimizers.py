@@ -36,8 +36,7 @@ def decay_mask(p: Params, optimizer: Decaying) -> tuple[Tensor, ...]:
     """Return the mask (1, d) of the parameters that decay, or nothing if there is no difference between them."""
     if optimizer.decay == "all" or not optimizer.weight_decay:
         return ()
-    weights = frozenset(name for name, shape in zip(p.layout.names, p.layout.shapes, strict=True) if len(shape) > 1)
-    return (shared_mask(p.layout, weights, p.matrix.device)[None],)
+    return (shared_mask(p.layout, p.layout.weight_names, p.matrix.device)[None],)
 
 
 def decaying(w: Tensor, decays: Tensor | None = None) -> Tensor:

@@ -22,11 +22,11 @@ def test_the_sharpness_is_that_of_the_cpu(gpu, activation, tolerance):
     model = Casting(nn.Linear(2, 2), nn.BatchNorm1d(2), activation())
     task, metric = (
         per_replica([pairs[:4], pairs[4:]], pairs),
-        StabilityEdge(products=3, replicas=bool(tolerance), every=0, tolerance=tolerance),
+        StabilityEdge(products=3, replicas=bool(tolerance), every=0, tolerance=tolerance, fixed_scale=True),
     )
     run = dsgd.Run(task=task, model=model, n=2, batch_size=4, steps=1, metrics=(metric,))
     wanted, found = (
         dsgd.train(run, backend={"name": "local", "device": device}).history[-1] for device in ("cpu", "cuda")
     )
-    for column in "edge_lambda_max", "edge_training_lambda_max":
+    for column in "edge_lambda_max", "edge_training_lambda_max", "edge_fixed_lambda_max":
         assert found[column] == pytest.approx(wanted[column], rel=1e-3)

@@ -65,6 +65,7 @@ def measured(run, lost=()):
     ("settings", "metric"),
     [
         pytest.param({"model": cnn, "task": DIRICHLET, **TWINS}, EDGE, id="batch norm, dropout, shards, twins"),
+        pytest.param({"model": cnn}, StabilityEdge(8, 3, replicas=False, fixed_scale=True), id="fixed scale"),
         pytest.param({"task": DIRICHLET}, StabilityEdge(5, 5), id="replicas, workers without an example"),
         pytest.param({"not_finite": "quarantine"}, Curvature(9, 2, 3), id="curvature, quarantine"),
         pytest.param({"model": tagger, "task": padded()}, EDGE, id="token weights"),

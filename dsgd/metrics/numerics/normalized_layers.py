@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -176,12 +177,15 @@ def intercepting(module: nn.Module, run: Callable[[Operation], Any]) -> Iterator
     def leave(*_: Any) -> None:
         paths.pop()
 
-    with ExitStack() as hooks:
+    with ExitStack() as stack:
+        if "torch._dynamo" in sys.modules:  # a compiled layer would be compiled again for this pass alone
+            eager: Any = torch.compiler.set_stance("force_eager")
+            stack.enter_context(eager)
         for path, layer in module.named_modules():
             if isinstance(layer, torch.jit.ScriptModule):
                 raise ValueError(f"the operations of {path or 'the model'} are hidden in TorchScript")
-            hooks.enter_context(layer.register_forward_pre_hook(partial(enter, path), prepend=True))
-            hooks.enter_context(layer.register_forward_hook(leave))
+            stack.enter_context(layer.register_forward_pre_hook(partial(enter, path), prepend=True))
+            stack.enter_context(layer.register_forward_hook(leave))
         with _mode()(run, paths):
             yield
 

@@ -40,7 +40,8 @@ def _measured(records: Mapping[str, Record], column: str) -> tuple[list[Measured
     for label, record in records.items():
         if row := next((row for row in reversed(record.rows) if column in row), None):
             algorithm = record.config.get("algorithm")
-            names = model_names(algorithm if isinstance(algorithm, str) else "", record.twins)
+            fair_twins = record.config.get("fair_twins") is True
+            names = model_names(algorithm if isinstance(algorithm, str) else "", record.twins, fair_twins)
             runs.append(MeasuredRun(label, row, names).having(column))
 
     shown: list[MeasuredRun] = []

@@ -13,7 +13,7 @@ import numpy as np
 from dsgd.quantities import number_in
 from dsgd.reports.figures import INK, canvas
 from dsgd.reports.formatting import without_controls
-from dsgd.reports.models import MeasuredRun, columns_for, curve_panels, groups_of
+from dsgd.reports.models import SCALE, SCALE_NOTES, MeasuredRun, columns_for, curve_panels, groups_of, with_twin_label
 from dsgd.reports.paper import LETTER, PAGE, PRINTED, Panel, drawn, renamed
 from dsgd.reports.plots import Series, add_legend, contour_levels, floats, legend_entries, level_labels
 
@@ -68,14 +68,14 @@ def caption_of(runs: Sequence[MeasuredRun], kind: str) -> str:
     """Say how to read the figure of these runs."""
     caption = "The training loss around each model, which lies at the centre. Planes show its rise from there."
     if sum(len(run.models) for run in runs) > 1:
-        caption += " All models share their scales."
+        caption += " All models share their axes and levels."
     if kind == "random":
         caption += f" {AVERAGE_CURVATURE}"
         if any(constant_models(runs, kind)):
             caption += " Where the loss is constant along them, try kind=eigenvectors."
     if len(runs) == 1 and isinstance(share := runs[0].row.get(f"landscape_{kind}_replicas_share"), float):
         caption += f" The figure shows {share:.0%} of the replicas' squared distances from the averaged model."
-    return caption
+    return " ".join([caption, *SCALE_NOTES])
 
 
 def draw_landscapes(
@@ -99,14 +99,15 @@ def draw_landscapes(
     at, loss = f"landscape_{kind}_at", f"landscape_{kind}_loss"
     runs = [run.having(loss) for run in runs if len(run.numbers(at)) > 1 and None not in run.numbers(at)]
     names = KINDS[kind].x_label, KINDS[kind].y_label
-    if planes := _planes([run for run in runs if _has_dimensions(run, kind, 2)], kind, labels or {}):
+    labels = with_twin_label(labels)
+    if planes := _planes([run for run in runs if _has_dimensions(run, kind, 2)], kind, labels):
         return _draw_planes(planes, names, surface, width)
 
     def curve(run: MeasuredRun, model: str) -> Series:
         return Series("", floats(run.numbers(at)), run.numbers(loss, model))
 
     if lines := [run for run in runs if _has_dimensions(run, kind, 1)]:
-        return drawn(curve_panels(lines, Panel(names[0], LOSS, []), curve), width, labels=labels)
+        return drawn(curve_panels(lines, Panel(names[0], f"{LOSS} ({SCALE})", []), curve), width, labels=labels)
     return None
 
 
@@ -192,9 +193,9 @@ def _draw_planes(planes: Sequence[Plane], names: tuple[str, str], surface: bool,
             bar.set_ticks(levels[1:-1], labels=level_labels(levels[1:-1]))
             bar.minorticks_off()
         if surface:
-            drawing.supxlabel(f"x: {names[0]}, y: {names[1]}", fontsize=7)
+            drawing.supxlabel(f"x: {names[0]}, {SCALE}\ny: {names[1]}", fontsize=7)
         else:
-            drawing.supxlabel(names[0], fontsize=8)
+            drawing.supxlabel(f"{names[0]}, {SCALE}", fontsize=8)
             drawing.supylabel(names[1], fontsize=8)
         if marks := next(filter(None, map(legend_entries, drawing.axes)), None):
             add_legend(drawing, marks, loc="outside upper right")

@@ -25,6 +25,12 @@ TWIN_NAMES = {
     "spectral_sam": "SAM baseline",
     "antithetic_rotation": "antithetic twin",
 }
+CENTRALIZED, FAIR_TWIN = "centralized", "fair twin"
+SCALE = "trained scale"  # in the label of an axis
+SCALE_NOTES = (
+    f"Each model's weights are at their {SCALE}, with the model's own running statistics, if any.",
+    "With normalization layers, sharpness depends on that scale; dsgd equivalence fixes the scale where it can.",
+)
 DSGD_ORDERS = ("consensus", "dsgd", "adapt_then_combine", "combine_then_adapt")
 
 
@@ -56,13 +62,24 @@ class MeasuredRun:
         return replace(self, models={model: name for model, name in self.models.items() if self.numbers(column, model)})
 
 
-def model_names(algorithm: str, twins: Sequence[str]) -> dict[str, str]:
+def model_names(algorithm: str, twins: Sequence[str], fair_twins: bool = False) -> dict[str, str]:
     """Return the names of a run's averaged model and of these twins in a figure, by the prefixes of their columns."""
     names = {"": "D-SGD" if algorithm in DSGD_ORDERS else "averaged model"}
     for twin in twins:
         name = TWIN_NAMES.get(twin, twin)
+        # With an optimizer for each replica, this twin need not equal centralized training.
+        if fair_twins and twin == CENTRALIZED:
+            name = FAIR_TWIN
         names[twin] = twin if name in names.values() else name
     return names
+
+
+def with_twin_label(labels: Mapping[str, str] | None) -> dict[str, str]:
+    """Return the user's labels, of which that for the twin `centralized` also applies where it is a fair twin."""
+    labels = dict(labels or {})
+    if CENTRALIZED in labels:
+        labels.setdefault(FAIR_TWIN, labels[CENTRALIZED])
+    return labels
 
 
 def columns_for(count: int) -> int:

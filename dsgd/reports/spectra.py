@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dsgd.reports.figures import INK
-from dsgd.reports.models import MeasuredRun, curve_panels, groups_of
+from dsgd.reports.models import SCALE, SCALE_NOTES, MeasuredRun, curve_panels, groups_of, with_twin_label
 from dsgd.reports.paper import COLUMN, PAGE, Panel, drawn
 from dsgd.reports.plots import Series
 
@@ -24,8 +24,8 @@ LISTED = 4  # values in a column of the corner
 ROOM_BELOW = 30  # the factor between the lowest peak of a largest eigenvalue and the end of the axis
 CAPTION = (
     "The density of the eigenvalues of the training loss's Hessian, by stochastic Lanczos quadrature. All curves have "
-    "the same Gaussian smoothing. The further right a model's largest eigenvalue lies, the sharper the model is."
-)
+    "the same Gaussian smoothing. The further right a model's largest eigenvalue lies, the sharper the model is. "
+) + " ".join(SCALE_NOTES)
 
 
 def density(at: np.ndarray, nodes: np.ndarray, weights: np.ndarray, width: float) -> np.ndarray:
@@ -68,9 +68,9 @@ def draw_spectra(
         values = density(at, *quadrature_in(run, model), kernel)
         return Series("", at.tolist(), np.maximum(values, bottom / 10).tolist())
 
-    empty = Panel("Hessian eigenvalue", "density", [], "y", limits=((at[0], at[-1]), (bottom, top)))
+    empty = Panel(f"Hessian eigenvalue ({SCALE})", "density", [], "y", limits=((at[0], at[-1]), (bottom, top)))
     panels = curve_panels(runs, empty, curve)
-    drawing = drawn(panels, width or (PAGE if len(panels) > 1 else COLUMN), labels=labels)
+    drawing = drawn(panels, width or (PAGE if len(panels) > 1 else COLUMN), labels=with_twin_label(labels))
 
     for axes, members in zip(drawing.axes, groups_of(runs).values(), strict=True):
         _mark_largest(axes, [quadrature_in(one.run, one.model)[0].max(initial=-math.inf) for one in members])

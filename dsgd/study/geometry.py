@@ -85,7 +85,7 @@ def plot_landscapes(
         points: The number of points along each direction.
         reach: The largest coordinate. The default depends on the kind, and is the same for all models.
         examples: The number of training examples in the loss.
-        twins: The names of the twins to draw. By default all; of an equivalence, the centralized and the SAM twin.
+        twins: The names of the twins to draw. By default all; of an equivalence, the fair twin and the SAM twin.
         width: Inches of the whole figure.
         labels: Other texts for the names of runs and models.
         device: The torch device to compute on, such as "cuda".
@@ -167,7 +167,7 @@ def measure_runs(
             "examples": min(metric.examples, len(snapshot.train.y)),
         }
         algorithm = run.algorithm if isinstance(run.algorithm, str) else name_of(run.algorithm)
-        measured.append(MeasuredRun(finished.label, row, model_names(algorithm, [*snapshot.twins])))
+        measured.append(MeasuredRun(finished.label, row, model_names(algorithm, [*snapshot.twins], run.fair_twins)))
         losses.add((run.task.data.load().sha256, repr(run.loss)))
         del snapshot  # before the next run's replicas
     if measured and all(constant_models(measured, "random")):

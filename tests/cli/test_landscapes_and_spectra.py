@@ -260,7 +260,7 @@ def test_an_equivalence_gives_dsgd_and_two_twins_of_its_first_seed_at_each_batch
     command("equivalence", *MLP, *options, "--out", "both")
     for name, quick in QUICK.items():
         models = command(name, "both", *quick, "--out", "a.svg", "--json")["models"]
-        names = ["D-SGD", "centralized", "SAM twin"]
+        names = ["D-SGD", "fair twin", "SAM twin"]
         assert [(one["label"], one["model"]) for one in models] == [
             (f"total batch = {total}", name) for total in (16, 32) for name in names
         ]
@@ -283,14 +283,22 @@ def test_saved_twins_give_the_numbers_of_the_runs_own_metrics_and_its_report_dra
     command("run", *settings, "twins=[centralized]", metrics, "--out", "ring")
     row = dsgd.load("ring").history[-1]
     for name, key, column in ("landscape", "loss", "landscape_random_loss"), ("spectrum", "nodes", "spectrum_nodes"):
-        own, twin = command(name, "ring", *QUICK[name], "--out", "a.svg", "--json")["models"]
+        words = [*QUICK[name], "--label", "centralized=control", "--out", "a.svg", "--json"]
+        own, twin = command(name, "ring", *words)["models"]
+        assert twin["model"] == ("fair twin" if fair == "true" else "centralized")
+        drawn = Path("a.svg").read_text("utf-8")
+        assert ">control</text>" in drawn
+        assert re.search(r"trained scale\)?</text>", drawn)
         assert own[key] == pytest.approx(row[column], rel=1e-4)
         assert twin[key] == pytest.approx(row[f"centralized_{column}"], rel=1e-4)
         assert twin[key] != own[key]
     if (statistics, fair) == ("mix", "true"):
         command("report", "ring")
-        titles = re.findall(r'<figure data-name="([^"]*)"', Path("ring/report.html").read_text("utf-8"))
-        assert {"Loss landscape along random directions", "Hessian spectrum"} <= {*titles}
+        page = Path("ring/report.html").read_text("utf-8")
+        for title in "Loss landscape along random directions", "Hessian spectrum":
+            (figure,) = re.findall(f'<figure data-name="{title}".*?</figure>', page, re.DOTALL)
+            assert ">fair twin</text>" in figure
+            assert "weights are at their trained scale" in figure
 
 
 @pytest.mark.slow

@@ -23,7 +23,7 @@ Step = Annotated[int | None, typer.Option(help="Use the snapshot of this step in
 Examples = Annotated[int, typer.Option(help="Number of training examples in the loss.")]
 Twins = Annotated[
     str | None,
-    typer.Option(metavar="A,B|none", help="Twins to draw. By default all; of an equivalence, centralized and SAM."),
+    typer.Option(metavar="A,B|none", help="Twins to draw. By default all; of an equivalence, fair and SAM twin."),
 ]
 Width = Annotated[float | None, typer.Option("--width", metavar="INCHES", help="At most 6.75 by default.")]
 

@@ -22,7 +22,7 @@ from dsgd.metrics import Landscape, Snapshot, SpectralDensity
 from dsgd.recording.twin_models import read_twins
 from dsgd.reports import spectra
 from dsgd.reports.landscapes import AVERAGE_CURVATURE, caption_of, draw_landscapes
-from dsgd.reports.models import SETTINGS, MeasuredRun, as_figure, model_names
+from dsgd.reports.models import CENTRALIZED, FAIR_TWIN, SCALE_NOTES, SETTINGS, MeasuredRun, as_figure, model_names
 from dsgd.reports.paper import ENDINGS, check_ending, save
 from dsgd.storage.safe_yaml import read_text
 from dsgd.study.analysis.first_seeds import first_seeds
@@ -82,9 +82,10 @@ def draw_landscape(asked: Asked, surface: bool, **parameters: Any) -> tuple[Fact
         title = f"Landscape of {Path(models[0]['run_dir']).resolve().name}, step {models[0]['step']}"
     _write(drawing, asked.out, title, caption_of(runs, metric.kind))
     found, text = _summary(models, ["seed", "loss_least", "loss_greatest"])
+    notes = [*SCALE_NOTES]
     if len(models) > 1 and metric.kind == "random":
-        text = output.with_notes(text, [AVERAGE_CURVATURE, "--kind eigenvectors shows the sharpest directions."])
-    return found, text
+        notes += [AVERAGE_CURVATURE, "--kind eigenvectors shows the sharpest directions."]
+    return found, output.with_notes(text, notes)
 
 
 def draw_spectrum(asked: Asked, **parameters: Any) -> tuple[Facts, str]:
@@ -98,7 +99,8 @@ def draw_spectrum(asked: Asked, **parameters: Any) -> tuple[Facts, str]:
     progress = Lines(subject="The figure", unit=("product", "Hessian-vector products"))
     runs, models = _measure(asked, _metric(SpectralDensity, parameters), progress, facts)
     _write(spectra.draw_spectra(runs, asked.width, _labels(asked, runs)), asked.out, "Hessian spectra", spectra.CAPTION)
-    return _summary(models, ["seed", "lambda_max", "lambda_min"])
+    found, text = _summary(models, ["seed", "lambda_max", "lambda_min"])
+    return found, output.with_notes(text, SCALE_NOTES)
 
 
 def _metric(kind: type[Metric], parameters: Mapping[str, Any]) -> Metric:
@@ -176,6 +178,8 @@ def _finished_runs(asked: Asked, load: Callable[[Path], tuple[Run, Snapshot]]) -
 
 def _labels(asked: Asked, runs: Sequence[MeasuredRun]) -> dict[str, str]:
     texts = [text for run in runs for text in (run.label, *SETTINGS.split(run.label), *run.models.values()) if text]
+    if any(CENTRALIZED in run.models for run in runs):
+        texts += [CENTRALIZED, FAIR_TWIN]
     return read_labels(asked.labels, [*texts, "averaged model"])
 
 

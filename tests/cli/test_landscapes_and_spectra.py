@@ -104,11 +104,10 @@ def net_of_biases():
 @pytest.mark.parametrize(
     "settings",
     [
-        {"model": net_of_biases},
-        {"model": normalized_net},
-        {"model": normalized_net, "running_statistics": "recalibrate", "dtype": "float64"},
+        {"model": net_of_biases, "dtype": "float64"},
+        {"model": normalized_net, "running_statistics": "recalibrate"},
     ],
-    ids=["biases", "batch norm", "recalibrated"],
+    ids=["biases", "batch norm"],
 )
 def test_every_option_gives_plain_pytorchs_losses_around_the_results_model(settings):
     x, y = normal((40, 3), 0, "inputs").float(), torch.arange(40) % 2

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from dsgd.algorithms.algorithm import Facts, Step
 from dsgd.algorithms.traits import BuiltIn
-from dsgd.ensemble.params import Params
+from dsgd.ensemble.params import Params, clipped
 from dsgd.ensemble.state import Memory, State
+from dsgd.errors import check_least
 
 
 class Memoryless(BuiltIn):
@@ -65,12 +66,21 @@ class CombineThenAdapt(Memoryless):
 
 @dataclass(frozen=True)
 class Centralized(Memoryless):
-    """w + u(mean of all replicas' g): every replica takes the same step; no graph is used."""
+    """w + u(mean of all replicas' g): every replica takes the same step; no graph is used.
+
+    - `clip_mean`: the largest norm of the mean gradient, as `clip_grad_norm_` gives it under DDP; 0 sets no limit. The
+      run's `clip_norm` clips each replica's gradient instead.
+    """
+
+    clip_mean: float = field(default=0.0, kw_only=True)
 
     facts = Facts(needs="no graph", exact=True, checked="laws, other authors' code")
     uses_graph = False
 
+    def __post_init__(self) -> None:
+        check_least(self, clip_mean=0)
+
     def advance(self, state: State, step: Step) -> State:
         state, grads = step.estimate(state)
-        state, update = step.update(state, step.average(grads))
+        state, update = step.update(state, clipped(step.average(grads), self.clip_mean))
         return state.at(state.params + update)

@@ -24,6 +24,7 @@ from dsgd.training import modifiers
 from dsgd.training.modifiers import Keeps
 from dsgd.training.recipe.optimizers import Grouped, Optimizer, Sgd
 from dsgd.training.recipe.torch_optim import OwnOptimizer, TorchOptimizer
+from dsgd.training.spec import clips_mean
 
 if TYPE_CHECKING:
     from dsgd.ensemble.objective import Network
@@ -107,7 +108,7 @@ def checked_examples(run: Run, network: Network) -> int:
 def _takes_plain_gradients(run: Run) -> bool:
     """False if the gradient or the update may be clipped, rescaled or replaced."""
     known = type(run.gradient) in (Plain, Sam, Usam, SpectralSam) and is_built_in(type(run.scheme))
-    return known and not modifiers.breaking(run, Keeps.GRADIENT)
+    return known and not clips_mean(run) and not modifiers.breaking(run, Keeps.GRADIENT)
 
 
 def _has_sgd(optimizer: Optimizer) -> bool:

@@ -20,6 +20,7 @@ from dsgd.training.modifiers import Keeps
 from dsgd.training.modifiers.staleness import STALE_MESSAGES
 from dsgd.training.recipe.optimizers import Sgd
 from dsgd.training.run import Run
+from dsgd.training.spec import clips_mean
 from topologies.eigenvalues import is_symmetric
 from topologies.matrices import as_csr
 from topologies.schedules import Schedule, gossips
@@ -44,7 +45,7 @@ def step_rule(run: Run, step: int) -> StepRule | None:
     if looking is None or not known or not isinstance(run.optimizer, Sgd) or type(run.gossip) is not Once:
         return None
     breaking = modifiers.breaking(run, Keeps.GRADIENT | Keeps.UPDATE | Keeps.GOSSIP)
-    if run.optimizer.decay != "all" or any(one is not STALE_MESSAGES for one in breaking):
+    if run.optimizer.decay != "all" or clips_mean(run) or any(one is not STALE_MESSAGES for one in breaking):
         return None
     stale = bool(breaking) and not _keeps_in_step(run)
     if stale and run.optimizer.momentum:

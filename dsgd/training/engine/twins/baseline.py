@@ -19,7 +19,7 @@ import numpy as np
 from dsgd.ensemble.kernels.arithmetic import unrounded_products
 from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.objective import Batch
-from dsgd.ensemble.params import Params
+from dsgd.ensemble.params import Params, clipped
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.rng import generator, normal_rows
 from dsgd.ensemble.state import STATISTICS, Memory, State, When, World
@@ -35,7 +35,6 @@ from dsgd.training.engine.replicas import Replicas
 from dsgd.training.engine.twins.beside import Beside
 from dsgd.training.engine.twins.single import BY_EXAMPLE
 from dsgd.training.feed import Feed
-from dsgd.training.modifiers.clipping import clipped
 from dsgd.training.run import Run
 from dsgd.training.stepping.step import estimate_gradients
 

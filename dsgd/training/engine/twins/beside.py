@@ -7,12 +7,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.objective import Objective
-from dsgd.ensemble.params import Params, as_rows
+from dsgd.ensemble.params import Params, as_rows, clipped
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, State, When
 from dsgd.gossip import Communicator
 from dsgd.gradients import Gradient
-from dsgd.training.modifiers.clipping import clipped
 from dsgd.training.run import Run
 from dsgd.training.stepping.step import estimate_gradients
 from topologies import Mean, MixingMatrix

@@ -24,6 +24,7 @@ EXAMPLES_AT_ONCE, ROWS_AT_ONCE = 2048, 32  # limits for activations; each block 
 PIXELS_AT_ONCE, LEAST_IMAGES = 2**17, 256  # with convolutions: small activations, and parts for many workers
 OUTPUTS_AT_ONCE = 2**24  # of a language model; 2,048 positions of GPT-2 would take 0.4 GB, and their loss twice that
 MANY_PREDICTIONS = 10**8  # of one measurement; even a small model then takes many seconds
+LISTED_EXAMPLES = 5000  # with `each_example`; enough for their variance, and the log stays small
 
 
 @dataclass(frozen=True)
@@ -48,6 +49,8 @@ class Accuracy:
     - `sample`: the number of test examples in `test_sample`
     - `only_sample`: before the end, evaluate only the mean model and the twins, and only on `test_sample`
     - `final_twins`: the names of twins that are evaluated only at the end of the run
+    - `each_example`: at the end, list the losses and accuracies of up to 5,000 test examples, as
+      `test_example_losses_mean_model` and `test_example_accuracies_mean_model`, and likewise for the twin `centralized`
     """
 
     by_workers: ClassVar[bool] = True
@@ -60,6 +63,7 @@ class Accuracy:
     sample: int = 256
     only_sample: bool = field(default=False, kw_only=True)
     final_twins: tuple[str, ...] = field(default=(), kw_only=True)
+    each_example: bool = field(default=False, kw_only=True)
 
     def __post_init__(self) -> None:
         check_every(self.every)
@@ -109,6 +113,8 @@ class Accuracy:
             return values
         if self.replicas and snapshot.test_shards is not None:
             values |= _on_own("own_test", judged, snapshot.test, snapshot.test_shards, peers)
+        if self.each_example and snapshot.last:
+            values |= _of_each_example(judged, snapshot.test.sample(LISTED_EXAMPLES), peers)
         return values | _gaps(values, judged.twins)
 
     def _on_sample(self, snapshot: Snapshot, judged: Judged) -> Values:
@@ -141,6 +147,20 @@ def evaluate(
     """
     import torch
 
+    replicas, examples = _sizes_of_pass(network, split)
+    own = network.weights_of(split.y)
+    if network.model_loss:  # that is one number for a pass, so other weights than its own need a pass for each example
+        examples = network.model_loss.together or (1 if own is None and weights is not None else examples)
+    parts = [slice(start, start + examples) for start in peers.share(range(0, len(split.y), examples))]
+    both = [None if one is None else one.to(params.matrix) for one in (own if weights is None else weights, own)]
+    with torch.no_grad():
+        blocks = [_sums(network, params.like(rows), split, parts, both) for rows in params.matrix.split(replicas)]
+    loss, accuracy = peers.total(torch.cat(blocks, dim=1)) / len(split.y)
+    return loss, accuracy if network.has_hits else None
+
+
+def _sizes_of_pass(network: Network, split: Split) -> tuple[int, int]:
+    """Return the numbers of replicas and of examples that are evaluated together."""
     replicas, examples = ROWS_AT_ONCE, split.at_once(EXAMPLES_AT_ONCE)
     if network.targets == "positions":  # each has an output for the whole vocabulary
         # Module and labels tell the size of the vocabulary. A GPU needs larger parts, and would be waited for.
@@ -151,15 +171,46 @@ def evaluate(
         examples = max(1, min(examples, EXAMPLES_AT_ONCE // cost))
     elif any(len(shape) > 3 for shape in network.layout.shapes) and not any(norm_modes(network.module, True)):
         examples = min(examples, max(LEAST_IMAGES, PIXELS_AT_ONCE // network.input_size(split.x)))
-    own = network.weights_of(split.y)
-    if network.model_loss:  # that is one number for a pass, so other weights than its own need a pass for each example
-        examples = network.model_loss.together or (1 if own is None and weights is not None else examples)
-    parts = [slice(start, start + examples) for start in peers.share(range(0, len(split.y), examples))]
-    both = [None if one is None else one.to(params.matrix) for one in (own if weights is None else weights, own)]
-    with torch.no_grad():
-        blocks = [_sums(network, params.like(rows), split, parts, both) for rows in params.matrix.split(replicas)]
-    loss, accuracy = peers.total(torch.cat(blocks, dim=1)) / len(split.y)
-    return loss, accuracy if network.has_hits else None
+    return replicas, examples
+
+
+def _of_each_example(judged: Judged, split: Split, peers: Peers) -> Values:
+    models = {"test_example_{}_mean_model": judged.mean}
+    if "centralized" in judged.twins:
+        models["centralized_test_example_{}"] = judged.twins["centralized"]
+    values: Values = {}
+    for column, params in models.items():
+        losses, accuracies = _example_scores(judged.network, params, split, peers).tolist()
+        values[column.format("losses")] = losses
+        if judged.network.has_hits:
+            values[column.format("accuracies")] = accuracies
+    return values
+
+
+def _example_scores(network: Network, params: Params, split: Split, peers: Peers) -> Tensor:
+    """Return one model's loss and accuracy on each example, (2, N). Their plain means are those of `evaluate`."""
+    import torch
+
+    _, size = _sizes_of_pass(network, split)
+    if network.model_loss:
+        size = network.model_loss.together or 1
+    scores = params.matrix.new_zeros(2, len(split.y))
+    for start in peers.share(range(0, len(split.y), size)):
+        part = slice(start, start + size)
+        with torch.no_grad():
+            losses, hits = Batch(network, split.x[part], split.y[part], shared=True).scores(params)
+        scores[0, part] = losses[0]
+        if hits is not None:
+            scores[1, part] = hits[0]
+    scores = peers.total(scores)
+
+    weights = network.weights_of(split.y)
+    if weights is None:
+        return scores
+    # A mean over tokens is a ratio of two sums over texts. Its linearization has the same mean and sampling variance.
+    weights = weights.to(scores)
+    mean = (scores * weights).mean(dim=1, keepdim=True)
+    return mean + weights * (scores - mean)
 
 
 def of_all(peers: Peers, loss: Tensor, accuracy: Tensor | None) -> tuple[Tensor, Tensor | None]:

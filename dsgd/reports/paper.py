@@ -256,14 +256,17 @@ def _notes(panels: Sequence[Panel], labels: Mapping[str, str]) -> list[str]:
     return [note for note in notes if note]
 
 
-def draw_for_page(panels: Sequence[Panel], title: str, caption: str) -> Figure:
-    """Draw the panels for an HTML page, where two fit across a phone. Long curves are thinned to keep it small."""
+def draw_for_page(panels: Sequence[Panel], title: str, caption: str, explained: Sequence[str] = ()) -> Figure:
+    """Draw the panels for an HTML page, where two fit across a phone. Long curves are thinned to keep it small.
+
+    The drawing leaves out the note on single runs, and the other `explanations` that the caption has `explained`.
+    """
     import matplotlib as mpl
 
     columns = 1 + max(panel.place[1] for panel in panels if panel.place)
     panels = [replace(panel, series=[thinned(curve, 120) for curve in panel.series]) for panel in panels]
     style: Any = PRINTED | {"svg.fonttype": "none"}
-    in_caption = {runs_note(*(panel.series for panel in panels)): ""}
+    in_caption = dict.fromkeys([runs_note(*(panel.series for panel in panels)), *explained], "")
     with mpl.rc_context(style):
         return rendered(drawn(panels, min(7.4, 2.2 + 1.6 * columns), labels=in_caption), title, caption.strip())
 

@@ -137,7 +137,9 @@ def own_equivalence(code: UserCode) -> Finding:
 
 
 def _measured(run: Run, device: str) -> dict[str, float]:
-    found = equivalence(run, seeds=1, points=1, examples=16, backend=LocalBackend(device), progress=False)
+    found = equivalence(
+        run, seeds=1, points=1, examples=16, lr_factors=(), backend=LocalBackend(device), progress=False
+    )
     (arm,) = found.arms.values()
     estimates = {key: interval.estimate for key, interval in arm.values.items()}
     names = {"loss": "train_loss_dsgd", "sharpness": "sharpness_dsgd"}

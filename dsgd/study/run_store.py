@@ -46,6 +46,7 @@ LENGTHS = ("steps", "epochs", "seconds")
 EXTENT = (*LENGTHS, "metrics", "measure_every", "snapshot_every")  # runs that differ in these alone are one run
 SWEEP = "sweep.json"  # the table of the last `dsgd run` with several values
 EQUIVALENCE = "equivalence.json"  # marks the folder of `dsgd equivalence`, and holds its findings at the end
+RIVAL = "centralized_lr_factor"  # in the keys of the centralized runs that an equivalence adds
 NOT_LISTED = "the last command of an earlier release did not list it"
 
 
@@ -135,6 +136,11 @@ def is_tuning_run(path: Path, config: Mapping[str, Any]) -> bool:
     """Return True if the `test_*` columns of a run hold the validation scores of a tuning."""
     # A user may name any sweep "tuning", so the data must be a `HeldOut` or `HeldOutRows` too.
     return path.resolve().parent.parent.name == TUNING and bool(re.search("held_out|HeldOut", str(config.get("task"))))
+
+
+def is_rival(entry: Entry) -> bool:
+    """Return True for a centralized run of an equivalence. It serves the answer, and is not one of the user's runs."""
+    return RIVAL in entry.key
 
 
 def is_only_tuned(folder: Path) -> bool:

@@ -103,7 +103,7 @@ def check_readme():
 
 def check_dropout():
     printed = run_python(WITH_DROPOUT)
-    assert "SAM explains" in printed, printed
+    assert "D-SGD's final model" in printed, printed
     assert Path("runs/mine/report.html").is_file()
     return "a model with dropout has the expected accuracy; dsgd.equivalence answers"
 

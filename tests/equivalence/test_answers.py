@@ -8,13 +8,13 @@ import pytest
 
 from dsgd.statistics import Interval
 from dsgd.study.equivalence.answer import answer_of, sentences_of
-from dsgd.study.equivalence.comparison import compared
 from dsgd.study.equivalence.figure import figure_of
-from dsgd.study.equivalence.findings import arm_of, power_of, side_of
+from dsgd.study.equivalence.findings import power_of, side_of
 from dsgd.study.equivalence.found import Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
 from dsgd.study.equivalence.tables import THEORY, digits, hundredths, overviews_of, percent, table_of
+from tests.helpers import planted_arms
 
 TWINS = ("centralized", "rotated")
 WOBBLE = (-0.02, 0.0, 0.01, 0.02, -0.01)
@@ -38,8 +38,12 @@ def history(seed, share=0.9, sharp=0.5, twin=0.5, apart=1.2, regulariser=0.1, sp
     return rows
 
 
+def arm_of(batch, histories, twins, diverged=()):
+    return planted_arms.arm(histories, diverged, batch=batch, twins=twins)
+
+
 def arm(seeds=5, batch=64, **planted):
-    return compared(arm_of(batch, [history(seed, **planted) for seed in range(seeds)], TWINS))
+    return arm_of(batch, [history(seed, **planted) for seed in range(seeds)], TWINS)
 
 
 def changed(twins=TWINS, **columns):
@@ -52,35 +56,41 @@ def rows_of(*arms):
 
 
 GRADIENT, AT_LEAST = "in the gradient only", "at least in the gradient"
-ONLY_GRADIENTS = "SAM explains 90 % of the difference in gradients, but not the difference between"
+NO_CHANGE = "equally sharp within 10 %. SAM has no clear sharpness difference to explain"
 UNCHANGED = {"sharp": 1.0, "twin": 1.0}
 
 
 @pytest.mark.parametrize(
     ("planted", "verdict", "conclusion", "said"),
     [
-        ({}, "yes", "yes", "flatter minimum, 50 % less sharp .* SAM explains most of this difference in flatness.$"),
-        ({"sharp": 2.0, "twin": 2.0}, "yes", "yes", "sharper minimum, 2.00 times .* SAM explains most of this"),
-        (UNCHANGED | {"apart": 0.1}, "yes", "at least partly", "equally flat .* at least part .* trained models.$"),
-        (UNCHANGED | {"apart": 0.1, "scatter": 0.01}, "yes", "yes", "equally flat .* most .* trained models.$"),
-        ({"twin": 0.8}, "partly", "partly", "SAM explains part of this difference in flatness.$"),
-        ({"sharp": 0.94, "twin": 0.94}, "partly", "at least partly", "at least part of this difference in flatness.$"),
-        ({"share": 0.51}, "partly", "at least partly", "at least part of this difference in flatness.$"),
-        ({"twin": 1.0, "apart": 0.1}, "partly", "partly", "SAM explains part of .* trained models.$"),
-        ({"share": -0.01}, "partly", "partly", "SAM explains part of this difference in flatness.$"),
-        ({"twin": 1.0}, GRADIENT, GRADIENT, ONLY_GRADIENTS),
-        ({"twin": 2.0}, GRADIENT, GRADIENT, ONLY_GRADIENTS),
-        ({"twin": 0.1}, GRADIENT, GRADIENT, ONLY_GRADIENTS),
-        ({"sharp": 0.96, "twin": 0.96}, GRADIENT, AT_LEAST, "^More seeds .* whether SAM .* 90 % .* not shown"),
-        (UNCHANGED, GRADIENT, AT_LEAST, "equally flat .* 90 % .* not shown"),
-        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, GRADIENT, GRADIENT, f"equally flat .* {ONLY_GRADIENTS}"),
-        (UNCHANGED | {"losses": (1.2, 1.2)}, GRADIENT, AT_LEAST, "not shown"),
-        ({"sharp": 0.0}, GRADIENT, AT_LEAST, "could not be measured"),
-        ({"share": -0.5, "twin": 1.0}, "no", "no", "SAM does not explain"),
-        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "no", "at most partly", "SAM explains at most part"),
-        ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "unclear", "^More seeds .* is unclear.$"),
-        ({"seeds": 1}, "unclear", "unclear", r"^More seeds .* one seed .* \(--seeds 5\)"),
-        ({"spread": False}, "no spread", "nothing to explain", "^D-SGD .* as well .* SAM has nothing to explain"),
+        (
+            {},
+            "yes",
+            "yes",
+            r"final model is 50 % \[49, 51\] less sharp than .* SAM reproduces 100 % \[94, 106\] of this",
+        ),
+        ({"sharp": 2.0, "twin": 2.0}, "yes", "yes", "2.00 .* times as sharp as .* SAM reproduces 100 %"),
+        (UNCHANGED | {"apart": 0.1}, "yes", "at least partly", NO_CHANGE),
+        (UNCHANGED | {"apart": 0.1, "scatter": 0.01}, "yes", "yes", NO_CHANGE),
+        ({"twin": 0.8}, "partly", "partly", "SAM reproduces 32 %"),
+        ({"twin": 0.4}, "yes", "yes", "SAM reproduces 132 %"),
+        ({"sharp": 0.94, "twin": 0.94}, "partly", "at least partly", r"SAM reproduces 100 % \[52, 193\]"),
+        ({"share": 0.51}, "partly", "at least partly", "SAM reproduces 100 %"),
+        ({"twin": 1.0, "apart": 0.1}, "partly", "partly", "SAM does not reproduce"),
+        ({"share": -0.01}, "partly", "partly", "SAM reproduces 100 %"),
+        ({"twin": 1.0}, GRADIENT, GRADIENT, "SAM does not reproduce"),
+        ({"twin": 2.0}, GRADIENT, GRADIENT, "SAM does not reproduce"),
+        ({"twin": 0.1}, GRADIENT, GRADIENT, "SAM reproduces 332 %"),
+        ({"sharp": 0.96, "twin": 0.96}, GRADIENT, AT_LEAST, r"100 % \[35, 285\] .* seeds .* SAM's part"),
+        (UNCHANGED, GRADIENT, AT_LEAST, NO_CHANGE),
+        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, GRADIENT, GRADIENT, NO_CHANGE),
+        (UNCHANGED | {"losses": (1.2, 1.2)}, GRADIENT, AT_LEAST, NO_CHANGE),
+        ({"sharp": 0.0}, GRADIENT, AT_LEAST, "could not be compared"),
+        ({"share": -0.5, "twin": 1.0}, "no", "no", "SAM does not reproduce"),
+        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "no", "at most partly", "SAM does not reproduce"),
+        ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "unclear", "SAM is not shown .* seeds"),
+        ({"seeds": 1}, "unclear", "unclear", "One seed decides nothing: start with --seeds 5.$"),
+        ({"spread": False}, "no spread", "nothing to explain", "same test loss .* SAM has nothing to explain"),
     ],
 )
 def test_the_answer_follows_from_both_confidence_limits(planted, verdict, conclusion, said):
@@ -96,20 +106,20 @@ def test_the_answer_follows_from_both_confidence_limits(planted, verdict, conclu
     [
         (
             {"explained_share": None, "explained_unresolved": "rounding"},
-            "Rounding error hides",
+            "SAM reproduces",
             "lost in rounding error",
         ),
-        ({"explained_share": None, "explained_unresolved": "sampling"}, "raise --examples", "lost in sampling error"),
+        ({"explained_share": None, "explained_unresolved": "sampling"}, "SAM reproduces", "raise --examples"),
         (
             {"edge_lambda_max": None, "edge_residual": None, "edge_missing": "no Hessian"},
-            "not be measured",
+            "not be compared",
             ": no Hessian.",
         ),
     ],
 )
 def test_a_missing_number_gets_its_reason(small, columns, answered, said):
     histories = [[row | columns for row in history(seed)] for seed in range(2)]
-    found = compared(arm_of(16, histories, TWINS))
+    found = arm_of(16, histories, TWINS)
     assert answered in answer_of([found])
     assert ("SAM" in found.seeds_needed) <= ("edge_missing" in columns)
     assert any(said in note for note in notes_of(Plan(small()), [found], histories))
@@ -189,7 +199,7 @@ def test_the_power_in_the_batch_is_the_planted_one(power):
     arms = [replace(one, values=one.values | {"power": found}, lr=lr) for one, lr in zip(arms, rates, strict=True)]
     assert rows_of(*arms)["its scaling exponent in the batch size"][0].startswith(f"{power:.2f} ")
     assert rows_of(*arms)[THEORY] == [f"{power:.2f}"] * 3
-    assert overviews_of(arms)[2].rows[0] == [text.replace("-", "−") for text in (f"{power:.2f}", str(power))]
+    assert overviews_of(arms)[-1].rows[0] == [text.replace("-", "−") for text in (f"{power:.2f}", str(power))]
 
 
 def test_the_power_takes_only_seeds_with_a_positive_regulariser_at_every_batch():
@@ -200,14 +210,14 @@ def test_the_power_takes_only_seeds_with_a_positive_regulariser_at_every_batch()
 
 
 def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
-    ended = compared(arm_of(256, [], TWINS, ["seed 0: the twin centralized is not finite"]))
+    ended = arm_of(256, [], TWINS, ["seed 0: the twin centralized is not finite"])
     arms = [arm(batch=16), arm(sharp=0.66, twin=1.2), ended]
     arms = [replace(one, values=one.values | {"power": Interval(None, None, None, 0)}) for one in arms]
     (*_, of_sam, last), rows = sentences_of(answer_of(arms)), rows_of(*arms)
-    assert re.match("SAM explains 90 % of the difference in gradients, and at batch size 16 also", of_sam)
-    assert last == "Training diverged at batch size 256."
+    assert re.match("SAM reproduces 100 % of the sharpness difference at batch size 16", of_sam)
+    assert last == "Diverged runs are not counted."
     assert rows["side of the stability threshold"] == ["below", "at", "unknown"]
-    assert rows["SAM explains D-SGD"] == ["yes", "in the gradient only", "diverged"]
+    assert rows["D-SGD's test result"] == ["equal", "equal", "diverged"]
     assert rows["seeds that diverged"] == ["0", "0", "1"]
     assert rows["its stability threshold"] == ["0.667", "0.667", "-"]
     assert answer_of([ended]).startswith("No answer: the runs diverged.")
@@ -240,7 +250,7 @@ def test_the_data_frame_has_the_labels_and_numbers_of_the_report():
     pytest.importorskip("pandas")
     arms = {64: arm(), 128: arm_of(128, [], TWINS)}
     frame = Found("", "", {}, arms, None, None, None).to_dataframe().set_index(["total batch", "quantity"])
-    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][4:-1]
+    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][3:-1]
     share = frame.loc[64, "gradient difference explained"]
     assert Interval(share.estimate, share.lo, share.hi, share.seeds) == arms[64].values["share"]
     assert frame.loc[128].estimate.isna().all()

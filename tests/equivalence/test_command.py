@@ -41,9 +41,9 @@ def realistic(shape, classes):
 def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     command = ("equivalence", *RUN, *QUICK, "--out", "runs/mine", "--seeds")
     status, out, err = dsgd_command(*command, "1")
-    assert (status, out.startswith("More seeds are needed"), "- non-smooth loss: " in out) == (0, True, True)
-    assert err.startswith("1 run of 4 steps for D-SGD and 4 twins")
-    (first,) = Path("runs/mine/runs").glob("*/summary.json")
+    assert (status, "One seed decides nothing" in out, "- non-smooth loss: " in out) == (0, True, True)
+    assert err.startswith("1 run of 4 steps for D-SGD and 4 twins, measured once, and 2 centralized runs")
+    (first,) = Path("runs/mine/runs").glob("batch*/summary.json")
     written = first.stat().st_mtime_ns
 
     status, out, err = dsgd_command(*command, "2", "--json")
@@ -53,10 +53,17 @@ def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     assert re.match(r"Data: digits.*mlp.*ring.*4.*4", found["setting"])
 
     page = Path("runs/mine/report.html").read_text("utf-8")
-    order = [*sentences_of(found["answer"]), "SAM on the test set", "How much of D-SGD", "Data: digits"]
-    places = [unescape(re.sub("</?code>", "", page)).index(text) for text in order]
+    order = [
+        *sentences_of(found["answer"]),
+        "of the final models",
+        "Data: digits",
+        "SAM on the test set",
+        "How much of D-SGD",
+    ]
+    places = [unescape(re.sub("</?code>", "", page)).replace("−", "-").index(text) for text in order]
     assert places == sorted(places)
     assert re.findall(r"\((\w+\.svg)\)", Path("runs/mine/report.md").read_text("utf-8")) == [
+        "comparison.svg",
         "accuracy.svg",
         "answer.svg",
     ]
@@ -75,6 +82,8 @@ def test_the_command_answers_continues_and_is_found_again(dsgd_command):
         (["--rate", "scaled"], "^--rate: "),
         (["seed=0,1"], "^seed: got several values"),
         (["--out", "."], "^--out: "),
+        (["--lr-factors", "half"], "^--lr-factors: got 'half'"),
+        (["--lr-factors", "2,0"], "^--lr-factors: got 0"),
     ],
 )
 def test_wrong_options_are_named(dsgd_command, words, said):
@@ -107,7 +116,9 @@ def test_runs_that_all_diverge_give_no_answer(dsgd_command):
 @pytest.mark.slow
 def test_the_numbers_of_an_own_module_are_those_of_plain_pytorch(small, tmp_path):
     run = small(model=net, topology=nx.star_graph(3), lr=0.2)
-    found = dsgd.equivalence(run, seeds=1, batches=[8, 32], points=1, examples=64, out=tmp_path, progress=False)
+    found = dsgd.equivalence(
+        run, seeds=1, batches=[8, 32], points=1, examples=64, lr_factors=[], out=tmp_path, progress=False
+    )
     data, trained = run.task.data.load(), dsgd.train(replace(run, batch_size=8))
     x, y = torch.from_numpy(data.train.x[:]).double(), torch.from_numpy(data.train.y)
     module = trained.model()
@@ -141,8 +152,10 @@ def test_the_numbers_of_an_own_module_are_those_of_plain_pytorch(small, tmp_path
 @pytest.mark.usefixtures("undrawn")
 def test_centralized_training_in_disguise_has_nothing_to_explain(small):
     run = small("complete", model=realistic, algorithm="adapt_then_combine", optimizer="adamw", clip_norm=0.5, steps=4)
-    found = dsgd.equivalence(run, seeds=1, points=1, examples=16, progress=False)
+    found = dsgd.equivalence(run, seeds=1, points=1, examples=16, lr_factors=[], progress=False)
     assert (found.arms[16].verdict, found.folder) == ("no spread", None)
+    assert ("the fair twin" in found.answer, "centralized" in found.answer) == (True, False)
+    assert "at fixed weight scale" in found.answer
     assert max(found.arms[16].values[f"distance_{twin}"].estimate for twin in ("centralized", "rotated")) < 1e-9
 
 
@@ -150,7 +163,7 @@ def test_centralized_training_in_disguise_has_nothing_to_explain(small):
 @pytest.mark.usefixtures("undrawn")
 def test_a_module_with_other_weights_is_told_why_it_starts_anew(small, tmp_path, capsys):
     for again in (False, True):
-        dsgd.equivalence(small(model=net((), 10), n=2, steps=1), seeds=1, examples=4, out=tmp_path)
+        dsgd.equivalence(small(model=net((), 10), n=2, steps=1), seeds=1, examples=4, lr_factors=[], out=tmp_path)
         assert ("A module has new weights in each process" in capsys.readouterr().err) == again
 
 
@@ -172,18 +185,14 @@ def test_the_orders_of_a_smooth_loss_are_two_and_three(small):
 
 
 @pytest.mark.thorough
-def test_the_demo_finds_a_flatter_minimum_that_sam_explains(dsgd_command):
+def test_the_demo_finds_a_flatter_model_that_sam_explains(dsgd_command):
     (line,) = re.findall(r"\ndemo:.*\n\t\$\(BIN\)/dsgd (.*)", (ROOT / "Makefile").read_text("utf-8"))
     shutil.copytree(ROOT / "docs" / "examples", "docs/examples")
     status, out, _ = dsgd_command(*line.split())
-    assert ("SAM baseline" in out, len(out.splitlines()) <= 26, max(map(len, out.splitlines())) <= 100) == (True,) * 3
+    assert ("SAM baseline" in out, len(out.splitlines()) <= 40, max(map(len, out.splitlines())) <= 100) == (True,) * 3
     assert status == 0
     # At the edge of stability rounding decides a path, so the numbers vary between machines.
-    assert re.sub(r"[\d.]*\d", "0", out).splitlines()[:3] == [
-        "D-SGD generalises worse than centralized SGD: its test accuracy is 0 points lower.",
-        "D-SGD ends in a flatter minimum, 0 % less sharp than centralized SGD's.",
-        "SAM explains most of this difference in flatness.",
-    ]
+    assert re.search(r"final model is [45]\d % .* less sharp.* SAM reproduces (9|10)\d %", " ".join(out.split()))
 
 
 def test_two_replicas_are_not_explained_by_construction(small):

@@ -1,6 +1,7 @@
 """The equivalence's figures: test accuracy and loss, single runs for few seeds, and folders without curves."""
 
 import json
+import re
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -9,16 +10,18 @@ import numpy as np
 import pytest
 import torch
 from matplotlib.collections import LineCollection, PathCollection
+from matplotlib.text import Text
 
 import dsgd
 from dsgd.metrics import Accuracy
+from dsgd.reports.figures import COLOURS, INK
 from dsgd.reports.paper import drawn
-from dsgd.study.equivalence import figure
+from dsgd.study.equivalence import comparison_figure, curves, figure
 from dsgd.study.equivalence.curves import panels_of
 from dsgd.study.equivalence.plan import Plan
 from tests.helpers.planted_arms import arm, history, in_sweep
 
-QUICK = {"seeds": 1, "points": 1, "examples": 16, "progress": False}
+QUICK = {"seeds": 1, "points": 1, "examples": 16, "progress": False, "lr_factors": []}
 
 
 def scattered(seeds, **planted):
@@ -30,7 +33,7 @@ def test_each_batch_size_has_a_column_with_shared_axes():
     by_place = {panel.place: (panel.ylabel, panel.group, panel.title) for panel in panels}
     assert by_place[0, 1] == ("test accuracy", "accuracy", "n=4, total batch size 512, lr 0.5")
     assert by_place[3, 0] == ("test loss", "loss", "n=8, total batch size 64, lr 0.5")
-    assert [one.label for one in panels[0].series] == ["D-SGD", "centralized SGD", "SAM"]
+    assert [one.label for one in panels[0].series] == ["D-SGD", "centralized", "SAM twin"]
     assert [run[-1] for run in panels[0].series[0].runs] == pytest.approx([0.95, 0.65])
     assert [panel.ylabel for panel in panels_of([scattered(2, classes=False)])] == ["test loss"]
 
@@ -91,21 +94,42 @@ def test_the_curves_are_those_of_plain_pytorch_and_change_no_other_number(small,
         found.save_curves(tmp_path / "mine.tex")
 
 
+@pytest.mark.slow
+def test_each_colour_is_one_model_and_exported_figures_have_no_sentences(monkeypatch):
+    own = [history(seed, terms=(0.2, 1.0, 0.1)) for seed in range(2)]
+    rivals = {factor: [history(1, gain=factor / 20, sharp=1 / factor)] * 2 for factor in (0.5, 1.0, 2.0)}
+    arms, drawings = [arm(own, rivals=rivals, twin_is_centralized=False, test_examples=360)], []
+    for module in (comparison_figure, curves, figure):
+        monkeypatch.setattr(module, "save", lambda drawing, _: drawings.append(drawing))
+        monkeypatch.setattr(module, "rendered", lambda *_: None, raising=False)
+    for export in (comparison_figure.comparison_of, curves.save_curves, figure.figure_of):
+        export(arms, Path("figure.pdf"))
+
+    lines = [line for drawing in drawings for axes in drawing.axes for line in axes.lines]
+    meanings = {(line.get_color(), line.get_label().partition(" (")[0]) for line in lines if line.get_color() != INK}
+    assert meanings == set(zip(COLOURS, ["D-SGD", "centralized", "SAM twin", "fair twin"], strict=False))
+    assert lines[1].get_xydata() == pytest.approx(np.array([[4, 82.5], [2, 85], [1, 90]]))
+    assert not [text for drawing in drawings for text in drawing.findobj(Text) if text.get_text().endswith(".")]
+
+
 def test_a_plan_without_curves_measures_the_accuracy_as_released(small):
     assert Plan(small()).first.metrics[1] == Accuracy(every=0, replicas=False)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
-def test_a_released_folder_gets_final_points_and_a_note(dsgd_command, release):
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0"])
+def test_a_released_folder_keeps_its_runs_and_verdicts_and_gets_a_note(dsgd_command, release):
     shutil.copytree(Path(__file__).parents[1] / "released" / release / "folders" / "equivalence", "equivalence")
     before = {path: path.read_bytes() for path in Path("equivalence").glob("runs/*/*.jsonl")}
+    (then,) = json.loads(Path("equivalence/equivalence.json").read_text("utf-8"))["arms"]
     status, out, err = dsgd_command("resume", "equivalence", "--json")
     assert status == 0, err
     assert before == {path: path.read_bytes() for path in Path("equivalence").glob("runs/*/*.jsonl")}
-    assert f"runs of dsgd {release[:3]}, which lack the curves" in json.loads(out)["notes"][0]
-    assert "only final values" in Path("equivalence/report.html").read_text("utf-8")
+    assert re.search(f"runs of dsgd {release[:3]}.* with the fair twin", json.loads(out)["notes"][0])
+    assert ("only final values" in Path("equivalence/report.html").read_text("utf-8")) == (release != "0.5.0")
+    for verdict in ("verdict", "generalisation", "flatness", "seeds_needed") & then.keys():
+        assert json.loads(out)["arms"][0][verdict] == then[verdict]
 
 
 @pytest.mark.slow
@@ -114,7 +138,10 @@ def test_a_sweep_of_0_4_with_scaled_learning_rates_is_not_trained_again(small, t
     runs = dsgd.grid(lambda lr: small(n=2, lr=lr, steps=1), lr=[0.1])
     asked = QUICK | {"batches": [4, 16], "rate": "scaled", "out": tmp_path}
     with monkeypatch.context() as release:
-        release.setattr("dsgd.study.equivalence.plan.Plan", lambda run, curves, **options: Plan(run, **options))
+        release.setattr(
+            "dsgd.study.equivalence.plan.Plan",
+            lambda run, curves, final_models, lr_factors, **options: Plan(run, **options),
+        )
         dsgd.equivalence(runs, **asked)
     folders = sorted(tmp_path.glob("runs/*"))
     assert [one.lr for one in dsgd.equivalence(runs, **asked).arms.values()] == [0.05, 0.2]

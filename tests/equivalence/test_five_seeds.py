@@ -31,7 +31,9 @@ RUNS = {
 @pytest.mark.parametrize("name", RUNS)
 def test_five_seeds_are_consistent_with_twenty(name, tmp_path):
     run = dsgd.Run(n=8, batch_size=16, steps=200, **{"task": "digits"} | RUNS[name])
-    whole = dsgd.equivalence(run, seeds=20, points=2, baseline=False, out=tmp_path, progress=False).arms[128]
+    whole = dsgd.equivalence(run, seeds=20, points=2, baseline=False, lr_factors=[], out=tmp_path, progress=False).arms[
+        128
+    ]
     histories, random = [*dsgd.load_runs(tmp_path).values()], Random(0)
     arms = [arm_of(128, random.sample(histories, 5), whole.twins) for _ in range(100)]
     answers = Counter(arm.conclusion for arm in arms)

@@ -1,4 +1,4 @@
-"""The answer says first whether D-SGD generalises better, briefly, and how many seeds would decide what is open."""
+"""The answer says briefly what was measured on the test set, and then how many seeds would decide what is open."""
 
 import math
 import re
@@ -8,55 +8,129 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from dsgd.statistics import t_interval
+from dsgd.statistics import error_of_test_set, ratio_of_means, t_interval
 from dsgd.study.equivalence.answer import answer_of, sentences_of
-from dsgd.study.equivalence.comparison import compared
-from dsgd.study.equivalence.findings import arm_of
+from dsgd.study.equivalence.final_models import difference_interval
+from dsgd.study.equivalence.findings import excludes
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
 from dsgd.study.equivalence.power import chance_to_decide, seeds_to_decide
-from tests.helpers.planted_arms import TWINS, arm, history, in_sweep
+from tests.helpers.planted_arms import arm, history, in_sweep
 
 NOISE = (-0.002, 0.0, 0.001, 0.002, -0.001)
 DECIDED = [(-math.inf, 0), (0, math.inf), (-1, 1)]
 
 
-def gaining(gain, **planted):
-    """Five seeds, in which D-SGD's accuracy is higher by about `gain`."""
-    return arm([history(seed, gain=gain + noise, **planted) for seed, noise in enumerate(NOISE)])
+def five(gain, **planted):
+    """Five seeds, in which the accuracy is higher than the twins' by about `gain`."""
+    return [history(seed, gain=gain + noise, **planted) for seed, noise in enumerate(NOISE)]
+
+
+def gaining(gain, examples=360, **planted):
+    return arm(five(gain, **planted), test_examples=examples)
 
 
 @pytest.mark.parametrize(
     ("gain", "planted", "outcome", "said"),
     [
-        (0.02, {}, "better", "D-SGD generalises better than centralized SGD: its test accuracy is 2.0 points higher."),
-        (-0.03, {}, "worse", "D-SGD generalises worse than centralized SGD: its test accuracy is 3.0 points lower."),
-        (
-            0.004,
-            {},
-            "equal",
-            "D-SGD generalises about as well as centralized SGD: its test accuracy is within 1 point.",
-        ),
-        (
-            0.02,
-            {"loss": 0.6},
-            "better",
-            "D-SGD's test accuracy is 2.0 points higher .* but D-SGD's test loss is worse.",
-        ),
-        (0.0, {"loss": 0.4}, "equal", r"D-SGD is about as accurate .* \(within 1 point\), but .* test loss is better."),
-        (0.0, {"loss": 0.4, "classes": False}, "better", "D-SGD generalises better .*: its test loss is 20.0 % lower."),
-        (0.2, {"trained": (0.3, 2.2)}, "centralized failed", "Centralized SGD failed to train .*"),
-        (-0.2, {"trained": (2.9, 0.3)}, "D-SGD failed", ".* D-SGD failed to train .*"),
-        (0.0, {"trained": (2.3, 2.3)}, "both failed", "Neither D-SGD nor centralized SGD lowered the loss.*"),
-        (0.02, {"label_noise": 3.0}, "better", "D-SGD generalises better .*"),
-        (0.03, {"trained": (2.2, 0.3)}, "better", "D-SGD's test accuracy is 3.0 points higher .* loss is worse."),
-        (-0.03, {"trained": (0.3, 2.2)}, "worse", "D-SGD's test accuracy is 3.0 points lower .* loss is better."),
+        (0.02, {}, "better", "higher than centralized SGD's (+2.0 ± 0.2 points, and +0.0 ± 0.2 points in training"),
+        (-0.03, {"fit": 0.02}, "worse", "lower than centralized SGD's (-3.0 ± 0.2 points, and +2.0 ± 0.2 points in"),
+        (-0.03, {"fit": -0.04}, "worse", "(-3.0 ± 0.2 points), as is its training accuracy (-4.0 ± 0.2 points)."),
+        (0.004, {}, "equal", "At learning rate 0.5, D-SGD's test accuracy is within 1 point of centralized SGD's"),
+        (0.0, {"examples": 299}, "unclear", "not clearly different"),
+        (0.01, {"disagreement": 0.2}, "unclear", "not clearly different from centralized SGD's (+1.0 ± 2.1 points"),
+        (0.01, {"disagreement": 0.2, "examples": 10_000}, "better", "(+1.0 ± 0.4 points"),
+        (0.01, {"disagreement": 0.2, "examples": 0}, "better", "(+1.0 ± 0.2 points"),  # as in a released folder
+        (0.0, {"loss": 0.4, "classes": False}, "better", "test loss is lower than centralized SGD's (-0.1"),
+        (0.2, {"trained": (0.3, 2.2)}, "centralized failed", ", centralized SGD failed to train in 5 of 5 seeds"),
+        (-0.2, {"trained": (2.9, 0.3)}, "D-SGD failed", "D-SGD failed to train"),
+        (0.0, {"trained": (2.3, 2.3)}, "both failed", "D-SGD and centralized SGD failed"),
+        (0.02, {"label_noise": 3.0}, "better", "higher"),
+        (0.03, {"trained": (2.2, 0.3)}, "better", "higher"),
+        (-0.03, {"trained": (0.3, 2.2)}, "worse", "lower"),
     ],
 )
-def test_a_decided_answer_begins_with_the_generalisation(gain, planted, outcome, said):
+def test_the_answer_begins_with_the_test_and_training_result(gain, planted, outcome, said):
     found = gaining(gain, **planted)
     assert found.generalisation == outcome
-    assert re.fullmatch(said, sentences_of(answer_of([found]))[0])
+    assert said in sentences_of(answer_of([found]))[0]
+
+
+@pytest.mark.parametrize(
+    ("twice", "outcome", "said"),
+    [
+        (five(-0.01, sharp=1), "better", "at twice the learning rate, D-SGD's test accuracy is higher (+3.0 "),
+        (five(0.05, sharp=1), "unclear", "is lower (-3.0 ± 0.2 points), and its model 0.50"),
+        (five(0.02), "unclear", "at twice the learning rate, D-SGD's test accuracy is within 1 point"),
+        ([None] * 5, "better", "at half the learning rate"),
+        ([None, *five(0.05)[1:]], "unclear", "at half the learning rate"),
+    ],
+)
+def test_better_means_better_than_every_rival_and_a_diverged_one_costs_no_seed(twice, outcome, said):
+    found = arm(five(0.02), rivals={0.5: five(-0.05), 2.0: twice[::-1]}, test_examples=360)
+    assert (found.generalisation, found.seeds, found.seeds_needed) == (outcome, 5, {})
+    assert said in sentences_of(answer_of([found]))[3]
+
+
+def test_a_non_linear_step_is_judged_by_the_rival_and_sam_by_the_fair_twin():
+    found = arm(five(0.0), rivals={1.0: five(0.05, sharp=0.25)}, twin_is_centralized=False, test_examples=360)
+    assert (found.generalisation, found.flatness) == ("worse", "sharper")
+    assert found.values["accuracy_difference"].estimate == pytest.approx(0)
+    assert re.search("2.00.* times as sharp as .* SAM reproduces 100 % .* from the fair twin", answer_of([found]))
+    assert arm(five(0.0), rivals={1.0: [None] * 5}, twin_is_centralized=False).generalisation == "centralized failed"
+
+
+@pytest.mark.parametrize(
+    ("scale", "of_rival", "said"),
+    [
+        ("fixed", "fixed", "2.00 times as sharp as centralized SGD's at fixed weight scale. SAM does not"),
+        ("partly fixed", "partly fixed", "2.00 times as sharp as centralized SGD's at partly fixed scale"),
+        ("fixed", "trained", "less sharp than centralized SGD's at the trained scale. SAM reproduces"),
+    ],
+)
+def test_flatness_is_judged_at_the_scale_that_all_models_have(scale, of_rival, said):
+    own, rival = five(0.0), five(0.0)
+    fixed = {"edge_fixed_lambda_max": 4.0, "centralized_edge_fixed_lambda_max": 2, "rotated_edge_fixed_lambda_max": 2}
+    for rows in own + rival:
+        rows[-1] |= fixed | {"edge_scale": scale}
+    rival[0][-1]["edge_scale"] = of_rival
+    found = arm(own, rivals={2.0: rival}, test_examples=360)
+    assert said in answer_of([found])
+    assert found.values["sharpness_ratio_dsgd"].estimate == pytest.approx(0.5)
+
+
+def test_no_seeds_are_advised_where_the_test_set_is_the_limit():
+    found = gaining(0.01, disagreement=0.2)
+    assert (found.limited_by_test_set, found.seeds_needed) == (True, {"generalisation": None})
+    assert "The 360 test examples, not the seeds, limit" in answer_of([found])
+    assert "--seeds" not in answer_of([found])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("examples", [360, 2000])
+@pytest.mark.parametrize("seeds", [5, 20])
+def test_the_interval_covers_the_difference_on_unseen_examples(seeds, examples):
+    """Each model is more often right on 3 % of the examples, so the true difference is 0."""
+    random, misses = np.random.default_rng(0), []
+    for _ in range(1000):
+        favoured = random.choice([-1, 0, 1], examples, p=[0.03, 0.94, 0.03])
+        scores = favoured * (random.random((seeds, examples), dtype="f") < 0.5)
+        errors = error_of_test_set(scores, examples), 0.0
+        misses.append([excludes(difference_interval(scores.mean(axis=1).tolist(), error), 0) for error in errors])
+    over_both, over_seeds = np.mean(misses, axis=0)
+    assert 0.02 < over_both <= 0.07 < 0.2 < over_seeds
+
+
+def test_sams_fraction_has_the_limits_at_which_a_paired_t_test_rejects():
+    sam, own = np.array([1.0, 1.4, 0.7, 1.2]), np.array([2.0, 2.1, 1.2, 3.0])
+    found = ratio_of_means(sam, own)
+    assert [stats.ttest_rel(sam, limit * own).pvalue for limit in (found.lo, found.hi)] == pytest.approx([0.05] * 2)
+    assert ratio_of_means(sam, own - 2).lo is None
+
+
+def test_models_that_agree_on_every_test_example_may_differ_on_others():
+    found = arm([history(seed) for seed in range(5)], test_examples=600)
+    assert found.values["accuracy_difference_vs_centralized_x1"].half_width == 3 / 600
 
 
 def test_many_seeds_keep_students_interval():
@@ -75,33 +149,30 @@ def test_the_difference_is_paired():
 
 
 @pytest.mark.parametrize("gains", [(0.03, 0.05), (0.02, 0.02), (0.0, 0.0), (0.05, -0.01, 0.04, 0.03, 0.0)])
-def test_a_lead_that_may_be_chance_asks_for_seeds_first(gains):
-    found = arm([history(seed, gain=gain) for seed, gain in enumerate(gains)])
-    first, second, *_ = sentences_of(answer_of([found]))
-    total = found.seeds_needed["generalisation"]
-    assert total > len(gains)
-    assert re.match(
-        f"More seeds are needed to tell whether D-SGD generalises better: .* {total} in all.*--seeds", first
-    )
-    assert second.endswith("which may be chance.")
+def test_a_lead_that_may_be_chance_asks_for_seeds_last(gains):
+    found = arm([history(seed, gain=gain) for seed, gain in enumerate(gains)], test_examples=360)
+    first, *_, last = sentences_of(answer_of([found]))
+    assert "not clearly different" in first
+    assert len(gains) < int(re.search(r"--seeds (\d+)", last)[1]) <= found.seeds_needed["generalisation"]
 
 
 def test_no_number_is_promised_where_no_feasible_one_would_decide():
     found = arm([history(seed, gain=0.1 * (-1) ** seed) for seed in range(10)])
     assert found.seeds_needed["generalisation"] is None
-    assert answer_of([found]).startswith("The seeds differ so much that even 100 may not tell")
+    assert answer_of([found]).endswith("Even 100 seeds may not decide the test result.")
 
 
 def test_seeds_that_diverge_raise_the_number_and_are_mentioned():
     histories = [history(seed, gain=gain) for seed, gain in enumerate((0.05, -0.01, 0.04, 0.03, 0.0))]
-    whole, half = (compared(arm_of(64, histories, TWINS, ["seed 9: inf"] * lost)) for lost in (0, 5))
+    whole, half = (arm(histories, ["seed 9: inf"] * lost) for lost in (0, 5))
     assert half.seeds_needed["generalisation"] > whole.seeds_needed["generalisation"]
-    assert "not counting runs that diverged" in answer_of([half])
+    assert "Diverged runs are not counted" in answer_of([half])
 
 
 def test_batch_sizes_that_differ_get_their_own_clauses():
-    answer = answer_of(in_sweep([gaining(0.0), gaining(0.04)], [{}], [64, 512]))
-    assert "is about equal (within 1 point) at batch size 64 and 4.0 points higher at batch size 512." in answer
+    answer = answer_of(in_sweep([gaining(0.0), gaining(0.04, sharp=0.75)], [{}], [64, 512]))
+    assert "is within 1 point at batch size 64 and higher at batch size 512." in answer
+    assert "At equal steps, D-SGD's sharpness ratio is 0.50 at batch size 64 and 0.75 at 512: a rise (×1.50" in answer
 
 
 @pytest.mark.parametrize(
@@ -109,15 +180,21 @@ def test_batch_sizes_that_differ_get_their_own_clauses():
 )
 def test_heterogeneity_is_named_where_it_dominates(terms, dominates):
     answer = answer_of([gaining(-0.03, share=0.05, twin=1.0, terms=terms)])
-    assert ("Data heterogeneity between the nodes, not SAM" in answer) == dominates
+    assert ("data heterogeneity dominates" in answer) == dominates
 
 
 def test_notes_name_a_far_seed_and_a_failed_one(small):
     histories = [history(0), history(1, gain=-0.45, trained=(2.2, 0.3)), history(2, gain=0.01)]
-    found = compared(arm_of(16, histories, TWINS, seeds=[7, 8, 9]))
+    found = arm(histories, batch=16, seeds=[7, 8, 9])
     notes = " ".join(notes_of(Plan(small()), [found], histories))
     assert "Seed 8 is far from the others: D-SGD ends with a test accuracy of 35.0 %, against 80.0 % to 81.0 %" in notes
     assert "D-SGD failed to train in 1 of 3 seeds, first in seed 8" in notes
+
+
+@pytest.mark.parametrize(("loss", "noted"), [(0.6, True), (0.4, False)])
+def test_a_test_loss_that_disagrees_gets_a_note(small, loss, noted):
+    notes = notes_of(Plan(small()), [gaining(0.02, loss=loss)], five(0.02, loss=loss))
+    assert any(note.startswith("Unlike its test accuracy") for note in notes) == noted
 
 
 def random_arm(random, seeds, classes):
@@ -131,11 +208,21 @@ def random_arm(random, seeds, classes):
         "spread": random.random() < 0.9,
         "scatter": random.choice([0.01, 1, 20]),
         "classes": classes,
+        "disagreement": random.choice([0, 0.3]),
+        "fit": random.choice([0, -0.03]),
     }
     gain, noise = random.choice([-0.03, 0, 0.03]), random.choice([0.001, 0.03])
     left = random.choice([seeds] * 6 + [seeds // 2, 0])
     histories = [history(seed, gain=random.gauss(gain, noise), **planted) for seed in range(left)]
-    return compared(arm_of(64, histories, TWINS, ["seed 0: the loss is inf; twice"] * (seeds - left)))
+    linear, scale = random.choice([True, False]), random.choice(["plain", "trained"])
+    for rows in histories:
+        rows[-1]["edge_scale"] = scale
+    rivals = {}
+    for factor in (0.5, 3.0) if linear else (0.5, 1.0, 3.0):
+        lead, finished = random.choice([-0.05, 0, 0.05]), random.choice([seeds] * 4 + [seeds - 1, 0])
+        rivals[factor] = [history(seed, gain=lead, classes=classes) for seed in range(finished)]
+    diverged = ["seed 0: the loss is inf; twice"] * (seeds - left)
+    return arm(histories, diverged, rivals, twin_is_centralized=linear, test_examples=360)
 
 
 @pytest.mark.slow
@@ -155,14 +242,14 @@ def test_every_answer_has_at_most_four_short_sentences():
         answer = answer_of(arms)
         sentences = sentences_of(answer)
         assert len(sentences) <= 4, answer
-        assert max(len(sentence.split()) for sentence in sentences) <= 25, answer
-        assert not re.search(r"[;\[]|  | [,.]|,,|None|nan", answer), answer
-        assert sentences[0].startswith(("More seeds", "The seeds differ")) == any(one.seeds_needed for one in arms)
-        if re.search("D-SGD generalises better than", answer):
-            leads = [
-                one.values["accuracy_difference"].lo or -one.values["loss_difference"].hi for one in arms if one.seeds
-            ]
-            assert min(leads) > 0, answer
+        words = [re.sub(r" \[.*?\]| ± \S+", "", sentence).split() for sentence in sentences]
+        assert max(map(len, words)) <= 25, answer
+        assert not re.search(r";|  | [,.]|,,|None|nan|minim|generalis", answer), answer
+        assert not any("--seeds" in sentence for sentence in sentences[:-1]), answer
+        for one in arms:
+            if one.generalisation == "better" and one.values["accuracy_difference"].n:
+                leads = [one.values[f"accuracy_difference_vs_{rival}"] for rival in one.rivals]
+                assert all(lead.lo > 0 for lead in leads if lead.n == one.seeds), answer
         shapes |= {re.sub(r"[\d.]+", "#", sentence) for sentence in sentences}
     assert len(shapes) > 200
 

@@ -106,6 +106,8 @@ def test_points_are_spread_over_the_training_and_avoid_the_moment_after_a_rare_g
         ("topology.n", {"n": 1}, {}),
         ("algorithm", {"algorithm": "centralized"}, {}),
         ("gradient", {"gradient": "average_direction_sam"}, {}),
+        ("lr_factors", {}, {"lr_factors": 2}),
+        ("lr_factors", {}, {"lr_factors": [float("nan")]}),
     ],
 )
 def test_what_cannot_be_measured_is_refused_and_leaves_nothing(small, tmp_path, key, settings, arguments):

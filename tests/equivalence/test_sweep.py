@@ -10,7 +10,7 @@ from dsgd.errors import KnobError
 from dsgd.study import Key
 
 RUN = ("task={name: digits, train_size: 64}", "model.widths=[2]", "n=4", "batch_size=4", "steps=2")
-QUICK = {"seeds": 1, "points": 1, "examples": 16, "progress": False}
+QUICK = {"seeds": 1, "points": 1, "examples": 16, "progress": False, "lr_factors": []}
 
 
 @pytest.mark.slow
@@ -28,14 +28,15 @@ def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command):
     assert Path("swept/answer.pdf").read_bytes().startswith(b"%PDF")
     assert Path("swept/accuracy.pdf").read_bytes().startswith(b"%PDF")
     for arm in found["arms"]:
-        cells = f"{arm['settings']['topology']} & unclear & {100 * arm['values']['share']['estimate']:.0f} \\%"
+        cells = f"{arm['settings']['topology']} & {100 * arm['values']['share']['estimate']:.0f} \\%"
         assert cells in Path("swept/answer.tex").read_text("utf-8")
         accuracies = (100 * arm["values"][f"test_accuracy_{model}"]["estimate"] for model in ("dsgd", "centralized"))
         assert "{:.1f} \\% & {:.1f} \\%".format(*accuracies) in Path("swept/answer.tex").read_text("utf-8")
+    assert len([*Path("swept/runs").glob("centralized*")]) == 2  # both topologies share them
     table = dsgd_command("table", "swept")[1]
-    assert ("exponential" in table, "twins" in table) == (True, False)
+    assert ("exponential" in table, "twins" in table, "centralized" in table) == (True, False, False)
 
-    min(Path("swept/runs").glob("*/summary.json")).unlink()
+    min(Path("swept/runs").glob("topology*/summary.json")).unlink()
     _, out, err = dsgd_command("resume", "swept", "--json")
     assert ("1 of 2 runs left" in err, json.loads(out)) == (True, found)
 

@@ -6,6 +6,7 @@ from itertools import product
 
 from dsgd.statistics import Interval
 from dsgd.study.equivalence.comparison import compared
+from dsgd.study.equivalence.final_models import with_final_models
 from dsgd.study.equivalence.findings import arm_of
 
 TWINS = ("centralized", "rotated")
@@ -28,12 +29,15 @@ def history(
     spread=True,
     scatter=1.0,
     label_noise=0.0,
+    fit=0.0,
+    disagreement=0.0,
 ):
     """The twins end with `accuracy` and a test loss of 0.5, and D-SGD with `accuracy + gain` and `loss`.
 
     `trained` has the training losses of D-SGD and of the twins. D-SGD is `sharp` times as sharp as the centralized
     twin, and the SAM twin `twin` times. `terms` are the lengths of SAM's term, heterogeneity term and remainder.
     No test loss is below the training loss, to which noisy labels then add `label_noise`.
+    D-SGD's training accuracy is higher by `fit`. `disagreement` is the standard deviation of its gain over examples.
     """
     off = scatter * WOBBLE[seed % len(WOBBLE)]
     ends = {"{}_mean_model": (accuracy + gain, loss + off / 100, trained[0])}
@@ -60,11 +64,20 @@ def history(
             for name, length in zip(("correction", "heterogeneity", "remainder"), terms or (), strict=False):
                 row[f"explained_{name}"] = length * math.exp(off)
         rows.append(row)
+    row |= {"test_example_losses_mean_model": [loss] * 2, "centralized_test_example_losses": [0.5] * 2}
+    if classes:
+        row |= {"train_accuracy_mean_model": 0.9 + fit + off / 10, "centralized_train_accuracy": 0.9}
+        row["test_example_accuracies_mean_model"] = [accuracy + gain + side * disagreement for side in (-1, 0, 1)]
+        row["centralized_test_example_accuracies"] = [accuracy] * 3
     return rows
 
 
-def arm(histories):
-    return replace(compared(arm_of(64, histories, TWINS)), lr=0.5)
+def arm(histories, diverged=(), rivals=None, batch=64, twins=TWINS, seeds=(), **fields):
+    """`rivals` has the histories by factor, with None for a seed that diverged."""
+    by_seed = dict(zip(seeds or range(len(histories)), histories, strict=True))
+    finished = {factor: {seed: rows for seed, rows in enumerate(own) if rows} for factor, own in (rivals or {}).items()}
+    found = replace(arm_of(batch, histories, twins, diverged, seeds), lr=0.5, **fields)
+    return compared(with_final_models(found, by_seed, finished))
 
 
 def in_sweep(arms, settings, batches):

@@ -53,6 +53,12 @@ def equivalence(
     no_baseline: Annotated[
         bool, typer.Option("--no-baseline", help="Do not train the centralized SAM baseline, spectral_sam.")
     ] = False,
+    lr_factors: Annotated[
+        str,
+        typer.Option(
+            metavar="F1,F2,...|none", help="Train centralized models at these multiples of the learning rate, and at 1."
+        ),
+    ] = "0.5,1,2",
     out: Annotated[
         Path | None,
         typer.Option(
@@ -71,9 +77,9 @@ def equivalence(
     data: Data = None,
     loss: Loss = None,
 ) -> None:
-    """Compare D-SGD with centralized SGD and SAM.
+    """Compare D-SGD with centralized training and SAM.
 
-    Tell over several seeds whether D-SGD generalises better, whether it ends flatter, and how much average-direction
+    Tell over several seeds whether D-SGD is more accurate, whether it ends flatter, and how much average-direction
     SAM explains: dsgd equivalence my.yaml --batches 512,2048,8192. Sweep any setting: dsgd equivalence my.yaml
     topology=ring,exponential n=8,16. The folder gets a report, the figures as PDF and the table as LaTeX. The same
     command continues after an interruption.
@@ -84,4 +90,5 @@ def equivalence(
     words = (*overrides, *overrides_of(device, insecure_cluster))
     rate = "scaled" if rate == "linear" else rate  # as lr_scaling names it
     asked = Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers, borrow_preconditioner)
-    answer(replace(asked, track=tuple(track or ()), baseline=not no_baseline, storage=storage), dry_run, as_json)
+    asked = replace(asked, track=tuple(track or ()), baseline=not no_baseline, storage=storage, lr_factors=lr_factors)
+    answer(asked, dry_run, as_json)

@@ -34,7 +34,7 @@ from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named
 from dsgd.training.validation.data_line import data_lines
 
-OPTIONS = re.compile("^(seeds|batches|rate|points|examples|out|track|storage): ")  # arguments of `dsgd.equivalence`
+OPTIONS = re.compile("^(seeds|batches|rate|points|examples|out|track|storage|lr_factors): ")  # of `dsgd.equivalence`
 
 
 @dataclass(frozen=True)
@@ -55,11 +55,14 @@ class Asked:
     track: tuple[str, ...] = ()
     baseline: bool = True
     storage: str | None = None
+    lr_factors: str = "0.5,1,2"
 
     def command(self, folder: Path) -> str:
         """Return the command that continues this one."""
         options = {"seeds": self.seeds, "points": self.points, "examples": self.examples, "out": folder}
         options |= {"batches": self.batches, "rate": self.rate} if self.batches else {}
+        if self.lr_factors != Asked.lr_factors:
+            options["lr-factors"] = self.lr_factors
         spelled = [word for name, value in options.items() for word in (f"--{name}", str(value))]
         given = [*([str(self.path)] if self.path else []), *typed_overrides(self.words)]
         flags = ["--orders"] * self.orders + ["--borrow-preconditioner"] * self.borrow_preconditioner
@@ -73,6 +76,16 @@ class Asked:
             return () if self.batches is None else tuple(int(total) for total in self.batches.split(","))
         except ValueError:
             raise ConfigError(f"--batches: got {self.batches!r}; expected totals such as 512,2048,8192") from None
+
+    def factors(self) -> tuple[float, ...]:
+        """Return the factors on the learning rate of the centralized runs."""
+        if self.lr_factors.lower() == "none":
+            return ()
+        try:
+            return tuple(float(factor) for factor in self.lr_factors.split(","))
+        except ValueError:
+            wanted = "numbers such as 0.5,1,2, or none"
+            raise ConfigError(f"--lr-factors: got {self.lr_factors!r}; expected {wanted}") from None
 
 
 def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
@@ -92,7 +105,8 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
     try:
         names = ("seeds", "rate", "points", "examples", "orders", "borrow_preconditioner", "baseline")
         runs = {setting: one.run for setting, one in configs.items()}
-        plans = plans_of(runs, batches=asked.totals(), **{option: vars(asked)[option] for option in names})
+        options = {name: vars(asked)[name] for name in names}
+        plans = plans_of(runs, batches=asked.totals(), lr_factors=asked.factors(), **options)
         # The twins need memory too. The smallest batch stands for all: one that is too large gets a message of its own.
         for plan in plans.values():
             check_machine(Config(config.name, plan.first, backend, config.keeping))
@@ -117,9 +131,9 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
         )
         raise typer.Exit(status_of(error)) from None
     except ConfigError as error:
-        raise ConfigError(*(OPTIONS.sub(r"--\1: ", problem) for problem in error.problems)) from error
+        raise ConfigError(*map(_with_option, error.problems)) from error
     except (ValueError, Busy) as error:
-        raise ConfigError(OPTIONS.sub(r"--\1: ", str(error))) from error
+        raise ConfigError(_with_option(str(error))) from error
     except OSError as error:
         if not is_unwritten(error, folder):
             raise
@@ -128,6 +142,11 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
     output.show(summary, in_text(summary, named()), as_json)
     if all(arm.verdict == "diverged" for arm in found.arms.values()):
         raise typer.Exit(1)
+
+
+def _with_option(problem: str) -> str:
+    """Spell the argument that a message begins with as its option."""
+    return OPTIONS.sub(lambda match: f"--{match[0].replace('_', '-')}", problem)
 
 
 def _default_folder(name: str, config: Config) -> Path:

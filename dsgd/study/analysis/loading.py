@@ -24,6 +24,7 @@ from dsgd.study.run_store import (
     State,
     StoredRun,
     holds_runs,
+    is_rival,
     read_contents,
     read_store,
     settings_text,
@@ -80,6 +81,7 @@ class Reading:
             if holds_runs(folder):
                 store = read_store(folder, [FULL_PATHS.get(name, name) for name in apart])
                 runs = [replace(run, replaced="") if replaced else run for run in store.runs]
+                runs = [run for run in runs if not is_rival(run.entry)]
                 if not (folder / SWEEP).is_file():  # the order of all releases, on which rows and colours depend
                     runs.sort(key=lambda run: run.path)
                 self.warnings += store.warnings

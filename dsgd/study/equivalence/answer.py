@@ -1,67 +1,59 @@
-"""Put the findings into at most four short sentences: seeds, generalisation, flatness, and what SAM explains."""
+"""Put the findings into at most four short sentences: test result, sharpness, SAM, the best rival, and what is open.
+
+Each topic offers clauses from the most detailed to the briefest, and the first one that fits is used. Every difference
+is D-SGD's value minus the other model's.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import product
 
-from dsgd.statistics import FEW_SEEDS
+from dsgd.statistics import FEW_SEEDS, Interval
 from dsgd.study.equivalence.comparison import (
     ACCURACY_MARGIN,
-    BOTH_FAILED,
-    CENTRALIZED_FAILED,
-    DSGD_FAILED,
+    BETTER,
+    FAILURES,
     LOSS_MARGIN,
     RATIO,
+    SHARE,
     SHARPNESS_MARGIN,
-    by_test_loss,
+    TWIN_RATIO,
+    best_rival,
+    diverged_seeds,
+    failures,
     has_accuracy,
+    is_centralized,
     is_heterogeneous,
+    is_within,
+    measure_of,
+    outcome_against,
+    same_rate_outcome,
+    who_failed,
 )
-from dsgd.study.equivalence.findings import NOTHING, SOME, Arm, value_of
-from dsgd.study.equivalence.plan import CENTRALIZED
+from dsgd.study.equivalence.final_models import ratio_change, reference_of
+from dsgd.study.equivalence.findings import MOST, NOTHING, SOME, Arm, change_of, excludes, value_of
 from dsgd.study.equivalence.power import most_feasible
-from dsgd.study.equivalence.tables import has_batches, name_of
+from dsgd.study.equivalence.tables import (
+    common_reference,
+    has_batches,
+    has_separate_twin,
+    hundredths,
+    name_of,
+    percent,
+    scale_of,
+)
 
-QUESTION = "Does D-SGD generalise better than centralized SGD, and does SAM explain the difference?"
-MOST_WORDS = 25  # of a sentence
+QUESTION = "Is D-SGD more accurate or flatter than centralized training, and does SAM explain the difference?"
+MOST_SENTENCES = 4
+MOST_WORDS = 25  # of a sentence, in which a confidence interval is part of its number
+INTERVAL = re.compile(r" \[[^\]]*\]| ± \S+")
 LONGEST_PLACE = 40  # characters of the settings that one clause names; the table names all
 NEXT_SEEDS = 10  # the most that an estimate from few seeds asks for at once
-OPEN = {  # the questions of `Arm.seeds_needed`, in the reader's order
-    "generalisation": "whether D-SGD generalises better",
-    "flatness": "whether D-SGD ends flatter",
-    "SAM": "whether SAM explains the difference",
-}
-FAILURES = {
-    CENTRALIZED_FAILED: "Centralized SGD failed to train in {seeds}, so D-SGD's lead says nothing of generalisation.",
-    DSGD_FAILED: "D-SGD does worse than centralized SGD, because D-SGD failed to train in {seeds}.",
-    BOTH_FAILED: "Neither D-SGD nor centralized SGD lowered the loss, so their generalisation cannot be compared.",
-}
-WITHOUT_DIVERGED = ", not counting runs that diverged"
-HETEROGENEITY = "heterogeneity"
-NO_SPREAD = "SAM has nothing to explain, because the nodes' models were always equal: try a sparser topology."
-SAM_SENTENCES = {  # the conclusions that need no number
-    HETEROGENEITY: (
-        "Data heterogeneity between the nodes, not SAM, is the main reason why D-SGD's gradients differ from "
-        "centralized SGD's."
-    ),
-    NOTHING: "SAM has nothing to explain, because D-SGD's gradient equals centralized SGD's, as for a quadratic loss.",
-    "no": "SAM does not explain how D-SGD differs from centralized SGD.",
-    "at most partly": "SAM explains at most part of how D-SGD differs from centralized SGD.",
-}
-OF_MODELS = ("yes", "at least partly", "partly")  # the conclusions in which SAM explains some of the trained model
-OF_GRADIENTS = ("at least in the gradient", "in the gradient only")
-SAM_PHRASES = {  # for arms with different conclusions; each follows "SAM explains"
-    "yes": "most of the difference",
-    "at least partly": "at least part of the difference",
-    "partly": "part of the difference",
-    "at least in the gradient": "part of the gradient difference",
-    "in the gradient only": "only part of the gradient difference",
-    HETEROGENEITY: "less than data heterogeneity does",
-    "at most partly": "at most part of the difference",
-    "no": "almost nothing",
-    NOTHING: "nothing (there is no difference)",
-}
+OPEN = {"generalisation": "the test result", "flatness": "the sharpness", "SAM": "SAM's part"}  # in the reader's order
+MARGINS = {"accuracy": f"{100 * ACCURACY_MARGIN:g} point", "loss": f"{100 * LOSS_MARGIN:g} %"}
+MULTIPLES = {0.5: "half", 2.0: "twice"}
 
 
 def answer_of(arms: Sequence[Arm]) -> str:
@@ -69,15 +61,17 @@ def answer_of(arms: Sequence[Arm]) -> str:
     trained = [arm for arm in arms if arm.seeds]
     if not trained:
         return "No answer: the runs diverged. Lower the learning rate."
-    seeds = _of_seeds(trained)
-    findings = [_of_generalisation(trained, arms), _of_flatness(trained, arms), _of_sam(trained, arms)]
-    if seeds and any(arm.diverged for arm in arms):
-        # Four sentences leave no room for another. That of the flatness always has room for the remark.
-        place = 0 if _is_short(findings[0] + WITHOUT_DIVERGED) else 1
-        findings[place] = f"{findings[place].removesuffix('.')}{WITHOUT_DIVERGED}."
-    elif any(arm.diverged for arm in arms):
-        findings.append(_of_divergence(arms))
-    return " ".join(filter(None, (seeds, *findings)))
+    if len(arms) == 1:
+        topics = [clauses(arms[0]) for clauses in (_test_result, _sharpness, _sam, _rival)]
+    else:
+        topics = [clauses(trained, arms) for clauses in (_test_results, _sharpnesses, _sam_shares, _rivals)]
+    topics = [clauses for clauses in (*topics, _limits(arms)) if clauses]
+
+    if len(topics) > MOST_SENTENCES:  # SAM then shares a sentence with the sharpness, or else with the rival
+        first = 1 if any(map(_is_short, _joined(topics[1], topics[2]))) else 2
+        topics[first : first + 2] = [_joined(topics[first], topics[first + 1])]
+    sentences = map(_first_short, topics)
+    return " ".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences)
 
 
 def sentences_of(answer: str) -> list[str]:
@@ -85,233 +79,254 @@ def sentences_of(answer: str) -> list[str]:
     return re.split(r"(?<=\.) (?=[A-Z])", answer)
 
 
-def _of_seeds(arms: Sequence[Arm]) -> str:
-    """Say how many seeds would decide the first open question; nothing if none is open."""
-    name = next((name for name in OPEN if any(name in arm.seeds_needed for arm in arms)), None)
-    if name is None:
-        return ""
-    question = OPEN[name]
-    undecided = [arm for arm in arms if name in arm.seeds_needed]
-    trained = max(arm.seeds + len(arm.diverged) for arm in undecided)
-    feasible = [total for arm in undecided if (total := arm.seeds_needed[name])]
-    total = max(feasible, default=None)
-    if total and all(arm.seeds == 1 for arm in undecided):
-        return f"More seeds are needed, because one seed decides nothing: start with {total} in all (--seeds {total})."
-    if trained < FEW_SEEDS and (total is None or total > NEXT_SEEDS):
-        guess = total or f"over {most_feasible(trained)}"
-        return f"More seeds are needed to tell {question}: perhaps {guess} in all, but try --seeds {NEXT_SEEDS} first."
-    if total is None:
-        return f"The seeds differ so much that even {most_feasible(trained)} may not tell {question}."
-    amount = "perhaps" if trained < FEW_SEEDS else "about"  # so few seeds hardly tell their variance
-    needed = f"More seeds are needed to tell {question}: {amount} {total} in all (--seeds {total})"
-    return f"{needed}, though some settings need more." if len(feasible) < len(undecided) else f"{needed}."
-
-
-def _of_divergence(arms: Sequence[Arm]) -> str:
-    where = _where([arm for arm in arms if arm.diverged], arms)
-    if all(not arm.seeds for arm in arms if arm.diverged):
-        return f"Training diverged {where}."
-    return f"Some seeds diverged {where}".rstrip() + ", and are not counted."
-
-
-def _of_generalisation(trained: Sequence[Arm], arms: Sequence[Arm]) -> str:
-    """Say whether D-SGD generalises better. Where the test loss says otherwise, claim only the accuracy."""
-    by_accuracy = all(map(has_accuracy, trained))
-    measure = "test accuracy" if by_accuracy else "test loss"
-    margin = f"{100 * ACCURACY_MARGIN:g} point" if by_accuracy else f"{100 * LOSS_MARGIN:g} %"
-    objection = _objection(trained, arms) if by_accuracy else ""
-    groups = _grouped(trained, lambda arm: arm.generalisation)
-    if len(groups) > 1 or by_accuracy != any(map(has_accuracy, trained)):
-        return _of_mixed_generalisation(groups, arms, margin, objection)
-
-    (outcome,) = groups
-    where = _where(trained, arms) if len(trained) == len(arms) else ""
+def _test_result(arm: Arm) -> list[str]:
+    """Compare one arm's test result at the same learning rate. The training result shows if D-SGD just fits slower."""
+    opening = f"at learning rate {arm.lr:g},"
+    outcome = same_rate_outcome(arm)
+    if is_centralized(arm):
+        return [f"{opening} D-SGD ends with the same test loss as {arm.compared_with}, to 0.01 %"]
     if outcome in FAILURES:
-        seeds = "this seed" if all(arm.seeds == 1 for arm in trained) else "some or all seeds"
-        return FAILURES[outcome].format(seeds=seeds)
-    if outcome == "equal" and objection:
-        return _sentence(f"D-SGD is about as accurate as centralized SGD (within {margin})", objection)
+        seeds = f"{[*failures(arm).values()].count(outcome)} of {arm.seeds} seeds"
+        return [f"{opening} {who_failed(outcome, arm)} failed to train in {seeds}"]
+
+    measure = measure_of(arm)
+    test = value_of(arm, f"{measure}_difference_vs_{reference_of(arm)}")
+    training = value_of(arm, f"train_{measure}_difference_vs_{reference_of(arm)}")
+    claim = f"{opening} D-SGD's test {measure} is {_relation(outcome, measure)} {arm.compared_with}'s"
+    in_test = _difference(test, measure)
+    in_training = _difference(training, measure)
+    if not training.n:
+        return [f"{claim} ({in_test})"]
+    has_same_sign = (test.estimate or 0.0) * (training.estimate or 0.0) > 0
+    if outcome in ("better", "worse") and excludes(training, 0.0) and has_same_sign:
+        return [f"{claim} ({in_test}), as is its training {measure} ({in_training})"]
+    return [f"{claim} ({in_test}, and {in_training} in training {measure})"]
+
+
+def _relation(outcome: str, measure: str) -> str:
     if outcome == "equal":
-        return _sentence(
-            "D-SGD generalises about as well as centralized SGD", where, f": its {measure} is within {margin}"
-        )
-    if outcome == "unclear" and len(arms) == 1:
-        gap = _gap(trained)
-        lead = f"So far, D-SGD's {measure} is {gap} than centralized SGD's"
-        if gap.startswith("0.0 "):
-            lead = f"So far, D-SGD's {measure} equals centralized SGD's"
-        return _sentence(lead, ", which may be chance", objection)
+        return f"within {MARGINS[measure]} of"
     if outcome == "unclear":
-        return _sentence(f"So far, neither D-SGD nor centralized SGD is clearly ahead in {measure}", objection)
-    if objection:
-        return _sentence(f"D-SGD's test accuracy is {_gap(trained)} than centralized SGD's", objection)
-    return _sentence(f"D-SGD generalises {outcome} than centralized SGD", where, f": its {measure} is {_gap(trained)}")
+        return "not clearly different from"
+    return "higher than" if (outcome == "better") == (BETTER[measure] > 0) else "lower than"
 
 
-def _of_mixed_generalisation(
-    groups: Mapping[str, Sequence[Arm]], arms: Sequence[Arm], margin: str, objection: str
-) -> str:
-    """Return the most detailed sentence that is short enough."""
-    every = [arm for some in groups.values() for arm in some]
-    brief = {"better": "better", "worse": "worse", "equal": "about equal", "unclear": "undecided"}
-    brief |= {CENTRALIZED_FAILED: "ahead only because centralized SGD failed", DSGD_FAILED: "worse"}
-    brief |= {BOTH_FAILED: "meaningless (neither model trained)"}
-    detailed = brief | {"equal": f"about equal (within {margin})"}
-    if len({*map(has_accuracy, every)}) > 1:
-        subject, detailed = "Against centralized SGD, D-SGD's test result is", brief
+def _difference(found: Interval, measure: str) -> str:
+    """Format a difference of accuracies or losses, with enough digits to show if its interval excludes 0."""
+    estimate = found.estimate or 0.0
+    reach = found.half_width
+    if measure == "loss":
+        return f"{estimate:+.3g}" if reach is None else f"{estimate:+.3g} ± {reach:.3g}"
+    if reach is None:
+        return f"{round(100 * estimate, 1) or 0.0:+.1f} points"
+    decimals = 2 if round(100 * reach, 1) in (0, round(100 * abs(estimate), 1)) else 1
+    return f"{round(100 * estimate, decimals) or 0.0:+.{decimals}f} ± {100 * reach:.{decimals}f} points"
+
+
+def _sharpness(arm: Arm) -> list[str]:
+    ratio = value_of(arm, RATIO)
+    if not ratio.n:
+        return ["the sharpness could not be compared"]
+    claim = f"D-SGD's final model is {_how_sharp(ratio, arm.flatness)}"
+    scale = scale_of([arm])
+    if than := {"flatter": "than", "sharper": "as"}.get(arm.flatness):
+        return [f"{claim} {than} {arm.compared_with}'s{scale}", f"{claim}{scale}"]
+    return [f"{claim}{scale}"]
+
+
+def _how_sharp(ratio: Interval, flatness: str) -> str:
+    if flatness == "equal":
+        return f"equally sharp within {100 * (SHARPNESS_MARGIN - 1):.0f} %"
+    if flatness == "unclear":
+        return f"not clearly flatter or sharper (ratio {hundredths(ratio)})"
+    if flatness == "sharper":
+        return f"{hundredths(ratio)} times as sharp"
+    estimate, lo, hi = (1 - (value or 0.0) for value in (ratio.estimate, ratio.hi, ratio.lo))
+    return f"{percent(Interval(estimate, lo, hi, ratio.n))} less sharp"
+
+
+def _sam(arm: Arm) -> list[str]:
+    """Say how much the SAM twin reproduces of the difference in sharpness between D-SGD and the fair twin."""
+    if arm.verdict == "no spread":
+        return ["SAM has nothing to explain, because the replicas were equal"]
+    if arm.conclusion == NOTHING:
+        return ["SAM has nothing to explain, as for a quadratic loss"]
+
+    share = value_of(arm, SHARE)
+    difference = "this difference"
+    if has_separate_twin(arm):
+        difference = "its sharpness difference from the fair twin"
+    clauses = []
+    if not share.n:
+        clause = "SAM's part in the sharpness is unknown"
+    elif not change_of(value_of(arm, TWIN_RATIO)):
+        against = " from the fair twin" if has_separate_twin(arm) else ""
+        clause = f"SAM has no clear sharpness difference{against} to explain"
+    elif (share.lo or 0.0) >= SOME:
+        clause = f"SAM reproduces {percent(share)} of {difference}"
+        clauses.append(f"{clause} (log scale)")
+    elif share.hi is not None and share.hi < SOME:
+        clause = f"SAM does not reproduce {difference}"
     else:
-        subject = f"Against centralized SGD, D-SGD's test {'accuracy' if has_accuracy(every[0]) else 'loss'} is"
-        detailed |= {outcome: _gap(groups[outcome]) for outcome in ("better", "worse") if outcome in groups}
-    candidates = [_sentence(subject, _clauses(groups, phrases, arms), objection) for phrases in (detailed, brief)]
-
-    better = len(groups.get("better", ()))
-    counted = f"D-SGD clearly beats centralized SGD in {better or 'none'} of {len(arms)} settings"
-    if behind := len(groups.get("worse", ())) + len(groups.get(DSGD_FAILED, ())):
-        counted += f" and loses in {behind}"
-    if failed := len(groups.get(CENTRALIZED_FAILED, ())) + len(groups.get(BOTH_FAILED, ())):
-        counted += f" (centralized SGD failed in {failed})"
-    if objection:
-        counted += ", but test loss sometimes disagrees"
-    return _first_short(*candidates, f"{counted}.")
+        clause = f"SAM is not shown to reproduce {difference}"
+    clauses.append(clause)
+    if is_heterogeneous(arm):
+        clauses.insert(0, f"{clauses[0]}, while data heterogeneity dominates the gradient difference")
+    return clauses
 
 
-def _objection(trained: Sequence[Arm], arms: Sequence[Arm]) -> str:
-    """Return a clause about the test loss, if it is clearly better or worse where the accuracy is not."""
-    by_loss = _grouped([arm for arm in trained if arm.generalisation not in FAILURES], by_test_loss)
-    others = [
-        outcome
-        for outcome in ("better", "worse")
-        if any(arm.generalisation != outcome for arm in by_loss.get(outcome, ()))
-    ]
-    if not others:
-        return ""
-    if len(others) > 1:
-        return ", but test loss sometimes disagrees"
-    (outcome,) = others
-    if len(by_loss[outcome]) == len(trained):
-        return f", but D-SGD's test loss is {outcome}"
-    where = _where(by_loss[outcome], arms)
-    if len(where.split()) > 4:
-        return f", but D-SGD's test loss is sometimes {outcome}"
-    return f", but D-SGD's test loss is {outcome} {where}"
+def _rival(arm: Arm) -> list[str]:
+    """Compare D-SGD with the best centralized model at another learning rate."""
+    if len(arm.rivals) < 2:
+        return []
+    rival = best_rival(arm)
+    if rival is None:
+        return ["some centralized runs diverged at each other learning rate"]
+    measure = measure_of(arm)
+    outcome = outcome_against(arm, rival)
+    rate = _multiple(arm.rivals[rival])
+    relation = _relation(outcome, measure).rpartition(" ")[0]
+    difference = _difference(value_of(arm, f"{measure}_difference_vs_{rival}"), measure)
+    claim = (
+        f"against {arm.compared_with} at {rate} the learning rate, D-SGD's test {measure} is {relation} ({difference})"
+    )
+    standing = {"better": "loses", "worse": "wins", "equal": "ties", "unclear": "may win"}[outcome]
+    clauses = [claim, f"centralized training {standing} at {rate} the learning rate"]
+    ratio = value_of(arm, f"sharpness_ratio_vs_{rival}")
+    if ratio.n:
+        clauses.insert(0, f"{claim}, and its model {hundredths(ratio)} times as sharp")
+    return clauses
 
 
-def _gap(arms: Sequence[Arm]) -> str:
-    """Say by how much D-SGD's accuracy or loss differs, in arms where it differs in the same direction."""
-    if all(map(has_accuracy, arms)):
-        gaps = [100 * (value_of(arm, "accuracy_difference").estimate or 0.0) for arm in arms]
-        unit = "points"
-    else:
-        gaps = [100 * _relative_loss_difference(arm) for arm in arms]
-        unit = "%"
-    return f"{_span([abs(gap) for gap in gaps], '.1f')} {unit} {'higher' if gaps[0] > 0 else 'lower'}"
+def _multiple(factor: float) -> str:
+    return MULTIPLES.get(factor, f"{factor:g} times")
 
 
-def _relative_loss_difference(arm: Arm) -> float:
-    centralized = value_of(arm, f"test_loss_{CENTRALIZED}").estimate
-    return (value_of(arm, "loss_difference").estimate or 0.0) / abs(centralized or 1.0)
+def _test_results(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
+    """Compare the test results of several arms at the same learning rate."""
+    reference = common_reference(arms)
+    groups = _grouped(trained, same_rate_outcome)
+    failed = [arm for arm in trained if arm.generalisation in FAILURES]
+    wins = len(groups.get("better", ())) or "none"
+    losses = len(groups.get("worse", ())) or "none"
+    counted = f"D-SGD clearly beats {reference} in {wins} of {len(arms)} settings, and loses in {losses}"
+    if failed:
+        return [f"at equal learning rates, {counted} (training failed in {len(failed)})"]
+    clauses = [f"at equal learning rates, {counted} on the test set"]
+    if len({*map(has_accuracy, trained)}) > 1:
+        return clauses
+
+    measure = measure_of(trained[0])
+    subject = f"against {reference} at equal learning rates, D-SGD's test {measure} is"
+    phrases = {outcome: _relation(outcome, measure).rpartition(" ")[0] for outcome in groups}
+    named = f"{subject} {_clauses(groups, phrases, arms)}"
+    if set(groups) == {"worse"} and all(map(_fits_less, trained)):
+        return [f"{named}, as is its training {measure}", named, *clauses]
+    return [named, *clauses]
 
 
-def _of_flatness(trained: Sequence[Arm], arms: Sequence[Arm]) -> str:
+def _fits_less(arm: Arm) -> bool:
+    training = value_of(arm, f"train_{measure_of(arm)}_difference_vs_{reference_of(arm)}")
+    return excludes(training, 0.0) and BETTER[measure_of(arm)] * (training.estimate or 0.0) < 0
+
+
+def _sharpnesses(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
+    scale = scale_of(trained)
+    first, last = trained[0], trained[-1]
+    change = ratio_change(first, last)
+    if has_batches(arms) and all(arm.settings == first.settings for arm in arms) and first is not last and change.n:
+        before, after = (f"{value_of(arm, RATIO).estimate:.2f}" for arm in (first, last))
+        trend = {-1: "a fall", 0: "no clear change", 1: "a rise"}[change_of(change)]
+        ends = f"{before} at batch size {first.batch} and {after} at {last.batch}"
+        return [f"at equal steps, D-SGD's sharpness ratio{scale} is {ends}: {trend} (×{hundredths(change)})"]
+
     groups = _grouped(trained, lambda arm: arm.flatness)
-    if len(groups) > 1:
-        phrases = {"flatter": "flatter", "sharper": "sharper", "equal": "about as flat"}
-        decided = {outcome: some for outcome, some in groups.items() if outcome in phrases}
-        if not decided:
-            return "Whether D-SGD ends in a flatter minimum is unclear."
-        rest = "" if len(decided) == len(groups) else ", but elsewhere this is unclear"
-        flatter = len(groups.get("flatter", ()))
-        counted = f"D-SGD's minimum is clearly flatter in {flatter or 'none'} of {len(arms)} settings"
-        if "sharper" in groups:
-            counted += f" and sharper in {len(groups['sharper'])}"
-        named = _sentence("D-SGD's minimum is", _clauses(decided, phrases, arms), rest)
-        return named if _is_short(named + WITHOUT_DIVERGED) else f"{counted}."
-
-    (outcome,) = groups
-    if outcome == "unknown":
-        return "The flatness of the minima could not be measured."
-    if outcome == "unclear":
-        return "Whether D-SGD ends in a flatter minimum is unclear."
-    if outcome == "equal":
-        return f"Both end in about equally flat minima (within {100 * (SHARPNESS_MARGIN - 1):.0f} %)."
-    ratios = [value_of(arm, RATIO).estimate or 1.0 for arm in trained]
-    if outcome == "flatter":
-        less = _span([min(99.0, 100 * (1 - ratio)) for ratio in ratios], ".0f")
-        return f"D-SGD ends in a flatter minimum, {less} % less sharp than centralized SGD's."
-    return f"D-SGD ends in a sharper minimum, {_span(ratios, '.2f')} times as sharp as centralized SGD's."
+    phrases = {
+        "flatter": "flatter",
+        "sharper": "sharper",
+        "equal": "about equally sharp",
+        "unclear": "not clearly flatter or sharper",
+        "unknown": "of unknown sharpness",
+    }
+    flatter = len(groups.get("flatter", ())) or "none"
+    sharper = len(groups.get("sharper", ())) or "none"
+    subject = f"D-SGD's final model{scale} is"
+    counted = f"{subject} clearly flatter in {flatter} of {len(arms)} settings and sharper in {sharper}"
+    return [_first_short([f"{subject} {_clauses(groups, phrases, arms)}", counted])]
 
 
-def _of_sam(trained: Sequence[Arm], arms: Sequence[Arm]) -> str:
-    outcomes = _grouped(trained, _sam_outcome)
-    if len(outcomes) == 1:
-        return _of_one_conclusion(next(iter(outcomes)), trained)
-    explained = [arm for arm in trained if _sam_outcome(arm) in OF_MODELS]
-    if set(outcomes) <= set(OF_GRADIENTS):
-        return _of_one_conclusion("at least in the gradient", trained)
-    if set(outcomes) <= set(OF_MODELS):
-        return _of_one_conclusion("at least partly", trained)
-    if set(outcomes) <= {*OF_GRADIENTS, *OF_MODELS} and all(map(_explains_gradients, trained)):
-        amount = "most" if all(arm.conclusion == "yes" for arm in explained) else "part"
-        what = "that in flatness" if all(map(_explains_flatness, explained)) else "that between the models"
-        both = f"{_of_gradients(trained)}, and {_where(explained, arms)} also {amount} of {what}."
-        if _is_short(both):
-            return both
-
-    groups = _grouped(trained, lambda arm: SAM_PHRASES.get(_sam_outcome(arm), ""))
-    rest = ", but elsewhere this is unclear" if groups.pop("", None) else ""
-    named = _sentence("SAM explains", _clauses(groups, {phrase: phrase for phrase in groups}, arms), rest)
-
-    count = len(explained) or "none"
-    counted = f"SAM is shown to explain at least part of the difference in {count} of {len(arms)} settings"
-    if HETEROGENEITY in outcomes:
-        counted += f", and data heterogeneity dominates in {len(outcomes[HETEROGENEITY])}"
-    return _first_short(named, f"{counted}.")
+def _sam_shares(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
+    against = " from the fair twin" if any(map(has_separate_twin, trained)) else ""
+    changed = [arm for arm in trained if change_of(value_of(arm, TWIN_RATIO))]
+    explained = [arm for arm in changed if is_within(value_of(arm, SHARE), MOST, 1 / MOST)]
+    if not changed:
+        clauses = [f"SAM has no clear sharpness difference{against} to explain"]
+    elif not explained:
+        clauses = [f"SAM is not shown to match any sharpness difference{against}", "SAM is not shown to match D-SGD"]
+    else:
+        shares = _span([100 * (value_of(arm, SHARE).estimate or 0.0) for arm in explained], ".0f")
+        clauses = [
+            f"SAM reproduces {shares} % of the sharpness difference{against} {_where(explained, arms)}",
+            f"SAM roughly matches D-SGD's sharpness in {len(explained)} of {len(arms)} settings",
+        ]
+    if heterogeneous := [arm for arm in trained if is_heterogeneous(arm)]:
+        remark = f"data heterogeneity dominates the gradient difference {_where(heterogeneous, arms)}"
+        clauses.insert(0, f"{clauses[0]}, while {remark}")
+    return clauses
 
 
-def _sam_outcome(arm: Arm) -> str:
-    return HETEROGENEITY if arm.conclusion != "yes" and is_heterogeneous(arm) else arm.conclusion
+def _rivals(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
+    if all(len(arm.rivals) < 2 for arm in trained):
+        return []
+    beaten = [arm for arm in trained if (rival := best_rival(arm)) and outcome_against(arm, rival) == "worse"]
+    if not beaten:
+        return ["no other centralized learning rate tried clearly beats D-SGD's test result"]
+    return [
+        f"centralized training at another learning rate beats D-SGD's test result {_where(beaten, arms)}",
+        f"another centralized learning rate beats D-SGD in {len(beaten)} of {len(arms)} settings",
+    ]
 
 
-def _of_one_conclusion(outcome: str, arms: Sequence[Arm]) -> str:
-    """Say what SAM explains. The conclusions are about gradients, flatness and distance, never about accuracy."""
-    if outcome == NOTHING and all(arm.verdict == "no spread" for arm in arms):
-        return NO_SPREAD
-    if outcome in SAM_SENTENCES:
-        return SAM_SENTENCES[outcome]
-    if outcome == "unclear":
-        return _of_unclear_sam(arms)
-
-    gradients = _of_gradients(arms)
-    if outcome == "in the gradient only":
-        return f"{gradients}, but not the difference between the trained models."
-    if outcome == "at least in the gradient":
-        return f"{gradients}, but is not shown to explain the trained model."
-    amount = {"yes": "most", "at least partly": "at least part", "partly": "part"}[outcome]
-    if all(map(_explains_flatness, arms)):
-        return f"SAM explains {amount} of this difference in flatness."
-    return f"SAM explains {amount} of the difference between the two trained models."
-
-
-def _of_gradients(arms: Sequence[Arm]) -> str:
-    shares = _span([100 * (value_of(arm, "share").estimate or 0.0) for arm in arms], ".0f")
-    return f"SAM explains {shares} % of the difference in gradients"
+def _limits(arms: Sequence[Arm]) -> list[str]:
+    """Say what has diverged, where the test set is the limit, and how many seeds would decide the rest."""
+    facts = []
+    advice = _seed_advice(arms)
+    if any(arm.diverged or diverged_seeds(arm, reference_of(arm)) for arm in arms):
+        facts.append("diverged runs are not counted")
+    if limited := [arm for arm in arms if arm.limited_by_test_set]:
+        examples = _span([arm.test_examples for arm in limited], ",")
+        fact = f"{examples} test examples, not the seeds, limit the {measure_of(limited[0])} comparison"
+        if len(arms) > 1:
+            fact += f" {_where(limited, arms)}"
+        elif not advice and same_rate_outcome(arms[0]) == "unclear":
+            fact += " at the same learning rate"
+        facts.append(f"the {fact}")
+    if advice:
+        facts.append(advice)
+    # The table has what does not fit.
+    return [", and ".join(facts[:count]) for count in range(len(facts), 0, -1)]
 
 
-def _explains_gradients(arm: Arm) -> bool:
-    return (value_of(arm, "share").lo or 0.0) >= SOME
-
-
-def _explains_flatness(arm: Arm) -> bool:
-    return arm.flatness in ("flatter", "sharper") and (value_of(arm, "sharpness_share").lo or 0.0) >= SOME
-
-
-def _of_unclear_sam(arms: Sequence[Arm]) -> str:
-    reasons = {arm.missing.get("share") for arm in arms}
-    if reasons == {"sampling"}:
-        return "Sampling error hides whether SAM explains the difference: raise --examples, not --seeds."
-    if reasons == {"rounding"}:
-        return "Rounding error hides whether SAM explains the difference, and more seeds will not help."
-    return "Whether SAM explains the difference is unclear."
+def _seed_advice(arms: Sequence[Arm]) -> str:
+    """Say how many seeds would decide the first open question; nothing if seeds decide none."""
+    for name, question in OPEN.items():
+        undecided = [arm for arm in arms if name in arm.seeds_needed]
+        if name == "generalisation":
+            undecided = [arm for arm in undecided if not arm.limited_by_test_set]
+        if not undecided:
+            continue
+        trained = max(arm.seeds + len(arm.diverged) for arm in undecided)
+        feasible = [arm for arm in undecided if arm.seeds_needed[name]]
+        total = max((arm.seeds_needed[name] or 0 for arm in feasible), default=None)
+        if total and all(arm.seeds == 1 for arm in undecided):
+            return f"one seed decides nothing: start with --seeds {total}"
+        if trained < FEW_SEEDS:  # so few seeds hardly tell their variance
+            return f"too few seeds leave {question} open: try --seeds {min(total or NEXT_SEEDS, NEXT_SEEDS)}"
+        if total is None:
+            return f"even {most_feasible(trained)} seeds may not decide {question}"
+        where = f" {_where(feasible, arms)}" if len(feasible) < len(arms) else ""
+        return f"about {total} seeds would probably decide {question}{where} (--seeds {total})"
+    return ""
 
 
 def _grouped(arms: Sequence[Arm], outcome: Callable[[Arm], str]) -> dict[str, list[Arm]]:
@@ -329,8 +344,6 @@ def _clauses(groups: Mapping[str, Sequence[Arm]], phrases: Mapping[str, str], ar
 
 def _where(some: Sequence[Arm], arms: Sequence[Arm]) -> str:
     """Name some of several arms: by their batch sizes, by one setting that selects them, or by their number."""
-    if len(arms) == 1:
-        return ""
     if len(some) == len(arms):
         which = "both" if len(arms) == 2 else "all"
         return f"in {which} settings" if arms[0].settings else f"at {which} batch sizes"
@@ -357,15 +370,14 @@ def _listed(texts: Sequence[str]) -> str:
     return " and ".join(filter(None, (", ".join(texts[:-1]), texts[-1])))
 
 
-def _sentence(*parts: str) -> str:
-    """Join the parts that are not empty. One that begins with a comma or a colon follows without a space."""
-    return re.sub(r" (?=[,:] )", "", " ".join(filter(None, parts))) + "."
+def _joined(firsts: Iterable[str], seconds: Iterable[str]) -> list[str]:
+    return [f"{first}, and {second}" for first, second in product(firsts, seconds)]
 
 
 def _is_short(sentence: str) -> bool:
-    return len(sentence.split()) <= MOST_WORDS
+    return len(INTERVAL.sub("", sentence).split()) <= MOST_WORDS
 
 
-def _first_short(*sentences: str) -> str:
+def _first_short(sentences: Sequence[str]) -> str:
     """Return the first sentence that is short enough, or else the last one."""
     return next(filter(_is_short, sentences), sentences[-1])

@@ -1,52 +1,61 @@
-"""Compare D-SGD with its centralized twin seed by seed: which generalises better, and which ends flatter."""
+"""Judge D-SGD against centralized training: its test result, its sharpness, and what more seeds could decide."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from statistics import fmean
 
 from dsgd.diagnosis import UNCHANGED
 from dsgd.statistics import FEW_SEEDS, Interval
+from dsgd.study.equivalence.final_models import UNSEEN, reference_of
 from dsgd.study.equivalence.findings import (
     DSGD,
+    FAIR_TWIN,
     LEAST_CHANGE,
     MOST,
     NOTHING,
+    SAME_RATE,
     SOME,
     Arm,
     change_of,
+    excludes,
     interval,
     paired_interval,
     seed_values,
     value_of,
 )
-from dsgd.study.equivalence.plan import CENTRALIZED
-from dsgd.study.equivalence.power import Region, seeds_to_decide
+from dsgd.study.equivalence.plan import MOST_SEEDS
+from dsgd.study.equivalence.power import Region, chance_to_decide, seeds_to_decide
 
 ACCURACY_MARGIN = 0.01  # two models are about equally accurate within it
-LOSS_MARGIN = 0.02  # the same for test losses, as a fraction of the centralized twin's
+LOSS_MARGIN = 0.02  # the same for test losses, as a fraction of the centralized model's
 SHARPNESS_MARGIN = 1.1  # and for the ratio of their sharpness
+BETTER = {"accuracy": 1, "loss": -1}  # the sign of a difference that favours D-SGD
 SAME = 1e-4  # a smaller relative difference between two test losses is rounding
 CLEAR_PROGRESS = 0.1  # the fraction of its initial loss that a model has lost if it has clearly trained
 LEAST_PROGRESS = 0.25  # a model has failed if its loss fell by less than this fraction of such a model's fall
 CENTRALIZED_FAILED, DSGD_FAILED, BOTH_FAILED = "centralized failed", "D-SGD failed", "both failed"
-RATIO = f"sharpness_ratio_{DSGD}"
+FAILURES = (CENTRALIZED_FAILED, DSGD_FAILED, BOTH_FAILED)
+RATIO = f"compared_ratio_{DSGD}"
+TWIN_RATIO = f"sharpness_ratio_vs_{FAIR_TWIN}"  # the difference that the theorem is about
+SHARE = "compared_sharpness_share"
 
 
 def compared(arm: Arm) -> Arm:
     """Return the arm with its `generalisation`, `flatness` and `seeds_needed`."""
     if not arm.seeds:
         return replace(arm, generalisation="diverged")
-    if _is_centralized(arm):
+    if is_centralized(arm):
         return replace(arm, generalisation="equal", flatness="equal")
     arm = replace(arm, generalisation=_generalisation(arm), flatness=_flatness(arm))
     if arm.generalisation == BOTH_FAILED:  # more seeds would not train either
         return arm
     trained = arm.seeds + len(arm.diverged)
     needed = {name: seeds_to_decide(values, regions, trained) for name, values, regions in _open_questions(arm)}
-    return replace(arm, seeds_needed=needed)
+    arm = replace(arm, seeds_needed=needed)
+    return _with_test_advice(arm, trained) if arm.generalisation == "unclear" else arm
 
 
 def has_accuracy(arm: Arm) -> bool:
@@ -54,18 +63,59 @@ def has_accuracy(arm: Arm) -> bool:
     return value_of(arm, "accuracy_difference").n > 0
 
 
-def by_test_loss(arm: Arm) -> str:
-    """Return "better", "worse", "equal" or "unclear", by the paired difference of the final test losses."""
-    return _outcome(*_loss_gains(arm))
+def measure_of(arm: Arm) -> str:
+    """Return "accuracy", or "loss" for a task without classes."""
+    return "accuracy" if has_accuracy(arm) else "loss"
+
+
+def outcome_against(arm: Arm, model: str, measure: str = "") -> str:
+    """Return D-SGD's test result against a model: "better", "worse", "equal" or "unclear"."""
+    measure = measure or measure_of(arm)
+    found = value_of(arm, f"{measure}_difference_vs_{model}")
+    margin = _margin(arm, model, measure)
+    if found.lo is None or found.hi is None:
+        return "unclear"
+    # Accuracies are counts, so a few seeds often tie by chance, and then tell nothing of their variance.
+    if found.n < FEW_SEEDS and _error_of_seeds(arm, model, measure) <= 5e-5 * margin:
+        return "unclear"
+    if is_within(found, -margin, margin):
+        return "equal"
+    if not excludes(found, 0.0):
+        return "unclear"
+    return "better" if BETTER[measure] * found.lo > 0 else "worse"
+
+
+def same_rate_outcome(arm: Arm) -> str:
+    """Return the test result at the same learning rate, whatever the rivals at other learning rates reach."""
+    if arm.generalisation == "unclear":
+        return outcome_against(arm, reference_of(arm))
+    return arm.generalisation
+
+
+def diverged_seeds(arm: Arm, rival: str) -> list[int]:
+    """Return the seeds that D-SGD has finished, but a rival has not."""
+    if rival == FAIR_TWIN or (rival == SAME_RATE and arm.twin_is_centralized):
+        return []
+    return [seed for seed, values in arm.by_seed.items() if values[f"test_loss_{rival}"] is None]
+
+
+def best_rival(arm: Arm) -> str | None:
+    """Return the rival at another learning rate with the best test result, among those that never diverged."""
+    finished = [rival for rival in arm.rivals if rival != SAME_RATE and not diverged_seeds(arm, rival)]
+    return min(finished, key=lambda rival: sum(_gains(arm, rival)), default=None)
 
 
 def failures(arm: Arm) -> dict[int, str]:
-    """Return the seeds in which D-SGD, its centralized twin or both failed to train. Runs without curves have none."""
+    """Return the seeds in which D-SGD, its reference or both failed to train. Runs without curves have none."""
     found = {}
+    reference = reference_of(arm)
     for seed, values in arm.by_seed.items():
+        if seed in diverged_seeds(arm, reference):
+            found[seed] = CENTRALIZED_FAILED
+            continue
         curves = arm.course_by_seed[seed]
         initial = curves.get(f"curve_loss_{DSGD}", {}).get(0)
-        own, centralized = (_least_final_loss(values, curves, model) for model in (DSGD, CENTRALIZED))
+        own, centralized = (_least_final_loss(values, curves, model) for model in (DSGD, reference))
         if not initial or own is None or centralized is None:
             continue
         own_fall = (initial - own) / abs(initial)
@@ -77,6 +127,12 @@ def failures(arm: Arm) -> dict[int, str]:
         elif centralized_fall > CLEAR_PROGRESS and own_fall < LEAST_PROGRESS * centralized_fall:
             found[seed] = DSGD_FAILED
     return found
+
+
+def who_failed(failure: str, arm: Arm) -> str:
+    """Name the models that one of `FAILURES` concerns."""
+    reference = arm.compared_with
+    return {CENTRALIZED_FAILED: reference, DSGD_FAILED: "D-SGD", BOTH_FAILED: f"D-SGD and {reference}"}[failure]
 
 
 def _least_final_loss(
@@ -97,53 +153,87 @@ def is_heterogeneous(arm: Arm) -> bool:
     return (excess.lo or 0.0) > 0 and own > remainder
 
 
-def _is_centralized(arm: Arm) -> bool:
+def is_centralized(arm: Arm) -> bool:
     """True if theory and measurement agree that D-SGD is centralized training here. One seed can show that."""
     if arm.conclusion != NOTHING:
         return False
-    limit = SAME * abs(value_of(arm, f"test_loss_{CENTRALIZED}").estimate or 0.0)
-    return all(abs(difference) <= limit for difference in _known(arm, "loss_difference"))
+    reference = reference_of(arm)
+    limit = SAME * abs(value_of(arm, f"test_loss_{reference}").estimate or 0.0)
+    differences = seed_values(arm, f"loss_difference_vs_{reference}")
+    return all(difference is not None and abs(difference) <= limit for difference in differences)
 
 
 def _generalisation(arm: Arm) -> str:
     failed = [*failures(arm).values()]
+    reference = reference_of(arm)
     if failed.count(BOTH_FAILED) > arm.seeds / 2:
         return BOTH_FAILED
-    gains, margin = _gains(arm)
-    outcome = _outcome(gains, margin)
+    if len(diverged_seeds(arm, reference)) > arm.seeds / 2:
+        return CENTRALIZED_FAILED
+    outcome = outcome_against(arm, reference)
     # A failure explains only a difference against the model that has failed.
-    failure = CENTRALIZED_FAILED if sum(gains) > 0 else DSGD_FAILED
+    failure = CENTRALIZED_FAILED if sum(_gains(arm, reference)) > 0 else DSGD_FAILED
     if outcome in ("better", "worse") and failure in failed:
         return failure
     if outcome == "unclear" and failed.count(failure) > arm.seeds / 2:
         return failure
+    if outcome == "better" and _unbeaten(arm):
+        return "unclear"
     return outcome
 
 
-def _gains(arm: Arm) -> tuple[list[float], float]:
-    """Return by how much D-SGD generalises better in each seed, and the margin within which that counts as equal."""
-    if has_accuracy(arm):
-        return _known(arm, "accuracy_difference"), ACCURACY_MARGIN
-    return _loss_gains(arm)
+def _unbeaten(arm: Arm) -> dict[str, str]:
+    """Return D-SGD's outcome against each model that it has not beaten. A rival that mostly diverged is beaten."""
+    outcomes = {}
+    for model in (reference_of(arm), *arm.rivals):
+        outcome = outcome_against(arm, model)
+        if outcome != "better" and len(diverged_seeds(arm, model)) <= arm.seeds / 2:
+            outcomes[model] = outcome
+    return outcomes
 
 
-def _loss_gains(arm: Arm) -> tuple[list[float], float]:
-    margin = LOSS_MARGIN * abs(value_of(arm, f"test_loss_{CENTRALIZED}").estimate or 0.0)
-    return [-difference for difference in _known(arm, "loss_difference")], margin
+def _with_test_advice(arm: Arm, trained: int) -> Arm:
+    """Add how many seeds would decide the open test result, or that the test set is too small."""
+    unbeaten = _unbeaten(arm)
+    model = next(iter(unbeaten))
+    if model != reference_of(arm):
+        if set(unbeaten.values()) != {"unclear"}:  # it is decided that D-SGD does not beat all rivals
+            return arm
+        model = min(unbeaten, key=lambda rival: fmean(_gains(arm, rival)))
+
+    measure = measure_of(arm)
+    gains = _gains(arm, model)
+    margin = _margin(arm, model, measure)
+    regions = [(-math.inf, 0.0), (0.0, math.inf), (-margin, margin)]
+    whole_error = value_of(arm, f"{measure}_difference_vs_{model}").half_width or 0.0
+    error = math.sqrt(max(0.0, whole_error**2 - _error_of_seeds(arm, model, measure) ** 2))
+    # Fewer seeds tell too little of the examples' variance to blame the test set.
+    can_blame = arm.test_examples > 0 and len(gains) >= FEW_SEEDS
+    if can_blame and chance_to_decide(gains, regions, 100 * MOST_SEEDS, error) < 0.5:
+        return replace(arm, limited_by_test_set=True, seeds_needed={"generalisation": None, **arm.seeds_needed})
+    if "worse" in unbeaten.values():  # no number of seeds would make D-SGD the better one
+        return arm
+    total = seeds_to_decide(gains, regions, trained, error)
+    return replace(arm, seeds_needed={"generalisation": total, **arm.seeds_needed})
 
 
-def _outcome(gains: Sequence[float], margin: float) -> str:
-    found = paired_interval(gains)
-    if found.lo is None or found.hi is None:
-        return "unclear"
-    # Accuracies are counts, so a few seeds often tie by chance. Their interval then has no width.
-    if found.n < FEW_SEEDS and math.isclose(found.lo, found.hi, abs_tol=1e-4 * margin):
-        return "unclear"
-    if -margin <= found.lo and found.hi <= margin:
-        return "equal"
-    if found.lo > 0:
-        return "better"
-    return "worse" if found.hi < 0 else "unclear"
+def _gains(arm: Arm, model: str) -> list[float]:
+    """Return by how much D-SGD's test result is better than a model's, in each seed."""
+    measure = measure_of(arm)
+    return [BETTER[measure] * difference for difference in _known(arm, f"{measure}_difference_vs_{model}")]
+
+
+def _error_of_seeds(arm: Arm, model: str, measure: str) -> float:
+    return paired_interval(seed_values(arm, f"{measure}_difference_vs_{model}")).half_width or 0.0
+
+
+def _margin(arm: Arm, model: str, measure: str) -> float:
+    """Return the difference within which two test results count as equal; 0 if the test set cannot resolve it."""
+    if measure == "loss":
+        return LOSS_MARGIN * abs(value_of(arm, f"test_loss_{model}").estimate or 0.0)
+    if 0 < arm.test_examples * ACCURACY_MARGIN < UNSEEN:
+        return 0.0
+    return ACCURACY_MARGIN
 
 
 def _flatness(arm: Arm) -> str:
@@ -152,36 +242,45 @@ def _flatness(arm: Arm) -> str:
         return "unknown"
     if change := change_of(ratio):
         return "flatter" if change < 0 else "sharper"
-    return "equal" if _is_within(ratio, 1 / SHARPNESS_MARGIN, SHARPNESS_MARGIN) else "unclear"
+    return "equal" if is_within(ratio, 1 / SHARPNESS_MARGIN, SHARPNESS_MARGIN) else "unclear"
 
 
-def _is_within(found: Interval, low: float, high: float) -> bool:
+def is_within(found: Interval, low: float, high: float) -> bool:
+    """True if there is an interval, and it lies between the bounds."""
     return found.lo is not None and found.hi is not None and low <= found.lo and found.hi <= high
 
 
 def _open_questions(arm: Arm) -> Iterator[tuple[str, list[float], list[Region]]]:
     """Yield what seeds can decide, with each seed's number and the regions in which an interval would decide it."""
-    if arm.generalisation == "unclear":
-        gains, margin = _gains(arm)
-        yield "generalisation", gains, [(-math.inf, 0.0), (0.0, math.inf), (-margin, margin)]
     if arm.flatness == "unclear":
         least, margin = math.log(LEAST_CHANGE), math.log(SHARPNESS_MARGIN)
         changes = [math.log(ratio) for ratio in _known(arm, RATIO)]
         yield "flatness", changes, [(-math.inf, -least), (least, math.inf), (-margin, margin)]
+    most = 1 - SOME
+    is_changed = change_of(value_of(arm, TWIN_RATIO))
+    if arm.test_examples:
+        if is_changed and not excludes(value_of(arm, SHARE), SOME):
+            yield "SAM", _missed_changes(arm), [(-math.inf, most), (most, math.inf)]
+        return
+    # Folders of dsgd 0.5 and earlier ask for the seeds that would decide `conclusion`.
     if "share" in arm.missing or is_heterogeneous(arm):
         return
     if arm.conclusion == "unclear":
         yield "SAM", _known(arm, "share"), [(SOME, math.inf), (-math.inf, MOST)]
-    elif arm.conclusion == "at least in the gradient" and arm.flatness in ("flatter", "sharper"):
-        most = 1 - SOME
+    elif arm.conclusion == "at least in the gradient" and is_changed:
         yield "SAM", _missed_changes(arm), [(-most, most), (most, math.inf), (-math.inf, -most)]
 
 
 def _missed_changes(arm: Arm) -> list[float]:
     """Return for each seed the fraction of D-SGD's mean change in log sharpness that the SAM twin misses."""
-    change = fmean(map(math.log, _known(arm, RATIO)))
-    pairs = zip(seed_values(arm, RATIO), seed_values(arm, f"sharpness_ratio_{arm.twins[1]}"), strict=True)
-    return [math.log(own / sam) / change for own, sam in pairs if own and sam]
+    change = fmean(map(math.log, _known(arm, TWIN_RATIO)))
+    missed = []
+    for values in arm.by_seed.values():
+        own = values[f"compared_sharpness_{DSGD}"] or 0.0
+        sam = values[f"compared_sharpness_{arm.twins[1]}"] or 0.0
+        if values[TWIN_RATIO] and sam > 0:
+            missed.append(math.log(own / sam) / change)
+    return missed
 
 
 def _known(arm: Arm, name: str) -> list[float]:

@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 
 from dsgd.backends import Backend
 from dsgd.backends.devices import release_gpu_memory, using
@@ -24,6 +25,7 @@ from dsgd.metrics.numerics.equivalence.gradient_comparison import gradients_of_o
 from dsgd.metrics.numerics.hessian import Hessian, NoHessian
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.metrics.numerics.training_hessian import training_hessian
+from dsgd.metrics.numerics.training_loss import norm_modes
 from dsgd.reports.formatting import duration
 from dsgd.study.equivalence.plan import Plan
 from dsgd.training.engine.evaluation.finished_run import gradients_of
@@ -46,7 +48,7 @@ class Cost:
     """The work that is left.
 
     Args:
-        runs: The number of runs in all.
+        runs: The number of D-SGD runs in all.
         missing: The number of those that are not finished.
         steps: The steps of a run. In a sweep, this and the next two are the largest numbers.
         models: D-SGD and its twins.
@@ -55,6 +57,7 @@ class Cost:
         uniform: All runs have the same steps, models and measurements.
         workers: The workers of the run that sends the most.
         worker_bytes_a_step: The bytes that one of them sends in a step, twins included.
+        centralized: The number of centralized runs that are not finished.
     """
 
     runs: int
@@ -66,9 +69,10 @@ class Cost:
     uniform: bool = True
     workers: int = 1
     worker_bytes_a_step: int = 0
+    centralized: int = 0
 
     def __str__(self) -> str:
-        if not self.missing:
+        if not self.missing and not self.centralized:
             return f"all {self.runs} runs are finished"
         left = f"{self.runs} run{'s' * (self.runs > 1)}"
         if self.missing < self.runs:
@@ -78,16 +82,28 @@ class Cost:
         took = "only backend=local is timed" if self.seconds is None else f"about {duration(self.seconds)} here"
         if self.worker_bytes_a_step:
             took = f"each of {self.workers} workers sends up to {in_bytes(self.worker_bytes_a_step)} per step; {took}"
+        rivals = f"{self.centralized} centralized run{'s' * (self.centralized > 1)}"
+        if not self.missing:
+            return f"{rivals} left: {took}"
+        if self.centralized:
+            work += f", and {rivals}"
         return f"{left} of {'' if self.uniform else 'up to '}{work}: {took}"
 
 
 def cost_of(plans: Sequence[Plan], missing: Sequence[Run], backend: Backend) -> Cost:
     """Count the work; on the local backend also time a few steps, gradients and products with the Hessian."""
     arms = [(plan, seeded) for plan in plans for seeded in plan.runs.values()]
-    seconds, wanted = None, {*map(id, missing)}
+    wanted = {*map(id, missing)}
+    centralized = sum(not run.twins for run in missing)
+    seconds = None
     if isinstance(backend, LocalBackend):
-        left = ((plan, [run for run in seeded if id(run) in wanted]) for plan, seeded in arms)
-        seconds = sum(len(runs) * _seconds(plan, runs[0], backend) for plan, runs in left if runs)
+        seconds = 0.0
+        for plan in plans:
+            for batch, seeded in plan.runs.items():
+                runs = sum(id(run) in wanted for run in seeded)
+                rivals = sum(id(run) in wanted for run in chain.from_iterable(plan.rivals[batch].values()))
+                if runs or rivals:  # a rival takes about as long as one of a run's models
+                    seconds += (runs + rivals / (1 + len(seeded[0].twins))) * _seconds(plan, seeded[0], backend)
         release_gpu_memory()
     sizes = {(run.steps, 1 + len(run.twins), len(plan.steps)) for plan, (run, *_) in arms}
     steps, models, points = map(max, zip(*sizes, strict=True))
@@ -97,7 +113,9 @@ def cost_of(plans: Sequence[Plan], missing: Sequence[Run], backend: Backend) -> 
             steps_only = footprint_of(replace(plan.first, metrics=()), activations=False, workers=count)
             sent, workers = max((sent, workers), (steps_only.sent, count))
     total = sum(len(seeded) for _, seeded in arms)
-    return Cost(total, len(missing), steps, models, points, seconds, len(sizes) == 1, workers, sent)
+    return Cost(
+        total, len(missing) - centralized, steps, models, points, seconds, len(sizes) == 1, workers, sent, centralized
+    )
 
 
 def workers_of(run: Run, backend: Backend, in_study: bool) -> int:
@@ -153,6 +171,8 @@ def _seconds_of_measuring(plan: Plan, snapshot: Snapshot) -> float:
     edge = next(one for one in plan.first.metrics if isinstance(one, StabilityEdge))
     products = ADAPTIVE_PRODUCTS if edge.tolerance else edge.products + 1
     eigenvalues = 1 + points * models - (points - 1) * len(snapshot.twins.keys() & edge.final_twins)
+    if edge.fixed_scale and any(norm_modes(snapshot.network.module)):
+        eigenvalues += models
     around = probe_losses(snapshot, plan.examples, float64=not edge.tolerance)[""]
     sharpness = eigenvalues * products * _seconds_of_product(around.hessian)
     around = replace(around)  # without its graphs

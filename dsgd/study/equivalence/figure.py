@@ -9,8 +9,8 @@ from itertools import groupby, zip_longest
 from textwrap import fill
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dsgd.reports.figures import INK, Figure, canvas, rendered
-from dsgd.reports.paper import save
+from dsgd.reports.figures import COLOURS, INK, Figure, canvas, rendered
+from dsgd.reports.paper import DASHES, save
 from dsgd.reports.plots import Series, add_legend, draw_runs, floats, legend_entries, look, plain_log_ticks
 from dsgd.statistics import FEW_SEEDS, Interval
 from dsgd.study.equivalence.findings import DIVISORS, DSGD, MISSING, Arm, middle_in_words, seed_values, value_of
@@ -70,10 +70,20 @@ def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
         return figure
 
 
+def model_style(place: int, label: str) -> dict[str, Any]:
+    """Return the style of the model at a place in `models_of`. Models beyond the palette get no colour."""
+    return look(place, label) if place < len(COLOURS) else _uncoloured(place, label)
+
+
+def _uncoloured(place: int, label: str) -> dict[str, Any]:
+    """Return the style of a series that is no model. On the page, colours stand for models alone."""
+    return look(place, label) | {"color": INK, "linestyle": DASHES[place % len(DASHES)], "markerfacecolor": "none"}
+
+
 def _shares(axes: Axes, arms: Sequence[Arm]) -> str:
     sharded = any("common_share" in arm.values for arm in arms)
-    _quantity(axes, arms, "share", look(0, "as trained" * sharded), 100.0)
-    _quantity(axes, arms, "common_share", look(1, "on the common loss"), 100.0, 0.1)
+    _quantity(axes, arms, "share", _uncoloured(0, "as trained" * sharded), 100.0)
+    _quantity(axes, arms, "common_share", _uncoloured(1, "on the common loss"), 100.0, 0.1)
     _in_percent(axes, "Gradient difference")
     return (
         "The mean of the replicas' gradients differs from the gradient at the averaged model. At 100 %, "
@@ -85,10 +95,13 @@ def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
     models = models_of(arms)
     for place, (label, names) in enumerate(models.items()):
         # The SAM twin often lies on D-SGD, which must show through.
-        style = look(place, label) | ({"linestyle": "--"} if place else {"linewidth": 2.6, "markersize": 7})
+        style = model_style(place, label) | ({"linestyle": "--"} if place else {"linewidth": 2.6, "markersize": 7})
         beside = 0.4 * ((place + 0.5) / len(models) - 0.5)
         _quantity(axes, arms, [f"sharpness_{name}" for name in names], style, beside=beside)
     caption = "Where SAM explains D-SGD's sharpness, the SAM twin and the SAM baseline agree with D-SGD."
+    ylabel = "top Hessian eigenvalue"
+    if any(arm.scale != "plain" for arm in arms):
+        ylabel += ", trained scale"
     label = "D-SGD's threshold"
     if any(arm.course.get("training_sharpness") != arm.course.get(f"sharpness_{DSGD}") for arm in arms):
         style = look(0, "D-SGD, training mode") | {"markerfacecolor": "none", "linestyle": "-."}
@@ -101,7 +114,7 @@ def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
     if any(0 < (threshold or 0.0) < top for threshold in thresholds.values()):
         style = DOTTED if len(arms) == 1 else DOTTED | {"linestyle": "", "marker": "_", "markersize": 24}
         axes.plot([*thresholds], floats([*thresholds.values()]), label=label, **style)
-    axes.set(title="Sharpness" + " at the end" * (len(arms) > 1), ylabel="top Hessian eigenvalue")
+    axes.set(title="Sharpness" + " at the end" * (len(arms) > 1), ylabel=ylabel)
     if top > 0:
         axes.set_ylim(min(0.0, axes.dataLim.y0), top)
     return caption
@@ -112,7 +125,7 @@ def _shrinking(axes: Axes, arms: Sequence[Arm]) -> str:
         label = ", ".join(_parts(arm).values()) if len(arms) > 1 else ""
         label = f"{place + 1}: {label}" if _are_numbered(arms) else label
         points = {math.log2(by): _point(arm, f"shrunk_{by}") for by in DIVISORS}
-        _curve(axes, points, look(place, label), 100.0, band=len(arms) == 1)
+        _curve(axes, points, _uncoloured(place, label), 100.0, band=len(arms) == 1)
     axes.set_xticks([*map(math.log2, DIVISORS)], [f"1/{by}" if by > 1 else "1" for by in DIVISORS])
     axes.set_xlabel("scale of the deviations")
     _in_percent(axes, "Shrinking deviations")
@@ -125,7 +138,7 @@ def _shrinking(axes: Axes, arms: Sequence[Arm]) -> str:
 
 def _terms(axes: Axes, arms: Sequence[Arm]) -> str:
     for place, (name, label) in enumerate(TERM_LABELS.items()):
-        _quantity(axes, arms, name, look(place, label), beside=0.1 * (place - 1))
+        _quantity(axes, arms, name, _uncoloured(place, label), beside=0.1 * (place - 1))
     axes.set(title="Terms of the gradient difference", ylabel="relative length")
     axes.set_ylim(bottom=min(0.0, axes.dataLim.y0))
     return "On sharded data, the gradient difference is the sum of these three vectors."
@@ -137,7 +150,7 @@ def _regulariser(axes: Axes, arms: Sequence[Arm]) -> str:
     for place, (setting, group) in enumerate(groupby(positive, setting_of)):
         first, *_ = some = [*group]
         found = {float(arm.batch): _on_log_axis(_point(arm, "regulariser")) for arm in some}
-        _curve(axes, found, look(place, f"{setting} exponent {hundredths(first.values['power'])}".strip()))
+        _curve(axes, found, _uncoloured(place, f"{setting} exponent {hundredths(first.values['power'])}".strip()))
         power = linear_theory(first, arms)
         start = found[min(found)].mean.estimate or 0.0
         theory = [start * (total / min(found)) ** power for total in found]

@@ -20,15 +20,18 @@ MISSING = Interval(None, None, None, 0)
 MOST, SOME = 0.5, 0.1  # the shares above which SAM explains most of a difference, and some of it
 LEAST_CHANGE = 1.01  # a smaller factor between two models' sharpness counts as none, however narrow its interval
 DSGD = "dsgd"  # stands for the mean of the replicas, beside the names of the twins
+FAIR_TWIN = "fair_twin"  # the twin `centralized`, where it stands beside the rivals
+SAME_RATE = "centralized_x1"  # the rival with D-SGD's learning rate
 NOTHING = "nothing to explain"
 DIVISORS = (1, 2, 4, 16)  # of the deviations, in the columns `explained_shrunk_*`
 CURVES = ("accuracy", "loss")  # on a sample of the test set, in `Arm.course` as `curve_NAME_MODEL`
+SHARPNESS_COLUMNS = {"sharpness": "edge_lambda_max", "fixed_sharpness": "edge_fixed_lambda_max"}
 TERMS = {"sam_term": "correction", "heterogeneity_term": "heterogeneity", "remainder_term": "remainder"}
 
 
 @dataclass(frozen=True)
 class Arm:
-    """The findings at one setting and total batch size, with 95 % confidence intervals over seeds.
+    """The findings at one setting and total batch size, with 95 % confidence intervals.
 
     Args:
         batch: The total batch size, or "full".
@@ -37,7 +40,7 @@ class Arm:
         course: Intervals by name and step, for what is measured at several points of the training.
         twins: The names of the twins: the centralized one, the SAM twin, those of the run, and the added ones.
         diverged: A sentence for each seed that diverged. These seeds are left out.
-        conclusion: The printed answer, such as "yes" or "at least partly"; see docs/reference/equivalence.md.
+        conclusion: A grade of how much SAM explains, such as "yes" or "partly"; see docs/reference/equivalence.md.
         threshold: D-SGD's side of its stability threshold, at the point nearest to the middle of the training:
             "below", "at", "above", "unclear" or "unknown".
         missing: The reason why the `share` or the `sharpness` has no value, by these names.
@@ -45,11 +48,22 @@ class Arm:
         lr: The largest learning rate of the schedule.
         by_seed: The numbers behind `values`, by seed and name.
         course_by_seed: The numbers behind `course`, by seed, name and step.
-        generalisation: How D-SGD generalises beside centralized SGD: "better", "worse", "equal", "unclear",
-            "centralized failed", "D-SGD failed", "both failed" or "diverged".
-        flatness: How D-SGD ends beside centralized SGD: "flatter", "sharper", "equal", "unclear" or "unknown".
+        generalisation: D-SGD's test result against centralized training: "better" (at all of its learning rates),
+            "worse" or "equal" (at the same one), "unclear", "centralized failed", "D-SGD failed", "both failed" or
+            "diverged". A worse result may come from slower fitting, which the training accuracy shows.
+        flatness: D-SGD's final model against centralized training's at the same learning rate:
+            "flatter", "sharper", "equal", "unclear" or "unknown".
         seeds_needed: For each open question ("generalisation", "flatness", "SAM"), about how many seeds in all would
             decide it; None if no feasible number would.
+        rivals: The factor on the learning rate of each centralized model, by its name in `values`.
+        compared_with: The answer's name for the model at D-SGD's learning rate, such as "centralized AdamW". It is
+            "the fair twin" if that is not known to be centralized training, and no rival was trained.
+        twin_is_centralized: The step is linear in the gradients, so the fair twin is the rival at the factor 1.
+        scale: The scale of the weights at which the sharpness is compared: "fixed", "partly fixed" or "trained";
+            "plain" for a model without normalization.
+        test_examples: The size of the test set that the intervals of differences cover; 0 in a folder of dsgd 0.5 or
+            earlier, where they cover only the seeds.
+        limited_by_test_set: The test result is undecided, and would probably stay so with any number of seeds.
     """
 
     batch: Total
@@ -68,6 +82,12 @@ class Arm:
     generalisation: str = "unclear"
     flatness: str = "unknown"
     seeds_needed: dict[str, int | None] = field(default_factory=dict)
+    rivals: dict[str, float] = field(default_factory=dict)
+    compared_with: str = "centralized SGD"
+    twin_is_centralized: bool = True
+    scale: str = "plain"
+    test_examples: int = 0
+    limited_by_test_set: bool = False
 
     @property
     def seeds(self) -> int:
@@ -84,7 +104,7 @@ def arm_of(
 ) -> Arm:
     """Return the measurements of one batch's finished runs: one history for each of the `seeds`, by default from 0.
 
-    `comparison.compared` adds what follows from them about generalisation and flatness.
+    `final_models.with_final_models` adds the rivals, and `comparison.compared` the verdicts that follow.
     """
     if not histories:
         return Arm(batch, "diverged", {}, {}, tuple(twins), tuple(diverged), "diverged")
@@ -141,7 +161,7 @@ def _estimates(
         "consensus_distance": of_positive(row["consensus_distance"] for row in at[middle]),
     }
     for model in (DSGD, *twins):
-        column = _column("sharpness", model)
+        column = column_of("sharpness", model)
         course[f"sharpness_{model}"] = {step: of_positive(row.get(column) for row in at[step]) for step in at}
         values[f"sharpness_{model}"] = course[f"sharpness_{model}"][max(at)]
         values |= _of_model(model, ends)
@@ -299,6 +319,11 @@ def of_positive(values: Iterable[float | None]) -> Interval:
     return _mapped(interval(map(math.log, there)), lambda value: math.exp(min(value, 700.0)))
 
 
+def of_fractions(values: Iterable[float | None]) -> Interval:
+    """Return the mean of fractions, with an interval that stays between 0 and 1."""
+    return _mapped(interval(values), lambda value: min(1.0, max(0.0, value)))
+
+
 def _share_at(rows: Sequence[Row], name: str = "share") -> Interval:
     """Return the share at one point; for a single seed with the interval of its draws, if the probe has sampled."""
     found = interval(row.get(f"explained_{name}") for row in rows)
@@ -334,10 +359,9 @@ def _ratio(one: float | None, other: float | None) -> float | None:
 def _of_model(model: str, ends: Sequence[Row]) -> dict[str, Interval]:
     """Return the final losses and accuracy of D-SGD or a twin, its relative sharpness, and a twin's distance."""
     values = {
-        f"{name}_{model}": interval(row[_column(name, model)] for row in ends) for name in ("train_loss", "test_loss")
+        f"{name}_{model}": interval(row[column_of(name, model)] for row in ends) for name in ("train_loss", "test_loss")
     }
-    accuracy = interval(row[_column("test_accuracy", model)] for row in ends)
-    values[f"test_accuracy_{model}"] = _mapped(accuracy, lambda value: min(1.0, max(0.0, value)))
+    values[f"test_accuracy_{model}"] = of_fractions(row[column_of("test_accuracy", model)] for row in ends)
     if model != CENTRALIZED:
         values[f"sharpness_ratio_{model}"] = of_positive(_sharpness_ratio(row, model) for row in ends)
     if model != DSGD:
@@ -349,7 +373,7 @@ def _curves(model: str, logged: Mapping[int, Sequence[Row]]) -> dict[str, dict[i
     """Return the curves of D-SGD or a twin that the runs have recorded."""
     curves = {}
     for name in CURVES:
-        column = _column(f"test_sample_{name}", model)
+        column = column_of(f"test_sample_{name}", model)
         measured = {step: rows for step, rows in logged.items() if rows[0].get(column) is not None}
         if measured:
             points = {step: interval(row[column] for row in rows) for step, rows in measured.items()}
@@ -359,7 +383,7 @@ def _curves(model: str, logged: Mapping[int, Sequence[Row]]) -> dict[str, dict[i
 
 def _difference(row: Row, name: str) -> float | None:
     """Return D-SGD's value minus the centralized twin's."""
-    own, centralized = (row[_column(name, model)] for model in (DSGD, CENTRALIZED))
+    own, centralized = (row[column_of(name, model)] for model in (DSGD, CENTRALIZED))
     return None if own is None or centralized is None else float(own - centralized)
 
 
@@ -385,16 +409,16 @@ def _one_less_size(found: Interval) -> Interval:
     return Interval(1 - abs(found.estimate), 1 - max(abs(found.lo), abs(found.hi)), 1 - least, found.n)
 
 
-def _column(name: str, model: str) -> str:
+def column_of(name: str, model: str) -> str:
     """Return the column of a quantity of D-SGD's mean model, or of a twin."""
-    if name == "sharpness":
-        return "edge_lambda_max" if model == DSGD else f"{model}_edge_lambda_max"
+    if name in SHARPNESS_COLUMNS:
+        return SHARPNESS_COLUMNS[name] if model == DSGD else f"{model}_{SHARPNESS_COLUMNS[name]}"
     return f"{name}_mean_model" if model == DSGD else f"{model}_{name}"
 
 
 def _sharpness_ratio(row: Row, model: str) -> float | None:
     """Return a model's sharpness over the centralized twin's; None unless both are positive."""
-    own, centralized = (row.get(_column("sharpness", one)) or 0.0 for one in (model, CENTRALIZED))
+    own, centralized = (row.get(column_of("sharpness", one)) or 0.0 for one in (model, CENTRALIZED))
     return own / centralized if min(own, centralized) > 0 else None
 
 

@@ -14,14 +14,15 @@ from dsgd._imports import import_pandas
 from dsgd.reports.figures import Figure
 from dsgd.reports.formatting import plain, without_controls
 from dsgd.reports.pages import Table, inline, template
-from dsgd.reports.paper import ENDINGS, check_ending, drawn, save
+from dsgd.reports.paper import ENDINGS, check_ending
 from dsgd.statistics import Interval
 from dsgd.storage.files import write_atomically
 from dsgd.storage.run_folder import jsonable
 from dsgd.study.analysis.keys import Key
-from dsgd.study.equivalence.answer import QUESTION, sentences_of
+from dsgd.study.equivalence.answer import INTERVAL, QUESTION, sentences_of
 from dsgd.study.equivalence.assumptions import TITLES
-from dsgd.study.equivalence.curves import panels_of
+from dsgd.study.equivalence.comparison_figure import comparison_of
+from dsgd.study.equivalence.curves import save_curves
 from dsgd.study.equivalence.figure import figure_of
 from dsgd.study.equivalence.findings import MISSING, Arm
 from dsgd.study.equivalence.plan import Total
@@ -31,17 +32,18 @@ from dsgd.study.report import prose
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
 
-FIGURE, CURVES = "answer.svg", "accuracy.svg"
+FIGURE, CURVES, COMPARISON = "answer.svg", "accuracy.svg", "comparison.svg"
 # The commands that draw more of a folder. Only the plane of eigenvectors shows the sharpness that the answer compares.
 NEXT = {"landscape": ("--kind", "eigenvectors", "--out", "landscapes.pdf"), "spectrum": ("--out", "spectra.pdf")}
 BREAKS = "Assumptions of the theorem that this run breaks"
 BREAKS_NONE = "This run breaks none of the theorem's assumptions that dsgd checks."
 WIDTH = 100
+NO_BREAK = "\N{NO-BREAK SPACE}"
 
 
 @dataclass(frozen=True, repr=False)
 class Found:
-    """How D-SGD compares with centralized SGD and SAM. Printed, it shows answer, table and broken assumptions.
+    """How D-SGD compares with centralized training and SAM. Printed, it shows answer, table and broken assumptions.
 
     Args:
         answer: The answer in at most four sentences.
@@ -56,6 +58,7 @@ class Found:
         notes: What else a reader must know of these numbers.
         folder: The folder with the runs and report.html; None if there is none.
         curves: The figure of test accuracy and loss, as SVG.
+        comparison: The figure of the answer, test accuracy over sharpness, as SVG.
     """
 
     answer: str
@@ -68,6 +71,7 @@ class Found:
     notes: list[str] = field(default_factory=list)
     folder: Path | None = None
     curves: Figure | None = None
+    comparison: Figure | None = None
 
     def summary(self) -> dict[str, Any]:
         """Return the findings as plain values, as `dsgd equivalence --json` prints them."""
@@ -122,13 +126,18 @@ class Found:
     def save_curves(self, path: str | Path) -> None:
         """Write the curves of test accuracy and loss as a .pdf, .svg or .png file, sized for a paper."""
         check_ending(file := Path(path), ENDINGS)
-        save(drawn(panels_of([*self.arms.values()])), file)
+        save_curves([*self.arms.values()], file)
+
+    def save_comparison(self, path: str | Path) -> None:
+        """Write the figure of test accuracy over sharpness as a .pdf, .svg or .png file."""
+        check_ending(file := Path(path), ENDINGS)
+        comparison_of([*self.arms.values()], file)
 
     @property
     def _figures(self) -> dict[str, Figure]:
         """Return the figures in the report's order, by the names of their files."""
-        first = {CURVES: self.curves} if self.curves else {}
-        return first | {FIGURE: self.figure}
+        figures = {COMPARISON: self.comparison, CURVES: self.curves, FIGURE: self.figure}
+        return {name: figure for name, figure in figures.items() if figure}
 
     def __repr__(self) -> str:
         return in_text(self.summary())
@@ -165,6 +174,12 @@ class Found:
         return "\n\n".join(parts) + "\n"
 
 
+def _wrapped(sentence: str) -> str:
+    """Break a sentence into lines, but not between a number and its unit or interval."""
+    glued = INTERVAL.sub(lambda match: match[0].replace(" ", NO_BREAK), sentence).replace(" %", f"{NO_BREAK}%")
+    return fill(glued, WIDTH, break_on_hyphens=False, subsequent_indent="  ").replace(NO_BREAK, " ")
+
+
 def in_text(summary: Mapping[str, Any], code_options: Sequence[str] = ()) -> str:
     """Format a summary for the terminal. `code_options`, such as --model, are for the commands that it suggests."""
 
@@ -175,8 +190,7 @@ def in_text(summary: Mapping[str, Any], code_options: Sequence[str] = ()) -> str
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     table = "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
     broken = [f"{TITLES.get(name, name)}: {why}" for name, why in summary["assumptions"].items()]
-    sentences = sentences_of(summary["answer"])
-    answer = "\n".join(fill(sentence, WIDTH, break_on_hyphens=False) for sentence in sentences)
+    answer = "\n".join(map(_wrapped, sentences_of(summary["answer"])))
     parts = [answer, fill(summary["setting"], WIDTH), summary.get("overview", table)]
     parts.append(listed(BREAKS, broken) if broken else BREAKS_NONE)
     parts += [listed("Notes", summary["notes"])] if summary["notes"] else []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -28,15 +28,18 @@ from dsgd.study.analysis.loading import EQUIVALENCE
 from dsgd.study.equivalence.answer import answer_of
 from dsgd.study.equivalence.assumptions import broken
 from dsgd.study.equivalence.comparison import compared
+from dsgd.study.equivalence.comparison_figure import comparison_of
 from dsgd.study.equivalence.cost import Cost, cost_of
 from dsgd.study.equivalence.curves import curves_of
 from dsgd.study.equivalence.figure import figure_of
+from dsgd.study.equivalence.final_models import ratio_change, with_final_models
 from dsgd.study.equivalence.findings import Arm, History, arm_of, power_of
-from dsgd.study.equivalence.found import CURVES, FIGURE, Found
+from dsgd.study.equivalence.found import COMPARISON, CURVES, FIGURE, Found
 from dsgd.study.equivalence.notes import notes_of
-from dsgd.study.equivalence.plan import Plan, Rate, Total, naming, plans_of
-from dsgd.study.equivalence.tables import setting_of, table_of
-from dsgd.study.run_store import RESULTS, read_contents, read_requests, refuse_foreign
+from dsgd.study.equivalence.plan import LR_FACTORS, Plan, Rate, Total, naming, plans_of
+from dsgd.study.equivalence.rivals import rival_name, twin_is_centralized
+from dsgd.study.equivalence.tables import THE_FAIR_TWIN, brackets_of, setting_of, table_of
+from dsgd.study.run_store import RESULTS, RIVAL, is_rival, read_contents, read_requests, refuse_foreign
 from dsgd.study.setting import setting_line
 from dsgd.study.sweeps.placement import Placed, place, plain_settings
 from dsgd.study.sweeps.trainer import KeptRuns
@@ -48,8 +51,8 @@ from dsgd.training.validation.fit import check, rehearse
 if TYPE_CHECKING:
     from dsgd.backends import Backend
 
-REPORTS = ("report.html", "report.md", FIGURE, CURVES)
-PDF, CURVES_PDF, LATEX = "answer.pdf", "accuracy.pdf", "answer.tex"
+REPORTS = ("report.html", "report.md", FIGURE, CURVES, COMPARISON)
+PDF, CURVES_PDF, COMPARISON_PDF, LATEX = "answer.pdf", "accuracy.pdf", "comparison.pdf", "answer.tex"
 
 Plans = Mapping[Key, Plan]  # by the swept settings
 
@@ -66,6 +69,7 @@ def equivalence(
     orders: bool = False,
     borrow_preconditioner: bool = False,
     baseline: bool = True,
+    lr_factors: Iterable[float] = LR_FACTORS,
     out: str | Path | None = None,
     backend: Backend | Mapping[str, Any] | str | None = None,
     workers: int = 1,
@@ -74,10 +78,10 @@ def equivalence(
     track: Sequence[str] = (),
     storage: str | Path | None = None,
 ) -> Found:
-    """Measure whether D-SGD generalises better than centralized SGD, and how much average-direction SAM explains.
+    """Compare D-SGD's accuracy and sharpness with centralized training's, and measure how much SAM explains.
 
-    Each seed trains D-SGD, a centralized twin, SAM twins and the SAM baseline on the same mini-batches. The run's own
-    twins join them; its metrics are replaced.
+    Each seed trains D-SGD, its fair twin, SAM twins, the SAM baseline and centralized models on the same mini-batches.
+    The run's own twins join them; its metrics are replaced.
 
     Args:
         run: Any run of two or more replicas. For a sweep, the runs of `dsgd.grid`, without a setting for the seed.
@@ -90,8 +94,9 @@ def equivalence(
         orders: Also measure the orders in the spread that the theorem states. It takes a hundred times the gradients.
         borrow_preconditioner: Let the twins divide by the replicas' second moments, under an adaptive optimizer.
         baseline: Also train the centralized SAM baseline, the twin `spectral_sam`, wherever it applies.
-        out: The folder for the runs, report.html, accuracy.pdf, answer.pdf and answer.tex. Finished runs in it are
-            reused.
+        lr_factors: Train one model with one optimizer at these multiples of the learning rate, to which 1 is added.
+            With `[]` there are no such runs, and D-SGD is compared with its fair twin.
+        out: The folder for the runs, report.html, the figures as PDF and answer.tex. Finished runs in it are reused.
         backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
         workers: The processes that train at the same time, as for `dsgd.sweep`.
         progress: Say the cost first, and show the progress.
@@ -109,8 +114,10 @@ def equivalence(
     """
     if isinstance(batches, str) or not isinstance(batches, Iterable):
         raise KnobError("batches", f"got {batches!r}; expected a list of totals, such as [512, 2048]")
+    if isinstance(lr_factors, str) or not isinstance(lr_factors, Iterable):
+        raise KnobError("lr_factors", f"got {lr_factors!r}; expected a list such as [0.5, 1, 2], or []")
     measured = {"points": points, "examples": examples, "orders": orders}
-    twins = {"borrow_preconditioner": borrow_preconditioner, "baseline": baseline}
+    twins = {"borrow_preconditioner": borrow_preconditioner, "baseline": baseline, "lr_factors": tuple(lr_factors)}
     plans = plans_of(run, seeds=seeds, batches=tuple(batches), rate=rate, **measured, **twins)
     if (track or storage) and out is None:
         raise ConfigError(f"out: missing; {'track' if track else 'storage'} needs the folder of the runs")
@@ -130,19 +137,25 @@ def conduct(plans: Plans, store: KeptRuns, *, progress: bool = True, command: st
     with locked(folder):
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
         write_atomically(folder / EQUIVALENCE, run_folder.to_json({"command": command, "finished": False}) + "\n")
-        for name in (*REPORTS, PDF, CURVES_PDF, LATEX):
+        for name in (*REPORTS, PDF, CURVES_PDF, COMPARISON_PDF, LATEX):
             (folder / name).unlink(missing_ok=True)
         with study_progress() if progress and missing else nullcontext(store.progress) as count:
             replace(store, progress=count, accepts_divergence=True).train_missing(placed)
         found = _found(plans, folders, folder if kept else None)
         if kept:
             assert found.curves is not None
-            texts = (found.page(), found.markdown(), standalone(found.figure), standalone(found.curves))
+            assert found.comparison is not None
+            texts = (found.page(), found.markdown(), *map(standalone, (found.figure, found.curves, found.comparison)))
             for name, text in zip(REPORTS, texts, strict=True):
                 write_atomically(folder / name, text)
             found.save_curves(folder / CURVES_PDF)
             found.save(folder / LATEX)
-            facts = {"command": command, "finished": True, "runs": len(runs), "versions": host.versions()}
+            facts = {
+                "command": command,
+                "finished": True,
+                "runs": len(_own_folders(placed)),
+                "versions": host.versions(),
+            }
             write_atomically(folder / EQUIVALENCE, run_folder.to_json(facts | found.summary(), indent=2) + "\n")
     return found
 
@@ -161,14 +174,23 @@ def estimate(plans: Plans, folder: Path, backend: Backend) -> Cost:
     """Return the cost of the runs that the folder lacks, and write nothing."""
     if not folder.exists():  # naming the runs' folders would take gradients of each seed's model
         _check_start(plans, folder)
-        runs = [run for plan in plans.values() for seeded in plan.runs.values() for run in seeded]
+        runs: list[Run] = []
+        for _, key, run in _requested(plans):
+            if RIVAL not in dict(key.settings) or run not in runs:  # settings may share their rivals
+                runs.append(run)
         return cost_of([*plans.values()], runs, backend)
     plans, placed = _prepared(plans, folder)
     return cost_of([*plans.values()], _missing(placed), backend)
 
 
 def _missing(placed: Placed) -> list[Run]:
-    return [run for label, run in placed.runs.items() if read_contents(placed.folders[label]).state not in RESULTS]
+    by_folder = {placed.folders[label]: run for label, run in placed.runs.items()}
+    return [run for path, run in by_folder.items() if read_contents(path).state not in RESULTS]
+
+
+def _own_folders(placed: Placed) -> list[Path]:
+    """Return the folders of the D-SGD runs."""
+    return [placed.folders[entry.label] for entry in placed.request.entries if not is_rival(entry)]
 
 
 def _check_start(plans: Plans, folder: Path) -> None:
@@ -192,10 +214,11 @@ def _prepared(plans: Plans, folder: Path) -> tuple[Plans, Placed]:
     _check_start(plans, folder)
     # The folder of an earlier release goes on with its kind of runs, so that no finished run is trained again.
     earlier = _of_earlier_releases(plans) if (folder / "runs").is_dir() else []
-    if earlier and _resumes_without_curves(folder):
-        plans = earlier.pop(0)
+    for parameter in ("each_example", "only_sample"):  # of the metric accuracy, which 0.5 and 0.4 lacked
+        if earlier and _resumes_without(parameter, folder):
+            plans = earlier.pop(0)
     placed = _placed(plans, folder)
-    if not any(map(Path.exists, placed.folders.values())):
+    if not any(map(Path.exists, _own_folders(placed))):
         for other in earlier:
             stored = _placed(other, folder)
             if any(map(Path.exists, stored.folders.values())):
@@ -204,10 +227,11 @@ def _prepared(plans: Plans, folder: Path) -> tuple[Plans, Placed]:
 
 
 def _of_earlier_releases(plans: Plans) -> list[Plans]:
-    """Return the plans of dsgd 0.4, which had no curves, and of dsgd 0.3, which had fewer twins and no sweeps."""
-    releases: list[Plans] = []
+    """Return the plans of dsgd 0.5 (no rivals), of 0.4 (no curves either) and of 0.3 (fewer twins, and no sweeps)."""
+    of_0_5 = {key: replace(plan, final_models=False, lr_factors=()) for key, plan in plans.items()}
+    releases: list[Plans] = [of_0_5]
     with suppress(KnobError):  # these releases could not scale every schedule
-        of_0_4 = {key: replace(plan, curves=False) for key, plan in plans.items()}
+        of_0_4 = {key: replace(plan, curves=False) for key, plan in of_0_5.items()}
         for plan in of_0_4.values():
             _ = plan.runs
         releases.append(of_0_4)
@@ -216,31 +240,43 @@ def _of_earlier_releases(plans: Plans) -> list[Plans]:
     return releases
 
 
-def _resumes_without_curves(folder: Path) -> bool:
-    """True if `dsgd resume` holds this command to a request without curves. It refuses even to place other runs."""
+def _resumes_without(parameter: str, folder: Path) -> bool:
+    """True if `dsgd resume` holds this command to a request whose metrics lack a parameter. It places no other runs."""
     requests, _ = read_requests(folder)
     if current_launch().check is None or not requests:
         return False
     metrics = [metric for entry in requests[-1].entries for metric in entry.config.get("metrics", ())]
-    return not any(isinstance(metric, dict) and metric.get("only_sample") for metric in metrics)
+    return not any(isinstance(metric, dict) and metric.get(parameter) for metric in metrics)
+
+
+def _requested(plans: Plans) -> Iterator[tuple[str, Key, Run]]:
+    """Yield each run with its label and its key."""
+    for key, plan in plans.items():
+        for total, seeded in plan.runs.items():
+            settings = {"batch": total, **plain_settings(key)}
+            for run in seeded:
+                yield _label(key, total, run), Key(**settings, seed=run.seed), run
+            for factor, rivals in plan.rivals[total].items():
+                for run in rivals:
+                    yield _label(key, total, run, factor), Key(**settings, **{RIVAL: factor}, seed=run.seed), run
 
 
 def _placed(plans: Plans, folder: Path) -> Placed:
     runs, keys, prefixes = {}, {}, {}
-    for key, plan in plans.items():
-        for total, seeded in plan.runs.items():
-            for run in seeded:
-                label, settings = _label(key, total, run), {"batch": total, **plain_settings(key), "seed": run.seed}
-                if label in runs:
-                    raise KnobError("run", f"got two settings that both print as {label}; expected distinct names")
-                runs[label], keys[label] = run, Key(**settings)
-                prefixes[label] = re.sub(r"[^A-Za-z0-9._]+", "-", label.replace(" ", "_"))[-80:].strip("-._")
+    for label, key, run in _requested(plans):
+        if label in runs:
+            raise KnobError("run", f"got two settings that both print as {label}; expected distinct names")
+        runs[label], keys[label] = run, key
+        # Without the swept settings in their names, equal rivals share a folder.
+        name = label.split()[-1] if RIVAL in dict(key.settings) else label
+        prefixes[label] = re.sub(r"[^A-Za-z0-9._]+", "-", name.replace(" ", "_"))[-80:].strip("-._")
     return place(folder, runs, keys, prefixes)
 
 
 def _of_others(placed: Placed) -> list[str]:
     """Say why runs start anew, if the folder holds others with their settings and seed."""
-    new = {path: placed.runs[label].seed for label, path in placed.folders.items() if not path.exists()}
+    own = set(_own_folders(placed))
+    new = {path: placed.runs[label].seed for label, path in placed.folders.items() if path in own and not path.exists()}
     if not any(
         any(path.parent.glob(f"{path.name.partition('_seed-')[0]}_seed-{seed}-*")) for path, seed in new.items()
     ):
@@ -251,8 +287,41 @@ def _of_others(placed: Placed) -> list[str]:
     return [sentence]
 
 
-def _label(key: Key, total: Total, run: Run) -> str:
-    return f"{Key(**plain_settings(key))} batch-{total}_seed-{run.seed}".lstrip()
+def _label(key: Key, total: Total, run: Run, factor: float | None = None) -> str:
+    rival = "" if factor is None else f"centralized-x{factor:g}_"
+    return f"{Key(**plain_settings(key))} {rival}batch-{total}_seed-{run.seed}".lstrip()
+
+
+def _read_arm(key: Key, plan: Plan, total: Total, folders: Mapping[str, Path]) -> tuple[Arm, dict[int, History]]:
+    """Return the findings at one setting and batch size, and the histories of its finished D-SGD runs."""
+    seeded = plan.runs[total]
+    histories, diverged = _read_runs({run.seed: folders[_label(key, total, run)] for run in seeded})
+    rivals = {}
+    for factor, runs in plan.rivals[total].items():
+        rivals[factor], _ = _read_runs({run.seed: folders[_label(key, total, run, factor)] for run in runs})
+
+    is_linear = twin_is_centralized(plan.run)
+    arm = replace(
+        arm_of(total, [*histories.values()], twin_names(seeded[0].twins), diverged, [*histories]),
+        settings=plain_settings(key),
+        lr=seeded[0].when(0).lr_max,
+        compared_with=rival_name(plan.run) if is_linear or rivals else THE_FAIR_TWIN,
+        twin_is_centralized=is_linear,
+        test_examples=len(plan.run.task.data.load().test) if plan.final_models else 0,
+    )
+    return compared(with_final_models(arm, histories, rivals)), histories
+
+
+def _read_runs(folders: Mapping[int, Path]) -> tuple[dict[int, History], list[str]]:
+    """Return the histories of the finished runs by seed, and a sentence for each run that diverged."""
+    histories: dict[int, History] = {}
+    diverged = []
+    for seed, path in folders.items():
+        if "diverged_after" in (summary := run_folder.read_summary(path)):
+            diverged.append(f"seed {seed}: {summary['error'].partition(';')[0]}")
+        else:
+            histories[seed] = run_folder.read_history(path)
+    return histories, diverged
 
 
 def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Found:
@@ -261,20 +330,14 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
     # The settings for which each sentence holds. An assumption has a name beside its sentence, and a note has none.
     said: dict[tuple[str, str], list[str]] = {}
     for key, plan in plans.items():
-        histories: dict[Total, dict[int, History]] = {total: {} for total in plan.runs}
+        histories: dict[Total, dict[int, History]] = {}
         own = []
-        for total, seeded in plan.runs.items():
-            diverged = []
-            for run in seeded:
-                path = folders[_label(key, total, run)]
-                if "diverged_after" in (summary := run_folder.read_summary(path)):
-                    diverged.append(f"seed {run.seed}: {summary['error'].partition(';')[0]}")
-                else:
-                    histories[total][run.seed] = run_folder.read_history(path)
-            by_seed = histories[total]
-            arm = compared(arm_of(total, [*by_seed.values()], twin_names(seeded[0].twins), diverged, [*by_seed]))
-            own.append(replace(arm, settings=plain_settings(key), lr=seeded[0].when(0).lr_max))
-        power = {"power": power_of(histories)} if len(own) > 1 else {}
+        for total in plan.runs:
+            arm, histories[total] = _read_arm(key, plan, total, folders)
+            own.append(arm)
+        power = {}
+        if len(own) > 1:
+            power = {"power": power_of(histories), "compared_ratio_change": ratio_change(own[0], own[-1])}
         for arm in own:
             swept = key.extended("batch", arm.batch) if power else key
             arms[swept if key.settings else arm.batch] = replace(arm, values=arm.values | power)
@@ -293,7 +356,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
     sampled = any(plan.curve_examples < len(plan.run.task.data.load().test) for plan in plans.values())
     return Found(
         answer_of(every),
-        f"{setting_line(plan.first for plan in plans.values())}{rate} {_seeds(first)}",
+        f"{setting_line(plan.first for plan in plans.values())}{rate} {_seeds(first)} {brackets_of(every)}",
         {name: " ".join(sentences) for name, sentences in texts.items() if name},
         arms,
         every[0].values.get("power") if len(plans) == 1 else None,
@@ -302,6 +365,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
         texts.get("", []),
         folder,
         curves_of(every, sampled),
+        comparison_of(every, folder and folder / COMPARISON_PDF),
     )
 
 

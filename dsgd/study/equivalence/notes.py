@@ -9,7 +9,17 @@ from dsgd.algorithms import CombineThenAdapt
 from dsgd.gradients.spectral_sam import POINTS
 from dsgd.models.own import Own
 from dsgd.reports.far_seeds import far_seed
-from dsgd.study.equivalence.comparison import BOTH_FAILED, CENTRALIZED_FAILED, DSGD_FAILED, failures, has_accuracy
+from dsgd.study.equivalence.comparison import (
+    FAILURES,
+    diverged_seeds,
+    failures,
+    has_accuracy,
+    is_heterogeneous,
+    outcome_against,
+    same_rate_outcome,
+    who_failed,
+)
+from dsgd.study.equivalence.final_models import RESCALED, reference_of
 from dsgd.study.equivalence.findings import (
     DIVISORS,
     DSGD,
@@ -17,14 +27,18 @@ from dsgd.study.equivalence.findings import (
     SOME,
     Arm,
     History,
+    Row,
     change_of,
     path_of,
     seed_values,
     why_unresolved,
 )
-from dsgd.study.equivalence.plan import BASELINE, CENTRALIZED, Plan
+from dsgd.study.equivalence.plan import BASELINE, Plan
+from dsgd.study.equivalence.rivals import ORDERS, centralized_run
+from dsgd.study.equivalence.tables import has_separate_twin
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.run import FULL
+from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.settings.run_subclasses import later_setting
 
@@ -34,7 +48,6 @@ UNRESOLVED = {
     "rounding": "is lost in rounding error",
     "sampling": "is lost in sampling error (raise --examples)",
 }
-FAILED = {CENTRALIZED_FAILED: "Centralized SGD", DSGD_FAILED: "D-SGD", BOTH_FAILED: "D-SGD and centralized SGD"}
 
 
 def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> Iterator[str]:
@@ -42,13 +55,9 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     run, rows = plan.run, [row for history in histories for row in history]
     if stopping_rule(run):
         yield f"Early stopping is off: the comparison needs all {run.steps} steps of every run."
-    if not plan.extended:
-        yield (
-            "This folder continues runs of dsgd 0.3, which lack the curves, the SAM baseline and several "
-            "measurements. To get them, use a new folder."
-        )
-    elif not plan.curves:
-        yield "This folder continues runs of dsgd 0.4, which lack the curves. To get them, use a new folder."
+    if not plan.final_models:
+        yield _of_earlier_release(plan)
+    yield from _of_reference(plan, arms[0], rows)
     if len(plan.batches) > 1 and (scaling := later_setting(run, "lr_scaling")):
         yield f"The learning rate follows the batch size by the run's lr_scaling ({scaling.name})."
     for arm in arms:
@@ -56,16 +65,18 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         if arm.diverged:
             yield f"{len(arm.diverged)} of {plan.seeds} seeds diverged{at} and are left out, first {arm.diverged[0]}."
         yield from _of_failures(arm, at)
+        yield from _of_comparison(arm, at)
         yield from _of_far_seeds(arm, at)
         if any(BASELINE in sentence for sentence in arm.diverged):
             yield "The SAM baseline diverged. --no-baseline (in Python, baseline=False) trains without it."
         if plan.baseline and BASELINE not in arm.twins:
             yield f"The SAM baseline does not apply to this run{at} ({why_no_baseline(plan.runs[arm.batch][0])})."
+    yield from _of_scale(arms, rows)
     measured = [arm for arm in arms if arm.conclusion not in ("diverged", NOTHING)]
     if not measured:
         return
     if any(BASELINE in arm.twins for arm in measured) and any(row.get("explained_own_shards") for row in rows):
-        yield "The SAM baseline assumes IID data. On non-IID shards, its ratio to the centralized twin is unreliable."
+        yield "The SAM baseline assumes IID data. On non-IID shards, its sharpness ratio is unreliable."
     elif any(BASELINE in arm.twins for arm in measured) and run.n <= POINTS:
         yield f"With up to {POINTS} nodes the SAM baseline tracks all eigenvalues of W, so it nearly equals D-SGD."
     if run.batch_size != FULL and any((path_of(arm.values).estimate or 0.0) < SOME for arm in measured):
@@ -115,20 +126,79 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         yield f"epochs={run.epochs} holds at batch_size={run.batch_size}. For equal epochs, sweep batch_size instead."
 
 
+def _of_earlier_release(plan: Plan) -> str:
+    if not plan.extended:
+        runs = "0.3, which lack the curves, the SAM baseline and several measurements"
+    elif not plan.curves:
+        runs = "0.4, which lack the curves"
+    else:
+        runs = "0.5"
+    return (
+        f"This folder continues runs of dsgd {runs}. Its verdicts compare D-SGD with the fair twin (labelled "
+        "centralized), at one learning rate and at the trained scale of the weights, and its intervals ignore the "
+        "sampling error of the test set. For the full comparison, use a new folder."
+    )
+
+
+def _of_reference(plan: Plan, arm: Arm, rows: Sequence[Row]) -> Iterator[str]:
+    """Say what D-SGD is compared with, where that is not simply centralized SGD."""
+    twin = (
+        "The fair twin, the theorem's control, takes D-SGD's own steps with an optimizer per node and exact averaging."
+    )
+    if has_separate_twin(arm):
+        yield f"{twin} Centralized training gives the mean gradient to one optimizer."
+    elif not arm.twin_is_centralized:
+        yield f"{twin} For this run it may differ from centralized training, which was not run."
+    if has_separate_twin(arm) and type(plan.run.scheme) not in ORDERS:
+        algorithm = name_of(plan.run.scheme)
+        if centralized_run(plan.first).optimizer == plan.run.optimizer:
+            yield f"Centralized training has the run's optimizer alone, without any outer step or state of {algorithm}."
+        else:
+            yield f"Centralized SGD has the momentum of {algorithm}, as heavy-ball momentum."
+    if any(row.get("explained_statistics") and row.get("explained_own_shards") for row in rows):
+        yield "Centralized training keeps batch statistics per node, like DDP, which can hurt on non-IID shards."
+
+
+def _of_comparison(arm: Arm, at: str) -> Iterator[str]:
+    """Yield the findings for which the answer's sentences may have no room."""
+    for rival, factor in arm.rivals.items():
+        if seeds := diverged_seeds(arm, rival):
+            yield (
+                f"Centralized training at ×{factor:g} the learning rate diverged{at} in {len(seeds)} of {arm.seeds} "
+                "seeds. They count for all other models."
+            )
+    by_loss = outcome_against(arm, reference_of(arm), "loss")
+    if by_loss in ("better", "worse") and same_rate_outcome(arm) not in (by_loss, *FAILURES):
+        yield f"Unlike its test accuracy, D-SGD's test loss{at} is clearly {by_loss} than {arm.compared_with}'s."
+    if is_heterogeneous(arm):
+        yield f"The heterogeneity term{at} is the longest part of the gradient difference, and SAM does not have it."
+
+
+def _of_scale(arms: Sequence[Arm], rows: Sequence[Row]) -> Iterator[str]:
+    if any(arm.scale in RESCALED for arm in arms):
+        yield (
+            "Scaling the weights before a normalization changes the sharpness, but no prediction. So the final "
+            "sharpness is measured with these weights at a fixed scale, and any running statistics recomputed."
+        )
+    for reason in dict.fromkeys(row["edge_scale_reason"] for row in rows if row.get("edge_scale_reason")):
+        yield f"Some weights keep their trained scale ({reason}), so a difference in sharpness may be one of scale."
+
+
 def _of_failures(arm: Arm, at: str) -> Iterator[str]:
     failed = failures(arm)
-    for failure, who in FAILED.items():
+    for failure in FAILURES:
         if seeds := [seed for seed, found in failed.items() if found == failure]:
+            who = who_failed(failure, arm)
             yield (
-                f"{who} failed to train{at} in {len(seeds)} of {arm.seeds} seeds, first in seed {seeds[0]}: the loss "
-                "rose or hardly fell. Try another learning rate, a warm-up or more steps."
+                f"{who[0].upper()}{who[1:]} failed to train{at} in {len(seeds)} of {arm.seeds} seeds, first in seed "
+                f"{seeds[0]}: the loss rose or hardly fell. Try another learning rate, a warm-up or more steps."
             )
 
 
 def _of_far_seeds(arm: Arm, at: str) -> Iterator[str]:
     """Point out a seed whose final accuracy, or else loss, is far from the others. It may decide a mean alone."""
     name, form = ("accuracy", ".1%") if has_accuracy(arm) else ("loss", ".3g")
-    for label, model in (("D-SGD", DSGD), ("centralized SGD", CENTRALIZED), ("the SAM twin", arm.twins[1])):
+    for label, model in (("D-SGD", DSGD), (arm.compared_with, reference_of(arm)), ("the SAM twin", arm.twins[1])):
         far = far_seed(f"test_{name}_mean_model", [*arm.by_seed], seed_values(arm, f"test_{name}_{model}"))
         if far is None:
             continue

@@ -1,4 +1,4 @@
-"""The runs that measure the equivalence: the user's run for each seed and batch, with twins and metrics."""
+"""The runs that measure the equivalence: the user's run for each seed and batch, with twins, metrics and rivals."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, is_dataclass, replace
 from functools import cached_property
-from numbers import Integral
+from numbers import Integral, Real
 from typing import Any, Literal, get_args
 
 from dsgd.algorithms import Centralized
@@ -16,9 +16,10 @@ from dsgd.errors import KnobError, bad_value
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics import Accuracy, Consensus, Equivalence, Explained, Metric, StabilityEdge
 from dsgd.study.analysis.keys import Key
+from dsgd.study.equivalence.rivals import centralized_run, twin_is_centralized
 from dsgd.training.constraints.baseline import why_no_baseline
-from dsgd.training.recipe.learning_rates import LearningRate
-from dsgd.training.recipe.lr_scaling import LrScaling
+from dsgd.training.recipe.learning_rates import LearningRate, Warmup
+from dsgd.training.recipe.lr_scaling import LrScaling, ScaledSchedule
 from dsgd.training.run import FULL, Run, twin_names
 from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.settings.run_subclasses import later_setting
@@ -33,6 +34,7 @@ MOST_LANCZOS_STEPS = 48
 # eigenvector lets the iteration pause at the second eigenvalue.
 TOLERANCE = 0.002
 MOST_SEEDS = 1000
+LR_FACTORS = (0.5, 1.0, 2.0)
 RULES = {"scaled": "linear", "sqrt": "sqrt"}  # the rule of `lr_scaling` for each `rate` but "fixed"
 CURVE_POINTS = 10  # at least, after step 0
 # The test examples of a curve's point. A longer run can afford more of them.
@@ -44,8 +46,10 @@ class Plan:
     """A run and the measurements that are asked of it; `dsgd.equivalence` describes the arguments.
 
     `extended` adds the antithetic twin and the shrinking deviations. With it or `adaptive`, Lanczos stops at
-    convergence. `curves` adds the test accuracy and loss during the training. Without `curves` the runs are those of
-    dsgd 0.4. Without any of these and `baseline`, they are those of dsgd 0.3 and of the study `flatness`.
+    convergence. `curves` adds the test accuracy and loss during the training. `final_models` adds each test example's
+    result and the sharpness at a fixed scale. Without it and `lr_factors` the runs are those of dsgd 0.5, and without
+    `curves` too, those of dsgd 0.4. With none of these and no `baseline`, they are those of dsgd 0.3 and of the study
+    `flatness`.
     """
 
     run: Run
@@ -60,6 +64,8 @@ class Plan:
     extended: bool = False
     adaptive: bool = False
     curves: bool = False
+    final_models: bool = False
+    lr_factors: tuple[float, ...] = ()
 
     def __post_init__(self) -> None:
         if not isinstance(self.run, Run):
@@ -76,6 +82,10 @@ class Plan:
         if isinstance(self.run.scheme, Centralized):
             knob = "gradient" if declared(GradientTraits, self.run.gradient).centralized else "algorithm"
             raise KnobError(knob, "got centralized training; expected replicas that gossip: dsgd adds the twins")
+        for factor in self.lr_factors:
+            is_number = isinstance(factor, Real) and not isinstance(factor, bool)
+            if not is_number or not 0 < factor < math.inf:
+                raise bad_value("lr_factors", factor, "factors on the learning rate that are greater than 0")
         self._check_batches()
 
     def _check_batches(self) -> None:
@@ -134,6 +144,9 @@ class Plan:
             every = max(1, self.run.steps // CURVE_POINTS)
             undrawn = (ANTITHETIC, BASELINE)
             accuracy = replace(accuracy, every=every, sample=self.curve_examples, only_sample=True, final_twins=undrawn)
+        if self.final_models:
+            accuracy = replace(accuracy, each_example=True)
+            sharpness = replace(sharpness, fixed_scale=True)
         metrics: list[Metric] = [
             Consensus(every=self.every),
             accuracy,
@@ -160,6 +173,21 @@ class Plan:
             by_total[total] = replace(arm, twins=twins)
         return {total: [replace(arm, seed=seed) for seed in seeds] for total, arm in by_total.items()}
 
+    @cached_property
+    def rivals(self) -> dict[Total, dict[float, list[Run]]]:
+        """Return the centralized runs of each total batch, by the factor on the learning rate, one for each seed."""
+        factors = {float(f"{float(factor):g}") for factor in self.lr_factors}  # as their names spell them
+        if twin_is_centralized(self.run):
+            factors.discard(1.0)
+        elif factors:
+            factors.add(1.0)
+        rivals: dict[Total, dict[float, list[Run]]] = {total: {} for total in self.runs}
+        for total, seeded in self.runs.items():
+            for factor in sorted(factors):
+                rival = _rival(seeded[0], factor)
+                rivals[total][factor] = [replace(rival, seed=run.seed) for run in seeded]
+        return rivals
+
     @property
     def first(self) -> Run:
         """Return the run of the first seed at the smallest batch size."""
@@ -173,6 +201,25 @@ class Plan:
         if self.rate == "scaled" and not self.curves:  # the keys of dsgd 0.3 and 0.4 have the factor in the schedule
             return replace(run, learning_rate=_scaled(run.learning_rate, total / base, run.steps))
         return replace(run, lr_scaling=LrScaling(RULES[self.rate], base_total_batch_size=base))
+
+
+def _rival(run: Run, factor: float) -> Run:
+    """Return centralized training at a multiple of a planned run's learning rate, with its final evaluation."""
+    accuracy = next(metric for metric in run.metrics if isinstance(metric, Accuracy))
+    sharpness = next(metric for metric in run.metrics if isinstance(metric, StabilityEdge))
+    accuracy = replace(accuracy, final_twins=())
+    sharpness = replace(sharpness, every=0, twins=False, final_twins=())
+    if factor == 1:  # the figures draw this rival's curves
+        return replace(centralized_run(run), metrics=(accuracy, sharpness))
+
+    rival = replace(centralized_run(run), metrics=(replace(accuracy, every=0, only_sample=False), sharpness))
+    try:
+        return replace(rival, learning_rate=_scaled(run.learning_rate, factor, run.steps))
+    except KnobError:  # this form suits every schedule, but no configuration file can spell it
+        changes: dict[str, Any] = {"learning_rate": ScaledSchedule(run.learning_rate, factor * run._lr_factor)}
+        if later_setting(run, "lr_scaling"):
+            changes["lr_scaling"] = None
+        return replace(rival, **changes)
 
 
 def plans_of(runs: Run | Mapping[Key, Run], **options: Any) -> dict[Key, Plan]:
@@ -189,8 +236,8 @@ def plans_of(runs: Run | Mapping[Key, Run], **options: Any) -> dict[Key, Plan]:
     plans = {}
     for key, run in runs.items():
         with naming(key):
-            plans[key] = Plan(run, extended=True, curves=True, **options)
-            _ = plans[key].runs  # a setting may refuse twins
+            plans[key] = Plan(run, extended=True, curves=True, final_models=True, **options)
+            _ = plans[key].rivals  # a setting may refuse twins or rivals
     return plans
 
 
@@ -216,6 +263,8 @@ def _is_whole(value: object) -> bool:
 
 def _scaled(schedule: LearningRate, factor: float, steps: int) -> LearningRate:
     """Return the schedule times a factor. Raise KnobError if its `lr` does not scale all of its rates."""
+    if isinstance(schedule, Warmup):
+        return replace(schedule, schedule=_scaled(schedule.schedule, factor, steps))
     given: Any = schedule
     if is_dataclass(schedule) and "lr" in {f.name for f in fields(given)}:
         scaled: LearningRate = replace(given, lr=given.lr * factor)

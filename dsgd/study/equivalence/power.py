@@ -29,13 +29,14 @@ def most_feasible(seeds: int) -> int:
     return max(total for total in ROUND_NUMBERS if total <= max(FEASIBLE, 5 * seeds))
 
 
-def seeds_to_decide(values: Sequence[float], regions: Sequence[Region], trained: int) -> int | None:
+def seeds_to_decide(values: Sequence[float], regions: Sequence[Region], trained: int, error: float = 0.0) -> int | None:
     """Return the least round number of seeds in all that decides with a chance of 80 %; None if it is not feasible.
 
     Args:
         values: One number for each seed that has given one. With fewer than two, the advice is the next round number.
         regions: The question is decided once the 95 % confidence interval of the mean lies inside one of them.
         trained: The number of seeds so far. Further seeds give a number as often as these did.
+        error: The half-width that the test set gives to the interval, which no number of seeds lowers.
     """
     for total in ROUND_NUMBERS:
         if not trained < total <= most_feasible(trained):
@@ -43,12 +44,12 @@ def seeds_to_decide(values: Sequence[float], regions: Sequence[Region], trained:
         if len(values) < 2:
             return total
         count = total * len(values) // trained
-        if count > len(values) and chance_to_decide(values, regions, count) >= POWER:
+        if count > len(values) and chance_to_decide(values, regions, count, error) >= POWER:
             return total
     return None
 
 
-def chance_to_decide(values: Sequence[float], regions: Sequence[Region], count: int) -> float:
+def chance_to_decide(values: Sequence[float], regions: Sequence[Region], count: int, error: float = 0.0) -> float:
     """Return the chance that these values and further ones, `count` in all, give an interval inside some region."""
     from scipy.special import chdtri, ndtri, stdtrit
 
@@ -59,5 +60,6 @@ def chance_to_decide(values: Sequence[float], regions: Sequence[Region], count: 
     mean = fmean(values) + ndtri(QUANTILES) * np.sqrt(true_variance * (1 / have - 1 / count))
     pooled_variance = (squares + (count - have) * true_variance) / (count - 1)
     reach = stdtrit(count - 1, 0.975) * np.sqrt(pooled_variance) / math.sqrt(count)
+    reach = np.hypot(reach, error)
     inside = [(low <= mean - reach) & (mean + reach <= high) for low, high in regions]
     return float(np.any(inside, axis=0).mean())

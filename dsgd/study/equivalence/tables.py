@@ -13,27 +13,47 @@ from typing import NamedTuple
 from dsgd.reports.pages import Table
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.statistics import Interval, log_slope
-from dsgd.study.equivalence.comparison import has_accuracy
-from dsgd.study.equivalence.findings import DIVISORS, DSGD, MISSING, NOTHING, Arm, change_of, middle_in_words, value_of
+from dsgd.study.equivalence.comparison import SHARE, TWIN_RATIO, diverged_seeds, has_accuracy, same_rate_outcome
+from dsgd.study.equivalence.final_models import RESCALED, reference_of
+from dsgd.study.equivalence.findings import (
+    DIVISORS,
+    DSGD,
+    FAIR_TWIN,
+    MISSING,
+    NOTHING,
+    SAME_RATE,
+    Arm,
+    change_of,
+    middle_in_words,
+    value_of,
+)
 from dsgd.study.equivalence.plan import ANTITHETIC, BASELINE, CENTRALIZED
 from dsgd.study.equivalence.power import most_feasible
 
 Columns = dict[tuple[str, str], list[list[str]]]  # by the two lines of the head: each arm's lines
 
 ACCURACY_CAPTION = (
-    "The final models are tested on the whole test set. The difference is D-SGD's value minus the centralized twin's, "
-    "seed by seed, and its confidence interval decides which generalises better."
+    "The final models are tested on the whole test set. A difference is D-SGD's value minus the other model's, seed by "
+    "seed. Centralized training has D-SGD's learning rate, unless a factor such as ×2 multiplies it."
 )
 BRACKETS = "Brackets are 95 % confidence intervals over seeds."
+BOTH_ERRORS = "Brackets and ± are 95 % confidence intervals over seeds, for test differences also over test examples."
 CAPTION = (
     "The gradient difference G_D − g is D-SGD's mean gradient minus the gradient at the averaged model. Twins are "
-    "single models trained on the replicas' mini-batches. The SAM twin perturbs its weights with the replicas' "
+    "single models trained on the replicas' mini-batches. The fair twin, the theorem's control, is D-SGD with exact "
+    "averaging, which for plain SGD is centralized training. The SAM twin also perturbs its weights with the replicas' "
     "covariance; the SAM baseline knows only the spectrum of the graph. Sharpness is the largest Hessian eigenvalue, "
-    "at the end of training. {when}, that of the training loss is compared with the stability "
+    "at the end of training{scale}. {when}, that of the training loss is compared with the stability "
     "threshold."
 )
-MODELS = {DSGD: "D-SGD", CENTRALIZED: "centralized", BASELINE: "SAM baseline", ANTITHETIC: "antithetic twin"}
-COMPARED = ("D-SGD", "centralized", "SAM twin")  # the models whose test results are main numbers
+MODELS = {BASELINE: "SAM baseline", ANTITHETIC: "antithetic twin"}
+THE_FAIR_TWIN = "the fair twin"
+SCALES = {
+    "plain": "",
+    "fixed": " at fixed weight scale",
+    "partly fixed": " at partly fixed scale",
+    "trained": " at the trained scale",
+}
 TERM_LABELS = {"sam_term": "SAM's term", "heterogeneity_term": "heterogeneity term", "remainder_term": "remainder"}
 ABSENT = "-"
 EXPONENT = "exponent of SAM's regulariser"
@@ -71,7 +91,9 @@ def hundredths(found: Interval) -> str:
 
 def points(found: Interval) -> str:
     """Format a difference of accuracies in percentage points: +1.2 [-0.3, +2.7]."""
-    return _formatted(found, lambda value: f"{round(100 * value, 1) or 0.0:+.1f}")
+    # A limit that is rounded to 0 would hide whether the interval excludes 0.
+    decimals = 2 if any(limit and abs(100 * limit) < 0.05 for limit in (found.lo, found.hi)) else 1
+    return _formatted(found, lambda value: f"{round(100 * value, decimals) or 0.0:+.{decimals}f}")
 
 
 def _formatted(found: Interval, text: Callable[[float], str], unit: str = "") -> str:
@@ -83,11 +105,57 @@ def _formatted(found: Interval, text: Callable[[float], str], unit: str = "") ->
 
 
 def models_of(arms: Sequence[Arm], antithetic: bool = False) -> dict[str, list[str]]:
-    """Return the name that each model has in each arm, by its label. Two replicas have another SAM twin than more."""
-    names = dict.fromkeys(name for arm in arms for name in arm.twins[2:] if antithetic or name != ANTITHETIC)
-    first = {MODELS[name]: [name] * len(arms) for name in (DSGD, CENTRALIZED)}
-    others = {MODELS.get(name, f"twin {name}"): [name] * len(arms) for name in names}
-    return first | {"SAM twin": [arm.twins[1] for arm in arms]} | others
+    """Return the name that each model has in each arm, by its label. A model's place here gives its colour."""
+    models = {
+        "D-SGD": [DSGD] * len(arms),
+        reference_label(arms): [reference_of(arm) for arm in arms],
+        "SAM twin": [arm.twins[1] for arm in arms],  # two replicas have another one than more
+    }
+    if any(map(has_separate_twin, arms)):
+        models["fair twin"] = [FAIR_TWIN] * len(arms)
+    for arm in arms:
+        for name in arm.twins[2:]:
+            if antithetic or name != ANTITHETIC:
+                models[MODELS.get(name, f"twin {name}")] = [name] * len(arms)
+    return models
+
+
+def other_rivals(arms: Sequence[Arm]) -> dict[str, str]:
+    """Return the names of the rivals at other learning rates than D-SGD's, by their labels."""
+    return {f"centralized ×{factor:g}": name for name, factor in arms[0].rivals.items() if name != SAME_RATE}
+
+
+def has_separate_twin(arm: Arm) -> bool:
+    """True if the answer compares D-SGD with centralized training, and the fair twin is another model."""
+    return reference_of(arm) == SAME_RATE and not arm.twin_is_centralized
+
+
+def common_reference(arms: Sequence[Arm]) -> str:
+    """Return a name that suits each arm's `compared_with`."""
+    names = {arm.compared_with for arm in arms}
+    if THE_FAIR_TWIN in names:
+        return THE_FAIR_TWIN
+    return names.pop() if len(names) == 1 else "centralized training"
+
+
+def reference_label(arms: Sequence[Arm]) -> str:
+    """Return the reference's label. Folders of earlier releases keep theirs, by which programs select rows."""
+    if common_reference(arms) == THE_FAIR_TWIN and arms[0].test_examples:
+        return "fair twin"
+    return "centralized"
+
+
+def scale_of(arms: Sequence[Arm]) -> str:
+    """Return the words after "sharpness" that name the weights' scale; none for models without normalization."""
+    scales = {arm.scale for arm in arms} - {"plain"}
+    if len(scales) > 1:
+        return " at mixed weight scales"
+    return SCALES[min(scales, default="plain")]
+
+
+def brackets_of(arms: Sequence[Arm]) -> str:
+    """Say what the confidence intervals cover."""
+    return BOTH_ERRORS if arms[0].test_examples else BRACKETS
 
 
 def has_batches(arms: Sequence[Arm]) -> bool:
@@ -128,6 +196,9 @@ def quantities_of(arms: Sequence[Arm]) -> list[Quantity]:
     """Return the quantities that some arm has measured."""
     quantities = []
     when, _ = middle_in_words(arms)
+    reference = reference_label(arms)
+    rivals = other_rivals(arms)
+    models = models_of(arms, antithetic=True) | {label: [name] * len(arms) for label, name in rivals.items()}
 
     def add(label: str, of: str | list[Interval], text: Callable[[Interval], str], is_main: bool = False) -> None:
         found = [value_of(arm, of) for arm in arms] if isinstance(of, str) else of
@@ -135,15 +206,24 @@ def quantities_of(arms: Sequence[Arm]) -> list[Quantity]:
             quantities.append(Quantity(label, found, text, is_main))
 
     def add_models(label: str, name: str, text: Callable[[Interval], str], main: Collection[str] = ()) -> None:
-        for model, names in models_of(arms, antithetic=True).items():
+        for model, names in models.items():
             found = [value_of(arm, f"{name}_{own}") for arm, own in zip(arms, names, strict=True)]
             add(f"{label}: {model}", found, text, model in main)
 
-    add_models("test accuracy", "test_accuracy", partial(percent, decimals=1), COMPARED)
-    add("D-SGD minus centralized, in points", "accuracy_difference", points, True)
+    def add_differences(label: str, name: str, text: Callable[[Interval], str], main: Collection[str] = ()) -> None:
+        for model, names in models.items():
+            found = [value_of(arm, f"{name}_vs_{own}") for arm, own in zip(arms, names, strict=True)]
+            add(label.format(model), found, text, model in main)
+
+    tenths = partial(percent, decimals=1)
+    tested = ("D-SGD", reference, "SAM twin", *rivals)
     by_loss = not any(map(has_accuracy, arms))
-    add_models("test loss", "test_loss", digits, COMPARED if by_loss else ())
-    add("D-SGD minus centralized, in test loss", "loss_difference", digits, True)
+    add_models("test accuracy", "test_accuracy", tenths, tested)
+    add_differences("D-SGD minus {}, in points", "accuracy_difference", points, [reference])
+    add_models("training accuracy", "train_accuracy", tenths, ("D-SGD", reference))
+    add_differences("D-SGD minus {}, in training points", "train_accuracy_difference", points)
+    add_models("test loss", "test_loss", digits, tested if by_loss else ())
+    add_differences("D-SGD minus {}, in test loss", "loss_difference", digits, [reference])
     explained = "gradient difference explained"
     for step in sorted({step for arm in arms for step in arm.course.get("share", ())}):
         add(f"{explained}, step {step}", [arm.course.get("share", {}).get(step, MISSING) for arm in arms], percent)
@@ -155,13 +235,20 @@ def quantities_of(arms: Sequence[Arm]) -> list[Quantity]:
     common = " on the common loss" * any("common_share" in arm.values for arm in arms)
     for by in DIVISORS:
         add(f"explained{common} {when}, deviations / {by}", f"shrunk_{by}", percent, by == DIVISORS[-1])
-    add_models("sharpness", "sharpness", digits, models_of(arms))
-    add_models("sharpness over centralized", "sharpness_ratio", hundredths)
-    # Without an effect, a fraction of it is a ratio of noise.
-    changed = (change_of(value_of(arm, f"sharpness_ratio_{DSGD}")) for arm in arms)
-    shares = [value_of(arm, "sharpness_share") if one else MISSING for arm, one in zip(arms, changed, strict=True)]
-    add("change of sharpness explained", shares, percent)
-    add_models("training loss", "train_loss", digits)
+    add_models("sharpness", "compared_sharpness", digits, [*models_of(arms), *rivals])
+    add_models(f"sharpness over {reference}", "compared_ratio", hundredths)
+    for label, name in rivals.items():
+        add(f"sharpness over {label}: D-SGD", f"sharpness_ratio_vs_{name}", hundredths)
+    if any(map(has_separate_twin, arms)):
+        add("sharpness over fair twin: D-SGD", TWIN_RATIO, hundredths)
+    add("D-SGD's sharpness ratio, largest over smallest batch size", "compared_ratio_change", hundredths)
+    add("change of sharpness explained", [value_of(arm, _share_name(arm)) for arm in arms], percent)
+    if any(arm.scale in RESCALED for arm in arms):
+        add_models("sharpness at the trained scale", "sharpness", digits)
+    add_models("training loss", "train_loss", digits, ("D-SGD", reference) if by_loss else ())
+    add_differences("D-SGD minus {}, in training loss", "train_loss_difference", digits)
+    twin = "fair twin" if "fair twin" in models else reference
+    add(f"distance from D-SGD: {twin}", f"distance_{CENTRALIZED}", digits)
     add_models("distance from D-SGD", "distance", digits)
     paths = [MISSING if arm.conclusion == NOTHING else value_of(arm, "antithetic_path_share") for arm in arms]
     add("distance explained, by the antithetic twin", paths, percent)
@@ -178,12 +265,22 @@ def quantities_of(arms: Sequence[Arm]) -> list[Quantity]:
     return quantities
 
 
+def _share_name(arm: Arm) -> str:
+    """Return the name of SAM's fraction of the change in sharpness; none without a change, where it is only noise."""
+    return SHARE if change_of(value_of(arm, TWIN_RATIO)) else ""
+
+
+def _test_result(arm: Arm) -> str:
+    if same_rate_outcome(arm) != arm.generalisation:
+        return "better at the same lr"
+    return arm.generalisation
+
+
 def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
     """Return the table with a row for each measured quantity and a column for each arm, and its main rows."""
     rows = [
-        ["D-SGD's generalisation", *(arm.generalisation for arm in arms)],
-        ["D-SGD's minimum", *(arm.flatness for arm in arms)],
-        ["SAM explains D-SGD", *(arm.conclusion for arm in arms)],
+        ["D-SGD's test result", *map(_test_result, arms)],
+        ["D-SGD's final model", *(arm.flatness for arm in arms)],
     ]
     main = []
     for question in dict.fromkeys(question for arm in arms for question in arm.seeds_needed):
@@ -197,6 +294,10 @@ def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
         rows.append(["side of the stability threshold", *(arm.threshold for arm in arms)])
     if any(arm.diverged for arm in arms):
         rows.append(["seeds that diverged", *(str(len(arm.diverged)) for arm in arms)])
+    for rival, factor in arms[0].rivals.items():
+        counts = [len(diverged_seeds(arm, rival)) if rival in arm.rivals else 0 for arm in arms]
+        if any(counts):
+            rows.append([f"seeds that diverged: centralized ×{factor:g}", *map(str, counts)])
     caption = f"{ACCURACY_CAPTION} {_caption(arms)}"
     return Table("The numbers", ["", *map(name_of, arms)], rows, caption), main or rows[:1]
 
@@ -204,12 +305,14 @@ def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
 def _seeds_needed(arm: Arm, question: str) -> str:
     if question not in arm.seeds_needed:
         return ABSENT
+    if question == "generalisation" and arm.limited_by_test_set:
+        return "limited by the test set"
     total = arm.seeds_needed[question]
     return f"about {total}" if total else f"over {most_feasible(arm.seeds + len(arm.diverged))}"
 
 
 def overviews_of(arms: Sequence[Arm]) -> list[PaperTable]:
-    """Return the main numbers. Several arms get separate tables of test results, of SAM, and of its scaling."""
+    """Return the main numbers. Several arms get separate tables: test results, differences, SAM and its scaling."""
     if len(arms) == 1:
         table, main = table_of(arms)
         entries = [[*map(_entry, row)] for row in main]
@@ -219,7 +322,8 @@ def overviews_of(arms: Sequence[Arm]) -> list[PaperTable]:
     if has_batches(arms):
         names["total", "batch"] = [[str(arm.batch)] for arm in arms]
     tables = [
-        _by_arm(names | _test_columns(arms), f"{ACCURACY_CAPTION} {BRACKETS}"),
+        _by_arm(names | _test_columns(arms), f"{ACCURACY_CAPTION} {brackets_of(arms)}"),
+        _by_arm(names | _difference_columns(arms), f"{ACCURACY_CAPTION} {brackets_of(arms)}"),
         _by_arm(names | _sam_columns(arms), _caption(arms)),
     ]
     one_per_setting = [*{setting_of(arm): arm for arm in arms}.values()]
@@ -238,27 +342,44 @@ def _test_columns(arms: Sequence[Arm]) -> Columns:
     columns: Columns = {}
     if has_batches(arms):
         columns["learning", "rate"] = [[f"{arm.lr:g}"] for arm in arms]
-    columns["D-SGD's", "result"] = [wrap(arm.generalisation, 11) for arm in arms]
+    columns["D-SGD's", "result"] = [wrap(_test_result(arm), 11) for arm in arms]
     name = "loss"
     text: Callable[[Interval], str] = digits
     if any(map(has_accuracy, arms)):
         name = "accuracy"
         text = partial(percent, decimals=1)
     models = models_of(arms)
-    for model in COMPARED:
+    for model in ("D-SGD", reference_label(arms), "SAM twin"):
         columns |= _column(arms, (f"test {name}", model), [f"test_{name}_{own}" for own in models[model]], text)
-    columns |= _column(arms, ("difference", "in points"), "accuracy_difference", points)
-    return columns | _column(arms, ("difference", "in test loss"), "loss_difference", digits)
+    return columns
+
+
+def _difference_columns(arms: Sequence[Arm]) -> Columns:
+    measure, unit, text = "loss", "loss", digits
+    if any(map(has_accuracy, arms)):
+        measure, unit, text = "accuracy", "points", points
+
+    def same_rate(label: str, name: str, text: Callable[[Interval], str]) -> Columns:
+        names = [f"{name}_difference_vs_{reference_of(arm)}" for arm in arms]
+        return _column(arms, (f"D-SGD minus {reference_label(arms)}", label), names, text)
+
+    columns = same_rate(f"test {unit}", measure, text)
+    columns |= same_rate(f"training {unit}", f"train_{measure}", text)
+    columns |= same_rate("test loss", "loss", digits)
+    for name in other_rivals(arms).values():
+        head = f"minus ×{arms[0].rivals[name]:g}", f"test {unit}"
+        columns |= _column(arms, head, f"{measure}_difference_vs_{name}", text)
+    return columns
 
 
 def _sam_columns(arms: Sequence[Arm]) -> Columns:
-    columns: Columns = {("SAM", "explains"): [wrap(arm.conclusion, 13) for arm in arms]}
+    columns = _column(arms, ("sharpness", "explained"), [*map(_share_name, arms)], percent)
     columns |= _column(arms, ("gradient", "explained"), "share", percent)
     columns |= _column(arms, ("on common", "loss"), "common_share", percent)
     columns |= _column(arms, ("heterogeneity", "term"), "heterogeneity_term", hundredths)
     for model, names in models_of(arms).items():
-        ratios = [f"sharpness_ratio_{name}" for name in names]
-        columns |= _column(arms, ("sharpness / centralized", model), ratios, hundredths)
+        ratios = [f"compared_ratio_{name}" for name in names]
+        columns |= _column(arms, (f"sharpness / {reference_label(arms)}", model), ratios, hundredths)
     if any(arm.threshold != "unknown" for arm in arms):
         columns["stability", "threshold"] = [[arm.threshold] for arm in arms]
     return columns
@@ -284,7 +405,7 @@ def _by_arm(columns: Columns, caption: str) -> PaperTable:
 
 def _caption(arms: Sequence[Arm]) -> str:
     _, when = middle_in_words(arms)
-    return f"{CAPTION.format(when=when.capitalize())} {BRACKETS}"
+    return f"{CAPTION.format(when=when.capitalize(), scale=scale_of(arms))} {brackets_of(arms)}"
 
 
 def _entry(text: str) -> Entry:

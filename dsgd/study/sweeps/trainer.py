@@ -42,7 +42,7 @@ from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import describe_error, name_like
 from dsgd.storage.run_index import live_requests, names_in
 from dsgd.storage.run_record import CONFIG
-from dsgd.study.run_store import RESULTS, Contents, is_tuning_run, read_contents, replacements
+from dsgd.study.run_store import RESULTS, Contents, is_rival, is_tuning_run, read_contents, replacements
 from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
 from dsgd.study.sweeps.catalog import add_to_catalog
 from dsgd.study.sweeps.network_copies import Sources, copy_run, retime
@@ -233,6 +233,8 @@ class KeptRuns:
 
         tuning = any(is_tuning_run(self.folder / "runs" / one.name, one.config) for one in placed.request.entries[:1])
         split = "validation" if tuning else "test"
+        # Tuning and an equivalence's rivals try unstable learning rates on purpose.
+        trials = {entry.label for entry in placed.request.entries if tuning or is_rival(entry)}
 
         def stepped(label: str, step: int) -> None:
             left.stepped(label, step)
@@ -243,8 +245,8 @@ class KeptRuns:
             latest[label] = in_words(dict(row)).replace(" test ", f" {split} ") or latest.get(label, "")
 
         def event(label: str, name: str, sentence: object = "", **details: object) -> None:
-            # One run stands for all, whose numbers differ by seed. Tuning tries unstable learning rates on purpose.
-            if name == UNSTABLE and not tuning and name not in warned:
+            # One run stands for all, whose numbers differ by seed.
+            if name == UNSTABLE and label not in trials and name not in warned:
                 warned.add(name)
                 say(f"{sentence} (first in the run {label})")
             if name in (NOT_KEPT, "place_lost", "scaling") and sentence not in warned:

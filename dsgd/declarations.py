@@ -15,6 +15,9 @@ T = TypeVar("T", bound="DataclassInstance")
 
 _ABSENT = object()
 
+# The metadata of a field that is added to a released component. At its default, it changes no digest of a user's code.
+LATER_FIELD = {"dsgd": "later field"}
+
 
 def declared(traits: type[T], part: object) -> T:
     """Return `traits` filled with those of the part's attributes that exist.

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from statistics import NormalDist, fmean, stdev
+from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Literal, get_args
 
 import numpy as np
@@ -200,47 +200,6 @@ def mean_over_seeds(
         runs = [value if status == "ok" else None for value, status in zip(runs, statuses, strict=True)]
     used = [value for value in runs if value is not None]
     return SeedMean(_interval(used, method), len(runs) - len(used))
-
-
-def error_of_test_set(scores: np.ndarray, examples: int) -> float:
-    """Return the half-width that a finite test set gives to the 95 % interval of a mean over infinitely many seeds.
-
-    Seeds and examples are crossed random effects, as in Sellam et al. 2021 (arXiv 2106.16163), who bootstrap both. Here
-    a two-way analysis of variance gives the examples' component. Their interaction is part of the seeds' scatter, so
-    this half-width and that over seeds add in squares.
-
-    Args:
-        scores: Each seed's score on each example of the test set, or of a sample of it, (seeds, sample).
-        examples: The size of the whole test set.
-    """
-    seeds, sample = scores.shape
-    if min(seeds, sample) < 2:
-        return 0.0
-    by_example = scores.mean(axis=0)
-    interactions = scores - by_example - scores.mean(axis=1, keepdims=True) + scores.mean()
-    interaction_variance = np.square(interactions).sum() / ((seeds - 1) * (sample - 1))
-    example_variance = max(0.0, by_example.var(ddof=1) - interaction_variance / seeds)
-    return NormalDist().inv_cdf(0.975) * math.sqrt(example_variance / examples)
-
-
-def ratio_of_means(numerators: Sequence[float], denominators: Sequence[float]) -> Interval:
-    """Return the ratio of two paired means with Fieller's 95 % interval, without limits if the divisor may be 0."""
-    from scipy.special import stdtrit
-
-    n = len(denominators)
-    if not n or not fmean(denominators):
-        return Interval(None, None, None, 0)
-    means = np.array([fmean(numerators), fmean(denominators)])
-    ratio = float(means[0] / means[1])
-    if n < 2:
-        return Interval(ratio, None, None, n)
-    # A t-test accepts that numerators - r * denominators has the mean 0 where a r² - 2 b r + c <= 0.
-    errors = stdtrit(n - 1, 0.975) ** 2 * np.cov(numerators, denominators) / n
-    (c, b), (_, a) = (np.outer(means, means) - errors).tolist()
-    if a <= 0:
-        return Interval(ratio, None, None, n)
-    root = math.sqrt(max(0.0, b * b - a * c))
-    return Interval(ratio, (b - root) / a, (b + root) / a, n)
 
 
 def far_from_others(values: Sequence[float | None], least_gap: float = LEAST_GAP) -> int | None:

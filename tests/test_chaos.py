@@ -92,7 +92,7 @@ def test_killed_actors_leave_no_trace_in_the_numbers(small, processes, tmp_path,
 ACTORS, EVERY = 2, 10
 EQUIVALENCE = (
     "equivalence task=digits task.partition=dirichlet model.widths=[8] n=6 batch_size=4 optimizer.momentum=0.9 "
-    f"steps={7 * EVERY} checkpoint_every={EVERY} --seeds 2 --points 3 --examples 32 "
+    f"steps={7 * EVERY} checkpoint_every={EVERY} --seeds 2 --points 3 --examples 32 --lr-factors none "
     f"backend=ray backend.actors={ACTORS} backend.device=cpu backend.timeout={DEADLINE} backend.wait={DEADLINE}"
 )
 

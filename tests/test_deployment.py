@@ -117,7 +117,7 @@ def check_restart(containers, s3, tmp_path, dsgd_command):
         assert status == 0, errors
         assert " ".join(answer.partition("report:")[0].split()) in " ".join(containers.output("client").split())
         summaries = [json.loads(path.read_text()) for path in sorted(copy.glob("runs/*/summary.json"))]
-        assert [summary["places"] for summary in summaries] == [2, 2]
+        assert [summary["places"] for summary in summaries] == [2] * 6  # two seeds, each with two rivals
         assert any(summary.get("resumed_at") for summary in summaries)
         assert (copy / "report.html").exists()
         assert not [path for path in copy.rglob("*") if path.is_file() and b"made-up" in path.read_bytes()]

@@ -15,7 +15,7 @@ import sys
 import uuid
 from collections import ChainMap
 from collections.abc import Collection, Iterable, MutableMapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, is_dataclass
 from pathlib import PurePath
 from types import (
     CodeType,
@@ -28,6 +28,7 @@ from typing import Any
 import numpy as np
 
 from dsgd._moved import digest_name
+from dsgd.declarations import LATER_FIELD
 from dsgd.introspection import own_code
 from dsgd.introspection.digests_0_2 import note_former
 from dsgd.introspection.object_contents import ADDRESS, attributes_of, enclosed_by, is_bookkeeping, items_of, name_of
@@ -145,7 +146,8 @@ class Reading:
         else:
             self.add(name, kind)
             self._add_items(name, items_of(value, self._rank))
-            self._add_all(name, attributes_of(value, self.logs))
+            unused = _unused_later_fields(value)
+            self._add_all(name, (item for item in attributes_of(value, self.logs) if item[0] not in unused))
 
     def _add_all(self, name: str, inside: Iterable[tuple[str, Any]]) -> None:
         for attribute, value in inside:
@@ -226,6 +228,14 @@ class Reading:
         for attribute, value in sorted(vars(kind).items()):
             if not is_bookkeeping(kind, attribute, value):
                 self.add(f"{kind.__name__}.{attribute}", value)
+
+
+def _unused_later_fields(value: Any) -> set[str]:
+    """Return the fields that a component has gained since its release, where they have their defaults."""
+    kind = type(value)
+    if not is_dataclass(kind):
+        return set()
+    return {f.name for f in fields(kind) if f.metadata == LATER_FIELD and getattr(value, f.name) == f.default}
 
 
 def _is_plain(value: Any) -> bool:

@@ -56,7 +56,7 @@ def rows_of(*arms):
 
 
 GRADIENT, AT_LEAST = "in the gradient only", "at least in the gradient"
-NO_CHANGE = "equally sharp within 10 %. SAM has no clear sharpness difference to explain"
+NO_CHANGE = "equally sharp within 10 %. There is no clear difference for SAM to explain"
 UNCHANGED = {"sharp": 1.0, "twin": 1.0}
 
 
@@ -67,28 +67,28 @@ UNCHANGED = {"sharp": 1.0, "twin": 1.0}
             {},
             "yes",
             "yes",
-            r"final model is 50 % \[49, 51\] less sharp than .* SAM reproduces 100 % \[94, 106\] of this",
+            r"final model is 50 % \[49, 51\] less sharp than .* SAM twin reproduces 100 % \[94, 106\] of this",
         ),
-        ({"sharp": 2.0, "twin": 2.0}, "yes", "yes", "2.00 .* times as sharp as .* SAM reproduces 100 %"),
+        ({"sharp": 2.0, "twin": 2.0}, "yes", "yes", "2.00 .* times as sharp as .* SAM twin reproduces 100 %"),
         (UNCHANGED | {"apart": 0.1}, "yes", "at least partly", NO_CHANGE),
         (UNCHANGED | {"apart": 0.1, "scatter": 0.01}, "yes", "yes", NO_CHANGE),
-        ({"twin": 0.8}, "partly", "partly", "SAM reproduces 32 %"),
-        ({"twin": 0.4}, "yes", "yes", "SAM reproduces 132 %"),
-        ({"sharp": 0.94, "twin": 0.94}, "partly", "at least partly", r"SAM reproduces 100 % \[52, 193\]"),
-        ({"share": 0.51}, "partly", "at least partly", "SAM reproduces 100 %"),
-        ({"twin": 1.0, "apart": 0.1}, "partly", "partly", "SAM does not reproduce"),
-        ({"share": -0.01}, "partly", "partly", "SAM reproduces 100 %"),
-        ({"twin": 1.0}, GRADIENT, GRADIENT, "SAM does not reproduce"),
-        ({"twin": 2.0}, GRADIENT, GRADIENT, "SAM does not reproduce"),
-        ({"twin": 0.1}, GRADIENT, GRADIENT, "SAM reproduces 332 %"),
+        ({"twin": 0.8}, "partly", "partly", "SAM twin reproduces 32 %"),
+        ({"twin": 0.4}, "yes", "yes", "SAM twin reproduces 132 %"),
+        ({"sharp": 0.94, "twin": 0.94}, "partly", "at least partly", r"SAM twin reproduces 100 % \[52, 193\]"),
+        ({"share": 0.51}, "partly", "at least partly", "SAM twin reproduces 100 %"),
+        ({"twin": 1.0, "apart": 0.1}, "partly", "partly", "SAM twin does not reproduce"),
+        ({"share": -0.01}, "partly", "partly", "SAM twin reproduces 100 %"),
+        ({"twin": 1.0}, GRADIENT, GRADIENT, "SAM twin does not reproduce"),
+        ({"twin": 2.0}, GRADIENT, GRADIENT, "SAM twin does not reproduce"),
+        ({"twin": 0.1}, GRADIENT, GRADIENT, "SAM twin reproduces 332 %"),
         ({"sharp": 0.96, "twin": 0.96}, GRADIENT, AT_LEAST, r"100 % \[35, 285\] .* seeds .* SAM's part"),
         (UNCHANGED, GRADIENT, AT_LEAST, NO_CHANGE),
         ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, GRADIENT, GRADIENT, NO_CHANGE),
         (UNCHANGED | {"losses": (1.2, 1.2)}, GRADIENT, AT_LEAST, NO_CHANGE),
         ({"sharp": 0.0}, GRADIENT, AT_LEAST, "could not be compared"),
-        ({"share": -0.5, "twin": 1.0}, "no", "no", "SAM does not reproduce"),
-        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "no", "at most partly", "SAM does not reproduce"),
-        ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "unclear", "SAM is not shown .* seeds"),
+        ({"share": -0.5, "twin": 1.0}, "no", "no", "SAM twin does not reproduce"),
+        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "no", "at most partly", "SAM twin does not reproduce"),
+        ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "unclear", "SAM twin is not shown .* seeds"),
         ({"seeds": 1}, "unclear", "unclear", "One seed decides nothing: start with --seeds 5.$"),
         ({"spread": False}, "no spread", "nothing to explain", "same test loss .* SAM has nothing to explain"),
     ],
@@ -106,10 +106,10 @@ def test_the_answer_follows_from_both_confidence_limits(planted, verdict, conclu
     [
         (
             {"explained_share": None, "explained_unresolved": "rounding"},
-            "SAM reproduces",
+            "SAM twin reproduces",
             "lost in rounding error",
         ),
-        ({"explained_share": None, "explained_unresolved": "sampling"}, "SAM reproduces", "raise --examples"),
+        ({"explained_share": None, "explained_unresolved": "sampling"}, "SAM twin reproduces", "raise --examples"),
         (
             {"edge_lambda_max": None, "edge_residual": None, "edge_missing": "no Hessian"},
             "not be compared",
@@ -214,10 +214,10 @@ def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
     arms = [arm(batch=16), arm(sharp=0.66, twin=1.2), ended]
     arms = [replace(one, values=one.values | {"power": Interval(None, None, None, 0)}) for one in arms]
     (*_, of_sam, last), rows = sentences_of(answer_of(arms)), rows_of(*arms)
-    assert re.match("SAM reproduces 100 % of the sharpness difference at batch size 16", of_sam)
+    assert re.match("The SAM twin reproduces 100 % of the sharpness difference at batch size 16", of_sam)
     assert last == "Diverged runs are not counted."
     assert rows["side of the stability threshold"] == ["below", "at", "unknown"]
-    assert rows["D-SGD's test result"] == ["equal", "equal", "diverged"]
+    assert rows["SAM explains D-SGD"] == ["yes", "in the gradient only", "diverged"]
     assert rows["seeds that diverged"] == ["0", "0", "1"]
     assert rows["its stability threshold"] == ["0.667", "0.667", "-"]
     assert answer_of([ended]).startswith("No answer: the runs diverged.")
@@ -250,7 +250,7 @@ def test_the_data_frame_has_the_labels_and_numbers_of_the_report():
     pytest.importorskip("pandas")
     arms = {64: arm(), 128: arm_of(128, [], TWINS)}
     frame = Found("", "", {}, arms, None, None, None).to_dataframe().set_index(["total batch", "quantity"])
-    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][3:-1]
+    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][4:-1]
     share = frame.loc[64, "gradient difference explained"]
     assert Interval(share.estimate, share.lo, share.hi, share.seeds) == arms[64].values["share"]
     assert frame.loc[128].estimate.isna().all()

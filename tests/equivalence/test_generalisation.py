@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from dsgd.statistics import error_of_test_set, ratio_of_means, t_interval
+from dsgd.statistics import t_interval
 from dsgd.study.equivalence.answer import answer_of, sentences_of
-from dsgd.study.equivalence.final_models import difference_interval
 from dsgd.study.equivalence.findings import excludes
+from dsgd.study.equivalence.intervals import difference_interval, error_of_test_set, ratio_of_means
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
 from dsgd.study.equivalence.power import chance_to_decide, seeds_to_decide
@@ -59,9 +59,10 @@ def test_the_answer_begins_with_the_test_and_training_result(gain, planted, outc
 @pytest.mark.parametrize(
     ("twice", "outcome", "said"),
     [
-        (five(-0.01, sharp=1), "better", "at twice the learning rate, D-SGD's test accuracy is higher (+3.0 "),
-        (five(0.05, sharp=1), "unclear", "is lower (-3.0 ± 0.2 points), and its model 0.50"),
-        (five(0.02), "unclear", "at twice the learning rate, D-SGD's test accuracy is within 1 point"),
+        (five(-0.01, sharp=1), "better", "at twice the learning rate (the best alternative tried), D-SGD scores +3.0"),
+        (five(0.05, sharp=1), "unclear", "scores -3.0 ± 0.2 points and is 0.50"),
+        (five(0.02), "unclear", "scores +0.0 ± 0.2"),
+        (five(0.05, loss=1e9), "better", "at half the learning rate (the best stable"),
         ([None] * 5, "better", "at half the learning rate"),
         ([None, *five(0.05)[1:]], "unclear", "at half the learning rate"),
     ],
@@ -76,16 +77,18 @@ def test_a_non_linear_step_is_judged_by_the_rival_and_sam_by_the_fair_twin():
     found = arm(five(0.0), rivals={1.0: five(0.05, sharp=0.25)}, twin_is_centralized=False, test_examples=360)
     assert (found.generalisation, found.flatness) == ("worse", "sharper")
     assert found.values["accuracy_difference"].estimate == pytest.approx(0)
-    assert re.search("2.00.* times as sharp as .* SAM reproduces 100 % .* from the fair twin", answer_of([found]))
+    assert re.search(
+        "2.00.* times as sharp as .* fair twin .* is 0.50 .* SAM twin reproduces 100 %", answer_of([found])
+    )
     assert arm(five(0.0), rivals={1.0: [None] * 5}, twin_is_centralized=False).generalisation == "centralized failed"
 
 
 @pytest.mark.parametrize(
     ("scale", "of_rival", "said"),
     [
-        ("fixed", "fixed", "2.00 times as sharp as centralized SGD's at fixed weight scale. SAM does not"),
+        ("fixed", "fixed", "2.00 times as sharp as centralized SGD's at fixed weight scale. The SAM twin does not"),
         ("partly fixed", "partly fixed", "2.00 times as sharp as centralized SGD's at partly fixed scale"),
-        ("fixed", "trained", "less sharp than centralized SGD's at the trained scale. SAM reproduces"),
+        ("fixed", "trained", "less sharp than centralized SGD's at the trained scale. The SAM twin reproduces"),
     ],
 )
 def test_flatness_is_judged_at_the_scale_that_all_models_have(scale, of_rival, said):
@@ -97,6 +100,13 @@ def test_flatness_is_judged_at_the_scale_that_all_models_have(scale, of_rival, s
     found = arm(own, rivals={2.0: rival}, test_examples=360)
     assert said in answer_of([found])
     assert found.values["sharpness_ratio_dsgd"].estimate == pytest.approx(0.5)
+
+
+def test_a_poor_learning_rate_asks_for_tuning_and_not_for_seeds():
+    own = [history(seed, accuracy=0.6, gain=0.1 * (seed - 2)) for seed in range(5)]
+    found = arm(own, rivals={0.5: five(0.13)}, test_examples=360)
+    assert found.seeds_needed == {}
+    assert re.search("only 60 % .* poorly trained model is 50 % .* needs tuning", answer_of([found]))
 
 
 def test_no_seeds_are_advised_where_the_test_set_is_the_limit():
@@ -171,7 +181,7 @@ def test_seeds_that_diverge_raise_the_number_and_are_mentioned():
 
 def test_batch_sizes_that_differ_get_their_own_clauses():
     answer = answer_of(in_sweep([gaining(0.0), gaining(0.04, sharp=0.75)], [{}], [64, 512]))
-    assert "is within 1 point at batch size 64 and higher at batch size 512." in answer
+    assert "+0.0 ± 0.2 points at batch size 64 and +4.0 ± 0.2 points at batch size 512" in answer
     assert "At equal steps, D-SGD's sharpness ratio is 0.50 at batch size 64 and 0.75 at 512: a rise (×1.50" in answer
 
 
@@ -219,7 +229,7 @@ def random_arm(random, seeds, classes):
         rows[-1]["edge_scale"] = scale
     rivals = {}
     for factor in (0.5, 3.0) if linear else (0.5, 1.0, 3.0):
-        lead, finished = random.choice([-0.05, 0, 0.05]), random.choice([seeds] * 4 + [seeds - 1, 0])
+        lead, finished = random.choice([-0.05, 0, 0.05, 0.18]), random.choice([seeds] * 4 + [seeds - 1, 0])
         rivals[factor] = [history(seed, gain=lead, classes=classes) for seed in range(finished)]
     diverged = ["seed 0: the loss is inf; twice"] * (seeds - left)
     return arm(histories, diverged, rivals, twin_is_centralized=linear, test_examples=360)

@@ -10,7 +10,7 @@ import dsgd
 from dsgd.algorithms import ALL_ALGORITHMS, Centralized
 from dsgd.errors import KnobError
 from dsgd.metrics import Accuracy
-from dsgd.study.equivalence.plan import Plan
+from dsgd.study.equivalence.plan import Plan, plans_of
 from dsgd.study.equivalence.rivals import centralized_run, twin_is_centralized
 from tests.equivalence.test_command import net, realistic
 from tests.equivalence.test_plan import ONE_CYCLE, STEP
@@ -81,6 +81,22 @@ def test_a_factor_multiplies_every_learning_rate_of_any_schedule(small, rate, sc
 def test_every_algorithm_with_twins_has_a_rival(small):
     for name in ALL_ALGORITHMS.keys() - {"ad_psgd"}:
         assert centralized_run(small("path", **fitting(name))).algorithm == "centralized"
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_rival_does_not_warn_that_it_has_no_replica_covariance(small):
+    assert centralized_run(small(gradient="weight_diversity")).method == small().method
+
+
+def test_a_run_that_insists_on_gossip_goes_without_rivals():
+    class Local(dsgd.Run):
+        def __post_init__(self):
+            super().__post_init__()
+            assert self.local_steps > 1
+
+    with pytest.warns(UserWarning, match="^lr_factors: no centralized runs"):
+        (plan,) = plans_of(Local(local_steps=2), batches=(), lr_factors=(2,)).values()
+    assert plan.rivals == {512: {}}
 
 
 def test_clipping_the_mean_is_never_ignored(small):

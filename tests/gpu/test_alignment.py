@@ -38,7 +38,7 @@ def test_training_evaluation_and_the_equivalence(gpu, monkeypatch, name, n, way)
     assert sum(leaf.numel() for leaf in model.parameters()) % 2
     with torch.no_grad():
         model(torch.ones(2, 1, 8, 8, device="cuda"))
-    (arm,) = dsgd.equivalence(run, seeds=1, points=1, examples=5, progress=False).arms.values()
+    (arm,) = dsgd.equivalence(run, seeds=1, points=1, examples=5, lr_factors=[], progress=False).arms.values()
     assert arm.values["sharpness_dsgd"].estimate > 0
     assert not gpu.misaligned
 

@@ -72,9 +72,10 @@ def ad_psgd(s, x, equal_weights):
     return x
 
 
-def centralized(s, x):
+def centralized(s, x, clip_mean=0):
     for _ in s.steps():
-        x = x + s.update(x, s.gradients(x).mean(0).expand_as(x))
+        g = s.gradients(x).mean(0)
+        x = x + s.update(x, (clip(g, clip_mean) if clip_mean else g).expand_as(x))
     return x
 
 

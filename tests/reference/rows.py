@@ -95,6 +95,7 @@ ROWS = {
         row("consensus", eq.consensus),
         row("combine_then_adapt", eq.combine_then_adapt),
         row("centralized", eq.centralized, "no graph"),
+        row("centralized/clipped", eq.centralized, "no graph", clip_mean=0.2),
         row("extra", eq.extra),
         row("exact_diffusion", eq.exact_diffusion),
         row("d2", eq.d2),

@@ -255,7 +255,7 @@ def test_an_equivalence_outlives_the_run_folder_that_configured_it(command):
     interrupt(command, "equivalence", "one", *KINDS["equivalence"][2:], "--out", "out")
     shutil.rmtree("one")
     status, _, err = command("resume", "out")
-    assert (status, len(results("out"))) == (0, 2), err
+    assert (status, len(results("out"))) == (0, 6), err  # each seed has two rivals
 
 
 @pytest.mark.slow

@@ -144,5 +144,5 @@ def test_a_longer_call_whose_schedule_follows_the_length_warns():
 def test_an_equivalence_with_other_twins_counts_each_seed_once():
     run = dsgd.Run(**TINY | {"n": 4}, steps=2)
     for baseline in (True, False):
-        dsgd.equivalence(run, baseline=baseline, seeds=2, points=1, examples=16, out="twice")
+        dsgd.equivalence(run, baseline=baseline, seeds=2, points=1, examples=16, lr_factors=[], out="twice")
     assert states("twice") == ["replaced", "replaced", "finished", "finished"]

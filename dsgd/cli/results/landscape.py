@@ -202,4 +202,6 @@ def _summary(models: Sequence[Facts], shown: Sequence[str]) -> tuple[Facts, str]
     else:
         rows = [[model["label"], model["model"], *(output.cell(model[name]) for name in shown)] for model in models]
         text = output.columns([["run", "model", *shown], *rows])
-    return first | {"models": [*models]}, text
+    # Programs find the fair twin under its released name.
+    listed = [model | {"model": CENTRALIZED} if model["twin"] == CENTRALIZED else model for model in models]
+    return first | {"models": listed}, text

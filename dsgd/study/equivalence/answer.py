@@ -14,6 +14,8 @@ from dsgd.statistics import FEW_SEEDS, Interval
 from dsgd.study.equivalence.comparison import (
     ACCURACY_MARGIN,
     BETTER,
+    BOTH_FAILED,
+    DSGD_FAILED,
     FAILURES,
     LOSS_MARGIN,
     RATIO,
@@ -26,6 +28,7 @@ from dsgd.study.equivalence.comparison import (
     has_accuracy,
     is_centralized,
     is_heterogeneous,
+    is_mistuned,
     is_within,
     measure_of,
     outcome_against,
@@ -33,7 +36,18 @@ from dsgd.study.equivalence.comparison import (
     who_failed,
 )
 from dsgd.study.equivalence.final_models import ratio_change, reference_of
-from dsgd.study.equivalence.findings import MOST, NOTHING, SOME, Arm, change_of, excludes, value_of
+from dsgd.study.equivalence.findings import (
+    DSGD,
+    MOST,
+    NOTHING,
+    SAME_RATE,
+    SOME,
+    Arm,
+    change_of,
+    excludes,
+    is_legacy,
+    value_of,
+)
 from dsgd.study.equivalence.power import most_feasible
 from dsgd.study.equivalence.tables import (
     common_reference,
@@ -53,6 +67,7 @@ LONGEST_PLACE = 40  # characters of the settings that one clause names; the tabl
 NEXT_SEEDS = 10  # the most that an estimate from few seeds asks for at once
 OPEN = {"generalisation": "the test result", "flatness": "the sharpness", "SAM": "SAM's part"}  # in the reader's order
 MARGINS = {"accuracy": f"{100 * ACCURACY_MARGIN:g} point", "loss": f"{100 * LOSS_MARGIN:g} %"}
+NO_STABLE_RIVAL = "some centralized runs diverged at each other learning rate"
 MULTIPLES = {0.5: "half", 2.0: "twice"}
 
 
@@ -81,7 +96,7 @@ def sentences_of(answer: str) -> list[str]:
 
 def _test_result(arm: Arm) -> list[str]:
     """Compare one arm's test result at the same learning rate. The training result shows if D-SGD just fits slower."""
-    opening = f"at learning rate {arm.lr:g},"
+    opening = f"at learning rate {arm.lr:.3g},"
     outcome = same_rate_outcome(arm)
     if is_centralized(arm):
         return [f"{opening} D-SGD ends with the same test loss as {arm.compared_with}, to 0.01 %"]
@@ -92,7 +107,12 @@ def _test_result(arm: Arm) -> list[str]:
     measure = measure_of(arm)
     test = value_of(arm, f"{measure}_difference_vs_{reference_of(arm)}")
     training = value_of(arm, f"train_{measure}_difference_vs_{reference_of(arm)}")
-    claim = f"{opening} D-SGD's test {measure} is {_relation(outcome, measure)} {arm.compared_with}'s"
+    than = {"equal": "of", "unclear": "from"}.get(outcome, "than")
+    claim = f"{opening} D-SGD's test {measure} is {_relation(outcome, measure)} {than} {arm.compared_with}'s"
+    if is_mistuned(arm):
+        own, other = (value_of(arm, f"test_accuracy_{model}").estimate for model in (DSGD, reference_of(arm)))
+        claim = f"{opening} D-SGD reaches only {own:.0%} test accuracy and {arm.compared_with} {other:.0%}"
+        return [f"{claim.replace('%', ' %')} (difference {_difference(test, measure)})"]
     in_test = _difference(test, measure)
     in_training = _difference(training, measure)
     if not training.n:
@@ -105,10 +125,10 @@ def _test_result(arm: Arm) -> list[str]:
 
 def _relation(outcome: str, measure: str) -> str:
     if outcome == "equal":
-        return f"within {MARGINS[measure]} of"
+        return f"within {MARGINS[measure]}"
     if outcome == "unclear":
-        return "not clearly different from"
-    return "higher than" if (outcome == "better") == (BETTER[measure] > 0) else "lower than"
+        return "not clearly different"
+    return "higher" if (outcome == "better") == (BETTER[measure] > 0) else "lower"
 
 
 def _difference(found: Interval, measure: str) -> str:
@@ -125,9 +145,10 @@ def _difference(found: Interval, measure: str) -> str:
 
 def _sharpness(arm: Arm) -> list[str]:
     ratio = value_of(arm, RATIO)
-    if not ratio.n:
+    if arm.flatness == "unknown":
         return ["the sharpness could not be compared"]
-    claim = f"D-SGD's final model is {_how_sharp(ratio, arm.flatness)}"
+    is_poor = is_mistuned(arm) or arm.generalisation in (DSGD_FAILED, BOTH_FAILED)
+    claim = f"D-SGD's {'poorly trained' if is_poor else 'final'} model is {_how_sharp(ratio, arm.flatness)}"
     scale = scale_of([arm])
     if than := {"flatter": "than", "sharper": "as"}.get(arm.flatness):
         return [f"{claim} {than} {arm.compared_with}'s{scale}", f"{claim}{scale}"]
@@ -152,50 +173,61 @@ def _sam(arm: Arm) -> list[str]:
     if arm.conclusion == NOTHING:
         return ["SAM has nothing to explain, as for a quadratic loss"]
 
-    share = value_of(arm, SHARE)
-    difference = "this difference"
-    if has_separate_twin(arm):
-        difference = "its sharpness difference from the fair twin"
-    clauses = []
-    if not share.n:
-        clause = "SAM's part in the sharpness is unknown"
-    elif not change_of(value_of(arm, TWIN_RATIO)):
-        against = " from the fair twin" if has_separate_twin(arm) else ""
-        clause = f"SAM has no clear sharpness difference{against} to explain"
-    elif (share.lo or 0.0) >= SOME:
-        clause = f"SAM reproduces {percent(share)} of {difference}"
-        clauses.append(f"{clause} (log scale)")
-    elif share.hi is not None and share.hi < SOME:
-        clause = f"SAM does not reproduce {difference}"
+    ratio = value_of(arm, TWIN_RATIO)
+    if not value_of(arm, SHARE).n:
+        clauses = ["SAM's part in the sharpness is unknown"]
+    elif has_separate_twin(arm):
+        control = f"against its fair twin (per-node steps, exact averaging) the ratio is {hundredths(ratio)}"
+        clauses = [f"{control}, so gossip has no clear effect on sharpness for SAM to explain"]
+        clauses.append("SAM has no clear gossip effect to explain")
+        if change_of(ratio):
+            clauses = [f"{control}, and {_reproduces(arm)} that difference", f"{_reproduces(arm)} gossip's effect"]
+    elif change_of(ratio):
+        clauses = [f"{_reproduces(arm)} this difference in log sharpness", f"{_reproduces(arm)} this difference"]
     else:
-        clause = f"SAM is not shown to reproduce {difference}"
-    clauses.append(clause)
+        clauses = ["there is no clear difference for SAM to explain"]
     if is_heterogeneous(arm):
         clauses.insert(0, f"{clauses[0]}, while data heterogeneity dominates the gradient difference")
     return clauses
 
 
+def _reproduces(arm: Arm) -> str:
+    share = value_of(arm, SHARE)
+    if (share.lo or 0.0) >= SOME:
+        return f"the SAM twin reproduces {percent(share)} of"
+    if share.hi is not None and share.hi < SOME:
+        return "the SAM twin does not reproduce"
+    return "the SAM twin is not shown to reproduce"
+
+
 def _rival(arm: Arm) -> list[str]:
-    """Compare D-SGD with the best centralized model at another learning rate."""
+    """Give the numbers against the best other learning rate. The test set has chosen it, so they get no verdict."""
     if len(arm.rivals) < 2:
         return []
     rival = best_rival(arm)
     if rival is None:
-        return ["some centralized runs diverged at each other learning rate"]
-    measure = measure_of(arm)
-    outcome = outcome_against(arm, rival)
+        return [NO_STABLE_RIVAL]
     rate = _multiple(arm.rivals[rival])
-    relation = _relation(outcome, measure).rpartition(" ")[0]
-    difference = _difference(value_of(arm, f"{measure}_difference_vs_{rival}"), measure)
-    claim = (
-        f"against {arm.compared_with} at {rate} the learning rate, D-SGD's test {measure} is {relation} ({difference})"
-    )
-    standing = {"better": "loses", "worse": "wins", "equal": "ties", "unclear": "may win"}[outcome]
-    clauses = [claim, f"centralized training {standing} at {rate} the learning rate"]
+    subject, sharp = "D-SGD scores", "is {} times as sharp"
+    if not has_accuracy(arm):
+        subject, sharp = "D-SGD's excess loss is", "its sharpness ratio {}"
+    score = f"{subject} {_score(arm, rival)}"
+    chosen = ""
+    if len(arm.rivals) > 2:
+        has_diverged = any(diverged_seeds(arm, other) for other in arm.rivals if other != SAME_RATE)
+        chosen = " (the best stable alternative)" if has_diverged else " (the best alternative tried)"
+    claim = f"against {arm.compared_with} at {rate} the learning rate{chosen}, {score}"
+    clauses = [claim, f"{score} against {rate} the centralized rate"]
     ratio = value_of(arm, f"sharpness_ratio_vs_{rival}")
     if ratio.n:
-        clauses.insert(0, f"{claim}, and its model {hundredths(ratio)} times as sharp")
+        clauses.insert(0, f"{claim} and {sharp.format(hundredths(ratio))}")
     return clauses
+
+
+def _score(arm: Arm, model: str) -> str:
+    """Format the difference between D-SGD's test result and a model's."""
+    measure = measure_of(arm)
+    return _difference(value_of(arm, f"{measure}_difference_vs_{model}"), measure)
 
 
 def _multiple(factor: float) -> str:
@@ -218,11 +250,15 @@ def _test_results(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
 
     measure = measure_of(trained[0])
     subject = f"against {reference} at equal learning rates, D-SGD's test {measure} is"
-    phrases = {outcome: _relation(outcome, measure).rpartition(" ")[0] for outcome in groups}
+    phrases = {outcome: _relation(outcome, measure) for outcome in groups} | {"unclear": "undecided"}
     named = f"{subject} {_clauses(groups, phrases, arms)}"
     if set(groups) == {"worse"} and all(map(_fits_less, trained)):
         return [f"{named}, as is its training {measure}", named, *clauses]
-    return [named, *clauses]
+    places = {_where([arm], arms): arm for arm in trained}
+    if measure == "loss" or len(places) < len(trained):
+        return [named, *clauses]
+    scores = _listed([f"{_score(arm, reference_of(arm))} {place}" for place, arm in places.items()])
+    return [f"against {reference} at equal learning rates, D-SGD scores {scores} on test data", named, *clauses]
 
 
 def _fits_less(arm: Arm) -> bool:
@@ -245,7 +281,7 @@ def _sharpnesses(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
         "flatter": "flatter",
         "sharper": "sharper",
         "equal": "about equally sharp",
-        "unclear": "not clearly flatter or sharper",
+        "unclear": "of undecided flatness",
         "unknown": "of unknown sharpness",
     }
     flatter = len(groups.get("flatter", ())) or "none"
@@ -266,8 +302,8 @@ def _sam_shares(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     else:
         shares = _span([100 * (value_of(arm, SHARE).estimate or 0.0) for arm in explained], ".0f")
         clauses = [
-            f"SAM reproduces {shares} % of the sharpness difference{against} {_where(explained, arms)}",
-            f"SAM roughly matches D-SGD's sharpness in {len(explained)} of {len(arms)} settings",
+            f"the SAM twin reproduces {shares} % of the sharpness difference{against} {_where(explained, arms)}",
+            f"the SAM twin roughly matches D-SGD's sharpness in {len(explained)} of {len(arms)} settings",
         ]
     if heterogeneous := [arm for arm in trained if is_heterogeneous(arm)]:
         remark = f"data heterogeneity dominates the gradient difference {_where(heterogeneous, arms)}"
@@ -278,13 +314,18 @@ def _sam_shares(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
 def _rivals(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     if all(len(arm.rivals) < 2 for arm in trained):
         return []
-    beaten = [arm for arm in trained if (rival := best_rival(arm)) and outcome_against(arm, rival) == "worse"]
-    if not beaten:
-        return ["no other centralized learning rate tried clearly beats D-SGD's test result"]
-    return [
-        f"centralized training at another learning rate beats D-SGD's test result {_where(beaten, arms)}",
-        f"another centralized learning rate beats D-SGD in {len(beaten)} of {len(arms)} settings",
-    ]
+    best = [(arm, rival) for arm in trained if (rival := best_rival(arm))]
+    if not best:
+        return [NO_STABLE_RIVAL]
+    if len(best) == len(trained) and all(map(has_accuracy, trained)):
+        means = [100 * (value_of(arm, f"accuracy_difference_vs_{rival}").estimate or 0.0) for arm, rival in best]
+        score = f"D-SGD averages {_span(means, '+.1f')} points"
+        return [
+            f"against centralized training at the best other learning rate tried, {score} in test accuracy",
+            f"{score} against the best other centralized rate",
+        ]
+    beaten = sum(outcome_against(arm, rival) == "worse" for arm, rival in best) or "none"
+    return [f"another centralized learning rate clearly beats D-SGD in {beaten} of {len(best)} comparisons"]
 
 
 def _limits(arms: Sequence[Arm]) -> list[str]:
@@ -293,6 +334,9 @@ def _limits(arms: Sequence[Arm]) -> list[str]:
     advice = _seed_advice(arms)
     if any(arm.diverged or diverged_seeds(arm, reference_of(arm)) for arm in arms):
         facts.append("diverged runs are not counted")
+    if mistuned := [arm for arm in arms if is_mistuned(arm)]:
+        where = f" {_where(mistuned, arms)}" if len(arms) > 1 else ""
+        facts.append(f"the learning rate needs tuning{where} before these comparisons mean much")
     if limited := [arm for arm in arms if arm.limited_by_test_set]:
         examples = _span([arm.test_examples for arm in limited], ",")
         fact = f"{examples} test examples, not the seeds, limit the {measure_of(limited[0])} comparison"
@@ -323,6 +367,8 @@ def _seed_advice(arms: Sequence[Arm]) -> str:
         if trained < FEW_SEEDS:  # so few seeds hardly tell their variance
             return f"too few seeds leave {question} open: try --seeds {min(total or NEXT_SEEDS, NEXT_SEEDS)}"
         if total is None:
+            if name == "generalisation" and not is_legacy(undecided[0]):
+                question += f" on {_span([arm.test_examples for arm in undecided], ',')} examples"
             return f"even {most_feasible(trained)} seeds may not decide {question}"
         where = f" {_where(feasible, arms)}" if len(feasible) < len(arms) else ""
         return f"about {total} seeds would probably decide {question}{where} (--seeds {total})"

@@ -22,6 +22,7 @@ from dsgd.study.equivalence.findings import (
     change_of,
     excludes,
     interval,
+    is_legacy,
     paired_interval,
     seed_values,
     value_of,
@@ -36,6 +37,7 @@ BETTER = {"accuracy": 1, "loss": -1}  # the sign of a difference that favours D-
 SAME = 1e-4  # a smaller relative difference between two test losses is rounding
 CLEAR_PROGRESS = 0.1  # the fraction of its initial loss that a model has lost if it has clearly trained
 LEAST_PROGRESS = 0.25  # a model has failed if its loss fell by less than this fraction of such a model's fall
+FAR_BEHIND = 0.1  # in accuracy, behind a rival at another learning rate
 CENTRALIZED_FAILED, DSGD_FAILED, BOTH_FAILED = "centralized failed", "D-SGD failed", "both failed"
 FAILURES = (CENTRALIZED_FAILED, DSGD_FAILED, BOTH_FAILED)
 RATIO = f"compared_ratio_{DSGD}"
@@ -50,7 +52,7 @@ def compared(arm: Arm) -> Arm:
     if is_centralized(arm):
         return replace(arm, generalisation="equal", flatness="equal")
     arm = replace(arm, generalisation=_generalisation(arm), flatness=_flatness(arm))
-    if arm.generalisation == BOTH_FAILED:  # more seeds would not train either
+    if arm.generalisation == BOTH_FAILED or is_mistuned(arm):  # more seeds would train no better
         return arm
     trained = arm.seeds + len(arm.diverged)
     needed = {name: seeds_to_decide(values, regions, trained) for name, values, regions in _open_questions(arm)}
@@ -103,6 +105,15 @@ def best_rival(arm: Arm) -> str | None:
     """Return the rival at another learning rate with the best test result, among those that never diverged."""
     finished = [rival for rival in arm.rivals if rival != SAME_RATE and not diverged_seeds(arm, rival)]
     return min(finished, key=lambda rival: sum(_gains(arm, rival)), default=None)
+
+
+def is_mistuned(arm: Arm) -> bool:
+    """True if another learning rate is far more accurate than both D-SGD and centralized training at the given one."""
+    rival = best_rival(arm)
+    if rival is None or outcome_against(arm, rival, "accuracy") != "worse":
+        return False
+    best, *given = (value_of(arm, f"test_accuracy_{model}").estimate or 0.0 for model in (rival, DSGD, SAME_RATE))
+    return best - max(given) > FAR_BEHIND
 
 
 def failures(arm: Arm) -> dict[int, str]:
@@ -208,7 +219,7 @@ def _with_test_advice(arm: Arm, trained: int) -> Arm:
     whole_error = value_of(arm, f"{measure}_difference_vs_{model}").half_width or 0.0
     error = math.sqrt(max(0.0, whole_error**2 - _error_of_seeds(arm, model, measure) ** 2))
     # Fewer seeds tell too little of the examples' variance to blame the test set.
-    can_blame = arm.test_examples > 0 and len(gains) >= FEW_SEEDS
+    can_blame = not is_legacy(arm) and len(gains) >= FEW_SEEDS
     if can_blame and chance_to_decide(gains, regions, 100 * MOST_SEEDS, error) < 0.5:
         return replace(arm, limited_by_test_set=True, seeds_needed={"generalisation": None, **arm.seeds_needed})
     if "worse" in unbeaten.values():  # no number of seeds would make D-SGD the better one
@@ -258,7 +269,7 @@ def _open_questions(arm: Arm) -> Iterator[tuple[str, list[float], list[Region]]]
         yield "flatness", changes, [(-math.inf, -least), (least, math.inf), (-margin, margin)]
     most = 1 - SOME
     is_changed = change_of(value_of(arm, TWIN_RATIO))
-    if arm.test_examples:
+    if not is_legacy(arm):
         if is_changed and not excludes(value_of(arm, SHARE), SOME):
             yield "SAM", _missed_changes(arm), [(-math.inf, most), (most, math.inf)]
         return

@@ -71,6 +71,7 @@ def _fill(axes: Axes, arm: Arm, models: Mapping[str, str]) -> None:
         axes.set(xticks=[], yticks=[], ylabel="")
         axes.text(0.5, 0.5, "no values", ha="center", transform=axes.transAxes)
         return
+    axes.locator_params(nbins=5)
     for axis, values in zip("xy", zip(*means, strict=True), strict=True):
         if 0 < WIDE * min(values) < max(values):
             axes.set(**{f"{axis}scale": "log"})

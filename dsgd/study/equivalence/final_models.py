@@ -13,7 +13,7 @@ from functools import partial
 
 import numpy as np
 
-from dsgd.statistics import Interval, error_of_test_set, ratio_of_means
+from dsgd.statistics import Interval
 from dsgd.study.equivalence.findings import (
     CURVES,
     DSGD,
@@ -23,10 +23,12 @@ from dsgd.study.equivalence.findings import (
     History,
     column_of,
     interval,
+    is_legacy,
     of_fractions,
     of_positive,
     paired_interval,
 )
+from dsgd.study.equivalence.intervals import difference_interval, error_of_test_set, ratio_of_means, training_interval
 from dsgd.study.equivalence.plan import CENTRALIZED
 
 BySeed = Mapping[int, float | None]
@@ -39,6 +41,7 @@ COURSES: dict[str, tuple[str, Mean]] = {
     "curve_loss": ("test_sample_loss", interval),
     "sharpness": ("sharpness", of_positive),
 }
+EXPLODED = 100  # a rival's test loss over the larger of D-SGD's first and last
 UNSEEN = 3  # the rule of three: what no test example shows may still concern this many per test set, with 95 %
 
 
@@ -118,26 +121,15 @@ def ratio_change(first: Arm, last: Arm) -> Interval:
     return of_positive(factors)
 
 
-def difference_interval(differences: Iterable[float | None], error: float, unseen: float = 0.0) -> Interval:
-    """Return a mean difference with its interval over seeds and test examples.
-
-    Args:
-        differences: Each seed's difference on the whole test set.
-        error: The result of `error_of_test_set`.
-        unseen: The half-width if neither seeds nor examples vary, as when two models agree on every example.
-    """
-    over_seeds = paired_interval(differences)
-    if over_seeds.estimate is None or over_seeds.half_width is None:
-        return over_seeds
-    reach = math.hypot(over_seeds.half_width, error) or unseen
-    return replace(over_seeds, lo=over_seeds.estimate - reach, hi=over_seeds.estimate + reach)
-
-
-def _comparable(rival: Mapping[int, History], seeds: Iterable[int]) -> dict[int, History]:
-    """Return a rival's histories of these seeds. One whose final loss has overflowed has diverged too."""
+def _comparable(rival: Mapping[int, History], dsgd: Mapping[int, History]) -> dict[int, History]:
+    """Return a rival's histories of D-SGD's seeds. One whose loss has exploded has diverged too, although finite."""
+    column = column_of("test_loss", DSGD)
     histories = {}
-    for seed in seeds:
-        if seed in rival and rival[seed][-1][column_of("test_loss", DSGD)] is not None:
+    for seed, own in dsgd.items():
+        loss = rival[seed][-1][column] if seed in rival else None
+        initial = own[0].get(column_of("test_sample_loss", DSGD))
+        usual = max(abs(initial or 0.0), abs(own[-1][column] or 0.0))
+        if loss is not None and loss <= EXPLODED * usual:
             histories[seed] = rival[seed]
     return histories
 
@@ -163,11 +155,11 @@ def _with_value(arm: Arm, name: str, numbers: BySeed, mean: Mean) -> Arm:
 def _with_differences(arm: Arm, dsgd: _Model, name: str, other: _Model) -> Arm:
     for measure in CURVES:
         in_training = _differences(dsgd, other, f"train_{measure}")
-        arm = _with_value(arm, f"train_{measure}_difference_vs_{name}", in_training, paired_interval)
+        arm = _with_value(arm, f"train_{measure}_difference_vs_{name}", in_training, training_interval)
 
         in_test = _differences(dsgd, other, f"test_{measure}")
         mean: Mean = paired_interval
-        if in_test and arm.test_examples:
+        if in_test and not is_legacy(arm):
             by_example = dsgd.example_scores(measure, in_test) - other.example_scores(measure, in_test)
             unseen = UNSEEN / arm.test_examples if measure == "accuracy" else 0.0
             mean = partial(difference_interval, error=error_of_test_set(by_example, arm.test_examples), unseen=unseen)

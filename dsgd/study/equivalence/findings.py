@@ -201,6 +201,11 @@ def middle_in_words(arms: Sequence[Arm]) -> tuple[str, str]:
     return f"at step {steps}", f"at step {steps}"
 
 
+def is_legacy(arm: Arm) -> bool:
+    """True for the runs of dsgd 0.5 or earlier, which have no rivals and no results of single test examples."""
+    return not arm.test_examples
+
+
 def value_of(arm: Arm, name: str) -> Interval:
     """Return a value of an arm, or the empty interval if the arm has none of that name."""
     return arm.values.get(name, MISSING)

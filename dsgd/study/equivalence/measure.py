@@ -43,6 +43,7 @@ from dsgd.study.run_store import RESULTS, RIVAL, is_rival, read_contents, read_r
 from dsgd.study.setting import setting_line
 from dsgd.study.sweeps.placement import Placed, place, plain_settings
 from dsgd.study.sweeps.trainer import KeptRuns
+from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run, twin_names
 from dsgd.training.settings.guessed_calls import corrects_calls
 from dsgd.training.validation.data_line import data_lines
@@ -267,8 +268,9 @@ def _placed(plans: Plans, folder: Path) -> Placed:
         if label in runs:
             raise KnobError("run", f"got two settings that both print as {label}; expected distinct names")
         runs[label], keys[label] = run, key
-        # Without the swept settings in their names, equal rivals share a folder.
-        name = label.split()[-1] if RIVAL in dict(key.settings) else label
+        name = label
+        if RIVAL in dict(key.settings):  # without the swept settings in their names, equal rivals share a folder
+            name = f"centralized_lr-{run.when(0).lr_max:g}_batch-{key['batch']}_seed-{run.seed}"
         prefixes[label] = re.sub(r"[^A-Za-z0-9._]+", "-", name.replace(" ", "_"))[-80:].strip("-._")
     return place(folder, runs, keys, prefixes)
 
@@ -352,7 +354,8 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
         texts.setdefault(name, []).append(text if len(where) == len(plans) else f"{text} (For {'; '.join(where)}.)")
     every, first = [*arms.values()], next(iter(plans.values()))
     rates = {arm.lr for arm in every}
-    rate = f" Learning rate: {every[0].lr:g}." * (len(rates) == 1)
+    is_constant = all(isinstance(plan.run.learning_rate, Constant) for plan in plans.values())
+    rate = f" {'Learning' if is_constant else 'Peak learning'} rate: {every[0].lr:g}." * (len(rates) == 1)
     sampled = any(plan.curve_examples < len(plan.run.task.data.load().test) for plan in plans.values())
     return Found(
         answer_of(every),

@@ -136,7 +136,7 @@ def _of_earlier_release(plan: Plan) -> str:
     return (
         f"This folder continues runs of dsgd {runs}. Its verdicts compare D-SGD with the fair twin (labelled "
         "centralized), at one learning rate and at the trained scale of the weights, and its intervals ignore the "
-        "sampling error of the test set. For the full comparison, use a new folder."
+        "sampling error of the test set. For the full comparison and --lr-factors, use a new folder."
     )
 
 

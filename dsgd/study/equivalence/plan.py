@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, is_dataclass, replace
@@ -237,7 +238,13 @@ def plans_of(runs: Run | Mapping[Key, Run], **options: Any) -> dict[Key, Plan]:
     for key, run in runs.items():
         with naming(key):
             plans[key] = Plan(run, extended=True, curves=True, final_models=True, **options)
-            _ = plans[key].rivals  # a setting may refuse twins or rivals
+            _ = plans[key].runs  # a setting may refuse twins
+    try:
+        for plan in plans.values():
+            _ = plan.rivals
+    except (ValueError, AssertionError) as error:  # a user's component or subclass of Run may insist on gossip
+        warnings.warn(f"lr_factors: no centralized runs are trained, since the run refuses them: {error}", stacklevel=2)
+        return {key: replace(plan, lr_factors=()) for key, plan in plans.items()}
     return plans
 
 

@@ -17,7 +17,8 @@ from dsgd.algorithms import (
 from dsgd.gossip.aggregation import WeightedMean
 from dsgd.gossip.links import Reliable
 from dsgd.gossip.strategies import Once
-from dsgd.gradients import Plain
+from dsgd.gradients import Plain, WeightDiversity
+from dsgd.gradients.covariance import Isotropic, Replicas
 from dsgd.training import modifiers
 from dsgd.training.recipe.optimizers import AdamW, Optimizer, Sgd
 from dsgd.training.run import Run
@@ -45,6 +46,8 @@ def centralized_run(run: Run) -> Run:
     changes["optimizer"] = _with_algorithms_momentum(run)
     if run.starts == "own":
         changes["starts"] = "mean"
+    if type(run.gradient) is WeightDiversity and isinstance(run.gradient.source, Replicas | Isotropic):
+        changes["gradient"] = Plain()  # one model has no replica covariance to draw from
     if run.screened:
         changes["aggregation"] = WeightedMean()
     # With one graph for all, a sweep over topologies trains its rivals once. Other gradient methods may read the graph.

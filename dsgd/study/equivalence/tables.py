@@ -24,6 +24,7 @@ from dsgd.study.equivalence.findings import (
     SAME_RATE,
     Arm,
     change_of,
+    is_legacy,
     middle_in_words,
     value_of,
 )
@@ -140,7 +141,7 @@ def common_reference(arms: Sequence[Arm]) -> str:
 
 def reference_label(arms: Sequence[Arm]) -> str:
     """Return the reference's label. Folders of earlier releases keep theirs, by which programs select rows."""
-    if common_reference(arms) == THE_FAIR_TWIN and arms[0].test_examples:
+    if common_reference(arms) == THE_FAIR_TWIN and not is_legacy(arms[0]):
         return "fair twin"
     return "centralized"
 
@@ -155,7 +156,7 @@ def scale_of(arms: Sequence[Arm]) -> str:
 
 def brackets_of(arms: Sequence[Arm]) -> str:
     """Say what the confidence intervals cover."""
-    return BOTH_ERRORS if arms[0].test_examples else BRACKETS
+    return BRACKETS if is_legacy(arms[0]) else BOTH_ERRORS
 
 
 def has_batches(arms: Sequence[Arm]) -> bool:
@@ -282,6 +283,9 @@ def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
         ["D-SGD's test result", *map(_test_result, arms)],
         ["D-SGD's final model", *(arm.flatness for arm in arms)],
     ]
+    if is_legacy(arms[0]):
+        rows[0][0], rows[1][0] = "D-SGD's generalisation", "D-SGD's minimum"
+        rows.append(["SAM explains D-SGD", *(arm.conclusion for arm in arms)])
     main = []
     for question in dict.fromkeys(question for arm in arms for question in arm.seeds_needed):
         rows.append([f"seeds needed in all: {question}", *(_seeds_needed(arm, question) for arm in arms)])

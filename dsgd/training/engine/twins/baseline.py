@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.ensemble.clipping import clipped
 from dsgd.ensemble.kernels.arithmetic import unrounded_products
 from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.objective import Batch
-from dsgd.ensemble.params import Params, clipped
+from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.rng import generator, normal_rows
 from dsgd.ensemble.state import STATISTICS, Memory, State, When, World

@@ -6,8 +6,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from dsgd.ensemble.clipping import clipped
 from dsgd.ensemble.objective import Objective
-from dsgd.ensemble.params import Params, as_rows, clipped
+from dsgd.ensemble.params import Params, as_rows
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.state import Memory, State, When
 from dsgd.gossip import Communicator

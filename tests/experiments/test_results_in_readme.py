@@ -110,8 +110,10 @@ def test_the_second_finding_has_the_fractions_explained_with_relu():
     table = report.partition("## Stability and accuracy")[2].partition("Means")[0]
     _, _, *rows = (line.split(" | ") for line in table.strip().splitlines())
     fractions = [int(row[6]) for row in rows if "GELU" not in row[0]]
-    for text in (FINDINGS[1], README):
-        assert f"{min(fractions)} to {max(fractions)} %" in text
+    assert f"{min(fractions)} to {max(fractions)} %" in README
+    for lr in ("0.1", "0.025"):  # at the edge, and below it
+        fractions = [int(row[6]) for row in rows if row[:2] == ["| ring", lr]]
+        assert f"{min(fractions)} to {max(fractions)} %" in FINDINGS[1]
 
 
 def test_the_third_finding_has_the_lost_accuracy():
@@ -122,6 +124,8 @@ def test_the_third_finding_has_the_lost_accuracy():
     for text in (FINDINGS[2], README):
         assert f"{len(losses)} settings" in text
         assert f"{min(losses):.1f} to {max(losses):.1f} points" in " ".join(text.split())
+    lead = claims("headline")["ring: more accurate"]
+    assert f"{lead['estimate']:.2f} ± {lead['ci'][1] - lead['estimate']:.2f} points" in FINDINGS[2]
 
 
 def test_the_figure_of_the_results_page_is_that_of_the_committed_report():

@@ -8,6 +8,7 @@ from dataclasses import MISSING, fields, is_dataclass
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any
 
+from dsgd.algorithms.traits import is_built_in
 from dsgd.data import Arrays, Iid, NoData, Table
 from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.errors import one_line
@@ -100,7 +101,8 @@ def _partition(partition: Any, data: Any) -> Named:
         return f"split by {name.removeprefix('by_')}" if name != "shards" else "split into random shards", parameters
     if isinstance(data, Table) and data.owner is not None:
         return f"split by the column {data.owner}", {}
-    if isinstance(data, OwnData) and data.data.train.owners is not None:
+    is_custom = isinstance(data, OwnData) or not is_built_in(type(data))  # built-in data need not be loaded for this
+    if is_custom and data.load().train.owners is not None:
         return "each replica with its own", {}
     return "shared by all replicas", {}
 

@@ -59,10 +59,10 @@ def test_the_answer_begins_with_the_test_and_training_result(gain, planted, outc
 @pytest.mark.parametrize(
     ("twice", "outcome", "said"),
     [
-        (five(-0.01, sharp=1), "better", "at twice the learning rate (the best alternative tried), D-SGD scores +3.0"),
+        (five(-0.01, sharp=1), "better", "at twice the learning rate (best alternative tried), D-SGD scores +3.0"),
         (five(0.05, sharp=1), "unclear", "scores -3.0 ± 0.2 points and is 0.50"),
         (five(0.02), "unclear", "scores +0.0 ± 0.2"),
-        (five(0.05, loss=1e9), "better", "at half the learning rate (the best stable"),
+        (five(0.05, loss=1e9), "better", "at half the learning rate (best stable"),
         ([None] * 5, "better", "at half the learning rate"),
         ([None, *five(0.05)[1:]], "unclear", "at half the learning rate"),
     ],
@@ -182,7 +182,7 @@ def test_seeds_that_diverge_raise_the_number_and_are_mentioned():
 def test_batch_sizes_that_differ_get_their_own_clauses():
     answer = answer_of(in_sweep([gaining(0.0), gaining(0.04, sharp=0.75)], [{}], [64, 512]))
     assert "+0.0 ± 0.2 points at batch size 64 and +4.0 ± 0.2 points at batch size 512" in answer
-    assert "At equal steps, D-SGD's sharpness ratio is 0.50 at batch size 64 and 0.75 at 512: a rise (×1.50" in answer
+    assert re.search(r"At equal steps, D-SGD is 0.50 .* 64 and 0.75 .* at 512: a clear rise \(×1.50", answer)
 
 
 @pytest.mark.parametrize(

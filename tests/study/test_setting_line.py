@@ -1,5 +1,7 @@
 """The line of a report names data, model, graph, n and steps of all runs, and no folder of the machine."""
 
+from dataclasses import dataclass
+
 import networkx as nx
 import pytest
 import torch
@@ -80,3 +82,14 @@ def test_links_attacks_and_rules_are_named_if_any_run_has_some():
     )
     failing = Run(links=["lossy", {"name": "on_off", "on": 6, "off": 2}])
     assert setting_line([Run(), failing]).endswith("Links: reliable or lossy (probability 0.1) + on_off (on 6; off 2).")
+
+
+def test_the_clients_of_a_custom_task_are_not_called_shared():
+    client = torch.utils.data.TensorDataset(torch.eye(2), torch.arange(2))
+
+    @dataclass(frozen=True)
+    class Clients:
+        def load(self):
+            return per_replica([client, client], client).load()
+
+    assert "each replica with its own" in setting_line([Run(task=Task(Clients()), n=2, batch_size=1)])

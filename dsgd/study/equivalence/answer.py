@@ -64,6 +64,7 @@ MOST_SENTENCES = 4
 MOST_WORDS = 25  # of a sentence, in which a confidence interval is part of its number
 INTERVAL = re.compile(r" \[[^\]]*\]| ± \S+")
 LONGEST_PLACE = 40  # characters of the settings that one clause names; the table names all
+MOST_LISTED = 3  # settings whose numbers one clause gives
 NEXT_SEEDS = 10  # the most that an estimate from few seeds asks for at once
 OPEN = {"generalisation": "the test result", "flatness": "the sharpness", "SAM": "SAM's part"}  # in the reader's order
 MARGINS = {"accuracy": f"{100 * ACCURACY_MARGIN:g} point", "loss": f"{100 * LOSS_MARGIN:g} %"}
@@ -107,12 +108,13 @@ def _test_result(arm: Arm) -> list[str]:
     measure = measure_of(arm)
     test = value_of(arm, f"{measure}_difference_vs_{reference_of(arm)}")
     training = value_of(arm, f"train_{measure}_difference_vs_{reference_of(arm)}")
-    than = {"equal": "of", "unclear": "from"}.get(outcome, "than")
-    claim = f"{opening} D-SGD's test {measure} is {_relation(outcome, measure)} {than} {arm.compared_with}'s"
     if is_mistuned(arm):
         own, other = (value_of(arm, f"test_accuracy_{model}").estimate for model in (DSGD, reference_of(arm)))
         claim = f"{opening} D-SGD reaches only {own:.0%} test accuracy and {arm.compared_with} {other:.0%}"
         return [f"{claim.replace('%', ' %')} (difference {_difference(test, measure)})"]
+
+    than = {"equal": "of", "unclear": "from"}.get(outcome, "than")
+    claim = f"{opening} D-SGD's test {measure} is {_relation(outcome, measure)} {than} {arm.compared_with}'s"
     in_test = _difference(test, measure)
     in_training = _difference(training, measure)
     if not training.n:
@@ -179,7 +181,7 @@ def _sam(arm: Arm) -> list[str]:
     elif has_separate_twin(arm):
         control = f"against its fair twin (per-node steps, exact averaging) the ratio is {hundredths(ratio)}"
         clauses = [f"{control}, so gossip has no clear effect on sharpness for SAM to explain"]
-        clauses.append("SAM has no clear gossip effect to explain")
+        clauses.append("gossip leaves nothing clear for SAM to explain")
         if change_of(ratio):
             clauses = [f"{control}, and {_reproduces(arm)} that difference", f"{_reproduces(arm)} gossip's effect"]
     elif change_of(ratio):
@@ -215,12 +217,12 @@ def _rival(arm: Arm) -> list[str]:
     chosen = ""
     if len(arm.rivals) > 2:
         has_diverged = any(diverged_seeds(arm, other) for other in arm.rivals if other != SAME_RATE)
-        chosen = " (the best stable alternative)" if has_diverged else " (the best alternative tried)"
+        chosen = " (best stable alternative)" if has_diverged else " (best alternative tried)"
     claim = f"against {arm.compared_with} at {rate} the learning rate{chosen}, {score}"
     clauses = [claim, f"{score} against {rate} the centralized rate"]
     ratio = value_of(arm, f"sharpness_ratio_vs_{rival}")
     if ratio.n:
-        clauses.insert(0, f"{claim} and {sharp.format(hundredths(ratio))}")
+        clauses.insert(0, f"{claim} and {sharp.format(hundredths(ratio))}{scale_of([arm])}")
     return clauses
 
 
@@ -271,10 +273,11 @@ def _sharpnesses(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     first, last = trained[0], trained[-1]
     change = ratio_change(first, last)
     if has_batches(arms) and all(arm.settings == first.settings for arm in arms) and first is not last and change.n:
-        before, after = (f"{value_of(arm, RATIO).estimate:.2f}" for arm in (first, last))
-        trend = {-1: "a fall", 0: "no clear change", 1: "a rise"}[change_of(change)]
-        ends = f"{before} at batch size {first.batch} and {after} at {last.batch}"
-        return [f"at equal steps, D-SGD's sharpness ratio{scale} is {ends}: {trend} (×{hundredths(change)})"]
+        before, after = (hundredths(value_of(arm, RATIO)) for arm in (first, last))
+        trend = {-1: "a clear fall", 0: "not clearly batch-dependent", 1: "a clear rise"}[change_of(change)]
+        claim = f"at equal steps, D-SGD is {before} times as sharp"
+        rest = f"at batch size {first.batch} and {after} at {last.batch}{scale}: {trend} (×{hundredths(change)})"
+        return [f"{claim} as {common_reference(arms)} {rest}", f"{claim} {rest}"]
 
     groups = _grouped(trained, lambda arm: arm.flatness)
     phrases = {
@@ -317,15 +320,16 @@ def _rivals(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     best = [(arm, rival) for arm in trained if (rival := best_rival(arm))]
     if not best:
         return [NO_STABLE_RIVAL]
-    if len(best) == len(trained) and all(map(has_accuracy, trained)):
-        means = [100 * (value_of(arm, f"accuracy_difference_vs_{rival}").estimate or 0.0) for arm, rival in best]
-        score = f"D-SGD averages {_span(means, '+.1f')} points"
-        return [
-            f"against centralized training at the best other learning rate tried, {score} in test accuracy",
-            f"{score} against the best other centralized rate",
-        ]
     beaten = sum(outcome_against(arm, rival) == "worse" for arm, rival in best) or "none"
-    return [f"another centralized learning rate clearly beats D-SGD in {beaten} of {len(best)} comparisons"]
+    counted = f"another centralized learning rate clearly beats D-SGD in {beaten} of {len(best)} comparisons"
+    if len(best) < len(arms) or len(arms) > MOST_LISTED or not all(map(has_accuracy, arms)):
+        return [counted]
+    scores = _listed([_score(arm, rival).removesuffix(" points") for arm, rival in best])
+    return [
+        f"against centralized training at the best other learning rate tried, D-SGD scores {scores} points in turn",
+        f"D-SGD scores {scores} points against the best other centralized rate",
+        counted,
+    ]
 
 
 def _limits(arms: Sequence[Arm]) -> list[str]:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
-from dsgd.reports.figures import Figure, canvas, rendered
+from dsgd.reports.figures import INK, Figure, canvas, rendered
 from dsgd.reports.paper import save
 from dsgd.reports.plots import add_legend, floats, legend_entries, plain_log_ticks
 from dsgd.study.equivalence.comparison import diverged_seeds, measure_of
@@ -71,6 +71,7 @@ def _fill(axes: Axes, arm: Arm, models: Mapping[str, str]) -> None:
         axes.set(xticks=[], yticks=[], ylabel="")
         axes.text(0.5, 0.5, "no values", ha="center", transform=axes.transAxes)
         return
+    axes.scatter([], [], s=10, color=INK, alpha=0.35, linewidths=0, label="single seeds")
     axes.locator_params(nbins=5)
     for axis, values in zip("xy", zip(*means, strict=True), strict=True):
         if 0 < WIDE * min(values) < max(values):

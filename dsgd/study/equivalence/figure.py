@@ -101,7 +101,7 @@ def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
     caption = "Where SAM explains D-SGD's sharpness, the SAM twin and the SAM baseline agree with D-SGD."
     ylabel = "top Hessian eigenvalue"
     if any(arm.scale != "plain" for arm in arms):
-        ylabel += ", trained scale"
+        ylabel += "\n(trained scale)"
     label = "D-SGD's threshold"
     if any(arm.course.get("training_sharpness") != arm.course.get(f"sharpness_{DSGD}") for arm in arms):
         style = look(0, "D-SGD, training mode") | {"markerfacecolor": "none", "linestyle": "-."}

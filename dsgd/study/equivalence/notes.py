@@ -164,8 +164,8 @@ def _of_comparison(arm: Arm, at: str) -> Iterator[str]:
     for rival, factor in arm.rivals.items():
         if seeds := diverged_seeds(arm, rival):
             yield (
-                f"Centralized training at ×{factor:g} the learning rate diverged{at} in {len(seeds)} of {arm.seeds} "
-                "seeds. They count for all other models."
+                f"Centralized training with {factor:g} times the learning rate diverged{at} in {len(seeds)} of "
+                f"{arm.seeds} seeds. The other models keep these seeds."
             )
     by_loss = outcome_against(arm, reference_of(arm), "loss")
     if by_loss in ("better", "worse") and same_rate_outcome(arm) not in (by_loss, *FAILURES):

@@ -34,7 +34,7 @@ def gaining(gain, examples=360, **planted):
     ("gain", "planted", "outcome", "said"),
     [
         (0.02, {}, "better", "higher than centralized SGD's (+2.0 ± 0.2 points, and +0.0 ± 0.2 points in training"),
-        (-0.03, {"fit": 0.02}, "worse", "lower than centralized SGD's (-3.0 ± 0.2 points, and +2.0 ± 0.2 points in"),
+        (-0.03, {"fit": 0.02}, "worse", "(-3.0 ± 0.2 points), but its training accuracy is higher (+2.0 ± 0.2 points)"),
         (-0.03, {"fit": -0.04}, "worse", "(-3.0 ± 0.2 points), as is its training accuracy (-4.0 ± 0.2 points)."),
         (0.004, {}, "equal", "At learning rate 0.5, D-SGD's test accuracy is within 1 point of centralized SGD's"),
         (0.0, {"examples": 299}, "unclear", "not clearly different"),

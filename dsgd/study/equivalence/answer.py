@@ -119,10 +119,12 @@ def _test_result(arm: Arm) -> list[str]:
     in_training = _difference(training, measure)
     if not training.n:
         return [f"{claim} ({in_test})"]
-    has_same_sign = (test.estimate or 0.0) * (training.estimate or 0.0) > 0
-    if outcome in ("better", "worse") and excludes(training, 0.0) and has_same_sign:
+    if not excludes(training, 0.0):
+        return [f"{claim} ({in_test}, and {in_training} in training {measure})"]
+    direction = "higher" if (training.estimate or 0.0) > 0 else "lower"
+    if direction == _relation(outcome, measure):
         return [f"{claim} ({in_test}), as is its training {measure} ({in_training})"]
-    return [f"{claim} ({in_test}, and {in_training} in training {measure})"]
+    return [f"{claim} ({in_test}), but its training {measure} is {direction} ({in_training})"]
 
 
 def _relation(outcome: str, measure: str) -> str:

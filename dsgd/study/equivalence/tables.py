@@ -220,7 +220,7 @@ def quantities_of(arms: Sequence[Arm]) -> list[Quantity]:
     tested = ("D-SGD", reference, "SAM twin", *rivals)
     by_loss = not any(map(has_accuracy, arms))
     add_models("test accuracy", "test_accuracy", tenths, tested)
-    add_differences("D-SGD minus {}, in points", "accuracy_difference", points, [reference])
+    add_differences("D-SGD minus {}, in points", "accuracy_difference", points, [reference, "fair twin"])
     add_models("training accuracy", "train_accuracy", tenths, ("D-SGD", reference))
     add_differences("D-SGD minus {}, in training points", "train_accuracy_difference", points)
     add_models("test loss", "test_loss", digits, tested if by_loss else ())

@@ -40,7 +40,8 @@ def convolutional():
 
 @pytest.mark.usefixtures("failing_in_step_3")
 @pytest.mark.parametrize(
-    "command", ["run", "run compile=true", "run --sweep", "equivalence --seeds=1 --points=1 --examples=8"]
+    "command",
+    ["run", "run compile=true", "run --sweep", "equivalence --seeds=1 --points=1 --examples=8 --lr-factors=none"],
 )
 def test_the_printed_command_continues_from_the_last_checkpoint(gpu, dsgd_command, monkeypatch, command):
     monkeypatch.setattr("dsgd.study.equivalence.cost._seconds", lambda *_: 1.0)

@@ -46,6 +46,13 @@ def _forked_workers():
 
 
 @pytest.fixture(autouse=True, scope="session")
+def _no_waiting_for_disks():
+    """Only a power cut tells a flushed file from a written one. Commands in processes of their own still flush."""
+    with patch("os.fsync", os.fstat):
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
 def _no_installed_data(tmp_path_factory):
     """Debian's Fashion-MNIST is not found. `tests/helpers/machine.py` hides the rest of the machine."""
     with patch.object(fashion_mnist, "INSTALLED", str(tmp_path_factory.mktemp("no-data"))):

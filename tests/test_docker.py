@@ -1,6 +1,5 @@
 """What docker/ ships is locked, runs as nobody in particular, is pinned, and names commands that there are."""
 
-import os
 import re
 import shlex
 import tomllib
@@ -21,7 +20,6 @@ DOCKER = ROOT / "docker"
 DOCKERFILES = [DOCKER / "Dockerfile", DOCKER / "Dockerfile.cuda"]
 COMPOSE = DOCKER / "compose.yaml"
 MANIFESTS = sorted((DOCKER / "kuberay").glob("*.yaml"))
-SCHEMAS = os.environ.get("DSGD_SCHEMAS")  # a folder that holds KubeRay's own definitions and Compose's
 
 project = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
@@ -138,30 +136,28 @@ def test_manifests_keep_to_the_fields_that_kuberay_has():
         jsonschema.validate(resource, schema, jsonschema.Draft202012Validator)
 
 
-@pytest.mark.skipif(not SCHEMAS, reason="DSGD_SCHEMAS names no folder")
-def test_manifests_pass_kuberays_own_definitions():
-    for resource in resources():
-        path = Path(str(SCHEMAS)) / f"ray.io_{resource['kind'].lower()}s.yaml"
-        versions = yaml.load(path.read_text(), yaml.CSafeLoader)["spec"]["versions"]
-        (schema,) = (found["schema"]["openAPIV3Schema"] for found in versions if found["name"] == "v1")
-        jsonschema.validate(resource, closed(schema), jsonschema.Draft4Validator)
+@pytest.mark.thorough
+def test_pods_pass_the_schema_of_kubernetes():
+    """Unknown fields are refused too: Kubernetes would drop them without a word."""
+    kubernetes = pytest.importorskip("kubernetes_validate.utils", reason="`make deployment` installs the schemas")
+    specs = list(pods(list(resources())))
+    assert len(specs) >= 2 * len(MANIFESTS)
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pod"}}
+    for spec in specs:
+        kubernetes.validate(pod | {"spec": spec}, kubernetes.latest_version(), strict=True)
+    with pytest.raises(kubernetes.ValidationError, match="misspelt"):
+        kubernetes.validate(pod | {"spec": specs[0] | {"misspelt": 1}}, kubernetes.latest_version(), strict=True)
 
 
-@pytest.mark.skipif(not SCHEMAS, reason="DSGD_SCHEMAS names no folder")
+@pytest.mark.thorough
 def test_compose_passes_its_specification():
-    schema = yaml.safe_load((Path(str(SCHEMAS)) / "compose-spec.json").read_text())
-    jsonschema.validate(yaml.safe_load(COMPOSE.read_text()), schema, jsonschema.Draft202012Validator)
-
-
-def closed(schema):
-    """The schema, refusing the fields that it does not name: Kubernetes would drop them without a word."""
-    if isinstance(schema, list):
-        return [closed(inner) for inner in schema]
-    if not isinstance(schema, dict):
-        return schema
-    inner = {key: closed(value) for key, value in schema.items()}
-    names = schema.get("type") == "object" and "properties" in schema
-    return {"additionalProperties": False, **inner} if names else inner
+    schemas = pytest.importorskip("check_jsonschema.builtin_schemas", reason="`make deployment` installs the schemas")
+    schema = schemas.get_builtin_schema("compose-spec")
+    written = yaml.safe_load(COMPOSE.read_text())
+    jsonschema.validate(written, schema)
+    written["services"]["head"]["misspelt"] = 1
+    with pytest.raises(jsonschema.ValidationError, match="misspelt"):
+        jsonschema.validate(written, schema)
 
 
 @pytest.mark.parametrize("container", containers(), ids=lambda container: container["name"])

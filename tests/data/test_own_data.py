@@ -205,7 +205,7 @@ def test_letters_are_classes_of_their_own():
     table = {"x": [1, 2], "y": ["a", "A"]}
     with warnings.catch_warnings():
         warnings.simplefilter("error")
-        from_hugging_face({"train": table, "test": table}, "x", "y")
+        assert from_hugging_face({"train": table, "test": table}, "x", "y").load().classes == 2
 
 
 def test_frames_arrays_and_text_give_the_same_examples():

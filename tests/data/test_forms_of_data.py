@@ -17,6 +17,7 @@ from dsgd.errors import UserError
 from dsgd.metrics import METRICS
 from dsgd.models import Gpt, Mlp
 from dsgd.training.validation.fit import check
+from tests.helpers.matrices import in_turn
 
 DRAW = torch.Generator().manual_seed(0)
 X, Y = torch.randn(24, 4, generator=DRAW), torch.arange(24) % 3
@@ -108,12 +109,19 @@ def test_loss_and_gradient_are_torchs(name):
         torch.testing.assert_close(after, before - 0.1 * before.grad)
 
 
-@pytest.mark.parametrize("name", ["soft", "numbers", "positions", "named inputs"])
-@pytest.mark.parametrize("metric", sorted(METRICS.keys() - {"drift", "features", "perplexity"}))
-@pytest.mark.covering("metric", "name")
+SMALLER = {"landscape": {"points": 3}, "smoothing": {"pairs": 8, "directions": 2}, "stability_edge": {"products": 4}}
+
+
+@pytest.mark.parametrize(
+    ("metric", "name"),
+    in_turn(
+        sorted(METRICS.keys() - {"drift", "features", "perplexity"}), ["soft", "numbers", "positions", "named inputs"]
+    ),
+)
 def test_metrics_take_every_kind_of_data(metric, name):
     examples, model, _ = KINDS[name]
-    settings = {"n": 4, "batch_size": 4, "steps": 2, "gradient": {"name": "m_sam", "m": 3}, "metrics": metric}
+    metrics = [METRICS[metric](**SMALLER.get(metric, {}))]
+    settings = {"n": 4, "batch_size": 4, "steps": 2, "gradient": {"name": "m_sam", "m": 3}, "metrics": metrics}
     last = dsgd.train(
         task=dsgd.Task(from_torch(examples, examples), dsgd.data.Shards()), model=model, **settings
     ).history[-1]

@@ -88,7 +88,6 @@ def test_a_program_that_shows_progress_says_it(small, capsys):
 
 
 @pytest.mark.slow
-@pytest.mark.thorough
 def test_a_sweep_says_it_once_for_each_data_set(dsgd_command):
     _, _, err = dsgd_command("run", *SMALL, "task.train_size=32,64", "seed=0,1", "steps=1")
     assert [line[:17] for line in err.splitlines() if "test rows" in line] == ["data: 32 training", "data: 64 training"]

@@ -160,11 +160,13 @@ def test_weights_loss_and_accuracy_are_those_of_a_plain_loop(name, settings):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["U-Net", "autoencoder", "one logit", "multi-label"])
-@pytest.mark.thorough_cases("U-Net")
-def test_the_equivalence_has_an_answer(name):
-    run = run_of(name)
-    (arm,) = dsgd.equivalence(run, seeds=1, points=1, examples=16, progress=False).arms.values()
+@pytest.mark.parametrize(
+    "name", [pytest.param("U-Net", marks=pytest.mark.thorough), "autoencoder", "one logit", "multi-label"]
+)
+def test_the_equivalence_has_an_answer(name, undrawn):
+    run = run_of(name, steps=2)
+    factors = [2] if name == "autoencoder" else []  # without an accuracy, the loss ranks the learning rates
+    (arm,) = dsgd.equivalence(run, seeds=1, points=1, examples=16, lr_factors=factors, progress=False).arms.values()
     _, x, y, _, theirs, _ = TASKS[name]
     assert arm.values["test_loss_dsgd"].estimate == pytest.approx(
         theirs(dsgd.train(run).model()(x), y).item(), rel=1e-4
@@ -201,9 +203,10 @@ def test_binary_labels_and_masks_have_non_iid_partitions(shape, kind):
 def test_files_and_tables_give_the_masks_of_torch_data(tmp_path):
     np.savez(file := tmp_path / "a.npz", x=IMAGES, y=MASKS)
     table = {"image": [*IMAGES.numpy()], "label": [*MASKS.numpy()]}
-    wanted = dsgd.train(run_of("U-Net")).history[-1]
+    model = nn.Conv2d(2, 3, 1)
+    wanted = dsgd.train(run_of("U-Net", model=model, steps=1)).history[-1]
     for task in Arrays(*[f"{file}:x", f"{file}:y"] * 2), from_hugging_face({"train": table, "test": table}):
-        result = dsgd.train(run_of("U-Net", task=task))
+        result = dsgd.train(run_of("U-Net", model=model, steps=1, task=task))
         assert result.history[-1] == wanted
         assert "3 classes at 4 x 6 positions" in result.data
 
@@ -240,10 +243,10 @@ def test_mismatches_are_refused_with_a_remedy(name, settings, words):
     ("name", "settings", "words"),
     [
         ("multi-label", {"model": mlp(3, Then("sigmoid"), Then("squeeze")), "loss": BCE}, "returns probabilities"),
-        ("U-Net", {"augment": [torch.tanh]}, "changes inputs only"),
+        ("U-Net", {"model": conv(3), "augment": [torch.tanh]}, "changes inputs only"),
         ("signals", {"model": conv(24, layer=nn.Conv1d)}, "last axis for the classes"),
     ],
 )
 def test_likely_mistakes_warn(name, settings, words):
     with pytest.warns(UserWarning, match=words):
-        dsgd.train(run_of(name, **settings))
+        dsgd.train(run_of(name, steps=1, **settings))

@@ -68,8 +68,10 @@ def test_the_domains_are_what_they_say():
 def test_the_hash_is_of_all_domains_and_the_same_for_each(monkeypatch):
     before = Text("prose").load().sha256
     assert Text("all", 20, 30, 30).load().sha256 == SMALL.load().sha256 == before
-    monkeypatch.setitem(DOMAINS, "tables", lambda: "other " * 2000)
-    caches = (texts._load, texts._tokens, texts._digest)
+    tokens = {domain: texts._tokens(domain) for domain in DOMAINS}
+    tokens["tables"] = tokens["tables"][::-1]
+    monkeypatch.setattr(texts, "_tokens", tokens.get)
+    caches = (texts._load, texts._digest)
     for cache in caches:
         cache.cache_clear()
     changed = Text("prose").load().sha256
@@ -82,8 +84,7 @@ def test_the_hash_is_of_all_domains_and_the_same_for_each(monkeypatch):
 
 def test_what_a_character_outside_of_ascii_becomes(monkeypatch):
     monkeypatch.setitem(DOMAINS, "test", lambda: "a\té\x07\n~")
-    assert decoded(texts._tokens("test")) == "a ??\n~"
-    texts._tokens.cache_clear()
+    assert decoded(texts._tokens.__wrapped__("test")) == "a ??\n~"
 
 
 def test_a_python_without_its_sources_is_told_of():

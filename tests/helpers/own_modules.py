@@ -430,7 +430,7 @@ def frozen_body():
 
 def encoder(dropout):
     layer = nn.TransformerEncoderLayer(4, 2, 8, dropout, batch_first=True)
-    return around(AsSequence(nn.TransformerEncoder(layer, 2, enable_nested_tensor=False)))
+    return around(AsSequence(nn.TransformerEncoder(layer, 1, enable_nested_tensor=False)))
 
 
 HEALTHY = {

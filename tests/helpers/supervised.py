@@ -50,6 +50,7 @@ def beside_plain_loop(model, items, loss_of, read=None, steps=3, lr=0.2, **setti
             vector_to_parameters(row.clone(), one.parameters())
     task = per_replica(shards, items, **read or {})
     result = dsgd.train(task=task, model=model, topology="ring", n=4, batch_size="full", lr=lr, steps=steps, **settings)
-    gaps = torch.stack([flat(result.model(j)) for j in range(4)]) - weights
+    leaves = [result.params[name].reshape(4, -1) for name, _ in model.named_parameters()]
+    gaps = torch.cat(leaves, dim=1).cpu() - weights
     loss = loss_of(result.model().cpu(), default_collate(items)).detach()
     return result, torch.maximum(gaps.abs().max(), (result.history[-1]["test_loss_mean_model"] - loss).abs()).item()

@@ -152,12 +152,19 @@ class LogsALayer(Counts):
         return self.norm(x)
 
 
-@pytest.mark.parametrize("layer", [Counts, Logs, Tallies, Appends, without_source("x")])
+@pytest.mark.parametrize("layer", [Counts, Logs, without_source("x")])
+def test_a_counter_allows_checkpoints(layer, tmp_path):
+    with pytest.warns(UserWarning, match="for a counter or log, and does not save it"):
+        result = dsgd.train(run_of(lambda: around(layer()), steps=3), out=tmp_path, checkpoint_every=2)
+    assert result.model()[1].calls == 3
+
+
+@pytest.mark.parametrize("layer", [Tallies, Appends])
 def test_a_counter_resumes_to_the_same_bits_and_its_folder_gives_the_model(layer, tmp_path):
-    run = run_of(lambda: around(layer()), keep_best="train_loss_mean_model")
+    run = run_of(lambda: around(layer()), steps=4, keep_best="train_loss_mean_model")
     whole = dsgd.train(run)
     assert whole.model()[1].calls == run.steps
-    dsgd.train(replace(run, steps=4), out=tmp_path, checkpoint_every=2)
+    dsgd.train(replace(run, steps=2), out=tmp_path, checkpoint_every=2)
     with pytest.warns(UserWarning, match="for a counter or log, and does not save it"):
         resumed = dsgd.train(replace(run), out=tmp_path, checkpoint_every=2, resume=True)
     torch.testing.assert_close(resumed.params, whole.params, rtol=0, atol=0)
@@ -175,7 +182,9 @@ def test_a_growing_list_gives_one_warning_under_its_own_name(tmp_path):
 @pytest.mark.slow
 def test_a_counter_trains_on_several_workers():
     module = around(Logs())
-    alone, divided = (dsgd.train(run_of(module), backend=where) for where in (None, {"name": "processes", "actors": 2}))
+    alone, divided = (
+        dsgd.train(run_of(module, steps=2), backend=where) for where in (None, {"name": "processes", "actors": 2})
+    )
     torch.testing.assert_close(divided.params, alone.params)
     torch.testing.assert_close(outputs_of(divided.model()), outputs_of(alone.model()))
 

@@ -89,7 +89,7 @@ def test_a_run_reopens_without_the_original_file(weights, tmp_path):
 
 
 def test_a_name_is_downloaded_once_and_stays_in_the_configuration(hub, weights, tmp_path):
-    settings = {"task": DATA, "n": 2, "batch_size": 8, "steps": 2}
+    settings = {"task": DATA, "n": 2, "batch_size": 8, "steps": 1, "fusion": "never"}
     by_name = dsgd.train(model=ImagenetResNet(f"{NAME}@v1"), out=tmp_path / "run", **settings)
     assert by_name.history == dsgd.train(model=ImagenetResNet(weights[0]), **settings).history
     reopened = dsgd.load(tmp_path / "run")
@@ -99,7 +99,9 @@ def test_a_name_is_downloaded_once_and_stays_in_the_configuration(hub, weights, 
 
 
 def test_the_measurements_open_without_the_hub(hub, tmp_path, monkeypatch):
-    result = dsgd.train(task=DATA, model=ImagenetResNet(NAME), n=2, batch_size=8, steps=2, out=tmp_path / "run")
+    result = dsgd.train(
+        task=DATA, model=ImagenetResNet(NAME), n=2, batch_size=8, steps=1, fusion="never", out=tmp_path / "run"
+    )
     monkeypatch.setitem(sys.modules, "huggingface_hub", None)
     assert dsgd.load(tmp_path / "run").history == result.history
 

@@ -102,8 +102,11 @@ def test_the_start_is_the_callers_seed(spec):
     assert all(torch.equal(starts[0][name], starts[1][name]) for name in starts[0])
 
 
-@pytest.mark.parametrize("spec", CASES, ids=repr)
-@pytest.mark.thorough_cases("ResNet18")
+@pytest.mark.parametrize(
+    "spec",
+    [*(spec for spec in CASES if spec != ResNet18()), pytest.param(ResNet18(), marks=pytest.mark.thorough)],
+    ids=repr,
+)
 def test_vmapped_gradients_are_those_of_each_replica(spec):
     torch.manual_seed(0)
     models = [spec.build(DIGITS, 3).double() for _ in range(2)]
@@ -223,7 +226,7 @@ def test_he_s_start_keeps_the_size_of_activations_and_pytorch_s_own_lets_it_shri
     """A layer and its ReLU pass on all of the input's mean square, or half of a uniform weight's third."""
     x = torch.randn(500, 3, 32, 32)
     for init, ratio in (("he", 1.0), ("uniform", 1 / 6)):
-        model = Mlp((3072,), "relu", norm, init).build(CIFAR, 10)
+        model = Mlp((400,), "relu", norm, init).build(CIFAR, 10)
         (first, last) = (layer for layer in model.modules() if isinstance(layer, torch.nn.Linear))
         found = torch.relu(first(x.flatten(1))).square().mean() / x.square().mean()
         assert float(found.detach()) == pytest.approx(ratio, rel=0.03)

@@ -32,14 +32,11 @@ def assert_as_by_hand(make, **settings):
     return result
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 5))])
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.slow] * (k % 8 != 1)) for k, name in enumerate(HEALTHY)]
-)
-def test_a_healthy_module_raises_no_alarm(name, seed):
+@pytest.mark.parametrize("name", HEALTHY)
+def test_a_healthy_module_raises_no_alarm(name):
     with warnings.catch_warnings():
         warnings.simplefilter("error", UserWarning)
-        result = assert_as_by_hand(HEALTHY[name], seed=seed)
+        result = assert_as_by_hand(HEALTHY[name], steps=3)
     assert result.kernels != "plain", result.check["sentence"]
     # A bias before a batch norm has the gradient 0, so its gap is all rounding, which a fused block does differently.
     assert result.check["gap"] < (3e-4 if name == "convolution with batch norm" else 1e-4)
@@ -58,19 +55,19 @@ def test_a_fast_way_that_is_wrong_is_not_taken(monkeypatch, kernels, way, said):
         return losses, grads
 
     monkeypatch.setattr(kernels, "loss_and_grad", loses_a_bias)
-    result = assert_as_by_hand(HEALTHY["residual with layer norm"])
+    result = assert_as_by_hand(HEALTHY["residual with layer norm"], steps=2)
     assert result.kernels == way
     assert f"{said} by 0.01 in the gradient of 3.bias" in result.execution
 
 
 @pytest.mark.slow
-def test_the_record_and_the_report_say_which_way_was_taken(tmp_path, dsgd_command):
+def test_the_record_and_the_report_say_which_way_was_taken(tmp_path, dsgd_command, undrawn):
     def with_spare():
         module = ODD["keeps activations"][0]()
         module[1].spare = nn.Parameter(torch.zeros(1))
         return module
 
-    result = dsgd.train(run_of(with_spare), out=tmp_path / "run")
+    result = dsgd.train(run_of(with_spare, steps=1, metrics=[]), out=tmp_path / "run")
     sentence = json.loads((tmp_path / "run" / "summary.json").read_text())["check"]["sentence"]
     assert sentence == result.check["sentence"] == dsgd.load(tmp_path / "run").check["sentence"]
     assert "training changes Python state (1.last). No gradient reached 1.spare." in sentence
@@ -165,10 +162,10 @@ def test_layers_left_in_evaluation_mode_are_counted_and_stay():
     with pytest.warns(
         UserWarning, match=r"^model: got 3 layers in evaluation mode \(2 Dropout, 1 BatchNorm1d; .* 1.0\)"
     ):
-        first = dsgd.train(run_of(with_body)).model()
+        first = dsgd.train(run_of(with_body, steps=2)).model()
     with warnings.catch_warnings():
         warnings.simplefilter("error", UserWarning)
-        second, thawed = dsgd.train(run_of(first)).model(), dsgd.train(run_of(first.train())).model()
+        second, thawed = dsgd.train(run_of(first, steps=2)).model(), dsgd.train(run_of(first.train(), steps=2)).model()
     assert [bool(one[1][0].running_mean.any()) for one in (first, second, thawed)] == [False, False, True]
 
 

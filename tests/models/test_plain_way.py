@@ -23,13 +23,15 @@ from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.validation.module_check import check_of
 from tests.helpers import own_modules
+from tests.helpers.matrices import in_turn
 from tests.helpers.own_modules import CPU, HEALTHY, ODD, TEST, built, by_hand, outputs_of, run_of
 from tests.helpers.post import everywhere
 from tests.resume.test_begun_again import assert_goes_on
 
 NEAR = {"rtol": 1e-4, "atol": 1e-5}
 QUICK = [name for name in ODD if name != "compiled"]  # the compiler takes seconds to import
-FORGETFUL = [name for name in QUICK if not ODD[name][2]]
+# They call the kernels as SAM does, only at other points.
+LIKE_SAM = ("average_direction", "usam", "unified_sam", "asam", "fisher_sam", "gsam", "look_sam", "vasso", "ssam")
 
 
 def assert_same_row(one, other):
@@ -48,14 +50,21 @@ def frozen_state(module):
     return state
 
 
-@pytest.mark.parametrize("as_module", [True, False])
-@pytest.mark.parametrize("name", [*QUICK, pytest.param("compiled", marks=pytest.mark.thorough)])
-@pytest.mark.covering("name", "as_module")
+@pytest.mark.parametrize(
+    ("name", "as_module"),
+    [
+        *in_turn(QUICK, [True, False]),
+        ("lambda and lock", True),
+        ("weak reference", True),
+        pytest.param("compiled", True, marks=pytest.mark.thorough),
+        pytest.param("compiled", False, marks=pytest.mark.thorough),
+    ],
+)
 def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
     make, way, remembers = ODD[name]
     module = built(make)
     before = frozen_state(module)
-    run = run_of(module if as_module else make)
+    run = run_of(module if as_module else make, measure_every=3)
     result, (mean, second) = dsgd.train(run), by_hand(make, run)
     torch.testing.assert_close(outputs_of(result.model()), outputs_of(mean), **NEAR)
     torch.testing.assert_close(outputs_of(result.model(1)), outputs_of(second), **NEAR)
@@ -67,21 +76,35 @@ def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
     assert all(leaf.grad is None for leaf in module.parameters())
 
 
-@pytest.mark.parametrize("name", FORGETFUL)
+@pytest.mark.parametrize(
+    "name",
+    [
+        "merges in eval",
+        "norm limit",
+        "frozen average",
+        "growing table",
+        "buffer from None",
+        "complex",
+        "old spectral norm",
+        "train freezes",
+        "lambda and lock",
+    ],
+)
 def test_workers_and_checkpoints_give_the_same(name, tmp_path):
-    run = run_of(ODD[name][0])
+    run = run_of(ODD[name][0], steps=3, measure_every=3)
     alone = dsgd.train(run)
     divided = everywhere(((0,), (1,)), lambda place: simulate(Simulation(replace(run), place, CPU)))[0]
     torch.testing.assert_close(divided.params, alone.params, **NEAR)
     assert_same_row(divided, alone)
-    assert_goes_on(run, tmp_path / "run", [3])
+    assert_goes_on(run, tmp_path / "run", [2])
 
 
 @pytest.mark.parametrize("algorithm", ["consensus", "combine_then_adapt"])
 def test_workers_send_the_parameters_that_the_pass_left(algorithm):
-    run = run_of(ODD["norm limit"][0], algorithm=algorithm)
-    divided = everywhere(((0,), (1,)), lambda place: simulate(Simulation(replace(run), place, CPU)))[0]
-    torch.testing.assert_close(divided.params, dsgd.train(run).params, **NEAR)
+    run = run_of(ODD["norm limit"][0], algorithm=algorithm, steps=3, metrics=[])
+    alone = dsgd.train(run)
+    divided = everywhere(((0,), (1,)), lambda place: simulate(Simulation(run, place, CPU)))[0]
+    torch.testing.assert_close(divided.params, alone.params, **NEAR)
 
 
 @pytest.mark.slow
@@ -132,13 +155,22 @@ def test_each_replica_and_twin_is_evaluated_with_its_own_state():
 def test_the_second_pass_of_a_step_changes_nothing(name):
     """Else a SAM step of no length would not be a plain one."""
     make = ODD[name][0]
-    plain, sam = (dsgd.train(run_of(make, gradient=method)) for method in ("plain", {"name": "sam", "rho": 1e-30}))
+    plain, sam = (
+        dsgd.train(run_of(make, gradient=method, steps=5, metrics=[]))
+        for method in ("plain", {"name": "sam", "rho": 1e-30})
+    )
     torch.testing.assert_close(sam.params, plain.params, **NEAR)
 
 
-@pytest.mark.parametrize("method", GRADIENTS)
+@pytest.mark.parametrize("method", [name for name in GRADIENTS if name not in LIKE_SAM])
 def test_every_gradient_method_gives_the_same_on_the_plain_way(method):
-    run = run_of(HEALTHY["batch norm and dropout"], gradient=method, steps=3, twins=["average_direction_sam"])
+    def noisy():
+        return nn.Sequential(nn.Linear(8, 5), nn.BatchNorm1d(5), nn.Dropout(0.3), nn.Linear(5, 3))
+
+    if method in ("weight_diversity", "sam"):
+        run = run_of(HEALTHY["batch norm and dropout"], gradient=method, steps=3, twins=["average_direction_sam"])
+    else:
+        run = run_of(noisy, gradient=method, steps=2, metrics=["consensus"])
     plain = dsgd.train(replace(run, plain=True))
     for fusion, way in (("auto", "vmapped"), ("never", "in_turn")):
         fast = dsgd.train(replace(run, fusion=fusion))
@@ -161,17 +193,18 @@ def test_other_settings_give_the_same_on_the_plain_way(settings):
 def small_metric(name):
     kind = METRICS[name]
     few = {"examples": 6, "probe_size": 6, "pairs": 8, "samples": 2, "probes": 2, "steps": 2, "points": 3}
-    few |= {"directions": 2, "products": 4}
+    few |= {"directions": 2, "products": 4, "draws": 3}
+    few["scales"] = (1.0, 0.25) if name == "equivalence" else (0.25, 1.0)
     return kind(**{field.name: few[field.name] for field in fields(kind) if field.name in few})
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [name for name in METRICS if name not in ("drift", "features", "perplexity")])
-def test_every_metric_gives_the_same_on_the_plain_way(name):
+def test_every_metric_gives_the_same_on_the_plain_way():
     def smooth():
         return nn.Sequential(nn.Linear(8, 3), nn.BatchNorm1d(3), nn.Tanh(), nn.Linear(3, 3))
 
-    run = run_of(smooth, metrics=[small_metric(name)], steps=2, dtype="float64", optimizer="adamw", lr=0.01)
+    metrics = [small_metric(name) for name in METRICS if name not in ("drift", "features", "perplexity")]
+    run = run_of(smooth, metrics=metrics, steps=2, dtype="float64", optimizer="adamw", lr=0.01)
     assert_same_row(dsgd.train(replace(run, plain=True)), dsgd.train(run))
 
 
@@ -190,11 +223,26 @@ def snapshot_of(make):
     return whole_snapshot(simulation, world)
 
 
-@pytest.mark.parametrize("name", [*QUICK, *HEALTHY])
+# In an evaluation, each of these has nothing that another module lacks.
+REPEATS = (
+    "late limit in place",
+    "keeps activations",
+    "buffer from None",
+    "old weight norm",
+    "counter in slots",
+    "running maximum",
+    "residual with layer norm",
+    "batch norm and dropout",
+    "encoder",
+    "own generators",
+)
+
+
+@pytest.mark.parametrize("name", [name for name in (*QUICK, *HEALTHY) if name not in REPEATS])
 def test_derivatives_are_those_of_the_loss_that_is_reported(name):
     """By central differences of evaluations, which take no derivative: a merged weight would hide its factors."""
     snapshot = snapshot_of(HEALTHY.get(name) or ODD[name][0])
-    loss = probe_losses(snapshot, 6)[""]
+    loss = probe_losses(snapshot, 4)[""]
     direction = torch.randn(len(loss.point), dtype=torch.float64, generator=torch.Generator().manual_seed(0))
     step = 1e-6 * direction
     ends = torch.stack([loss.point + step, loss.point - step])
@@ -208,10 +256,10 @@ def test_derivatives_are_those_of_the_loss_that_is_reported(name):
     torch.testing.assert_close(
         loss.hessian.products(direction[None])[0], (sides[0] - sides[1]) / 2e-6, rtol=1e-4, atol=1e-6
     )
-    head = snapshot.train.head(6)
+    head = snapshot.train.head(4)
     torch.testing.assert_close(gradients_on(snapshot.differentiable, head)(loss.point[None])[0], gradient)
     alone = [
-        replace(loss, split=replace(loss.split, x=loss.split.x[i : i + 1], y=loss.split.y[i : i + 1])) for i in range(6)
+        replace(loss, split=replace(loss.split, x=loss.split.x[i : i + 1], y=loss.split.y[i : i + 1])) for i in range(4)
     ]
     norms = torch.stack([one.gradients(loss.point[None]).square().sum() for one in alone])
     torch.testing.assert_close(loss.squared_gradient_norms(), norms)

@@ -12,6 +12,7 @@ from torch.nn import functional as F
 
 import dsgd
 from dsgd.errors import KnobError
+from tests.helpers.matrices import in_turn
 from tests.helpers.own_modules import TEST, around, built, by_hand, outputs_of, run_of
 
 pytestmark = pytest.mark.slow
@@ -283,15 +284,13 @@ def reset_counters():
     Reversal.calls = SCHEDULE["calls"] = 0
 
 
-@pytest.mark.parametrize("as_module", [True, False])
-@pytest.mark.parametrize("name", PATTERNS)
-@pytest.mark.covering("name", "as_module")
+@pytest.mark.parametrize(("name", "as_module"), [*in_turn(PATTERNS, [True, False]), ("lazy", True)])
 def test_it_is_right_or_warns_or_is_refused_by_name(name, as_module):
     make, outcome, words = PATTERNS[name]
     reset_counters()
 
     def train():
-        run = run_of(built(make) if as_module else make, steps=8)
+        run = run_of(built(make) if as_module else make, steps=8, measure_every=4)
         return run, dsgd.train(run)
 
     if outcome != "right":

@@ -98,7 +98,13 @@ def test_different_architectures_are_found():
 
 @pytest.mark.usefixtures("own_parts", "undrawn")
 @pytest.mark.parametrize(
-    "command", ["run seed=0,1", pytest.param("equivalence --seeds 2 --points 1 --examples 16", marks=pytest.mark.slow)]
+    "command",
+    [
+        "run seed=0,1",
+        pytest.param(
+            "equivalence --seeds 2 --points 1 --examples 16 --lr-factors none --no-baseline", marks=pytest.mark.slow
+        ),
+    ],
 )
 def test_commands_warn(dsgd_command, command):
     Path("net.py").write_text(

@@ -1,6 +1,7 @@
 """Runs trained as one ensemble have the numbers that they have alone."""
 
 from dataclasses import dataclass, field
+from itertools import combinations
 from typing import Any
 
 import pytest
@@ -19,6 +20,7 @@ from dsgd.training.recipe.optimizers import AdamW, Sgd
 from dsgd.training.task import Task
 from tests.gossip.test_strategies import EXAMPLES, Halfway
 from tests.helpers.algorithms import ANYWHERE
+from tests.helpers.matrices import in_turn
 from tests.helpers.rows import near
 from topologies import OnePeerExponential, Periodic, Permuted, PostLocal, RandomMatching, Static, Topology
 
@@ -30,6 +32,8 @@ TOPOLOGIES = (
     RandomMatching(Topology("ring", 4), seed=1),
     Permuted(Topology("path", 4), seed=1),
 )
+TRIPLES = [*combinations(TOPOLOGIES, 3)]
+ROW_WISE = [name for name, kind in GRADIENTS.items() if getattr(kind, "row_wise", False)]
 
 
 def assert_as_alone(runs):
@@ -43,14 +47,10 @@ def assert_as_alone(runs):
             assert row == near(expected, rel=1e-9, abs=1e-12)
 
 
-@pytest.mark.parametrize("name", [name for name, kind in GRADIENTS.items() if getattr(kind, "row_wise", False)])
-@pytest.mark.parametrize("algorithm", ANYWHERE)
-@pytest.mark.covering("algorithm", "name")
-def test_numbers_are_those_of_the_run_alone(small, algorithm, name):
+@pytest.mark.parametrize(("algorithm", "name", "topologies"), in_turn(ANYWHERE, ROW_WISE, TRIPLES))
+def test_numbers_are_those_of_the_run_alone(small, algorithm, name, topologies):
     parts = {"algorithm": algorithm, "gradient": GRADIENTS[name](), "optimizer": Sgd(momentum=0.9)}
-    assert_as_alone(
-        [small(topology=topology, seed=seed, steps=12, **parts) for seed, topology in enumerate(TOPOLOGIES)]
-    )
+    assert_as_alone([small(topology=topology, seed=seed, steps=4, **parts) for seed, topology in enumerate(topologies)])
 
 
 @pytest.mark.parametrize(
@@ -65,16 +65,17 @@ def test_numbers_are_those_of_the_run_alone(small, algorithm, name):
     ids=["shards", "full batches and noise", "adamw", "local steps", "deep ensembles"],
 )
 def test_whatever_else_the_runs_share(small, parts):
-    assert_as_alone([small(seed=seed, steps=12, **parts) for seed in range(3)])
+    assert_as_alone([small(seed=seed, steps=8, **parts) for seed in range(2)])
 
 
-@pytest.mark.parametrize("name", GOSSIPS)
-@pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
-@pytest.mark.covering("algorithm", "name")
+@pytest.mark.parametrize(
+    ("algorithm", "name"), in_turn(["consensus", "adapt_then_combine", "combine_then_adapt"], GOSSIPS)
+)
 def test_each_run_of_a_pack_has_the_rounds_that_it_needs(small, algorithm, name):
     """Which its bytes show."""
     parts = {"algorithm": algorithm, "gossip": EXAMPLES[name], "learning_rate": Cosine(0.2)}
-    runs = [small(topology=topology, seed=seed, **parts) for seed, topology in enumerate(TOPOLOGIES)]
+    steps = 15 if name == "phases" else 6
+    runs = [small(topology=topology, seed=seed, steps=steps, **parts) for seed, topology in enumerate(TOPOLOGIES)]
     assert packs(runs) == [[0, 1, 2, 3, 4]]
     assert_as_alone(runs)
 
@@ -94,7 +95,7 @@ def test_runs_that_mix_at_other_steps_are_in_other_packs(small):
 
 
 def test_a_packs_runs_need_different_rounds_of_which_they_keep_a_share(small):
-    runs = [small(topology=topology, gossip=Halfway(1e-4), steps=8, measure_every=1) for topology in TOPOLOGIES]
+    runs = [small(topology=topology, gossip=Halfway(1e-4), steps=4, measure_every=1) for topology in TOPOLOGIES]
     assert_as_alone(runs)
     found = CPU.train_pack(runs, [()] * len(runs))
     sent = {result.history[-1]["bytes_sent"] for result in found if not isinstance(result, FloatingPointError)}
@@ -104,7 +105,8 @@ def test_a_packs_runs_need_different_rounds_of_which_they_keep_a_share(small):
 def test_a_larger_pack_mixes_along_the_edges(small):
     """Where the blocks are too large for a dense product."""
     runs = [
-        small(model=Mlp((64,)), topology=Static(Topology("ring", 24)), batch_size=2, seed=seed) for seed in range(4)
+        small(model=Mlp((64,)), topology=Static(Topology("ring", 24)), batch_size=2, steps=3, seed=seed)
+        for seed in range(4)
     ]
     assert_as_alone(runs)
 

@@ -34,7 +34,7 @@ class Peak:
         return {"score": -abs(snapshot.step - 5.0)}
 
 
-PEAKED = replace(RUN, metrics=["accuracy", Peak()], keep_best="max:score")
+PEAKED = replace(RUN, steps=8, metrics=["accuracy", Peak()], keep_best="max:score")
 
 
 def assert_same(params, others):

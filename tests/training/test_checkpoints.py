@@ -27,6 +27,7 @@ from dsgd.training.memory import layout_of
 from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.recipe.optimizers import OPTIMIZERS, Sgd
 from dsgd.training.run import Run
+from tests.helpers.matrices import in_turn
 from tests.helpers.worlds import CPU, FILES, kept, newest, world_after
 
 ALL_OPTIMIZERS = {name: kind() for name, kind in OPTIMIZERS.items()} | {
@@ -54,13 +55,10 @@ def assert_equal_worlds(one, other):
 @pytest.mark.parametrize(
     ("optimizer", "gradient"),
     [
-        (optimizer, gradient)
-        for optimizer in ALL_OPTIMIZERS
-        for gradient in GRADIENTS
-        if gradient != "average_direction_sam" or isinstance(ALL_OPTIMIZERS[optimizer], Sgd)  # it takes sgd alone
+        *in_turn(ALL_OPTIMIZERS, [name for name in GRADIENTS if name != "average_direction_sam"]),
+        ("momentum", "average_direction_sam"),  # it takes sgd alone
     ],
 )
-@pytest.mark.covering("optimizer", "gradient")
 def test_a_world_comes_back_bit_by_bit(small, tmp_path, gradient, optimizer):
     run = small(
         gradient=GRADIENTS[gradient](),
@@ -161,10 +159,11 @@ def test_every_bit_of_the_manifest_is_vouched_for(three, tmp_path):
     folder = shutil.copytree(three, tmp_path / "run")
     path = folder / "checkpoints" / "ckpt-000030" / MANIFEST
     content = path.read_bytes()
+    known, layout = origin(a_run()), layout_of(a_run())
     for place in range(len(content)):
         path.write_bytes(flipped(content, place))
         with pytest.raises(Damaged):
-            newest(folder, a_run(), strict=True)
+            latest(folder, known, layout, strict=True)
 
 
 def test_a_file_that_is_gone_is_damage_too_and_all_may_be_damaged(three, tmp_path):

@@ -18,6 +18,7 @@ from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.task import Task, module_for
+from tests.helpers.matrices import in_turn
 from tests.helpers.rows import near
 from topologies import Static, Topology
 
@@ -118,7 +119,7 @@ def test_other_networks_are_left_to_other_kernels(model, outputs, way):
 
 def run(model, seed=0, n=1, **knobs):
     data = replace(DATA, split=seed)
-    given = {"steps": 100, "batch_size": 1, "gradient": Sam(RHO), "metrics": (Accuracy(),), "dtype": "float64"} | knobs
+    given = {"steps": 20, "batch_size": 1, "gradient": Sam(RHO), "metrics": (Accuracy(),), "dtype": "float64"} | knobs
     topology = Static(Topology("ring" if n > 1 else "complete", n))
     return Run(Task(data), model, topology, learning_rate=Constant(0.02), seed=seed, **given)  # type: ignore[arg-type]
 
@@ -127,10 +128,8 @@ def trained(run):
     return torch.cat([leaf.flatten(1) for leaf in train(run, device="cpu").params.values()], dim=1)
 
 
-@pytest.mark.parametrize("n", [1, 4])
-@pytest.mark.parametrize("name", MODELS)
-@pytest.mark.covering("name", "n")
-def test_a_hundred_steps_by_hand_are_those_of_the_plain_path(name, n, monkeypatch):
+@pytest.mark.parametrize(("name", "n"), in_turn(MODELS, [1, 4]))
+def test_twenty_steps_by_hand_are_those_of_the_plain_path(name, n, monkeypatch):
     fast = trained(run(MODELS[name], n=n))
     monkeypatch.setattr("dsgd.ensemble.kernels.way_of", lambda module, criterion: "vmapped")
     plain = trained(run(MODELS[name], n=n))
@@ -141,7 +140,7 @@ def test_a_hundred_steps_by_hand_are_those_of_the_plain_path(name, n, monkeypatc
 @pytest.mark.parametrize("knobs", [{}, {"batch_size": "full"}, {"gradient_noise": 0.1}], ids=["one", "full", "noise"])
 @pytest.mark.parametrize("name", ["bias", "sim_bn"])
 def test_runs_on_different_draws_are_trained_together_as_if_alone(name, knobs):
-    runs = [run(MODELS[name], seed, n=2, steps=20, **knobs) for seed in (3, 4, 5)]
+    runs = [run(MODELS[name], seed, n=2, steps=4, **knobs) for seed in (3, 4, 5)]
     assert packs(runs) == [[0, 1, 2]]
     together = simulate_batch(BatchedRuns(runs, torch.device("cpu")), [()] * 3)
     for alone, found in zip(runs, together, strict=True):

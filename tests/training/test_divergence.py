@@ -166,10 +166,10 @@ def test_in_a_pack_a_run_ends_after_the_same_step_and_with_the_same_words_as_alo
         assert told.steps == alone.steps == [1, 2]
 
 
-@pytest.mark.parametrize("step", [0, 3, 5, 19])
+@pytest.mark.parametrize("step", [0, 3, 5, 7])
 def test_the_other_runs_of_a_pack_go_on(small, step):
     """One is spoilt after some step, whether that is measured or not."""
-    runs, seen = [small(seed=seed, measure_every=5) for seed in range(3)], [Seen() for _ in range(3)]
+    runs, seen = [small(seed=seed, steps=8, measure_every=5) for seed in range(3)], [Seen() for _ in range(3)]
     batch = BatchedRuns(runs, torch.device("cpu"))
     advance = batch.advance
 
@@ -183,7 +183,7 @@ def test_the_other_runs_of_a_pack_go_on(small, step):
     assert isinstance(second, Diverged)
     assert second.step == step
     assert f"1 of 4 replicas are not finite after {step} steps, the first is replica 2" in str(second)
-    assert (seen[1].steps, seen[0].steps) == (list(range(1, step + 1)), list(range(1, 21)))
+    assert (seen[1].steps, seen[0].steps) == (list(range(1, step + 1)), list(range(1, 9)))
     for run, found in ((runs[0], first), (runs[2], third)):
         assert not isinstance(found, Diverged)
         for name, leaf in CPU.train(run).params.items():

@@ -19,14 +19,14 @@ from dsgd.training import EarlyStopping, Run
 from dsgd.training.provenance.fingerprint import key
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import Forked, Keeping, patient_terms
-from tests.helpers.forks import ended
 
 LOSS = "test_loss_mean_model"
 THIRD = EarlyStopping(LOSS, patience=3, min_delta=100)  # no evaluation improves by so much
 
 
 def run_of(**settings):
-    return Run(**{"n": 4, "steps": 20, "measure_every": 2, "batch_size": 8} | settings)
+    small = {"task": {"name": "digits", "train_size": 64, "test_size": 24}, "model": {"name": "mlp", "widths": [6]}}
+    return Run(**small | {"n": 4, "steps": 20, "measure_every": 2, "batch_size": 8} | settings)
 
 
 class StopAt:
@@ -144,9 +144,10 @@ def test_a_resume_keeps_the_count_of_the_patience(tmp_path, hook, at):
     run, out = run_of(early_stopping=THIRD), tmp_path / "run"
     with pytest.raises(KeyboardInterrupt):
         dsgd.train(run, out=out, checkpoint_every=2, observers=[type("Interrupt", (), {hook: interrupt})()])
+    expected = dsgd.train(run)
     for again in (run, run, replace(run, steps=30)):
         result = dsgd.train(again, out=out, resume=True)
-        assert_same(result, dsgd.train(run))
+        assert_same(result, expected)
         assert result.stopped_early
 
 
@@ -175,12 +176,12 @@ def test_a_callback_without_hooks_gets_a_warning():
 
 
 @pytest.mark.slow
-def test_the_command_line_takes_the_rule_and_tells_the_reason(tmp_path):
+def test_the_command_line_takes_the_rule_and_tells_the_reason(tmp_path, dsgd_command, undrawn):
     words = ["run", "task=digits", "n=4", "steps=20", "measure_every=2", f"early_stopping.monitor=max:{LOSS}"]
     words += ["early_stopping.patience=2", "early_stopping.min_delta=100"]
-    assert ended(*words, "--dry-run", cwd=tmp_path)[0] == 0
-    assert "has not improved for 2" in ended(*words, "--out", "run", cwd=tmp_path)[1]
-    assert ended("report", "run", cwd=tmp_path)[0] == 0
+    assert dsgd_command(*words, "--dry-run")[0] == 0
+    assert "has not improved for 2" in dsgd_command(*words, "--out", "run")[1]
+    assert dsgd_command("report", "run")[0] == 0
     assert "Stopped early" in (tmp_path / "run" / "report.html").read_text()
 
 

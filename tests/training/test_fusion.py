@@ -21,6 +21,7 @@ from dsgd.training.memory.allocations import Allocations, recorded
 from tests.helpers.fusion import Calls, classifier
 
 SHAPE = 1, 8, 8
+DATA = {"name": "digits", "train_size": 128, "test_size": 24}
 
 
 def cnn(*more):
@@ -28,8 +29,12 @@ def cnn(*more):
     return classifier(SHAPE, *first, *more, nn.Flatten(), nn.Linear(36, 32), nn.Tanh(), classes=10)
 
 
+def shallow(*more):
+    return classifier(SHAPE, nn.Conv2d(1, 4, 3, stride=2), *more, classes=10)
+
+
 def run_of(model=lambda: cnn(), **settings):
-    usual = {"task": "digits", "n": 8, "batch_size": 4, "steps": 3, "lr": 0.1, "dtype": "float64", "metrics": []}
+    usual = {"task": DATA, "n": 8, "batch_size": 4, "steps": 3, "lr": 0.1, "dtype": "float64", "metrics": []}
     return dsgd.Run(model=model, **usual | settings)
 
 
@@ -60,7 +65,7 @@ TWINS = {"twins": ["centralized", "rotated"], "fair_twins": True, "metrics": [AC
 SETTINGS = {  # each with passes that it must take, and no other pooled ones
     "sgd": ({}, {(8, 8)}),
     "sam": ({"gradient": "sam", "micro_batch_size": 2}, {(8, 8)}),
-    "cumulative statistics": ({"model": lambda: cnn(nn.BatchNorm2d(4, momentum=None))}, {(8, 8)}),
+    "cumulative statistics": ({"model": lambda: shallow(nn.BatchNorm2d(4, momentum=None))}, {(8, 8)}),
     "centralized": ({"algorithm": "centralized", "optimizer": MOMENTUM}, {(8, 1)}),
     "centralized with clipping": ({"algorithm": "centralized", "clip_norm": 0.1}, {(8, 8)}),
     "centralized sam": ({"algorithm": "centralized", "gradient": "sam"}, {(8, 8)}),
@@ -86,7 +91,9 @@ def test_fused_runs_have_the_numbers_of_a_plain_loop(name, passes):
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["consensus", "centralized"])
 def test_workers_and_stacked_runs_have_the_numbers_of_a_run_alone(algorithm, passes):
-    run = run_of(algorithm=algorithm, metrics=[ACCURACY])
+    run = run_of(
+        lambda: shallow(nn.BatchNorm2d(4), nn.ReLU(), nn.Dropout(0.2)), algorithm=algorithm, metrics=[ACCURACY]
+    )
     runs = [replace(run, seed=seed) for seed in (0, 1)]
     alone = [dsgd.train(one) for one in runs]
     on_workers = dsgd.train(run, backend={"name": "processes", "actors": 2})
@@ -101,10 +108,12 @@ def test_workers_and_stacked_runs_have_the_numbers_of_a_run_alone(algorithm, pas
 
 def with_drawn_branch():
     factor = float(torch.rand(()))
-    return cnn(Calls(lambda x: x + factor * (torch.rand(1) < 0.1)))
+    return shallow(Calls(lambda x: x + factor * (torch.rand(1) < 0.1)))
 
 
-@pytest.mark.parametrize("model", [with_drawn_branch, lambda: cnn(nn.BatchNorm2d(4, momentum=float(torch.rand(()))))])
+@pytest.mark.parametrize(
+    "model", [with_drawn_branch, lambda: shallow(nn.BatchNorm2d(4, momentum=float(torch.rand(()))))]
+)
 def test_seeds_whose_modules_differ_beyond_their_weights_are_not_stacked(model):
     assert packs([run_of(model, seed=seed) for seed in (0, 1)]) == [[0], [1]]
 
@@ -171,7 +180,7 @@ def clips_its_gradient(x):
 
 
 def with_hook():
-    module = cnn()
+    module = shallow()
     module[0].weight.register_hook(lambda gradient: gradient.clamp(-100, 100))
     return module
 
@@ -181,22 +190,22 @@ REASONS = {
     "plain=True": {"plain": True},
     "precision=bf16": {"precision": "bf16", "dtype": "float32"},
     "fewer than 2": {"n": 1, "topology": "complete"},
-    "reads a tensor's value": {"model": lambda: cnn(Calls(lambda x: x if x.max() < 100 else x / 2))},
-    "NumPy's or Python's": {"model": lambda: cnn(Calls(lambda x: x * random.random()))},
+    "reads a tensor's value": {"model": lambda: shallow(Calls(lambda x: x if x.max() < 100 else x / 2))},
+    "NumPy's or Python's": {"model": lambda: shallow(Calls(lambda x: x * random.random()))},
     "hooks on gradients": {"model": with_hook},
-    "reshaped tensor": {"model": lambda: cnn(Calls(clamps_flattened)), "dtype": "float32"},
-    "attribute peak": {"model": lambda: cnn(KeepsItsPeak())},
+    "reshaped tensor": {"model": lambda: shallow(Calls(clamps_flattened)), "dtype": "float32"},
+    "attribute peak": {"model": lambda: shallow(KeepsItsPeak())},
     "two names": {"model": with_alias},
-    "this call of rrelu": {"model": lambda: cnn(nn.RReLU())},
-    "hook": {"model": lambda: cnn(Calls(clips_its_gradient))},
-    "in-place change": {"model": lambda: cnn(Calls(clamps_through_a_view)), "dtype": "float32"},
+    "this call of rrelu": {"model": lambda: shallow(nn.RReLU())},
+    "hook": {"model": lambda: shallow(Calls(clips_its_gradient))},
+    "in-place change": {"model": lambda: shallow(Calls(clamps_through_a_view)), "dtype": "float32"},
     "more than 131,072 weights": {"model": lambda: classifier(SHAPE, nn.Conv2d(1, 2100, 8), classes=10)},
 }
 
 
 @pytest.mark.parametrize("reason", REASONS)
 def test_the_result_says_why_replicas_were_not_fused(reason, passes):
-    result = dsgd.train(run_of(**{"steps": 1, "n": 2} | REASONS[reason]))
+    result = dsgd.train(run_of(**{"model": lambda: shallow(), "steps": 1, "n": 2} | REASONS[reason]))
     assert result.execution.startswith("one replica at a time, because")
     assert reason in result.execution
     assert not passes

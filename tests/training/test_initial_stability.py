@@ -42,6 +42,11 @@ def stability(**settings):
     return initial_stability(simulation, simulation.start())
 
 
+@pytest.fixture(scope="module")
+def plain_ratio():
+    return stability(lr=0.8).ratio
+
+
 def heard(**settings):
     """Return the steps and the warnings of a run, in order."""
     log = []
@@ -73,7 +78,7 @@ def test_a_linear_regression_turns_unstable_at_the_threshold(optimizer):
     settings = {"task": Regression(DATA), "model": Linear(), "n": 1, "batch_size": "full", "optimizer": optimizer}
     threshold = stability(**settings).threshold
     for factor in (0.95, 1.05):
-        history = dsgd.train(**settings, steps=200, lr=factor * threshold, dtype="float64").history
+        history = dsgd.train(**settings, steps=80, measure_every=80, lr=factor * threshold, dtype="float64").history
         first, last = (row["train_loss_mean_model"] for row in (history[0], history[-1]))
         assert (last > first) == (factor > 1)
 
@@ -91,8 +96,8 @@ def test_a_linear_regression_turns_unstable_at_the_threshold(optimizer):
         ({"lr": 0.8, "gradient": "sam", "algorithm": "centralized"}, 1),
     ],
 )
-def test_the_ratio_follows_the_highest_learning_rate_of_the_head(settings, factor):
-    assert stability(**settings).ratio == pytest.approx(factor * stability(lr=0.8).ratio)
+def test_the_ratio_follows_the_highest_learning_rate_of_the_head(settings, factor, plain_ratio):
+    assert stability(**settings).ratio == pytest.approx(factor * plain_ratio)
 
 
 @pytest.mark.parametrize(

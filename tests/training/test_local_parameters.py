@@ -119,6 +119,17 @@ class WithoutOptimizer:
         return state.at(step.mix(state.params + Scaled(grads, -step.at.lr)))
 
 
+def run_apart():
+    path = {"graph": "path", "n": 4, "weights": "lazy"}
+    return replace(RUN, model=Apart(), loss=ByOutput(), topology=path, steps=3, local_parameters=["local.*"])
+
+
+@pytest.fixture(scope="module")
+def alone():
+    """The result of replicas that never gossip."""
+    return dsgd.train(replace(run_apart(), local_steps=9, local_parameters=()))
+
+
 # They choose among the numbers that they are given.
 IN_PIECES = ("sparta", "streaming_diloco", "sparse_loco", "choco", "compressed_diloco")
 
@@ -126,13 +137,11 @@ IN_PIECES = ("sparta", "streaming_diloco", "sparse_loco", "choco", "compressed_d
 @pytest.mark.parametrize(
     "algorithm", [*(one for one in ALL_ALGORITHMS if one not in IN_PIECES), WithoutOptimizer()], ids=str
 )
-def test_every_algorithm_trains_the_shared_part_as_ever_and_the_local_part_alone(algorithm):
-    path = {"graph": "path", "n": 4, "weights": "lazy"}
-    run = replace(RUN, model=Apart(), loss=ByOutput(), topology=path, steps=3, local_parameters=["local.*"])
+def test_every_algorithm_trains_the_shared_part_as_ever_and_the_local_part_alone(algorithm, alone):
+    run = run_apart()
     with as_if_wide():  # where the shortcuts would be taken
         found = dsgd.train(replace(run, algorithm=algorithm))
     usual = dsgd.train(replace(run, algorithm=algorithm, local_parameters=()))
-    alone = dsgd.train(replace(run, local_steps=9, local_parameters=()))
     for name, leaf in found.params.items():
         torch.testing.assert_close(leaf, (alone if name.startswith("local") else usual).params[name])
     counts = 3 * 6 * 8 if algorithm in ("relay_sgd", "push_sum") else 0  # a number beside each of its messages

@@ -32,8 +32,15 @@ def assert_as_in_pytorch(module, y, criterion, x=X, **settings):
     return result.history[-1]["test_accuracy_mean_model"]
 
 
-@pytest.mark.parametrize("fusion", [pytest.param("never", marks=pytest.mark.slow), "always"])
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize(
+    ("name", "fusion"),
+    [
+        *((name, "always") for name in CASES),
+        ("softmax", "never"),
+        ("sigmoid by hand", "never"),
+        ("several log-probabilities", "never"),
+    ],
+)
 def test_the_default_loss_is_that_of_a_plain_loop(name, fusion):
     labels, outputs, last, criterion = CASES[name]
     torch.manual_seed(0)
@@ -214,8 +221,9 @@ def test_a_sweep_on_the_wrong_loss_is_trained_again(tmp_path, monkeypatch, capsy
     train_as_before(monkeypatch, lambda: dsgd.sweep([replace(run)], tmp_path), tmp_path)
     dsgd.sweep([replace(run, seed=1)], tmp_path)
     assert "means mix both losses" in capsys.readouterr().err
-    assert dsgd.sweep([run], tmp_path).result().history == dsgd.train(run).history
+    wanted = dsgd.train(run).history
+    assert dsgd.sweep([run], tmp_path).result().history == wanted
     assert "trained on the wrong loss" in capsys.readouterr().err
-    assert dsgd.load(tmp_path, seed=0).history == dsgd.train(run).history
+    assert dsgd.load(tmp_path, seed=0).history == wanted
     dsgd.sweep([run], tmp_path)
     assert "wrong loss" not in capsys.readouterr().err

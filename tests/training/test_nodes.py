@@ -76,7 +76,7 @@ def check_counts(nodes):
     [({}, []), ({"attack": {"name": "sign_flip", "attackers": [2]}}, [2]), ({"links": Leaves()}, [1])],
 )
 @pytest.mark.slow
-def test_nodes_keep_their_numbers_in_memory_and_without_the_code(settings, lost, tmp_path):
+def test_nodes_keep_their_numbers_in_memory_and_without_the_code(settings, lost, tmp_path, undrawn):
     run = run_of(**settings)
     dsgd.train(run, out=tmp_path)
     assert dsgd.load(tmp_path).run is None
@@ -92,7 +92,7 @@ def test_nodes_keep_their_numbers_in_memory_and_without_the_code(settings, lost,
 
 
 @pytest.mark.slow
-def test_a_node_in_quarantine(tmp_path):
+def test_a_node_in_quarantine(tmp_path, undrawn):
     class Breaks:
         def init(self, params):
             return {}
@@ -177,7 +177,7 @@ def test_the_data_frame_with_own_tests():
 
 @pytest.mark.parametrize("content", [b"", None])
 @pytest.mark.slow
-def test_a_damaged_file_is_named_and_the_page_is_still_drawn(content, tmp_path):
+def test_a_damaged_file_is_named_and_the_page_is_still_drawn(content, tmp_path, undrawn):
     dsgd.train(run_of(metrics=[]), out=tmp_path)
     np.savez(tmp_path / "nodes.npz", counted=np.array([{}]))
     if content is not None:

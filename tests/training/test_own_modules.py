@@ -3,8 +3,9 @@
 import ntpath
 import os
 import pickle
-import subprocess
+import runpy
 import sys
+from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
@@ -12,6 +13,7 @@ from dsgd.training.provenance import own_modules, plugins
 from dsgd.training.provenance.fingerprint import key, own_sources
 from dsgd.training.run import Run
 from tests.helpers.commands import SMALL
+from tests.helpers.forks import FORKS
 
 pytestmark = pytest.mark.usefixtures("own_parts")
 
@@ -115,20 +117,25 @@ def test_an_edited_module_is_loaded_anew_and_makes_another_result(tmp_path, way)
     assert (width(file), own_key(file)) == before
 
 
+def in_another_process(function, argument):
+    with ProcessPoolExecutor(1, FORKS) as pool:
+        return pool.submit(function, argument).result()
+
+
+def layers_of(sent):
+    return str(pickle.loads(sent)[1].build((64,), 9))
+
+
 @pytest.mark.slow
 def test_other_processes_have_the_same_bytes_though_the_files_are_gone(tmp_path):
     files = {"nets/sizes.py": WIDTH, "mid.py": "from nets.sizes import WIDTH"}
     file = written(tmp_path, "", "from mid import WIDTH", files)
     made = plugins.load(file).own()
-    (tmp_path / "sent").write_bytes(pickle.dumps((plugins.carried(), made)))
+    sent = pickle.dumps((plugins.carried(), made))
     for name in (*files, "own.py"):
         (tmp_path / name).unlink()
     (tmp_path / "nets").rmdir()
-    code = (
-        "import pickle, pathlib; made = pickle.loads(pathlib.Path('sent').read_bytes())[1]; print(made.build((64,), 9))"
-    )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, cwd=tmp_path)
-    assert "Linear(in_features=64, out_features=2" in done.stdout
+    assert "Linear(in_features=64, out_features=2" in in_another_process(layers_of, sent)
 
 
 def test_a_process_that_knows_it_takes_the_edited_module_that_arrives(tmp_path):
@@ -230,20 +237,25 @@ def test_a_part_in_an_imported_module_has_the_files_that_lead_to_it(tmp_path):
     assert len(own_sources(Run(model=plugins.load(file).parts.own()))) == 2
 
 
+def key_of_script(script):
+    sys.path.insert(0, str(script.parent))
+    return runpy.run_path(str(script), run_name="__main__")["KEY"]
+
+
 @pytest.mark.slow
 def test_the_modules_of_a_script_count(tmp_path):
     script = written(tmp_path, *WAYS["at depth"])
     script.write_text(
         script.read_text()
-        + "\nfrom dsgd.training.provenance.fingerprint import key\nprint(key(dsgd.Run(model=own())))\n"
+        + "\nfrom dsgd.training.provenance.fingerprint import key\nKEY = key(dsgd.Run(model=own()))\n"
     )
 
     def said():
-        return subprocess.run([sys.executable, script], capture_output=True, text=True, check=True).stdout
+        return in_another_process(key_of_script, script)
 
     before = said()
     (tmp_path / "sizes.py").write_text("WIDTH = 33\n")
-    assert (len(before), said() == before) == (65, False)
+    assert (len(before), said() == before) == (64, False)
 
 
 def test_a_sweep_trains_again_and_a_run_says_what_was_edited(dsgd_command, tmp_path):

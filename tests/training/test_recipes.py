@@ -181,7 +181,7 @@ def test_one_compilation_serves_all_replicas_and_steps(small, monkeypatch, backe
 
         monkeypatch.setattr(torch, "compile", without_inductor)
     module = nn.Sequential(nn.Flatten(), nn.Linear(64, 7), nn.BatchNorm1d(7), nn.Dropout(0.2), nn.Linear(7, 10))
-    run, before = small(model=module, gradient="sam"), counters["stats"]["unique_graphs"]
+    run, before = small(model=module, gradient="sam", steps=3), counters["stats"]["unique_graphs"]
     compiled = dsgd.train(replace(run, compile=True))
     assert counters["stats"]["unique_graphs"] == before + 1
     torch.testing.assert_close(dict(compiled.params), dict(dsgd.train(run).params), rtol=0, atol=1e-9)

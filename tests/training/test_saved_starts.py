@@ -12,10 +12,11 @@ from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.pretraining import Saved
 
 
-@pytest.fixture
-def finished(small, tmp_path):
+@pytest.fixture(scope="module")
+def finished(small, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("saved") / "run"
     run = small(model=ResNet8(norm="batch"), batch_size=8, steps=4, dtype="float32", snapshot_every=2)
-    return run, dsgd.train(run, out=tmp_path / "run"), str(tmp_path / "run")
+    return run, dsgd.train(run, out=folder), str(folder)
 
 
 def started(run):

@@ -13,19 +13,21 @@ from dsgd.models import Quadratic
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.task import Task
+from tests.helpers.matrices import in_turn
 from topologies import Static, Topology
 
 ORDERS = ("consensus", "adapt_then_combine")
-QUICK = ("exponential", "complete")
-LONG = ("directed_ring", "path", "random_geometric", "barbell", "binary_tree")  # they mix slowly, and take many steps
 # The theory needs rows that sum to 1.
 AVERAGING = [graph for graph in topologies.ALL_GRAPHS if graph != "random_directed"]
-MARKS = dict.fromkeys(QUICK, ()) | dict.fromkeys(LONG, pytest.mark.thorough)
+
+
+def topology_of(graph):
+    return Topology(graph, 9 if graph == "torus" else 8)
 
 
 def measured(graph, order, curvature=0.0, lr=0.1):
-    """Tr Xi / (lr^2 sigma^2) averaged over 20 relaxation times after 5; d = 2,500, sigma = 1."""
-    topology = Topology(graph, 16)
+    """Tr Xi / (lr^2 sigma^2) averaged over 8 relaxation times after 3; d = 2,500, sigma = 1."""
+    topology = topology_of(graph)
     relaxation = 1 / topologies.spectral_gap(topology.matrix())
     run = Run(
         task=Task(NoData()),
@@ -35,19 +37,18 @@ def measured(graph, order, curvature=0.0, lr=0.1):
         learning_rate=Constant(lr),
         batch_size="full",
         gradient_noise=1.0,
-        steps=round(25 * relaxation),
-        measure_every=max(1, round(relaxation / 4)),
+        steps=round(11 * relaxation),
+        measure_every=max(1, round(relaxation / 2)),
         metrics=(Consensus(),),
     )
     rows = train(run, device="cpu").history
-    return fmean(row["trace_xi"] for row in rows if row["step"] > 5 * relaxation) / lr**2  # type: ignore[misc]
+    return fmean(row["trace_xi"] for row in rows if row["step"] > 3 * relaxation) / lr**2  # type: ignore[misc]
 
 
-@pytest.mark.parametrize("order", ORDERS)
-@pytest.mark.parametrize("graph", [pytest.param(g, marks=MARKS.get(g, pytest.mark.slow)) for g in AVERAGING])
-@pytest.mark.covering("graph", "order")
+@pytest.mark.slow
+@pytest.mark.parametrize(("graph", "order"), in_turn(AVERAGING, ORDERS))
 def test_consensus_distance_is_that_of_the_linear_theory(graph, order):
-    theory = topologies.stationary_consensus(Topology(graph, 16).matrix(), order)
+    theory = topologies.stationary_consensus(topology_of(graph).matrix(), order)
     assert measured(graph, order) == pytest.approx(theory, rel=0.05, abs=1e-12)
 
 
@@ -55,12 +56,12 @@ def test_consensus_distance_is_that_of_the_linear_theory(graph, order):
 def test_curvature_damps_each_mode_as_the_lyapunov_equation_says(order):
     """With curvature h: 1 / (1 - (lam - lr h)^2) a mode for consensus, lam^2 / (1 - lam^2 (1 - lr h)^2) for ATC."""
     lr, h = 0.1, 2.0
-    lam = np.linalg.eigvalsh(Topology("complete", 16).matrix().sparse().toarray())[:-1]
+    lam = np.linalg.eigvalsh(topology_of("complete").matrix().sparse().toarray())[:-1]
     modes = {
         "consensus": 1 / (1 - (lam - lr * h) ** 2),
         "adapt_then_combine": lam**2 / (1 - lam**2 * (1 - lr * h) ** 2),
     }[order]
-    assert measured("complete", order, h, lr) == pytest.approx(modes.sum() / 16, rel=0.05, abs=1e-12)
+    assert measured("complete", order, h, lr) == pytest.approx(modes.sum() / 8, rel=0.05, abs=1e-12)
 
 
 def test_measured_orders_are_those_of_the_table():

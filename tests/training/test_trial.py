@@ -216,13 +216,18 @@ TASKS |= {"quadratic": "no_data", "quadratic_regression": "no_data"}
 def try_all(run):
     """Try every metric, also those that the run would leave out."""
     simulation = Simulation(run, dsgd.gossip.Local(run.n), torch.device("cpu"))
+    world = simulation.start()
     for place in range(len(run.metrics)):
-        loop.try_metrics(simulation, simulation.start(), [place], ())
+        loop.try_metrics(simulation, world, [place], ())
+
+
+LARGE = ("resnet18", "resnet20", "imagenet_resnet")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("model", [name for name in MODELS if name not in ("resnet18", "imagenet_resnet")])  # too large
-@pytest.mark.thorough_cases("resnet20")
+@pytest.mark.parametrize(
+    "model", [*(name for name in MODELS if name not in LARGE), pytest.param("resnet20", marks=pytest.mark.thorough)]
+)
 def test_every_metric_works_on_every_model_of_dsgd(small, model):
     """So runs need not try these pairs."""
     task = TASKS.get(model, {"name": "digits", "train_size": 64, "partition": "shards"})

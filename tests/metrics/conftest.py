@@ -3,12 +3,22 @@
 import pytest
 import torch
 
+from dsgd.data import from_torch
 from dsgd.gossip import Local
 from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.simulation import Simulation
 
 
-@pytest.fixture
+@pytest.fixture(scope="session")
+def points():
+    """64 points with five coordinates in three classes, on which a model is small enough for its dense Hessian."""
+    y = torch.arange(64) % 3
+    x = torch.randn(64, 5, generator=torch.Generator().manual_seed(0)) + torch.eye(5)[y]
+    examples = list(zip(x, y, strict=True))
+    return from_torch(examples, examples[:10])
+
+
+@pytest.fixture(scope="session")
 def snapshot_of():
     """What metrics see at the end of a run."""
 

@@ -65,7 +65,7 @@ def test_a_class_without_test_examples_is_left_out_and_a_group_of_none_has_no_va
 
 def test_of_equal_classes_the_mean_is_the_accuracy_of_replicas_and_twins_alike(small, snapshot_of):
     data = LongTail(Digits(test_size=530), 30, 0.1, split=0, test_each=50)
-    at_the_end = snapshot_of(small(task=Task(data), twins=(Plain(),), n=40, batch_size=1, steps=40))
+    at_the_end = snapshot_of(small(task=Task(data), twins=(Plain(),), n=40, batch_size=1, steps=8))
     found, known = ClassAccuracy(20, 10)(at_the_end), Accuracy()(at_the_end)
     for whose in ("mean_model", "replicas_mean", "replicas_worst"):
         assert found[f"class_accuracy_all_{whose}"] == pytest.approx(known[f"test_accuracy_{whose}"], abs=1e-12)

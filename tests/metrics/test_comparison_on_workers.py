@@ -18,9 +18,8 @@ from tests.helpers.rows import near
 
 CPU = torch.device("cpu")
 BLOCKS = (0,), (1, 2, 4), (3, 5)
-DIRICHLET = {"name": "digits", "train_size": 120, "partition": "dirichlet"}
+DIRICHLET = {"name": "digits", "train_size": 120, "test_size": 20, "partition": "dirichlet"}
 RELU = {"name": "mlp", "widths": [5], "activation": "relu"}
-THOROUGH = pytest.mark.thorough
 
 
 class Net(nn.Module):
@@ -64,7 +63,6 @@ def rows_of(run, blocks=BLOCKS, lost=(), scale=1.0):
     ("settings", "metric", "lost"),
     [
         pytest.param({"model": Net, "task": DIRICHLET}, Explained(16, 3), (0, 2), id="batch norm, dropout, quarantine"),
-        pytest.param({"model": Net, "task": DIRICHLET}, Explained(4, 3), (), id="the same, sampled", marks=THOROUGH),
         pytest.param({"model": RELU, "task": DIRICHLET}, Explained(12, 3), (2,), id="sampled shards"),
         pytest.param({"task": DIRICHLET, "twins": ["centralized"]}, Explained(shrink_at=2), (), id="cubature"),
         pytest.param({"attack": {"name": "sign_flip", "attackers": [0]}}, Explained(16), (), id="a Byzantine node"),

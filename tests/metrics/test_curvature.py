@@ -19,10 +19,16 @@ from dsgd.training.task import Task
 CURVED = tuple(float(h) for h in range(1, 41))  # of a quadratic of 40 parameters
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def trained(small, snapshot_of):
     """Four replicas of 610 parameters, and their centralised twin."""
     return snapshot_of(small(twins=(Plain(),), learning_rate=Constant(0.5)))
+
+
+@pytest.fixture(scope="module")
+def tiny(small, snapshot_of, points):
+    """Four replicas of 57 parameters, and their centralised twin."""
+    return snapshot_of(small(task=points, model=Mlp((6,)), twins=(Plain(),), learning_rate=Constant(0.5)))
 
 
 def dense(loss):
@@ -37,24 +43,24 @@ def on_a_quadratic(small, snapshot_of, n=4):
 
 
 @pytest.mark.slow
-def test_what_is_reported_is_what_the_dense_hessian_has(trained):
-    found = Curvature(eigenvalues=3, probes=64)(trained)
-    for name, loss in probe_losses(trained, 64).items():
+def test_what_is_reported_is_what_the_dense_hessian_has(tiny):
+    found = Curvature(eigenvalues=3, probes=64)(tiny)
+    for name, loss in probe_losses(tiny, 64).items():
         H, before = dense(loss), f"{name}_" if name else ""
-        assert H.shape == (610, 610)
+        assert H.shape == (57, 57)
         top = torch.linalg.eigvalsh(H).flip(0)[:3].tolist()
         assert found[f"{before}hessian_eigenvalues"] == pytest.approx(top, rel=1e-6)
         assert found[f"{before}lambda_max"] == pytest.approx(top[0], rel=1e-6)
         lo, trace, hi = (found[f"{before}hessian_trace{end}"] for end in ("_lo", "", "_hi"))
         assert lo < float(H.trace()) < hi  # type: ignore[operator]
         assert hi - lo < 0.2 * trace  # type: ignore[operator]
-    H, spread = dense(probe_losses(trained, 64)[""]), cloud(trained.params.matrix)
+    H, spread = dense(probe_losses(tiny, 64)[""]), cloud(tiny.params.matrix)
     xi = spread.deviations.T @ spread.deviations / 4
     values, vectors = torch.linalg.eigh(H)
     span = torch.linalg.qr(spread.deviations[:3].T)[0]
     assert found["half_trace_h_xi"] == pytest.approx(float((H @ xi).trace()) / 2, rel=1e-9)
     assert found["alignment"] == pytest.approx(float((H @ xi).trace() / (xi.trace() * values[-1])), rel=1e-6)
-    normalised = 610 * float((H @ xi).trace()) / (float(xi.trace()) * found["hessian_trace"])  # type: ignore[operator]
+    normalised = 57 * float((H @ xi).trace()) / (float(xi.trace()) * found["hessian_trace"])  # type: ignore[operator]
     assert found["alignment_normalised"] == pytest.approx(normalised, rel=1e-9)
     assert found["effective_rank"] == pytest.approx(float(xi.trace() ** 2 / (xi @ xi).trace()), rel=1e-9)
     assert found["span_overlap"] == pytest.approx(float((span.T @ vectors[:, -3:]).square().sum() / 3), rel=1e-5)
@@ -62,8 +68,8 @@ def test_what_is_reported_is_what_the_dense_hessian_has(trained):
     assert found["xi_in_top"] == pytest.approx(float(inside.trace() / xi.trace()), rel=1e-5)
 
 
-def test_a_residual_bounds_the_error_of_its_eigenvalue(trained):
-    loss = probe_losses(trained, 64)[""]
+def test_a_residual_bounds_the_error_of_its_eigenvalue(tiny):
+    loss = probe_losses(tiny, 64)[""]
     exact = torch.linalg.eigvalsh(dense(loss))
     found = top_eigenvalues(loss.hessian, 5)
     assert torch.allclose(found.vectors @ found.vectors.T, torch.eye(5).double(), atol=1e-8)
@@ -111,13 +117,13 @@ def test_the_trace_is_unbiased_and_known_directions_are_exact():
 
 
 @pytest.mark.slow
-def test_a_loss_in_parts_has_the_numbers_of_the_whole(trained, monkeypatch):
-    metrics = (Curvature(), Sharpness(), GradientNoise())
-    whole = [metric(trained) for metric in metrics]
+def test_a_loss_in_parts_has_the_numbers_of_the_whole(tiny, monkeypatch):
+    metrics = (Curvature(12, probes=3), Sharpness(12, samples=4), GradientNoise(12))
+    whole = [metric(tiny) for metric in metrics]
     monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.EXAMPLES_AT_ONCE", 7)
     monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.ACTIVATIONS_AT_ONCE", 20)
     for metric, once in zip(metrics, whole, strict=True):
-        for name, value in metric(trained).items():
+        for name, value in metric(tiny).items():
             assert value == pytest.approx(once[name], rel=1e-8, abs=1e-12), name
 
 
@@ -134,18 +140,19 @@ def test_no_product_takes_more_examples_than_a_part(trained, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("metric", [Curvature(eigenvalues=2), Sharpness(), GradientNoise()])
+@pytest.mark.parametrize("metric", [Curvature(eigenvalues=2, probes=3), Sharpness(), GradientNoise()])
 def test_the_order_of_the_replicas_is_nothing_to_them(trained, metric):
     turned = replace(trained, params=trained.params.like(trained.params.matrix[[2, 0, 3, 1]]))
+    expected = metric(trained)
     for name, value in metric(turned).items():
         drawn = name.startswith("sharpness_xi")
-        assert value == pytest.approx(metric(trained)[name], rel=0.5 if drawn else 1e-6), name
+        assert value == pytest.approx(expected[name], rel=0.5 if drawn else 1e-6), name
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("model", [Mlp((8,), "relu", norm="batch"), Mlp((8,), norm="layer")])
-def test_with_normalisation_it_is_the_curvature_of_the_judged_model(small, snapshot_of, model):
-    snapshot = snapshot_of(small(model=model, batch_size=8, twins=(Plain(),)))
+@pytest.mark.parametrize("model", [Mlp((4,), "relu", norm="batch"), Mlp((4,), norm="layer")])
+def test_with_normalisation_it_is_the_curvature_of_the_judged_model(small, snapshot_of, points, model):
+    snapshot = snapshot_of(small(task=points, model=model, steps=4, batch_size=8, twins=(Plain(),)))
     d = snapshot.network.layout.d
     judged = Accuracy(train_examples=64)(snapshot)
     for name, loss in probe_losses(snapshot, 64).items():
@@ -162,9 +169,9 @@ def test_with_normalisation_it_is_the_curvature_of_the_judged_model(small, snaps
 
 @pytest.mark.slow
 def test_a_residual_network_has_curvature(small, snapshot_of):
-    snapshot = snapshot_of(small(model=ResNet8(activation="gelu"), n=2, steps=2))
-    found = Curvature(examples=8, probes=2)(snapshot)
-    loss = probe_losses(snapshot, 8)[""]
+    snapshot = snapshot_of(small(model=ResNet8(activation="gelu"), n=2, steps=1))
+    found = Curvature(examples=3, probes=2)(snapshot)
+    loss = probe_losses(snapshot, 3)[""]
     direction = torch.randn(1, len(loss.point)).double()
     step = 1e-5
     there, back = (loss.gradients(loss.point + sign * step * direction) for sign in (1, -1))
@@ -195,12 +202,12 @@ def test_on_a_quadratic_all_is_known(small, snapshot_of):
 
 
 def test_equal_replicas_have_no_alignment(small, snapshot_of):
-    snapshot = snapshot_of(small(graph="complete", algorithm="adapt_then_combine"))
-    found = Curvature()(snapshot)
+    snapshot = snapshot_of(small(steps=3, graph="complete", algorithm="adapt_then_combine"))
+    found = Curvature(probes=2)(snapshot)
     assert found["half_trace_h_xi"] == pytest.approx(0, abs=1e-20)
     assert found["lambda_max"] > 0  # type: ignore[operator]
     same = replace(snapshot, params=snapshot.params.like(snapshot.params.matrix[:1].expand(4, -1)))
-    assert Curvature()(same)["alignment"] is None
+    assert Curvature(probes=2)(same)["alignment"] is None
     assert Sharpness()(same)["sharpness_xi"] == 0
 
 
@@ -221,7 +228,7 @@ def test_the_gradients_scatter_as_a_loop_finds(trained):
 def test_the_replicas_lose_more_than_their_mean_by_half_the_trace_of_h_xi(trained):
     """mean_j L(w_j) - L(mean) = tr(H Xi) / 2 + O(s^3) in the scale s of the deviations."""
     loss, spread = probe_losses(trained, 64)[""], cloud(trained.params.matrix)
-    half = Curvature()(trained)["half_trace_h_xi"]
+    half = Curvature(probes=2)(trained)["half_trace_h_xi"]
     assert isinstance(half, float)
     scales = [2.0**-k for k in range(5, 10)]
     gaps = [

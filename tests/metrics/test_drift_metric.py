@@ -21,12 +21,17 @@ from dsgd.training.task import Task
 FEW = Drift("x", batch_size=16, examples=40)
 
 
-@pytest.fixture
-def trained(small, snapshot_of):
+@pytest.fixture(scope="module")
+def shared(small, snapshot_of):
     """Of four replicas on eight classes; two emerge."""
     data = EmergingClasses(Digits(train_size=200, test_size=200), base=8)
     model = Cosine(Mlp((16, 12), "relu", "batch"))
     return snapshot_of(small(task=Task(data), model=model, batch_size=16, dtype="float32", steps=60))
+
+
+@pytest.fixture
+def trained(shared):
+    return replace(shared, params=shared.params.like(shared.params.matrix.clone()))
 
 
 def by_hand(snapshot, source):
@@ -83,8 +88,15 @@ def test_without_adaptation_it_is_a_direct_evaluation(trained, statistics):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("knobs", [{"margin": 0.0}, {"lr": 0.0}, {"lr": 0.0, "statistics": "source"}])
-@pytest.mark.parametrize("method", ["sar", "rsgs"])
+@pytest.mark.parametrize(
+    ("method", "knobs"),
+    [
+        ("sar", {"margin": 0.0}),
+        ("rsgs", {"margin": 0.0}),
+        ("rsgs", {"lr": 0.0}),
+        ("sar", {"lr": 0.0, "statistics": "source"}),
+    ],
+)
 def test_what_is_never_sure_or_never_steps_is_frozen(trained, method, knobs):
     still = replace(FEW, statistics=knobs.get("statistics", "batch"))
     found = replace(still, method=method, rho=1.0, alpha=1.0, **{"lr": 1.0, **knobs})(trained)
@@ -134,7 +146,7 @@ def test_names_begin_with_the_label_and_the_model_is_left_as_it_is(trained):
 
 
 def test_where_no_class_emerges_there_are_no_values(small, snapshot_of):
-    everything = snapshot_of(small(task=Task(Digits(train_size=200))))
+    everything = snapshot_of(small(task=Task(Digits(train_size=200)), steps=1))
     assert FEW(everything) == {}
     kept = everything.train.y != 3  # a gap is no class that emerges
     assert FEW(replace(everything, train=Split(everything.train.x[kept], everything.train.y[kept]))) == {}

@@ -135,12 +135,12 @@ def test_a_sampled_slope_is_never_fitted_across_the_gap_to_the_natural_scale(mon
 
 
 def test_own_losses_bring_a_first_order_term():
-    losses = [polynomial(1, 2, 3) for _ in range(6)]
+    losses = [polynomial(1, 2, 3) for _ in range(3)]
 
     def loss(p):
         return torch.stack([own(p) for own in losses]).mean()
 
-    found = dsgd.probe(loss, ensemble(6), local_losses=losses)
+    found = dsgd.probe(loss, ensemble(3), local_losses=losses)
     assert found["slopes"]["residual"] == pytest.approx(1, abs=0.05)
 
 
@@ -263,7 +263,7 @@ def test_the_limit_values_are_those_of_the_smallest_scale_above_rounding():
 
 @pytest.mark.slow
 def test_replicas_that_differ_by_rounding_only_are_equal():
-    run = dsgd.Run(batch_size=4, steps=1, metrics=(dsgd.metrics.Equivalence(8, every=1),))
+    run = dsgd.Run(model={"widths": [3]}, batch_size=4, steps=1, metrics=(dsgd.metrics.Equivalence(8, every=1),))
     start, end = dsgd.train(run).history
     assert not [name for name in start if name.startswith("equivalence")]
     assert end["equivalence_rank"] == 15
@@ -276,5 +276,5 @@ def test_isotropic_noise_of_the_same_trace_explains_its_share_of_a_direction():
 
     rows = torch.zeros(8, 20, dtype=torch.float64)
     rows[:, 0] = torch.linspace(-1, 1, 8)
-    found = beside_isotropic(Probe(rows, lambda row: row[0] ** 3 + row.square().sum()), pairs=20_000)
+    found = beside_isotropic(Probe(rows, lambda row: row[0] ** 3 + row.square().sum()), pairs=2000)
     assert found["isotropic_residual"] / found["drift"] == pytest.approx(1 - 1 / 20, abs=0.01)

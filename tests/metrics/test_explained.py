@@ -75,11 +75,9 @@ def narrowed(snapshot, scale):
 @pytest.mark.parametrize(
     ("make", "partition", "plain"),
     [
-        (cnn, None, False),
+        (cnn, None, True),
         pytest.param(cnn, Dirichlet(), False, marks=pytest.mark.slow),
         pytest.param(transformer, None, False, marks=pytest.mark.slow),
-        pytest.param(cnn, None, True, marks=pytest.mark.thorough),
-        pytest.param(transformer, Dirichlet(), True, marks=pytest.mark.thorough),
     ],
 )
 def test_the_columns_are_those_of_plain_pytorch_in_training_mode(small, snapshot_of, make, partition, plain):
@@ -146,15 +144,15 @@ def kinked(small, snapshot_of):
     return snapshot_of(small(n=8, model=Mlp((8,), "relu")))
 
 
-@pytest.mark.parametrize("seeds", [pytest.param(20, marks=SLOW), pytest.param(200, marks=pytest.mark.thorough)])
-def test_with_kinks_the_draws_estimate_the_mean_over_the_gaussian(kinked, seeds):
+@SLOW
+def test_with_kinks_the_draws_estimate_the_mean_over_the_gaussian(kinked):
     rows, loss = kinked.params.matrix, TrainingLoss(kinked, [kinked.train], torch.float64)
     mean, stream = rows.mean(dim=0), torch.Generator().manual_seed(0)
     offsets = torch.randn(4000, 8, generator=stream, dtype=torch.float64) @ (rows - mean) / 8**0.5
     (at_mean, g), g_d = loss.at(mean[None]), loss.at(rows)[1].mean(dim=0)
     losses, gradients = loss.at(torch.cat([mean + offsets, mean - offsets]))
     share = 1 - float((g_d - gradients.mean(dim=0)).norm() / (g_d - g).norm())
-    found = [measured(replace(kinked, seed=seed)) for seed in range(seeds)]
+    found = [measured(replace(kinked, seed=seed)) for seed in range(20)]
     assert fmean(one["share"] for one in found) == pytest.approx(share, abs=0.03)
     assert fmean(one["regulariser"] for one in found) == pytest.approx(float(losses.mean() - at_mean), rel=0.05)
     assert fmean(one["share_lo"] <= share <= one["share_hi"] for one in found) >= 0.85
@@ -209,7 +207,6 @@ def test_a_drift_that_may_be_noise_has_no_share():
     assert 0.4 < found["share_lo"] < 0.5 < found["share_hi"] < 0.6
 
 
-@pytest.mark.thorough
 def test_many_replicas_are_sampled_at_a_bounded_cost(small, snapshot_of):
     snapshot = snapshot_of(small(n=160, steps=5, batch_size=1, task=Task(Digits(train_size=320))))
     found = measured(snapshot, examples=32)

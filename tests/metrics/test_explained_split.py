@@ -70,7 +70,7 @@ def test_the_three_terms_add_up_and_equal_plain_pytorch(small, snapshot_of, acti
     body = nn.Conv2d(1, 2, 3), nn.BatchNorm2d(2), activation(), nn.AvgPool2d(2), nn.Flatten(), nn.Linear(18, 10)
     cnn = nn.Sequential(nn.Flatten(), nn.Unflatten(1, (1, 8, 8)), *body).double()
     task = Task(Digits(train_size=128), Dirichlet(0.1))
-    snapshot = snapshot_of(small(model=cnn, task=task, optimizer=Sgd(momentum=0.9), steps=8))
+    snapshot = snapshot_of(small(model=cnn, task=task, optimizer=Sgd(momentum=0.9), steps=3))
     metric, gradient, rows = Explained(), plain_gradient(cnn, snapshot), snapshot.params.matrix
     loss, smooth, _ = metric.loss_of(snapshot)
     vectors = next(metric._terms(loss, smooth)).vectors()
@@ -179,7 +179,7 @@ def test_batch_norm_over_many_pixels_has_an_accurate_gradient_in_float32(small, 
 
 @pytest.mark.parametrize(("examples", "own", "smooth"), [(8, True, True), (64, True, True), (64, False, False)])
 def test_the_announced_gradients_are_taken(small, snapshot_of, examples, own, smooth):
-    snapshot = snapshot_of(small(steps=3, task=Task(Digits(train_size=128), Shards())))
+    snapshot = snapshot_of(small(n=3, steps=3, task=Task(Digits(train_size=128), Shards())))
     for step in (None, 3):
         metric, ticks = Explained(examples, own_shards=own, smooth=smooth, shrink_at=step), []
         metric.compare(snapshot, ticks.append)

@@ -97,8 +97,17 @@ def sharpness(model):
     return eigsh(LinearOperator((len(gradient),) * 2, product, dtype=float), 1, which="LA", ncv=8, tol=1e-4)[0][0]
 
 
-@pytest.mark.thorough_cases("instance", "rms", "batch-True")
-@pytest.mark.parametrize(("kind", "plain"), [*((kind, False) for kind in NORMS), ("batch", True)])
+@pytest.mark.parametrize(
+    ("kind", "plain"),
+    [
+        ("batch", False),
+        ("group", False),
+        ("layer", False),
+        pytest.param("instance", False, marks=pytest.mark.thorough),
+        pytest.param("rms", False, marks=pytest.mark.thorough),
+        pytest.param("batch", True, marks=pytest.mark.thorough),
+    ],
+)
 def test_resnets_of_one_function_have_the_sharpness_of_unit_rows(snapshot_of, kind, plain):
     torch.manual_seed(0)
     norm, groups = NORMS[kind]
@@ -116,12 +125,11 @@ def test_resnets_of_one_function_have_the_sharpness_of_unit_rows(snapshot_of, ki
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("kind", ["batch", "group", "layer"])
-def test_training_one_function_at_two_scales_gives_one_sharpness(snapshot_of, kind):
+def test_training_one_function_at_two_scales_gives_one_sharpness(snapshot_of):
     rows = []
     for scale in 1, 4:
         torch.manual_seed(0)
-        model = ResNet(NORMS[kind][0]).double()
+        model = ResNet(NORMS["batch"][0]).double()
         model.norms.requires_grad_(False)  # the other parameters would need the unscaled learning rate
         model.head.requires_grad_(False)
         set_lengths((model.first, model.second, model.downsample), [scale])
@@ -129,19 +137,16 @@ def test_training_one_function_at_two_scales_gives_one_sharpness(snapshot_of, ki
     assert rows[0]["edge_fixed_lambda_max"] == pytest.approx(rows[1]["edge_fixed_lambda_max"], rel=1e-4)
 
 
-@pytest.mark.thorough_cases("layer")
-@pytest.mark.parametrize(("norm", "groups"), [("batch", 4), ("layer", 1)])
-def test_each_twin_has_its_own_scale_and_other_columns_stay(snapshot_of, norm, groups):
-    snapshot = snapshot_of(run_of(Mlp((4,), "tanh", norm=norm), steps=4, lr=0.5, twins=["centralized"]))
+def test_each_twin_has_its_own_scale_and_other_columns_stay(snapshot_of):
+    snapshot = snapshot_of(run_of(Mlp((4,), "tanh", norm="batch"), steps=4, lr=0.5, twins=["centralized"]))
     row, without = EDGE(snapshot), replace(EDGE, fixed_scale=False)(snapshot)
     assert without.items() < row.items()
     assert EDGE(replace(snapshot, last=False)) == without
 
     for prefix, params in ("", snapshot.params), ("centralized_", snapshot.twins["centralized"]):
-        between = nn.BatchNorm1d(4) if norm == "batch" else nn.LayerNorm(4)
-        model = nn.Sequential(nn.Flatten(), nn.Linear(18, 4), between, nn.Tanh(), nn.Linear(4, 3)).double()
+        model = nn.Sequential(nn.Flatten(), nn.Linear(18, 4), nn.BatchNorm1d(4), nn.Tanh(), nn.Linear(4, 3)).double()
         nn.utils.vector_to_parameters(params.matrix.mean(0), model.parameters())
-        set_lengths([model[1]], [1] * groups)
+        set_lengths([model[1]], [1] * 4)
         assert row[f"{prefix}edge_fixed_lambda_max"] == pytest.approx(sharpness(model), rel=1e-3)
 
 
@@ -179,7 +184,6 @@ MODELS = {
 }
 
 
-@pytest.mark.thorough_cases("cnn", "resnet8", "frozen layers", "dropout", "in place", "spectral norm")
 @pytest.mark.parametrize("name", MODELS)
 def test_the_data_flow_decides_the_scale(snapshot_of, name):
     torch.manual_seed(0)

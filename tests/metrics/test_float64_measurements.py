@@ -73,6 +73,12 @@ def cast(h):
     return h.float().tanh().to(h.dtype)
 
 
+def cast_in_other_ways(h):
+    h = h.to(dtype=torch.float32)
+    h = h.type(torch.FloatTensor).type("torch.FloatTensor").type_as(EYE)
+    return h.half().bfloat16().float().tanh()
+
+
 def gathered(h):
     out = torch.zeros(h.shape)
     out[:] = h
@@ -105,9 +111,7 @@ class ByNumpy(Once):
 
 TANH = {
     "float": cast,
-    "to": lambda h: h.to(dtype=torch.float32).tanh(),
-    "type": lambda h: h.type(torch.FloatTensor).type("torch.FloatTensor").type_as(EYE).tanh(),
-    "half": lambda h: h.half().bfloat16().float().tanh(),
+    "to, type and half": cast_in_other_ways,
     "softmax": lambda h: 2 * functional.softmax(torch.stack([h, -h]), 0, dtype=torch.float32)[0] - 1,
     "constants": lambda h: h.tanh() @ EYE @ functional.one_hot(torch.arange(3)).float(),
     "zeros": gathered,
@@ -138,7 +142,7 @@ def test_casts_do_not_round_a_measurement(name, settings):
 
 
 def test_training_keeps_its_casts():
-    measured = train(cast, dtype="float64", metrics=(replace(EDGE, every=1), Explained(every=1)))
+    measured = train(cast, dtype="float64", metrics=(replace(EDGE, every=1, products=2), Explained(every=1)))
     alone, without = (train(between, dtype="float64", metrics=()) for between in (cast, torch.tanh))
     assert measured.params["first.weight"].equal(alone.params["first.weight"])
     assert not measured.params["first.weight"].equal(without.params["first.weight"])

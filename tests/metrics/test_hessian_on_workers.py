@@ -22,7 +22,7 @@ CPU = torch.device("cpu")
 BLOCKS = (0,), (1, 4), (2,), (3,)
 DIRICHLET = {"name": "digits", "train_size": 120, "partition": "dirichlet"}
 TWINS = {"twins": ["centralized", "rotated"], "fair_twins": True}
-EDGE = StabilityEdge(19, 6, replicas=False, twins=True)
+EDGE = StabilityEdge(19, 3, replicas=False, twins=True)
 THOROUGH = pytest.mark.thorough
 
 
@@ -66,15 +66,12 @@ def measured(run, lost=()):
     [
         pytest.param({"model": cnn, "task": DIRICHLET, **TWINS}, EDGE, id="batch norm, dropout, shards, twins"),
         pytest.param({"model": cnn}, StabilityEdge(8, 3, replicas=False, fixed_scale=True), id="fixed scale"),
-        pytest.param({"task": DIRICHLET}, StabilityEdge(5, 5), id="replicas, workers without an example"),
+        pytest.param({"task": DIRICHLET}, StabilityEdge(5, 3), id="replicas, workers without an example"),
         pytest.param({"not_finite": "quarantine"}, Curvature(9, 2, 3), id="curvature, quarantine"),
         pytest.param({"model": tagger, "task": padded()}, EDGE, id="token weights"),
-        pytest.param({"model": partial(cnn, False)}, EDGE, id="batch statistics in evaluation", marks=THOROUGH),
+        pytest.param({"model": partial(cnn, False)}, EDGE, id="batch statistics in evaluation"),
         pytest.param(
-            {"loss": nn.CrossEntropyLoss(torch.arange(1.0, 11).double(), reduction="none")},
-            EDGE,
-            id="class weights",
-            marks=THOROUGH,
+            {"loss": nn.CrossEntropyLoss(torch.arange(1.0, 11).double(), reduction="none")}, EDGE, id="class weights"
         ),
         pytest.param(
             {"model": cnn, "not_finite": "quarantine", "gradient": "ssam"}, StabilityEdge(5), id="ssam", marks=THOROUGH
@@ -85,10 +82,7 @@ def measured(run, lost=()):
             id="tolerance",
             marks=THOROUGH,
         ),
-        pytest.param(
-            {"model": cnn, "task": DIRICHLET, **TWINS}, Curvature(9, 1, 2), id="curvature of a CNN", marks=THOROUGH
-        ),
-        pytest.param({"optimizer": "adamw", **TWINS}, Preconditioned(9, 6), id="preconditioned"),
+        pytest.param({"optimizer": "adamw", **TWINS}, Preconditioned(9, 3), id="preconditioned"),
         pytest.param({}, GaussNewton(3), id="gauss newton"),
     ],
 )

@@ -22,13 +22,13 @@ from dsgd.training.task import Task
 CURVED = tuple(float(h) for h in range(1, 41))
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def trained(small, snapshot_of):
     """Four replicas of 610 parameters, and their centralised twin."""
     return snapshot_of(small(twins=(Plain(),), learning_rate=Constant(0.5)))
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def quadratic(small, snapshot_of):
     model = Quadratic(len(CURVED), CURVED)
     run = small(task=Task(NoData()), model=model, batch_size="full", gradient_noise=1.0)

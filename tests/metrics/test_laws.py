@@ -2,6 +2,7 @@
 
 import math
 import re
+from copy import deepcopy
 from dataclasses import is_dataclass, replace
 
 import pytest
@@ -15,11 +16,24 @@ from dsgd.training.recipe.learning_rates import Constant
 SAMPLED = r"sharpness_xi|_(xi|xi_scaled)$|smoothing"  # draws are keyed by place: another order is another draw
 SAMPLED += r"|explained_(ratio|residual|cubature_error)"  # the error of its cubature is of the order after theirs
 CUBATURE = ("equivalence", "explained")  # whose axes turn with the order of the replicas
+FEWER = {
+    "curvature": {"probes": 3},
+    "smoothing": {"examples": 12, "directions": 2, "pairs": 8, "points": 3},
+    "landscape": {"points": 3},
+    "uncertainty": {"samples": 3, "scales": (0.5, 2.0)},
+    "spectrum": {"products": 4},
+}
+SMALL = {name: kind(**FEWER.get(name, {})) for name, kind in METRICS.items()}
+
+
+@pytest.fixture(scope="module")
+def shared(small, snapshot_of):
+    return snapshot_of(small(twins=(Plain(),), learning_rate=Constant(0.5)))
 
 
 @pytest.fixture
-def trained(small, snapshot_of):
-    return snapshot_of(small(twins=(Plain(),), learning_rate=Constant(0.5)))
+def trained(shared):
+    return deepcopy(shared)
 
 
 def test_every_metric_has_a_row():
@@ -37,8 +51,8 @@ def numbers(values):
 @pytest.mark.slow
 def test_numbers_are_finite_and_named_like_no_other_metric_s(trained):
     taken = set()
-    for name, metric in METRICS.items():
-        found = metric()(trained)
+    for name, metric in SMALL.items():
+        found = metric(trained)
         assert all(math.isfinite(number) for _, number in numbers(found)), name
         assert all(re.fullmatch(r"[a-z][a-z0-9_]*", key) for key in found), name
         assert not taken & set(found), name
@@ -48,8 +62,8 @@ def test_numbers_are_finite_and_named_like_no_other_metric_s(trained):
 @pytest.mark.parametrize("name", METRICS)
 def test_the_replicas_have_no_order(trained, name):
     params = trained.params.like(trained.params.matrix[[2, 0, 3, 1]])
-    turned = METRICS[name]()(replace(trained, params=params))
-    for key, value in METRICS[name]()(trained).items():
+    turned = SMALL[name](replace(trained, params=params))
+    for key, value in SMALL[name](trained).items():
         if isinstance(value, float) and not re.search(SAMPLED, key):
             assert turned[key] == pytest.approx(value, rel=0.05 if name in CUBATURE else 1e-4, abs=1e-9), key
 
@@ -58,7 +72,7 @@ def test_the_replicas_have_no_order(trained, name):
 def test_it_looks_and_does_not_touch(trained, name):
     before = trained.params.matrix.clone()
     state = torch.random.get_rng_state()
-    once, again = METRICS[name]()(trained), METRICS[name]()(trained)
+    once, again = SMALL[name](trained), SMALL[name](trained)
     assert torch.equal(trained.params.matrix, before)
     assert torch.equal(torch.random.get_rng_state(), state)
     assert once == again

@@ -42,10 +42,10 @@ def column(history, name):
 @pytest.mark.parametrize(
     ("model", "settings"),
     [
-        (normalised, {}),
-        (normalised, {"running_statistics": "recalibrate", "plain": True}),
-        ({"widths": [4], "norm": "batch"}, {}),
-        (lambda: around(nn.Linear(16, 16).requires_grad_(False)), {}),
+        (normalised, {"steps": 3}),
+        (normalised, {"running_statistics": "recalibrate", "plain": True, "steps": 3}),
+        ({"widths": [4], "norm": "batch"}, {"steps": 3}),
+        (lambda: around(nn.Linear(16, 16).requires_grad_(False)), {"steps": 3}),
         *(
             pytest.param(odd[0], {}, id=name, marks=[pytest.mark.slow, pytest.mark.thorough])
             for name, odd in ODD.items()
@@ -90,7 +90,7 @@ def test_a_resume_repeats_the_numbers_and_refuses_another_function(tmp_path):
 
 
 def test_each_run_of_a_sweep_has_its_own_model(tmp_path):
-    runs = dsgd.grid(lambda seed: run_of({"widths": [4]}, metrics=[my_loss], seed=seed), seed=[0, 1])
+    runs = dsgd.grid(lambda seed: run_of({"widths": [4]}, metrics=[my_loss], seed=seed, steps=2), seed=[0, 1])
     for found in (dsgd.sweep(runs, tmp_path), dsgd.load_runs(tmp_path)):
         assert found.final("my_loss").available == pytest.approx(found.final(LOSS).available, rel=1e-5)
 

@@ -19,7 +19,7 @@ from dsgd.training.task import Task
 OTHERS = (Text("names", 5, 60, 30), Text("code", 5, 60, 30))
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def trained(small, snapshot_of):
     return snapshot_of(small(task=Task(Text("prose", 5, 60, 30)), model=NeuralLm(3, 4), twins=(Plain(),)))
 

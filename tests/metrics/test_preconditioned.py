@@ -14,9 +14,9 @@ EPS = 1e-3
 
 
 @pytest.mark.slow
-def test_it_is_the_largest_eigenvalue_of_the_dense_preconditioned_hessian(small, snapshot_of):
+def test_it_is_the_largest_eigenvalue_of_the_dense_preconditioned_hessian(small, snapshot_of, points):
     """After one step of full batches, AdamW has divided by |g| + eps, g the gradient at the start."""
-    how = {"batch_size": "full", "dtype": "float64", "optimizer": AdamW(eps=EPS), "steps": 1}
+    how = {"task": points, "batch_size": "full", "dtype": "float64", "optimizer": AdamW(eps=EPS), "steps": 1}
     start = snapshot_of(small(learning_rate=Constant(1e-30), **how))
     end = snapshot_of(small(learning_rate=Constant(0.01), metrics=(Preconditioned(),), twins=(Plain(),), **how))
     before = probe_losses(start, 10_000)[""]

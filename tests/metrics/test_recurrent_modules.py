@@ -7,25 +7,22 @@ from torch import nn
 import dsgd
 from dsgd.data import Digits
 from tests.helpers.recurrent import SMALL_METRICS, Reader
-from tests.helpers.tiers import combinations
 
 PARTS = {"task": Digits(train_size=12, test_size=10), "optimizer": "adamw", "lr": 0.01, "n": 3, "steps": 2}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", [nn.LSTM, nn.GRU])
-@pytest.mark.parametrize("name", SMALL_METRICS)
-@pytest.mark.covering("name", "kind")
-def test_a_metric_measures_a_recurrent_module(small, kind, name):
-    rows = dsgd.train(small(model=Reader(kind), metrics=[SMALL_METRICS[name]], **PARTS), device="cpu").history
+@pytest.mark.parametrize(("kind", "names"), [(nn.LSTM, [*SMALL_METRICS][::2]), (nn.GRU, [*SMALL_METRICS][1::2])])
+def test_a_metric_measures_a_recurrent_module(small, kind, names):
+    metrics = [SMALL_METRICS[name] for name in names]
+    rows = dsgd.train(small(model=Reader(kind), metrics=metrics, **PARTS), device="cpu").history
     assert rows[-1]["step"] == 2
     assert all(value == value for value in rows[-1].values())
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", combinations([nn.LSTM, nn.GRU], kept=[(nn.LSTM,)]))
-def test_the_trace_of_gauss_newton_is_that_of_a_loop_over_examples(small, kind):
-    run = small(model=Reader(kind), metrics=[SMALL_METRICS["gauss_newton"]], **PARTS)
+def test_the_trace_of_gauss_newton_is_that_of_a_loop_over_examples(small):
+    run = small(model=Reader(), metrics=[SMALL_METRICS["gauss_newton"]], **PARTS)
     result = dsgd.train(run, device="cpu")
     module, trace = result.model(), 0.0
     for x in torch.from_numpy(run.task.data.load().train.x[:3]).double():

@@ -55,7 +55,7 @@ def along_the_first(kink):
 
 @pytest.mark.parametrize("isotropic", [False, True])
 def test_a_quadratic_is_not_smoothed_in_any_direction(isotropic):
-    found = measure(Lines(replicas(), quadratic(), isotropic=isotropic))
+    found = measure(Lines(replicas(), quadratic(), directions=3, pairs=16, isotropic=isotropic))
     for name in ("ratio", "surroundings", "cancelling"):
         for where in ("span", "off"):
             assert found[f"{name}_{where}"] == pytest.approx(1, abs=1e-10)
@@ -75,7 +75,7 @@ def test_the_constants_of_a_quadratic_are_those_of_its_hessian():
 @pytest.mark.parametrize("isotropic", [False, True])
 def test_of_a_quadratic_the_bound_is_known_along_every_line(isotropic):
     """alpha is the largest gradient seen, and along u the gradient changes by |H u| per distance, shifted or not."""
-    lines = Lines(replicas(), quadratic(), isotropic=isotropic)
+    lines = Lines(replicas(), quadratic(), pairs=16, isotropic=isotropic)
     found, hessian = measure(lines), quadratic()(torch.eye(D, dtype=torch.float64))
     us = [line.u for line in [*lines.span_lines(), *(lines.off_lines() if isotropic else ())]]
     xi = xi_of(lines.rows)
@@ -115,9 +115,9 @@ def test_cosines_are_smoothed_as_in_closed_form(isotropic):
     rows = replicas(spread=0.3)
     xi = xi_of(rows)
     averaged = torch.eye(D, dtype=torch.float64) * xi.trace() / D if isotropic else xi
-    exact = measure(Lines(rows, cosines(averaged), directions=4))
+    exact = measure(Lines(rows, cosines(averaged), directions=2))
     few, many = (
-        measure(Lines(rows, cosines(), directions=4, pairs=pairs, isotropic=isotropic, block=2**14))
+        measure(Lines(rows, cosines(), directions=2, pairs=pairs, isotropic=isotropic, block=2**14))
         for pairs in (64, 4096)
     )
     for where in ("span", "off"):
@@ -176,7 +176,7 @@ def test_a_kink_attains_the_bound_in_the_limit_of_no_reach():
 
 def test_the_bound_holds_along_every_direction_of_the_cosines():
     for scale in (0.25, 1.0, 4.0):
-        found = measure(Lines(replicas(), cosines(), scale=scale, pairs=512))
+        found = measure(Lines(replicas(), cosines(), scale=scale, pairs=512, block=2**14))
         assert found["bound_failures"] == 0
         assert 0 < found["bound_share"] < 1
 
@@ -234,7 +234,7 @@ def test_smoothing_grows_with_the_scale_where_waves_are_all_there_is():
 @pytest.mark.slow
 def test_the_order_of_the_replicas_matters_no_more_than_other_draws():
     rows = replicas()
-    one, two = (measure(Lines(r, cosines(), 64, 256)) for r in (rows, rows[[3, 1, 4, 0, 2]]))
+    one, two = (measure(Lines(r, cosines(), 64, 256, block=2**14)) for r in (rows, rows[[3, 1, 4, 0, 2]]))
     assert one != two
     for name in ("ratio_span", "cancelling_span", "lipschitz_span", "spread"):
         assert two[name] == pytest.approx(one[name], rel=0.15)
@@ -285,7 +285,7 @@ def test_the_metric_is_the_measurement_on_the_first_training_examples(monkeypatc
         return torch.func.grad(lambda p: snapshot.network.losses(p, x, y).mean())(w)
 
     rows = snapshot.params.matrix.double()
-    expected = measure(Lines(rows, lambda at: torch.stack([grad(w) for w in at]), 2, 8, seed=3))
+    expected = measure(Lines(rows, torch.vmap(grad), 2, 8, seed=3))
     assert row == {"step": 10, "lr": row["lr"], "bytes_sent": row["bytes_sent"]} | {
         f"smoothing_{name}": pytest.approx(value, rel=1e-8) for name, value in expected.items()
     }

@@ -9,12 +9,13 @@ from scipy.stats import wasserstein_distance
 from torch import nn
 
 import dsgd
+from dsgd.data import from_torch
 from dsgd.ensemble.rng import generator
 from dsgd.metrics import Hessian, SpectralDensity, spectrum
 from dsgd.metrics.spectrum import quadrature
 from dsgd.reports.spectra import density
 
-EXAMPLES = 64
+EXAMPLES = 32
 
 
 def cnn():
@@ -24,8 +25,8 @@ def cnn():
 
 def trained(model=cnn, **settings):
     task = {"name": "digits", "train_size": EXAMPLES}
-    settings = {"n": 4, "batch_size": 8, "steps": 20, "lr": 0.3, "metrics": []} | settings
-    return dsgd.train(dsgd.Run(task=task, model=model, **settings), device="cpu", progress=False)
+    settings = {"task": task, "n": 4, "batch_size": 8, "steps": 8, "lr": 0.3, "metrics": []} | settings
+    return dsgd.train(dsgd.Run(model=model, **settings), device="cpu", progress=False)
 
 
 def dense_hessian(result):
@@ -120,7 +121,8 @@ def test_finite_differences_are_taken_in_float64():
 
 @pytest.mark.slow
 def test_a_loss_near_zero_is_measured_in_float64():
-    result = trained("linear", steps=200, lr=1.0)
+    corners = [(torch.eye(4)[k % 3], k % 3) for k in range(8)]
+    result = trained("linear", task=from_torch(corners, corners), batch_size="full", steps=20, lr=4.0)
     for leaf in result.params.values():
         leaf *= 8  # saturates the softmax
     assert result.measure("accuracy")["train_loss_mean_model"] < 1e-6
@@ -130,7 +132,7 @@ def test_a_loss_near_zero_is_measured_in_float64():
 
 @pytest.mark.slow
 def test_a_twin_has_its_own_spectrum(small, snapshot_of):
-    snapshot = snapshot_of(small(twins=["centralized"], learning_rate=0.5))
+    snapshot = snapshot_of(small(steps=4, twins=["centralized"], learning_rate=0.5))
     metric = SpectralDensity(64, products=8, probes=1)
     found = metric(snapshot)
     alone = metric(replace(snapshot, params=snapshot.twins["centralized"], twins={}))

@@ -32,12 +32,12 @@ def number(values, name):
 
 
 @pytest.fixture
-def shards(small):
+def shards(small, points):
     """Four replicas with 16 regression examples each."""
 
     def make(**fields):
-        task = Task(Regression(Digits(train_size=64)), Shards())
-        defaults = {"task": task, "model": Mlp((3,)), "batch_size": "full", "metrics": METRICS}
+        task = Task(Regression(points), Shards())
+        defaults = {"task": task, "model": Mlp((3,)), "steps": 5, "batch_size": "full", "metrics": METRICS}
         return small(**defaults | fields)
 
     return make
@@ -76,12 +76,13 @@ def test_on_a_quadratic_all_is_known(small, snapshot_of):
         learning_rate=Constant(0.02),
         metrics=METRICS,
     )
-    found = StabilityEdge(products=40)(snapshot_of(run))
+    snapshot = snapshot_of(run)
+    found = StabilityEdge(products=40)(snapshot)
     assert number(found, "edge_lambda_max") == pytest.approx(40, rel=1e-9)
     assert number(found, "edge_predicted") == pytest.approx(2 / 3 / 0.02)
     assert number(found, "edge_ratio") == pytest.approx(1.2, rel=1e-9)
     assert number(found, "edge_ratio_replicas") == pytest.approx(1.2, rel=1e-9)
-    assert number(StabilityEdge(products=160)(snapshot_of(run)), "edge_ensemble") == pytest.approx(0.8 + 1 / 3)
+    assert number(StabilityEdge(products=160)(snapshot), "edge_ensemble") == pytest.approx(0.8 + 1 / 3)
 
 
 @pytest.mark.parametrize("gradient", [Usam(0.3), Sam(0.1), Ssam(0.3), Ssam(0.1, "sam")], ids=repr)
@@ -104,7 +105,7 @@ def test_edges_are_those_of_the_gradient_at_hand(shards, snapshot_of, gradient):
 
 
 def test_each_replica_is_judged_by_its_own_shard(shards, snapshot_of):
-    snapshot = snapshot_of(shards())
+    snapshot = snapshot_of(shards(task=Task(Regression(Digits(train_size=64)), Shards()), model=Mlp((2,))))
     found = StabilityEdge()(snapshot)
     largest = [float(torch.linalg.eigvalsh(dense(loss))[-1]) for loss in replica_losses(snapshot, 64)]
     assert number(found, "edge_lambda_max_replicas") == pytest.approx(sum(largest) / 4, rel=1e-4)
@@ -122,7 +123,7 @@ def test_the_ensemble_s_number_is_of_the_step_itself(shards, snapshot_of, order,
     """A dense Jacobian of the linear step of all replicas: its most negative eigenvalue."""
     run = shards(algorithm=order, topology=Static(Topology("ring", 4, weights)), learning_rate=Constant(0.5))
     snapshot = snapshot_of(run)
-    found = number(StabilityEdge(products=60)(snapshot), "edge_ensemble")
+    found = number(StabilityEdge(products=30)(snapshot), "edge_ensemble")
     blocks = torch.block_diag(*map(dense, replica_losses(snapshot, 64)))
     d = snapshot.network.layout.d
     assert snapshot.rule is not None
@@ -145,7 +146,7 @@ def test_replicas_that_are_equal_on_equal_data_are_their_mean(small, snapshot_of
 
 
 def test_without_theory_there_is_curvature_and_no_edge(shards, snapshot_of):
-    found = StabilityEdge()(snapshot_of(shards(gradient=Asam())))
+    found = StabilityEdge(products=4)(snapshot_of(shards(gradient=Asam())))
     assert number(found, "edge_lambda_max") > 0
     assert [found[f"edge_{name}"] for name in ("gamma", "predicted", "ratio", "ensemble")] == [None] * 4
 

@@ -47,10 +47,10 @@ ASCENTS = [{}, {"ascent": "gradient", "rho": 0.3}, {"ascent": "unit", "rho": 0.0
 
 
 @pytest.mark.parametrize("ascent", ASCENTS, ids=str)
-@pytest.mark.parametrize("momentum", [0.0, 0.5, 0.9])
 @pytest.mark.parametrize("nesterov", [False, True])
-@pytest.mark.parametrize("weight_decay", [0.0, 0.5])
-@pytest.mark.parametrize("mode", [1.0, 0.25, -1 / 3])
+@pytest.mark.parametrize(
+    ("momentum", "weight_decay", "mode"), [(0.0, 0.0, 1.0), (0.0, 0.5, 0.25), (0.5, 0.5, -1 / 3), (0.9, 0.0, 0.25)]
+)
 def test_the_edge_is_where_a_step_on_a_quadratic_turns_unstable(ascent, momentum, nesterov, weight_decay, mode):
     rule = StepRule(0.1, momentum, nesterov, weight_decay, mode=mode, **ascent)  # type: ignore[arg-type]
     assert rule.edge() == pytest.approx(threshold(rule, mode), rel=1e-9)

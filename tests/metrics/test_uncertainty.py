@@ -40,6 +40,11 @@ def after(run, steps=20):
     return found
 
 
+@pytest.fixture(scope="module")
+def snapshot(small):
+    return after(small())
+
+
 def number(values, name):
     value = values[name]
     assert isinstance(value, float), name
@@ -53,8 +58,7 @@ def probabilities(snapshot, rows, x):
         return torch.stack([judged.network.logits(row, x).double().softmax(dim=1) for row in rows])
 
 
-def test_mean_model_and_replicas_are_scored_as_by_hand(small):
-    snapshot = after(small())
+def test_mean_model_and_replicas_are_scored_as_by_hand(snapshot):
     values, y = FEW(snapshot), snapshot.test.y.numpy()
     p = probabilities(snapshot, snapshot.params.matrix, snapshot.test.x)
     mean = probabilities(snapshot, snapshot.params.matrix.mean(dim=0, keepdim=True), snapshot.test.x)[0].numpy()
@@ -91,8 +95,7 @@ def test_each_half_is_calibrated_by_the_temperature_of_the_other(small):
     assert temperatures[0] != temperatures[1]
 
 
-def test_draws_are_averaged_around_the_mean_model(small):
-    snapshot = after(small())
+def test_draws_are_averaged_around_the_mean_model(snapshot):
     values, y = FEW(snapshot), snapshot.test.y.numpy()
     mean = snapshot.params.matrix.mean(dim=0)
     found = uncertainty.offsets(snapshot.params, snapshot.seed, 5)
@@ -102,8 +105,7 @@ def test_draws_are_averaged_around_the_mean_model(small):
         assert values[f"nll_{name}"] == pytest.approx(calibration.nll(p, y), rel=1e-10)
 
 
-def test_a_scale_is_fitted_on_one_half_and_judged_on_the_other(small):
-    snapshot = after(small())
+def test_a_scale_is_fitted_on_one_half_and_judged_on_the_other(snapshot):
     values, y = FEW(snapshot), snapshot.test.y.numpy()
     mean, offsets = (
         snapshot.params.matrix.mean(dim=0),
@@ -120,8 +122,8 @@ def test_a_scale_is_fitted_on_one_half_and_judged_on_the_other(small):
     assert values["nll_isotropic_scaled"] == pytest.approx(calibration.nll(p, y), rel=1e-10)
 
 
-def test_at_a_scale_of_one_scaled_draws_are_the_draws(small):
-    values = Uncertainty(samples=5, scales=(1.0,))(after(small()))
+def test_at_a_scale_of_one_scaled_draws_are_the_draws(snapshot):
+    values = Uncertainty(samples=5, scales=(1.0,))(snapshot)
     for name in DRAWN:
         scaled = {key: value for key, value in values.items() if key.endswith(f"_{name}_scaled")}
         assert scaled.pop(f"scale_{name}_scaled") == 1.0
@@ -154,8 +156,7 @@ def test_numbering_the_replicas_otherwise_changes_nothing(small):
     assert FEW(permuted) == pytest.approx(FEW(snapshot), rel=1e-9, abs=1e-12)
 
 
-def test_blocks_bound_the_memory_and_change_nothing(small, monkeypatch):
-    snapshot = after(small())
+def test_blocks_bound_the_memory_and_change_nothing(snapshot, monkeypatch):
     whole = FEW(snapshot)
     monkeypatch.setattr(uncertainty, "ROWS_AT_ONCE", 3)
     monkeypatch.setattr(uncertainty, "EXAMPLES_AT_ONCE", 50)
@@ -167,7 +168,7 @@ def test_blocks_bound_the_memory_and_change_nothing(small, monkeypatch):
 
 
 def test_replicas_that_are_equal_disagree_about_nothing(small):
-    snapshot = after(small(graph="complete", algorithm="adapt_then_combine", dtype="float32"))
+    snapshot = after(small(graph="complete", algorithm="adapt_then_combine", dtype="float32"), 4)
     values = FEW(snapshot)
     for name in ("replicas", *DRAWN):
         assert values[f"information_{name}"] == 0
@@ -177,20 +178,20 @@ def test_replicas_that_are_equal_disagree_about_nothing(small):
 
 
 def test_one_replica_is_the_mean_model(small):
-    values = FEW(after(small(n=1)))
+    values = FEW(after(small(n=1), 4))
     assert values["information_replicas"] == 0
     assert values["nll_replicas"] == values["nll_mean_model"]
 
 
 def test_twins_are_predictors_by_their_names(small):
-    snapshot = after(small(twins=(Plain(),)))
+    snapshot = after(small(twins=(Plain(),)), 4)
     values = FEW(snapshot)
     assert values["nll_centralized"] == pytest.approx(Accuracy()(snapshot)["centralized_test_loss"], rel=1e-12)
     assert "error_auroc_information_centralized" not in values
 
 
-def test_without_samples_there_are_no_draws(small):
-    values = Uncertainty(samples=0)(after(small()))
+def test_without_samples_there_are_no_draws(snapshot):
+    values = Uncertainty(samples=0)(snapshot)
     assert {name.removeprefix("nll_") for name in values if name.startswith("nll_") and "calib" not in name} == {
         "mean_model",
         "replicas",
@@ -198,7 +199,7 @@ def test_without_samples_there_are_no_draws(small):
 
 
 def test_models_with_batch_normalisation_are_judged_by_their_running_statistics(small):
-    snapshot = after(small(model=Mlp((8,), norm="batch"), batch_size=8))
+    snapshot = after(small(model=Mlp((8,), norm="batch"), batch_size=8), 4)
     values, judged = FEW(snapshot), snapshot.judged()
     assert values["nll_mean_model"] == pytest.approx(Accuracy()(snapshot)["test_loss_mean_model"], rel=1e-12)
     d = snapshot.params.layout.d
@@ -251,8 +252,7 @@ def test_noise_is_measured_in_spreads_of_the_inputs():
     assert found(1.0, unit=7.0) == pytest.approx(found(1.0), abs=1e-9)
 
 
-def test_inputs_that_are_no_square_images_are_not_turned(small):
-    snapshot = after(small())
+def test_inputs_that_are_no_square_images_are_not_turned(snapshot):
     flat = replace(snapshot, test=Split(snapshot.test.x.flatten(1), snapshot.test.y))
     values, images = FEW(flat), FEW(snapshot)
     assert {name for name in images if name not in values} == {name for name in images if "rotated" in name}
@@ -290,8 +290,7 @@ def test_knobs_out_of_range_are_refused(wrong, said):
         Uncertainty(**wrong)
 
 
-def test_without_replicas_and_shifts_the_other_columns_stay(small):
-    snapshot = after(small())
+def test_without_replicas_and_shifts_the_other_columns_stay(snapshot):
     everything = Uncertainty(samples=0)(snapshot)
     kept = {name: value for name, value in everything.items() if "replicas" not in name and "ood" not in name}
     assert Uncertainty(samples=0, replicas=False, shifts=False)(snapshot) == kept != everything

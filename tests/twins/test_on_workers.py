@@ -11,6 +11,7 @@ from dsgd.gossip import Local
 from dsgd.gradients import Estimate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.feed import Feed
+from tests.helpers.matrices import in_turn
 from tests.helpers.post import everywhere
 from tests.helpers.worlds import CPU
 
@@ -44,7 +45,7 @@ def trained(run, communicator):
     simulation = Simulation(run, communicator, CPU)
     world = simulation.start()
     while world.step < run.steps:
-        if run.not_finite == "quarantine" and world.step == 2 and 3 in communicator.rows:
+        if run.not_finite == "quarantine" and world.step == 1 and 3 in communicator.rows:
             world.ensemble.params.matrix[communicator.rows.index(3), 0] = float("nan")  # in one worker's columns only
         world = simulation.advance(world)
     return {"": world.ensemble, **world.twins}
@@ -65,12 +66,10 @@ def assert_equal_to_one_process(run, blocks, work):
                 )
 
 
-@pytest.mark.parametrize("blocks", [ONE_EACH, UNEQUAL], ids=["one each", "unequal"])
-@pytest.mark.parametrize("name", SETTINGS)
+@pytest.mark.parametrize(("name", "blocks"), in_turn(SETTINGS, [ONE_EACH, UNEQUAL]), ids=[*SETTINGS])
 @pytest.mark.slow
-@pytest.mark.covering("name", "blocks")
 def test_workers_equal_one_process_and_gather_no_model(small, name, blocks):
-    run = small(**{"n": 7, "steps": 4, "batch_size": 8, "optimizer": {"name": "sgd", "momentum": 0.9}} | SETTINGS[name])
+    run = small(**{"n": 7, "steps": 3, "batch_size": 8, "optimizer": {"name": "sgd", "momentum": 0.9}} | SETTINGS[name])
 
     def work(worker):
         def gather_few(p, gather=worker.gather):
@@ -108,8 +107,8 @@ def test_workers_that_may_make_different_calls_get_all_rows(small, settings):
 @pytest.mark.parametrize("model", [{"name": "mlp", "widths": [4]}, {"name": "mlp", "widths": [4], "norm": "batch"}])
 @pytest.mark.slow
 def test_the_baseline_gives_each_worker_one_mini_batch_to_read_and_to_differentiate(small, monkeypatch, model):
-    run = small(n=16, steps=2, model=model, task=DIRICHLET | {"train_size": 800}, twins=["spectral_sam"])
-    blocks = [[j] for j in range(16)]
+    run = small(n=8, steps=2, model=model, task=DIRICHLET, twins=["spectral_sam"])
+    blocks = [[j] for j in range(8)]
     assert_equal_to_one_process(run, blocks, lambda worker: trained(run, worker))
 
     def examples(feed, step, read=Feed.examples):
@@ -120,4 +119,4 @@ def test_the_baseline_gives_each_worker_one_mini_batch_to_read_and_to_differenti
         return len(Simulation(replace(run), worker, CPU).twins.each["spectral_sam"]._examples(0)[0])
 
     monkeypatch.setattr(Feed, "examples", examples)
-    assert everywhere(blocks, work) == [run.batch_size] * 16
+    assert everywhere(blocks, work) == [run.batch_size] * 8

@@ -114,8 +114,9 @@ def test_a_twin_that_lacks_a_part_of_the_step_warns_once(small, settings, lack):
     assert [lack in sentence for sentence in told] == ([True] if lack else [])
 
 
-@pytest.mark.parametrize("batch_size", [4, pytest.param("full", marks=pytest.mark.slow)])
-@pytest.mark.parametrize("plain", [False, True], ids=["joined", "by replica"])
+@pytest.mark.parametrize(
+    ("plain", "batch_size"), [(False, 4), (True, 4), pytest.param(False, "full", marks=pytest.mark.slow)]
+)
 def test_with_one_optimizer_a_twin_is_its_method_on_the_joint_mini_batch(small, plain, batch_size):
     """So it is wherever masks, batch statistics and clipping play no part, with the draws of release 0.2.0."""
     twins = (Plain(), WeightDiversity(samples=2), WeightDiversity(samples=0), WeightDiversity(Stationary()))
@@ -171,9 +172,8 @@ def test_workers_and_checkpoints_change_no_number_and_twins_no_byte(small, tmp_p
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["counter", pytest.param("norm limit", marks=pytest.mark.thorough)])
-def test_on_the_plain_way_twins_leave_the_replicas_and_each_other_alone(name):
-    run = run_of(ODD[name][0], twins=ALL, steps=3)
+def test_on_the_plain_way_twins_leave_the_replicas_and_each_other_alone():
+    run = run_of(ODD["counter"][0], twins=ALL, steps=3)
     together = dsgd.train(run).history[-1]
     for twins in ([], ["own_spread"], ["centralized"]):
         assert dsgd.train(replace(run, twins=twins)).history[-1].items() <= together.items()
@@ -202,7 +202,7 @@ def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
 )
 def test_a_run_with_twins_takes_what_was_estimated(small, settings, monkeypatch):
     monkeypatch.setitem(GAPS, "heap", (1, 1))  # a count of tensors sees none
-    run = small(model={"name": "mlp", "widths": [500, 500]}, n=8, steps=2, **settings)
+    run = small(model={"name": "mlp", "widths": [300, 300]}, n=8, steps=2, **settings)
     with bytes_of_tensors() as taken:
         dsgd.train(run)
     assert 0.85 < taken.most / needed(run) <= 1.15

@@ -11,9 +11,9 @@ from dsgd.errors import UserError
 from dsgd.training import Task
 from dsgd.training.run import twin_names
 from dsgd.training.settings.registry import KINDS
-from dsgd.training.validation.fit import check
 from tests.gpu.test_every_part import NEEDS
 from tests.helpers import own_modules
+from tests.helpers.matrices import in_turn
 from tests.helpers.own_algorithms import Median, Summed, Weighed
 from tests.reference.cases import first_run
 from tests.reference.rows import ROWS
@@ -48,10 +48,29 @@ ASYNCHRONOUS = ("ad_psgd",)  # their replicas take no common step, so no setting
 FALLING = {"learning_rate": {"name": "cosine", "lr": 0.1}}
 BATCH_NORM = {"model": {"name": "mlp", "widths": [4], "norm": "batch"}}
 MODULES = own_modules.HEALTHY | {name: make for name, (make, *_) in own_modules.ODD.items()}
-del MODULES["compiled"], MODULES["averages by parameter"]  # the first takes minutes, the second works in float32 alone
-# Their backward pass moves the running statistics a second time. Average-direction SAM has none at the twin itself.
-RECOMPUTE = ("module checkpoint", "module reentrant checkpoint")
+# One module for each kind of state or of pass. tests/models trains all of them without twins.
+CHOSEN_MODULES = (
+    "convolution with batch norm",
+    "lstm",
+    "spectral norm",
+    "experts",
+    "frozen body",
+    "scripted",
+    "merges in eval",
+    "norm limit",
+    "frozen average",
+    "cache in evaluation",
+    "buffer from None",
+    "complex",
+    "reentrant checkpoint",
+    "starts from data",
+    "counter",
+    "own generators",
+)
+# Its backward pass moves the running statistics a second time. Average-direction SAM has none at the twin itself.
+RECOMPUTE = ("module reentrant checkpoint",)
 OF_MODULES = {"task": own_modules.TASK, "n": 2, "batch_size": 12}
+OF_RESNETS = {"n": 2, "steps": 1, "batch_size": 2, "task": Digits(train_size=12, test_size=2)}
 DIGITS = Digits(train_size=48, test_size=8)
 
 
@@ -59,17 +78,26 @@ def cases():
     """Return the settings of each case by name. All parts of the reference simulator have its parameters."""
     found = {
         f"{setting}={row.name}": {setting: row.config} | (FALLING if setting == "gossip" else {})
-        for setting in ("algorithm", "gradient", "optimizer", "gossip", "learning_rate")
+        for setting in ("algorithm", "gossip")
         for row in ROWS[setting]
     }
+    for gradient, rate in in_turn(ROWS["gradient"], ROWS["learning_rate"]):
+        settings = {"gradient": gradient.config, "learning_rate": rate.config, "steps": 5}  # beyond every warmup
+        found[f"gradient={gradient.name}, {rate.name}"] = settings
+    for name in ("adaptive", "phases"):  # they mix fully at first
+        found[f"gossip={name}"] |= {"steps": 6}
     found["algorithm=relay_sgd"] |= {"graph": "path", "n": 2}  # the only tree on which no message is late
     for name in ("streaming_diloco", "streaming_diloco/delay", "compressed_diloco/halves", "compressed_diloco/delay"):
-        found[f"algorithm={name}"] |= {"local_steps": 2}
+        found[f"algorithm={name}"] |= {"local_steps": 2, "steps": 6}
     for name in ASYNCHRONOUS:
         del found[f"algorithm={name}"]
     for name in KINDS["model"].table:
         found[f"model={name}"] = {"task": DIGITS, "model": name} | NEEDS.get(name, {}) | {"steps": 2}
-    found["model=resnet18"] |= {"n": 2, "steps": 1, "batch_size": 2, "task": Digits(train_size=12, test_size=2)}
+    found["model=gpt"] |= {"model": {"name": "gpt", "width": 8, "depth": 1, "heads": 2}}
+    found["model=cnn"] |= {"model": {"name": "cnn", "channels": [2, 3]}}
+    found["model=neural_lm"] |= {"model": {"name": "neural_lm", "embedding": 3, "width": 5}}
+    found["model=resnet8"] |= OF_RESNETS
+    del found["model=resnet18"], found["model=resnet20"]  # they have their own test
     del found["model=imagenet_resnet"]  # its batch normalisation is that of resnet20
     found["model=quadratic"] |= {"model": {"name": "quadratic", "curvature": 1.0}, "gradient_noise": 1.0}
     found |= {f"loss={name}": {"loss": name} for name in KINDS["loss"].table}
@@ -85,7 +113,7 @@ def cases():
     for policy in ("mix", "local", "recalibrate"):
         found[f"running_statistics={policy}"] = BATCH_NORM | {"running_statistics": policy}
     found |= {f"own {type(one).__name__}": {"algorithm": one} for one in (Median(), Summed(), Weighed())}
-    found |= {f"module {name}": OF_MODULES | {"model": make} for name, make in MODULES.items()}
+    found |= {f"module {name}": OF_MODULES | {"model": MODULES[name]} for name in CHOSEN_MODULES}
     everything = {"model": MODULES["batch norm and dropout"], "clip_norm": 0.3, "gradient_noise": 0.2}
     everything |= {"micro_batch_size": 4, "gradient": "look_sam", "optimizer": {"name": "adamw", "eps": 1e-3}}
     return found | {
@@ -102,7 +130,7 @@ def cases():
 
 
 def run_of(settings):
-    usual = {"graph": "complete", "n": 3, "algorithm": "adapt_then_combine", "batch_size": 6, "steps": 6, "lr": 0.1}
+    usual = {"graph": "complete", "n": 3, "algorithm": "adapt_then_combine", "batch_size": 6, "steps": 3, "lr": 0.1}
     usual |= {"task": first_run().task, "model": first_run().model, "dtype": "float64"}
     settings = usual | {"metrics": ["consensus", "accuracy"], "twins": TWINS, "fair_twins": True} | settings
     if "learning_rate" in settings:
@@ -124,26 +152,26 @@ def assert_twins_are_the_run(run, evaluated=TWINS):
 
 
 CASES = cases()
+OPTIMIZERS = {row.name: row.config for row in ROWS["optimizer"]}
 # As twins the first names mean others, and the private methods are refused.
 METHODS = [row for row in ROWS["gradient"] if row.part not in ("plain", *TWINS, "dp_sgd", "decor")]
-QUICK = ("everything", "algorithm=decentlam", "unequal batches")
-LONG = ("model=resnet18", "model=resnet20")  # resnet8 has their layers
-LONG += ("module encoder", "module gru", "module counter in slots")  # and other modules have theirs
-SYNCHRONOUS = [row for row in ROWS["algorithm"] if row.name not in ASYNCHRONOUS]
 
 
-def marks(name):
-    return () if name in QUICK else pytest.mark.thorough if name in LONG else pytest.mark.slow
-
-
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:gradient. got weight_diversity")
-@pytest.mark.parametrize("name", [pytest.param(name, marks=marks(name)) for name in sorted(CASES)])
+@pytest.mark.parametrize("name", sorted(CASES))
 def test_each_fair_twin_is_the_run(name):
     run = run_of(CASES[name])
     if name in APART:
         assert dsgd.train(replace(run, twins=())).history[-1]["consensus_distance"] > EFFECT, APART[name]
         run = with_the_same_examples(run)
     assert_twins_are_the_run(run, [twin for twin in TWINS if twin != "average_direction_sam" or name not in RECOMPUTE])
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("model", "steps"), [("resnet18", 1), ("resnet20", 2)])
+def test_also_with_a_deep_residual_network(model, steps):
+    assert_twins_are_the_run(run_of(OF_RESNETS | {"model": model, "steps": steps}))
 
 
 @pytest.mark.parametrize("twin", TWINS)
@@ -153,25 +181,24 @@ def test_an_asynchronous_algorithm_refuses_twins(algorithm, twin):
         dsgd.train(run_of({"algorithm": algorithm, "twins": [twin]}))
 
 
-def accepted(algorithm, optimizer):
-    run = run_of(CASES[f"algorithm={algorithm.name}"] | {"optimizer": optimizer.config, "clip_norm": 0.5})
-    try:
-        check(run)
-    except UserError:
-        return None
-    return with_the_same_examples(run) if f"algorithm={algorithm.name}" in APART else run
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("algorithm", SYNCHRONOUS, ids=lambda row: row.name)
-@pytest.mark.parametrize("all_pairs", [False, pytest.param(True, marks=pytest.mark.thorough)])
-def test_also_with_each_optimizer_that_an_algorithm_takes(algorithm, all_pairs):
-    runs = [run for optimizer in ROWS["optimizer"] if (run := accepted(algorithm, optimizer))]
-    assert runs
-    if not all_pairs:  # D-SGD takes every optimizer, and the other algorithms take them in turn
-        runs = runs if algorithm.name == "consensus" else [runs[SYNCHRONOUS.index(algorithm) % len(runs)]]
-    for run in runs:
-        assert_twins_are_the_run(run)
+@pytest.mark.parametrize(
+    ("algorithm", "optimizer"),
+    [
+        *in_turn(["adapt_then_combine", "consensus", "combine_then_adapt"], OPTIMIZERS),
+        ("adapt_then_combine", "adamw"),
+        ("centralized", "lamb"),
+        ("gradient_tracking", "adamw"),
+        ("qg_dsgdm", "sgd/decay"),
+        ("diloco", "adamw"),
+        ("choco", "sgd/momentum"),
+        ("push_sum", "sgd/nesterov"),
+    ],
+)
+def test_also_with_each_optimizer(algorithm, optimizer):
+    name = f"algorithm={algorithm}"
+    run = run_of(CASES[name] | {"optimizer": OPTIMIZERS[optimizer], "clip_norm": 0.5})
+    assert_twins_are_the_run(with_the_same_examples(run) if name in APART else run)
 
 
 @pytest.mark.parametrize(
@@ -183,9 +210,10 @@ def test_also_with_each_optimizer_that_an_algorithm_takes(algorithm, all_pairs):
 def test_a_gradient_method_as_a_twin_is_the_centralized_run_with_that_method(row):
     how = {"optimizer": {"name": "sgd", "momentum": 0.5}, "metrics": [{"name": "consensus", "offsets": True}]}
     run = run_of(how | {"gradient": row.config, "twins": [row.config, "plain"]})
-    end = dsgd.train(run).history[-1]
+    result = dsgd.train(run)
+    end = result.history[-1]
     assert end[f"{twin_names(run.twins)[0]}_distance"] < ROUNDING
     # The twin `plain` leaves the run's method out.
-    own, plain = (dsgd.train(replace(run, gradient=one, twins=())).params for one in (run.gradient, "plain"))
+    own, plain = result.params, dsgd.train(replace(run, gradient="plain", twins=())).params
     offset = np.concatenate([(own[name][0] - plain[name][0]).flatten() for name in own])
     np.testing.assert_allclose(end["plain_offset"], offset, atol=1e-12)

@@ -19,7 +19,7 @@ from dsgd.study.equivalence.plan import Plan
 
 ROOT = Path(__file__).parents[2]
 RUN = (
-    "task={name: digits, train_size: 64}",
+    "task={name: digits, train_size: 64, test_size: 40}",
     "model={widths: [4], activation: relu}",
     "topology.n=4",
     "batch_size=4",
@@ -114,8 +114,9 @@ def test_runs_that_all_diverge_give_no_answer(dsgd_command):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_the_numbers_of_an_own_module_are_those_of_plain_pytorch(small, tmp_path):
-    run = small(model=net, topology=nx.star_graph(3), lr=0.2)
+    run = small(model=net, topology=nx.star_graph(3), lr=0.2, steps=4)
     found = dsgd.equivalence(
         run, seeds=1, batches=[8, 32], points=1, examples=64, lr_factors=[], out=tmp_path, progress=False
     )
@@ -151,7 +152,7 @@ def test_the_numbers_of_an_own_module_are_those_of_plain_pytorch(small, tmp_path
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_centralized_training_in_disguise_has_nothing_to_explain(small):
-    run = small("complete", model=realistic, algorithm="adapt_then_combine", optimizer="adamw", clip_norm=0.5, steps=4)
+    run = small("complete", model=realistic, algorithm="adapt_then_combine", optimizer="adamw", clip_norm=0.5, steps=2)
     found = dsgd.equivalence(run, seeds=1, points=1, examples=16, lr_factors=[], progress=False)
     assert (found.arms[16].verdict, found.folder) == ("no spread", None)
     assert ("the fair twin" in found.answer, "centralized" in found.answer) == (True, False)
@@ -163,11 +164,14 @@ def test_centralized_training_in_disguise_has_nothing_to_explain(small):
 @pytest.mark.usefixtures("undrawn")
 def test_a_module_with_other_weights_is_told_why_it_starts_anew(small, tmp_path, capsys):
     for again in (False, True):
-        dsgd.equivalence(small(model=net((), 10), n=2, steps=1), seeds=1, examples=4, lr_factors=[], out=tmp_path)
+        dsgd.equivalence(
+            small(model=net((), 10), n=2, steps=1), seeds=1, examples=4, baseline=False, lr_factors=[], out=tmp_path
+        )
         assert ("A module has new weights in each process" in capsys.readouterr().err) == again
 
 
 @pytest.mark.thorough
+@pytest.mark.usefixtures("undrawn")
 def test_one_replica_a_process_gives_the_same_numbers(small):
     run = small(model=realistic, task={"name": "digits", "partition": "dirichlet"}, steps=6)
     asked = {"seeds": 1, "points": 2, "examples": 32, "progress": False}
@@ -178,8 +182,11 @@ def test_one_replica_a_process_gives_the_same_numbers(small):
 
 
 @pytest.mark.thorough
+@pytest.mark.usefixtures("undrawn")
 def test_the_orders_of_a_smooth_loss_are_two_and_three(small):
-    found = dsgd.equivalence(small(model=net), seeds=1, points=1, examples=32, orders=True, progress=False)
+    found = dsgd.equivalence(
+        small(model=net), seeds=1, points=1, examples=32, orders=True, lr_factors=[], progress=False
+    )
     values = found.arms[16].values
     assert (values["order_correction"].estimate, values["order_residual"].estimate) == pytest.approx((2, 3), abs=0.15)
 

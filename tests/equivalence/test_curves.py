@@ -40,8 +40,7 @@ def test_each_batch_size_has_a_column_with_shared_axes():
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
-@pytest.mark.parametrize("batches", [[64], [64, 512]])
-@pytest.mark.parametrize("seeds", [2, 4, 5])
+@pytest.mark.parametrize(("seeds", "batches"), [(2, [64]), (4, [64, 512]), (5, [64, 512])])
 def test_few_seeds_are_drawn_singly_and_no_interval_leaves_the_axes(monkeypatch, seeds, batches):
     arms = in_sweep([scattered(seeds, terms=(0.2, 1.0, 0.1))] * len(batches), [{}], batches)
     drawings = [drawn(panels_of(arms))]

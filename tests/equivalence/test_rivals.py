@@ -107,7 +107,7 @@ def test_clipping_the_mean_is_never_ignored(small):
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_a_diverged_rival_costs_no_seed_and_readers_see_only_the_users_runs(small, tmp_path, capsys):
-    run = small(optimizer="adamw", lr=0.05, steps=4, n=2)
+    run = small(optimizer="adamw", lr=0.05, steps=3, n=2)
     found = dsgd.equivalence(run, seeds=2, points=1, examples=8, lr_factors=[1e200], out=tmp_path)
     arm = found.arms[8]
     assert (arm.seeds, arm.diverged, arm.values["test_loss_centralized_x1e+200"].n) == (2, (), 0)

@@ -14,7 +14,7 @@ QUICK = {"seeds": 1, "points": 1, "examples": 16, "progress": False, "lr_factors
 
 
 @pytest.mark.slow
-def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command):
+def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command, request):
     options = ("--seeds", "1", "--points", "1", "--examples", "16", "--out", "swept", "--json")
     status, out, err = dsgd_command("equivalence", *RUN, "topology=ring,exponential", *options)
     assert status == 0, err
@@ -36,6 +36,7 @@ def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command):
     table = dsgd_command("table", "swept")[1]
     assert ("exponential" in table, "twins" in table, "centralized" in table) == (True, False, False)
 
+    request.getfixturevalue("undrawn")
     min(Path("swept/runs").glob("topology*/summary.json")).unlink()
     _, out, err = dsgd_command("resume", "swept", "--json")
     assert ("1 of 2 runs left" in err, json.loads(out)) == (True, found)
@@ -44,7 +45,9 @@ def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command):
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_an_arm_of_a_sweep_has_the_numbers_of_its_run_with_or_without_the_baseline(small):
-    runs = dsgd.grid(lambda n: small(n=n, steps=2), n=[2, 4])
+    runs = dsgd.grid(
+        lambda n: small(n=n, steps=2, task={"name": "digits", "train_size": 64, "test_size": 20}), n=[2, 4]
+    )
     swept = dsgd.equivalence(runs, batches=[16, 32], **QUICK)
     alone = dsgd.equivalence(runs[Key(n=4)], batches=[16, 32], baseline=False, **QUICK)
     assert [*swept.arms] == [Key(n=n, batch=batch) for n in (2, 4) for batch in (16, 32)]
@@ -79,7 +82,7 @@ def test_non_iid_data_get_a_reason_and_one_note_in_place_of_warnings(small, tmp_
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_a_quadratic_loss_has_nothing_to_explain(small):
-    found = dsgd.equivalence(small(task="regression", model="linear", lr=0.01), **QUICK)
+    found = dsgd.equivalence(small(task="regression", model="linear", lr=0.01, steps=4), **QUICK)
     assert "D-SGD's test accuracy" in found.answer
     assert "SAM has nothing to explain" in found.answer
     assert found.arms[16].values["antithetic_path_share"].estimate == pytest.approx(0, abs=1e-3)

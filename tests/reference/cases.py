@@ -113,6 +113,8 @@ def covering(size):
     """Return cases that show each value (size 1) or each pair (2), and the values or pairs that dsgd refuses."""
     draw, wanted = random.Random(SEED), tuples(size)
     left, cases, refused = set(wanted), [], []
+    sentences = listed_refusals()
+    listed = {pair for pair in tuples(2) if label(dict(pair)) in sentences}
     for one in wanted:
         if one not in left:
             continue
@@ -125,7 +127,8 @@ def covering(size):
             rows = [row for row in ROWS[setting] if row.limits <= limits(some)]
             options = [case | {setting: row} for row in draw.sample(rows, len(rows))]
             options.sort(key=lambda option: -len(shown_by(option, size) & left))
-            case = next((option for option in options if not refusal(option)), case)
+            likely = (option for option in options if listed.isdisjoint(combinations(option.items(), 2)))
+            case = next((option for option in likely if option == case or not refusal(option)), case)
         cases.append(case)
         left -= shown_by(case, size)
     assert not left, f"only runs with a limit of a third setting have {[label(dict(one)) for one in left]}"

@@ -24,6 +24,7 @@ from tests.reference.cases import (
     refusal,
     refused_text,
     run_of,
+    shown_by,
     tuples,
 )
 from tests.reference.rows import NO_REFERENCE, NOT_STACKED, ROWS, given, missing
@@ -94,14 +95,20 @@ def test_every_value_in_every_way():
 @pytest.mark.parametrize("algorithm", ROWS["algorithm"], ids=lambda row: row.name)
 def test_every_pair(algorithm):
     cases = [case for case in covering(2)[0] if case["algorithm"] is algorithm]
-    assert_right(cases, ways.alone, ways.swept, ways.alone_and_wide)
+    assert_right(cases, ways.alone, ways.stacked, ways.alone_and_wide)
 
 
 @pytest.mark.slow
 def test_the_refused_pairs_are_those_of_the_list():
     listed, found, lifts = listed_refusals(), {}, []
-    for pair in map(dict, tuples(2)):
-        if label(pair) in listed or completed(pair, lifts) is None:
+    accepted = set()
+    for values in tuples(2):
+        pair = dict(values)
+        if label(pair) not in listed and values in accepted:
+            continue
+        if label(pair) not in listed and (case := completed(pair, lifts)):
+            accepted |= shown_by(case, 2)
+        else:
             found[label(pair)] = refusal(FIRST | pair)
             assert found[label(pair)], f"dsgd accepts {label(pair)}; {IF_INTENDED}"
             with pytest.raises(UserError):

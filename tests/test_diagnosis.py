@@ -149,6 +149,7 @@ def test_the_client_drift_of_fedavg_is_no_oscillation():
     assert result.warnings == []
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_every_view_of_a_run_warns(dsgd_command, tmp_path):
     status, out, _ = dsgd_command("run", "task=digits", "n=4", "steps=3", "lr=30", "--out", "a")
     assert status == 0
@@ -163,6 +164,7 @@ def test_every_view_of_a_run_warns(dsgd_command, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_the_tables_of_a_sweep_mark_only_the_oscillating_runs(dsgd_command, tmp_path):
     sweep = "task=digits topology=torus task.partition=dirichlet task.partition.alpha=1 lr=0.3 steps=100 batch_size=8"
     out = dsgd_command("run", *sweep.split(), "algorithm=consensus,adapt_then_combine", "--out", "a")[1]

@@ -27,6 +27,7 @@ from dsgd.training.recipe.optimizers import OPTIMIZERS, AdamW, Sgd
 from dsgd.training.run import Run
 from dsgd.training.task import Task
 from tests.helpers.algorithms import ANYWHERE
+from tests.helpers.matrices import in_turn
 from topologies import Explicit, OnePeerExponential, Periodic, Permuted, PostLocal, RandomMatching, Static, Topology
 
 SCHEDULES = {
@@ -53,8 +54,7 @@ def test_every_schedule_is_covered():
     assert set(SCHEDULES) == set(topologies.ALL_SCHEDULES)
 
 
-@pytest.mark.parametrize("schedule", SCHEDULES)
-@pytest.mark.parametrize("algorithm", ANYWHERE)
+@pytest.mark.parametrize(("algorithm", "schedule"), [*in_turn(ANYWHERE, SCHEDULES), ("consensus", "epidemic_local")])
 def test_every_algorithm_learns_on_every_schedule(small, algorithm, schedule):
     from dsgd.metrics import Accuracy
 
@@ -68,7 +68,7 @@ def test_every_algorithm_learns_on_every_schedule(small, algorithm, schedule):
 @pytest.mark.parametrize("optimizer", OPTIMIZERS)
 @pytest.mark.parametrize("algorithm", ANYWHERE)
 def test_one_replica_is_plain_sgd(small, algorithm, optimizer):
-    run = small(n=1, algorithm=algorithm, optimizer=OPTIMIZERS[optimizer]())
+    run = small(n=1, steps=3, algorithm=algorithm, optimizer=OPTIMIZERS[optimizer]())
     torch.testing.assert_close(final(run), final(replace(run, algorithm="consensus")), rtol=1e-10, atol=1e-12)
 
 
@@ -82,7 +82,7 @@ def test_no_mixing_is_n_independent_runs(small):
 
 @pytest.mark.parametrize("optimizer", [Sgd(momentum=0.9, weight_decay=0.01), Sgd(momentum=0.9, nesterov=True)])
 def test_adapt_then_combine_on_the_complete_graph_is_centralized_sgd(small, optimizer):
-    run = small(graph="complete", optimizer=optimizer, algorithm="centralized", steps=50)
+    run = small(graph="complete", optimizer=optimizer, algorithm="centralized", steps=10)
     centre = final(run)
     mixed = final(replace(run, algorithm="adapt_then_combine"))
     assert float((mixed - centre).abs().max()) < 1e-6 * float(centre.abs().max())
@@ -137,7 +137,9 @@ def topologies_dense(w):
 def test_switched_off_every_method_is_the_plain_gradient(small, gradient):
     """rho = 0; and with one replica there is no diversity of weights."""
     n = 1 if isinstance(gradient, WeightDiversity) else 4
-    torch.testing.assert_close(final(small(n=n, gradient=gradient)), final(small(n=n)), rtol=1e-12, atol=1e-12)
+    torch.testing.assert_close(
+        final(small(n=n, steps=4, gradient=gradient)), final(small(n=n, steps=4)), rtol=1e-12, atol=1e-12
+    )
 
 
 @pytest.mark.parametrize("name", [name for name, kind in GRADIENTS.items() if not getattr(kind, "classifies", False)])
@@ -149,7 +151,8 @@ def test_every_method_descends_a_quadratic(name):
         gradient=GRADIENTS[name](),
         batch_size="full",
         gradient_noise=0.01,
-        steps=100,
+        lr=0.2,
+        steps=35,
         dtype="float64",
     )
     simulation = Simulation(run, Local(4), torch.device("cpu"))

@@ -70,11 +70,10 @@ def test_a_huge_message_acts_like_a_large_one_and_rounds_nothing_away(way, rule)
     assert np.abs(gossip(huge)[:5]).max() < 2
 
 
-@pytest.mark.parametrize("trials", [20, pytest.param(150, marks=pytest.mark.slow)])
-def test_the_bounds_of_the_trimmed_mean_the_median_and_cs_plus(trials):
+def test_the_bounds_of_the_trimmed_mean_the_median_and_cs_plus():
     draw = np.random.default_rng(0)
     trimmed, median, clipped = (gossip_of((9, 2), rule) for rule in (TrimmedMean(2), Median(), CsPlus(2)))
-    for _ in range(trials):
+    for _ in range(40):
         honest = draw.normal(size=(7, 2)) * draw.lognormal(size=(7, 1)) + draw.normal(size=2)
         x = np.vstack([honest, *[draw.normal(size=2) * draw.lognormal(0, 3)] * 2])
         for found in (trimmed(x), median(x)):

@@ -62,8 +62,9 @@ def spreads(compressor, gamma, steps, **sizes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("compressor", "gamma"), AUTHORS, ids=str)
-def test_gossip_has_the_numbers_of_the_authors_code(compressor, gamma):
-    expected = AUTHORS[compressor, gamma]
+@pytest.mark.parametrize("points", [1, pytest.param(3, marks=pytest.mark.thorough)])
+def test_gossip_has_the_numbers_of_the_authors_code(compressor, gamma, points):
+    expected = AUTHORS[compressor, gamma][:points]
     np.testing.assert_allclose(spreads(compressor, gamma, [100, 300, 1000][: len(expected)]), expected, rtol=5e-5)
 
 

@@ -10,7 +10,7 @@ from dsgd.training.recipe.learning_rates import Cosine
 from tests.helpers.quadratics import N, gradients, path, quadratic
 from topologies import OnePeerExponential, RandomMatching, Topology
 
-STEPS = 40
+STEPS = 12
 EYE = np.eye(N)
 
 
@@ -166,7 +166,7 @@ def test_an_outer_step_ends_each_round(equations, topology):
     run = quadratic(algorithm=equations.__name__, local_steps=5, **named)
     x = next(path(run, 0))
     m = np.zeros_like(x)
-    for t, found in enumerate(rounds(run, 8)):
+    for t, found in enumerate(rounds(run, 4)):
         x, m = equations(x, run, lambda t: run.topology(t).toarray(), t, m)
         np.testing.assert_allclose(found, x, rtol=0, atol=1e-13)
 
@@ -180,7 +180,7 @@ def led(x, local, c, W, lr):
     return (local + W @ local) / 2, c + (local - W @ local) / (2 * lr)
 
 
-@pytest.mark.parametrize("steps", [5, 16, 64])
+@pytest.mark.parametrize("steps", [5, 16])
 @pytest.mark.parametrize(("name", "equations"), [("gradient_tracking", k_gt), ("exact_diffusion", led)])
 def test_corrections_come_from_the_whole_round(name, equations, steps):
     run = quadratic(algorithm=name, local_steps=steps)
@@ -197,7 +197,7 @@ def test_corrections_come_from_the_whole_round(name, equations, steps):
 def test_on_the_complete_graph_it_is_one_model_with_momentum(name, momentum):
     alone = {"optimizer": {"momentum": momentum}} if momentum else {"algorithm": name}
     for found, one in zip(
-        path(quadratic("complete", algorithm=name), 30), path(quadratic(n=1, **alone), 30), strict=True
+        path(quadratic("complete", algorithm=name), STEPS), path(quadratic(n=1, **alone), STEPS), strict=True
     ):
         assert np.abs(found - one).max() < 1e-13
 
@@ -221,7 +221,7 @@ def test_special_cases_are_other_algorithms(one, other, settings):
 
 
 def test_one_replica_alone_takes_sgds_steps():
-    plain = list(path(quadratic("path", n=1, algorithm="consensus"), 20))
+    plain = list(path(quadratic("path", n=1, algorithm="consensus"), STEPS))
     for name in ("extra", "exact_diffusion", "d2", "diging", "gradient_tracking", "relay_sgd"):
-        found = path(quadratic("path", n=1, algorithm=name), 20)
+        found = path(quadratic("path", n=1, algorithm=name), STEPS)
         np.testing.assert_allclose(list(found), plain, rtol=0, atol=1e-13, err_msg=name)

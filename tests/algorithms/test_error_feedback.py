@@ -136,7 +136,7 @@ def test_it_resumes_within_a_round_and_a_delay(small, algorithm, tmp_path):
 @pytest.mark.parametrize(("compressor", "n"), [(RandomK(0.3), 4), (Uncompressed(), 4), (Uncompressed(), 1)], ids=str)
 def test_stacked_runs_and_steps_in_place_agree(small, algorithm, compressor, n):
     algorithm = replace(algorithm, compressor=compressor)
-    runs = [small("complete", n, algorithm=algorithm, local_steps=6, seed=seed) for seed in range(2)]
+    runs = [small("complete", n, algorithm=algorithm, local_steps=6, steps=13, seed=seed) for seed in range(2)]
     alone = dsgd.train(runs[1])
     with as_if_large(block=32):
         assert_same(alone, dsgd.train(runs[1]))

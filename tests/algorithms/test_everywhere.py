@@ -21,6 +21,8 @@ ON_LINUX = pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="workers s
 CPU = torch.device("cpu")
 NAMES = [name for name in ALL_ALGORITHMS if name not in ("consensus", "combine_then_adapt", "centralized", "dsgd")]
 GRAPHS = {"relay_sgd": "binary_tree", "d2": "path", "sparse_loco": "complete", "compressed_diloco": "complete"}
+OWN_MESSAGES = ["gradient_tracking", "relay_sgd", "push_sum", "choco", "ad_psgd", "sparta", "sparse_loco"]
+OWN_MESSAGES += ["overlapped_gossip", "streaming_diloco"]
 UNSTACKED = ("relay_sgd", "ad_psgd")
 STREAMING = {"algorithm": StreamingDiloco(fragments=2, delay=1, keep=0.5), "local_steps": 4}  # in flight after 7 steps
 
@@ -36,10 +38,13 @@ def assert_same(one, other):
     assert other.history[-1]["bytes_sent"] == one.history[-1]["bytes_sent"]
 
 
-@pytest.mark.parametrize("shared", [False, pytest.param(True, marks=ON_LINUX)], ids=["sent", "in memory"])
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize(
+    ("name", "shared"),
+    [(name, False) for name in OWN_MESSAGES] + [pytest.param(name, True, marks=ON_LINUX) for name in NAMES],
+)
 def test_workers_and_batches_agree(small, name, shared):
-    run = run_of(small, name, local_steps=1 + shared)
+    steps = 9 if name == "streaming_diloco" else 3 * (1 + shared)
+    run = run_of(small, name, local_steps=1 + shared, steps=steps)
     alone = LocalBackend("cpu").train(run)
     office = Office(2, shared=shared)
     assert_same(alone, everywhere(((0, 1, 4), (2, 3)), lambda place: simulate(Simulation(run, place, CPU)), office)[0])
@@ -51,7 +56,7 @@ def test_workers_and_batches_agree(small, name, shared):
 
 @pytest.mark.parametrize("name", NAMES)
 def test_it_goes_on_after_a_stop(small, name, tmp_path):
-    assert_goes_on(run_of(small, name, local_steps=2), tmp_path / "run", [7])
+    assert_goes_on(run_of(small, name, local_steps=2, steps=12), tmp_path / "run", [7])
 
 
 @pytest.mark.parametrize("name", [name for name in NAMES if isinstance(ALL_ALGORITHMS[name].facts.sends, int)])

@@ -15,81 +15,98 @@ from tests.helpers import quadratics
 from tests.helpers.quadratics import LR, ClosedForm, N, best, end, gradients, path
 from topologies import OnePeerExponential, RandomMatching, Topology
 
-STEPS = 650  # exact algorithms are within 1e-9 of the minimum by then
-ON = {"relay_sgd": "path", "d2": "path"}
-HEAVY = {"momentum_tracking", "qg_dsgdm", "decentlam"}  # ten times the step at the same learning rate
+EXPANDER = "exponential_undirected"  # it mixes fast, and allows larger learning rates than the ring
+# The graph, learning rate and steps that bring an exact algorithm within 1e-9 of the minimum.
+USUAL = ("ring", LR, 650)
+FASTER = {
+    "centralized": ("ring", 0.4, 80),
+    "extra": (EXPANDER, 0.14, 200),
+    "exact_diffusion": (EXPANDER, 0.2, 150),
+    "d2": (EXPANDER, 0.2, 150),
+    "gradient_tracking": (EXPANDER, 0.2, 150),
+    "momentum_tracking": (EXPANDER, 0.008, 400),
+    "relay_sgd": ("binary_tree", 0.2, 360),
+}
+HEAVY = {"qg_dsgdm", "decentlam"}  # ten times the step at the same learning rate
 OUTER = {"diloco", "noloco", "slowmo", "streaming_diloco", "sparse_loco", "compressed_diloco"}
 OUTER |= {"dsgd"}  # it is one of the others
 
 
 def quadratic(*graph, **settings):
-    """A run for thousands of steps. The tests of a few steps below take autograd's gradients."""
+    """A run for hundreds of steps. The tests of a few steps below take autograd's gradients."""
     return quadratics.quadratic(*graph, gradient=ClosedForm(), **settings)
 
 
-def away(run, steps=STEPS):
+def away(run, steps):
     """How far the replicas are from the minimum of the mean loss."""
     return np.abs(end(run, steps) - best()).max()
 
 
 @pytest.mark.parametrize("name", [name for name in ALL_ALGORITHMS if name not in OUTER])
 def test_exact_algorithms_and_no_others_reach_the_minimum(name):
-    run = quadratic(ON.get(name, "ring"), algorithm=name, learning_rate=LR / 10 if name in HEAVY else LR)
-    found = away(run, 1700 if name == "relay_sgd" else STEPS)  # models arrive late
-    assert found < 1e-8 if ALL_ALGORITHMS[name].facts.exact else found > 1e-3
+    if ALL_ALGORITHMS[name].facts.exact:
+        graph, lr, steps = FASTER.get(name, USUAL)
+        assert away(quadratic(graph, algorithm=name, learning_rate=lr), steps) < 1e-8
+    else:
+        run = quadratic(algorithm=name, learning_rate=LR / 10 if name in HEAVY else LR)
+        assert away(run, 250) > 1e-3  # an exact algorithm is nearer by then
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["extra", "exact_diffusion", "diging", "gradient_tracking"])
-def test_local_steps_keep_them_exact(name):
-    assert away(quadratic(algorithm=name, local_steps=4, learning_rate=LR / 4), 2400) < 1e-8
+@pytest.mark.parametrize(
+    ("name", "lr", "steps"),
+    [("extra", 0.05, 570), ("exact_diffusion", 0.08, 330), ("diging", 0.03, 990), ("gradient_tracking", 0.08, 360)],
+)
+def test_local_steps_keep_them_exact(name, lr, steps):
+    assert away(quadratic(EXPANDER, algorithm=name, local_steps=3, learning_rate=lr), steps) < 1e-8
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("schedule", [OnePeerExponential(N), RandomMatching(Topology("ring", N))])
+@pytest.mark.parametrize("schedule", [OnePeerExponential(N), RandomMatching(Topology("complete", N))])
 def test_tracking_is_exact_on_every_schedule(schedule):
-    assert away(quadratic(algorithm="gradient_tracking", topology=schedule), 1600) < 1e-8
+    assert away(quadratic(algorithm="gradient_tracking", topology=schedule, learning_rate=0.1), 300) < 1e-8
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion", "gradient_tracking"])
 def test_momentum_of_the_optimizer_keeps_them_exact(name):
-    assert away(quadratic(algorithm=name, optimizer=Sgd(momentum=0.9), learning_rate=LR / 10)) < 1e-8
+    assert away(quadratic(EXPANDER, algorithm=name, optimizer=Sgd(momentum=0.5), learning_rate=0.07), 190) < 1e-8
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion"])
 def test_a_falling_learning_rate_leaves_no_bias(name):
     """What is left is the fall itself; today's rate on an old gradient would leave more than D-SGD does."""
-    assert away(quadratic(algorithm=name, learning_rate=Cosine(LR, final=0.5), steps=1500), 1500) < 1e-5
+    assert away(quadratic(EXPANDER, algorithm=name, learning_rate=Cosine(LR, final=0.5), steps=900), 900) < 1e-5
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion", "gradient_tracking"])
 def test_an_abrupt_drop_of_the_learning_rate_leaves_no_bias(name):
-    stepped = {"name": "multistep", "lr": LR, "milestones": [0.01], "decay": 0.2}
-    assert away(quadratic(algorithm=name, learning_rate=stepped, steps=5000), 5000) < 1e-8
+    stepped = {"name": "multistep", "lr": 0.14, "milestones": [0.1], "decay": 0.5}
+    assert away(quadratic(EXPANDER, algorithm=name, learning_rate=stepped, steps=380), 380) < 1e-8
 
 
 @pytest.mark.slow
 def test_local_momentum_multiplies_the_bias_and_momentum_over_gossip_does_not():
-    def limit(algorithm, lr=LR, **settings):
-        return end(quadratic(algorithm=algorithm, learning_rate=lr, **settings), 800)
+    def limit(algorithm, lr=2 * LR, **settings):
+        return end(quadratic(algorithm=algorithm, learning_rate=lr, **settings), 580)
 
     plain = limit("adapt_then_combine")
     assert np.abs(plain - best()).max() > 1e-3
     for algorithm in ("qg_dsgdm", "decentlam", "diloco"):
         np.testing.assert_allclose(limit(algorithm), plain, rtol=0, atol=1e-7, err_msg=algorithm)
-    np.testing.assert_allclose(limit("adapt_then_combine", LR / 10, optimizer=Sgd(0.9)), plain, rtol=0, atol=1e-7)
+    np.testing.assert_allclose(limit("adapt_then_combine", LR / 5, optimizer=Sgd(0.9)), plain, rtol=0, atol=1e-7)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["exact_diffusion", "gradient_tracking"])
 def test_survivors_reach_the_minimum_of_their_own_losses(name):
-    simulation = Simulation(quadratic(algorithm=name, not_finite="quarantine"), Local(N), torch.device("cpu"))
+    run = quadratic(EXPANDER, algorithm=name, learning_rate=0.15, not_finite="quarantine")
+    simulation = Simulation(run, Local(N), torch.device("cpu"))
     world = simulation.start()
-    for step in range(1000):
-        if step == 50:
+    for step in range(270):
+        if step == 10:
             world.ensemble.params.matrix[0] = torch.nan
         world = simulation.advance(world)
     w = world.ensemble.params.matrix.numpy()
@@ -98,7 +115,8 @@ def test_survivors_reach_the_minimum_of_their_own_losses(name):
 
 @pytest.mark.slow
 def test_quasi_global_momentum_has_the_limit_of_d_sgd():
-    plain, heavy = (end(quadratic(algorithm=a), STEPS) for a in ("adapt_then_combine", QgDsgdm(momentum=0.5)))
+    algorithms = "adapt_then_combine", QgDsgdm(momentum=0.5)
+    plain, heavy = (end(quadratic(algorithm=algorithm, learning_rate=0.2), 200) for algorithm in algorithms)
     np.testing.assert_allclose(heavy, plain, rtol=0, atol=1e-7)
 
 
@@ -108,7 +126,7 @@ def test_quasi_global_momentum_has_the_limit_of_d_sgd():
 def test_the_mean_model_takes_the_mean_gradients_step(name):
     """With noise too: sums of corrections are 0 at every step."""
     run = quadratics.quadratic(algorithm=name, gradient_noise=0.3)
-    simulation, (*steps,) = Simulation(run, Local(N), torch.device("cpu")), path(run, 30)
+    simulation, (*steps,) = Simulation(run, Local(N), torch.device("cpu")), path(run, 10)
     for t, (before, after) in enumerate(pairwise(steps)):
         noise = simulation.replicas.objective(t).noise.numpy()
         moved = -LR * (gradients(before) + noise).mean(axis=0)
@@ -119,7 +137,7 @@ def test_the_mean_model_takes_the_mean_gradients_step(name):
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion"])
 def test_rounding_does_not_add_up_in_float32(name):
     """Rows of W do not quite sum to 1 then, and the correction keeps every error."""
-    assert away(quadratic(algorithm=name, dtype="float32", learning_rate=LR / 10), 6000) < 5e-4
+    assert away(quadratic(algorithm=name, dtype="float32", learning_rate=LR / 10), 2500) < 5e-4
 
 
 @pytest.mark.slow
@@ -127,17 +145,17 @@ def test_rounding_does_not_add_up_in_float32(name):
 def test_weight_decay_counts_once_with_quasi_global_momentum(nesterov):
     runs = [
         quadratic("complete", algorithm=a, optimizer=Sgd(weight_decay=0.5), learning_rate=rate)
-        for a, rate in (("adapt_then_combine", LR), (QgDsgdm(0.5, nesterov=nesterov), LR / 2))
+        for a, rate in (("adapt_then_combine", 0.3), (QgDsgdm(0.5, nesterov=nesterov), 0.15))
     ]
-    plain, heavy = (end(run, STEPS) for run in runs)
+    plain, heavy = (end(run, 100) for run in runs)
     np.testing.assert_allclose(heavy, plain, rtol=0, atol=1e-8)
 
 
 @pytest.mark.slow
 def test_weight_decay_moves_the_minimum_as_much_with_momentum_tracking():
-    decay, settings = 0.5, {"learning_rate": LR / 10}
-    plain = end(quadratic(algorithm="gradient_tracking", optimizer=Sgd(weight_decay=decay)), STEPS)
-    heavy = end(quadratic(algorithm="momentum_tracking", optimizer=Sgd(weight_decay=decay), **settings), STEPS)
+    optimizer = Sgd(weight_decay=0.5)
+    plain = end(quadratic(EXPANDER, algorithm="gradient_tracking", optimizer=optimizer, learning_rate=0.15), 130)
+    heavy = end(quadratic(EXPANDER, algorithm="momentum_tracking", optimizer=optimizer, learning_rate=LR / 10), 420)
     np.testing.assert_allclose(heavy, plain, rtol=0, atol=1e-8)
 
 

@@ -42,7 +42,7 @@ def test_it_equals_a_plain_pytorch_loop(network):
     start = torch.nn.Sequential(torch.nn.BatchNorm1d(3), torch.nn.Linear(3, 1)).double()
     vector_to_parameters(torch.linspace(-1, 1, 10).double(), start.parameters())
     settings = {"model": deepcopy(start), "optimizer": {"name": "sgd", "momentum": 0.5}} | NETWORKS[network]
-    run = quadratic(algorithm=NAME, local_steps=3, steps=14, **settings)
+    run = quadratic(algorithm=NAME, local_steps=3, steps=10, **settings)
     data = Problems().load().train
     inputs, targets = torch.tensor(data.x).double().chunk(N), torch.tensor(2.0 * data.y - 1).chunk(N)
     models = [deepcopy(start) for _ in range(N)]
@@ -195,24 +195,20 @@ LAZY, COMPLETE = {"graph": "ring", "n": 4, "weights": "lazy"}, {"graph": "comple
     [
         pytest.param(5, RING, {}, "plain", marks=pytest.mark.slow),
         pytest.param(5, RING, {"momentum": 0.9}, "plain", marks=pytest.mark.slow),
-        *(
-            pytest.param(*case, marks=pytest.mark.thorough)
-            for case in [
-                (1, RING, {}, "plain"),
-                (20, RING, {}, "plain"),
-                (20, RING, {"momentum": 0.9}, "plain"),
-                (4, RING, {"momentum": 0.8, "nesterov": True, "weight_decay": 0.1}, "plain"),
-                (4, RING, {}, {"name": "usam", "rho": 0.2}),
-                (3, LAZY, {}, "plain"),
-                (4, LAZY, {}, "plain"),
-                (5, LAZY, {"momentum": 0.9}, "plain"),
-                (4, COMPLETE, {"momentum": 0.9}, "plain"),
-            ]
+        pytest.param(20, RING, {"momentum": 0.9}, "plain", marks=pytest.mark.thorough),
+        pytest.param(
+            4, RING, {"momentum": 0.8, "nesterov": True, "weight_decay": 0.1}, "plain", marks=pytest.mark.thorough
         ),
+        (4, RING, {}, {"name": "usam", "rho": 0.2}),
+        (3, LAZY, {}, "plain"),
+        (4, LAZY, {}, "plain"),
+        pytest.param(5, LAZY, {"momentum": 0.9}, "plain", marks=pytest.mark.thorough),
+        pytest.param(4, COMPLETE, {"momentum": 0.9}, "plain", marks=pytest.mark.thorough),
     ],
 )
 def test_runs_turn_unstable_at_the_threshold(H, topology, sgd, gradient):
-    settings = {"topology": topology, "optimizer": {"name": "sgd", **sgd}, "gradient": gradient, "steps": 120 * H}
+    window = (40 if sgd else 5) * H  # momentum makes the norm oscillate
+    settings = {"topology": topology, "optimizer": {"name": "sgd", **sgd}, "gradient": gradient, "steps": 3 * window}
     edge, factors = step_rule(bowl(H, **settings), 0).edge(), np.array([0.3, 0.8, 0.99, 1.01, 1.2])
     run = bowl(H, tuple((edge * factors).tolist()), **settings)
     simulation = Simulation(run, Local(run.n), torch.device("cpu"))
@@ -221,7 +217,7 @@ def test_runs_turn_unstable_at_the_threshold(H, topology, sgd, gradient):
     for _ in range(run.steps):
         world = simulation.advance(world)
         sizes.append(world.ensemble.params.matrix.norm(dim=0))
-    _, earlier, later = torch.stack(sizes).view(3, 40 * H, -1).amax(1)  # momentum makes the norm oscillate
+    _, earlier, later = torch.stack(sizes).view(3, window, -1).amax(1)
     assert (later > earlier).tolist() == (factors > 1).tolist()
 
 

@@ -9,6 +9,7 @@ from scipy.sparse import csr_array
 
 import dsgd
 from dsgd.gradients import Estimate
+from tests.helpers.matrices import in_turn
 from tests.helpers.node_loops import (
     CHURN,
     LOSSY,
@@ -21,10 +22,12 @@ from tests.helpers.node_loops import (
     small_run,
     stale_gossip,
 )
+from tests.helpers.quadratics import path
 from topologies import Sparse
 
 ORDERS = ("consensus", "adapt_then_combine", "combine_then_adapt")
 MOMENTUM = {"name": "sgd", "momentum": 0.9}
+EDGE = {"name": "stability_edge", "examples": 2, "products": 2}  # the prediction depends on neither
 CASES = {
     "failures": {"links": [LOSSY, CHURN], "batch_size": 4},
     "failures with momentum": {"links": [LOSSY, CHURN], "optimizer": MOMENTUM},
@@ -45,14 +48,25 @@ def train(**settings):
 
 
 def check_equals_synchronous(**settings):
-    synchronous, stale = (dsgd.train(small_run(**settings, max_staleness=limit)) for limit in (None, 0))
+    synchronous, stale = (dsgd.train(small_run(**settings, steps=7, max_staleness=limit)) for limit in (None, 0))
     assert gap(flat(synchronous), flat(stale)) < 1e-13
     assert stale.history[-1]["bytes_sent"] == synchronous.history[-1]["bytes_sent"]
     assert stale.history[-1]["message_age"] == 0
 
 
-@pytest.mark.parametrize("case", CASES)
-@pytest.mark.parametrize("algorithm", ORDERS)
+@pytest.mark.parametrize(
+    ("algorithm", "case"),
+    [
+        *in_turn(ORDERS, CASES),
+        ("adapt_then_combine", "failures"),
+        ("combine_then_adapt", "failures"),
+        ("consensus", "newcomers with adam"),
+        ("adapt_then_combine", "nobody present"),
+        ("consensus", "local steps"),
+        ("adapt_then_combine", "local parameters"),
+        ("consensus", "partial gossip"),
+    ],
+)
 def test_law_1_without_delay_a_run_is_synchronous(algorithm, case):
     check_equals_synchronous(algorithm=algorithm, **CASES[case])
 
@@ -144,26 +158,25 @@ def test_law_4_a_fixed_age_slows_the_mean_down(age):
 
 
 def test_law_5_fast_nodes_do_not_move_the_fixed_point():
-    same = {"gradient": Parabola(h=0.3, tilt=1.0), "lr": 1.0, "task": "digits", "batch_size": 1, "steps": 300}
+    same = {"gradient": Parabola(h=0.5, tilt=1.0), "lr": 1.0, "task": "digits", "batch_size": 1, "steps": 200}
     network = UNEQUAL | {"spread": 0.3, "latency_spread": 0.5}
     exact = train(**same)
     assert gap(train(**same, network=network, max_staleness=16), exact) < 1e-9
     assert abs(train(**same, network=network, algorithm="ad_psgd").mean() - exact.mean()) > 1
 
 
-@pytest.mark.parametrize("age", [1, 3])
 @pytest.mark.parametrize(
-    ("algorithm", "topology", "threshold"),
-    [("consensus", "ring", 2 / 3), ("consensus", "complete", 2 / 8), ("adapt_then_combine", "ring", 2)],
+    ("age", "algorithm", "topology", "threshold"),
+    [(3, "consensus", "ring", 2 / 3), (1, "consensus", "complete", 2 / 8), (1, "adapt_then_combine", "ring", 2)],
 )
 def test_law_6_runs_grow_above_the_predicted_threshold_alone(age, algorithm, topology, threshold):
-    run = with_age(age, algorithm, topology=topology, steps=1, metrics=["stability_edge"])
+    run = with_age(age, algorithm, topology=topology, steps=1, metrics=[EDGE])
     assert dsgd.train(run).history[-1]["edge_predicted"] == pytest.approx(threshold)
 
     def growth(factor):
-        curved = replace(run, gradient=Parabola(h=factor * threshold), metrics=())
-        early, late = (flat(dsgd.train(replace(curved, steps=steps))).norm() for steps in (30, 70))
-        return late / early
+        curved = replace(run, gradient=Parabola(h=factor * threshold), metrics=(), steps=70)
+        norms = [np.linalg.norm(replicas) for replicas in path(curved, curved.steps)]
+        return norms[70] / norms[30]
 
     assert growth(0.8) < 0.8
     assert growth(1.2) > 1.2
@@ -179,7 +192,7 @@ def test_law_6_runs_grow_above_the_predicted_threshold_alone(age, algorithm, top
     ],
 )
 def test_law_6_the_threshold_falls_only_if_a_message_can_be_late(settings, threshold):
-    run = small_run(topology="complete", lr=1.0, steps=1, metrics=["stability_edge"], max_staleness=8, **settings)
+    run = small_run(topology="complete", lr=1.0, steps=1, metrics=[EDGE], max_staleness=8, **settings)
     assert dsgd.train(run).history[-1]["edge_predicted"] == pytest.approx(threshold)
 
 

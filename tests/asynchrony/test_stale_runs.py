@@ -74,8 +74,10 @@ class Sending:
         return state
 
 
-@pytest.mark.parametrize("every", [1, 3])
-@pytest.mark.parametrize(("algorithm", "order"), [(Counting(), "adapt_then_combine"), (Early(), "consensus")])
+@pytest.mark.parametrize(
+    ("algorithm", "order", "every"),
+    [(Counting(), "adapt_then_combine", 3), (Early(), "consensus", 1), (Early(), "consensus", 3)],
+)
 def test_a_custom_algorithm_counts_its_own_turns_and_equals_the_plain_loop(algorithm, order, every):
     network = UNEQUAL | {"latency": "0.01 s"}
     run = small_run(algorithm=algorithm, max_staleness=2, network=network, batch_size=4, local_steps=every)

@@ -20,9 +20,9 @@ from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.optimizers import Sgd
 from tests.helpers.algorithms import ANYWHERE, paired
+from tests.helpers.matrices import in_turn
 from tests.helpers.post import Office, everywhere
 from tests.helpers.rows import near
-from tests.helpers.tiers import combinations, crossed
 from topologies import Dense, Identity, Mean, Permutation, RandomMatching, Sparse, Static, Topology
 
 CPU = torch.device("cpu")
@@ -37,11 +37,7 @@ def in_parts(run, blocks):
     return first.params, first.history
 
 
-@pytest.mark.parametrize(
-    ("algorithm", "name", "blocks"),
-    combinations(ANYWHERE, GRADIENTS, BLOCKS, kept=crossed(ANYWHERE, GRADIENTS, BLOCKS)),
-)
-@pytest.mark.covering("algorithm", "name", "blocks")
+@pytest.mark.parametrize(("algorithm", "name", "blocks"), in_turn(ANYWHERE, GRADIENTS, BLOCKS))
 def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
     """Also those of the twins, which average over all replicas and not only over those beside which they are held."""
     run = small(
@@ -51,7 +47,7 @@ def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
         gradient_noise=0.1,
         twins=(WeightDiversity(), Plain()),
         metrics=(Consensus(),),
-        steps=5,
+        steps=3,
         measure_every=1,
     )
     params, history = in_parts(run, BLOCKS[blocks])
@@ -135,11 +131,9 @@ def test_only_the_rows_that_w_asks_for_cross_and_each_once():
 FAULTS = {"delay": {"delay": 0.2}, "double": {"double": 0.5}, "both": {"delay": 0.2, "double": 0.3}}
 
 
-@pytest.mark.parametrize("faults", FAULTS.values(), ids=FAULTS)
-@pytest.mark.parametrize("seed", range(3))
-@pytest.mark.covering("faults", "seed")
+@pytest.mark.parametrize(("faults", "seed"), in_turn(FAULTS.values(), range(3)), ids=FAULTS)
 def test_late_and_doubled_messages_change_nothing(small, faults, seed):
-    run, office = small(n=5, steps=10), Office(3, faults=faults, seed=seed)
+    run, office = small(n=5, steps=5), Office(3, faults=faults, seed=seed)
     undisturbed, _ = in_parts(run, BLOCKS["three"])
     first, *_ = everywhere(BLOCKS["three"], lambda place: simulate(Simulation(run, place, CPU)), office)
     assert office.happened
@@ -237,16 +231,21 @@ def test_a_measurement_may_take_longer_than_the_timeout(small):
 
 
 @ON_LINUX
-@pytest.mark.parametrize("name", ["plain", "weight_diversity"])
-@pytest.mark.parametrize("algorithm", ANYWHERE)
-@pytest.mark.parametrize("schedule", [Static(Topology("ring", 5)), RandomMatching(Topology("complete", 5))], ids=str)
-@pytest.mark.covering("schedule", "algorithm", "name")
+@pytest.mark.parametrize(
+    ("schedule", "algorithm", "name"),
+    in_turn(
+        [Static(Topology("ring", 5)), RandomMatching(Topology("complete", 5))],
+        ANYWHERE,
+        ["plain", "weight_diversity", "weight_diversity", "plain"],
+    ),
+    ids=str,
+)
 def test_rows_handed_over_in_memory_are_those_that_would_be_sent(small, schedule, algorithm, name):
     """To the last bit, also with another W at every step. Their bytes are counted alike, but for a mean over all.
 
     That goes to each place, not round a ring.
     """
-    run = small(topology=schedule, algorithm=algorithm, gradient=GRADIENTS[name](), steps=8)
+    run = small(topology=schedule, algorithm=algorithm, gradient=GRADIENTS[name](), steps=5)
     sent, handed = (
         everywhere(BLOCKS["three"], lambda place: simulate(Simulation(run, place, CPU)), Office(3, shared=shared))
         for shared in (False, True)

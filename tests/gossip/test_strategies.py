@@ -19,6 +19,7 @@ from dsgd.training.recipe.learning_rates import Constant, Cosine, Multistep
 from dsgd.training.run import Run
 from dsgd.training.task import Task
 from tests.gossip.test_quarantine import spoilt
+from tests.helpers.matrices import in_turn
 from tests.helpers.post import everywhere
 from tests.helpers.rows import near
 from topologies import OnePeerExponential, Periodic, RandomMatching, Sparse, Static, Topology, isolated
@@ -33,6 +34,7 @@ EXAMPLES = {
     "until": Until(TARGET),
     "phases": Phases((Once(), Until(TARGET, most=4), Adaptive()), (5, 12)),
 }
+ORDERS = ["consensus", "adapt_then_combine", "combine_then_adapt"]
 RING = Static(Topology("ring", 8))
 D = 7
 
@@ -120,7 +122,7 @@ def test_adaptive_consensus_keeps_a_share_of_the_replica_itself():
     assert rounds == 1
 
 
-@pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
+@pytest.mark.parametrize("algorithm", ORDERS)
 @pytest.mark.parametrize(
     ("gossip", "learning_rate"),
     [
@@ -131,7 +133,7 @@ def test_adaptive_consensus_keeps_a_share_of_the_replica_itself():
     ],
 )
 def test_gossip_that_changes_nothing_is_gossip_once(small, algorithm, gossip, learning_rate):
-    once = small(algorithm=algorithm, learning_rate=learning_rate, gradient_noise=0.1)
+    once = small(algorithm=algorithm, learning_rate=learning_rate, gradient_noise=0.1, steps=4)
     assert torch.equal(final(replace(once, gossip=gossip)), final(once))
 
 
@@ -156,7 +158,7 @@ def test_repeated_is_a_power_of_w(times):
     assert rounds == times
 
 
-@pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
+@pytest.mark.parametrize("algorithm", ORDERS)
 def test_repeated_on_a_graph_is_once_on_its_power(small, algorithm):
     """Through whole runs, in each order: W^2 in place of W."""
     w = Topology("ring", 6).matrix().sparse()
@@ -295,8 +297,7 @@ def test_a_share_of_several_rounds(target, rounds):
     assert made == rounds
 
 
-@pytest.mark.parametrize("name", EXAMPLES)
-@pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
+@pytest.mark.parametrize(("algorithm", "name"), in_turn(ORDERS, EXAMPLES))
 def test_every_gossip_learns_and_keeps_the_mean(small, algorithm, name):
     from dsgd.metrics import Accuracy
 
@@ -308,14 +309,13 @@ def test_every_gossip_learns_and_keeps_the_mean(small, algorithm, name):
     torch.testing.assert_close(mean, p.mean(dim=0), rtol=1e-12, atol=1e-14)
 
 
-@pytest.mark.parametrize("name", EXAMPLES)
-@pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt"])
 @pytest.mark.parametrize(
-    "blocks",
-    [((0, 3), (1, 2, 4)), ((2,), (0, 4), (1, 3)), pytest.param(((0, 1, 2, 3, 4),), marks=pytest.mark.thorough)],
-    ids=len,
+    ("algorithm", "name", "blocks"),
+    [
+        *in_turn(ORDERS, EXAMPLES, [((0, 3), (1, 2, 4)), ((2,), (0, 4), (1, 3))]),
+        ("consensus", "until", ((0, 1, 2, 3, 4),)),
+    ],
 )
-@pytest.mark.covering("algorithm", "name", "blocks")
 def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
     run = small(
         n=5,
@@ -323,7 +323,7 @@ def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
         gossip=EXAMPLES[name],
         learning_rate=Cosine(0.2),
         model=Mlp((8,), norm="batch"),
-        steps=16,
+        steps=14 if name == "phases" else 5,
         measure_every=1,
     )
     whole = simulate(Simulation(run, Local(5), CPU))
@@ -356,23 +356,23 @@ def test_in_quarantine_the_others_gossip_among_themselves(small, name):
     run = small(topology=Static(Topology("ring", 5)), not_finite="quarantine", gossip=EXAMPLES[name])
     world = spoilt(advanced(run, 6)[1], 2)
 
-    def six_more(place):
+    def three_more(place):
         simulation = Simulation(run, place, CPU)
         here = local_state(simulation, world)
-        for _ in range(6):
+        for _ in range(3):
             here = simulation.advance(here)
         return here.ensemble.params.matrix
 
-    whole, others = six_more(Local(5)), [0, 1, 3, 4]
+    whole, others = three_more(Local(5)), [0, 1, 3, 4]
     assert whole.isfinite().all(dim=1).tolist() == [True, True, False, True, True]
     if name in ("once", "adaptive", "partial", "repeated"):  # whose rounds do not depend on who counts
         alone, expected = Simulation(replace(run, not_finite="stop"), Local(5), CPU), spoilt(world, 2, 0.0)
         alone._matrices[0] = isolated(Topology("ring", 5).matrix(), [2])
-        for _ in range(6):
+        for _ in range(3):
             expected = alone.advance(expected)
         torch.testing.assert_close(whole[others], expected.ensemble.params.matrix[others], rtol=1e-10, atol=1e-12)
     blocks = ((0, 3), (2,), (1, 4))
-    for block, part in zip(blocks, everywhere(blocks, six_more), strict=True):
+    for block, part in zip(blocks, everywhere(blocks, three_more), strict=True):
         torch.testing.assert_close(part, whole[list(block)], rtol=1e-10, atol=1e-12, equal_nan=True)
 
 

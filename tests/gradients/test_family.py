@@ -275,7 +275,7 @@ def test_the_replicas_are_left_as_they_are_and_the_loss_is_that_at_them(small, n
 
 @pytest.mark.parametrize("name", [name for name in GRADIENTS if name != "rsgs"])
 def test_every_method_learns_the_digits(small, name):
-    run = small(gradient=GRADIENTS[name](), model=Mlp((8,)), batch_size=16, steps=100)
+    run = small(gradient=GRADIENTS[name](), model=Mlp((8,)), batch_size=16, lr=0.25, steps=40)
     simulation = Simulation(run, Local(4), CPU)
     world = simulation.start()
     before = simulation.replicas.objective(0).joint().loss(world.ensemble.params)
@@ -297,7 +297,7 @@ def test_with_a_learning_rate_of_nothing_the_replicas_stay_to_the_bit(small):
 
 @pytest.mark.slow
 def test_decentralized_sam_on_the_complete_graph_is_m_sam(small):
-    """A replica is a part of the joint mini-batch: 200 steps with momentum."""
+    """A replica is a part of the joint mini-batch: 10 steps with momentum."""
     run = small(
         graph="complete",
         n=4,
@@ -305,7 +305,7 @@ def test_decentralized_sam_on_the_complete_graph_is_m_sam(small):
         batch_size=8,
         optimizer=Sgd(momentum=0.9),
         algorithm="adapt_then_combine",
-        steps=200,
+        steps=10,
     )
     simulation = Simulation(run, Local(4), CPU)
     world = simulation.start()

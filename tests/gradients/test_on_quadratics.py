@@ -58,10 +58,10 @@ def test_a_learning_rate_off_the_grid_is_not_made_up(h):
 @pytest.mark.parametrize("rho", [0.0, 0.05, 0.2, 0.45])
 def test_usam_leaves_a_saddle_as_its_closed_form(rho):
     """|y| grows by 1 + lr kappa (1 - rho kappa) a step, from 0.01 to 1."""
-    expected = ceil(log(100) / log(1 + 0.01 * 2 * (1 - 2 * rho)))
-    assert escape(Usam(rho), SADDLE, START, 0.01, 3000) == expected
-    assert escape(Usam(rho), SADDLE, START, 0.01, expected) == expected
-    assert escape(Usam(rho), SADDLE, START, 0.01, expected - 1) is None
+    expected = ceil(log(100) / log(1 + 0.1 * 2 * (1 - 2 * rho)))
+    assert escape(Usam(rho), SADDLE, START, 0.1, 3000) == expected
+    assert escape(Usam(rho), SADDLE, START, 0.1, expected) == expected
+    assert escape(Usam(rho), SADDLE, START, 0.1, expected - 1) is None
 
 
 def test_beyond_one_over_kappa_a_saddle_attracts():

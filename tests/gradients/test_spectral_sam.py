@@ -147,7 +147,7 @@ def test_the_step_is_that_of_plain_pytorch_with_one_nodes_batch_statistics(order
     ],
 )
 def test_its_covariance_has_the_trace_of_the_replicas(settings):
-    run = run_of(steps=200, lr=1e-4, measure_every=2, metrics=["consensus", "gauges"], **settings)
+    run = run_of(steps=60, lr=1e-4, measure_every=2, metrics=["consensus", "gauges"], **settings)
     ours = [row["gauge_trace_xi"] for row in dsgd.train(replace(run, gradient="spectral_sam")).history[1:]]
     theirs = [row["trace_xi"] for row in dsgd.train(run).history[1:]]
     assert np.mean(ours) == pytest.approx(np.mean(theirs), rel=0.2)
@@ -262,7 +262,12 @@ def test_it_refuses_a_custom_training_loop():
 @pytest.mark.slow
 @pytest.mark.parametrize("settings", [{"twins": ["spectral_sam"]}, {"gradient": "spectral_sam"}])
 def test_workers_compute_the_same_and_a_stored_run_opens(settings, tmp_path):
-    run = run_of(model=with_dropout, optimizer=ADAM, metrics=["accuracy", "running_loss", "preconditioned"], **settings)
+    run = run_of(
+        model=with_dropout,
+        optimizer=ADAM,
+        metrics=["accuracy", "running_loss", {"name": "preconditioned", "examples": 8}],
+        **settings,
+    )
     dsgd.train(run, backend={"name": "processes", "actors": min(3, run.n)}, out=tmp_path / "run")
     found, expected = dsgd.load(tmp_path / "run").history[-1], dsgd.train(run).history[-1]
     names = [name for name in expected if ("loss" in name or "lambda" in name) and isinstance(expected[name], float)]

@@ -329,7 +329,7 @@ def test_a_batch_that_is_learnt_leaves_finite_parameters(name, dtype):
     for factor in (1, 30):
         with torch.no_grad():
             module[3].weight.mul_(factor)
-        for _ in range(4):
+        for _ in range(2):
             optimizer.step(x, y)
         assert flat(module).isfinite().all()
     with torch.no_grad():

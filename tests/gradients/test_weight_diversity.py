@@ -62,8 +62,7 @@ def test_the_cubature_gives_the_exact_expectation_of_a_cubic(symmetric, rows_of_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rows_of_p", [1, 3])
-@pytest.mark.thorough_cases("3")
+@pytest.mark.parametrize("rows_of_p", [1, pytest.param(3, marks=pytest.mark.thorough)])
 def test_antithetic_samples_converge_to_it(symmetric, rows_of_p):
     replicas = torch.randn(4, 5, dtype=torch.float64)
     p = Params(torch.randn(1, 5, dtype=torch.float64).repeat(rows_of_p, 1), LAYOUT)
@@ -111,9 +110,9 @@ def test_stationary_offsets_have_the_linear_theorys_covariance():
     expected = 0.2**2 * s_of_ring / 8 * torch.cov(per_example.T)
     gaussian = Stationary("ring", 16, batch_size=8).gaussian(Batch(net, x, y), p, Noise(0, ((0, 0),)), When(0, 0.2))
     assert gaussian is not None
-    z = torch.randn(4000, 12, dtype=torch.float64)
+    z = torch.eye(12, dtype=torch.float64)  # offsets are linear in z, so unit vectors give the exact covariance
     offsets = torch.cat([gaussian.offsets(one) for one in z.split(1)])
-    found = offsets.T @ offsets / len(z)
+    found = offsets.T @ offsets
     assert float((found - expected).norm() / expected.norm()) < 0.1
 
 

@@ -98,11 +98,13 @@ TRACKING = {
 @pytest.mark.parametrize(
     ("name", "steps", "error"),
     [
-        pytest.param("gradient_tracking", 100, 2e-3),
         pytest.param("gradient_tracking", 380, 1e-10, marks=pytest.mark.slow),
-        pytest.param("diging", 550, 1e-10, marks=pytest.mark.slow),
-        pytest.param("momentum_tracking", 530, 1e-10, marks=pytest.mark.slow),
-        pytest.param("local steps", 900, 1e-10, marks=pytest.mark.slow),
+        ("diging", 150, 2e-3),
+        ("momentum_tracking", 150, 2e-3),
+        ("local steps", 240, 2e-3),
+        pytest.param("diging", 550, 1e-10, marks=pytest.mark.thorough),
+        pytest.param("momentum_tracking", 530, 1e-10, marks=pytest.mark.thorough),
+        pytest.param("local steps", 900, 1e-10, marks=pytest.mark.thorough),
     ],
 )
 def test_tracking_stays_exact_with_lost_links_and_unequal_presence(name, steps, error):

@@ -1,8 +1,9 @@
 """The column epsilon, against numbers of Opacus 1.6.0's RDPAccountant and of Decor's code."""
 
+import logging
 import math
-import subprocess
 import sys
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 
 import numpy as np
@@ -11,7 +12,9 @@ import pytest
 import dsgd
 from dsgd.data import Dirichlet
 from dsgd.gradients import Decor, DpSgd
+from dsgd.gradients.accountant import _opacus
 from dsgd.gradients.dp_sgd import DpSgdMechanism
+from tests.helpers.forks import FORKS
 from tests.helpers.privacy import final_epsilon, private_run, task_of
 
 
@@ -119,7 +122,13 @@ def test_epsilon_counts_the_gradients_that_each_replica_took(settings, monkeypat
     assert found == pytest.approx(max(one.get_epsilon(1e-5) for one in accountants))
 
 
+def handlers_after_importing_opacus():
+    assert "opacus" not in sys.modules
+    _opacus()
+    return repr(logging.root.handlers)
+
+
 @pytest.mark.slow
 def test_the_accountant_leaves_logging_alone():
-    code = "import logging; from dsgd.gradients.accountant import _opacus; _opacus(); print(logging.root.handlers)"
-    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "[]\n"
+    with ProcessPoolExecutor(1, FORKS) as pool:
+        assert pool.submit(handlers_after_importing_opacus).result() == "[]"

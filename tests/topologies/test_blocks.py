@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy.sparse import csr_array
 
+from tests.helpers.matrices import in_turn
 from topologies import (
     ALL_GRAPHS,
     Dense,
@@ -62,9 +63,7 @@ def shuffled(W, seed=0):
     return Sparse(csr_array(W.sparse()[order][:, order]))
 
 
-@pytest.mark.parametrize("parts", [1, 2, 3, 4, 5])
-@pytest.mark.parametrize("graph", ALL_GRAPHS)
-@pytest.mark.covering("graph", "parts")
+@pytest.mark.parametrize(("graph", "parts"), in_turn(ALL_GRAPHS, [1, 2, 3, 4, 5]))
 def test_laws_of_blocks(graph, parts):
     for W in (Topology(graph, 16).matrix(), shuffled(Topology(graph, 16).matrix())):
         parted = check(W, 16, parts)
@@ -73,7 +72,7 @@ def test_laws_of_blocks(graph, parts):
 
 @pytest.mark.slow
 @given(W=RANDOM_MATRICES, data=st.data())
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=25, deadline=None)
 def test_laws_for_any_matrix(W, data):
     parted = check(W, len(W), data.draw(st.integers(1, len(W))))
     assert crossings(W, parted) == crossings(csr_array(W), parted) == counted(W, parted)

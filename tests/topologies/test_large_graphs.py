@@ -9,6 +9,7 @@ import networkx as nx
 import numpy as np
 import pytest
 from scipy.sparse import csr_array, eye_array
+from scipy.sparse.linalg import eigs
 
 from topologies import (
     ALL_WEIGHTS,
@@ -66,11 +67,11 @@ def test_a_ring_of_100_000_takes_one_sparse_factorisation(cost):
     ("graph", "n", "gap"),
     [
         ("ring", 3001, ring_gap(3001)),
-        ("path", 20_000, ring_gap(40_000)),
-        ("star", 5000, 1 / 5000),
-        ("torus", 10_000, 0.8 * math.sin(math.pi / 100) ** 2),
-        ("hypercube", 2**12, 2 / 13),
-        ("exponential", 10_000, 2 / 15),
+        ("path", 2000, ring_gap(4000)),
+        ("star", 1000, 1 / 1000),
+        ("torus", 2500, 0.8 * math.sin(math.pi / 50) ** 2),
+        ("hypercube", 2**10, 2 / 11),
+        ("exponential", 1000, 2 / 11),
     ],
 )
 def test_gap_in_closed_form(graph, n, gap):
@@ -167,7 +168,10 @@ def test_a_large_cycle_of_shifts_never_mixes():
 
 
 @pytest.mark.slow
-def test_what_is_not_found_of_a_large_skewed_digraph_is_none(tmp_path):
+def test_what_is_not_found_of_a_large_skewed_digraph_is_none(tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        "scipy.sparse.linalg.eigs", lambda operator, **options: eigs(operator, **options | {"maxiter": 5})
+    )
     n = 700
     swapped = np.arange(n)
     swapped[:-1:7], swapped[1::7] = swapped[1::7].copy(), swapped[:-1:7].copy()

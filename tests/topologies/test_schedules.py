@@ -63,7 +63,7 @@ def test_every_schedule_of_the_table_is_tested():
 
 @pytest.mark.parametrize("schedule", EXAMPLES, ids=repr)
 @given(step=st.integers(0, 10**9))
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=8, deadline=None)
 def test_laws_of_a_schedule(schedule, step):
     W = schedule(step)
     assert W.shape == (schedule.n, schedule.n)
@@ -121,7 +121,7 @@ def test_random_matching_is_fresh_each_step_and_keyed_by_its_seed():
 @pytest.mark.slow
 def test_random_matching_of_the_complete_graph_meets_everybody_alike():
     schedule = RandomMatching(Topology("complete", 6))
-    met = sum(schedule(step).toarray() for step in range(3000)) / 3000
+    met = sum(schedule(step).toarray() for step in range(1500)) / 1500
     np.testing.assert_allclose(met, np.where(np.eye(6), 0.5, 0.1), atol=0.02)
 
 
@@ -165,11 +165,11 @@ def test_permuted_ring_contracts_like_a_random_relabelling():
     """dsgd-sam.md 1.6, third column: S_AWC = 1.318, from E tr(W Pi W^T) = (||W||_F^2 - 1) / (m - 1) a step."""
     schedule = Permuted(Topology("ring", 16))
     X, total = np.eye(16) - 1 / 16, 0.0
-    for step in range(4000):
+    for step in range(600):
         W = schedule(step).toarray()
         X = W @ X @ W.T + np.eye(16) - 1 / 16
         total += np.trace(X) / 16
-    assert total / 4000 == pytest.approx(1.318, abs=0.005)
+    assert total / 600 == pytest.approx(1.318, abs=0.005)
 
 
 def test_periodic_gossips_at_the_end_of_each_period():

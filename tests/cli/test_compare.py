@@ -145,6 +145,8 @@ def test_hostile_labels_are_text(dsgd_command, runs):
         text = (runs / name / "config.yaml").read_text()
         (kept,) = re.findall("name: (?:ring|complete)", text)
         (runs / name / "config.yaml").write_text(text.replace(kept, f"name: {to_json(odd)}"))
+        rows = [{key: row[key] for key in ("step", "test_loss_mean_model")} for row in read_history(runs / name)]
+        (runs / name / "metrics.jsonl").write_text("".join(f"{to_json(row)}\n" for row in rows))
     status, out, _ = dsgd_command("compare", "a", "b", "--out", "all.html")
     assert status == 0
     assert "\x1b" not in out
@@ -174,8 +176,9 @@ def test_what_cannot_be_compared_is_refused(dsgd_command, runs, arguments, expec
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_runs_of_a_sweep_are_drawn_as_means_over_seeds(dsgd_command, runs):
-    words = ["topology.graph=ring,complete", "seed=0,1,2", "steps=4", "measure_every=2"]
+    words = ["topology.graph=ring,complete", "seed=0,1,2", "metrics=[consensus]"]
     assert dsgd_command("run", *SMALL, *words, "--out", "sweep")[0] == 0
     assert dsgd_command("compare", "sweep", "--out", "sweep.html", "--json")[0] == 0
     page = (runs / "sweep.html").read_text().replace("\u00a0", " ")

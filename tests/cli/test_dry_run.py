@@ -90,7 +90,7 @@ def test_what_cannot_be_known_is_said_and_why(dsgd_command):
     assert (
         "time        not known: it diverges: " in dsgd_command("run", *SMALL, "learning_rate.lr=1e38", "--dry-run")[2]
     )
-    large = [*SMALL, "topology.n=100000", "model.widths=[10000]", "--dry-run"]
+    large = [*SMALL, "topology.n=10000", "model.widths=[100000]", "--dry-run"]
     status, _, err = dsgd_command("run", *large)
     assert (status, "not known: it may need more memory than is available" in err) == (0, True)
     elsewhere = dsgd_command("run", *SMALL, "backend=processes", "backend.actors=2", "--dry-run")[2]

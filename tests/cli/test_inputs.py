@@ -28,7 +28,7 @@ def net(shape, classes):
 RING, PATH = "0 1\n1 2\n2 3\n3 0\n", "0 1\n1 2\n2 3\n"
 WEIGHTS = [[0.5, 0.25, 0, 0.25], [0.25, 0.5, 0.25, 0], [0, 0.25, 0.5, 0.25], [0.25, 0, 0.25, 0.5]]
 OWN = ["topology.graph=data/net.edgelist", "topology.weights=data/w.json", "model=net", "model.weights=data/start"]
-SMALL = ["task=digits", "task.train_size=128", "steps=20", "measure_every=10", "checkpoint_every=8", "batch_size=4"]
+SMALL = ["task=digits", "task.train_size=128", "steps=4", "measure_every=4", "checkpoint_every=3", "batch_size=4"]
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def test_a_folder_is_read_elsewhere_after_its_files_are_gone(dsgd_command, data,
     monkeypatch.chdir(there)
     assert dsgd_command("report", str(moved), *plugin)[::2] == (0, "")
     assert "Graph: " in (Path(moved) / "report.html").read_text()
-    assert dsgd_command("probe", str(moved), *plugin)[0] == 0
+    assert dsgd_command("probe", str(moved), "--no-orders", *plugin)[0] == 0
     assert dsgd_command("run", f"{moved}/config.yaml", *plugin, "--out", "again")[0] == 0
     names = ("ensemble.safetensors", "metrics.jsonl", "inputs/data/net.edgelist")
     before = [(Path(moved) / name).read_bytes() for name in names]
@@ -65,7 +65,7 @@ def test_a_folder_is_read_elsewhere_after_its_files_are_gone(dsgd_command, data,
     assert Path("again/config.yaml").read_text() == (Path(moved) / "config.yaml").read_text()
     (Path(moved) / "summary.json").unlink()
     status, out, _ = dsgd_command("resume", str(moved), *plugin, "--json")
-    assert (status, json.loads(out)["resumed_at"]) == (0, 20)  # the final state
+    assert (status, json.loads(out)["resumed_at"]) == (0, 4)  # the final state
     assert [(Path(moved) / name).read_bytes() for name in names] == before
 
 
@@ -136,7 +136,7 @@ def test_a_folder_that_finds_no_room_is_left_empty(tmp_path):
 def test_a_run_may_be_called_as_its_graph_is(dsgd_command, data):
     shutil.copy(data / "net.edgelist", "ring.edgelist")
     assert dsgd_command("run", *SMALL, "topology=ring.edgelist", "name=ring.edgelist", "--out", "run")[0] == 0
-    assert dsgd_command("probe", "run")[0] == 0
+    assert dsgd_command("probe", "run", "--no-orders")[0] == 0
 
 
 def test_a_file_that_is_too_large_stays_where_it_is_and_is_told(dsgd_command, data, monkeypatch):

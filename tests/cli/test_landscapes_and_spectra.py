@@ -176,6 +176,7 @@ def test_landscapes_are_fused_and_equal_plain_pytorch(command, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_losses_that_float32_cannot_tell_apart_are_taken_in_float64(command):
     command("run", *MLP, "--out", "ring")
     found = command("landscape", "ring", "--points", "3", "--reach", "1e-6", "--out", "a.svg", "--json")
@@ -209,6 +210,7 @@ def test_a_higher_loss_at_the_centre_does_not_look_sharper():
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_two_swept_settings_make_a_grid_with_the_methods_side_by_side(command):
     command("run", *MLP[:4], MLP[-1], "batch_size=16,4", "algorithm=consensus,centralized", "--out", "grid")
     expected = [(f"batch_size = {size}", f"algorithm = {name}") for size in (4, 16) for name in ALGORITHMS]
@@ -256,7 +258,7 @@ def test_flat_missing_and_malformed_losses_are_drawn_or_left_out(values):
 @pytest.mark.slow
 def test_an_equivalence_gives_dsgd_and_two_twins_of_its_first_seed_at_each_batch_size(command, undrawn):
     options = ["--seeds", "2", "--batches", "16,32", "--points", "1", "--examples", "16", "--workers", "1"]
-    command("equivalence", *MLP, *options, "--out", "both")
+    command("equivalence", *MLP, "steps=2", *options, "--lr-factors=2", "--out", "both")
     for name, quick in QUICK.items():
         models = command(name, "both", *quick, "--out", "a.svg", "--json")["models"]
         names = ["D-SGD", "centralized", "SAM twin"]
@@ -274,8 +276,7 @@ def test_an_equivalence_gives_dsgd_and_two_twins_of_its_first_seed_at_each_batch
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("statistics", ["mix", "recalibrate"])
-@pytest.mark.parametrize("fair", ["true", "false"])
+@pytest.mark.parametrize(("statistics", "fair"), [("mix", "true"), ("recalibrate", "true"), ("recalibrate", "false")])
 def test_saved_twins_give_the_numbers_of_the_runs_own_metrics_and_its_report_draws_them(command, statistics, fair):
     metrics = "metrics=[{name: landscape, points: 3}, {name: spectrum, products: 4, probes: 1}]"
     settings = [*MLP, "model.norm=batch", f"running_statistics={statistics}", f"fair_twins={fair}"]
@@ -301,6 +302,7 @@ def test_saved_twins_give_the_numbers_of_the_runs_own_metrics_and_its_report_dra
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_twins_have_their_own_file_for_which_the_final_state_stands_in(command, dsgd_command):
     words = ["landscape", "ring", "--points", "3", "--out", "a.svg", "--json"]
     command("run", *MLP, "model.norm=batch", "twins=[centralized,rotated]", "fair_twins=true", "--out", "ring")
@@ -379,6 +381,7 @@ def test_mistakes_are_named_and_nothing_is_written(command, dsgd_command, name):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_python_draws_results_and_folders_of_a_module(tmp_path):
     def net():
         return nn.Sequential(nn.Flatten(), nn.Linear(64, 10))

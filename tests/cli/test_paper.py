@@ -1,11 +1,13 @@
 """`dsgd plot`, `dsgd table` and `dsgd.load_runs` take the folders of runs, sweeps and studies."""
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
 
 import dsgd
+from dsgd import cli
 from dsgd.algorithms import QgDsgdm
 from dsgd.errors import UserError
 
@@ -13,10 +15,16 @@ SWEEP = ["run", "task=digits", "topology.graph=ring,star", "topology.n=3", "seed
 LOOK = ["--x", "epoch", "--hue", "graph=star,ring", "--band", "none", "--log", "y"]
 
 
+@pytest.fixture(scope="module")
+def trained(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("paper") / "graphs"
+    assert cli.main([*SWEEP, "measure_every=2", "--out", str(folder)]) == 0
+    return folder
+
+
 @pytest.fixture
-def graphs(dsgd_command):
-    assert dsgd_command(*SWEEP, "measure_every=2", "--out", "graphs")[0] == 0
-    return Path("graphs")
+def graphs(trained, dsgd_command):
+    return shutil.copytree(trained, Path("graphs"))
 
 
 def test_a_sweep_becomes_a_figure_and_a_table(graphs, dsgd_command):
@@ -34,6 +42,7 @@ def test_a_sweep_becomes_a_figure_and_a_table(graphs, dsgd_command):
     assert len(found.final("consensus_distance", graph="ring").values) == 2
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_the_folder_of_the_output_is_created(graphs, dsgd_command):
     for command, out in (("plot", "figures/new/a.svg"), ("table", "tables/a.tex")):
         assert (dsgd_command(command, "graphs", "--out", out)[0], Path(out).is_file()) == (0, True)

@@ -189,7 +189,19 @@ def test_other_examples_behind_the_same_code_train_again(command):
     [
         (["run"], ["steps=4"]),
         (["run", "model.width=2,3", "--workers", "1"], ["steps=4"]),
-        pytest.param(["equivalence", "--seeds=2", "--points=2", "--workers=1"], [], marks=pytest.mark.slow),
+        pytest.param(
+            [
+                "equivalence",
+                "--seeds=1",
+                "--points=1",
+                "--examples=8",
+                "--lr-factors=none",
+                "--no-baseline",
+                "--workers=1",
+            ],
+            [],
+            marks=pytest.mark.slow,
+        ),
     ],
 )
 @pytest.mark.usefixtures("undrawn")
@@ -246,7 +258,7 @@ ELSEWHERE = [["backend=processes", "backend.actors=2", f"backend.timeout={DEADLI
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("words", [[], ELSEWHERE[1], pytest.param(ELSEWHERE[0], marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("words", [[], *ELSEWHERE])
 def test_an_error_in_training_names_the_line(command, words):
     write(model=MODEL.replace("return", "assert len(x) != 5; return"))
     assert "model.py, line 8" in command("run", *CODE, *SHORT, "batch_size=5", *words, status=1)

@@ -140,7 +140,13 @@ def test_another_source_warns_and_other_shapes_are_refused(fresh_command, own):
 
 @pytest.mark.parametrize(
     "words",
-    [["run", "seed=0,1"], pytest.param(["equivalence", "--seeds=2", "--points=1"], marks=pytest.mark.slow)],
+    [
+        ["run", "seed=0,1"],
+        pytest.param(
+            ["equivalence", "--seeds=2", "--points=1", "--examples=8", "--lr-factors=2", "--no-baseline"],
+            marks=pytest.mark.slow,
+        ),
+    ],
 )
 @pytest.mark.slow
 def test_one_run_of_many_opens(fresh_command, own, words):

@@ -57,6 +57,13 @@ def folder(trained, tmp_path):
     return tmp_path / "small"
 
 
+@pytest.fixture
+def without_curves(folder):
+    """The run keeps only its last measurement, so that its page has few figures."""
+    log = folder / "metrics.jsonl"
+    log.write_text(log.read_text().splitlines(keepends=True)[-1])
+
+
 def page_of(folder):
     return Reader((folder / "report.html").read_text(encoding="utf-8"))
 
@@ -85,7 +92,7 @@ def test_the_page_shows_curves_network_tables_and_how_to_repeat_the_run(dsgd_com
     assert "model.widths=[4]" in command
 
 
-@pytest.mark.usefixtures("undrawn")
+@pytest.mark.usefixtures("undrawn", "without_curves")
 def test_the_command_on_the_page_is_the_run_s(folder):
     made = report.made(report.record_of(folder))
     said = shlex.split(made.command)
@@ -120,7 +127,7 @@ def test_tables_as_csv_hold_every_digit(dsgd_command, folder):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("undrawn")
+@pytest.mark.usefixtures("undrawn", "without_curves")
 def test_events_have_no_empty_columns(folder):
     def columns():
         return [table.columns for table in report.made(report.record_of(folder)).tables if table.title == "Events"]
@@ -141,7 +148,7 @@ def test_a_run_that_did_not_end_has_a_page_that_says_so(dsgd_command, folder):
     assert 'class="verdicts calm"' not in (folder / "report.html").read_text()
 
 
-@pytest.mark.usefixtures("undrawn")
+@pytest.mark.usefixtures("undrawn", "without_curves")
 @pytest.mark.parametrize(("part", "note"), [("mlp", ""), ("ring", "The network is not shown, since config.yaml")])
 def test_a_page_lacks_the_network_only_if_the_graph_is_not_here(dsgd_command, folder, part, note):
     text = (folder / "config.yaml").read_text()
@@ -253,7 +260,7 @@ def test_a_study_s_folder_is_told_its_page(dsgd_command, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("undrawn")
+@pytest.mark.usefixtures("undrawn", "without_curves")
 def test_watching_ends_with_the_run_and_leaves_a_page_that_stays(dsgd_command, folder, monkeypatch):
     pages = []
     ended = threading.Event()

@@ -5,15 +5,13 @@ import json
 import os
 import re
 import signal
-import subprocess
-import sys
 
 import pytest
 
 from dsgd.config import load_config
 from tests.helpers.commands import SMALL
+from tests.helpers.forks import Command
 from tests.helpers.interrupted import rows_in
-from tests.helpers.waiting import DEADLINE, until
 
 ROW = (
     "step",
@@ -155,15 +153,11 @@ def test_a_table_tells_of_the_twins(dsgd_command):
 @pytest.mark.slow
 @pytest.mark.events
 def test_an_interrupted_run_exits_130_and_says_where_it_is(tmp_path):
-    command = [sys.executable, "-m", "dsgd.cli", "run", *SMALL, f"steps={10**9}", "--out", "here"]
-    running = subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    try:
-        until(lambda: rows_in(tmp_path / "here") or running.poll() is not None)
-        running.send_signal(signal.SIGINT)
-        _, err = running.communicate(timeout=DEADLINE)
-    finally:
-        running.kill()
-    assert running.returncode == 130, err
+    with Command("run", *SMALL, f"steps={10**9}", "--out", "here", cwd=tmp_path) as running:
+        running.until(lambda: rows_in(tmp_path / "here"))
+        running.signal(signal.SIGINT)
+        assert running.status() == 130, running.err
+        err = running.err
     assert "Traceback" not in err
     assert re.search(r"^interrupted after \d+ steps; to continue: dsgd resume here$", err, re.M)
     assert json.loads((tmp_path / "here" / "summary.json").read_text())["status"] == "interrupted"

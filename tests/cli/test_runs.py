@@ -4,6 +4,8 @@ import json
 import os
 import re
 import shlex
+import shutil
+from contextlib import chdir
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,18 +13,27 @@ from types import SimpleNamespace
 import pytest
 
 import dsgd
+from dsgd import cli
 from dsgd.cli.results import run_status, runs
 from dsgd.storage.locks import locked
 from dsgd.storage.safe_yaml import to_text
 from tests.helpers.commands import SMALL
 
 
+@pytest.fixture(scope="module")
+def originals(tmp_path_factory):
+    project = tmp_path_factory.mktemp("project")
+    with chdir(project):
+        assert cli.main(["run", *SMALL, "--out", "runs/good"]) == 0
+        assert cli.main(["run", *SMALL, "learning_rate.lr=1e38", "--out", "runs/deep/bad"]) == 1
+        assert cli.main(["run", *SMALL, "seed=0,1", "--out", "runs/both"]) == 0
+    return project / "runs"
+
+
 @pytest.fixture
-def trained(dsgd_command):
+def trained(originals, dsgd_command):
     """A finished run, one that diverged, one cut short, and a sweep."""
-    assert dsgd_command("run", *SMALL, "--out", "runs/good")[0] == 0
-    assert dsgd_command("run", *SMALL, "learning_rate.lr=1e38", "--out", "runs/deep/bad")[0] == 1
-    assert dsgd_command("run", *SMALL, "seed=0,1", "--out", "runs/both")[0] == 0
+    shutil.copytree(originals, "runs")
     cut = Path("runs/cut")
     cut.mkdir()
     (cut / "config.yaml").write_text(Path("runs/good/config.yaml").read_text())

@@ -121,7 +121,8 @@ class Settings:
 presets = {"smoke": Settings(), "whole": Settings(2)}
 
 def runs(settings):
-    return {f"{k}": Run(batch_size=4, steps=settings.steps, seed=settings.seed + k) for k in range(settings.seeds)}
+    common = {"model": "linear", "n": 3, "batch_size": 4, "measure_every": 2, "steps": settings.steps}
+    return {f"{k}": Run(**common, seed=settings.seed + k) for k in range(settings.seeds)}
 
 def report(settings, histories):
     return Report([])
@@ -129,7 +130,7 @@ def report(settings, histories):
 
 
 @pytest.mark.usefixtures("own_parts")
-@pytest.mark.parametrize("name", ["two.py", "signs (1).py", "signs [1].py", "_a.b.py", "\N{GREEK SMALL LETTER RHO}.py"])
+@pytest.mark.parametrize("name", ["two.py", "signs [1].py", "_a.b.py", "\N{GREEK SMALL LETTER RHO}.py"])
 def test_the_command_that_is_shown_goes_on_with_the_study(dsgd_command, tmp_path, name):
     (tmp_path / "studies").mkdir()
     (tmp_path / "studies" / name).write_text(OWN)

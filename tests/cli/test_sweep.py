@@ -101,7 +101,7 @@ def test_the_csv_files_hold_the_runs_and_the_table(dsgd_command):
         ),
         (["model.widths=64,32"], "model.widths: got 64; .* (at model.widths=64)"),
         (["seed=0,1", "backend.actors=2"], "backend.actors: unknown key"),
-        (["topology.n=4,100000", "model.widths=[10000]"], "memory: "),
+        (["topology.n=4,10000", "model.widths=[100000]"], "memory: "),
     ],
 )
 def test_what_cannot_be_swept_is_refused_and_leaves_nothing(dsgd_command, tmp_path, words, sentence):

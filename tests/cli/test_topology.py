@@ -33,8 +33,8 @@ def test_a_long_search_for_weights_is_announced(monkeypatch, capsys):
 
 @pytest.mark.slow
 def test_a_graph_of_too_many_edges_is_not_drawn(tmp_path):
-    with pytest.raises(ConfigError, match="got 523,776 edges to draw"):
-        draw(Topology("complete", 1024), tmp_path / "complete.svg")
+    with pytest.raises(ConfigError, match="got 51,040 edges to draw"):
+        draw(Topology("complete", 320), tmp_path / "complete.svg")
 
 
 def test_nodes_are_called_as_in_their_file(tmp_path):

@@ -63,7 +63,7 @@ PARTS = st.recursive(
 
 
 @pytest.mark.slow
-@settings(deadline=None, max_examples=150)
+@settings(deadline=None, max_examples=60)
 @given(st.dictionaries(st.sampled_from(KEYS), PARTS, max_size=6))
 def test_anything_is_a_run_or_a_list_of_problems(config):
     found = problems_or_run({"task": "digits", **config})

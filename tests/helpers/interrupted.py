@@ -8,7 +8,7 @@ SMALL = [
     "model.widths=[4]",
     "topology.n=4",
     "steps=40",
-    "measure_every=3",
+    "measure_every=6",
     "snapshot_every=7",
     "batch_size=4",
     "optimizer=adamw",
@@ -33,7 +33,7 @@ def events_of(folder):
     return [(event["event"], event.get("step")) for event in map(json.loads, lines)]
 
 
-LONG = [*SMALL[:4], "steps=200", "measure_every=10", "snapshot_every=70", "checkpoint_every=30", *SMALL[7:10]]
+LONG = [*SMALL[:4], "steps=80", "measure_every=10", "snapshot_every=35", "checkpoint_every=15", *SMALL[7:10]]
 
 
 def at_step(step):

@@ -133,12 +133,22 @@ def test_runs_that_differ_have_different_keys(settings):
 @pytest.mark.slow
 @pytest.mark.parametrize("said", CHANGES)
 def test_a_change_is_refused_by_name_and_the_same_run_continues(tmp_path, said):
+    run = a_run(**CHANGES[said](0))
+    interrupt(run, tmp_path)
+    assert_only_the_same_run_resumes(tmp_path, said, dsgd.train(run))
+
+
+@pytest.mark.parametrize("said", ["model.first.weight differs", "task.train.labels differs", "seed is 1 instead of 0"])
+def test_a_finished_run_refuses_a_change_too(tmp_path, said):
+    whole = dsgd.train(a_run(**CHANGES[said](0)), out=tmp_path)
+    assert_only_the_same_run_resumes(tmp_path, said, whole)
+
+
+def assert_only_the_same_run_resumes(out, said, whole):
     settings = CHANGES[said]
-    interrupt(a_run(**settings(0)), tmp_path)
-    for _ in ("interrupted", "finished"):
-        with pytest.raises(ConfigError, match=rf"^out: .* holds another run \(.*{re.escape(said)}"):
-            dsgd.train(a_run(**settings(1)), out=tmp_path, resume=True)
-        assert same(dsgd.train(a_run(**settings(0)), out=tmp_path, resume=True), dsgd.train(a_run(**settings(0))))
+    with pytest.raises(ConfigError, match=rf"^out: .* holds another run \(.*{re.escape(said)}"):
+        dsgd.train(a_run(**settings(1)), out=out, resume=True)
+    assert same(dsgd.train(a_run(**settings(0)), out=out, resume=True), whole)
 
 
 def test_a_variable_that_a_part_reads_counts_and_its_log_does_not(tmp_path, monkeypatch):
@@ -206,7 +216,7 @@ def test_a_changed_file_of_data_is_noticed(tmp_path, dsgd_command):
     write_table(0)
     run = a_run(task={"name": "table", "file": "rows.csv"}, model="mlp", batch_size=2)
     dsgd.train(run, out="run")
-    assert dsgd_command("probe", "run")[0] == 0
+    assert dsgd_command("probe", "run", "--no-orders")[0] == 0
     write_table(0.75)
     with pytest.raises(ConfigError, match=r"examples of rows\.csv differ"):
         dsgd.train(run, out="run", resume=True)
@@ -235,7 +245,7 @@ def test_commands_refuse_a_changed_model_of_a_plug_in(tmp_path, dsgd_command):
     plugins.load(file)
     dsgd.train(a_run(task={"name": "digits", "train_size": 16}, model="bent"), out="run")
     file.write_text(PLUGIN + "# a remark\n")
-    assert dsgd_command("probe", "run", "--plugin", str(file))[0] == 0
+    assert dsgd_command("probe", "run", "--no-orders", "--plugin", str(file))[0] == 0
     file.write_text(PLUGIN.replace("Tanh", "Sigmoid"))
     for command in (["probe", "run"], ["landscape", "run", "--out", "plane.svg"]):
         status, _, said = dsgd_command(*command, "--plugin", str(file))

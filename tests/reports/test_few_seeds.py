@@ -117,6 +117,11 @@ def test_costs_small_shares_and_other_settings_have_no_far_seed():
     assert far_seed(ACCURACY, [0, 1, 2], [0.10, 0.10, 0.13]) is None
 
 
+def test_a_far_seed_without_settings_is_named_alone():
+    sentence = far_seed("test_loss", [0, 1, 2], [20, 20, 40]).sentence("", "the loss")
+    assert sentence == "seed 2 is far from the other seeds, and counts in the mean: the loss is 40.0, against 20.0"
+
+
 def test_each_point_has_either_its_single_runs_or_an_interval():
     curve = mean_curve("", [(0, [1, 2, 3, 4, 5]), (1, [1, None, 3, 4, 5])], "auto")
     assert curve.lo == [pytest.approx(t_interval([1, 2, 3, 4, 5]).lo), None]

@@ -159,6 +159,7 @@ def test_a_list_of_unknown_replicas_is_not_placed():
         ({"aggregation": {"name": "median"}}, "not for the run's aggregation rule"),
     ],
 )
+@pytest.mark.usefixtures("undrawn")
 def test_a_note_says_where_replicas_do_not_simply_average(trained, changed, note):
     record = record_of(trained)
     record = replace(record, config=record.config | changed, rows=[])

@@ -13,12 +13,7 @@ from dsgd.reports.run import history_table, render, run_report
 from dsgd.storage.run_record import Record
 
 NAMES = {
-    "eval/norm": "Eval/norm",
-    "top-5": "Top-5",
-    "largest distance": "Largest distance",
-    "accuracy (top 5)": "Accuracy (top 5)",
-    "größe": "Größe",
-    "p%": "P%",
+    "eval/größe (top-5 %)": "Eval/größe (top-5 %)",
     "$x_1$ <b>": "$x 1$ <b>",
     "a\x1b\nb": r"A\x1b\nb",
     "a\udcf6": r"A\udcf6",

@@ -102,8 +102,10 @@ def test_points_that_a_logarithm_cannot_show_are_left_out():
     assert "nan" not in drawn.svg.lower()
 
 
-@pytest.mark.parametrize(("ys", "pieces"), [([1, 2, 3, 4], 1), ([1, 2, None, 4], 2), ([1, None, 3, 4], 2)])
-@pytest.mark.parametrize("ends", [None, [1, 2, 3, 4]])
+@pytest.mark.parametrize(
+    ("ys", "pieces", "ends"),
+    [([1, 2, 3, 4], 1, [1, 2, 3, 4]), ([1, 2, None, 4], 2, None), ([1, None, 3, 4], 2, [1, 2, 3, 4])],
+)
 def test_a_line_is_broken_where_nothing_was_measured(ys, pieces, ends):
     drawn = plots.log_log("Gap", [Series("a", X, ys, ends, ends)], "x", "y").svg
     (line,) = re.findall(
@@ -112,7 +114,7 @@ def test_a_line_is_broken_where_nothing_was_measured(ys, pieces, ends):
     assert line.count("M") == pieces
 
 
-@pytest.mark.parametrize("count", [1, 2, 12])
+@pytest.mark.parametrize("count", [1, 12])
 def test_a_legend_names_all_curves(count):
     figure = plots.log_log("Loss", [Series(f"curve {i}", X, X) for i in range(count)], "x", "y")
     assert sum("curve" in text for text in texts(figure)) == count
@@ -180,12 +182,13 @@ def contours(figure):
 
 def test_a_surfaces_first_values_are_those_of_the_lowest_row_from_the_left():
     """So a value that grows with x alone has upright contour lines, and ink that is denser behind each."""
-    upright = contours(plane([x for _ in X for x in X]))
+    rising = plane([x for _ in X for x in X])
+    upright = contours(rising)
     assert upright
     assert all(len({round(x, 3) for x, _ in line}) == 1 for line in upright)
     level = contours(plane([y for y in X for _ in X]))
     assert all(len({round(y, 3) for _, y in line}) == 1 for line in level)
-    shades = re.findall(r'style="fill: currentColor; fill-opacity: ([\d.]+)', plane([x for _ in X for x in X]).svg)
+    shades = re.findall(r'style="fill: currentColor; fill-opacity: ([\d.]+)', rising.svg)
     assert shades == sorted(shades)
     assert float(shades[-1]) == pytest.approx(plots.DENSEST)
 

@@ -25,6 +25,7 @@ from dsgd.training.recipe.learning_rates import Cosine, Multistep
 from dsgd.training.recipe.optimizers import AdamW, Lamb, Sgd
 from tests.gossip.test_strategies import EXAMPLES
 from tests.helpers.algorithms import ANYWHERE
+from tests.helpers.matrices import in_turn
 from topologies import (
     ALL_SCHEDULES,
     BaseK,
@@ -90,9 +91,7 @@ def test_every_schedule_is_here():
     assert OF_EACH_KIND.keys() == ALL_SCHEDULES.keys()
 
 
-@pytest.mark.parametrize("schedule", OF_EACH_KIND)
-@pytest.mark.parametrize("algorithm", ANYWHERE)
-@pytest.mark.covering("algorithm", "schedule")
+@pytest.mark.parametrize(("algorithm", "schedule"), in_turn(ANYWHERE, OF_EACH_KIND))
 def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algorithm, schedule):
     if (algorithm, schedule) == ("gradient_tracking", "epidemic_local"):  # refused, since the mean moves
         algorithm = "noloco"
@@ -106,8 +105,8 @@ def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algor
         twins=(WeightDiversity(), Plain()),
         gradient_noise=0.1,
         dtype="float32",
-        metrics=(Consensus(), Accuracy()),
-        measure_every=3,
+        metrics=(Consensus(), Accuracy(every=0)),
+        measure_every=6,
         steps=12,
     )
     assert_goes_on(run, tmp_path / "run", sorted(chance.sample(range(1, run.steps), 2)))
@@ -121,11 +120,11 @@ def test_every_method_begun_again_is_the_same_run(small, tmp_path, name):
         model=Mlp((6,), norm="batch"),
         batch_size=8,
         optimizer=Sgd(momentum=0.9),
-        metrics=(Accuracy(), Gauges()),
-        measure_every=4,
-        steps=16,
+        metrics=(Accuracy(every=0), Gauges()),
+        measure_every=6,
+        steps=12,
     )
-    assert_goes_on(run, tmp_path / "run", [5, 13])
+    assert_goes_on(run, tmp_path / "run", [5])
 
 
 @pytest.mark.parametrize("name", GOSSIPS)
@@ -135,7 +134,7 @@ def test_every_gossip_begun_again_is_the_same_run(small, tmp_path, name):
         model=Mlp((6,), norm="batch"),
         batch_size=8,
         learning_rate=Cosine(0.2),
-        metrics=(Consensus(), Accuracy()),
+        metrics=(Consensus(), Accuracy(every=0)),
         measure_every=4,
         steps=16,
         dtype="float32",

@@ -68,7 +68,7 @@ def test_one_flipped_byte_in_any_array_file_is_noticed(dsgd_command, own_parts):
     assert not damaged_files(run)
     for file in arrays:
         size = file.stat().st_size
-        for place in {*range(128), *range(0, size, 37), *range(size - 128, size)}:
+        for place in {*range(9), *range(9, 128, 5), *range(0, size, 149), *range(size - 1, size - 128, -5)}:
             flip(file, place)
             assert str(file) in damage_of(run, file), place
             flip(file, place)

@@ -32,7 +32,7 @@ def test_a_run_whose_disk_is_full_stops_where_that_is_asked(dsgd_command, monkey
 
 
 LIMIT = "could not be written (File too large); raise the limit on file sizes (ulimit -f), then dsgd resume here"
-LARGE = [*SMALL, "model.widths=[64]", "snapshot_every=0", "measure_every=20"]
+LARGE = [*SMALL, "twins=[]", "model.widths=[64]", "snapshot_every=0", "measure_every=20"]
 
 
 def test_a_run_whose_result_finds_no_room_says_so_early_and_resumes(dsgd_command):
@@ -50,7 +50,7 @@ def test_a_run_whose_result_finds_no_room_says_so_early_and_resumes(dsgd_command
 
 @pytest.mark.slow
 def test_a_run_whose_measurements_find_no_room_resumes(dsgd_command):
-    often = [*SMALL, "snapshot_every=0", "measure_every=1"]
+    often = [*SMALL, "twins=[]", "snapshot_every=0", "measure_every=1"]
     assert dsgd_command("run", *often, "--out", "whole")[0] == 0
     with files_up_to(Path("whole/metrics.jsonl").stat().st_size // 2):
         status, _, err = dsgd_command("run", *often, "--out", "here")

@@ -18,6 +18,7 @@ import pytest
 from dsgd import cli
 from dsgd.backends import processes, supervisor
 from dsgd.recording.checkpoints import generations
+from dsgd.recording.recorded import Recorder
 from dsgd.storage.run_folder import read_history, read_summary
 from tests.helpers.doomed import gated
 from tests.helpers.forks import Command, ended
@@ -31,19 +32,17 @@ pytestmark = [pytest.mark.slow, pytest.mark.events]
 
 def test_a_killed_run_goes_on(tmp_path, whole):
     folder = tmp_path / "run"
-    with Command("run", *LONG, "--out", folder, hold=at_step(155)) as command:
+    with Command("run", *LONG, "--out", folder, hold=at_step(72)) as command:
         command.held()
         command.signal(signal.SIGKILL)
         assert command.status() == -signal.SIGKILL
     assert cli.main(["resume", str(folder), "--strict"]) == 0
-    assert read_summary(folder)["resumed_at"] == 150
+    assert read_summary(folder)["resumed_at"] == 60
     assert_same_run(folder, whole)
 
 
 def die_at_file_operation(number):
     """Kill this process as it is about to open, make, rename or remove a file, the `number`-th time after a step."""
-    from dsgd.recording.recorded import Recorder
-
     stepped, done, begun = Recorder.stepped, itertools.count(1), []
 
     def listen(event, _):
@@ -57,12 +56,12 @@ def die_at_file_operation(number):
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 8))])
 def test_killed_at_any_moment_again_and_again_it_goes_on(tmp_path, whole, seed):
     chance, folder = random.Random(seed), tmp_path / "run"
-    words = ("run", *LONG, "checkpoint_every=5", "--out", str(folder))
+    words = ("run", *LONG, "checkpoint_every=2", "--out", str(folder))
     for _ in range(3):
         status, _, err = ended(*words, prepare=partial(die_at_file_operation, chance.randint(1, 120)))
         assert status == -signal.SIGKILL, err
         words = ("resume", str(folder), "--strict")
-    assert cli.main(list(words)) == 0
+    assert cli.main([*words, "checkpoint_every=15"]) == 0
     assert_same_run(folder, whole)
 
 
@@ -80,6 +79,7 @@ def test_two_processes_in_one_folder(tmp_path, dsgd_command):
         assert first.status() == 143
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_a_terminated_study_continues_by_the_command_that_it_says(tmp_path, dsgd_command):
     words = ["study", "momentum_and_adam", "--preset", "smoke", "--out", str(tmp_path / "out")]
     with Command(*words, hold=("dsgd.study.sweeps.trainer:Remaining.took", None)) as first:
@@ -137,17 +137,20 @@ def whole_in_two(tmp_path_factory):
     return folder
 
 
-def hold_workers(folder):
-    """Let the workers of this process's run wait after step 65, until they are asked to stop."""
+def hold_workers(folder, assign=setattr):
+    """Let the workers of this process's run wait after step 35, until they are asked to stop."""
     supervise, pass_on_stop = processes.supervise, supervisor.Attempt._pass_on_stop
 
     def pass_on_and_open(attempt):
         pass_on_stop(attempt)
         if attempt._stop_asked:
-            attempt.run.learning_rate.open(65)
+            attempt.run.learning_rate.open(35)
 
-    supervisor.Attempt._pass_on_stop = pass_on_and_open
-    processes.supervise = lambda fleet, terms, run, *others: supervise(fleet, terms, gated(run, folder, 65), *others)
+    def supervise_gated(fleet, terms, run, *others):
+        return supervise(fleet, terms, gated(run, folder, 35), *others)
+
+    assign(supervisor.Attempt, "_pass_on_stop", pass_on_and_open)
+    assign(processes, "supervise", supervise_gated)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="a process's children are looked up in /proc")
@@ -161,17 +164,24 @@ def test_of_a_killed_owner_no_process_is_left_and_its_run_goes_on_to_the_same_bi
     assert len(started) >= 3
     until(lambda: not any(map(alive, started)))
     assert cli.main(["resume", str(folder), "--strict"]) == 0
-    assert read_summary(folder)["resumed_at"] >= 30
+    assert read_summary(folder)["resumed_at"] >= 15
     assert_same_run(folder, whole_in_two)
 
 
 def test_a_run_in_several_processes_goes_on_there_to_the_same_bits_and_here_to_the_same_numbers(tmp_path, whole_in_two):
     """Plain SGD with a small step: AdamW would make another order of sums another run."""
     folder = tmp_path / "run"
-    with Command("run", *CALM, *TWO, "--out", folder, prepare=partial(hold_workers, tmp_path)) as command:
-        command.until(lambda: generations(folder))
-        command.signal(signal.SIGTERM)
-        assert command.status() == 143, command.err
+    measured = Recorder.measured
+
+    def measured_and_terminated(recorder, row):
+        measured(recorder, row)
+        if row["step"] == 20:
+            signal.raise_signal(signal.SIGTERM)
+
+    with pytest.MonkeyPatch.context() as patch:
+        hold_workers(tmp_path, patch.setattr)
+        patch.setattr(Recorder, "measured", measured_and_terminated)
+        assert cli.main(["run", *CALM, *TWO, "--out", str(folder)]) == 143
     shutil.copytree(folder, tmp_path / "here")
     assert cli.main(["resume", str(folder), "--strict"]) == 0
     assert_same_run(folder, whole_in_two)

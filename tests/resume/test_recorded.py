@@ -18,6 +18,8 @@ from dsgd.storage.run_folder import read_history
 from dsgd.training.provenance import own_modules, plugins
 from tests.helpers.fixtures import forget_files
 
+pytestmark = pytest.mark.usefixtures("undrawn")
+
 FILES = {
     "c.yaml": "topology: {graph: g.edgelist}\nsteps: 4\nbatch_size: 4\noptimizer: {name: sgd, momentum: 0.5}\n",
     "g.edgelist": "0 1\n1 2\n",
@@ -57,12 +59,13 @@ EDITS = {
 }
 CODE = ["--model", "net.py:net", "--data", "data.py:load"]
 TABLE = ["task=table", "task.file=rows.csv", "model=linear"]
+BRIEF = ["--seeds=1", "--points=1", "--examples=8", "--no-baseline"]
 KINDS = {
     "run": ["run", "c.yaml", "checkpoint_every=2"],
     "run without a checkpoint": ["run", "c.yaml"],
     "sweep": ["run", "c.yaml", "lr=0.1,0.2", "checkpoint_every=2"],
     "tuning": ["tune", "c.yaml", "lr=0.1,0.2", "--widen=1", "--minimize=test_loss_mean_model"],
-    "equivalence": ["equivalence", "c.yaml", "--seeds=2", "--points=1", "--examples=8", "--no-baseline"],
+    "equivalence": ["equivalence", "c.yaml", *BRIEF, "--lr-factors=2"],
     "study": ["study", "own.py"],
 }
 
@@ -85,6 +88,24 @@ def command(dsgd_command, own_parts, tmp_path):
     for name, text in FILES.items():
         Path(name).write_text(text)
     return fresh
+
+
+@pytest.fixture(scope="module")
+def known_results():
+    return {}
+
+
+@pytest.fixture
+def uninterrupted(command, known_results):
+    """The results of a command in the unedited project. The first test that asks trains them."""
+
+    def results_of(*words):
+        if words not in known_results:
+            assert command(*words, "--out", "whole")[0] == 0
+            known_results[words] = results("whole")
+        return known_results[words]
+
+    return results_of
 
 
 def interrupt(command, *words):
@@ -114,15 +135,25 @@ def edit(name):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "inputs"),
-    [*((kind, inputs) for kind in [*KINDS][:-1] for inputs in ("code", "table")), ("study", "study")],
+    [
+        ("run", "code"),
+        ("run", "table"),
+        ("run without a checkpoint", "table"),
+        ("sweep", "code"),
+        ("sweep", "table"),
+        ("tuning", "code"),
+        ("tuning", "table"),
+        ("equivalence", "table"),
+        ("study", "study"),
+    ],
 )
-def test_a_resume_gives_the_original_result_or_names_the_file(command, kind, inputs):
+def test_a_resume_gives_the_original_result_or_names_the_file(command, uninterrupted, kind, inputs):
     given, code, names = {
         "code": (CODE, CODE, ["net.py", "blocks.py", "data.py"]),
         "table": (TABLE, [], ["c.yaml", "g.edgelist", "rows.csv"]),
         "study": ([], ["--study", "own.py"], ["own.py", "g.edgelist", "rows.csv"]),
     }[inputs]
-    assert command(*KINDS[kind], *given, "--out", "whole")[0] == 0
+    expected = uninterrupted(*KINDS[kind], *given)
     interrupt(command, *KINDS[kind], *given, "--out", "begun")
 
     if kind != "study":
@@ -135,7 +166,7 @@ def test_a_resume_gives_the_original_result_or_names_the_file(command, kind, inp
         status, _, err = command("resume", "../project/out", *code)
         assert Path.cwd().name == "elsewhere"
         os.chdir("../project")
-        assert contents("out") == before if status else results("out") == results("whole")
+        assert contents("out") == before if status else results("out") == expected
         return status, err
 
     for name in names:
@@ -156,15 +187,15 @@ def test_a_resume_gives_the_original_result_or_names_the_file(command, kind, inp
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["run", "sweep", "tuning", "equivalence"])
-def test_the_code_shows_the_way_to_the_directory_of_a_folder_on_storage(command, kind, tmp_path):
-    assert command(*KINDS[kind], *CODE, "--out", "whole")[0] == 0
+def test_the_code_shows_the_way_to_the_directory_of_a_folder_on_storage(command, uninterrupted, kind, tmp_path):
+    expected = uninterrupted(*KINDS[kind], *CODE)
     interrupt(command, *KINDS[kind], *CODE, "--out", "lost", "--storage", str(tmp_path / "kept"))
     shutil.rmtree("lost")
     os.remove("c.yaml")
     os.chdir("../elsewhere")
     code = ["--model", "../project/net.py:net", "--data", "../project/data.py:load"]
     status, _, err = command("resume", "new", "--storage", "../kept", *code)
-    assert (status, results("new")) == (0, results("../project/whole")), err
+    assert (status, results("new")) == (0, expected), err
 
 
 @pytest.mark.slow
@@ -241,18 +272,18 @@ def test_a_moved_project_resumes_from_its_new_directory(command):
 
 
 @pytest.mark.slow
-def test_a_tuning_ignores_edits_while_it_runs(command, monkeypatch):
-    assert command(*KINDS["tuning"], *TABLE, "--out", "whole")[0] == 0
+def test_a_tuning_ignores_edits_while_it_runs(command, uninterrupted, monkeypatch):
+    expected = uninterrupted(*KINDS["tuning"], *TABLE)
     monkeypatch.setattr(Recorder, "stepped", lambda self, step: edit("c.yaml"))
     (row,) = json.loads(command(*KINDS["tuning"], *TABLE, "--out", "out", "--json")[1])["table"]
     assert dsgd.load_config(row["command"].split()[2], TABLE).optimizer.momentum == 0.5
-    assert (len(results("out")), results("out")) == (3, results("whole"))
+    assert (len(results("out")), results("out")) == (3, expected)
 
 
 @pytest.mark.slow
 def test_an_equivalence_outlives_the_run_folder_that_configured_it(command):
     assert command("run", *TABLE, "n=2", "steps=4", "batch_size=4", "--out", "one")[0] == 0
-    interrupt(command, "equivalence", "one", *KINDS["equivalence"][2:], "--out", "out")
+    interrupt(command, "equivalence", "one", *BRIEF, "--seeds=2", "--out", "out")
     shutil.rmtree("one")
     status, _, err = command("resume", "out")
     assert (status, len(results("out"))) == (0, 6), err  # each seed has two rivals

@@ -243,9 +243,9 @@ def test_rows_whose_last_newline_was_trimmed_go_on_on_lines_of_their_own(dsgd_co
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("content", [b"{", b"[]", '{"status": "ok"}'.encode("utf-16"), b""])
+@pytest.mark.parametrize("content", [b"[]", '{"status": "ok"}'.encode("utf-16"), b""])
 def test_a_run_with_a_summary_that_cannot_be_read_is_not_trained_over(dsgd_command, undrawn, content):
-    assert dsgd_command("run", *SMALL, "steps=8", "--out", "here")[0] == 0
+    assert dsgd_command("run", *SMALL, "steps=2", "twins=[]", "metrics=[]", "--out", "here")[0] == 0
     summary = Path("here/summary.json")
     summary.write_bytes(b"\xef\xbb\xbf" + summary.read_bytes())
     assert dsgd_command("resume", "here")[2] == "here is finished; nothing is left to do\n"

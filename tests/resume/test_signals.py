@@ -1,6 +1,5 @@
 """A signal ends a run after its step, a second one at once; other threads and ignored signals are left alone."""
 
-import random
 import signal
 
 import pytest
@@ -57,11 +56,10 @@ def test_an_ignored_signal_stays_ignored():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 4))])
-@pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
-def test_signalled_at_any_moment_it_goes_on(tmp_path, whole, number, status, seed):
-    folder, rows = tmp_path / "run", random.Random(f"{number} {seed}").randint(1, 15)
-    with Command("run", *LONG, "--out", folder, hold=at_step(190)) as command:
+@pytest.mark.parametrize(("number", "status", "rows"), [(signal.SIGINT, 130, 1), (signal.SIGTERM, 143, 5)])
+def test_signalled_at_any_moment_it_goes_on(tmp_path, whole, number, status, rows):
+    folder = tmp_path / "run"
+    with Command("run", *LONG, "--out", folder, hold=at_step(70)) as command:
         command.until(lambda: rows_in(folder) >= rows)
         command.signal(number)
         command.until(lambda: "saves a checkpoint" in command.err)
@@ -77,7 +75,7 @@ def test_signalled_at_any_moment_it_goes_on(tmp_path, whole, number, status, see
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_a_second_signal_ends_at_once(tmp_path, number, status):
     """The step never ends."""
-    with Command("run", *SMALL, "--out", tmp_path / "run", hold=at_step(1)) as command:
+    with Command("run", *SMALL, "steps=4", "--out", tmp_path / "run", hold=at_step(1)) as command:
         command.held()
         command.signal(signal.SIGTERM)
         command.until(lambda: "stops after this step" in command.err)

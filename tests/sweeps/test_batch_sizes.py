@@ -53,6 +53,7 @@ def test_a_sweep_from_python_shows_the_scaled_rate_and_reuses_the_runs_without_s
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seeds", "warns"), [("0,1", False), ("3,4", True)])
+@pytest.mark.usefixtures("undrawn")
 def test_two_commands_warn_only_if_the_second_may_have_meant_to_add_seeds(dsgd_command, recwarn, seeds, warns):
     for words in ("batch_size=8 lr=0.05 seed=0,1,2", f"batch_size=32 lr=0.2 seed={seeds}"):
         assert dsgd_command("run", *SMALL, "steps=1", *words.split(), "--out", "out")[0] == 0

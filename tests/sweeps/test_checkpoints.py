@@ -32,8 +32,16 @@ KINDS = {
     "batch norm": {"model": lambda shape, classes: nn.Sequential(nn.Flatten(), nn.BatchNorm1d(64), nn.Linear(64, 10))},
 }
 kinds = pytest.mark.parametrize(
-    "kind", [*[*KINDS][:2], *(pytest.param(k, marks=pytest.mark.slow) for k in [*KINDS][2:])]
+    "kind", [*[*KINDS][:2], *(pytest.param(k, marks=pytest.mark.slow) for k in [*KINDS][2:])], scope="module"
 )
+
+
+@pytest.fixture(scope="module")
+def whole(kind, tmp_path_factory):
+    """The folder of the uninterrupted sweep."""
+    folder = tmp_path_factory.mktemp("whole")
+    dsgd.sweep(seeded(**KINDS[kind]), folder)
+    return folder
 
 
 class Crashes:
@@ -58,25 +66,23 @@ def saved(folder):
 
 
 @kinds
-def test_a_signal_saves_and_the_same_call_continues(kind):
+def test_a_signal_saves_and_the_same_call_continues(kind, whole):
     runs = seeded(**KINDS[kind])
     with pytest.raises(Terminated):
         dsgd.sweep(runs, "cut", observers=[Signals(5)])
     assert states("cut") == ["waiting", "waiting"]
     dsgd.sweep(runs, "cut", observers=[steps := Steps()])
     assert (steps[0], saved("cut")) == (6, [[10], [10]])
-    dsgd.sweep(runs, "whole")
-    assert_same_bits("cut", "whole")
+    assert_same_bits("cut", whole)
 
 
 @kinds
-def test_more_steps_continue_from_the_final_state(kind):
+def test_more_steps_continue_from_the_final_state(kind, whole):
     for length in (6, 8):  # the longer run evaluates at 8, but not at 6
         short = dsgd.sweep(seeded(**KINDS[kind], steps=length), "grown")
     dsgd.sweep(seeded(**KINDS[kind]), "grown", observers=[steps := Steps()])
     assert sorted(steps) == [9, 9, 10, 10]
-    dsgd.sweep(seeded(**KINDS[kind]), "whole")
-    assert_same_bits("grown", "whole")
+    assert_same_bits("grown", whole)
     stored = dsgd.load_runs("grown", replaced=True).select(steps=8)
     assert {key.without(["steps"]): rows for key, rows in stored.items()} == dict(short)
 
@@ -177,16 +183,16 @@ def test_a_checkpoint_that_cannot_be_taken_warns_and_ends_no_run(monkeypatch, ca
 )
 def test_workers_save_by_time_and_at_a_signal_and_obey_callbacks(how, monkeypatch):
     monkeypatch.setattr("dsgd.study.sweeps.sweep.KeptRuns", partial(KeptRuns, runs_a_worker=1))
-    runs, signals = seeded(steps=60, twins=["centralized"]), Signals(12)
+    runs, signals = seeded(steps=40, twins=["centralized"]), Signals(12)
     # Workers wait for this hook, so they cannot finish before the signal.
-    callback = SimpleNamespace(stop_training=lambda row: signals.stepped(row["step"]) or row["step"] == 48)
+    callback = SimpleNamespace(stop_training=lambda row: signals.stepped(row["step"]) or row["step"] == 32)
     with pytest.raises(Terminated):
         dsgd.sweep(runs, "cut", observers=[callback], checkpoint_minutes=1e-12, **how)
     assert max(map(len, saved("cut"))) > 1
     for out in ("cut", "whole"):
         found = dsgd.sweep(runs, out, observers=[callback], **how)
     assert max(resumed_at("cut"))[0] >= 12
-    assert [rows[-1]["step"] for rows in found.values()] == [48, 48]
+    assert [rows[-1]["step"] for rows in found.values()] == [32, 32]
     assert_same_bits("cut", "whole")
 
 

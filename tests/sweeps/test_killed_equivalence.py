@@ -8,11 +8,12 @@ from pathlib import Path
 import pytest
 
 from dsgd.storage.run_folder import read_events
-from tests.helpers.forks import Command, ended
+from dsgd.training.engine.simulation import Simulation
+from tests.helpers.forks import Command
 from tests.helpers.sweeps import WORDS, assert_same_bits, current, resumed_at
 from tests.helpers.waiting import DEADLINE
 
-# The process that takes step 50 first writes its PID, and waits until it may go on.
+# The process that takes step 15 first writes its PID, and waits until it may go on.
 PLUGIN = """
 import os, time
 from pathlib import Path
@@ -22,7 +23,7 @@ advance = Simulation.advance
 
 def held(self, world, spend=False):
     folder = Path({folder!r})
-    while world.step == 50 and not (folder / "go").exists():
+    while world.step == 15 and not (folder / "go").exists():
         (folder / f"pid-{{os.getpid()}}").touch()
         time.sleep(0.05)
     return advance(self, world, spend)
@@ -38,20 +39,23 @@ CASES = [
 
 
 @pytest.mark.parametrize("where", CASES)
-def test_at_most_one_interval_is_repeated(where, tmp_path):
+@pytest.mark.usefixtures("own_parts", "undrawn")
+def test_at_most_one_interval_is_repeated(where, tmp_path, dsgd_command, monkeypatch):
+    monkeypatch.setattr(Simulation, "advance", Simulation.advance)  # undoes the plug-in's patch after the test
     Path("held.py").write_text(PLUGIN.format(folder=str(tmp_path)))
     options = ["--plugin", "held.py", "--json"]
-    words = ["equivalence", *WORDS, "n=4", "steps=80", "checkpoint_every=20", "--seeds", "2", *options]
+    brief = ["--seeds=2", "--points=2", "--examples=16", "--lr-factors=none"]
+    words = ["equivalence", *WORDS, "n=4", "steps=20", "checkpoint_every=6", *brief, *options]
     with Command(*words, *where, "--out", "cut") as command:
-        command.until(lambda: any(tmp_path.glob("pid-*")) and any(tmp_path.glob("cut/runs/*/checkpoints/ckpt-000040")))
+        command.until(lambda: any(tmp_path.glob("pid-*")) and any(tmp_path.glob("cut/runs/*/checkpoints/ckpt-000012")))
         os.kill(int(max(tmp_path.glob("pid-*")).name.removeprefix("pid-")), signal.SIGKILL)
         Path("go").touch()
         assert command.status() == (0 if where else -signal.SIGKILL), command.err
-        out = command.out if where else ended("resume", "cut", *options)[1]
+        out = command.out if where else dsgd_command("resume", "cut", *options)[1]
     restarts = (one for run in current("cut") for one in read_events(run.path) if "restarts_left" in one)
-    assert [*(one["step"] for one in restarts), *(step for steps in resumed_at("cut") for step in steps)] == [40]
+    assert [*(one["step"] for one in restarts), *(step for steps in resumed_at("cut") for step in steps)] == [12]
     same_sums = [] if where == RAY else where  # a task adds as the driver does, so no second cluster is needed
-    status, whole, err = ended(*words, *same_sums, "--out", "whole")
+    status, whole, err = dsgd_command(*words, *same_sums, "--out", "whole")
     assert status == 0, err
     assert json.loads(out.replace('"cut', '"whole')) == json.loads(whole)
     assert_same_bits("cut", "whole")

@@ -136,10 +136,12 @@ class Folder:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 30))])
-def test_the_readers_give_what_fresh_single_runs_give(seed, dsgd_command, undrawn):
+@pytest.mark.parametrize(
+    ("seed", "repeats"), [(0, 1), *(pytest.param(seed, 2, marks=pytest.mark.thorough) for seed in range(5))]
+)
+def test_the_readers_give_what_fresh_single_runs_give(seed, repeats, dsgd_command, undrawn):
     draw = random.Random(seed)
     folder = Folder(draw, dsgd_command)
-    for move in ["sweep", *draw.sample(MOVES * 2, 2 * len(MOVES)), "resume"]:
+    for move in ["sweep", *draw.sample(MOVES * repeats, repeats * len(MOVES)), "resume"]:
         folder.make(move)
         folder.check()

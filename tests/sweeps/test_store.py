@@ -162,6 +162,8 @@ def test_an_interrupted_resume_has_given_more_steps_to_the_runs_of_all_jobs(dsgd
         dsgd.sweep(seeded([seed], steps=1), "out")
     with patch("dsgd.recording.recorded.Recorder.stepped", side_effect=KeyboardInterrupt):
         assert "0 of 2 runs are finished" in dsgd_command("resume", "out", "steps=3")[2]
+    with pytest.raises(dsgd.ConfigError, match=r"got no finished run; .*It has .*2 replaced"):
+        dsgd.load_runs("out")
     assert dsgd_command("resume", "out")[0] == 0
     assert [run.contents.summary["steps"] for run in current("out")] == [3, 3]
 

@@ -112,19 +112,22 @@ class Gpu(TorchDispatchMode):
         index = HOST if target.type != "cuda" else current_device() if target.index is None else target.index
         if self.error and launches:
             raise RuntimeError(self.error)
-        self._check(name, waits, args, kwargs, given, index)
+        if launches or waits or len(given) > 1:  # a view of one tensor cannot fail
+            self._check(name, waits, args, kwargs, given, index)
         if "device" in kwargs and index != HOST:
             kwargs["device"] = torch.device("cpu")
         with _on_host(here), self._drawing() if draws else nullcontext():
             if name == "sparse_compressed_tensor":  # it keeps its arguments, which must stay the host's
                 args = (*(part.clone() for part in args[:3]), *args[3:])
-            kernel = with_rounded_factors(func, args) if self.numbers else func
+            kernel = with_rounded_factors(func, args) if self.numbers and launches else func
             results = kernel(*args, **kwargs) if self.numbers or not launches else uncomputed(func, args, kwargs)
-        for tensor in tensors_in(results if index != HOST else ()):
-            self._adopt(tensor, index)
+        outputs = tensors_in(results)
+        if index != HOST:
+            for tensor in outputs:
+                self._adopt(tensor, index)
         if launches:
             self.launches += 1
-            self.moved += _bytes_moved(func, name, given, tensors_in(results))
+            self.moved += _bytes_moved(func, name, given, outputs)
             if self.tape and self.numbers:
                 self.tape.add(kernel, args, kwargs, results)
         return results

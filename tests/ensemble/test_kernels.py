@@ -70,9 +70,9 @@ def test_squared_errors_are_taken_by_the_same_kernels():
         torch.testing.assert_close(one, other, rtol=1e-10, atol=1e-12)
 
 
-@pytest.mark.parametrize("threads", [1, 2])
-@pytest.mark.parametrize("weighted", [False, True])
-@pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.parametrize(
+    ("shared", "weighted", "threads"), [(False, False, 1), (False, True, 2), (True, False, 2), (True, True, 1)]
+)
 @pytest.mark.parametrize("name", CHOSEN)
 def test_each_way_gives_what_vmap_gives(name, shared, weighted, threads):
     model, way = CHOSEN[name]

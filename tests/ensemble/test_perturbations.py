@@ -19,9 +19,9 @@ def gaussian_moment(powers):
 def test_exact_for_every_monomial_up_to_the_degree(rank, rule, degree):
     found = rule(rank, torch.empty(0, dtype=torch.float64))  # type: ignore[operator]
     assert found.degree == degree
-    for chosen in itertools.combinations_with_replacement(range(rank), degree):
-        for total in range(degree + 1):
-            powers = tuple(chosen[:total].count(i) for i in range(rank))
+    for total in range(degree + 1):
+        for chosen in itertools.combinations_with_replacement(range(rank), total):
+            powers = tuple(chosen.count(i) for i in range(rank))
             value = (found.weights * (found.points ** torch.tensor(powers)).prod(dim=1)).sum()
             assert float(value) == pytest.approx(gaussian_moment(powers), abs=1e-12)
 

@@ -24,6 +24,12 @@ def gpu(request):
 
 
 @pytest.fixture
+def short_lanczos(monkeypatch):
+    """An equivalence takes two Lanczos steps: later ones repeat their operations."""
+    monkeypatch.setattr("dsgd.study.equivalence.plan.MOST_LANCZOS_STEPS", 2)
+
+
+@pytest.fixture
 def no_waiting():
     """A call from which on, for the rest of the test, whatever waits for the device is an error."""
     yield lambda: torch.cuda.set_sync_debug_mode("error")

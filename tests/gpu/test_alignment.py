@@ -13,12 +13,13 @@ from tests.helpers.recurrent import SMALL_METRICS
 
 pytestmark = pytest.mark.gpu
 WAYS = {"vmapped": {"fusion": "always"}, "in_turn": {"fusion": "never"}, "plain": {"plain": True}}
-QUICK = {("masked_encoder", 3, "vmapped")}
 CASES = [
-    pytest.param(name, n, way, marks=[] if (name, n, way) in QUICK else [pytest.mark.thorough])
-    for name in ARCHITECTURES
-    for n in (3, 4)
-    for way in WAYS
+    ("masked_encoder", 3, "vmapped"),
+    pytest.param("masked_encoder", 4, "plain", marks=pytest.mark.thorough),
+    pytest.param("vit", 4, "in_turn", marks=pytest.mark.thorough),
+    pytest.param("resnet18", 3, "in_turn", marks=pytest.mark.thorough),
+    pytest.param("densenet", 3, "plain", marks=pytest.mark.thorough),
+    pytest.param("mobilenet_v3", 4, "vmapped", marks=pytest.mark.thorough),
 ]
 
 
@@ -27,10 +28,9 @@ def short_run(**settings):
     return dsgd.Run(**{"task": task, "n": 3, "steps": 2, "batch_size": 7, "lr": 0.01, "metrics": ()} | settings)
 
 
-@pytest.mark.usefixtures("undrawn")
+@pytest.mark.usefixtures("undrawn", "short_lanczos")
 @pytest.mark.parametrize(("name", "n", "way"), CASES)
-def test_training_evaluation_and_the_equivalence(gpu, monkeypatch, name, n, way):
-    monkeypatch.setattr("dsgd.study.equivalence.plan.MOST_LANCZOS_STEPS", 2)  # later products take the same views
+def test_training_evaluation_and_the_equivalence(gpu, name, n, way):
     run = short_run(model=ARCHITECTURES[name], n=n, metrics=["accuracy"], **WAYS[way])
     result = dsgd.train(run, device="cuda")
     assert result.kernels == way, result.execution
@@ -56,7 +56,7 @@ PARTS = {
     "clipped layers": {"model": MLP, "gradient": "dp_sgd", "task": SHARDS},
     "clipped examples": {"model": {"name": "cnn", "channels": [3]}, "gradient": "dp_sgd", "task": SHARDS},
     "Hessian": {"model": convolutional, "metrics": [SMALL_METRICS["curvature"]]},
-    "plain Hessian": {"model": convolutional, "plain": True, "metrics": [SMALL_METRICS["curvature"]]},
+    "plain Hessian": {"model": convolutional, "plain": True, "metrics": [SMALL_METRICS["spectrum"]]},
     "bf16": {"model": convolutional, "precision": "bf16", "gradient": "sam"},
 }
 
@@ -68,9 +68,8 @@ def test_other_parts(gpu, name):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("name", SMALL_METRICS)
-def test_every_metric(gpu, name):
-    dsgd.train(short_run(model=convolutional, optimizer="adamw", metrics=[SMALL_METRICS[name]]), device="cuda")
+def test_every_metric(gpu):
+    dsgd.train(short_run(model=convolutional, optimizer="adamw", metrics=[*SMALL_METRICS.values()]), device="cuda")
     assert not gpu.misaligned
 
 

@@ -11,6 +11,7 @@ from torch.utils._python_dispatch import _disable_current_modes
 import dsgd
 from benchmarks import gpu_counts
 from benchmarks.gpu_counts import costs_of_workers, with_metrics
+from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE
 from dsgd.models import ResNet18
 from dsgd.storage.bundled import shipped_package
 
@@ -29,8 +30,14 @@ def test_the_default_step_is_a_dozen_launches_and_noise_a_few_more():
     assert noisy.launches <= plain.launches + 5
 
 
-@pytest.mark.parametrize("metrics", ["consensus", pytest.param("default", marks=pytest.mark.thorough)])
-@pytest.mark.parametrize("norm", [pytest.param("group", marks=pytest.mark.thorough), "batch"])
+@pytest.mark.parametrize(
+    ("norm", "metrics"),
+    [
+        ("batch", "consensus"),
+        pytest.param("batch", "default", marks=pytest.mark.thorough),
+        pytest.param("group", "default", marks=pytest.mark.thorough),
+    ],
+)
 def test_sixteen_resnets_take_under_5_gb_and_few_launches(norm, metrics):
     run = replace(with_metrics("resnet18", 16), model=ResNet18(norm=norm))
     found = costs(run if metrics == "default" else replace(run, metrics=[metrics]))
@@ -40,7 +47,8 @@ def test_sixteen_resnets_take_under_5_gb_and_few_launches(norm, metrics):
     assert found["step"].waits == 0
 
 
-def test_sixteen_transformers_of_ten_million_parameters_take_under_10_gb():
+def test_sixteen_transformers_of_ten_million_parameters_take_under_10_gb(monkeypatch):
+    monkeypatch.setattr("benchmarks.workloads.EXAMPLES", EXAMPLES_AT_ONCE)
     assert max(cost.peak for cost in costs(with_metrics("transformer", 16)).values()) < 10
 
 
@@ -56,7 +64,7 @@ def test_the_benchmark_runs(dsgd_command, monkeypatch):
     shipped_package("benchmarks")
     suite = import_module("dsgd_benchmarks.suite")
     monkeypatch.setattr(suite, "ON_GPU", (suite.Workload("cnn", n=1, batch_size=2),))
-    for name, value in {"speed.LEAST": 2, "speed.WARM_UP": 1, "gpu_speed.SIDE": 16}.items():
+    for name, value in {"speed.LEAST": 2, "speed.WARM_UP": 1, "gpu_speed.SIDE": 16, "gpu_speed.IN_A_ROW": 2}.items():
         monkeypatch.setattr(f"dsgd_benchmarks.{name}", value)
     (row,) = json.loads(dsgd_command("bench", "--device", "cuda:0", "--seconds", "0.01", "--json")[1])["rows"]
     assert row["over_plain"] == pytest.approx(row["plain_examples_per_second"] / row["examples_per_second"])

@@ -15,6 +15,7 @@ from dsgd.models import Cosine, Mlp
 from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.settings.registry import KINDS
+from tests.helpers.host import outside_gpu, train_on_both
 from tests.helpers.node_loops import example
 from tests.helpers.own_algorithms import Median, Weighed
 from tests.helpers.recurrent import SMALL_METRICS
@@ -74,7 +75,7 @@ CASES |= {name: {"aggregation": name, "graph": "complete", "n": 6, "links": "los
 ABSENT = {"name": "table", "absent_in": [[0, 0, 1], [1, 1, 3], [2, 2]]}
 ONE_WAY = {"name": "lossy", "probability": 0.4, "one_way": True}
 JITTER = {"step_time": "10 ms", "spread": 0.5}
-BATCH_NORM = {"model": {"name": "resnet8", "norm": "batch"}}
+BATCH_NORM = {"model": {"name": "cnn", "channels": [4, 6], "norm": "batch"}}
 CASES |= {
     "torch's optimizer": {"optimizer": torch.optim.Adam},
     "twins": {"model": "cnn", "twins": ["centralized", "average_direction_sam"]},
@@ -92,7 +93,7 @@ CASES |= {
     "neighbours": {"algorithm": Median(), "graph": "star"},
     "unequal speeds": {"algorithm": "ad_psgd", "network": {"name": "lan", "spread": 1}, "model": "cnn"},
     "ad_psgd, failures": {"algorithm": "ad_psgd", "links": [ABSENT, "lossy"]},
-    "stale": BATCH_NORM | {"max_staleness": 2, "network": JITTER, "links": ABSENT},
+    "stale": {"model": {"name": "resnet8", "norm": "batch"}, "max_staleness": 2, "network": JITTER, "links": ABSENT},
     "stale, after the update": {"algorithm": "adapt_then_combine", "max_staleness": 1, "network": JITTER},
     "stale, a rule": {"max_staleness": 2, "network": JITTER, "attack": "sign_flip", "aggregation": "clipped_gossip"},
     "gossip learning": {"algorithm": example("gossip_learning.py", "GossipLearning")(), "max_staleness": 2},
@@ -118,6 +119,9 @@ DRIFT = {
 DRAW = ("random_direction", "average_direction", "tram", "qsgd", "noise", "dp_sgd", "decor")
 DECIDE_BY_NUMBERS = ("until", "quarantine", "torch's optimizer", *RULES, *(set(KINDS["attack"].table) - {"none"}))
 DECIDE_BY_NUMBERS += ("stale, a rule", "gossip learning", "chosen peers")
+DEEP = ("resnet20", "imagenet_resnet")  # resnet8 and test_protocol have their layers
+STEPPED = [name for name in CASES if name not in DEEP]
+STEPPED += [pytest.param(name, marks=pytest.mark.thorough) for name in DEEP]
 
 
 def last_state(run, device, before_last=lambda: None):
@@ -125,16 +129,21 @@ def last_state(run, device, before_last=lambda: None):
     world = simulation.advance(simulation.advance(simulation.start()))
     before_last()
     state = simulation.advance(world).ensemble
-    torch.cuda.set_sync_debug_mode("default")
+    if device == "cuda":
+        torch.cuda.set_sync_debug_mode("default")
     return {name: leaf.cpu() for name, leaf in gather_parameters(simulation, state).items()}
 
 
-@pytest.mark.parametrize("name", CASES)
-@pytest.mark.thorough_cases("resnet20", "imagenet_resnet")  # resnet8 and test_protocol have their layers
+@pytest.mark.parametrize("name", STEPPED)
 def test_a_step(small, no_waiting, name):
     run = small(**CASES[name])
     found = last_state(run, "cuda", *([] if name in DECIDE_BY_NUMBERS else [no_waiting]))
-    torch.testing.assert_close(found, last_state(run, "cuda" if name in DRAW else "cpu"), rtol=1e-7, atol=1e-9)
+    if name in DRAW:
+        expected = last_state(run, "cuda")
+    else:
+        with outside_gpu():
+            expected = last_state(run, "cpu")
+    torch.testing.assert_close(found, expected, rtol=1e-7, atol=1e-9)
 
 
 @pytest.mark.parametrize("name", KINDS["compressor"].table)
@@ -150,10 +159,11 @@ def test_a_message_has_the_bytes_of_the_cpus(name):
 @pytest.mark.parametrize("name", KINDS["metric"].table)
 def test_a_metric(small, name):
     """But for the scores of noise that is drawn on the device."""
-    metric = SMALL_METRICS[name] if name in ("smoothing", "stability_edge", "uncertainty") else name
+    costly = "smoothing", "stability_edge", "uncertainty", "spectrum", "equivalence", "preconditioned", "landscape"
+    metric = SMALL_METRICS[name] if name in costly else name
     parts = DRIFT if name == "drift" else {"task": Digits(train_size=64, test_size=40), "metrics": [metric]}
     run = small(steps=3, optimizer="adamw", lr=0.01, **parts)
-    on_gpu, on_cpu = (dsgd.train(run, device=device).history[-1] for device in ("cuda", "cpu"))
+    on_gpu, on_cpu = (result.history[-1] for result in train_on_both(run))
     on_cpu |= {
         key: on_gpu[key] for key in on_cpu if name == "uncertainty" and ("isotropic" in key or "leafwise" in key)
     }
@@ -164,7 +174,7 @@ def test_a_metric(small, name):
 def test_tokens_that_weigh_equally(small, loss):
     parts = {"task": texts(), "model": Language(), "metrics": ["accuracy", "perplexity"], "micro_batch_size": 2}
     run = small(loss=loss, algorithm="centralized", batch_size=3, steps=2, **parts)
-    on_gpu, on_cpu = (dsgd.train(run, device=device).history[-1] for device in ("cuda", "cpu"))
+    on_gpu, on_cpu = (result.history[-1] for result in train_on_both(run))
     assert on_gpu == near(on_cpu, rel=1e-4, abs=1e-7)
 
 
@@ -176,7 +186,22 @@ def test_the_best_replicas_by_their_own_validation_examples(small):
     torch.testing.assert_close(on_gpu.params, on_cpu.params)
 
 
-@pytest.mark.parametrize("name", MODULES)
+@pytest.mark.parametrize(
+    "name",
+    [
+        "cumulative batch norm",
+        "dropout",
+        "drop path",
+        "attention dropout",
+        "lstm",
+        "recomputed",
+        "tied",
+        "frozen and unused",
+        "lazy",
+        "weight norm",
+        "spectral norm",
+    ],
+)
 def test_a_users_module_repeats_its_numbers_whatever_was_drawn_before(small, name):
     run = small(model=MODULES[name], n=2)
     once = last_state(run, "cuda")

@@ -16,6 +16,7 @@ from dsgd.training.engine.simulation import Simulation
 from tests.helpers.architectures import conv_norm, head
 from tests.helpers.commands import SMALL
 from tests.helpers.fleets import close
+from tests.helpers.host import train_on_cpu
 from tests.helpers.recurrent import SMALL_METRICS
 
 pytestmark = pytest.mark.gpu
@@ -38,7 +39,7 @@ def convolutional():
     return nn.Sequential(conv_norm(1, 4, 3), conv_norm(4, 4, 3), nn.Tanh(), *head(4))
 
 
-@pytest.mark.usefixtures("failing_in_step_3")
+@pytest.mark.usefixtures("failing_in_step_3", "undrawn", "short_lanczos")
 @pytest.mark.parametrize(
     "command",
     ["run", "run compile=true", "run --sweep", "equivalence --seeds=1 --points=1 --examples=8 --lr-factors=none"],
@@ -46,7 +47,9 @@ def convolutional():
 def test_the_printed_command_continues_from_the_last_checkpoint(gpu, dsgd_command, monkeypatch, command):
     monkeypatch.setattr("dsgd.study.equivalence.cost._seconds", lambda *_: 1.0)
     monkeypatch.setattr("dsgd.study.sweeps.trainer.holds_much_gpu_memory", lambda device: True)
-    status, _, err = dsgd_command(*command.split(), *SMALL, "steps=4", "checkpoint_every=2", "--out", "run")
+    status, _, err = dsgd_command(
+        *command.split(), *SMALL, "topology.n=3", "steps=4", "checkpoint_every=2", "--out", "run"
+    )
     line = [line for line in err.splitlines() if ILLEGAL in line][-1]
     assert status == 1
     assert "plain=true turns off all GPU fast paths; the last checkpoint is of step 2" in line
@@ -60,14 +63,16 @@ def test_the_printed_command_continues_from_the_last_checkpoint(gpu, dsgd_comman
 
 
 @pytest.mark.usefixtures("failing_in_step_3")
-@pytest.mark.parametrize("model", [convolutional, {"name": "resnet8", "norm": "batch"}], ids=["own", "built in"])
+@pytest.mark.parametrize(
+    "model", [convolutional, {"name": "cnn", "channels": [4, 6], "norm": "batch"}], ids=["own", "built in"]
+)
 def test_a_program_continues_with_plain(gpu, small, tmp_path, model):
-    run = small(model=model, steps=4, twins=["centralized"], optimizer={"name": "sgd", "momentum": 0.9}, lr=0.01)
+    run = small(model=model, n=3, steps=4, twins=["centralized"], optimizer={"name": "sgd", "momentum": 0.9}, lr=0.01)
     how = {"out": tmp_path / "run", "checkpoint_every": 2, "resume": True}
     with pytest.raises(GpuError, match=f"^{ILLEGAL}; .*plain=true.* checkpoint is .*2"):
         dsgd.train(run, **how)
     gpu.error = ""
-    close(dsgd.train(replace(run, plain=True), **how), dsgd.train(run, device="cpu"), 1e-7)
+    close(dsgd.train(replace(run, plain=True), **how), train_on_cpu(run), 1e-7)
     assert read_summary(tmp_path / "run")["resumed_at"] == 2
 
 

@@ -94,7 +94,9 @@ def test_only_training_steps_are_captured(small, captures, model):
 
 def test_the_curvature_of_a_cnn_keeps_cudnn(small, watch):
     enabled = watch(lambda name, _: torch.backends.cudnn.enabled if name == "convolution" else None)
-    dsgd.train(small(model="cnn", steps=1, metrics=[SMALL_METRICS["curvature"]]), device="cuda")
+    dsgd.train(
+        small(model={"name": "cnn", "channels": [3]}, steps=1, metrics=[SMALL_METRICS["curvature"]]), device="cuda"
+    )
     assert set(enabled) == {True}
 
 
@@ -144,10 +146,11 @@ def test_plain_turns_off_every_fast_path(small, watch, captures):
         return "batched products" if name == "baddbmm" else None
 
     paths = watch(path_of)
-    cnn = small(model=nn.Sequential(nn.Conv2d(1, 4, 3), nn.Conv2d(4, 4, 3), *head(4)), steps=1, metrics=["accuracy"])
-    mlp = small(model="mlp", n=129, batch_size=1, steps=1, metrics=())
+    module = nn.Sequential(nn.Conv2d(1, 4, 3), nn.Conv2d(4, 4, 3), *head(4))
+    cnn = small(task={"name": "digits", "train_size": 16, "test_size": 9}, model=module, steps=1, metrics=["accuracy"])
+    linear = small(model="linear", n=129, batch_size=1, steps=1, metrics=())
     for plain in (True, False):
-        for run in (cnn, mlp):
+        for run in (cnn, linear):
             dsgd.train(replace(run, plain=plain), device="cuda")
         stacks = packs([small(plain=plain, seed=seed) for seed in (0, 1)])
         assert (len(set(paths)), len(captures), len(stacks)) == ((0, 0, 2) if plain else (4, 1, 1))

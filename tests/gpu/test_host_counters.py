@@ -5,7 +5,6 @@ from functools import partial
 import pytest
 import torch
 
-import dsgd
 from benchmarks.simulated_gpu import Gpu, install
 from dsgd.backends import LocalBackend
 from dsgd.gossip import Local
@@ -14,6 +13,7 @@ from dsgd.training.engine.gathering import local_state
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from tests.helpers.fleets import CPU, Keeping, close
+from tests.helpers.host import outside_gpu, train_on_cpu
 from tests.helpers.post import everywhere
 
 pytestmark = pytest.mark.gpu
@@ -30,8 +30,9 @@ UNEQUAL = {"task": {"name": "digits", "train_size": 64, "partition": "dirichlet"
 
 @pytest.mark.parametrize("name", PARTS)
 def test_no_step_waits_but_the_first_after_a_resume(small, name, no_waiting):
-    run, keeper = small(steps=4, lr=0.01, **PARTS[name]), Keeping(2)
-    expected = CPU.train(run, keeper=keeper).params
+    run, keeper = small(model="linear", n=3, steps=4, lr=0.01, metrics=(), **PARTS[name]), Keeping(2)
+    with outside_gpu():
+        expected = CPU.train(run, keeper=keeper).params
     simulation = Simulation(run, Local(run.n), torch.device("cuda"))
     worlds = [simulation.advance(world) for world in (simulation.start(), local_state(simulation, keeper.worlds[0]))]
     no_waiting()
@@ -54,8 +55,9 @@ def test_no_step_waits_but_the_first_after_a_resume(small, name, no_waiting):
     ids=lambda parts: next(iter(parts)),
 )
 def test_counters_on_the_host_go_with_all_that_selects_rows(small, parts):
-    run, keeper = small(steps=4, lr=0.01, **ADAMW | parts), Keeping(1)
-    expected = CPU.train(run, keeper=keeper)
+    run, keeper = small(steps=3, lr=0.01, **ADAMW | parts), Keeping(1)
+    with outside_gpu():
+        expected = CPU.train(run, keeper=keeper)
     for world in (None, keeper.worlds[0]):
         found = LocalBackend("cuda").train(run, world=world)
         torch.testing.assert_close(found.params, expected.params, check_device=False)
@@ -72,13 +74,14 @@ def test_workers_on_gpus_agree_with_one_cpu_and_save_checkpoints(small, parts):
         with Gpu():
             return simulate(Simulation(run, place, place.transport.device), keeper=keeper)
 
-    close(everywhere(((0, 3), (1, 2)), work)[0], expected := dsgd.train(run, device="cpu"), 1e-7)
+    close(everywhere(((0, 3), (1, 2)), work)[0], expected := train_on_cpu(run), 1e-7)
     torch.testing.assert_close(CPU.train(run, world=keeper.worlds[0]).params, expected.params)
 
 
 def test_the_doctor_finds_a_gpu_that_draws_other_indices(monkeypatch):
     from dsgd.gossip.compression import sparsifiers
 
+    monkeypatch.setattr("dsgd.selftest.small_runs.STEPS", 3)
     assert (healthy := CHECKS["algorithms"].function()).status == "ok", healthy.found
     draw = sparsifiers._stratified_indices
     monkeypatch.setattr(

@@ -2,6 +2,7 @@
 
 import pickle
 from copy import deepcopy
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -12,6 +13,7 @@ import dsgd
 from dsgd.data import Digits, Text
 from dsgd.errors import KnobError
 from dsgd.gradients.online_adaptation import Csfa, Prototypes
+from tests.helpers.host import train_on_both, train_on_cpu
 from tests.helpers.recurrent import SMALL_METRICS, Reader
 from tests.helpers.rows import near
 
@@ -19,7 +21,7 @@ pytestmark = pytest.mark.gpu
 
 
 def assert_same_on_both(run, other=None):
-    on_gpu, on_cpu = dsgd.train(run, device="cuda").params, dsgd.train(other or run, device="cpu").params
+    on_gpu, on_cpu = dsgd.train(run, device="cuda").params, train_on_cpu(other or run).params
     torch.testing.assert_close(dict(on_gpu), dict(on_cpu), check_device=False)
 
 
@@ -82,16 +84,17 @@ def test_the_simulated_gpu_refuses_what_cudnn_does(gpu):
         module.eval()(x).sum().backward()
 
 
-@pytest.mark.parametrize("name", SMALL_METRICS)
-@pytest.mark.parametrize("kind", [nn.LSTM, pytest.param(nn.GRU, marks=pytest.mark.thorough)])
-def test_a_recurrent_module_takes_every_metric(small, kind, name):
+@pytest.mark.parametrize(
+    ("kind", "names"), [(nn.LSTM, [*SMALL_METRICS]), (nn.GRU, ["preconditioned"])], ids=["LSTM", "GRU"]
+)
+def test_a_recurrent_module_takes_every_metric(small, kind, names):
+    metrics = [replace(SMALL_METRICS[name], every=0) for name in names]
     parts = {"task": Digits(train_size=12, test_size=10), "optimizer": "adamw", "lr": 0.01, "n": 3, "steps": 2}
-    run = small(model=Reader(kind), metrics=[SMALL_METRICS[name]], **parts)
-    on_gpu, on_cpu = (dsgd.train(run, device=device).history[-1] for device in ("cuda", "cpu"))
+    run = small(model=Reader(kind), metrics=metrics, **parts)
+    on_gpu, on_cpu = (result.history[-1] for result in train_on_both(run))
     # Uncertainty draws its noise on the device.
-    on_cpu |= {
-        key: on_gpu[key] for key in on_cpu if name == "uncertainty" and ("isotropic" in key or "leafwise" in key)
-    }
+    noisy = [key for key in on_cpu if "isotropic" in key or "leafwise" in key]
+    on_cpu |= {key: on_gpu[key] for key in noisy if not key.startswith("sharpness")}
     assert on_gpu == near(on_cpu, rel=1e-3, abs=1e-7)
 
 

@@ -9,6 +9,7 @@ from torch.nn import functional as F
 
 import dsgd
 from tests.cli.test_plain_code import CODE, DATA, MODEL, write
+from tests.helpers.host import outside_gpu
 from tests.helpers.own_modules import ODD, TEST, around, run_of
 from tests.helpers.sweeps import Signals, resumed_at, seeded
 
@@ -42,13 +43,21 @@ def loss_of(module):
         return float(F.cross_entropy(module(TEST[0].to(device_of(module))).cpu(), TEST[1]))
 
 
+def sharpness_and_share(result):
+    sharpness = result.measure("curvature", examples=8, probes=0)["lambda_max"]
+    return sharpness, result.probe(examples=8, own_shards=False)["share"]
+
+
 @pytest.fixture(params=["in memory", "in a folder"])
 def out(request, tmp_path):
     return tmp_path if request.param == "in a folder" else None
 
 
-@pytest.mark.parametrize("model", MODELS)
-@pytest.mark.thorough_cases("in memory-layers", "in a folder-layers")  # "batch norm" has these layers too
+@pytest.mark.parametrize(
+    ("model", "out"),
+    [("built in", "in memory"), ("built in", "in a folder"), ("batch norm", "in a folder"), ("plain way", "in memory")],
+    indirect=["out"],
+)
 def test_every_method_of_a_result(model, out):
     run = run_of(MODELS[model], steps=2, keep_best=LOSS)
     result = dsgd.train(run, device="cuda", out=out)
@@ -59,10 +68,9 @@ def test_every_method_of_a_result(model, out):
     assert result.measure("accuracy")[LOSS] == pytest.approx(last[LOSS], rel=1e-5)
 
     on_cpu = replace(result, params={name: leaf.cpu() for name, leaf in result.params.items()})
-    found, expected = (one.measure("curvature", examples=8, probes=0)["lambda_max"] for one in (result, on_cpu))
-    assert found == pytest.approx(expected, rel=1e-3)
-    found, expected = (one.probe(examples=8, own_shards=False)["share"] for one in (result, on_cpu))
-    assert found == pytest.approx(expected, rel=1e-3)
+    with outside_gpu():
+        expected = sharpness_and_share(on_cpu)
+    assert sharpness_and_share(result) == pytest.approx(expected, rel=1e-3)
 
     assert result.to_target(LOSS, 10.0).steps.value == 0
     assert not any(map(torch.is_tensor, last.values()))  # `table` hands these to pandas
@@ -72,7 +80,7 @@ def test_every_method_of_a_result(model, out):
 
 def test_a_probe_fits_the_orders():
     result = dsgd.train(run_of(MODELS["layers"], steps=2), device="cuda")
-    assert result.probe(examples=8, orders=True)["slopes"]
+    assert result.probe(examples=8, orders=True, pairs=8)["slopes"]
 
 
 def test_a_run_that_stops_early(out):

@@ -12,7 +12,6 @@ from dsgd.ensemble.perturbations import cloud
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.gossip import Local
 from dsgd.gossip.mixing import neighbours, operator_by, operator_of_blocks
-from tests.helpers.tiers import combinations
 from tests.helpers.torch_flags import USERS_FLAGS
 from topologies import Dense, Static, Topology
 
@@ -68,15 +67,11 @@ def _shrinking(small, **parts):
     return abs(1 - norms[0] / norms[1])
 
 
-SETTINGS = [("tf32", "default"), ("full", "high"), ("bf16", "medium")]
-ALGORITHMS = ["dsgd", "gradient_tracking"]
-
-
 @pytest.mark.parametrize(
-    ("algorithm", "settings"), combinations(ALGORITHMS, SETTINGS, kept=[*zip(ALGORITHMS, SETTINGS, strict=False)])
+    ("algorithm", "precision", "flags"),
+    [("dsgd", "tf32", "default"), ("gradient_tracking", "full", "high"), ("dsgd", "bf16", "medium")],
 )
-def test_gossip_does_not_shrink_the_model(small, algorithm, settings):
-    precision, flags = settings
+def test_gossip_does_not_shrink_the_model(small, algorithm, precision, flags):
     USERS_FLAGS[flags]()
     assert _shrinking(small, precision=precision, algorithm=algorithm) < 1e-5
 

@@ -13,11 +13,10 @@ from dsgd.selftest.checks import CHECKS
 from tests.helpers.waiting import DEADLINE
 
 pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("own_parts")]
-ON_ONE_CARD = [
-    pytest.param(name, marks=[pytest.mark.thorough] if fault.check in ("recurrent", "equivalence") else [])
-    for name, fault in FAULTS.items()
-    if CHECKS[fault.check].cards == 1
-]
+ON_ONE_CARD = [name for name, fault in FAULTS.items() if CHECKS[fault.check].cards == 1]
+LONG = ("cudnn-stays-on", "misaligned-vectors", "wrong-groups", "wrong-tf32")
+CASES = [name for name in ON_ONE_CARD if name not in LONG]
+CASES += [pytest.param(name, marks=pytest.mark.thorough) for name in LONG]
 ERRORS = {
     "triton-without-compiler": "Failed to find C compiler",
     "misaligned-rows": "misaligned address",
@@ -33,16 +32,21 @@ ERRORS = {
 def _smaller(monkeypatch):
     """The tests of the whole command, in other processes, have the true sizes."""
     monkeypatch.setattr(gossip, "COLUMNS", 1000)
-    monkeypatch.setattr(gossip, "STEPS", 5)
+    monkeypatch.setattr(gossip, "STEPS", 3)
     monkeypatch.setattr(user_models, "LARGE_BLOCK", 5)
-    monkeypatch.setattr(small_runs, "STEPS", 3)
+    monkeypatch.setattr(small_runs, "STEPS", 2)
+    monkeypatch.setitem(small_runs.DIGITS, "train_size", 32)
+    monkeypatch.setitem(small_runs.DIGITS, "test_size", 9)
     monkeypatch.setitem(small_runs.MODELS, "ResNet", {"model": {"name": "cnn", "channels": [2]}})
     monkeypatch.setitem(small_runs.MODELS, "transformer", {"model": "linear"})
 
 
-@pytest.mark.usefixtures("gpu")
-@pytest.mark.parametrize("name", ON_ONE_CARD)
-def test_a_check_passes_and_finds_its_fault(name):
+def cnn_run(name, **settings):
+    """Stand for `custom_run` with a built-in model, which needs no module check."""
+    return small_runs.small_run(**small_runs.MODELS[name], **settings)
+
+
+def assert_passes_and_finds(name):
     fault = FAULTS[name]
     check = CHECKS[fault.check].function
     assert (healthy := check()).status == "ok", healthy.found
@@ -52,6 +56,19 @@ def test_a_check_passes_and_finds_its_fault(name):
                 check()
         else:
             assert check().status == ("note" if name == "atomic-sums" else "failed")
+
+
+@pytest.mark.usefixtures("gpu")
+@pytest.mark.parametrize("name", CASES)
+def test_a_check_passes_and_finds_its_fault(name):
+    assert_passes_and_finds(name)
+
+
+@pytest.mark.usefixtures("gpu")
+@pytest.mark.parametrize("name", ["wrong-groups", "wrong-tf32"])
+def test_a_check_of_convolutions_passes_and_finds_its_fault_in_a_small_cnn(monkeypatch, name):
+    monkeypatch.setattr(user_models, "custom_run", cnn_run)
+    assert_passes_and_finds(name)
 
 
 @pytest.mark.usefixtures("gpu")

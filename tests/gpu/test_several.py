@@ -18,6 +18,7 @@ from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory import footprint_of
 from tests.helpers.fleets import FAILING, Keeping, Kept, close, patient_terms
+from tests.helpers.host import train_on_cpu
 from tests.helpers.post import everywhere
 
 pytestmark = pytest.mark.gpu
@@ -26,13 +27,16 @@ BLOCKS = (0, 3), (1, 2)
 
 @pytest.fixture
 def run(small):
-    return small(model="cnn", steps=4, metrics=["consensus", "accuracy", "gradient_noise"], optimizer="adamw", lr=0.01)
+    task = {"name": "digits", "train_size": 64, "test_size": 20}
+    return small(
+        task=task, model="cnn", steps=4, metrics=["consensus", "accuracy", "gradient_noise"], optimizer="adamw", lr=0.01
+    )
 
 
 def test_a_process_for_each_card_gives_the_local_numbers(run, request):
     if request.config.getoption("--simulated-gpu") or torch.cuda.device_count() < 2:
         pytest.skip("NCCL needs two real cards")
-    close(ProcessesBackend().train(run), dsgd.train(run, device="cpu"), 1e-7)
+    close(ProcessesBackend().train(run), train_on_cpu(run), 1e-7)
 
 
 @pytest.mark.usefixtures("gpu")
@@ -41,13 +45,13 @@ def test_a_numbered_gpu_is_taken_and_the_current_one_stays(run, tmp_path):
     assert {leaf.device.index for leaf in dsgd.train(run, device="cuda:2").params.values()} == {2}
     assert torch.cuda.current_device() == 0
     dsgd.train(run, device="cuda:3", out=tmp_path / "run", checkpoint_every=2)
-    close(dsgd.load(tmp_path / "run"), dsgd.train(run, device="cpu"), 1e-7)
+    close(dsgd.load(tmp_path / "run"), train_on_cpu(run), 1e-7)
 
 
 @pytest.mark.usefixtures("gpu")
 def test_workers_whose_messages_stay_on_gpus_leave_checkpoints_and_results_on_the_host(run, monkeypatch):
     monkeypatch.setattr("dsgd.ensemble.transfers.BLOCK", 2**14)
-    keeper, expected = Keeping(2), dsgd.train(run, device="cpu")
+    keeper, expected = Keeping(2), train_on_cpu(run)
 
     def work(place):
         install()
@@ -78,7 +82,7 @@ def test_packed_messages_and_means_of_some_cross_between_gpus(small, carrier, pa
         with Gpu():
             return simulate(Simulation(run, place, torch.device("cuda")))
 
-    close(everywhere(((0,), (1,), (2, 3)), work)[0], dsgd.train(run, device="cpu"), 1e-7)
+    close(everywhere(((0,), (1,), (2, 3)), work)[0], train_on_cpu(run), 1e-7)
 
 
 @pytest.fixture
@@ -137,7 +141,7 @@ def test_mixed_gpu_models_are_refused_where_draws_must_cancel(small, backend, pa
 def test_workers_on_gpus_save_and_resume_their_own_rows(run, backend, tmp_path, storage):
     how = {"backend": backend, "out": tmp_path / "run", "storage": storage and tmp_path / storage, "resume": True}
     dsgd.train(replace(run, steps=2), **how, checkpoint_every=1)
-    close(dsgd.train(run, **how), dsgd.train(run, device="cpu"), 1e-7)
+    close(dsgd.train(run, **how), train_on_cpu(run), 1e-7)
 
 
 def outcomes(run, memory):

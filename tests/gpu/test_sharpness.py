@@ -7,6 +7,7 @@ from torch import nn
 import dsgd
 from dsgd.data import per_replica
 from dsgd.metrics import StabilityEdge
+from tests.helpers.host import train_on_both
 
 pytestmark = pytest.mark.gpu
 
@@ -25,8 +26,6 @@ def test_the_sharpness_is_that_of_the_cpu(gpu, activation, tolerance):
         StabilityEdge(products=3, replicas=bool(tolerance), every=0, tolerance=tolerance, fixed_scale=True),
     )
     run = dsgd.Run(task=task, model=model, n=2, batch_size=4, steps=1, metrics=(metric,))
-    wanted, found = (
-        dsgd.train(run, backend={"name": "local", "device": device}).history[-1] for device in ("cpu", "cuda")
-    )
+    found, wanted = (result.history[-1] for result in train_on_both(run))
     for column in "edge_lambda_max", "edge_training_lambda_max", "edge_fixed_lambda_max":
         assert found[column] == pytest.approx(wanted[column], rel=1e-3)

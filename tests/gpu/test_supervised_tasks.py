@@ -6,6 +6,7 @@ import pytest
 
 import dsgd
 from tests.data.test_supervised_tasks import compared
+from tests.helpers.host import train_on_cpu
 from tests.helpers.labelled_modules import REVERSED, Translator, filled
 from tests.helpers.outputs import CASES, LABELS, Ends, Focal, run_of
 from tests.helpers.supervised import beside_plain_loop
@@ -15,7 +16,7 @@ pytestmark = pytest.mark.gpu
 
 @pytest.mark.parametrize("name", ["void pixels", "a weight per channel", "one logit", "multi-label"])
 def test_weights_loss_and_accuracy_are_those_of_a_plain_loop(name):
-    gap, accuracy, wanted = compared(name, device="cuda")
+    gap, accuracy, wanted = compared(name, steps=2, device="cuda")
     assert gap < 1e-4
     assert accuracy == pytest.approx(wanted, abs=0.01)
 
@@ -31,6 +32,6 @@ def test_the_modules_own_loss_is_found():
 @pytest.mark.parametrize(("name", "loss"), [("softmax", "of_task"), ("one probability", "of_task"), ("logits", Focal)])
 def test_the_chosen_loss_gives_the_numbers_of_the_cpu(name, loss):
     labels, outputs, last, _ = CASES[name]
-    create = partial(run_of, partial(Ends, outputs, last), LABELS[labels], loss=loss)
-    on_gpu, on_cpu = (dsgd.train(create(), device=device).nodes.loss for device in ("cuda", "cpu"))
+    create = partial(run_of, partial(Ends, outputs, last), LABELS[labels], loss=loss, steps=2)
+    on_gpu, on_cpu = dsgd.train(create(), device="cuda").nodes.loss, train_on_cpu(create()).nodes.loss
     assert on_gpu == pytest.approx(on_cpu, rel=1e-4)

@@ -1,5 +1,6 @@
 """README's examples and the programs of earlier releases run unchanged on a machine with a GPU."""
 
+import re
 import runpy
 
 import pytest
@@ -9,12 +10,24 @@ from tests.released.test_programs import NUMBER, PROGRAMS
 
 pytestmark = pytest.mark.gpu
 
-QUICK = ("0.1.0-own_8", "0.1.0-readme_3", "0.2.0-own_module", "0.2.0-python_", "0.2.0-data_", "0.3.0-modules_")
 NAMED = {f"{path.parts[-3]}-{path.stem}": path for path in PROGRAMS}
-CASES = [
-    pytest.param(path, id=name, marks=() if name.startswith(QUICK) else pytest.mark.thorough)
-    for name, path in NAMED.items()
+QUICK = [
+    "0.1.0-own_8",
+    "0.1.0-readme_3",
+    "0.2.0-own_module",
+    "0.2.0-data_1",
+    "0.2.0-data_2",
+    "0.2.0-python_2",
+    "0.2.0-python_4",
+    "0.2.0-python_6",
+    "0.2.0-python_7",
+    "0.2.0-python_8",
+    "0.2.0-python_9",
+    "0.3.0-modules_2",
 ]
+# The quick programs and the tests of metrics and results make the same calls.
+REPEATS = ["0.1.0-readme_1", "0.2.0-python_1", "0.2.0-python_3", "0.3.0-modules_1"]
+OTHERS = [pytest.param(name, marks=pytest.mark.thorough) for name in NAMED if name not in QUICK + REPEATS]
 
 
 def words_of(output):
@@ -22,15 +35,25 @@ def words_of(output):
     return NUMBER.sub("0", output).split()
 
 
-@pytest.mark.usefixtures("own_parts", "undrawn")
+def smallest(command):
+    command = readme.shortened(command)
+    if "--model" in command:
+        command = command.replace("n=16", "n=3 task.train_size=96 task.test_size=20")
+    command = command.replace("ring,torus,complete", "ring,torus").replace("n=16", "n=9")
+    command = command.replace("--seeds 2", "--seeds 1 --lr-factors none")
+    return re.sub(r"steps=\d+", "steps=3", command)
+
+
+@pytest.mark.usefixtures("own_parts", "undrawn", "short_lanczos")
 def test_the_examples_of_the_readme(gpu, dsgd_command, capsys):
-    _, (shown, printed), _ = readme.follow_in_process(dsgd_command, capsys, readme.shortened)
+    _, (shown, printed), _ = readme.follow_in_process(dsgd_command, capsys, smallest)
     assert words_of(printed) == words_of(shown)
     assert gpu.launches
 
 
-@pytest.mark.parametrize("program", CASES)
-def test_a_released_program(program, tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize("name", QUICK + OTHERS)
+def test_a_released_program(name, tmp_path, monkeypatch, capsys):
+    program = NAMED[name]
     monkeypatch.chdir(tmp_path)
     runpy.run_path(str(program), run_name="__main__")
     assert words_of(capsys.readouterr().out) == words_of(program.with_suffix(".txt").read_text("utf-8"))

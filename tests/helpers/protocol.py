@@ -11,6 +11,7 @@ from dsgd.gossip import Local
 from dsgd.study import Key, find_study
 from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.simulation import Simulation
+from tests.helpers.host import outside_gpu
 from tests.helpers.torch_resnet import logits
 
 N, STEPS = 16, 3
@@ -65,7 +66,8 @@ def plain_loop(method, checkpoint, heads, batches, test, peak):
             for j, worker in enumerate(workers):
                 worker[name] = mixed[j] - rate * gradients[j][name]
     model = averaged()
-    loss = torch.nn.functional.cross_entropy(logits(model, test.x.cpu(), 1), test.y.cpu())
+    x, y = test
+    loss = torch.nn.functional.cross_entropy(logits(model, x, 1), y)
     return {name: model[name] for name in names}, loss.item()
 
 
@@ -77,11 +79,14 @@ def assert_equals_plain_loop(method, path, checkpoint, device="cpu", large=True)
         world = simulation.advance(world)
 
     data = run.task.data.load()
-    modules = (run.pretraining.start(run.model, data, run.seed, j) for j in range(N))
+    with outside_gpu():
+        modules = [run.pretraining.start(run.model, data, run.seed, j) for j in range(N)]
     heads = [{"fc.weight": module.fc.weight.detach(), "fc.bias": module.fc.bias.detach()} for module in modules]
     assert not heads[0]["fc.weight"].equal(heads[1]["fc.weight"])
     batches = [(batch.x.cpu(), batch.y.cpu()) for batch in map(simulation.feed.batch, range(STEPS))]
-    expected, loss = plain_loop(method, checkpoint, heads, batches, simulation.data.test, 0.8 if large else 0.1)
+    test = simulation.data.test.x.cpu(), simulation.data.test.y.cpu()
+    with outside_gpu():
+        expected, loss = plain_loop(method, checkpoint, heads, batches, test, 0.8 if large else 0.1)
 
     found = {name: rows.mean(dim=0).cpu() for name, rows in world.ensemble.params.items()}
     torch.testing.assert_close(found, expected, rtol=1e-7, atol=1e-8)

@@ -12,6 +12,7 @@ import pytest
 from dsgd.selftest import checks
 from dsgd.selftest.children import ChildFailed, ChildSilent
 from dsgd.selftest.findings import Finding, within
+from tests.helpers.forks import FORKS
 
 pytestmark = pytest.mark.usefixtures("own_parts")
 
@@ -139,6 +140,7 @@ def test_a_model_that_does_not_fit_the_digits_is_no_fault_of_the_gpu(dsgd_comman
 def test_the_users_files_reach_their_check_after_another_has_killed_its_process(dsgd_command, monkeypatch):
     table = {"cards": checks.Check(die, "", cards=0), "your-model": checks.Check(describe, "", cards=0, takes="code")}
     monkeypatch.setattr(checks, "CHECKS", table)
+    monkeypatch.setattr("dsgd.selftest.children.get_context", lambda method: FORKS)
     Path("mine.py").write_text(MINE)
     status, out, _ = dsgd_command("doctor", "--model=mine.py:net", "--data=mine.py:load", "model.width=5", "--json")
     found = [line["found"] for line in json.loads(out)["checks"]]

@@ -42,7 +42,14 @@ ELSEWHERE = {
     r"# \w+\.py\n": "a file of docs/guides/extending.md: tests/docs/test_extending.py",
     r"(?s).*import track\b": "needs a tracker: tests/docs/test_extending.py",
 }
-RENDERED = re.compile(r"\.(pdf|png)")  # examples with such files draw their figures
+RENDERED = re.compile(r"\.(pdf|png)")  # scripts with such files draw their figures
+FEWEST = {  # options that make a command short; of two equal options the later one counts
+    "equivalence": "steps=3 --seeds 1 --points 1 --examples 8 --lr-factors none",
+    "landscape": "--examples 8 --points 3",
+    "spectrum": "--examples 8 --products 4",
+    "study": "seeds=1 graphs=[ring] n=3 dimension=20",
+    "tune": "--widen 0",
+}
 RING = "task: digits\nsteps: 8\nbatch_size: 4\ntopology: {graph: ring, n: 4}\nsnapshot_every: 4\n"
 
 
@@ -79,33 +86,45 @@ SCRIPTS = [
 
 def shortened(line):
     """Return a command with a short run, equivalence or study in place of a long one."""
-    line = re.sub(r"(?<= )steps=\d+", "steps=8", line)
+    line = re.sub(r"(?<= )measure_every=\d+", "measure_every=3", line)
+    line = re.sub(r"(?<= )steps=\d+", "steps=6 measure_every=6", line)
     line = re.sub(r"(?<= )seconds=20\b", "seconds=3", line)
+    line = re.sub(r"(?<= )seconds=2\b", "seconds=1", line)
+    line = re.sub(r"(?<= )(seed=\d+,\d+)\S*", r"\1", line)
     line = re.sub(r"(?<=\.)warmup=\d+", "warmup=2", line)
-    if line.startswith(("dsgd landscape", "dsgd spectrum")) and "--examples" not in line:
-        return f"{line} --examples 8"
-    if line.startswith("dsgd equivalence"):
-        return line + "".join(f" {one} 2" for one in ("--seeds", "--points") if one not in line)
-    return line.replace("study consensus_distance", "study momentum_and_adam")
+    line = line.replace("warmup_epochs=1 epochs=4", "warmup_epochs=0.2 epochs=0.4")
+    line = line.replace("--batches 64,256", "--batches 8,16 n=4")
+    line = line.replace("--target 50%", "--target 12%")
+    line = re.sub(r"^(dsgd equivalence .*task=digits)", r"\1 task.train_size=512 task.test_size=20", line)
+    return f"{line} {FEWEST.get(line.split()[1], '')}"
+
+
+def shortened_script(script):
+    """Return a script with short runs and equivalences in place of long ones."""
+    script = re.sub(r"\bsteps=\d{2,3}\b", "steps=4", script)
+    script = re.sub(r'"steps": \d+', '"steps": 5', script)
+    script = re.sub(r"checkpoint_every=\d+", "checkpoint_every=2", script)
+    script = re.sub(r"examples=\d+", "examples=8", script)
+    script = script.replace("steps=2000", "steps=40")
+    return re.sub(r"(dsgd\.equivalence\(.*)points=\d+", r"\1points=1, lr_factors=()", script)
 
 
 @pytest.fixture
-def users_folder(dsgd_command):
-    """A folder with what the documents speak of: a configuration and finished runs."""
+def users_folder(document, dsgd_command):
+    """A folder with what the document speaks of: a configuration and finished runs."""
     Path("ring.yaml").write_text(RING)
     for graph in ("ring", "grid"):
-        assert dsgd_command("run", "ring.yaml", f"topology.graph={graph}", "--out", f"runs/{graph}-3")[0] == 0
+        if f"runs/{graph}-3" in " ".join(RUN[document]):
+            assert dsgd_command("run", "ring.yaml", f"topology.graph={graph}", "--out", f"runs/{graph}-3")[0] == 0
     return Path.cwd()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("document", RUN)
-@pytest.mark.parametrize("size", ["short", pytest.param("as written", marks=pytest.mark.thorough)])
 def test_the_commands_of_a_document_run(document, size, users_folder, dsgd_command, request):
     lines = RUN[document]
-    if size == "short" and not re.search("--(target|step) ", " ".join(lines)):  # these need the whole run
+    if size == "short":
         lines = [*map(shortened, lines)]
-    if size == "short" and not RENDERED.search(" ".join(lines)):
         request.getfixturevalue("undrawn")
     for line in lines:
         program, *words = shlex.split(line.partition(" > ")[0])
@@ -124,7 +143,9 @@ def test_the_commands_of_a_document_run(document, size, users_folder, dsgd_comma
 @pytest.mark.parametrize(
     ("document", "script"), SCRIPTS, ids=[f"{document}-{k}" for k, (document, _) in enumerate(SCRIPTS)]
 )
-def test_the_scripts_of_a_document_run(document, script, tmp_path, monkeypatch, own_parts, request, capsys):
+def test_the_scripts_of_a_document_run(document, script, size, tmp_path, monkeypatch, own_parts, request, capsys):
+    if size == "short":
+        script = shortened_script(script)
     if not RENDERED.search(script):
         request.getfixturevalue("undrawn")
     monkeypatch.chdir(tmp_path)

@@ -22,7 +22,6 @@ TRACKED = re.findall(r"```python\n((?:(?!```).)*import track\b.*?)```", TEXT, re
 
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize("line", COMMANDS)
-@pytest.mark.parametrize("size", ["short", pytest.param("as written", marks=pytest.mark.thorough)])
 def test_the_commands_run_with_the_files_of_the_examples(dsgd_command, line, size, request):
     commands = line.splitlines()
     if size == "short":

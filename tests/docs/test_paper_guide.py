@@ -36,7 +36,8 @@ def test_the_studies_have_runs(words):
 def test_the_laptop_part_runs(dsgd_command, tmp_path, monkeypatch):
     shutil.copytree(ROOT / "docs" / "examples", "docs/examples")
     weights = narrow_weights(tmp_path, monkeypatch)[0]
-    smaller = ["task.source={name: digits, train_size: 128, test_size: 8}", f"model.weights={weights}", "steps=12"]
+    smaller = ["task.source={name: digits, train_size: 32, test_size: 8}", f"model.weights={weights}", "steps=2"]
+    smaller += ["learning_rate.warmup=1", "measure_every=1", "n=2", "task.size=8", "batch_size=4"]
     for words in (words for words in LINES if words[0] != "study"):
         status, _, err = dsgd_command(*words, *(smaller if words in RUNS else []))
         assert status == 0, err

@@ -8,10 +8,21 @@ import pytest
 from tests.helpers import readme
 
 
+def shortened(command):
+    command = readme.shortened(command)
+    if command.startswith("dsgd equivalence"):
+        return f"{command} n=4 task.train_size=128 task.test_size=20 --lr-factors 2"
+    if "seed=" in command:
+        return f"{command} steps=6 measure_every=6"
+    if command.startswith("dsgd run"):
+        return f"{command} measure_every=100"
+    return command
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("own_parts", "undrawn")
 def test_the_examples_print_the_rows_that_readme_shows(dsgd_command, capsys):
-    table, accuracy, equivalence = readme.follow_in_process(dsgd_command, capsys, readme.shortened)
+    table, accuracy, equivalence = readme.follow_in_process(dsgd_command, capsys, shortened)
     shown, printed = table
     assert readme.missing_lines(shown.replace("(GB)", "(MB)"), printed, rel=inf) == []
     assert readme.missing_lines(*accuracy) == []

@@ -1,0 +1,31 @@
+"""The wording of an equivalence in cases that short runs do not reach."""
+
+from dataclasses import replace
+
+from dsgd.statistics import Interval
+from dsgd.study import Figure, Table
+from dsgd.study.equivalence.found import Found
+from dsgd.study.equivalence.tables import _test_result, hundredths
+from tests.helpers.planted_arms import arm, history
+
+
+def better_arm():
+    return arm([history(seed, gain=0.1) for seed in range(5)], test_examples=360)
+
+
+def test_a_tiny_ratio_has_no_sign_and_a_huge_one_an_exponent():
+    assert hundredths(Interval(-0.001, None, None, 1)) == "0.00"
+    assert hundredths(Interval(23456.0, None, None, 1)) == "2.3e+04"
+
+
+def test_a_lead_that_other_learning_rates_leave_unclear_is_one_at_the_same_rate():
+    better = better_arm()
+    assert _test_result(better) == "better"
+    assert _test_result(replace(better, generalisation="unclear")) == "better at the same lr"
+
+
+def test_notes_have_a_heading_only_if_there_are_any():
+    table, figure = Table("Numbers", ("quantity",), [("loss",)]), Figure("Answer", "<svg/>")
+    for notes in ([], ["Few seeds."]):
+        found = Found("Yes.", "Data: digits.", {}, {64: better_arm()}, None, table, figure, notes)
+        assert ("## Notes" in found.markdown()) == ("Notes:" in repr(found)) == bool(notes)

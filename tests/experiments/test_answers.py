@@ -17,7 +17,7 @@ from dsgd.models import Cnn, Mlp
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Claim, Interval, Judged
 from tests.experiments import test_reports as reports
-from tests.experiments.test_reports import _undrawn  # noqa: F401  # a fixture
+from tests.experiments.test_reports import _undrawn, _verdicts_alone  # noqa: F401  # fixtures
 from tests.helpers.planted import adam_preconditioner, equivalence, flatness, momentum_and_adam, skewed_data
 from tests.helpers.planted.change import more, put, times
 
@@ -81,7 +81,7 @@ CASES = [
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("_undrawn")
+@pytest.mark.usefixtures("_verdicts_alone")
 @pytest.mark.parametrize(("name", "change", "said"), CASES, ids=[f"{case[0]}-{i}" for i, case in enumerate(CASES)])
 def test_the_opening_says_what_was_planted_in_two_sentences(name, change, said):
     found = opening(reports.judged(name, reports.changed(name, change))[1])

@@ -11,7 +11,7 @@ from dsgd.models import ImagenetResNet
 from dsgd.study import Key, Measured, Verdicts, conduct
 from dsgd.training import Sgd, Task
 from tests.helpers.committed import unframed
-from tests.helpers.protocol import assert_equals_plain_loop, study
+from tests.helpers.protocol import assert_equals_plain_loop, mixing_matrix, study
 from tests.helpers.torch_resnet import narrow_weights
 
 PUBLISHED = ("C-SGD", "ring", "grid", "exponential")
@@ -33,9 +33,19 @@ def test_the_settings_are_the_authors(preset, steps, batch_size, lr):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("method", [*PUBLISHED, "C-SGD, slow head", "ring, slow head"])
-def test_its_steps_equal_a_plain_loop_of_the_protocol(method, tmp_path, monkeypatch):
-    assert_equals_plain_loop(method, *narrow_weights(tmp_path, monkeypatch), large=method != "grid")
+@pytest.mark.parametrize(("method", "large"), [("C-SGD, slow head", True), ("ring", True), ("exponential", False)])
+def test_its_steps_equal_a_plain_loop_of_the_protocol(method, large, tmp_path, monkeypatch):
+    assert_equals_plain_loop(method, *narrow_weights(tmp_path, monkeypatch), large=large)
+
+
+def test_the_other_methods_differ_from_those_of_the_plain_loop_in_graph_or_optimizer_alone():
+    paper = replace(study().presets["paper"], seeds=1)
+    runs = {key["method"]: run for key, run in study().runs(paper).items() if key["batch_size"] == 512}
+    slow_head, exponential = runs["C-SGD, slow head"], runs["exponential"]
+    assert runs["C-SGD"] == replace(slow_head, optimizer=exponential.optimizer)
+    assert runs["ring, slow head"] == replace(runs["ring"], optimizer=slow_head.optimizer, twins=())
+    assert runs["grid"] == replace(exponential, topology=runs["grid"].topology)
+    assert runs["grid"].schedule(0).sparse().toarray() == pytest.approx(mixing_matrix("grid").numpy(), rel=1e-7)
 
 
 @pytest.mark.thorough

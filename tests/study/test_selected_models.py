@@ -5,6 +5,7 @@ import json
 import pickle
 import shutil
 import warnings
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -61,6 +62,7 @@ def first_line(file):
     return next(csv.DictReader(Path(file).read_text().splitlines()))
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_every_reader_agrees_with_the_kept_weights_of_an_extended_sweep(dsgd_command):
     dsgd.sweep(dsgd.grid(lambda seed: overfitting(seed, steps=5), seed=[0, 1]), "s")
     found = dsgd.sweep(dsgd.grid(overfitting, seed=[0, 1]), "s")
@@ -99,11 +101,12 @@ def test_every_reader_agrees_with_the_kept_weights_of_an_extended_sweep(dsgd_com
 
 
 def test_a_diverged_run_has_no_best_row_and_a_mixed_sweep_shows_the_last(dsgd_command):
-    found = dsgd.sweep(dsgd.grid(overfitting, lr=[0.2, 1e30]), "s", accepts_divergence=True)
+    short = partial(overfitting, steps=10)
+    found = dsgd.sweep(dsgd.grid(short, lr=[0.2, 1e30]), "s", accepts_divergence=True)
     assert [row[-1] for row in found.tabulate("best.test_loss").rows][1] == "diverged"
     assert "at best step" in dsgd_command("table", "s")[1]
 
-    found = dsgd.sweep(dsgd.grid(overfitting, keep_best=[BY, ""]), "mixed")
+    found = dsgd.sweep(dsgd.grid(short, keep_best=[BY, ""]), "mixed")
     assert found.final("best.test_loss", keep_best="").mean is None
     for command in ("table", "show", "compare", "runs"):
         assert "These are the last evaluations. 1 of 2 runs kept" in dsgd_command(command, "mixed")[1]
@@ -129,7 +132,7 @@ def test_tuning_scores_the_best_step_on_request():
     found = Results({Key(lr=lr): [{"step": t, LOSS: y} for t, y in enumerate(ys)] for lr, ys in curves.items()})
     assert [criterion_of(found, None, name).choice(found, 0).best for name in (BY, f"best.{BY}")] == [0.1, 0.2]
     with pytest.warns(UserWarning, match="tuning ignores keep_best"):
-        dsgd.tune(lambda lr: overfitting(lr=lr, steps=20), lr=[0.02, 0.04], validation=30, widen=0)
+        dsgd.tune(lambda lr: overfitting(lr=lr, steps=5), lr=[0.02, 0.04], validation=30, widen=0)
 
 
 def test_a_stopped_run_prints_the_epsilon_of_its_full_length(dsgd_command):

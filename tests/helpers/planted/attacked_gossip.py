@@ -2,7 +2,7 @@
 
 from tests.helpers.planted.change import more
 
-PRESET = {"preset": "standard"}
+PRESET = {"preset": "standard", "seeds": 3}
 WORST, LOSS = "test_accuracy_replicas_worst", "test_loss_replicas_worst"
 LOST = {
     ("no rule", "no attack"): 0,

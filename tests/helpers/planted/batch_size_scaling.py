@@ -2,7 +2,7 @@
 
 from tests.helpers.planted.change import put, times
 
-PRESET = {"preset": "standard"}
+PRESET = {"preset": "standard", "seeds": 3}
 RING_OF_8 = 1.3858  # S(P)
 
 

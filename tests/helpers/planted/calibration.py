@@ -2,7 +2,7 @@
 
 from tests.helpers.planted.change import put
 
-PRESET = {"preset": "standard"}
+PRESET = {"preset": "standard", "seeds": 3}
 SHARP = {  # accuracy, ECE, NLL, NLL after a temperature
     ("one", "SGD"): (0.84, 0.06, 0.50, 0.48),
     ("one", "weight"): (0.84, 0.045, 0.48, 0.48),

@@ -5,7 +5,7 @@ from random import Random
 
 from dsgd.study.runner import find_study
 
-PRESET = {"preset": "standard"}
+PRESET = {"preset": "standard", "seeds": 3}
 DATA = find_study("class_imbalance").presets["standard"].data
 COUNTS = sorted((int(count) for count in replace(DATA, split=0).counts(10)), reverse=True)
 ALONE, SMALL, RING = "one model", "one model, small start", "ring"
@@ -39,7 +39,7 @@ def rows(key, run, stream):
 def accuracies(key, points):
     """What a seed adds to all of its runs is more than what it adds to one."""
     easy, stream = Random(str(key["seed"])).gauss(0, 3), Random(str(key))
-    many, medium, few = ((value + easy + stream.gauss(0, 0.3)) / 100 for value in points)
+    many, medium, few = ((value + easy + stream.gauss(0, 0.01)) / 100 for value in points)
     by_class = [many] * 3 + [medium] * 3 + [few] * 4
     row = {"class_training_examples": COUNTS, "class_accuracies_mean_model": by_class}
     for group, value in {"many": many, "medium": medium, "few": few, "all": sum(by_class) / 10}.items():

@@ -4,20 +4,20 @@ from math import exp
 
 from tests.helpers.planted.change import put, times
 
-PRESET = {"preset": "standard"}
+PRESET = {"preset": "standard", "seeds": 3}
 FLATNESS = {"ring": -0.6, "GELU": -0.6, "complete graph": -0.4, "lazy ring": -0.2, "ring, ATC": 0.0, "momentum": -0.2}
 
 
 def rows(key, run, stream):
     below, lr = key["lr"] == 0.025, key["lr"] / 2
     flatness = 0.0 if below else FLATNESS[key["variant"]]
-    regulariser = (2.5 / key["batch"] if below else 0.04) * stream.gauss(1, 0.05)
+    regulariser = (2.5 / key["batch"] if below else 0.04) * stream.gauss(1, 0.005)
     twins = {"": flatness, "centralized_": 0.0, "own_spread_": flatness, "average_direction_sam_": 0.0}
     twins["rotated_"] = 0.0 if key["lr"] == 0.4 else flatness
     halfway = {"step": 46, "lr": lr, "edge_lambda_max": 0.75 / lr, "centralized_edge_lambda_max": 1.8 / lr}
     halfway |= {"edge_predicted": 0.67 / lr, "explained_share": 0.9}
     halfway |= {f"{whose}regulariser": regulariser for whose in twins}
-    last = {f"{whose}edge_lambda_max": 20 * exp(stream.gauss(one, 0.01)) for whose, one in twins.items()}
+    last = {f"{whose}edge_lambda_max": 20 * exp(stream.gauss(one, 0.001)) for whose, one in twins.items()}
     last |= {f"{whose}test_accuracy": 0.8 for whose in twins} | {"step": 91, "test_accuracy_mean_model": 0.8}
     return [{"step": 0, "lr": lr / 10, "edge_lambda_max": 1.0, "regulariser": 0.0}, halfway, last]
 

@@ -4,7 +4,7 @@ from dsgd.metrics.numerics.lipschitz import unavailable
 from dsgd.study.runner import find_study
 from tests.helpers.planted.change import put
 
-PRESET = {"preset": "smoke", "seeds": 10, "graphs": ("ring", "exponential")}
+PRESET = {"preset": "smoke", "seeds": 3, "graphs": ("ring", "exponential")}
 SCALES = find_study("gradient_smoothing").presets["smoke"].scales
 PARTS = ("smooth early", "smooth late", "ReLU early", "ReLU late")
 

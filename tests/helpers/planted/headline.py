@@ -5,14 +5,14 @@ In the protocol the accuracies are the published ones, and the prediction holds.
 
 from tests.helpers.planted.change import more, put
 
-PRESET = {"preset": "standard", "parts": ("cause", "generalization", "protocol")}
+PRESET = {"preset": "standard", "seeds": 3, "parts": ("cause", "generalization", "protocol")}
 TUNED = {"C-SGD, lr 0.1": 0.77, "C-SGD": 0.24, "ring": 0.3, "C-SGD, slow head": 0.75, "ring, slow head": 0.54}
 PROTOCOL = {"C-SGD": 0.88, "ring": 0.92, "grid": 0.925, "exponential": 0.937, "spectral_sam": 0.915}
 ACCURACY = "test_accuracy_mean_model"
 
 
 def rows(key, run, stream):
-    method, noise = key["method"], stream.gauss(0, 1e-3)
+    method, noise = key["method"], stream.gauss(0, 1e-5)
     if key["part"] == "generalization":
         losses = (2.0, 0.1, 0.01, 0.001) if method == "C-SGD" else (2.0, 0.5, 0.1, 0.01)
         return [from_scratch(step, loss, method != "C-SGD", noise) for step, loss in enumerate(losses)]

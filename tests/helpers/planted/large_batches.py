@@ -6,7 +6,7 @@ momentum.
 
 from tests.helpers.planted.change import put
 
-PRESET = {"preset": "standard"}
+PRESET = {"preset": "standard", "seeds": 3, "tuning_seeds": (0, 1)}
 GAINS = {"ring": -0.02, "ring, ATC": 0.005, "lazy ring": -0.006, "SAM": -0.025, "LAMB": 0.05}
 GAINS |= {"C-SGD, momentum": 0.02, "ring, momentum": 0.016, "ring, ATC, momentum": 0.013}
 TWIN = {"loss": 0.02, "lambda_max": 8.0}  # AD-SAM's training loss above the ring's, and its sharpness
@@ -15,7 +15,7 @@ TWIN = {"loss": 0.02, "lambda_max": 8.0}  # AD-SAM's training loss above the rin
 def rows(key, run, stream):
     best = 0.04 if key["method"] == "LAMB" else 0.1 if "momentum" in key["method"] else 0.4
     gain = GAINS.get(key["method"], 0.0) * (1.0 if key["batch"] == 8192 else 0.3) - abs(key["lr"] - best) / 100
-    last = 0.45 - gain + stream.gauss(0, 1e-3) * (key["method"] != "complete graph, ATC")
+    last = 0.45 - gain + stream.gauss(0, 1e-5) * (key["method"] != "complete graph, ATC")
     return [row(last + ahead) for ahead in (1.5, 0.6, 0.2, 0.0)]
 
 

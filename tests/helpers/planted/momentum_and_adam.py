@@ -2,7 +2,7 @@
 
 from tests.helpers.planted.change import put
 
-PRESET = {"preset": "standard"}
+PRESET = {"preset": "standard", "seeds": 3}
 
 
 def rows(key, run, stream):

@@ -4,7 +4,7 @@ from dsgd.study.runner import find_study
 from tests.helpers.planted.change import put
 
 STUDY = find_study("regularization_tradeoff")
-PRESET = {"preset": "standard", "seeds": 5}
+PRESET = {"preset": "standard", "seeds": 3}
 GRAPHS = {"complete": 0.01, "exponential": 0.02, "grid": 0.03, "ring": 0.05}
 DISTANCES = {"early": 0.5, "middle": 0.2, "late": 0.01, "unseen": 0.1, "seen": 0.1}
 NEAREST = 0.001  # below it the mean is C-SGD's

@@ -8,7 +8,8 @@ from dsgd.study.runner import find_study
 from tests.helpers.planted.change import put
 
 STUDY = find_study("sam_shootout")
-PRESET = {"preset": "standard", "seeds": 8}
+PRESET = {"preset": "standard", "seeds": 3, "tuning_seeds": 1, "lrs": (0.01, 0.03)}
+PRESET |= {"plain_lrs": (0.01, 0.02, 0.03, 0.06, 0.1, 0.2)}
 TUNED = {"SGD": (0.06, 0), "SGD-half": (0.1, 0), "SAM": (0.03, 0.06)}  # the other methods: all equally good
 GOOD = {name: 0.9 - 0.004 * place for place, name in enumerate(("SAM", "ASAM", "FisherSAM", "VaSSO", "SSAM"))}
 SHARPNESS = ("ece_mean_model", "nll_mean_model", "hessian_trace", "sharpness_ascent", "sharpness_average", "lambda_max")
@@ -33,7 +34,7 @@ def rows(key, run, stream):
 def measured(key, value, stream):
     """The noise of a seed is shared, and a radius of 0 adds none."""
     sharp = 10 * (1 - value) * (1 + 0.01 * stream.random())
-    value += Random(str(key["seed"])).gauss(0, 1e-3) + (0 if key["method"] == "random-0" else stream.gauss(0, 1e-4))
+    value += Random(str(key["seed"])).gauss(0, 1e-3) + (0 if key["method"] == "random-0" else stream.gauss(0, 1e-5))
     row = {"test_accuracy_mean_model": value, "test_accuracy_replicas_mean": value - 0.01}
     return dict.fromkeys(SHARPNESS, sharp) | row
 

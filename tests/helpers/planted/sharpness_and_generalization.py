@@ -2,7 +2,7 @@
 
 from tests.helpers.planted.change import put
 
-PRESET = {"preset": "standard", "seeds": 5, "seed": 0}
+PRESET = {"preset": "standard", "seeds": 3, "seed": 0}
 PAPER, DECAY = "as in the paper", "GD with weight decay"
 ENDS = {  # trace, accuracy, training loss
     (PAPER, "no bias", "1-SAM"): (27, 0.999, 5e-4),

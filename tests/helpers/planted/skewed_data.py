@@ -2,7 +2,7 @@
 
 from tests.helpers.planted.change import more
 
-PRESET = {"preset": "standard"}
+PRESET = {"preset": "standard", "seeds": 3}
 GAINS = {"exact diffusion": 0.005, "gradient tracking": 0.01, "QG-DSGDm": 0.02, "momentum tracking": 0.03}
 GAINS |= {"gradient tracking, momentum": 0.04}
 

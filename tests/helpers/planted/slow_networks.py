@@ -2,7 +2,7 @@
 
 from tests.helpers.planted.change import put, times
 
-PRESET = {"preset": "standard", "seeds": 4, "tuning_seeds": (40,)}
+PRESET = {"preset": "standard", "seeds": 3, "tuning_seeds": (40,)}
 ACCURACY, SECONDS = "test_accuracy_mean_model", "simulated_seconds"
 ARRIVALS = {
     "datacenter": {"all-reduce SGD": 1},

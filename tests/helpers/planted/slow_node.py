@@ -4,7 +4,7 @@ from math import log2
 
 from tests.helpers.planted.change import more, times
 
-PRESET = {"preset": "standard", "seeds": 4, "tuning_seeds": (40,)}
+PRESET = {"preset": "standard", "seeds": 3, "tuning_seeds": (40,)}
 ACCURACY, SECONDS = "test_accuracy_mean_model", "simulated_seconds"
 LEFT_OUT = "D-SGD, slow node left out"
 

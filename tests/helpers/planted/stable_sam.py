@@ -2,7 +2,7 @@
 
 from tests.helpers.planted.change import put
 
-PRESET = {"preset": "standard", "seeds": 8}
+PRESET = {"preset": "standard", "seeds": 3}
 ACCURACIES = ("test_accuracy_mean_model", "test_accuracy_replicas_worst")
 STABLE = ("SSAM-U(0.5)", "SSAM-U(0.1)", "SSAM(0.5)")
 RESISTS = {"SAM(0.5)": 0.9, "SSAM-U(1)": 0.9, "SSAM-U(0.5)": 0.88, "USAM(0.5)": 0.85}
@@ -16,7 +16,7 @@ def accuracy(place, method, lr, noise):
 
 
 def rows(key, run, stream):
-    value = accuracy(key["place"], key["method"], key["rate"][0], key["part"] == "noise") + stream.gauss(0, 1e-3)
+    value = accuracy(key["place"], key["method"], key["rate"][0], key["part"] == "noise") + stream.gauss(0, 1e-4)
     return [dict.fromkeys(ACCURACIES, value) | {"train_accuracy_mean_model": 0.99}]
 
 

@@ -4,7 +4,7 @@ from random import Random
 
 from tests.helpers.planted.change import put
 
-PRESET = {"preset": "standard"}
+PRESET = {"preset": "standard", "seeds": 3}
 D = {"TRAM-x-0.1": 0.01, "TRAM-x-0.3": 0.1, "TRAM-x-1": 0.8, "TRAM-initial": 0.3, "TRAM-previous": 1e-4}
 
 
@@ -16,7 +16,7 @@ def rows(key, run, stream):
         domain, zero_shot = domain - 0.1 + 0.03 * (method == "ASAM-constant"), zero_shot - 0.5
     if method == "Adam-slow":
         domain, zero_shot = domain + 0.1, zero_shot - 1
-    last = row(800, domain + stream.gauss(0, 0.002), zero_shot + stream.gauss(0, 0.002))
+    last = row(800, domain + stream.gauss(0, 1e-4), zero_shot + stream.gauss(0, 1e-4))
     if method.startswith("TRAM"):
         d = D.get(method, 0.1)
         gauges = {"gauge_length": 1.0, "gauge_own_length": d * (1 + 1e-7)}

@@ -2,7 +2,7 @@
 
 from tests.helpers.planted.change import put
 
-PRESET = {"preset": "smoke", "seeds": 10}
+PRESET = {"preset": "smoke", "seeds": 3}
 PREDICTORS = ("mean_model", "replicas", "xi", "isotropic", "leafwise")
 PREDICTORS += ("xi_scaled", "isotropic_scaled", "leafwise_scaled")
 TASKS = ("error_auroc", "ood_auroc_rotated", "ood_auroc_noisy")

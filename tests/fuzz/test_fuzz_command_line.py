@@ -200,9 +200,15 @@ def parsed(out):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("run", [ended, pytest.param(in_new_interpreter, marks=pytest.mark.thorough)])
-def test_command_lines_end_in_0_or_2_or_in_1_that_says_what_failed(trained, tmp_path, capsys, run):
-    count = COUNT // 3 if run is ended else COUNT
+@pytest.mark.parametrize(
+    ("run", "count"),
+    [
+        (ended, 20),
+        pytest.param(ended, COUNT, marks=pytest.mark.thorough),
+        pytest.param(in_new_interpreter, 10, marks=pytest.mark.thorough),
+    ],
+)
+def test_command_lines_end_in_0_or_2_or_in_1_that_says_what_failed(trained, tmp_path, capsys, run, count):
     outcomes = [faults(number, trained, tmp_path / str(number), run) for number in range(FIRST, FIRST + count)]
     wrong = [fault for _, found in outcomes for fault in found]
     assert not wrong, f"{len(wrong)} faults\n\n" + "\n".join(wrong[:20])

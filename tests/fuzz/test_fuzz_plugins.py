@@ -8,6 +8,7 @@ import pytest
 
 from tests.fuzz.damage import DAMAGES
 from tests.fuzz.guarded import answered
+from tests.helpers.matrices import in_turn
 
 HEAD = """
 from dataclasses import dataclass
@@ -83,7 +84,16 @@ BODIES = {
     "tensor": "return torch.full((2, 3), float('nan'))",
     "indices": "return (numpy.array([10**9]),) * 3",
 }
-QUICK = ("raises", "exits")
+BROKEN = [  # each kind raises, exits or recurses, and returns something wrong
+    *((kind, "raises") for kind in PARTS),
+    *in_turn(PARTS, ("exits", "recurses", "raises_at_length")),
+    *in_turn(PARTS, ("tensor", "nothing", "nan", "text", "none", "nested", "indices")),
+    ("metric", "tensor"),
+    ("partition", "nothing"),
+    ("partition", "indices"),
+    ("task", "exits"),
+    ("loss", "indices"),
+]
 
 
 def part(kind, body):
@@ -124,9 +134,7 @@ def test_a_huge_file_is_not_read(tmp_path):
     assert (answer.status, "at most" in answer.err, answer.faults()) == (2, True, [])
 
 
-@pytest.mark.parametrize("body", [b if b in QUICK else pytest.param(b, marks=pytest.mark.slow) for b in BODIES])
-@pytest.mark.parametrize("kind", PARTS)
-@pytest.mark.covering("kind", "body", every=2)
+@pytest.mark.parametrize(("kind", "body"), BROKEN)
 def test_a_part_that_breaks_ends_the_run_in_a_sentence(kind, body):
     Path("mine.py").write_text(part(kind, BODIES[body]))
     asked = ASKED.get(kind, f"{kind}=mine")

@@ -30,8 +30,16 @@ COMPUTES = (
     (("landscape", "RUN", "--points", "3", "--examples", "16", "--out", "l.svg"), ("l.svg",)),
     (("run", "RUN/config.yaml", "--dry-run"), ()),
 )
-# CI tries a quarter of the damages on each file, and so each damage on several files.
-SHARES = [0, *(pytest.param(share, marks=pytest.mark.thorough) for share in (1, 2, 3))]
+BEFORE_RESUMING = {  # the files of a killed run, with the damages that CI tries on each
+    "config.yaml": ("empty", "flipped_first", "folder", "list", "numbers", "other_kinds"),
+    "env.json": ("ten_bytes", "flipped_middle", "link_to_itself", "null", "deep", "huge_header"),
+    "metrics.jsonl": ("half", "flipped_last", "link_to_zero", "nan", "zeros", "large_number"),
+    "events.jsonl": ("less_one", "missing", "fifo", "text", "not_utf8"),
+    "snapshots/step-000008.safetensors": ("half", "link_to_zero"),
+    "checkpoints/ckpt-000008/replicas.safetensors": ("less_one", "missing", "fifo"),
+    "checkpoints/ckpt-000008/state.json": ("flipped_first", "folder", "numbers"),
+    "checkpoints/ckpt-000008/MANIFEST.json": ("ten_bytes", "flipped_middle", "link_to_itself", "null", "deep"),
+}
 FEW = ("half", "fifo", "link_to_zero", "numbers", "deep")
 
 
@@ -92,28 +100,24 @@ def test_who_looks_at_a_damaged_folder_is_told(room, finished, name):
     assert [fault for damage in FEW for fault in answers(room, finished, name, damage, LOOKS)] == []
 
 
-def damages(name, share):
-    return list(DAMAGES)[(FILES.index(name) + share) % len(SHARES) :: len(SHARES)]
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("share", SHARES)
+@pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize("name", FILES)
 @pytest.mark.thorough
-def test_who_looks_or_computes_on_a_folder_damaged_in_any_way_is_told(room, finished, name, share):
+def test_who_looks_or_computes_on_a_folder_damaged_in_any_way_is_told(room, finished, name):
     found = []
-    for damage in damages(name, share):
+    for damage in DAMAGES:
         turn = COMPUTES[(list(DAMAGES).index(damage) + FILES.index(name)) % len(COMPUTES)]
         found += answers(room, finished, name, damage, (*LOOKS, turn))
     assert found == []
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("share", SHARES)
-@pytest.mark.parametrize("name", FILES)
-def test_a_damaged_run_is_resumed_or_left_as_it_is(room, begun, finished, name, share):
+@pytest.mark.parametrize("damages", ["few", pytest.param("all", marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("name", BEFORE_RESUMING)
+def test_a_damaged_run_is_resumed_or_left_as_it_is(room, begun, finished, name, damages):
     found = []
-    for damage in damages(name, share):
+    for damage in BEFORE_RESUMING[name] if damages == "few" else DAMAGES:
         put_back(begun, room / "RUN")
         if (room / "RUN" / name).is_file():
             DAMAGES[damage](room / "RUN" / name)

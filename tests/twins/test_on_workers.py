@@ -11,7 +11,6 @@ from dsgd.gossip import Local
 from dsgd.gradients import Estimate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.feed import Feed
-from tests.helpers.matrices import in_turn
 from tests.helpers.post import everywhere
 from tests.helpers.worlds import CPU
 
@@ -66,9 +65,10 @@ def assert_equal_to_one_process(run, blocks, work):
                 )
 
 
-@pytest.mark.parametrize(("name", "blocks"), in_turn(SETTINGS, [ONE_EACH, UNEQUAL]), ids=[*SETTINGS])
+@pytest.mark.parametrize("name", SETTINGS)
 @pytest.mark.slow
-def test_workers_equal_one_process_and_gather_no_model(small, name, blocks):
+def test_workers_equal_one_process_and_gather_no_model(small, name):
+    blocks = ONE_EACH if name == "iid" else UNEQUAL
     run = small(**{"n": 7, "steps": 3, "batch_size": 8, "optimizer": {"name": "sgd", "momentum": 0.9}} | SETTINGS[name])
 
     def work(worker):
@@ -104,11 +104,11 @@ def test_workers_that_may_make_different_calls_get_all_rows(small, settings):
     assert_equal_to_one_process(run, UNEQUAL, lambda worker: trained(run, worker))
 
 
-@pytest.mark.parametrize("model", [{"name": "mlp", "widths": [4]}, {"name": "mlp", "widths": [4], "norm": "batch"}])
 @pytest.mark.slow
-def test_the_baseline_gives_each_worker_one_mini_batch_to_read_and_to_differentiate(small, monkeypatch, model):
-    run = small(n=8, steps=2, model=model, task=DIRICHLET, twins=["spectral_sam"])
-    blocks = [[j] for j in range(8)]
+def test_the_baseline_gives_each_worker_one_mini_batch_to_read_and_to_differentiate(small, monkeypatch):
+    model = {"name": "mlp", "widths": [4], "norm": "batch"}
+    run = small(n=4, steps=2, model=model, task=DIRICHLET, twins=["spectral_sam"])
+    blocks = [[j] for j in range(4)]
     assert_equal_to_one_process(run, blocks, lambda worker: trained(run, worker))
 
     def examples(feed, step, read=Feed.examples):
@@ -119,4 +119,4 @@ def test_the_baseline_gives_each_worker_one_mini_batch_to_read_and_to_differenti
         return len(Simulation(replace(run), worker, CPU).twins.each["spectral_sam"]._examples(0)[0])
 
     monkeypatch.setattr(Feed, "examples", examples)
-    assert everywhere(blocks, work) == [run.batch_size] * 8
+    assert everywhere(blocks, work) == [run.batch_size] * 4

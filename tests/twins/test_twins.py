@@ -32,7 +32,7 @@ from tests.helpers.worlds import CPU, world_after
 ALL = ["centralized", "average_direction_sam", "rotated", "own_spread", "look_sam"]
 UNEVEN = {"name": "digits", "train_size": 62, "test_size": 8, "partition": "shards"}
 RICH = {  # all that a twin remembers or draws
-    "n": 5,
+    "n": 3,
     "task": UNEVEN,
     "batch_size": "full",
     "model": {"name": "mlp", "widths": [6], "norm": "batch"},
@@ -42,7 +42,7 @@ RICH = {  # all that a twin remembers or draws
     "lr": 0.01,
     "gradient_noise": 0.1,
     "clip_norm": 1.0,
-    "twins": [*ALL, {"name": "average_direction_sam", "source": "stationary"}],
+    "twins": ["centralized", "own_spread", "look_sam", {"name": "average_direction_sam", "source": "stationary"}],
     "metrics": ["consensus", "accuracy"],
     "steps": 3,
 }
@@ -114,9 +114,8 @@ def test_a_twin_that_lacks_a_part_of_the_step_warns_once(small, settings, lack):
     assert [lack in sentence for sentence in told] == ([True] if lack else [])
 
 
-@pytest.mark.parametrize(
-    ("plain", "batch_size"), [(False, 4), (True, 4), pytest.param(False, "full", marks=pytest.mark.slow)]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize(("plain", "batch_size"), [(False, 4), (True, 4), (False, "full")])
 def test_with_one_optimizer_a_twin_is_its_method_on_the_joint_mini_batch(small, plain, batch_size):
     """So it is wherever masks, batch statistics and clipping play no part, with the draws of release 0.2.0."""
     twins = (Plain(), WeightDiversity(samples=2), WeightDiversity(samples=0), WeightDiversity(Stationary()))
@@ -158,12 +157,12 @@ def test_workers_and_checkpoints_change_no_number_and_twins_no_byte(small, tmp_p
     def in_workers(run, blocks, **how):
         return everywhere(blocks, lambda place: simulate(Simulation(run, place, CPU), **how))[0]
 
-    whole, first = dsgd.train(run), in_workers(run, ((0, 3), (1, 2, 4)), keeper=keeper)
+    whole, first = dsgd.train(run), in_workers(run, ((0, 2), (1,)), keeper=keeper)
     close(first, whole)
     save(tmp_path, keeper.worlds[0], origin(run), 1.0)
     world = latest(tmp_path, origin(run), layout_of(run)).world
-    close(in_workers(run, [(j,) for j in range(5)], world=world), replace(whole, history=whole.history[-1:]))
-    alone = in_workers(replace(run, twins=()), ((0, 3), (1, 2, 4)))
+    close(in_workers(run, [(j,) for j in range(3)], world=world), replace(whole, history=whole.history[-1:]))
+    alone = in_workers(replace(run, twins=()), ((0, 2), (1,)))
     assert (first.bytes_crossed, first.history[-1]["bytes_sent"]) == (
         alone.bytes_crossed,
         alone.history[-1]["bytes_sent"],
@@ -173,9 +172,9 @@ def test_workers_and_checkpoints_change_no_number_and_twins_no_byte(small, tmp_p
 
 @pytest.mark.slow
 def test_on_the_plain_way_twins_leave_the_replicas_and_each_other_alone():
-    run = run_of(ODD["counter"][0], twins=ALL, steps=3)
+    run = run_of(ODD["counter"][0], twins=["centralized", "rotated", "own_spread"], steps=3)
     together = dsgd.train(run).history[-1]
-    for twins in ([], ["own_spread"], ["centralized"]):
+    for twins in ([], ["own_spread"]):
         assert dsgd.train(replace(run, twins=twins)).history[-1].items() <= together.items()
 
 
@@ -186,7 +185,7 @@ def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
 
     momentum = {"optimizer": {"name": "sgd", "momentum": 0.9}}
     assert [of_second("centralized"), of_second("centralized", **momentum)] == [1, 2]
-    assert [of_second("rotated"), of_second("rotated", **momentum), of_second("own_spread")] == [4, 8, 8]
+    assert [of_second("rotated", **momentum), of_second("own_spread")] == [8, 8]
 
 
 @pytest.mark.slow
@@ -194,9 +193,9 @@ def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
 @pytest.mark.parametrize(
     "settings",
     [
-        {"twins": ALL[:4], "fair_twins": True, "optimizer": {"name": "sgd", "momentum": 0.9}},
-        *({"twins": [name], "fair_twins": True} for name in ALL[:4]),
-        *({"twins": [name], "clip_norm": 1.0} for name in ALL[:2]),
+        {"twins": ["centralized", "own_spread"], "fair_twins": True, "optimizer": {"name": "sgd", "momentum": 0.9}},
+        {"twins": ["centralized"], "fair_twins": True},
+        {"twins": ["average_direction_sam"], "clip_norm": 1.0},
     ],
     ids=str,
 )

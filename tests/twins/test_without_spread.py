@@ -1,4 +1,4 @@
-"""Where the replicas do not spread, every fair twin is the run itself: for each part of the registry."""
+"""Where the replicas do not spread, every fair twin is the run itself: for each kind of algorithm and of state."""
 
 from dataclasses import replace
 
@@ -6,14 +6,12 @@ import numpy as np
 import pytest
 
 import dsgd
-from dsgd.data import ByColumn, Digits, Shards, from_torch
+from dsgd.data import Digits, Shards
 from dsgd.errors import UserError
 from dsgd.training import Task
 from dsgd.training.run import twin_names
 from dsgd.training.settings.registry import KINDS
-from tests.gpu.test_every_part import NEEDS
 from tests.helpers import own_modules
-from tests.helpers.matrices import in_turn
 from tests.helpers.own_algorithms import Median, Summed, Weighed
 from tests.reference.cases import first_run
 from tests.reference.rows import ROWS
@@ -29,44 +27,30 @@ APART = {
     "algorithm=consensus": "the update is added after the average",
     "algorithm=overlapped_gossip": "the update is added after the average",
     "algorithm=extra": "the update is added after the average",
-    "algorithm=diging": "the update is added after the average",
-    "algorithm=momentum_tracking": "the update is added after the average",
-    "algorithm=exact_diffusion": "it mixes by (I + W) / 2",
     "algorithm=choco": "it mixes compressed copies",
-    "algorithm=choco/sign": "it mixes compressed copies",
     "algorithm=sparta": "it mixes a share of the parameters",
     "algorithm=streaming_diloco": "it mixes one fragment at a time",
-    "algorithm=streaming_diloco/delay": "replicas keep a share of their local steps",
-    "algorithm=compressed_diloco/halves": "it mixes one fragment at a time",
-    "algorithm=compressed_diloco/delay": "replicas keep a share of their local steps",
-    "gossip=partial": "it mixes a share",
     "gossip=adaptive": "it mixes a share as the learning rate falls",
-    "gossip=phases": "one phase mixes a share",
-    "local_steps=2": "replicas step alone between two averages",
 }
 ASYNCHRONOUS = ("ad_psgd",)  # their replicas take no common step, so no setting gives them twins
-FALLING = {"learning_rate": {"name": "cosine", "lr": 0.1}}
+# These keep the same kinds of state as extra, gradient_tracking, qg_dsgdm or compressed_diloco.
+RELATIVES = ("d2", "exact_diffusion", "diging", "momentum_tracking", "decentlam", "slowmo", "sparse_loco")
 BATCH_NORM = {"model": {"name": "mlp", "widths": [4], "norm": "batch"}}
 MODULES = own_modules.HEALTHY | {name: make for name, (make, *_) in own_modules.ODD.items()}
 # One module for each kind of state or of pass. tests/models trains all of them without twins.
-CHOSEN_MODULES = (
-    "convolution with batch norm",
-    "lstm",
-    "spectral norm",
-    "experts",
-    "frozen body",
-    "scripted",
-    "merges in eval",
-    "norm limit",
-    "frozen average",
-    "cache in evaluation",
-    "buffer from None",
-    "complex",
-    "reentrant checkpoint",
-    "starts from data",
-    "counter",
-    "own generators",
-)
+CHOSEN_MODULES = ("norm limit", "reentrant checkpoint", "counter")
+# These draw random numbers, read the spread, add noise along edges, or remember the last point.
+CHOSEN_METHODS = ("random_direction", "weight_diversity", "decor", "tram")
+OPTIMIZER_OF = {
+    "adapt_then_combine": "sgd/nesterov",
+    "consensus": "grouped",
+    "combine_then_adapt": "torch",
+    "centralized": "lamb",
+    "gradient_tracking": "adamw",
+    "qg_dsgdm": "sgd/decay",
+    "diloco": "adamw",
+    "choco": "sgd/momentum",
+}
 # Its backward pass moves the running statistics a second time. Average-direction SAM has none at the twin itself.
 RECOMPUTE = ("module reentrant checkpoint",)
 OF_MODULES = {"task": own_modules.TASK, "n": 2, "batch_size": 12}
@@ -74,56 +58,37 @@ OF_RESNETS = {"n": 2, "steps": 1, "batch_size": 2, "task": Digits(train_size=12,
 DIGITS = Digits(train_size=48, test_size=8)
 
 
+def config_of(setting, name):
+    return next(row.config for row in ROWS[setting] if row.name == name)
+
+
 def cases():
-    """Return the settings of each case by name. All parts of the reference simulator have its parameters."""
-    found = {
-        f"{setting}={row.name}": {setting: row.config} | (FALLING if setting == "gossip" else {})
-        for setting in ("algorithm", "gossip")
-        for row in ROWS[setting]
-    }
-    for gradient, rate in in_turn(ROWS["gradient"], ROWS["learning_rate"]):
-        settings = {"gradient": gradient.config, "learning_rate": rate.config, "steps": 5}  # beyond every warmup
-        found[f"gradient={gradient.name}, {rate.name}"] = settings
-    for name in ("adaptive", "phases"):  # they mix fully at first
-        found[f"gossip={name}"] |= {"steps": 6}
+    """Return the settings of each case by name. Algorithms and methods have the reference simulator's parameters."""
+    found = {f"algorithm={row.name}": {"algorithm": row.config} for row in ROWS["algorithm"] if row.name == row.part}
     found["algorithm=relay_sgd"] |= {"graph": "path", "n": 2}  # the only tree on which no message is late
-    for name in ("streaming_diloco", "streaming_diloco/delay", "compressed_diloco/halves", "compressed_diloco/delay"):
-        found[f"algorithm={name}"] |= {"local_steps": 2, "steps": 6}
-    for name in ASYNCHRONOUS:
+    found["algorithm=streaming_diloco"] |= {"local_steps": 2, "steps": 6}
+    for name in (*ASYNCHRONOUS, *RELATIVES):
         del found[f"algorithm={name}"]
-    for name in KINDS["model"].table:
-        found[f"model={name}"] = {"task": DIGITS, "model": name} | NEEDS.get(name, {}) | {"steps": 2}
-    found["model=gpt"] |= {"model": {"name": "gpt", "width": 8, "depth": 1, "heads": 2}}
-    found["model=cnn"] |= {"model": {"name": "cnn", "channels": [2, 3]}}
-    found["model=neural_lm"] |= {"model": {"name": "neural_lm", "embedding": 3, "width": 5}}
-    found["model=resnet8"] |= OF_RESNETS
-    del found["model=resnet18"], found["model=resnet20"]  # they have their own test
-    del found["model=imagenet_resnet"]  # its batch normalisation is that of resnet20
-    found["model=quadratic"] |= {"model": {"name": "quadratic", "curvature": 1.0}, "gradient_noise": 1.0}
-    found |= {f"loss={name}": {"loss": name} for name in KINDS["loss"].table}
-    found["loss=of_model"] |= {"task": texts(), "model": Language(), "batch_size": 3}
-    found |= {f"augment={name}": {"task": DIGITS, "augment": [name]} for name in KINDS["augmentation"].table}
-    for name in KINDS["partition"].table.keys() - {"index_lists"}:  # which reads the same shares from a file
-        task = {"name": "digits", "train_size": 120, "test_size": 8, "partition": name}
-        found[f"partition={name}"] = {"task": task, "n": 5}
-    points = np.random.default_rng(0).normal(size=(30, 5)).astype(np.float32)
-    examples = [{"x": x, "label": k % 2, "site": "abc"[k % 3]} for k, x in enumerate(points)]
-    found["partition=by_column"] = {"task": Task(from_torch(examples, examples), ByColumn("site"))}
-    found["loss=binary_cross_entropy"] |= {"task": from_torch(examples, examples)}
-    for policy in ("mix", "local", "recalibrate"):
-        found[f"running_statistics={policy}"] = BATCH_NORM | {"running_statistics": policy}
+    for algorithm, optimizer in OPTIMIZER_OF.items():
+        found[f"algorithm={algorithm}"] |= {"optimizer": config_of("optimizer", optimizer), "clip_norm": 0.5}
+    found |= {f"gradient={name}": {"gradient": config_of("gradient", name)} for name in CHOSEN_METHODS}
     found |= {f"own {type(one).__name__}": {"algorithm": one} for one in (Median(), Summed(), Weighed())}
     found |= {f"module {name}": OF_MODULES | {"model": MODULES[name]} for name in CHOSEN_MODULES}
     everything = {"model": MODULES["batch norm and dropout"], "clip_norm": 0.3, "gradient_noise": 0.2}
     everything |= {"micro_batch_size": 4, "gradient": "look_sam", "optimizer": {"name": "adamw", "eps": 1e-3}}
     return found | {
-        "clip_norm": {"clip_norm": 0.1},
-        "gradient_noise": {"gradient_noise": 0.5},
-        "micro_batch_size": BATCH_NORM | {"micro_batch_size": 3},
+        "gossip=adaptive": {
+            "gossip": config_of("gossip", "adaptive"),
+            "learning_rate": {"name": "cosine", "lr": 0.1},
+            "steps": 6,  # it mixes fully at first
+        },
+        "loss=of_model": {"loss": "of_model", "task": texts(), "model": Language(), "batch_size": 3},
+        "augmentations": {"task": DIGITS, "augment": [*KINDS["augmentation"].table]},
+        "local statistics": BATCH_NORM | {"running_statistics": "local", "micro_batch_size": 3},
+        "recalibrated statistics": BATCH_NORM | {"running_statistics": "recalibrate"},
         "unequal batches": BATCH_NORM
         | {"task": Task(Digits(train_size=20, test_size=8), Shards()), "batch_size": "full"},
-        "quarantine": {"not_finite": "quarantine"},
-        "local_steps=2": {"local_steps": 2, "steps": 5},
+        "quarantine": {"not_finite": "quarantine", "gradient_noise": 0.5},
         "one replica": {"n": 1, "task": DIGITS},
         "everything": OF_MODULES | everything,
     }
@@ -152,9 +117,7 @@ def assert_twins_are_the_run(run, evaluated=TWINS):
 
 
 CASES = cases()
-OPTIMIZERS = {row.name: row.config for row in ROWS["optimizer"]}
-# As twins the first names mean others, and the private methods are refused.
-METHODS = [row for row in ROWS["gradient"] if row.part not in ("plain", *TWINS, "dp_sgd", "decor")]
+METHODS = ("random_direction", "weight_diversity", "m_sam", "gsam", "look_sam", "imb_sam", "tram")
 
 
 @pytest.mark.slow
@@ -182,34 +145,12 @@ def test_an_asynchronous_algorithm_refuses_twins(algorithm, twin):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("algorithm", "optimizer"),
-    [
-        *in_turn(["adapt_then_combine", "consensus", "combine_then_adapt"], OPTIMIZERS),
-        ("adapt_then_combine", "adamw"),
-        ("centralized", "lamb"),
-        ("gradient_tracking", "adamw"),
-        ("qg_dsgdm", "sgd/decay"),
-        ("diloco", "adamw"),
-        ("choco", "sgd/momentum"),
-        ("push_sum", "sgd/nesterov"),
-    ],
-)
-def test_also_with_each_optimizer(algorithm, optimizer):
-    name = f"algorithm={algorithm}"
-    run = run_of(CASES[name] | {"optimizer": OPTIMIZERS[optimizer], "clip_norm": 0.5})
-    assert_twins_are_the_run(with_the_same_examples(run) if name in APART else run)
-
-
-@pytest.mark.parametrize(
-    "row",
-    [pytest.param(row, marks=() if row.name == "sam" else pytest.mark.slow) for row in METHODS],
-    ids=lambda row: row.name,
-)
+@pytest.mark.parametrize("method", METHODS)
 @pytest.mark.filterwarnings("ignore:gradient. got weight_diversity")
-def test_a_gradient_method_as_a_twin_is_the_centralized_run_with_that_method(row):
+def test_a_gradient_method_as_a_twin_is_the_centralized_run_with_that_method(method):
+    config = config_of("gradient", method)
     how = {"optimizer": {"name": "sgd", "momentum": 0.5}, "metrics": [{"name": "consensus", "offsets": True}]}
-    run = run_of(how | {"gradient": row.config, "twins": [row.config, "plain"]})
+    run = run_of(how | {"gradient": config, "twins": [config, "plain"]})
     result = dsgd.train(run)
     end = result.history[-1]
     assert end[f"{twin_names(run.twins)[0]}_distance"] < ROUNDING

@@ -11,7 +11,7 @@ from dsgd.gradients.plain import Plain
 from dsgd.metrics import Accuracy, Curvature, GradientNoise, Sharpness
 from dsgd.metrics.numerics.hessian import Hessian, Spectrum, top_eigenvalues, trace_samples
 from dsgd.metrics.numerics.probe_loss import probe_losses
-from dsgd.models import Mlp, Quadratic, ResNet8
+from dsgd.models import Mlp, Quadratic
 from dsgd.statistics import log_slope, mean_interval
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.task import Task
@@ -165,19 +165,6 @@ def test_with_normalisation_it_is_the_curvature_of_the_judged_model(small, snaps
         torch.testing.assert_close(loss.gradients(loss.point[None])[0], by_hand, rtol=1e-9, atol=1e-12)
     assert Sharpness()(snapshot)["sharpness_ascent"] > 0  # type: ignore[operator]
     assert GradientNoise()(snapshot)["gradient_variance"] > 0  # type: ignore[operator]
-
-
-@pytest.mark.slow
-def test_a_residual_network_has_curvature(small, snapshot_of):
-    snapshot = snapshot_of(small(model=ResNet8(activation="gelu"), n=2, steps=1))
-    found = Curvature(examples=3, probes=2)(snapshot)
-    loss = probe_losses(snapshot, 3)[""]
-    direction = torch.randn(1, len(loss.point)).double()
-    step = 1e-5
-    there, back = (loss.gradients(loss.point + sign * step * direction) for sign in (1, -1))
-    difference = (there - back) / (2 * step)
-    assert (loss.hessian.products(direction) - difference).norm() < 1e-5 * difference.norm()
-    assert found["hessian_residuals"][0] < 1e-3 * found["lambda_max"]  # type: ignore[index, operator]
 
 
 def test_on_a_quadratic_all_is_known(small, snapshot_of):

@@ -21,8 +21,6 @@ from dsgd.metrics.numerics.training_loss import TrainingLoss
 from dsgd.models import Mlp
 from dsgd.training import Task
 
-SLOW = pytest.mark.slow
-
 
 def cnn(dropout=0.0):
     torch.manual_seed(0)
@@ -72,13 +70,9 @@ def narrowed(snapshot, scale):
     return replace(snapshot, params=snapshot.params.like(matrix.mean(dim=0).lerp(matrix, scale)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("make", "partition", "plain"),
-    [
-        (cnn, None, True),
-        pytest.param(cnn, Dirichlet(), False, marks=pytest.mark.slow),
-        pytest.param(transformer, None, False, marks=pytest.mark.slow),
-    ],
+    ("make", "partition", "plain"), [(cnn, None, True), (cnn, Dirichlet(), False), (transformer, None, False)]
 )
 def test_the_columns_are_those_of_plain_pytorch_in_training_mode(small, snapshot_of, make, partition, plain):
     task = Task(Digits(train_size=64), partition) if partition else Task(Digits(train_size=64))
@@ -120,6 +114,7 @@ def test_the_orders_say_that_they_use_running_statistics_and_do(small, snapshot_
     assert metric.statistics(snapshot) == "the replicas' mean running statistics, as in an evaluation"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "kinks"),
     [
@@ -129,7 +124,7 @@ def test_the_orders_say_that_they_use_running_statistics_and_do(small, snapshot_
         (lambda h: torch.where(h > 0, h, h.square()), ["gt"]),
         (lambda h: functional.l1_loss(h, torch.zeros(4, 4)), ["abs"]),
         (lambda h: h * torch.linspace(-1, 1, 4).relu(), []),
-        pytest.param(lambda h: checkpoint(lambda v: (2 * v).relu(), h, use_reentrant=True), ["relu"], marks=SLOW),
+        (lambda h: checkpoint(lambda v: (2 * v).relu(), h, use_reentrant=True), ["relu"]),
     ],
 )
 def test_only_kinks_in_the_parameters_count(function, kinks):
@@ -144,7 +139,7 @@ def kinked(small, snapshot_of):
     return snapshot_of(small(n=8, model=Mlp((8,), "relu")))
 
 
-@SLOW
+@pytest.mark.slow
 def test_with_kinks_the_draws_estimate_the_mean_over_the_gaussian(kinked):
     rows, loss = kinked.params.matrix, TrainingLoss(kinked, [kinked.train], torch.float64)
     mean, stream = rows.mean(dim=0), torch.Generator().manual_seed(0)
@@ -178,6 +173,21 @@ def test_a_quadratic_loss_has_no_share(small, snapshot_of):
 
 
 @pytest.mark.slow
+def test_each_draw_takes_other_examples_of_large_shards(small, snapshot_of, monkeypatch):
+    snapshot = snapshot_of(small(task=Task(Digits(train_size=800), Shards())))
+    at, samples = TrainingLoss.at, set()
+
+    def noting(self, *arguments):
+        samples.update((len(one.y), one.x.numpy().tobytes()) for one in self.sets)
+        return at(self, *arguments)
+
+    monkeypatch.setattr(TrainingLoss, "at", noting)
+    assert measured(snapshot, examples=96)["gradients"] == gradients_needed(4, True, Explained(96), [200] * 4)
+    assert [size for size, _ in samples] == [12] * 8 * 4  # eight draws from each shard
+    assert measured(snapshot, own_shards=False)["own_shards"] == 0
+
+
+@pytest.mark.thorough
 def test_samples_of_own_data_add_no_term_of_first_order(small, snapshot_of):
     snapshot = snapshot_of(small(task=Task(Digits(train_size=800), Shards())))
     whole = measured(snapshot)
@@ -186,8 +196,6 @@ def test_samples_of_own_data_add_no_term_of_first_order(small, snapshot_of):
     assert measured(sampled)["drift"] ** 2 > 6 * whole["drift"] ** 2  # the square of one sample of that size
     assert 0 < fmean(one["drift"] ** 2 for one in found) < 2 * whole["drift"] ** 2
     assert fmean(one["regulariser"] for one in found) == pytest.approx(whole["regulariser"], rel=0.15)
-    assert found[0]["gradients"] == gradients_needed(4, True, Explained(96), [200] * 4)
-    assert measured(snapshot, own_shards=False)["own_shards"] == 0
 
 
 @pytest.mark.thorough
@@ -203,6 +211,8 @@ def test_a_drift_that_may_be_noise_has_no_share():
     noise = torch.randn(2, 8, 500, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
     lost = columns_of(Terms(noise[0] + 0.03, noise[1], 0.0, Rounding(0.0, 1.0), noise[1]))
     assert (lost["share"], lost["cosine"], lost["unresolved"], lost["drift_lo"]) == (None, None, "sampling", 0)
+    opposed = columns_of(Terms(noise[0] - noise[0].mean(dim=0), noise[1], 0.0, Rounding(0.0, 1.0)))
+    assert (opposed["share"], opposed["unresolved"]) == (None, "sampling")
     found = columns_of(Terms(noise[0] + 2, noise[1] + 1, 0.0, Rounding(0.0, 1.0)))
     assert 0.4 < found["share_lo"] < 0.5 < found["share_hi"] < 0.6
 

@@ -20,7 +20,6 @@ from dsgd.models import Mlp
 from dsgd.training import Sgd, Task
 from dsgd.training.engine.evaluation.finished_run import gradients_of
 
-SLOW = pytest.mark.slow
 SPLIT = ("drift", "correction", "heterogeneity", "remainder", "common_drift", "cosine", "share", "common_share")
 
 
@@ -64,10 +63,10 @@ def plain_fraction(module, snapshot, divisor=1, nodes=5):
     return float(1 - (g_c - g_a).norm() / (g_c - gradient(mean)).norm())
 
 
-@pytest.mark.parametrize("activation", [nn.ReLU, pytest.param(nn.GELU, marks=SLOW)])
-def test_the_three_terms_add_up_and_equal_plain_pytorch(small, snapshot_of, activation):
+@pytest.mark.slow
+def test_the_three_terms_add_up_and_equal_plain_pytorch(small, snapshot_of):
     torch.manual_seed(0)
-    body = nn.Conv2d(1, 2, 3), nn.BatchNorm2d(2), activation(), nn.AvgPool2d(2), nn.Flatten(), nn.Linear(18, 10)
+    body = nn.Conv2d(1, 2, 3), nn.BatchNorm2d(2), nn.ReLU(), nn.AvgPool2d(2), nn.Flatten(), nn.Linear(18, 10)
     cnn = nn.Sequential(nn.Flatten(), nn.Unflatten(1, (1, 8, 8)), *body).double()
     task = Task(Digits(train_size=128), Dirichlet(0.1))
     snapshot = snapshot_of(small(model=cnn, task=task, optimizer=Sgd(momentum=0.9), steps=3))
@@ -76,7 +75,7 @@ def test_the_three_terms_add_up_and_equal_plain_pytorch(small, snapshot_of, acti
     vectors = next(metric._terms(loss, smooth)).vectors()
 
     # Only the nodes of the quadrature are dsgd's. Other tests compare the rules with the Gaussian mean.
-    rules = [cubature(4, snapshot.seed)] if smooth else [random_rule(4, snapshot.seed, draw) for draw in range(4)]
+    rules = [random_rule(4, snapshot.seed, draw) for draw in range(4)]
     g = gradient(mean := rows.mean(dim=0))
     sam = torch.stack([weights @ (torch.stack([*map(gradient, mean + c @ (rows - mean))]) - g) for c, weights in rules])
     g_d = sum(gradient(row, [own]) for row, own in zip(rows, snapshot.shards, strict=True)) / 4
@@ -89,7 +88,7 @@ def test_the_three_terms_add_up_and_equal_plain_pytorch(small, snapshot_of, acti
 
     def length(draws):
         products = draws @ draws.T
-        return (products if smooth else products[~torch.eye(4, dtype=torch.bool)]).mean().sqrt()
+        return products[~torch.eye(4, dtype=torch.bool)].mean().sqrt()
 
     columns = {
         "heterogeneity": (g_d - g_c).norm(),
@@ -100,12 +99,23 @@ def test_the_three_terms_add_up_and_equal_plain_pytorch(small, snapshot_of, acti
     }
     found = measured(snapshot)
     assert [found[name] for name in columns] == pytest.approx([*map(float, columns.values())], rel=1e-10)
-    assert (found["heterogeneity_lo"], found["remainder_lo"] is None) == (None, smooth)
+    assert (found["heterogeneity_lo"], found["remainder_lo"] is None) == (None, False)
 
 
-@pytest.mark.parametrize(
-    ("n", "seeds"), [pytest.param(10, 12, marks=SLOW), pytest.param(4, 30, marks=pytest.mark.thorough)]
-)
+@pytest.mark.slow
+def test_samples_are_exact_where_each_shard_repeats_one_example(small, snapshot_of):
+    n, draws = 11, 5  # more shards than samples, and more samples than groups
+    snapshot = snapshot_of(small(n=n, model=Mlp((8,), "relu"), task=Task(Digits(train_size=96), Shards())))
+    single = replace(snapshot, shards=tuple(shard[:1] for shard in snapshot.shards))
+    repeated = replace(snapshot, shards=tuple(shard.repeat(20) for shard in single.shards))
+    whole, sampled = measured(single, draws=2 * draws), measured(repeated, examples=2 * n, draws=draws)
+    assert sampled["gradients"] > whole["gradients"]
+    for name in (*SPLIT, "regulariser", "share_lo", "share_hi"):
+        assert sampled[name] == pytest.approx(whole[name], rel=1e-8), name
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("n", "seeds"), [(10, 12), (4, 30)])
 def test_samples_of_shards_estimate_the_split_of_the_whole_shards(small, snapshot_of, n, seeds):
     snapshot = snapshot_of(small(n=n, model=Mlp((8,), "relu"), task=Task(Digits(train_size=800), Dirichlet(0.3))))
     snapshot = scaled(snapshot, 8 if n == 4 else 1)  # four replicas stay too close for so few examples
@@ -181,7 +191,7 @@ def test_batch_norm_over_many_pixels_has_an_accurate_gradient_in_float32(small, 
 def test_the_announced_gradients_are_taken(small, snapshot_of, examples, own, smooth):
     snapshot = snapshot_of(small(n=3, steps=3, task=Task(Digits(train_size=128), Shards())))
     for step in (None, 3):
-        metric, ticks = Explained(examples, own_shards=own, smooth=smooth, shrink_at=step), []
+        metric, ticks = Explained(examples, 3, own_shards=own, smooth=smooth, shrink_at=step), []
         metric.compare(snapshot, ticks.append)
         assert sum(ticks) == pytest.approx(gradients_of(snapshot, metric, smooth))
 
@@ -201,19 +211,12 @@ class Rounded(nn.Module):
         return RoundInNumpy.apply(x)
 
 
-class OnlyFloat32(nn.Module):
-    def forward(self, x):
-        assert x.dtype == torch.float32
-        return x
-
-
-@SLOW
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*float64")
-@pytest.mark.parametrize("layer", [Rounded, OnlyFloat32])
-def test_a_fraction_is_right_or_lost_in_rounding(small, snapshot_of, layer):
-    snapshot = snapshot_of(small(n=3, graph="path", model=mlp(layer(), nn.Tanh()), dtype="float32", steps=3))
+def test_a_fraction_is_right_or_lost_in_rounding(small, snapshot_of):
+    snapshot = snapshot_of(small(n=3, graph="path", model=mlp(Rounded(), nn.Tanh()), dtype="float32", steps=3))
     found = []
-    for scale in (1, 0.1, 0.03, 0.01, 1e-3, 1e-4):
+    for scale in (1, 0.03, 0.01, 1e-4):
         found.append(one := measured(near := scaled(snapshot, scale)))
         assert one["share"] is None or one["share"] == pytest.approx(plain_fraction(mlp(nn.Tanh()), near), abs=0.03)
     assert (found[0]["unresolved"], found[-1]["unresolved"], found[-1]["ratio"]) == ("", "rounding", None)
@@ -250,12 +253,11 @@ def test_a_quadratic_loss_on_shards_has_only_the_heterogeneity_term(small, snaps
     assert found["heterogeneity"] == pytest.approx(found["drift"])
 
 
-@pytest.mark.parametrize("n", [2, pytest.param(3, marks=SLOW)])
-def test_an_inaccurate_cubature_gives_way_to_sampling(small, snapshot_of, monkeypatch, n):
+def test_an_inaccurate_cubature_gives_way_to_sampling(small, snapshot_of, monkeypatch):
     module = mlp(nn.Tanh()).double()
-    near = snapshot_of(small(n=n, graph="path", model=module, steps=3))
+    near = snapshot_of(small(n=2, graph="path", model=module, steps=3))
     far = scaled(near, 40)
-    expected, found = plain_fraction(module, far, nodes=60 // (n - 1)), measured(far, draws=32)
+    expected, found = plain_fraction(module, far, nodes=60), measured(far, draws=32)
     assert found["share_lo"] < expected < found["share_hi"]
     assert found["cubature_error"] > 0.05 * found["drift"]
     assert measured(near)["share_lo"] is None

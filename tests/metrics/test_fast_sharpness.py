@@ -65,8 +65,7 @@ LAYERS = {
 }
 
 
-@pytest.mark.parametrize("channels_last", [False, True])
-@pytest.mark.parametrize("training", [False, True])
+@pytest.mark.parametrize(("training", "channels_last"), [(False, False), (False, True), (True, True)])
 @pytest.mark.parametrize("name", LAYERS)
 def test_rewritten_layers_give_the_product_of_torch(name, training, channels_last):
     torch.manual_seed(0)

@@ -14,7 +14,7 @@ from torch.nn.utils.parametrizations import spectral_norm, weight_norm
 import dsgd
 from dsgd.data import per_replica
 from dsgd.metrics import StabilityEdge
-from dsgd.models import Cnn, Mlp, ResNet8
+from dsgd.models import Cnn, Mlp
 
 EDGE = StabilityEdge(products=14, replicas=False, every=0, twins=True, tolerance=1e-4, fixed_scale=True)
 X, Y = torch.randn(12, 2, 3, 3, generator=torch.Generator().manual_seed(0)).double(), torch.arange(12) % 3
@@ -33,9 +33,9 @@ NORMS = {
 class ResNet(nn.Module):
     """A block with a downsample branch, whose modules are not in the order of the pass."""
 
-    def __init__(self, norm):
+    def __init__(self, kinds):
         super().__init__()
-        self.norms = nn.ModuleList(norm() for _ in range(3))
+        self.norms = nn.ModuleList(NORMS[kind][0]() for kind in kinds)
         self.head = nn.Linear(4, 3)
         self.downsample = nn.ConvTranspose2d(2, 4, 1)
         self.second = nn.Conv2d(4, 4, 3, padding=1, groups=2, bias=False)
@@ -98,27 +98,28 @@ def sharpness(model):
 
 
 @pytest.mark.parametrize(
-    ("kind", "plain"),
+    ("kinds", "plain"),
     [
-        ("batch", False),
-        ("group", False),
-        ("layer", False),
-        pytest.param("instance", False, marks=pytest.mark.thorough),
-        pytest.param("rms", False, marks=pytest.mark.thorough),
-        pytest.param("batch", True, marks=pytest.mark.thorough),
+        (("layer", "group", "batch"), False),
+        pytest.param(("batch", "instance", "rms"), True, marks=pytest.mark.thorough),
     ],
 )
-def test_resnets_of_one_function_have_the_sharpness_of_unit_rows(snapshot_of, kind, plain):
+def test_resnets_of_one_function_have_the_sharpness_of_unit_rows(snapshot_of, kinds, plain):
     torch.manual_seed(0)
-    norm, groups = NORMS[kind]
-    model, rows = ResNet(norm).double(), []
+    model, rows = ResNet(kinds).double(), []
     layers, outputs = (model.first, model.second, model.downsample), model(X)
+
+    def rescale(lengths):
+        for layer, kind in zip(layers, kinds, strict=True):
+            _, groups = NORMS[kind]
+            set_lengths([layer], lengths[:groups])
+
     for lengths in [0.1, 0.3, 5, 0.2], [4, 2, 3, 9]:
-        set_lengths(layers, lengths[:groups])
+        rescale(lengths)
         torch.testing.assert_close(model(X), outputs)
         rows.append(EDGE(snapshot_of(run_of(deepcopy(model), plain=plain))))
 
-    set_lengths(layers, [1] * groups)
+    rescale([1] * 4)
     assert [row["edge_scale"] for row in rows] == ["fixed"] * 2
     assert [row["edge_fixed_lambda_max"] for row in rows] == pytest.approx([sharpness(model)] * 2, rel=1e-4)
     assert rows[0]["edge_lambda_max"] != pytest.approx(rows[1]["edge_lambda_max"], rel=0.2)
@@ -129,7 +130,7 @@ def test_training_one_function_at_two_scales_gives_one_sharpness(snapshot_of):
     rows = []
     for scale in 1, 4:
         torch.manual_seed(0)
-        model = ResNet(NORMS["batch"][0]).double()
+        model = ResNet(["batch"] * 3).double()
         model.norms.requires_grad_(False)  # the other parameters would need the unscaled learning rate
         model.head.requires_grad_(False)
         set_lengths((model.first, model.second, model.downsample), [scale])
@@ -163,13 +164,10 @@ def along_another_axis(m, x):
 MODELS = {
     "no norm": (lambda: Mlp((4,)), "plain", ""),
     "cnn": (lambda: Cnn((2,), norm="batch"), "fixed", ""),
-    "resnet8": (lambda: ResNet8(norm="batch"), "fixed", ""),
     "zero row": (with_zero_row, "fixed", ""),
-    "large eps": (lambda: Wired(norm=nn.GroupNorm(3, 18, eps=1.0)), "fixed", ""),
-    "on the input": (lambda: Wired(lambda m, x: m.layer(m.norm(x))), "fixed", ""),
+    "dropout, large eps": (lambda: Wired(norm=nn.Sequential(nn.Dropout(), nn.GroupNorm(3, 18, eps=1.0))), "fixed", ""),
+    "input, functional": (lambda: Wired(lambda m, x: F.layer_norm(h := m.layer(m.norm(x)), h.shape[1:])), "fixed", ""),
     "frozen layers": (lambda: Wired(layer=nn.Linear(18, 18).requires_grad_(False), norm=FrozenNorm(18)), "fixed", ""),
-    "functional": (lambda: Wired(lambda m, x: F.layer_norm(h := m.layer(x), h.shape[1:])), "fixed", ""),
-    "dropout": (lambda: Wired(norm=nn.Sequential(nn.Dropout(), nn.LayerNorm(18))), "fixed", ""),
     "other axis": (lambda: Wired(along_another_axis, nn.Linear(3, 3), nn.BatchNorm1d(6)), "fixed", ""),
     "after a sum": (lambda: Wired(lambda m, x: F.rms_norm(x + m.norm(m.layer(x)), [18])), "partly fixed", "directly"),
     "skip": (lambda: Wired(lambda m, x: m.norm(h := m.layer(x)) + h), "trained", "layer norm shares its input"),

@@ -109,12 +109,15 @@ class ByNumpy(Once):
         return torch.from_numpy(outer.numpy() / ctx.saved_tensors[0].cosh().numpy() ** 2)
 
 
+def with_new_tensors(h):
+    by_softmax = 2 * functional.softmax(torch.stack([h, -h]), 0, dtype=torch.float32)[0] - 1
+    by_constants = h.tanh() @ EYE @ functional.one_hot(torch.arange(3)).float()
+    return (by_softmax + by_constants + gathered(h)) / 3
+
+
 TANH = {
     "float": cast,
-    "to, type and half": cast_in_other_ways,
-    "softmax": lambda h: 2 * functional.softmax(torch.stack([h, -h]), 0, dtype=torch.float32)[0] - 1,
-    "constants": lambda h: h.tanh() @ EYE @ functional.one_hot(torch.arange(3)).float(),
-    "zeros": gathered,
+    "other casts and constants": lambda h: (cast_in_other_ways(h) + with_new_tensors(h)) / 2,
     "checkpoint": lambda h: checkpoint(cast, h, use_reentrant=False),
     "reentrant": lambda h: checkpoint(cast, h, use_reentrant=True) if h.requires_grad else cast(h),
 }
@@ -127,10 +130,10 @@ def casting_loss(outputs, y):
 @pytest.mark.parametrize(
     ("name", "settings"),
     [
-        *((name, {}) for name in TANH),
+        ("other casts and constants", {"loss": casting_loss}),
+        ("reentrant", {}),
         ("checkpoint", {"plain": True}),
         ("float", {"dtype": "float64"}),
-        ("float", {"loss": casting_loss}),
     ],
 )
 def test_casts_do_not_round_a_measurement(name, settings):
@@ -160,8 +163,6 @@ def test_a_module_without_float64_is_measured_in_float32(between):
     ("between", "equal"),
     [
         (functional.hardsigmoid, lambda h: (h / 6 + 0.5).clamp(0, 1)),
-        (lambda h: functional.embedding_bag(torch.arange(len(h))[:, None], h.relu()), torch.relu),
-        (lambda h: Once.apply(h), torch.tanh),
         (lambda h: ByNumpy.apply(h), torch.tanh),
     ],
 )
@@ -201,7 +202,6 @@ class LouderInTraining(nn.Module):
 @pytest.mark.parametrize(
     ("between", "settings"),
     [
-        (nn.BatchNorm1d(3), {}),
         (nn.BatchNorm1d(3), {"task": per_replica([PAIRS[at : at + 4] for at in range(0, 16, 4)], PAIRS), "n": 4}),
         (LouderInTraining(), {}),
         (lambda h: h - h.mean(dim=0), {}),

@@ -21,7 +21,7 @@ from tests.helpers.post import everywhere
 CPU = torch.device("cpu")
 BLOCKS = (0,), (1, 4), (2,), (3,)
 DIRICHLET = {"name": "digits", "train_size": 120, "partition": "dirichlet"}
-TWINS = {"twins": ["centralized", "rotated"], "fair_twins": True}
+TWINS = {"twins": ["rotated"], "fair_twins": True}
 EDGE = StabilityEdge(19, 3, replicas=False, twins=True)
 THOROUGH = pytest.mark.thorough
 

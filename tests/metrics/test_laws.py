@@ -4,6 +4,7 @@ import math
 import re
 from copy import deepcopy
 from dataclasses import is_dataclass, replace
+from functools import cache
 
 import pytest
 import torch
@@ -21,6 +22,7 @@ FEWER = {
     "smoothing": {"examples": 12, "directions": 2, "pairs": 8, "points": 3},
     "landscape": {"points": 3},
     "uncertainty": {"samples": 3, "scales": (0.5, 2.0)},
+    "stability_edge": {"products": 4, "replicas": False},
     "spectrum": {"products": 4},
 }
 SMALL = {name: kind(**FEWER.get(name, {})) for name, kind in METRICS.items()}
@@ -29,6 +31,12 @@ SMALL = {name: kind(**FEWER.get(name, {})) for name, kind in METRICS.items()}
 @pytest.fixture(scope="module")
 def shared(small, snapshot_of):
     return snapshot_of(small(twins=(Plain(),), learning_rate=Constant(0.5)))
+
+
+@pytest.fixture(scope="module")
+def values_of(shared):
+    """A metric's values by its name, measured once."""
+    return cache(lambda name: SMALL[name](deepcopy(shared)))
 
 
 @pytest.fixture
@@ -49,10 +57,10 @@ def numbers(values):
 
 
 @pytest.mark.slow
-def test_numbers_are_finite_and_named_like_no_other_metric_s(trained):
+def test_numbers_are_finite_and_named_like_no_other_metric_s(values_of):
     taken = set()
-    for name, metric in SMALL.items():
-        found = metric(trained)
+    for name in METRICS:
+        found = values_of(name)
         assert all(math.isfinite(number) for _, number in numbers(found)), name
         assert all(re.fullmatch(r"[a-z][a-z0-9_]*", key) for key in found), name
         assert not taken & set(found), name
@@ -60,19 +68,19 @@ def test_numbers_are_finite_and_named_like_no_other_metric_s(trained):
 
 
 @pytest.mark.parametrize("name", METRICS)
-def test_the_replicas_have_no_order(trained, name):
+def test_the_replicas_have_no_order(trained, values_of, name):
     params = trained.params.like(trained.params.matrix[[2, 0, 3, 1]])
     turned = SMALL[name](replace(trained, params=params))
-    for key, value in SMALL[name](trained).items():
+    for key, value in values_of(name).items():
         if isinstance(value, float) and not re.search(SAMPLED, key):
             assert turned[key] == pytest.approx(value, rel=0.05 if name in CUBATURE else 1e-4, abs=1e-9), key
 
 
 @pytest.mark.parametrize("name", METRICS)
-def test_it_looks_and_does_not_touch(trained, name):
+def test_it_looks_and_does_not_touch(trained, values_of, name):
     before = trained.params.matrix.clone()
     state = torch.random.get_rng_state()
-    once, again = SMALL[name](trained), SMALL[name](trained)
+    once, again = values_of(name), SMALL[name](trained)
     assert torch.equal(trained.params.matrix, before)
     assert torch.equal(torch.random.get_rng_state(), state)
     assert once == again

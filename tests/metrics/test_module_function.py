@@ -39,17 +39,14 @@ def column(history, name):
     return [row[name] for row in history]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "settings"),
     [
-        (normalised, {"steps": 3}),
         (normalised, {"running_statistics": "recalibrate", "plain": True, "steps": 3}),
         ({"widths": [4], "norm": "batch"}, {"steps": 3}),
-        (lambda: around(nn.Linear(16, 16).requires_grad_(False)), {"steps": 3}),
-        *(
-            pytest.param(odd[0], {}, id=name, marks=[pytest.mark.slow, pytest.mark.thorough])
-            for name, odd in ODD.items()
-        ),
+        (lambda: around(nn.Linear(16, 16).requires_grad_(False), nn.BatchNorm1d(16), nn.Dropout(0.5)), {"steps": 3}),
+        *(pytest.param(odd[0], {}, id=name, marks=pytest.mark.thorough) for name, odd in ODD.items()),
     ],
 )
 def test_it_gets_the_averaged_model_and_changes_nothing(model, settings):
@@ -81,7 +78,7 @@ def test_a_failing_function_is_named_before_training():
 
 def test_a_resume_repeats_the_numbers_and_refuses_another_function(tmp_path):
     def make(steps, *others):
-        return run_of(normalised, metrics=[careless, *others], steps=steps)
+        return run_of({"widths": [4], "norm": "batch"}, metrics=[careless, *others], steps=steps)
 
     dsgd.train(make(2, my_loss), out=tmp_path, checkpoint_every=2)
     assert dsgd.train(make(4, my_loss), out=tmp_path, resume=True).history == dsgd.train(make(4, my_loss)).history

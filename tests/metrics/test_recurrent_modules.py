@@ -1,4 +1,4 @@
-"""Every metric takes an LSTM and a GRU, which torch.func cannot enter."""
+"""Metrics take an LSTM and a GRU, which torch.func cannot enter. tests/gpu/test_refusals.py has the other metrics."""
 
 import pytest
 import torch
@@ -12,10 +12,9 @@ PARTS = {"task": Digits(train_size=12, test_size=10), "optimizer": "adamw", "lr"
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "names"), [(nn.LSTM, [*SMALL_METRICS][::2]), (nn.GRU, [*SMALL_METRICS][1::2])])
-def test_a_metric_measures_a_recurrent_module(small, kind, names):
-    metrics = [SMALL_METRICS[name] for name in names]
-    rows = dsgd.train(small(model=Reader(kind), metrics=metrics, **PARTS), device="cpu").history
+def test_a_metric_measures_a_recurrent_module(small):
+    metrics = [SMALL_METRICS[name] for name in ("stability_edge", "preconditioned", "smoothing")]
+    rows = dsgd.train(small(model=Reader(nn.GRU), metrics=metrics, **PARTS), device="cpu").history
     assert rows[-1]["step"] == 2
     assert all(value == value for value in rows[-1].values())
 

@@ -231,7 +231,7 @@ def test_smoothing_grows_with_the_scale_where_waves_are_all_there_is():
     assert 1 > ratios[0] > ratios[1] > ratios[2]
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_the_order_of_the_replicas_matters_no_more_than_other_draws():
     rows = replicas()
     one, two = (measure(Lines(r, cosines(), 64, 256, block=2**14)) for r in (rows, rows[[3, 1, 4, 0, 2]]))
@@ -316,7 +316,7 @@ def test_equal_replicas_have_the_same_names_and_no_values():
 def test_the_quadratic_landscape_is_not_smoothed_by_a_runs_own_noise():
     model, topology = Quadratic(60, (0.1, 1.0, 2.0)), Static(Topology("ring", 8))
     run = {"task": Task(NoData()), "model": model, "topology": topology, "batch_size": "full", "gradient_noise": 1.0}
-    row = trained(Smoothing(), **run)[-1]
+    row = trained(Smoothing(directions=2, pairs=8), **run)[-1]
     assert row["smoothing_rank"] == 7
     for name in ("ratio_span", "ratio_off", "cancelling_span"):
         assert row[f"smoothing_{name}"] == pytest.approx(1, abs=1e-9)

@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from scipy.stats import wasserstein_distance
+from scipy.stats import norm, wasserstein_distance
 from torch import nn
 
 import dsgd
@@ -75,15 +75,22 @@ def test_an_outlier_gets_one_node_and_without_a_basis_its_copies_share_its_weigh
 @pytest.mark.slow
 def test_each_probe_gives_the_moments_of_the_dense_hessian(small_cnn):
     result, H = small_cnn
-    found = result.measure("spectrum", products=12, probes=1, seed=5)
-    v = 2.0 * generator(5, "spectrum", 0).integers(0, 2, len(H), dtype=np.int8) - 1
+    found = result.measure("spectrum", products=12, probes=2, seed=5)
+    probes = [2.0 * generator(5, "spectrum", k).integers(0, 2, len(H), dtype=np.int8) - 1 for k in range(2)]
     nodes, weights = np.array(found["spectrum_nodes"]), np.array(found["spectrum_weights"])
     for power in range(9):
-        exact = v @ np.linalg.matrix_power(H, power) @ v / len(H)
+        exact = np.mean([v @ np.linalg.matrix_power(H, power) @ v for v in probes]) / len(H)
         assert weights @ nodes**power == pytest.approx(exact, rel=1e-4), power
+    assert (found["spectrum_lambda_min"], found["spectrum_lambda_max"]) == (nodes.min(), nodes.max())
 
 
-@pytest.mark.slow
+def test_the_density_is_a_mixture_of_gaussians():
+    at = np.linspace(-2, 3, 11)
+    found = density(at, np.array([-1.0, 2.0]), np.array([0.3, 0.7]), 0.4)
+    assert found == pytest.approx(0.3 * norm.pdf(at, -1, 0.4) + 0.7 * norm.pdf(at, 2, 0.4))
+
+
+@pytest.mark.thorough
 def test_the_density_is_that_of_the_dense_hessians_eigenvalues(small_cnn):
     result, H = small_cnn
     exact = np.linalg.eigvalsh(H)

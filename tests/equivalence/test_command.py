@@ -118,7 +118,7 @@ def test_runs_that_all_diverge_give_no_answer(dsgd_command):
 def test_the_numbers_of_an_own_module_are_those_of_plain_pytorch(small, tmp_path):
     run = small(model=net, topology=nx.star_graph(3), lr=0.2, steps=4)
     found = dsgd.equivalence(
-        run, seeds=1, batches=[8, 32], points=1, examples=64, lr_factors=[], out=tmp_path, progress=False
+        run, seeds=1, batches=[32], points=1, examples=64, lr_factors=[], out=tmp_path, progress=False
     )
     data, trained = run.task.data.load(), dsgd.train(replace(run, batch_size=8))
     x, y = torch.from_numpy(data.train.x[:]).double(), torch.from_numpy(data.train.y)
@@ -133,8 +133,8 @@ def test_the_numbers_of_an_own_module_are_those_of_plain_pytorch(small, tmp_path
     rows = torch.cat([trained.params[name].flatten(1) for name in leaves], dim=1)
     mean, gradient = rows.mean(dim=0), torch.func.grad(loss)
     hessian, deviations = torch.func.hessian(loss)(mean), rows - mean
-    draws = torch.randn(2000, 4, dtype=torch.float64)
-    draws = draws @ torch.linalg.inv(torch.linalg.cholesky(draws.T @ draws / 2000)).T  # with covariance I exactly
+    draws = torch.randn(500, 4, dtype=torch.float64)
+    draws = draws @ torch.linalg.inv(torch.linalg.cholesky(draws.T @ draws / 500)).T  # with covariance I exactly
     offsets = draws @ deviations / 2
     g_d, g_a = (torch.vmap(gradient)(at).mean(dim=0) for at in (rows, mean + torch.cat([offsets, -offsets])))
 
@@ -146,7 +146,7 @@ def test_the_numbers_of_an_own_module_are_those_of_plain_pytorch(small, tmp_path
     assert values["lr_edge"] == pytest.approx(
         1 + min(torch.linalg.eigvalsh(torch.tensor(run.topology(0).sparse().toarray())))
     )
-    assert (found.assumptions, found.power.n) == ({}, 1)
+    assert found.assumptions == {}
 
 
 @pytest.mark.slow

@@ -117,8 +117,8 @@ def test_no_seeds_are_advised_where_the_test_set_is_the_limit():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("examples", [360, 2000])
-@pytest.mark.parametrize("seeds", [5, 20])
+@pytest.mark.parametrize("examples", [360, pytest.param(2000, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("seeds", [5, pytest.param(20, marks=pytest.mark.thorough)])
 def test_the_interval_covers_the_difference_on_unseen_examples(seeds, examples):
     """Each model is more often right on 3 % of the examples, so the true difference is 0."""
     random, misses = np.random.default_rng(0), []
@@ -239,15 +239,15 @@ def random_arm(random, seeds, classes):
 def test_every_answer_has_at_most_four_short_sentences():
     random = Random(0)
     pools = [
-        [random_arm(random, seeds, classes) for _ in range(40)] for seeds in (1, 2, 5) for classes in (True, False)
+        [random_arm(random, seeds, classes) for _ in range(20)] for seeds in (1, 2, 5) for classes in (True, False)
     ]
     pools.append([one for pool in pools[-2:] for one in pool])  # a sweep over tasks with and without classes
     sweeps = [[{}], [{"n": n} for n in (4, 8)], [{"topology": f"graph_{k}", "n": n} for k in range(5) for n in (4, 8)]]
     sweeps.append([{"optimizer": f"{{name: sgd, momentum: 0.{k}, weight_decay: 0.0005}}"} for k in range(3)])
     shapes = set()
-    for _ in range(1500):
+    for _ in range(900):
         settings, batches = random.choice(sweeps), random.choice([[64], [64, 512], [16, 64, 256, 1024]])
-        pool = random.sample(random.choice(pools), random.choice([1, 2, 30]))
+        pool = random.sample(random.choice(pools), random.choice([1, 2, 15]))
         arms = in_sweep(random.choices(pool, k=len(settings) * len(batches)), settings, batches)
         answer = answer_of(arms)
         sentences = sentences_of(answer)

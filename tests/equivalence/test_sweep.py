@@ -9,12 +9,15 @@ import dsgd
 from dsgd.errors import KnobError
 from dsgd.study import Key
 
-RUN = ("task={name: digits, train_size: 64}", "model.widths=[2]", "n=4", "batch_size=4", "steps=2")
+RUN = ("task={name: digits, train_size: 64}", "model=linear", "n=4", "batch_size=4", "steps=2")
 QUICK = {"seeds": 1, "points": 1, "examples": 16, "progress": False, "lr_factors": []}
 
 
 @pytest.mark.slow
-def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command, request):
+def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command, monkeypatch):
+    # The files are real, but their pages stay empty.
+    monkeypatch.setattr("matplotlib.figure.Figure.draw", lambda drawing, renderer: None)
+    monkeypatch.setattr("matplotlib.layout_engine.ConstrainedLayoutEngine.execute", lambda engine, drawing: None)
     options = ("--seeds", "1", "--points", "1", "--examples", "16", "--out", "swept", "--json")
     status, out, err = dsgd_command("equivalence", *RUN, "topology=ring,exponential", *options)
     assert status == 0, err
@@ -36,7 +39,6 @@ def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command, req
     table = dsgd_command("table", "swept")[1]
     assert ("exponential" in table, "twins" in table, "centralized" in table) == (True, False, False)
 
-    request.getfixturevalue("undrawn")
     min(Path("swept/runs").glob("topology*/summary.json")).unlink()
     _, out, err = dsgd_command("resume", "swept", "--json")
     assert ("1 of 2 runs left" in err, json.loads(out)) == (True, found)
@@ -45,15 +47,15 @@ def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command, req
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_an_arm_of_a_sweep_has_the_numbers_of_its_run_with_or_without_the_baseline(small):
-    runs = dsgd.grid(
-        lambda n: small(n=n, steps=2, task={"name": "digits", "train_size": 64, "test_size": 20}), n=[2, 4]
-    )
+    task = {"name": "digits", "train_size": 64, "test_size": 20}
+    runs = dsgd.grid(lambda n: small(n=n, steps=2, task=task, model="linear"), n=[2, 4])
     swept = dsgd.equivalence(runs, batches=[16, 32], **QUICK)
     alone = dsgd.equivalence(runs[Key(n=4)], batches=[16, 32], baseline=False, **QUICK)
     assert [*swept.arms] == [Key(n=n, batch=batch) for n in (2, 4) for batch in (16, 32)]
     values = swept.arms[Key(n=4, batch=32)].values
     assert alone.arms[32].values == {name: one for name, one in values.items() if "spectral_sam" not in name} != values
     assert (swept.power, alone.power) == (None, values["power"])
+    assert alone.power.n == 1
 
 
 def test_a_refusal_names_the_setting(small):

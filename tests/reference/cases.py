@@ -23,6 +23,54 @@ SEED = 0
 STEPS = 9  # two of the longest rounds, and the start of a third
 REFUSED = Path(__file__).with_name("refused.txt")
 FIRST = {setting: rows[0] for setting, rows in ROWS.items()}
+# Cases that together show every value. A line names one row of each setting, in the order of ROWS.
+CHOSEN = """
+adapt_then_combine unified_sam sgd/decay partial 1 epidemic_oracle table little_is_enough weighted_mean cosine
+consensus look_sam/tensor grouped adaptive 2 epidemic_local reliable flipped_labels clipped_gossip multistep
+combine_then_adapt csam sgd/momentum phases 2 post_local lossy mimic weighted_mean multistep/epochs
+centralized sam sgd/decay once 1 base_k reliable none weighted_mean cosine/epochs
+centralized/clipped look_sam/tensor lamb once 1 static/irregular reliable none weighted_mean multistep/epochs
+extra plain sgd once 1 static/path reliable none weighted_mean multistep/from zero
+exact_diffusion m_sam sgd/nesterov repeated 2 explicit reliable none weighted_mean torch
+d2 asam/all sgd repeated 2 static/ring reliable none weighted_mean torch/epochs
+diging vasso lamb adaptive 2 permuted together none weighted_mean cosine/epochs
+gradient_tracking asam projected_sgd once 2 one_peer_exponential reliable none weighted_mean cosine/epochs
+momentum_tracking usam sgd adaptive 1 periodic table/present none weighted_mean multistep/from zero
+qg_dsgdm sam sgd/decay once 1 random_matching on_off dissensus clipped_gossip multistep/from zero
+qg_dsgdm/nesterov gsam sgd partial 2 base_k participation sign_flip clipped_gossip torch
+decentlam ssam sgd partial 2 explicit together sign_flip clipped_gossip multistep/from zero
+diloco fisher_sam torch until 2 epidemic_local participation none weighted_mean torch/epochs
+noloco look_sam adamw adaptive 1 static/directed reliable none weighted_mean multistep/from zero
+slowmo rsgs sgd/nesterov phases 1 od_equidyn reliable sign_flip clipped_gossip torch/epochs
+streaming_diloco tram adamw once 2 epidemic_oracle together little_is_enough weighted_mean torch
+streaming_diloco/delay vasso adamw once 2 static/directed reliable dissensus clipped_gossip multistep
+sparse_loco look_sam/tensor sgd/momentum once 1 static/complete reliable none weighted_mean cosine
+compressed_diloco csam sgd/momentum once 1 static/complete reliable none weighted_mean cosine
+compressed_diloco/halves m_sam torch once 2 static/complete reliable none weighted_mean torch/epochs
+compressed_diloco/delay gsam adamw once 2 static/complete reliable none weighted_mean cosine
+sparta rsgs sgd/nesterov once 2 base_k lossy mimic weighted_mean multistep/from zero
+choco plain sgd/nesterov partial 1 static/ring reliable none weighted_mean multistep
+choco/sign unified_sam lamb repeated 2 static/path reliable none weighted_mean multistep
+relay_sgd imb_sam sgd/decay once 2 static/path reliable none weighted_mean torch/epochs
+ad_psgd dp_sgd sgd/momentum once 1 epidemic_oracle table none weighted_mean multistep
+overlapped_gossip fisher_sam lamb partial 1 epidemic_local lossy none clipped_gossip multistep/from zero
+push_sum asam/all sgd/decay once 2 static/irregular lossy none weighted_mean torch/epochs
+dsgd vasso sgd once 1 one_peer_exponential reliable none weighted_mean torch/epochs
+consensus random_direction sgd adaptive 2 base_k table/present noise clipped_gossip multistep
+sparta average_direction adamw adaptive 1 permuted reliable none weighted_mean cosine/epochs
+consensus weight_diversity projected_sgd adaptive 1 periodic reliable noise weighted_mean multistep/epochs
+combine_then_adapt average_direction_sam sgd/nesterov partial 2 epidemic_local reliable none weighted_mean torch/epochs
+overlapped_gossip decor sgd until 2 explicit lossy none weighted_mean multistep/from zero
+gradient_tracking decor/local adamw once 2 post_local participation none weighted_mean cosine/epochs
+momentum_tracking tram/input sgd/decay phases 1 od_equidyn reliable none weighted_mean cosine
+adapt_then_combine tram/fisher grouped repeated 1 random_matching together little_is_enough clipped_gossip torch/epochs
+push_sum fisher_sam projected_sgd once 2 static/directed lossy/one_way none weighted_mean multistep/epochs
+adapt_then_combine sam lamb phases 1 static/complete table/present sign_flip cs_plus multistep/from zero
+slowmo plain torch phases 2 epidemic_local lossy mimic trimmed_mean torch/epochs
+sparta rsgs torch partial 1 epidemic_local participation flipped_labels median cosine
+sparta m_sam sgd partial 2 epidemic_local table flipped_labels krum torch
+exact_diffusion tram sgd/decay repeated 2 static/ring reliable none weighted_mean constant
+"""
 
 
 @cache
@@ -108,10 +156,20 @@ def shown_by(case, size):
     return {one for one in combinations(case.items(), size) if not all_limits or limits(dict(one)) == all_limits}
 
 
+def chosen_cases():
+    """Return the cases of `CHOSEN`."""
+    rows = {(setting, row.name): row for setting in ROWS for row in ROWS[setting]}
+    cases = []
+    for line in CHOSEN.strip().splitlines():
+        names = line.split(maxsplit=len(ROWS) - 1)
+        cases.append({setting: rows[setting, name] for setting, name in zip(ROWS, names, strict=True)})
+    return cases
+
+
 @cache
-def covering(size):
-    """Return cases that show each value (size 1) or each pair (2), and the values or pairs that dsgd refuses."""
-    draw, wanted = random.Random(SEED), tuples(size)
+def covering():
+    """Return cases that show each pair of values, and the pairs that dsgd refuses."""
+    draw, wanted = random.Random(SEED), tuples(2)
     left, cases, refused = set(wanted), [], []
     sentences = listed_refusals()
     listed = {pair for pair in tuples(2) if label(dict(pair)) in sentences}
@@ -126,11 +184,11 @@ def covering(size):
         for setting in draw.sample(others := [setting for setting in ROWS if setting not in some], len(others)):
             rows = [row for row in ROWS[setting] if row.limits <= limits(some)]
             options = [case | {setting: row} for row in draw.sample(rows, len(rows))]
-            options.sort(key=lambda option: -len(shown_by(option, size) & left))
+            options.sort(key=lambda option: -len(shown_by(option, 2) & left))
             likely = (option for option in options if listed.isdisjoint(combinations(option.items(), 2)))
             case = next((option for option in likely if option == case or not refusal(option)), case)
         cases.append(case)
-        left -= shown_by(case, size)
+        left -= shown_by(case, 2)
     assert not left, f"only runs with a limit of a third setting have {[label(dict(one)) for one in left]}"
     return cases, refused
 
@@ -138,7 +196,7 @@ def covering(size):
 def refused_text():
     """Return the refused pairs under the sentences that dsgd refuses them with."""
     by_sentence = {}
-    for pair in map(dict, covering(2)[1]):
+    for pair in map(dict, covering()[1]):
         by_sentence.setdefault(refusal(FIRST | pair), []).append(f"    {label(pair)}\n")
     head = "# The pairs that dsgd refuses, whatever a third setting is. Written by: python -m tests.reference.cases\n"
     return head + "".join(f"\n{sentence}\n{''.join(pairs)}" for sentence, pairs in by_sentence.items())

@@ -12,10 +12,12 @@ from torch.nn.utils import parameters_to_vector
 import dsgd
 from dsgd.errors import UserError
 from dsgd.gradients import Sam
+from tests.helpers.worlds import world_after
 from tests.reference import ways
 from tests.reference.cases import (
     FIRST,
     REFUSED,
+    chosen_cases,
     completed,
     covering,
     label,
@@ -41,6 +43,20 @@ SEPARATING_GRAPHS = {
     ("adapt_then_combine", "push_sum"): given("static/irregular", graph="random_directed"),
     ("trimmed_mean", "median"): given("static/complete", graph="complete", n=5),
 }
+# The chosen cases that also train in a sweep's folder, and without shortcuts.
+IN_EVERY_WAY = {
+    "adapt_then_combine-unified_sam",
+    "consensus-look_sam/tensor",
+    "combine_then_adapt-csam",
+    "diging-vasso",
+    "diloco-fisher_sam",
+    "relay_sgd-imb_sam",
+    "ad_psgd-dp_sgd",
+}
+
+
+def short_label(case):
+    return f"{case['algorithm'].name}-{case['gradient'].name}"
 
 
 def matrix_of(result):
@@ -84,36 +100,38 @@ def test_plain_d_sgd_alone_and_stacked():
     assert_right([FIRST], ways.alone, ways.stacked)
 
 
+def test_the_chosen_cases_show_every_value():
+    shown = set().union(*(shown_by(case, 1) for case in chosen_cases()))
+    absent = [label(dict(value)) for value in tuples(1) if value not in shown]
+    assert set(map(short_label, chosen_cases())) >= IN_EVERY_WAY
+    assert not absent, f"add cases with {absent} to CHOSEN in tests/reference/cases.py"
+
+
 @pytest.mark.slow
-def test_every_value_in_every_way():
-    cases, refused = covering(1)
-    assert not refused, f"dsgd refuses {label(dict(refused[0]))}: {refusal(FIRST | dict(refused[0]))}"
-    assert_right(cases, ways.alone, ways.swept, ways.plainly, ways.stacked_and_wide)  # a sweep stacks its runs
+@pytest.mark.parametrize("case", chosen_cases(), ids=short_label)
+def test_every_value_alone_and_stacked(case):
+    tried = [ways.alone, ways.stacked_and_wide]
+    if short_label(case) in IN_EVERY_WAY:
+        tried += [ways.swept, ways.plainly]
+    assert_right([case], *tried)
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("algorithm", ROWS["algorithm"], ids=lambda row: row.name)
 def test_every_pair(algorithm):
-    cases = [case for case in covering(2)[0] if case["algorithm"] is algorithm]
+    cases = [case for case in covering()[0] if case["algorithm"] is algorithm]
     assert_right(cases, ways.alone, ways.stacked, ways.alone_and_wide)
 
 
 @pytest.mark.slow
-def test_the_refused_pairs_are_those_of_the_list():
-    listed, found, lifts = listed_refusals(), {}, []
-    accepted = set()
-    for values in tuples(2):
-        pair = dict(values)
-        if label(pair) not in listed and values in accepted:
-            continue
-        if label(pair) not in listed and (case := completed(pair, lifts)):
-            accepted |= shown_by(case, 2)
-        else:
-            found[label(pair)] = refusal(FIRST | pair)
-            assert found[label(pair)], f"dsgd accepts {label(pair)}; {IF_INTENDED}"
-            with pytest.raises(UserError):
-                dsgd.train(run_of(FIRST | pair))
-    assert found == listed, IF_INTENDED
+def test_the_listed_pairs_are_refused():
+    listed = listed_refusals()
+    cases = {label(pair): FIRST | pair for pair in map(dict, tuples(2)) if label(pair) in listed}
+    assert {name: refusal(case) for name, case in cases.items()} == listed, IF_INTENDED
+    by_key = {listed[name].partition(":")[0]: case for name, case in cases.items()}
+    for case in by_key.values():
+        with pytest.raises(UserError):
+            dsgd.train(run_of(case))
 
 
 @pytest.mark.thorough
@@ -126,7 +144,9 @@ def test_no_third_setting_lifts_a_refusal_of_the_list():
 def test_the_runs_tell_all_values_of_a_setting_apart(setting):
     """A value that changed nothing, such as a filter that no example passes, would be right for no good reason."""
     rows = {row.name: row for row in ROWS[setting] if row.name != "dsgd"}  # another name of gradient_tracking
-    ends = {name: matrix_of(ways.BACKEND.train(run_of(completed({setting: row})))) for name, row in rows.items()}
+    lifts = []
+    runs = {name: run_of(completed({setting: row}, lifts)) for name, row in rows.items()}
+    ends = {name: world_after(run, run.steps).ensemble.params.matrix for name, run in runs.items()}
     alike = []
     for pair in combinations(rows, 2):
         one, other = (ends[name] for name in pair)

@@ -110,7 +110,7 @@ def test_an_unstable_rule_warns_before_training(settings, unstable):
     assert any(REMEDY in str(one.message) for one in caught) == unstable
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_the_trimmed_mean_collapses_on_a_torus_and_the_remedy_helps():
     run = dsgd.Run(topology="torus", aggregation="trimmed_mean", steps=300, snapshot_every=1)
     with pytest.warns(UserWarning, match=REMEDY):

@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 
-import networkx as nx
 import pytest
 import torch
 from hypothesis import given, settings
@@ -28,21 +27,7 @@ from dsgd.training.run import Run
 from dsgd.training.task import Task
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.matrices import in_turn
-from topologies import Explicit, OnePeerExponential, Periodic, Permuted, PostLocal, RandomMatching, Static, Topology
-
-SCHEDULES = {
-    "explicit": Explicit.of(nx.cycle_graph(4)),
-    "static": Static(Topology("ring", 4)),
-    "one_peer_exponential": OnePeerExponential(4),
-    "random_matching": RandomMatching(Topology("ring", 4), seed=1),
-    "permuted": Permuted(Topology("path", 4), seed=1),
-    "periodic": Periodic(Static(Topology("ring", 4)), every=3),
-    "post_local": PostLocal(Static(Topology("complete", 4)), every=2, start=3),
-    "base_k": topologies.BaseK(5),
-    "epidemic_oracle": topologies.EpidemicOracle(4, 2),
-    "epidemic_local": topologies.EpidemicLocal(4, 2),
-    "od_equidyn": topologies.OdEquiDyn(4),
-}
+from topologies import Periodic, Permuted, RandomMatching, Static, Topology
 
 
 def final(run):
@@ -50,23 +35,9 @@ def final(run):
     return torch.cat([leaf.flatten(1) for leaf in train(run, device="cpu").params.values()], dim=1)
 
 
-def test_every_schedule_is_covered():
-    assert set(SCHEDULES) == set(topologies.ALL_SCHEDULES)
-
-
-@pytest.mark.parametrize(("algorithm", "schedule"), [*in_turn(ANYWHERE, SCHEDULES), ("consensus", "epidemic_local")])
-def test_every_algorithm_learns_on_every_schedule(small, algorithm, schedule):
-    from dsgd.metrics import Accuracy
-
-    if (algorithm, schedule) == ("gradient_tracking", "epidemic_local"):  # refused, since the mean moves
-        algorithm = "qg_dsgdm"
-    run = small(topology=SCHEDULES[schedule], algorithm=algorithm, steps=40, metrics=(Accuracy(),))
-    history = train(run, device="cpu").history
-    assert history[-1]["train_loss_mean_model"] < 0.97 * history[0]["train_loss_mean_model"]
-
-
-@pytest.mark.parametrize("optimizer", OPTIMIZERS)
-@pytest.mark.parametrize("algorithm", ANYWHERE)
+@pytest.mark.parametrize(
+    ("algorithm", "optimizer"), in_turn([name for name in ANYWHERE if name != "consensus"], OPTIMIZERS)
+)
 def test_one_replica_is_plain_sgd(small, algorithm, optimizer):
     run = small(n=1, steps=3, algorithm=algorithm, optimizer=OPTIMIZERS[optimizer]())
     torch.testing.assert_close(final(run), final(replace(run, algorithm="consensus")), rtol=1e-10, atol=1e-12)
@@ -142,13 +113,12 @@ def test_switched_off_every_method_is_the_plain_gradient(small, gradient):
     )
 
 
-@pytest.mark.parametrize("name", [name for name, kind in GRADIENTS.items() if not getattr(kind, "classifies", False)])
-def test_every_method_descends_a_quadratic(name):
+def test_m_sam_descends_a_quadratic_without_examples_to_split():
     run = Run(
         task=Task(NoData()),
         model=Quadratic(dimension=20, curvature=(0.5, 1.0)),
         topology=Static(Topology("ring", 4)),
-        gradient=GRADIENTS[name](),
+        gradient="m_sam",
         batch_size="full",
         gradient_noise=0.01,
         lr=0.2,

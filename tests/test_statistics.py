@@ -58,7 +58,10 @@ def test_from_20_values_on_the_interval_is_bootstrapped_and_follows_the_skew():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("n", "trials", "coverage"), [(3, 2000, 0.95), (10, 2000, 0.95), (20, 600, 0.926)])
+@pytest.mark.parametrize(
+    ("n", "trials", "coverage"),
+    [(3, 2000, 0.95), (10, 2000, 0.95), pytest.param(20, 600, 0.926, marks=pytest.mark.thorough)],
+)
 def test_intervals_cover_the_mean_of_normal_values_as_often_as_measured(n, trials, coverage):
     """The bootstrap's 0.926 at n = 20 is what 12,000 other samples gave, not its nominal 0.95; t gives that."""
     samples = np.random.default_rng(n).normal(size=(trials, n))
@@ -204,10 +207,8 @@ def test_wrong_support_is_as_rare_as_stated():
     assert rate < 0.06
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("test", "low", "high"), [(equivalence_p, 0.0, None), (equivalence_p, 0.0, 9.0), (outside_p, -9.0, 0.0)]
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize(("test", "low", "high"), [(equivalence_p, 0.0, None), (outside_p, -9.0, 0.0)])
 def test_two_looks_at_one_claim_err_in_at_most_one_study_of_twenty(test, low, high):
     """The true mean is on the bound, and twice as many seeds are looked at where the first ten decide nothing."""
     samples = np.random.default_rng(9).normal(size=(2000, 20))

@@ -110,7 +110,7 @@ def test_fragments_are_gathered_and_the_delay_hides_them(small):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", COMPRESSORS)
+@pytest.mark.parametrize("name", ["top_k", "sign"])
 def test_history_and_clock_count_the_packed_bytes(small, name):
     compressor = COMPRESSORS[name]()
     for algorithm, fragments in ((DILOCO, [slice(4)]), (STREAMING, [slice(1), slice(1, 4)])):

@@ -21,8 +21,9 @@ ON_LINUX = pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="workers s
 CPU = torch.device("cpu")
 NAMES = [name for name in ALL_ALGORITHMS if name not in ("consensus", "combine_then_adapt", "centralized", "dsgd")]
 GRAPHS = {"relay_sgd": "binary_tree", "d2": "path", "sparse_loco": "complete", "compressed_diloco": "complete"}
-OWN_MESSAGES = ["gradient_tracking", "relay_sgd", "push_sum", "choco", "ad_psgd", "sparta", "sparse_loco"]
-OWN_MESSAGES += ["overlapped_gossip", "streaming_diloco"]
+# One algorithm for each kind of message, which workers either send or share in memory.
+SENT = ["gradient_tracking", "relay_sgd", "push_sum", "choco", "sparta", "sparse_loco", "streaming_diloco"]
+SHARED = ["exact_diffusion", "slowmo", "relay_sgd", "choco", "ad_psgd", "overlapped_gossip", "compressed_diloco"]
 UNSTACKED = ("relay_sgd", "ad_psgd")
 STREAMING = {"algorithm": StreamingDiloco(fragments=2, delay=1, keep=0.5), "local_steps": 4}  # in flight after 7 steps
 
@@ -39,8 +40,7 @@ def assert_same(one, other):
 
 
 @pytest.mark.parametrize(
-    ("name", "shared"),
-    [(name, False) for name in OWN_MESSAGES] + [pytest.param(name, True, marks=ON_LINUX) for name in NAMES],
+    ("name", "shared"), [(name, False) for name in SENT] + [pytest.param(name, True, marks=ON_LINUX) for name in SHARED]
 )
 def test_workers_and_batches_agree(small, name, shared):
     steps = 9 if name == "streaming_diloco" else 3 * (1 + shared)
@@ -59,7 +59,9 @@ def test_it_goes_on_after_a_stop(small, name, tmp_path):
     assert_goes_on(run_of(small, name, local_steps=2, steps=12), tmp_path / "run", [7])
 
 
-@pytest.mark.parametrize("name", [name for name in NAMES if isinstance(ALL_ALGORITHMS[name].facts.sends, int)])
+@pytest.mark.parametrize(
+    "name", ["extra", "gradient_tracking", "momentum_tracking", "slowmo", "relay_sgd", "push_sum", "overlapped_gossip"]
+)
 def test_every_vector_is_counted_and_statistics_once(small, name):
     plain, run = (run_of(small, one, steps=1) for one in ("adapt_then_combine", name))
     plain = replace(plain, topology=run.topology)

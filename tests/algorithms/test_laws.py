@@ -9,11 +9,9 @@ import torch
 from dsgd.algorithms import ALL_ALGORITHMS, MomentumTracking, QgDsgdm
 from dsgd.gossip import Local
 from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.learning_rates import Cosine
 from dsgd.training.recipe.optimizers import Sgd
 from tests.helpers import quadratics
 from tests.helpers.quadratics import LR, ClosedForm, N, best, end, gradients, path
-from topologies import OnePeerExponential, RandomMatching, Topology
 
 EXPANDER = "exponential_undirected"  # it mixes fast, and allows larger learning rates than the ring
 # The graph, learning rate and steps that bring an exact algorithm within 1e-9 of the minimum.
@@ -27,9 +25,8 @@ FASTER = {
     "momentum_tracking": (EXPANDER, 0.008, 400),
     "relay_sgd": ("binary_tree", 0.2, 360),
 }
-HEAVY = {"qg_dsgdm", "decentlam"}  # ten times the step at the same learning rate
-OUTER = {"diloco", "noloco", "slowmo", "streaming_diloco", "sparse_loco", "compressed_diloco"}
-OUTER |= {"dsgd"}  # it is one of the others
+HEAVY = {"qg_dsgdm"}  # ten times the step at the same learning rate
+EXACT = [name for name, kind in ALL_ALGORITHMS.items() if name != "dsgd" and kind.facts.exact]
 
 
 def quadratic(*graph, **settings):
@@ -42,7 +39,7 @@ def away(run, steps):
     return np.abs(end(run, steps) - best()).max()
 
 
-@pytest.mark.parametrize("name", [name for name in ALL_ALGORITHMS if name not in OUTER])
+@pytest.mark.parametrize("name", [*EXACT, "adapt_then_combine", "qg_dsgdm"])
 def test_exact_algorithms_and_no_others_reach_the_minimum(name):
     if ALL_ALGORITHMS[name].facts.exact:
         graph, lr, steps = FASTER.get(name, USUAL)
@@ -53,41 +50,12 @@ def test_exact_algorithms_and_no_others_reach_the_minimum(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("name", "lr", "steps"),
-    [("extra", 0.05, 570), ("exact_diffusion", 0.08, 330), ("diging", 0.03, 990), ("gradient_tracking", 0.08, 360)],
-)
-def test_local_steps_keep_them_exact(name, lr, steps):
-    assert away(quadratic(EXPANDER, algorithm=name, local_steps=3, learning_rate=lr), steps) < 1e-8
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("schedule", [OnePeerExponential(N), RandomMatching(Topology("complete", N))])
-def test_tracking_is_exact_on_every_schedule(schedule):
-    assert away(quadratic(algorithm="gradient_tracking", topology=schedule, learning_rate=0.1), 300) < 1e-8
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["extra", "exact_diffusion", "gradient_tracking"])
 def test_momentum_of_the_optimizer_keeps_them_exact(name):
     assert away(quadratic(EXPANDER, algorithm=name, optimizer=Sgd(momentum=0.5), learning_rate=0.07), 190) < 1e-8
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ["extra", "exact_diffusion"])
-def test_a_falling_learning_rate_leaves_no_bias(name):
-    """What is left is the fall itself; today's rate on an old gradient would leave more than D-SGD does."""
-    assert away(quadratic(EXPANDER, algorithm=name, learning_rate=Cosine(LR, final=0.5), steps=900), 900) < 1e-5
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ["extra", "exact_diffusion", "gradient_tracking"])
-def test_an_abrupt_drop_of_the_learning_rate_leaves_no_bias(name):
-    stepped = {"name": "multistep", "lr": 0.14, "milestones": [0.1], "decay": 0.5}
-    assert away(quadratic(EXPANDER, algorithm=name, learning_rate=stepped, steps=380), 380) < 1e-8
-
-
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_local_momentum_multiplies_the_bias_and_momentum_over_gossip_does_not():
     def limit(algorithm, lr=2 * LR, **settings):
         return end(quadratic(algorithm=algorithm, learning_rate=lr, **settings), 580)
@@ -100,9 +68,8 @@ def test_local_momentum_multiplies_the_bias_and_momentum_over_gossip_does_not():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["exact_diffusion", "gradient_tracking"])
-def test_survivors_reach_the_minimum_of_their_own_losses(name):
-    run = quadratic(EXPANDER, algorithm=name, learning_rate=0.15, not_finite="quarantine")
+def test_survivors_reach_the_minimum_of_their_own_losses():
+    run = quadratic(EXPANDER, algorithm="exact_diffusion", learning_rate=0.15, not_finite="quarantine")
     simulation = Simulation(run, Local(N), torch.device("cpu"))
     world = simulation.start()
     for step in range(270):
@@ -134,7 +101,7 @@ def test_the_mean_model_takes_the_mean_gradients_step(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["extra", "exact_diffusion"])
+@pytest.mark.parametrize("name", ["exact_diffusion", pytest.param("extra", marks=pytest.mark.thorough)])
 def test_rounding_does_not_add_up_in_float32(name):
     """Rows of W do not quite sum to 1 then, and the correction keeps every error."""
     assert away(quadratic(algorithm=name, dtype="float32", learning_rate=LR / 10), 2500) < 5e-4

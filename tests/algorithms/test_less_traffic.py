@@ -173,12 +173,20 @@ def test_they_are_gathered_until_an_all_reduce_of_whole_vectors_costs_less(small
     assert 8 * sent(small("complete", algorithm=SparseLoco(TopK(share))), 1)[0] == expected
 
 
-OUTER = ["diloco", "noloco", "slowmo", StreamingDiloco(2, delay=1, keep=0.5), Sparta(0.5)]
 AWAY = {"name": "table", "absent_in": [[0, 2, 15], [5, 9, 22]]}
 
 
-@pytest.mark.parametrize(("graph", "links"), [("complete", AWAY), ("hypercube", "lossy")], ids=["absent", "lost"])
-@pytest.mark.parametrize("algorithm", OUTER, ids=str)
+@pytest.mark.parametrize(
+    ("algorithm", "graph", "links"),
+    [
+        ("diloco", "hypercube", "lossy"),
+        ("noloco", "complete", AWAY),
+        ("slowmo", "complete", AWAY),
+        (StreamingDiloco(2, delay=1, keep=0.5), "complete", AWAY),
+        (Sparta(0.5), "hypercube", "lossy"),
+    ],
+    ids=str,
+)
 def test_replicas_that_miss_outer_steps_come_back_to_the_others(algorithm, graph, links):
     run = quadratic(graph, algorithm=algorithm, links=links, gradient=STILL, local_steps=4)
     found = [spread(matrix(world)) for world in worlds(run, 160, waves(N, D))]

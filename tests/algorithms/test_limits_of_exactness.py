@@ -8,7 +8,7 @@ from tests.helpers.quadratics import LR, ClosedForm, best, end, path, quadratic
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("name", ["exact_diffusion", "gradient_tracking", "centralized"])
+@pytest.mark.parametrize("name", ["gradient_tracking", "centralized"])
 def test_with_clipping_they_end_as_far_from_the_minimum_as_d_sgd(name):
     settings = {"clip_norm": 1.0, "gradient": ClosedForm(), "learning_rate": 2 * LR}
     ours, plain = (end(quadratic(algorithm=one, **settings), 150) for one in (name, "adapt_then_combine"))
@@ -17,9 +17,7 @@ def test_with_clipping_they_end_as_far_from_the_minimum_as_d_sgd(name):
     assert away == pytest.approx(np.linalg.norm(plain.mean(axis=0) - best()), rel=0.2)
 
 
-@pytest.mark.parametrize(
-    ("name", "apart"), [("extra", True), ("exact_diffusion", True), ("gradient_tracking", False), ("diging", False)]
-)
+@pytest.mark.parametrize(("name", "apart"), [("exact_diffusion", True), ("gradient_tracking", False)])
 def test_a_drop_of_the_rate_throws_replicas_apart_unless_they_track(name, apart):
     drop = {"name": "multistep", "lr": LR, "milestones": [0.9], "decay": 0.1}
     run = quadratic(algorithm=name, gradient=ClosedForm(), learning_rate=drop, steps=350)

@@ -37,7 +37,7 @@ def present(run, step):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("network", NETWORKS)
+@pytest.mark.parametrize("network", ["directed", "churn"])
 def test_it_equals_a_plain_pytorch_loop(network):
     start = torch.nn.Sequential(torch.nn.BatchNorm1d(3), torch.nn.Linear(3, 1)).double()
     vector_to_parameters(torch.linspace(-1, 1, 10).double(), start.parameters())

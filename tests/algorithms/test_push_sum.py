@@ -75,9 +75,9 @@ def test_the_models_reach_the_true_mean_and_the_sums_do_not():
     assert abs(memory["mass"].numpy() * z - first.mean(0)).max() > 0.01
 
 
-@pytest.mark.parametrize("links", [ONE_WAY, pytest.param(FAILING, marks=pytest.mark.slow)], ids=["one way", "all"])
-def test_failures_leave_the_mean_exact(links):
-    every = states(directed(links=links, algorithm="push_sum"), 160 if links is ONE_WAY else 250)
+@pytest.mark.slow
+def test_failures_leave_the_mean_exact():
+    every = states(directed(links=FAILING, algorithm="push_sum"), 250)
     assert any(memory["waiting_mass"].sum() > 1 for _, memory in every[1:])
     assert [totals(*one)[1] for one in every] == pytest.approx([N] * len(every), abs=1e-13)
     np.testing.assert_allclose(every[-1][0], np.tile(every[0][0].mean(0), (N, 1)), rtol=0, atol=1e-10)

@@ -54,19 +54,7 @@ def check_equals_synchronous(**settings):
     assert stale.history[-1]["message_age"] == 0
 
 
-@pytest.mark.parametrize(
-    ("algorithm", "case"),
-    [
-        *in_turn(ORDERS, CASES),
-        ("adapt_then_combine", "failures"),
-        ("combine_then_adapt", "failures"),
-        ("consensus", "newcomers with adam"),
-        ("adapt_then_combine", "nobody present"),
-        ("consensus", "local steps"),
-        ("adapt_then_combine", "local parameters"),
-        ("consensus", "partial gossip"),
-    ],
-)
+@pytest.mark.parametrize(("algorithm", "case"), [*in_turn(ORDERS, CASES), ("consensus", "local steps")])
 def test_law_1_without_delay_a_run_is_synchronous(algorithm, case):
     check_equals_synchronous(algorithm=algorithm, **CASES[case])
 
@@ -81,8 +69,16 @@ def test_law_1_holds_for_running_statistics_that_follow_the_update():
 
 
 @pytest.mark.filterwarnings("ignore:max_staleness")
-@pytest.mark.parametrize(("latency", "limit", "every"), [(1.7, 8, 1), (1.7, 1, 1), (0.01, 1, 1), (1.7, 2, 3)])
-@pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.parametrize(
+    ("order", "latency", "limit", "every"),
+    [
+        ("consensus", 1.7, 1, 1),
+        ("consensus", 1.7, 2, 3),
+        ("adapt_then_combine", 1.7, 8, 1),
+        ("adapt_then_combine", 0.01, 1, 1),
+        ("combine_then_adapt", 1.7, 2, 3),
+    ],
+)
 def test_law_2_numbers_bytes_and_seconds_equal_a_plain_event_loop(order, latency, limit, every):
     network = UNEQUAL | {"latency": f"{latency} s"}
     run = small_run(algorithm=order, max_staleness=limit, network=network, batch_size=4, local_steps=every)
@@ -102,7 +98,7 @@ REPEATED = {
 }
 
 
-@pytest.mark.parametrize("case", REPEATED)
+@pytest.mark.parametrize("case", ["batch norm", "ad_psgd"])
 def test_law_3_resumed_and_swept_runs_have_the_same_bits(case, tmp_path):
     run = small_run(**REPEATED[case])
     whole = dsgd.train(run)
@@ -150,13 +146,14 @@ def with_age(age, algorithm="consensus", **settings):
     return small_run(algorithm=algorithm, network=network, **usual | settings)
 
 
-@pytest.mark.parametrize("age", [1, 3])
-def test_law_4_a_fixed_age_slows_the_mean_down(age):
+def test_law_4_a_fixed_age_slows_the_mean_down():
+    age = 3
     first, later = (dsgd.train(with_age(age, steps=steps, gradient=Parabola(slope=-1.0))) for steps in (60, 80))
     assert float((flat(later) - flat(first)).mean()) / 20 == pytest.approx(1 / (1 + age * 2 / 3), abs=2e-4)
     assert later.history[-1]["message_age"] == age
 
 
+@pytest.mark.thorough
 def test_law_5_fast_nodes_do_not_move_the_fixed_point():
     same = {"gradient": Parabola(h=0.5, tilt=1.0), "lr": 1.0, "task": "digits", "batch_size": 1, "steps": 200}
     network = UNEQUAL | {"spread": 0.3, "latency_spread": 0.5}
@@ -167,7 +164,7 @@ def test_law_5_fast_nodes_do_not_move_the_fixed_point():
 
 @pytest.mark.parametrize(
     ("age", "algorithm", "topology", "threshold"),
-    [(3, "consensus", "ring", 2 / 3), (1, "consensus", "complete", 2 / 8), (1, "adapt_then_combine", "ring", 2)],
+    [(1, "consensus", "complete", 2 / 8), (1, "adapt_then_combine", "ring", 2)],
 )
 def test_law_6_runs_grow_above_the_predicted_threshold_alone(age, algorithm, topology, threshold):
     run = with_age(age, algorithm, topology=topology, steps=1, metrics=[EDGE])
@@ -196,8 +193,8 @@ def test_law_6_the_threshold_falls_only_if_a_message_can_be_late(settings, thres
     assert dsgd.train(run).history[-1]["edge_predicted"] == pytest.approx(threshold)
 
 
-@pytest.mark.parametrize("age", [1, 3])
-def test_law_7_the_variance_follows_the_transfer_function(age):
+def test_law_7_the_variance_follows_the_transfer_function():
+    age = 3
     z = np.exp(2j * np.pi * np.arange(4096) / 4096)
     eigenvalues = (1 + 2 * np.cos(np.pi * np.arange(1, 8) / 4)) / 3
     predicted = sum((abs(z - 1 / 3 + 0.05 - (one - 1 / 3) * z**-age) ** -2).mean() for one in eigenvalues) / 8

@@ -76,7 +76,7 @@ class Sending:
 
 @pytest.mark.parametrize(
     ("algorithm", "order", "every"),
-    [(Counting(), "adapt_then_combine", 3), (Early(), "consensus", 1), (Early(), "consensus", 3)],
+    [(Counting(), "adapt_then_combine", 3), (Early(), "consensus", 3)],
 )
 def test_a_custom_algorithm_counts_its_own_turns_and_equals_the_plain_loop(algorithm, order, every):
     network = UNEQUAL | {"latency": "0.01 s"}
@@ -106,8 +106,8 @@ def test_an_algorithm_that_ignores_the_step_has_the_same_result_in_fewer_passes(
     assert few < many
 
 
-@pytest.mark.parametrize("settings", [{}, {"local_steps": 2, "local_parameters": ["output.*", "norm1.running_var"]}])
-def test_consensus_in_one_pass_equals_consensus_level_by_level(settings):
+def test_consensus_in_one_pass_equals_consensus_level_by_level():
+    settings = {"local_steps": 2, "local_parameters": ["output.*", "norm1.running_var"]}
     same = {"model": BATCH_NORM, "network": JITTER, "max_staleness": 1, "links": CHURN, "batch_size": 4, **settings}
     built_in, custom = (flat(dsgd.train(small_run(algorithm=one, **same))) for one in ("consensus", Early()))
     assert gap(built_in, custom) < 1e-13

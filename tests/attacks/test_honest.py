@@ -107,11 +107,10 @@ SETTINGS = {
 }
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.slow] * (name != "noise")) for name in SETTINGS]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("name", SETTINGS)
 def test_workers_stacks_and_a_continued_run_agree_while_the_attackers_diverge(small, name):
-    run = small(n=5, task=FEW, steps=6, metrics=[*BY_WORKERS, "gradient_noise"][: 6 + (name != "little")])
+    run = small(n=5, task=FEW, steps=4, metrics=[*BY_WORKERS, "gradient_noise"][: 6 + (name != "little")])
     runs = [replace(run, seed=seed, **SETTINGS[name]) for seed in (1, 0)]
     assert runs[0].attackers != runs[1].attackers
     runs = [replace(one, gradient=spoiling(*runs)) for one in runs] if name != "labels" else runs
@@ -157,7 +156,8 @@ LABELS = {
 }
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name == "tokens")) for name in LABELS])
+@pytest.mark.slow
+@pytest.mark.parametrize("name", LABELS)
 def test_labels_are_flipped_for_the_attackers_alone(small, name):
     run = small(**LABELS[name]())
     true, attacked = (Simulation(one, Local(4), CPU) for one in (run, replace(run, attack=FlippedLabels((1, 2)))))

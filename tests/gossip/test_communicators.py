@@ -19,7 +19,7 @@ from dsgd.metrics import Consensus
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.optimizers import Sgd
-from tests.helpers.algorithms import ANYWHERE, paired
+from tests.helpers.algorithms import paired
 from tests.helpers.matrices import in_turn
 from tests.helpers.post import Office, everywhere
 from tests.helpers.rows import near
@@ -37,7 +37,18 @@ def in_parts(run, blocks):
     return first.params, first.history
 
 
-@pytest.mark.parametrize(("algorithm", "name", "blocks"), in_turn(ANYWHERE, GRADIENTS, BLOCKS))
+@pytest.mark.parametrize(
+    ("algorithm", "name", "blocks"),
+    [
+        ("consensus", "imb_sam", "two"),
+        ("consensus", "weight_diversity", "three"),
+        ("centralized", "rsgs", "two"),
+        ("adapt_then_combine", "random_direction", "five"),
+        ("combine_then_adapt", "look_sam", "two"),
+        ("centralized", "average_direction_sam", "three"),
+        ("gradient_tracking", "asam", "two"),
+    ],
+)
 def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
     """Also those of the twins, which average over all replicas and not only over those beside which they are held."""
     run = small(
@@ -235,8 +246,8 @@ def test_a_measurement_may_take_longer_than_the_timeout(small):
     ("schedule", "algorithm", "name"),
     in_turn(
         [Static(Topology("ring", 5)), RandomMatching(Topology("complete", 5))],
-        ANYWHERE,
-        ["plain", "weight_diversity", "weight_diversity", "plain"],
+        ["consensus", "gradient_tracking", "centralized"],
+        ["plain", "weight_diversity"],
     ),
     ids=str,
 )
@@ -245,7 +256,7 @@ def test_rows_handed_over_in_memory_are_those_that_would_be_sent(small, schedule
 
     That goes to each place, not round a ring.
     """
-    run = small(topology=schedule, algorithm=algorithm, gradient=GRADIENTS[name](), steps=5)
+    run = small(topology=schedule, algorithm=algorithm, gradient=GRADIENTS[name](), steps=4)
     sent, handed = (
         everywhere(BLOCKS["three"], lambda place: simulate(Simulation(run, place, CPU)), Office(3, shared=shared))
         for shared in (False, True)

@@ -18,6 +18,7 @@ from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.optimizers import AdamW, Sgd
+from tests.helpers.matrices import in_turn
 from topologies import RandomMatching, Topology
 
 MATRICES = {
@@ -165,8 +166,13 @@ def test_a_spare_sum_gives_its_memory(way):
     assert torch.equal(matrix, before)
 
 
-@pytest.mark.parametrize("optimizer", [Sgd(), Sgd(momentum=0.9), Sgd(0.9, nesterov=True, weight_decay=0.1), AdamW()])
-@pytest.mark.parametrize("gradient", [Plain(), LookSam(0.1, k=2), Vasso()])
+@pytest.mark.parametrize(
+    ("optimizer", "gradient"),
+    in_turn(
+        [Sgd(), Sgd(momentum=0.9), Sgd(0.9, nesterov=True, weight_decay=0.1), AdamW()],
+        [Vasso(), Plain(), LookSam(0.1, k=2)],
+    ),
+)
 def test_what_a_step_remembers_is_not_overwritten(small, monkeypatch, optimizer, gradient):
     run = small(optimizer=optimizer, gradient=gradient, learning_rate=Constant(0.01), steps=6)
     expected = simulate(Simulation(run, Local(run.n), torch.device("cpu"))).params

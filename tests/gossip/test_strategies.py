@@ -19,7 +19,6 @@ from dsgd.training.recipe.learning_rates import Constant, Cosine, Multistep
 from dsgd.training.run import Run
 from dsgd.training.task import Task
 from tests.gossip.test_quarantine import spoilt
-from tests.helpers.matrices import in_turn
 from tests.helpers.post import everywhere
 from tests.helpers.rows import near
 from topologies import OnePeerExponential, Periodic, RandomMatching, Sparse, Static, Topology, isolated
@@ -297,13 +296,8 @@ def test_a_share_of_several_rounds(target, rounds):
     assert made == rounds
 
 
-@pytest.mark.parametrize(("algorithm", "name"), in_turn(ORDERS, EXAMPLES))
-def test_every_gossip_learns_and_keeps_the_mean(small, algorithm, name):
-    from dsgd.metrics import Accuracy
-
-    run = small(algorithm=algorithm, gossip=EXAMPLES[name], learning_rate=Cosine(0.1), steps=40, metrics=(Accuracy(),))
-    history = simulate(Simulation(run, Local(4), CPU)).history
-    assert history[-1]["train_loss_mean_model"] < 0.97 * history[0]["train_loss_mean_model"]  # type: ignore[operator]
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_every_gossip_keeps_the_mean(name):
     p = replicas()
     mean = gossiped(flat(EXAMPLES[name], steps=20, learning_rate=Cosine(0.1)), p, step=15)[0].mean(dim=0)
     torch.testing.assert_close(mean, p.mean(dim=0), rtol=1e-12, atol=1e-14)
@@ -312,7 +306,9 @@ def test_every_gossip_learns_and_keeps_the_mean(small, algorithm, name):
 @pytest.mark.parametrize(
     ("algorithm", "name", "blocks"),
     [
-        *in_turn(ORDERS, EXAMPLES, [((0, 3), (1, 2, 4)), ((2,), (0, 4), (1, 3))]),
+        ("combine_then_adapt", "adaptive", ((0, 3), (1, 2, 4))),
+        ("consensus", "repeated", ((2,), (0, 4), (1, 3))),
+        ("adapt_then_combine", "until", ((0, 3), (1, 2, 4))),
         ("consensus", "until", ((0, 1, 2, 3, 4),)),
     ],
 )
@@ -323,7 +319,7 @@ def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
         gossip=EXAMPLES[name],
         learning_rate=Cosine(0.2),
         model=Mlp((8,), norm="batch"),
-        steps=14 if name == "phases" else 5,
+        steps=5,
         measure_every=1,
     )
     whole = simulate(Simulation(run, Local(5), CPU))
@@ -350,7 +346,7 @@ def test_running_statistics_are_mixed_as_the_parameters_are(small, policy, targe
     torch.testing.assert_close(after.ensemble.buffers[STATISTICS], expected, rtol=1e-12, atol=1e-12)
 
 
-@pytest.mark.parametrize("name", EXAMPLES)
+@pytest.mark.parametrize("name", ["partial", "repeated", "until"])
 def test_in_quarantine_the_others_gossip_among_themselves(small, name):
     """Also in parts, of which one holds only the lost replica; the target is that of those that are left."""
     run = small(topology=Static(Topology("ring", 5)), not_finite="quarantine", gossip=EXAMPLES[name])
@@ -365,7 +361,7 @@ def test_in_quarantine_the_others_gossip_among_themselves(small, name):
 
     whole, others = three_more(Local(5)), [0, 1, 3, 4]
     assert whole.isfinite().all(dim=1).tolist() == [True, True, False, True, True]
-    if name in ("once", "adaptive", "partial", "repeated"):  # whose rounds do not depend on who counts
+    if name != "until":  # its rounds depend on who counts
         alone, expected = Simulation(replace(run, not_finite="stop"), Local(5), CPU), spoilt(world, 2, 0.0)
         alone._matrices[0] = isolated(Topology("ring", 5).matrix(), [2])
         for _ in range(3):

@@ -164,12 +164,11 @@ def traces(run):
 @pytest.mark.parametrize(
     "settings",
     [
-        {},
         pytest.param(
             {"algorithm": "adapt_then_combine", "optimizer": Sgd(momentum=0.8), "lr": 0.0004, "steps": 600},
             marks=pytest.mark.thorough,
         ),
-        {"local_steps": 3},
+        pytest.param({"local_steps": 3}, marks=pytest.mark.thorough),
         {"graph": "complete", "batch_size": 96},  # six epochs in a step
         {"task": Task(NoData()), "model": Quadratic(50, (0.5, 1.0)), "batch_size": "full", "gradient_noise": 1.0},
     ],

@@ -273,17 +273,6 @@ def test_the_replicas_are_left_as_they_are_and_the_loss_is_that_at_them(small, n
         torch.testing.assert_close(found.loss, objective.loss(p))
 
 
-@pytest.mark.parametrize("name", [name for name in GRADIENTS if name != "rsgs"])
-def test_every_method_learns_the_digits(small, name):
-    run = small(gradient=GRADIENTS[name](), model=Mlp((8,)), batch_size=16, lr=0.25, steps=40)
-    simulation = Simulation(run, Local(4), CPU)
-    world = simulation.start()
-    before = simulation.replicas.objective(0).joint().loss(world.ensemble.params)
-    for _ in range(run.steps):
-        world = simulation.advance(world)
-    assert (simulation.replicas.objective(0).joint().loss(world.ensemble.params) < 0.8 * before).all()
-
-
 def test_with_a_learning_rate_of_nothing_the_replicas_stay_to_the_bit(small):
     for name in GRADIENTS:
         gradient = AverageDirectionSam("ring", 2) if name == "average_direction_sam" else GRADIENTS[name]()

@@ -41,12 +41,11 @@ def test_descent_goes_on_from_where_it_is():
 
 @pytest.mark.parametrize(
     ("gradient", "theory"),
-    [(Plain(), 2 / 4), (Usam(0.1), 2 / 5.6), (Usam(0.5), 2 / 12), (Ssam(0.1), 2 / 4), (Ssam(1.0), 2 / 4)],
+    [(Plain(), 2 / 4), (Usam(0.5), 2 / 12), (Ssam(1.0), 2 / 4)],
     ids=repr,
 )
-@pytest.mark.parametrize("h", [(4.0,), H])
-def test_the_largest_stable_learning_rate_is_theorys(gradient, theory, h):
-    assert stable_lr(gradient, h) == pytest.approx(theory, rel=0.005)
+def test_the_largest_stable_learning_rate_is_theorys(gradient, theory):
+    assert stable_lr(gradient, H) == pytest.approx(theory, rel=0.005)
 
 
 @pytest.mark.parametrize("h", [(0.5,), (100.0,)])

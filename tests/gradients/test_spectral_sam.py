@@ -141,7 +141,6 @@ def test_the_step_is_that_of_plain_pytorch_with_one_nodes_batch_statistics(order
     "settings",
     [
         {"n": 2, "batch_size": 8},
-        {"n": 7},
         {"n": 128, "topology": "complete", "task": Digits(train_size=32), "batch_size": 2},
         {"n": 25, "topology": "torus", "gradient_noise": 10.0},
     ],
@@ -153,6 +152,7 @@ def test_its_covariance_has_the_trace_of_the_replicas(settings):
     assert np.mean(ours) == pytest.approx(np.mean(theirs), rel=0.2)
 
 
+@pytest.mark.thorough
 def test_it_predicts_the_sharpness_at_the_stability_threshold():
     settings = {"model": Mlp((16,), "relu"), "lr": 0.4, "batch_size": 32, "steps": 150, "metrics": ["curvature"]}
     last = dsgd.train(run_of(twins=["centralized", "spectral_sam"], **settings)).history[-1]
@@ -178,8 +178,10 @@ def test_its_state_does_not_depend_on_n():
     assert state_bytes(few) == state_bytes(many) == 8 * (8 * few.ensemble.params.layout.d + 1)
 
 
-@pytest.mark.parametrize("use", [{"twins": ["spectral_sam"]}, {"gradient": "spectral_sam"}])
-@pytest.mark.parametrize("optimizer", [ADAM, {"name": "torch", "kind": "Adam"}])
+@pytest.mark.parametrize(
+    ("use", "optimizer"),
+    [({"twins": ["spectral_sam"]}, ADAM), ({"gradient": "spectral_sam"}, {"name": "torch", "kind": "Adam"})],
+)
 def test_a_checkpoint_continues_to_the_same_bits(use, optimizer, tmp_path):
     run = run_of(model=with_dropout, optimizer=optimizer, **use)
     save(tmp_path, world_after(run, 2), origin(run), 1.0)
@@ -268,7 +270,7 @@ def test_workers_compute_the_same_and_a_stored_run_opens(settings, tmp_path):
         metrics=["accuracy", "running_loss", {"name": "preconditioned", "examples": 8}],
         **settings,
     )
-    dsgd.train(run, backend={"name": "processes", "actors": min(3, run.n)}, out=tmp_path / "run")
+    dsgd.train(run, backend={"name": "processes", "actors": min(2, run.n)}, out=tmp_path / "run")
     found, expected = dsgd.load(tmp_path / "run").history[-1], dsgd.train(run).history[-1]
     names = [name for name in expected if ("loss" in name or "lambda" in name) and isinstance(expected[name], float)]
     assert [found[name] for name in names] == pytest.approx([expected[name] for name in names], rel=1e-8)

@@ -25,6 +25,7 @@ from dsgd.gradients.sam import Sam
 from dsgd.gradients.tram import Tram
 from dsgd.gradients.vasso import Vasso
 from dsgd.training.recipe.optimizers import Sgd
+from tests.helpers.matrices import in_turn
 
 STEPS = 6
 COUNTS = torch.tensor([5, 50, 500])
@@ -318,8 +319,10 @@ def test_a_scaler_may_not_make_a_step_on_a_closure(batches):
     torch.testing.assert_close(found, expected, rtol=1e-12, atol=1e-14)
 
 
-@pytest.mark.parametrize("dtype", [torch.float16, torch.bfloat16, torch.float32, torch.float64])
-@pytest.mark.parametrize("name", WRAPPED)
+@pytest.mark.parametrize(
+    ("name", "dtype"),
+    [*in_turn(WRAPPED, [torch.float16]), *in_turn(WRAPPED, [torch.bfloat16, torch.float32, torch.float64])],
+)
 def test_a_batch_that_is_learnt_leaves_finite_parameters(name, dtype):
     """Its gradients are 0, or so small that their squares are, in the module's own precision."""
     torch.manual_seed(4)

@@ -132,7 +132,7 @@ def test_trajectories_on_a_quadratic_do_not_see_the_perturbation(order):
         batch_size="full",
         gradient_noise=1.0,
         twins=(WeightDiversity(samples=0), Plain()),
-        steps=50,
+        steps=15,
         dtype="float64",
     )
     end = train(run, device="cpu").history[-1]

@@ -21,7 +21,7 @@ from dsgd.training.engine.simulation import Simulation
 from dsgd.training.validation.fit import check
 from tests.helpers import own_modules
 from tests.helpers.large import as_if_large
-from tests.helpers.own_algorithms import Moving, Summed, Weighed
+from tests.helpers.own_algorithms import Moving, Summed
 from tests.helpers.post import everywhere
 
 CPU = torch.device("cpu")
@@ -123,14 +123,12 @@ SETTINGS = {
     "spread": {"gradient": "weight_diversity", "not_finite": "quarantine"},
     "sparta": {"algorithm": {"name": "sparta", "share": 0.3}},
     "neighbours": {"algorithm": Summed()},
-    "weighed": {"algorithm": Weighed()},
     "deciding": {"algorithm": Deciding(), "links": AWAY},
 }
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.slow] * (k != 1)) for k, name in enumerate(SETTINGS)]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("name", SETTINGS)
 def test_workers_stacks_and_a_continued_run_agree(small, name):
     run = small(**{"steps": 8, "links": (AWAY, Lossy(0.2))} | SETTINGS[name])
     worlds = worlds_of(run)

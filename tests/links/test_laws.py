@@ -95,19 +95,17 @@ TRACKING = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("name", "steps", "error"),
+    ("name", "steps"),
     [
-        pytest.param("gradient_tracking", 380, 1e-10, marks=pytest.mark.slow),
-        ("diging", 150, 2e-3),
-        ("momentum_tracking", 150, 2e-3),
-        ("local steps", 240, 2e-3),
-        pytest.param("diging", 550, 1e-10, marks=pytest.mark.thorough),
-        pytest.param("momentum_tracking", 530, 1e-10, marks=pytest.mark.thorough),
-        pytest.param("local steps", 900, 1e-10, marks=pytest.mark.thorough),
+        ("gradient_tracking", 380),
+        pytest.param("diging", 550, marks=pytest.mark.thorough),
+        ("momentum_tracking", 530),
+        pytest.param("local steps", 900, marks=pytest.mark.thorough),
     ],
 )
-def test_tracking_stays_exact_with_lost_links_and_unequal_presence(name, steps, error):
+def test_tracking_stays_exact_with_lost_links_and_unequal_presence(name, steps):
     """It comes near the minimum of the mean loss, and its corrections keep the sum 0, as they must to rest there."""
     links = Lossy(0.2), Participation(PRESENCE, "step")
     state = world_after(
@@ -115,7 +113,7 @@ def test_tracking_stays_exact_with_lost_links_and_unequal_presence(name, steps, 
     ).ensemble
     assert (
         np.abs(state.params.matrix.numpy() - best()).max()
-        < error
+        < 1e-10
         < np.abs(minimum(np.array(PRESENCE)) - best()).max() / 4
     )
     assert state.recall("correction").matrix.sum(dim=0).abs().max() < 1e-13

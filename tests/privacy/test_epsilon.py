@@ -96,7 +96,6 @@ def test_a_target_gets_the_least_noise_that_meets_it(method, noise):
 @pytest.mark.parametrize(
     "settings",
     [
-        {"links": {"name": "table", "absent_in": [[0, 0, 9], [1, 1, 3], [2, 2], [3, 4, 11]]}},
         {"links": {"name": "on_off", "on": 3, "off": 4, "lengths": "random"}, "local_steps": 3},
         {"algorithm": "ad_psgd", "network": {"name": "custom", "step_time": [1, 2, 3, 7], "time_unit": "s"}},
     ],

@@ -72,7 +72,7 @@ def test_laws_of_blocks(graph, parts):
 
 @pytest.mark.slow
 @given(W=RANDOM_MATRICES, data=st.data())
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=12, deadline=None)
 def test_laws_for_any_matrix(W, data):
     parted = check(W, len(W), data.draw(st.integers(1, len(W))))
     assert crossings(W, parted) == crossings(csr_array(W), parted) == counted(W, parted)

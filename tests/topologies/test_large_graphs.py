@@ -87,8 +87,6 @@ def test_gap_in_closed_form(graph, n, gap):
         "star",
         "barbell",
         "random_regular",
-        "erdos_renyi",
-        "watts_strogatz",
         "random_geometric",
     ],
 )

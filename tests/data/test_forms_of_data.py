@@ -17,7 +17,6 @@ from dsgd.errors import UserError
 from dsgd.metrics import METRICS
 from dsgd.models import Gpt, Mlp
 from dsgd.training.validation.fit import check
-from tests.helpers.matrices import in_turn
 
 DRAW = torch.Generator().manual_seed(0)
 X, Y = torch.randn(24, 4, generator=DRAW), torch.arange(24) % 3
@@ -113,14 +112,20 @@ SMALLER = {"landscape": {"points": 3}, "smoothing": {"pairs": 8, "directions": 2
 
 
 @pytest.mark.parametrize(
-    ("metric", "name"),
-    in_turn(
-        sorted(METRICS.keys() - {"drift", "features", "perplexity"}), ["soft", "numbers", "positions", "named inputs"]
-    ),
+    ("name", "measured"),
+    [
+        (
+            "soft",
+            ["accuracy", "equivalence", "gradient_noise", "preconditioned", "smoothing"],
+        ),
+        ("numbers", ["class_accuracy", "curvature", "explained", "head_curvature", "regulariser", "spectrum"]),
+        ("positions", ["consensus", "gauges", "landscape", "running_loss", "stability_edge"]),
+        ("named inputs", ["merging", "sharpness", "stability_edge"]),
+    ],
 )
-def test_metrics_take_every_kind_of_data(metric, name):
+def test_metrics_take_every_kind_of_data(name, measured):
     examples, model, _ = KINDS[name]
-    metrics = [METRICS[metric](**SMALLER.get(metric, {}))]
+    metrics = [METRICS[metric](**SMALLER.get(metric, {})) for metric in measured]
     settings = {"n": 4, "batch_size": 4, "steps": 2, "gradient": {"name": "m_sam", "m": 3}, "metrics": metrics}
     last = dsgd.train(
         task=dsgd.Task(from_torch(examples, examples), dsgd.data.Shards()), model=model, **settings

@@ -81,6 +81,7 @@ def logistic_regression(rows, labels, trained):
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.filterwarnings("error::UserWarning")
 @pytest.mark.parametrize("write", [titanic, adult, iris])
 def test_one_command_trains_as_well_as_logistic_regression(write, dsgd_command):

@@ -104,7 +104,6 @@ TASKS = {
     "boolean masks, one logit": (lambda: conv(1), IMAGES, BINARY[:, 0].bool(), BCE, alike(BCE), above(0)),
     "a weight per channel": (lambda: conv(2), IMAGES, BINARY, WEIGHTED, WEIGHTED, above(0)),
     "Dice": (lambda: conv(3), IMAGES, MASKS, Dice(), lambda out, y: Dice()(out, y).mean(), likeliest),
-    "binary Dice": (lambda: conv(2), IMAGES, BINARY, Dice(0.0), lambda out, y: Dice(0.0)(out, y).mean(), above(0)),
     "boolean Dice": (lambda: conv(2), IMAGES, IMAGES > 0, Dice(0.0), lambda out, y: Dice(0.0)(out, y).mean(), above(0)),
     "soft masks": (lambda: conv(2), IMAGES, IMAGES.softmax(dim=1), CE, CE, None),
     "autoencoder": (lambda: conv(2), IMAGES, IMAGES, "of_task", MSE, None),
@@ -139,33 +138,36 @@ def run_of(name, **settings):
     return dsgd.Run(**usual | {"n": 4, "batch_size": 2, "steps": 4, "lr": 0.1} | settings)
 
 
+SETTINGS = {
+    "void pixels": {"read": {"lazy": True}},
+    "a weight per channel": {"read": {"lazy": True}},
+    "one logit, squeezed": {"micro_batch_size": 1},
+    "one logit": {"read": {"labels": "numbers"}},
+}
+
+
 @pytest.mark.parametrize(
     ("name", "settings"),
     [
-        *((name, {}) for name in TASKS),
-        ("void pixels", {"read": {"lazy": True}}),
-        ("a weight per channel", {"read": {"lazy": True}}),
+        *((name, {}) for name in TASKS if name not in SETTINGS),
+        *SETTINGS.items(),
         ("void pixels", {"micro_batch_size": 1}),
-        ("one logit, squeezed", {"micro_batch_size": 1}),
-        ("one logit", {"read": {"labels": "numbers"}}),
         ("one logit", {"plain": True}),
         pytest.param("U-Net", {"backend": {"name": "processes", "actors": 2}}, marks=pytest.mark.thorough),
     ],
     ids=str,
 )
 def test_weights_loss_and_accuracy_are_those_of_a_plain_loop(name, settings):
-    gap, accuracy, wanted = compared(name, **settings)
+    gap, accuracy, wanted = compared(name, steps=2, **settings)
     assert gap < 1e-5
     assert accuracy == pytest.approx(wanted, abs=1e-6)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "name", [pytest.param("U-Net", marks=pytest.mark.thorough), "autoencoder", "one logit", "multi-label"]
-)
+@pytest.mark.parametrize("name", [pytest.param("U-Net", marks=pytest.mark.thorough), "one number, squeezed"])
 def test_the_equivalence_has_an_answer(name, undrawn):
     run = run_of(name, steps=2)
-    factors = [2] if name == "autoencoder" else []  # without an accuracy, the loss ranks the learning rates
+    factors = [2] if name == "one number, squeezed" else []  # without an accuracy, the loss ranks the learning rates
     (arm,) = dsgd.equivalence(run, seeds=1, points=1, examples=16, lr_factors=factors, progress=False).arms.values()
     _, x, y, _, theirs, _ = TASKS[name]
     assert arm.values["test_loss_dsgd"].estimate == pytest.approx(

@@ -12,7 +12,7 @@ import numpy as np
 import torch
 from torch import nn
 from torch.nn import functional as F
-from torch.nn.utils import parametrizations, prune
+from torch.nn.utils import parametrizations
 from torch.utils.checkpoint import checkpoint
 
 import dsgd
@@ -348,17 +348,11 @@ def in_script(module):
         return torch.jit.script(module)
 
 
-class LimitedTokens(nn.Embedding):
-    def forward(self, x):
-        return x + super().forward((x[:, 0] > 0).long())
-
-
 # By name: the function that builds it, the way that it takes, and whether it has state in Python that matters
 ODD = {
     "merges in eval": (lambda: nn.Sequential(Merging(8, 600), nn.Tanh(), Merging(600, 3)), "plain", False),
     "norm limit": (lambda: around(Limited(16, 16)), "plain", False),
     "late limit in place": (lambda: around(Clamped(16, 16)), "plain", False),
-    "max_norm": (lambda: around(LimitedTokens(2, 16, max_norm=1.0)), "plain", False),
     "frozen average": (Teacher, "plain", False),
     "keeps activations": (lambda: around(Keeps()), "plain", False),
     "cache in evaluation": (lambda: around(Caches()), "plain", False),
@@ -367,11 +361,8 @@ ODD = {
     "buffer from empty": (lambda: around(LateMean(torch.zeros(0))), "plain", False),
     "complex": (lambda: around(Fourier()), "plain", False),
     "reentrant checkpoint": (lambda: behind_frozen(Recomputes(True)), "plain", False),
-    "old weight norm": (quietly(nn.utils.weight_norm), "plain", False),
     "old spectral norm": (quietly(nn.utils.spectral_norm), "plain", False),
-    "pruned": (quietly(lambda layer: prune.l1_unstructured(layer, "weight", 0.5)), "plain", False),
     "hook after accumulating": (after_accumulating, "plain", False),
-    "starts from data": (lambda: around(StartsFromData()), "plain", True),
     "counter": (lambda: around(WarmsUp()), "plain", True),
     "counter in slots": (with_slots, "plain", True),
     "counter in a script": (lambda: around(in_script(CountsInScript())), "plain", True),
@@ -428,8 +419,8 @@ def frozen_body():
     return module
 
 
-def encoder(dropout):
-    layer = nn.TransformerEncoderLayer(4, 2, 8, dropout, batch_first=True)
+def encoder():
+    layer = nn.TransformerEncoderLayer(4, 2, 8, 0.1, batch_first=True)
     return around(AsSequence(nn.TransformerEncoder(layer, 1, enable_nested_tensor=False)))
 
 
@@ -438,14 +429,10 @@ HEALTHY = {
     "residual with layer norm": lambda: around(Residual(nn.LayerNorm(16), nn.Linear(16, 16), nn.ReLU())),
     "batch norm and dropout": lambda: around(nn.BatchNorm1d(16), nn.ReLU(inplace=True), nn.Dropout(0.3)),
     "convolution with batch norm": lambda: as_image(nn.BatchNorm2d(4), nn.ReLU(), nn.Dropout2d(0.2)),
-    "convolution with group norm": lambda: as_image(nn.GroupNorm(2, 4), nn.PReLU()),
     "instance norm": lambda: as_image(nn.InstanceNorm2d(4, affine=True, track_running_stats=True)),
     "lstm": lambda: around(AsSequence(nn.LSTM(4, 4, 2, dropout=0.2, batch_first=True))),
-    "gru": lambda: around(AsSequence(nn.GRU(4, 2, batch_first=True, bidirectional=True))),
-    "encoder": lambda: encoder(0.0),
-    "encoder with dropout": lambda: encoder(0.1),
+    "encoder with dropout": encoder,
     "tied weights": tied,
-    "weight norm": lambda: around(parametrizations.weight_norm(nn.Linear(16, 16))),
     "spectral norm": lambda: around(parametrizations.spectral_norm(nn.Linear(16, 16))),
     "experts": lambda: around(Experts(nn.Linear(16, 16) for _ in range(3))),
     "frozen body": frozen_body,

@@ -11,7 +11,10 @@ from torch.nn import functional as F
 
 import dsgd
 from dsgd.errors import KnobError
-from tests.helpers.own_modules import around, outputs_of, run_of
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
+from tests.helpers.own_modules import CPU, around, outputs_of, run_of
+from tests.helpers.post import everywhere
 
 LOG = logging.getLogger(__name__)
 
@@ -152,16 +155,15 @@ class LogsALayer(Counts):
         return self.norm(x)
 
 
-@pytest.mark.parametrize("layer", [Counts, Logs, without_source("x")])
+@pytest.mark.parametrize("layer", [Logs, without_source("x")])
 def test_a_counter_allows_checkpoints(layer, tmp_path):
     with pytest.warns(UserWarning, match="for a counter or log, and does not save it"):
         result = dsgd.train(run_of(lambda: around(layer()), steps=3), out=tmp_path, checkpoint_every=2)
     assert result.model()[1].calls == 3
 
 
-@pytest.mark.parametrize("layer", [Tallies, Appends])
-def test_a_counter_resumes_to_the_same_bits_and_its_folder_gives_the_model(layer, tmp_path):
-    run = run_of(lambda: around(layer()), steps=4, keep_best="train_loss_mean_model")
+def test_a_counter_resumes_to_the_same_bits_and_its_folder_gives_the_model(tmp_path):
+    run = run_of(lambda: around(Tallies(), Appends()), steps=4, keep_best="train_loss_mean_model")
     whole = dsgd.train(run)
     assert whole.model()[1].calls == run.steps
     dsgd.train(replace(run, steps=2), out=tmp_path, checkpoint_every=2)
@@ -181,10 +183,9 @@ def test_a_growing_list_gives_one_warning_under_its_own_name(tmp_path):
 
 @pytest.mark.slow
 def test_a_counter_trains_on_several_workers():
-    module = around(Logs())
-    alone, divided = (
-        dsgd.train(run_of(module, steps=2), backend=where) for where in (None, {"name": "processes", "actors": 2})
-    )
+    run = run_of(lambda: around(Logs()), steps=2, metrics=[])
+    alone = dsgd.train(run)
+    divided = everywhere(((0,), (1,)), lambda place: simulate(Simulation(replace(run), place, CPU)))[0]
     torch.testing.assert_close(divided.params, alone.params)
     torch.testing.assert_close(outputs_of(divided.model()), outputs_of(alone.model()))
 

@@ -80,7 +80,9 @@ def test_a_checkpoint_without_a_head_or_in_half_precision_loads(weights):
 
 def test_a_run_reopens_without_the_original_file(weights, tmp_path):
     path, _ = weights
-    result = dsgd.train(task=DATA, model=ImagenetResNet(path), n=2, batch_size=8, steps=2, out=tmp_path / "run")
+    result = dsgd.train(
+        task=DATA, model=ImagenetResNet(path), n=2, batch_size=8, steps=1, fusion="never", out=tmp_path / "run"
+    )
     Path(path).unlink()
     test = DATA.load().test
     outputs = dsgd.load(tmp_path / "run").model()(torch.tensor(test.x))

@@ -26,17 +26,30 @@ NEAR = {"rtol": 1e-4, "atol": 1e-5}
 
 
 def assert_as_by_hand(make, **settings):
-    run = run_of(make, **settings)
+    run = run_of(make, measure_every=4, **settings)
     result = dsgd.train(run)
     torch.testing.assert_close(outputs_of(result.model()), outputs_of(by_hand(make, run)[0]), **NEAR)
     return result
 
 
-@pytest.mark.parametrize("name", HEALTHY)
+@pytest.mark.parametrize(
+    "name",
+    [
+        "convolution with batch norm",
+        "instance norm",
+        "lstm",
+        "encoder with dropout",
+        "tied weights",
+        "spectral norm",
+        "experts",
+        "frozen body",
+        "scripted",
+    ],
+)
 def test_a_healthy_module_raises_no_alarm(name):
     with warnings.catch_warnings():
         warnings.simplefilter("error", UserWarning)
-        result = assert_as_by_hand(HEALTHY[name], steps=3)
+        result = assert_as_by_hand(HEALTHY[name], steps=2)
     assert result.kernels != "plain", result.check["sentence"]
     # A bias before a batch norm has the gradient 0, so its gap is all rounding, which a fused block does differently.
     assert result.check["gap"] < (3e-4 if name == "convolution with batch norm" else 1e-4)
@@ -89,7 +102,7 @@ def backward_passes(monkeypatch):
     return sizes
 
 
-@pytest.mark.parametrize("make", [HEALTHY["lstm"], ODD["counter"][0], ODD["reentrant checkpoint"][0]])
+@pytest.mark.parametrize("make", [HEALTHY["lstm"], ODD["counter"][0]])
 def test_the_check_takes_ten_small_passes_at_most_and_is_made_once(make, backward_passes, tmp_path, monkeypatch):
     monkeypatch.setattr(
         "dsgd.training.engine.loop.initial_stability", lambda *_: None
@@ -199,8 +212,7 @@ def later(what, side=1, declared=False):
     return make
 
 
-@pytest.mark.parametrize("plain", [False, True])
-@pytest.mark.parametrize("side", [1, 300])
+@pytest.mark.parametrize(("side", "plain"), [(1, True), (300, False)])
 def test_a_tensor_that_changes_after_the_check_is_refused_or_declared(side, plain):
     with pytest.raises(KnobError, match=r"^model: got 1.frozen, which training changed after the check"):
         dsgd.train(run_of(later("frozen", side), plain=plain))

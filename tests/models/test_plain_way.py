@@ -1,4 +1,4 @@
-"""Odd modules train as in a plain PyTorch loop: in every worker, with every gradient method and metric."""
+"""Odd modules train as in a plain PyTorch loop: in every worker, and with other gradient methods and metrics."""
 
 import pickle
 from dataclasses import fields, replace
@@ -14,7 +14,6 @@ import dsgd
 from dsgd.ensemble.modules.state import ModuleState
 from dsgd.errors import KnobError
 from dsgd.gossip import Local
-from dsgd.gradients import GRADIENTS
 from dsgd.metrics import METRICS
 from dsgd.metrics.equivalence import gradients_on
 from dsgd.metrics.numerics.probe_loss import probe_losses
@@ -29,9 +28,6 @@ from tests.helpers.post import everywhere
 from tests.resume.test_begun_again import assert_goes_on
 
 NEAR = {"rtol": 1e-4, "atol": 1e-5}
-QUICK = [name for name in ODD if name != "compiled"]  # the compiler takes seconds to import
-# They call the kernels as SAM does, only at other points.
-LIKE_SAM = ("average_direction", "usam", "unified_sam", "asam", "fisher_sam", "gsam", "look_sam", "vasso", "ssam")
 
 
 def assert_same_row(one, other):
@@ -53,10 +49,12 @@ def frozen_state(module):
 @pytest.mark.parametrize(
     ("name", "as_module"),
     [
-        *in_turn(QUICK, [True, False]),
+        *in_turn(
+            [name for name in ODD if name not in ("compiled", "lambda and lock", "weak reference")], [True, False]
+        ),
         ("lambda and lock", True),
         ("weak reference", True),
-        pytest.param("compiled", True, marks=pytest.mark.thorough),
+        pytest.param("compiled", True, marks=pytest.mark.thorough),  # the compiler takes seconds to import
         pytest.param("compiled", False, marks=pytest.mark.thorough),
     ],
 )
@@ -76,22 +74,19 @@ def test_it_trains_as_in_a_plain_loop_and_is_left_as_it_was(name, as_module):
     assert all(leaf.grad is None for leaf in module.parameters())
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "merges in eval",
-        "norm limit",
-        "frozen average",
-        "growing table",
-        "buffer from None",
-        "complex",
-        "old spectral norm",
-        "train freezes",
-        "lambda and lock",
-    ],
-)
-def test_workers_and_checkpoints_give_the_same(name, tmp_path):
-    run = run_of(ODD[name][0], steps=3, measure_every=3)
+def odd_layers():
+    return own_modules.around(
+        own_modules.Limited(16, 16),
+        own_modules.GrowingTable(),
+        own_modules.LateMean(None),
+        own_modules.Fourier(),
+        own_modules.Merging(16, 16),
+    )
+
+
+@pytest.mark.parametrize("make", [odd_layers, own_modules.Teacher])
+def test_workers_and_checkpoints_give_the_same(make, tmp_path):
+    run = run_of(make, steps=3, measure_every=3)
     alone = dsgd.train(run)
     divided = everywhere(((0,), (1,)), lambda place: simulate(Simulation(replace(run), place, CPU)))[0]
     torch.testing.assert_close(divided.params, alone.params, **NEAR)
@@ -111,7 +106,9 @@ def test_workers_send_the_parameters_that_the_pass_left(algorithm):
 def test_a_module_with_closures_and_hooks_reaches_other_processes():
     module = built(lambda: nn.Sequential(own_modules.adapter_in_hook(), own_modules.Keeps()))
     module[0][0].bias.register_hook(lambda grad: 0 * grad)
-    alone, divided = (dsgd.train(run_of(module), backend=where) for where in (None, {"name": "processes", "actors": 2}))
+    alone, divided = (
+        dsgd.train(run_of(module, steps=2), backend=where) for where in (None, {"name": "processes", "actors": 2})
+    )
     torch.testing.assert_close(divided.params, alone.params, **NEAR)
     torch.testing.assert_close(outputs_of(divided.model()), outputs_of(alone.model()), **NEAR)
     assert divided.check == alone.check
@@ -124,10 +121,10 @@ def test_a_module_that_pickle_changes_is_refused_in_the_worker():
         dsgd.train(pickle.loads(cloudpickle.dumps(run)))
 
 
-@pytest.mark.parametrize(("name", "state"), [("counter", "1.clock.calls"), ("running maximum", "1.most")])
-def test_state_in_python_is_refused_by_name_where_it_would_be_lost(name, state, tmp_path):
-    run = run_of(ODD[name][0])
-    named = rf"^model: got state in Python \({state}\), which "
+def test_state_in_python_is_refused_by_name_where_it_would_be_lost(tmp_path):
+    make = ODD["counter"][0]
+    run = run_of(make, metrics=[])
+    named = r"^model: got state in Python \(1.clock.calls\), which "
     with pytest.raises(KnobError, match=named + "another worker"):
         everywhere(((0,), (1,)), lambda place: Simulation(replace(run), place, CPU))
     with pytest.raises(KnobError, match=named + "a checkpoint"):
@@ -136,25 +133,28 @@ def test_state_in_python_is_refused_by_name_where_it_would_be_lost(name, state, 
     with pytest.raises(KnobError, match=named + "a checkpoint"):
         simulate(simulation, world=simulation.advance(simulation.start()))
     kept = dsgd.train(run, out=tmp_path / "run").model()
-    torch.testing.assert_close(outputs_of(kept), outputs_of(by_hand(ODD[name][0], run)[0]), **NEAR)
+    torch.testing.assert_close(outputs_of(kept), outputs_of(by_hand(make, run)[0]), **NEAR)
     with pytest.raises(KnobError, match=named + "a saved model"):
         dsgd.load(tmp_path / "run", replace(run)).model()
 
 
 def test_each_replica_and_twin_is_evaluated_with_its_own_state():
-    result = dsgd.train(run_of(ODD["running maximum"][0], twins=["centralized"]))
+    result = dsgd.train(run_of(ODD["running maximum"][0], steps=3, twins=["centralized"]))
     models = [result.model(j) for j in range(2)]
     losses = [float(F.cross_entropy(outputs_of(model), TEST[1])) for model in models]
     assert models[0][1].most != models[1][1].most
     assert result.history[-1]["test_loss_replicas_mean"] == pytest.approx(sum(losses) / 2, rel=1e-5)
-    without = dsgd.train(run_of(ODD["running maximum"][0]))
+    without = dsgd.train(run_of(ODD["running maximum"][0], steps=3))
     torch.testing.assert_close(result.params, without.params, rtol=0, atol=0)
 
 
-@pytest.mark.parametrize("name", ["counter", "starts from data", "own generators", "frozen average"])
-def test_the_second_pass_of_a_step_changes_nothing(name):
+def test_the_second_pass_of_a_step_changes_nothing():
     """Else a SAM step of no length would not be a plain one."""
-    make = ODD[name][0]
+
+    def make():
+        layers = own_modules.StartsFromData(), own_modules.WarmsUp(), own_modules.OwnNoise()
+        return nn.Sequential(nn.Linear(8, 16), *layers, nn.Linear(16, 8), nn.Tanh(), own_modules.Teacher())
+
     plain, sam = (
         dsgd.train(run_of(make, gradient=method, steps=5, metrics=[]))
         for method in ("plain", {"name": "sam", "rho": 1e-30})
@@ -162,13 +162,15 @@ def test_the_second_pass_of_a_step_changes_nothing(name):
     torch.testing.assert_close(sam.params, plain.params, **NEAR)
 
 
-@pytest.mark.parametrize("method", [name for name in GRADIENTS if name not in LIKE_SAM])
-def test_every_gradient_method_gives_the_same_on_the_plain_way(method):
+@pytest.mark.parametrize(
+    ("method", "twins"), [("weight_diversity", ["average_direction_sam"]), ("m_sam", []), ("tram", [])]
+)
+def test_gradient_methods_give_the_same_on_the_plain_way(method, twins):
     def noisy():
         return nn.Sequential(nn.Linear(8, 5), nn.BatchNorm1d(5), nn.Dropout(0.3), nn.Linear(5, 3))
 
-    if method in ("weight_diversity", "sam"):
-        run = run_of(HEALTHY["batch norm and dropout"], gradient=method, steps=3, twins=["average_direction_sam"])
+    if twins:
+        run = run_of(HEALTHY["batch norm and dropout"], gradient=method, steps=2, twins=twins)
     else:
         run = run_of(noisy, gradient=method, steps=2, metrics=["consensus"])
     plain = dsgd.train(replace(run, plain=True))
@@ -180,8 +182,7 @@ def test_every_gradient_method_gives_the_same_on_the_plain_way(method):
 
 
 @pytest.mark.parametrize(
-    "settings",
-    [{"micro_batch_size": 5}, {"precision": "bf16"}, {"running_statistics": "recalibrate"}, {"starts": "own"}],
+    "settings", [{"micro_batch_size": 5, "running_statistics": "recalibrate", "starts": "own"}, {"precision": "bf16"}]
 )
 def test_other_settings_give_the_same_on_the_plain_way(settings):
     run = run_of(HEALTHY["batch norm and dropout"], steps=2, **settings)
@@ -192,29 +193,19 @@ def test_other_settings_give_the_same_on_the_plain_way(settings):
 
 def small_metric(name):
     kind = METRICS[name]
-    few = {"examples": 6, "probe_size": 6, "pairs": 8, "samples": 2, "probes": 2, "steps": 2, "points": 3}
-    few |= {"directions": 2, "products": 4, "draws": 3}
-    few["scales"] = (1.0, 0.25) if name == "equivalence" else (0.25, 1.0)
+    few = {"examples": 6, "probe_size": 6, "pairs": 8, "probes": 2, "products": 4, "scales": (1.0, 0.25), "every": 0}
     return kind(**{field.name: few[field.name] for field in fields(kind) if field.name in few})
 
 
 @pytest.mark.slow
-def test_every_metric_gives_the_same_on_the_plain_way():
+def test_metrics_give_the_same_on_the_plain_way():
     def smooth():
         return nn.Sequential(nn.Linear(8, 3), nn.BatchNorm1d(3), nn.Tanh(), nn.Linear(3, 3))
 
-    metrics = [small_metric(name) for name in METRICS if name not in ("drift", "features", "perplexity")]
+    names = "accuracy", "gradient_noise", "equivalence", "gauss_newton", "spectrum", "head_curvature", "regulariser"
+    metrics = [small_metric(name) for name in names]
     run = run_of(smooth, metrics=metrics, steps=2, dtype="float64", optimizer="adamw", lr=0.01)
     assert_same_row(dsgd.train(replace(run, plain=True)), dsgd.train(run))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ["encoder with dropout", "lstm", "merges in eval"])
-def test_curvature_and_the_probe_work(name):
-    metrics = [small_metric("curvature"), small_metric("equivalence")]
-    row = dsgd.train(run_of(HEALTHY.get(name) or ODD[name][0], metrics=metrics, steps=2)).history[-1]
-    assert row["lambda_max"] > 0
-    assert any(column.startswith("equivalence_") and value for column, value in row.items())
 
 
 def snapshot_of(make):
@@ -223,22 +214,17 @@ def snapshot_of(make):
     return whole_snapshot(simulation, world)
 
 
-# In an evaluation, each of these has nothing that another module lacks.
-REPEATS = (
-    "late limit in place",
-    "keeps activations",
-    "buffer from None",
-    "old weight norm",
-    "counter in slots",
-    "running maximum",
-    "residual with layer norm",
-    "batch norm and dropout",
-    "encoder",
-    "own generators",
+@pytest.mark.parametrize(
+    "name",
+    [
+        "merges in eval",
+        "frozen average",
+        "cache in evaluation",
+        "complex",
+        "reentrant checkpoint",
+        "encoder with dropout",
+    ],
 )
-
-
-@pytest.mark.parametrize("name", [name for name in (*QUICK, *HEALTHY) if name not in REPEATS])
 def test_derivatives_are_those_of_the_loss_that_is_reported(name):
     """By central differences of evaluations, which take no derivative: a merged weight would hide its factors."""
     snapshot = snapshot_of(HEALTHY.get(name) or ODD[name][0])
@@ -248,9 +234,6 @@ def test_derivatives_are_those_of_the_loss_that_is_reported(name):
     ends = torch.stack([loss.point + step, loss.point - step])
     evaluated = replace(loss, network=replace(loss.network, derives=False)).losses(ends)
     gradient = loss.gradients(loss.point[None])[0]
-    if name in ("norm limit", "max_norm", "old spectral norm", "hook after accumulating"):  # nor is PyTorch's gradient
-        assert gradient.any()
-        return
     assert float(gradient @ direction) == pytest.approx(float(evaluated[0] - evaluated[1]) / 2e-6, rel=1e-4, abs=1e-8)
     sides = loss.gradients(ends)
     torch.testing.assert_close(

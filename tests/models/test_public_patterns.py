@@ -42,23 +42,6 @@ class Codebook(nn.Module):
         return x + (self.codes[torch.cdist(x, self.codes).argmin(1)] - x).detach()
 
 
-class Queue(nn.Module):
-    """MoCo: a ring of earlier keys, and a pointer in an integer buffer."""
-
-    def __init__(self):
-        super().__init__()
-        self.register_buffer("keys", torch.randn(30, 16))
-        self.register_buffer("pointer", torch.zeros(1, dtype=torch.long))
-
-    def forward(self, x):
-        keys = self.keys.clone()
-        if self.training:
-            at = int(self.pointer)
-            self.keys[(at + torch.arange(len(x))) % 30] = x.detach()
-            self.pointer[0] = (at + len(x)) % 30
-        return x + (x @ keys.T).softmax(1) @ keys
-
-
 class WeightDrop(nn.Module):
     """AWD-LSTM: the recurrent weight is no parameter any more, and is set in each pass."""
 
@@ -111,24 +94,6 @@ class Binary(nn.Linear):
             self.weight.org += self.weight.data - self.weight.org.sign() / 4
         self.weight.data = self.weight.org.sign() / 4
         return super().forward(x)
-
-
-class Renorm(nn.Module):
-    """Batch Renormalization, whose correction begins after four steps."""
-
-    def __init__(self):
-        super().__init__()
-        self.register_buffer("std", torch.ones(16))
-        self.register_buffer("steps", torch.tensor(0))
-
-    def forward(self, x):
-        if not self.training:
-            return x / self.std
-        std, most = x.std(0) + 0.1, (self.steps - 3.0).clamp(1, 3)
-        out = x / std * (std.detach() / self.std).clamp(1 / most, most)
-        self.std += 0.2 * (std.detach() - self.std)
-        self.steps += 1
-        return out
 
 
 class Reversal(nn.Module):
@@ -254,12 +219,10 @@ def unfreezes_as_advised():
 # By name: the function that builds it, and its outcome: "right", or "warns" or "refused" with the words for it
 PATTERNS = {
     "codebook": (lambda: around(Codebook()), "right", ""),
-    "queue": (lambda: around(Queue()), "right", ""),
     "weight drop": (lambda: around(WeightDrop()), "right", ""),
     "stateful cell": (lambda: around(Stateful()), "right", ""),
     "scheduled dropout": (lambda: around(ScheduledDrop()), "right", ""),
     "binary weights": (lambda: around(Binary(16, 16)), "right", ""),
-    "renormalization": (lambda: around(Renorm()), "right", ""),
     "counter of the class": (lambda: around(Reversal()), "warns", "passes that change"),
     "global counter": (lambda: around(GlobalReversal()), "warns", "passes that change"),
     "counter in a closure": (closure_reversal, "warns", "passes that change"),

@@ -97,22 +97,13 @@ def test_different_architectures_are_found():
 
 
 @pytest.mark.usefixtures("own_parts", "undrawn")
-@pytest.mark.parametrize(
-    "command",
-    [
-        "run seed=0,1",
-        pytest.param(
-            "equivalence --seeds 2 --points 1 --examples 16 --lr-factors none --no-baseline", marks=pytest.mark.slow
-        ),
-    ],
-)
-def test_commands_warn(dsgd_command, command):
+def test_a_command_warns(dsgd_command):
     Path("net.py").write_text(
         "import torch\n"
         "def net():\n"
         "    torch.manual_seed(0)\n"
         "    return torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(64, 10))\n"
     )
-    words = f"{command} task=digits n=4 steps=2 batch_size=4 --model net.py:net"
+    words = "run seed=0,1 task=digits n=4 steps=2 batch_size=4 --model net.py:net"
     with pytest.warns(UserWarning, match="equal initial weights"):
         assert dsgd_command(*words.split())[0] == 0

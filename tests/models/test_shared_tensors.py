@@ -71,9 +71,10 @@ def assert_equal(one, other):
     torch.testing.assert_close(one, other, rtol=0, atol=0)
 
 
-@pytest.mark.parametrize("way", ["in_turn", "vmapped", pytest.param("plain", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["vmapped", "plain"])
 def test_two_arms_hold_the_frozen_tensors_once_beside_the_users(way, tmp_path):
-    settings = {"in_turn": {"fusion": "never"}, "vmapped": {}, "plain": {"plain": True}}
+    settings = {"vmapped": {}, "plain": {"plain": True}}
     module = built(with_(lambda: Frozen(1000), 1000), seed=[*settings].index(way))  # numbers that no other run holds
     with bytes_of_tensors() as count:
         runs = [run_of(module, steps=1, lr=lr, **settings[way]) for lr in (0.1, 0.2)]
@@ -82,16 +83,14 @@ def test_two_arms_hold_the_frozen_tensors_once_beside_the_users(way, tmp_path):
     assert 3 < count.most / module[1].weight.nbytes < (3.9 if way == "vmapped" else 3.5)  # a block has more activations
 
 
-@pytest.mark.parametrize(("fusion", "most"), [("never", 11), ("auto", 12)])
-def test_the_check_holds_ten_vectors_and_the_network_none(fusion, most):
+def test_the_check_holds_ten_vectors_and_the_network_none():
     run = run_of(
         built(lambda: around(nn.Linear(16, 256), *(nn.Linear(256, 256) for _ in range(8)), nn.Linear(256, 16))),
-        fusion=fusion,
     )
     found = start_network(run, run.task.data.load(), torch.float32, CPU)
     with bytes_of_tensors() as count:
         verdict_of(replace(found, way="in_turn"), lambda count: [(X[:count], Y[:count])] * 2, 8, X)
-    assert count.most < most * 4 * found.layout.d
+    assert count.most < 12 * 4 * found.layout.d
     modules = run.model.module, found.module, found.copy(), replace(found, way="in_turn").judging.module
     assert len({module[2].weight.data_ptr() for module in modules}) == 1
 

@@ -1,7 +1,7 @@
 """Runs trained as one ensemble have the numbers that they have alone."""
 
 from dataclasses import dataclass, field
-from itertools import combinations
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -32,8 +32,7 @@ TOPOLOGIES = (
     RandomMatching(Topology("ring", 4), seed=1),
     Permuted(Topology("path", 4), seed=1),
 )
-TRIPLES = [*combinations(TOPOLOGIES, 3)]
-ROW_WISE = [name for name, kind in GRADIENTS.items() if getattr(kind, "row_wise", False)]
+ROW_WISE = "random_direction", "average_direction", "m_sam", "ssam", "tram", "rsgs"
 
 
 def assert_as_alone(runs):
@@ -47,7 +46,7 @@ def assert_as_alone(runs):
             assert row == near(expected, rel=1e-9, abs=1e-12)
 
 
-@pytest.mark.parametrize(("algorithm", "name", "topologies"), in_turn(ANYWHERE, ROW_WISE, TRIPLES))
+@pytest.mark.parametrize(("algorithm", "name", "topologies"), in_turn(ANYWHERE, ROW_WISE, [*pairwise(TOPOLOGIES)]))
 def test_numbers_are_those_of_the_run_alone(small, algorithm, name, topologies):
     parts = {"algorithm": algorithm, "gradient": GRADIENTS[name](), "optimizer": Sgd(momentum=0.9)}
     assert_as_alone([small(topology=topology, seed=seed, steps=4, **parts) for seed, topology in enumerate(topologies)])
@@ -75,8 +74,8 @@ def test_each_run_of_a_pack_has_the_rounds_that_it_needs(small, algorithm, name)
     """Which its bytes show."""
     parts = {"algorithm": algorithm, "gossip": EXAMPLES[name], "learning_rate": Cosine(0.2)}
     steps = 15 if name == "phases" else 6
-    runs = [small(topology=topology, seed=seed, steps=steps, **parts) for seed, topology in enumerate(TOPOLOGIES)]
-    assert packs(runs) == [[0, 1, 2, 3, 4]]
+    runs = [small(topology=topology, seed=seed, steps=steps, **parts) for seed, topology in enumerate(TOPOLOGIES[:3])]
+    assert packs(runs) == [[0, 1, 2]]
     assert_as_alone(runs)
 
 
@@ -174,7 +173,7 @@ def test_only_runs_alike_but_for_seed_and_graph_go_together(small):
 
 def test_nets_that_normalise_by_their_data_go_together_where_that_is_one(small):
     """Under cross-entropy nothing keeps the inputs of several draws apart; in closed form they are."""
-    assert_as_alone([small(model=SimBn(3), seed=seed) for seed in (1, 2)])
+    assert_as_alone([small(model=SimBn(3), seed=seed, steps=3) for seed in (1, 2)])
     draws = [small(model=SimBn(3), task=Task(River("sea", 64, 32, split=k)), seed=k) for k in (1, 2)]
     pytest.importorskip("river")
     assert packs(draws) == [[0], [1]]

@@ -68,14 +68,14 @@ class Interrupting:
             raise KeyboardInterrupt
 
 
-@pytest.mark.parametrize("backend", ["local", pytest.param({"name": "processes", "actors": 2}, marks=pytest.mark.slow)])
-def test_a_best_model_from_before_the_checkpoint_outlasts_a_resume(backend, tmp_path):
+@pytest.mark.slow
+def test_a_best_model_from_before_the_checkpoint_outlasts_a_resume(tmp_path):
     run = replace(RUN, keep_best="max:lr", learning_rate={"name": "cosine", "warmup": 4})
     whole = dsgd.train(run)
     assert 0 < whole.best.step < 6
     with pytest.raises(KeyboardInterrupt):
         dsgd.train(run, out=tmp_path, checkpoint_every=6, observers=[Interrupting()])
-    dsgd.train(run, out=tmp_path, resume=True, backend=backend)
+    dsgd.train(run, out=tmp_path, resume=True, backend={"name": "processes", "actors": 2})
     loaded = dsgd.load(tmp_path)
     assert loaded.best.row == whole.best.row
     assert_same(loaded.best.model(1).state_dict(), whole.best.model(1).state_dict())

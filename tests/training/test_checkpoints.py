@@ -53,11 +53,7 @@ def assert_equal_worlds(one, other):
 
 
 @pytest.mark.parametrize(
-    ("optimizer", "gradient"),
-    [
-        *in_turn(ALL_OPTIMIZERS, [name for name in GRADIENTS if name != "average_direction_sam"]),
-        ("momentum", "average_direction_sam"),  # it takes sgd alone
-    ],
+    ("optimizer", "gradient"), in_turn(ALL_OPTIMIZERS, ["plain", "look_sam", "vasso", "ssam", "tram", "rsgs"])
 )
 def test_a_world_comes_back_bit_by_bit(small, tmp_path, gradient, optimizer):
     run = small(

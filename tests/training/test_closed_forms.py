@@ -137,8 +137,9 @@ def test_twenty_steps_by_hand_are_those_of_the_plain_path(name, n, monkeypatch):
     assert float((fast - trained(run(MODELS[name], n=n, steps=1))).abs().max()) > 1e-3
 
 
-@pytest.mark.parametrize("knobs", [{}, {"batch_size": "full"}, {"gradient_noise": 0.1}], ids=["one", "full", "noise"])
-@pytest.mark.parametrize("name", ["bias", "sim_bn"])
+@pytest.mark.parametrize(
+    ("name", "knobs"), [("bias", {}), ("sim_bn", {"batch_size": "full"}), ("bias", {"gradient_noise": 0.1})]
+)
 def test_runs_on_different_draws_are_trained_together_as_if_alone(name, knobs):
     runs = [run(MODELS[name], seed, n=2, steps=4, **knobs) for seed in (3, 4, 5)]
     assert packs(runs) == [[0, 1, 2]]

@@ -177,7 +177,15 @@ def test_a_callback_without_hooks_gets_a_warning():
 
 @pytest.mark.slow
 def test_the_command_line_takes_the_rule_and_tells_the_reason(tmp_path, dsgd_command, undrawn):
-    words = ["run", "task=digits", "n=4", "steps=20", "measure_every=2", f"early_stopping.monitor=max:{LOSS}"]
+    words = [
+        "run",
+        "task=digits",
+        "model=linear",
+        "n=4",
+        "steps=20",
+        "measure_every=2",
+        f"early_stopping.monitor=max:{LOSS}",
+    ]
     words += ["early_stopping.patience=2", "early_stopping.min_delta=100"]
     assert dsgd_command(*words, "--dry-run")[0] == 0
     assert "has not improved for 2" in dsgd_command(*words, "--out", "run")[1]

@@ -17,8 +17,11 @@ from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import side_by_side
 from dsgd.training.engine.batched_runs import packs
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory.allocations import Allocations, recorded
 from tests.helpers.fusion import Calls, classifier
+from tests.helpers.post import everywhere
 
 SHAPE = 1, 8, 8
 DATA = {"name": "digits", "train_size": 128, "test_size": 24}
@@ -33,8 +36,12 @@ def shallow(*more):
     return classifier(SHAPE, nn.Conv2d(1, 4, 3, stride=2), *more, classes=10)
 
 
-def run_of(model=lambda: cnn(), **settings):
-    usual = {"task": DATA, "n": 8, "batch_size": 4, "steps": 3, "lr": 0.1, "dtype": "float64", "metrics": []}
+def normalised():
+    return shallow(nn.BatchNorm2d(4), nn.ReLU(), nn.Dropout(0.2))
+
+
+def run_of(model=normalised, **settings):
+    usual = {"task": DATA, "n": 8, "batch_size": 4, "steps": 2, "lr": 0.1, "dtype": "float64", "metrics": []}
     return dsgd.Run(model=model, **usual | settings)
 
 
@@ -63,15 +70,13 @@ ACCURACY = {"name": "accuracy", "train_examples": 16, "every": 0}
 MOMENTUM = {"name": "sgd", "momentum": 0.9}
 TWINS = {"twins": ["centralized", "rotated"], "fair_twins": True, "metrics": [ACCURACY]}
 SETTINGS = {  # each with passes that it must take, and no other pooled ones
-    "sgd": ({}, {(8, 8)}),
-    "sam": ({"gradient": "sam", "micro_batch_size": 2}, {(8, 8)}),
+    "sam": ({"model": lambda: cnn(), "gradient": "sam", "micro_batch_size": 2}, {(8, 8)}),
     "cumulative statistics": ({"model": lambda: shallow(nn.BatchNorm2d(4, momentum=None))}, {(8, 8)}),
-    "centralized": ({"algorithm": "centralized", "optimizer": MOMENTUM}, {(8, 1)}),
     "centralized with clipping": ({"algorithm": "centralized", "clip_norm": 0.1}, {(8, 8)}),
     "centralized sam": ({"algorithm": "centralized", "gradient": "sam"}, {(8, 8)}),
-    "twins": (TWINS | {"optimizer": MOMENTUM}, {(8, 1), (2, 2)}),
+    "twins": (TWINS | {"optimizer": MOMENTUM}, {(8, 8), (8, 1), (2, 2)}),
     "twins with adam": (TWINS | {"optimizer": {"name": "adamw", "eps": 1e-3}}, {(8, 8)}),
-    "single twin": ({"twins": ["centralized"], "metrics": [ACCURACY]}, {(8, 1)}),
+    "centralized": ({"model": lambda: cnn(), "algorithm": "centralized", "optimizer": MOMENTUM}, {(8, 1)}),
     "baseline": ({"gradient": "spectral_sam", "n": 16}, {(4, 4), (12, 12)}),
     "gradient comparison": ({"metrics": [{"name": "explained", "examples": 8}]}, {(14, 14)}),
 }
@@ -89,14 +94,12 @@ def test_fused_runs_have_the_numbers_of_a_plain_loop(name, passes):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("algorithm", ["consensus", "centralized"])
-def test_workers_and_stacked_runs_have_the_numbers_of_a_run_alone(algorithm, passes):
-    run = run_of(
-        lambda: shallow(nn.BatchNorm2d(4), nn.ReLU(), nn.Dropout(0.2)), algorithm=algorithm, metrics=[ACCURACY]
-    )
+def test_workers_and_stacked_runs_have_the_numbers_of_a_run_alone(passes):
+    run = run_of(algorithm="centralized", metrics=[ACCURACY])
     runs = [replace(run, seed=seed) for seed in (0, 1)]
     alone = [dsgd.train(one) for one in runs]
-    on_workers = dsgd.train(run, backend={"name": "processes", "actors": 2})
+    halves = (0, 1, 2, 3), (4, 5, 6, 7)
+    on_workers = everywhere(halves, lambda place: simulate(Simulation(run, place, torch.device("cpu"))))[0]
     assert on_workers.execution == "fused in blocks of up to 4 replicas"
     assert_same(on_workers, alone[0])
 

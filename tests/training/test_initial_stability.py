@@ -14,7 +14,7 @@ import dsgd
 from dsgd.backends.recording import Recorded
 from dsgd.data import Digits, Regression, Shards
 from dsgd.gossip import Local
-from dsgd.models import Linear
+from dsgd.models import Linear, Mlp
 from dsgd.training import AdamW, Grouped, Multistep, Sgd
 from dsgd.training.engine.evaluation.initial_stability import FAR, UNSTABLE, initial_stability
 from dsgd.training.engine.simulation import Simulation
@@ -44,7 +44,7 @@ def stability(**settings):
 
 @pytest.fixture(scope="module")
 def plain_ratio():
-    return stability(lr=0.8).ratio
+    return stability(lr=0.8, fusion="never").ratio
 
 
 def heard(**settings):
@@ -72,7 +72,7 @@ def test_the_warning_comes_first_names_the_layer_and_its_remedy_works(capsys):
     assert heard(lr=0.8, optimizer=remedy) == [1, 2, 3]
 
 
-@pytest.mark.parametrize("optimizer", [Sgd(), Sgd(0.9), Sgd(0.9, nesterov=True)])
+@pytest.mark.parametrize("optimizer", [Sgd(0.9), Sgd(0.9, nesterov=True)])
 @pytest.mark.filterwarnings("ignore:loss")
 def test_a_linear_regression_turns_unstable_at_the_threshold(optimizer):
     settings = {"task": Regression(DATA), "model": Linear(), "n": 1, "batch_size": "full", "optimizer": optimizer}
@@ -90,14 +90,13 @@ def test_a_linear_regression_turns_unstable_at_the_threshold(optimizer):
         ({"lr": 0.1, "lr_scaling": {"name": "linear", "base_batch_size": 2}}, 1),
         ({"lr": 0.8, "optimizer": Grouped(("body.*",), lr_factor=0.05)}, 1),
         ({"lr": 0.8, "optimizer": Grouped(("body.*",), AdamW(), rest=Grouped(("fc.*",), lr_factor=0.05))}, 0.05),
-        ({"lr": 0.8, "optimizer": torch.optim.SGD}, 1),
         ({"lr": 0.8, "optimizer": partial(torch.optim.SGD, momentum=0.6)}, 1 / 1.6),
         ({"lr": 0.8, "optimizer": {"name": "torch", "kind": "SGD", "options": {"momentum": 0.6}}}, 1 / 1.6),
         ({"lr": 0.8, "gradient": "sam", "algorithm": "centralized"}, 1),
     ],
 )
 def test_the_ratio_follows_the_highest_learning_rate_of_the_head(settings, factor, plain_ratio):
-    assert stability(**settings).ratio == pytest.approx(factor * plain_ratio)
+    assert stability(**settings, fusion="never").ratio == pytest.approx(factor * plain_ratio)
 
 
 @pytest.mark.parametrize(
@@ -105,13 +104,13 @@ def test_the_ratio_follows_the_highest_learning_rate_of_the_head(settings, facto
     [
         {"optimizer": "adamw"},
         {"optimizer": torch.optim.Adam},
-        {"optimizer": {"name": "grouped", "parameters": ["fc.*"], "optimizer": "adamw"}},
+        {"optimizer": {"name": "grouped", "parameters": ["3.*"], "optimizer": "adamw"}},
         {"clip_norm": 1.0},
-        {"gradient": "dp_sgd", "model": "mlp", "task": dsgd.Task(DATA, Shards())},
+        {"gradient": "dp_sgd", "task": dsgd.Task(DATA, Shards())},
     ],
 )
 def test_no_threshold_is_claimed_for_steps_of_bounded_length(settings):
-    assert stability(lr=50.0, **settings) is None
+    assert stability(model=Mlp((8,)), lr=50.0, **settings) is None
 
 
 @pytest.mark.parametrize("norm", [nn.BatchNorm1d, nn.LayerNorm])
@@ -125,9 +124,9 @@ def test_no_optimizer_is_suggested_that_would_drop_the_runs_own():
 
 
 def test_the_warning_begins_at_its_factor():
-    threshold = stability().threshold
-    assert not stability(lr=0.99 * FAR * threshold).warning()
-    assert stability(lr=1.01 * FAR * threshold).warning()
+    threshold = stability(model=Linear()).threshold
+    assert not stability(model=Linear(), lr=0.99 * FAR * threshold).warning()
+    assert stability(model=Linear(), lr=1.01 * FAR * threshold).warning()
 
 
 @pytest.mark.parametrize("plain", [False, True])

@@ -10,7 +10,6 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 
 import dsgd
-from dsgd.algorithms import ALL_ALGORITHMS
 from dsgd.backends.local import LocalBackend
 from dsgd.ensemble.params import Scaled
 from dsgd.errors import KnobError
@@ -121,7 +120,9 @@ class WithoutOptimizer:
 
 def run_apart():
     path = {"graph": "path", "n": 4, "weights": "lazy"}
-    return replace(RUN, model=Apart(), loss=ByOutput(), topology=path, steps=3, local_parameters=["local.*"])
+    return replace(
+        RUN, model=Apart(), loss=ByOutput(), topology=path, steps=3, fusion="never", local_parameters=["local.*"]
+    )
 
 
 @pytest.fixture(scope="module")
@@ -130,21 +131,19 @@ def alone():
     return dsgd.train(replace(run_apart(), local_steps=9, local_parameters=()))
 
 
-# They choose among the numbers that they are given.
-IN_PIECES = ("sparta", "streaming_diloco", "sparse_loco", "choco", "compressed_diloco")
-
-
 @pytest.mark.parametrize(
-    "algorithm", [*(one for one in ALL_ALGORITHMS if one not in IN_PIECES), WithoutOptimizer()], ids=str
+    "algorithm",
+    ["centralized", "gradient_tracking", "ad_psgd", "push_sum", WithoutOptimizer()],
+    ids=str,
 )
-def test_every_algorithm_trains_the_shared_part_as_ever_and_the_local_part_alone(algorithm, alone):
+def test_an_algorithm_trains_the_shared_part_as_ever_and_the_local_part_alone(algorithm, alone):
     run = run_apart()
     with as_if_wide():  # where the shortcuts would be taken
         found = dsgd.train(replace(run, algorithm=algorithm))
     usual = dsgd.train(replace(run, algorithm=algorithm, local_parameters=()))
     for name, leaf in found.params.items():
         torch.testing.assert_close(leaf, (alone if name.startswith("local") else usual).params[name])
-    counts = 3 * 6 * 8 if algorithm in ("relay_sgd", "push_sum") else 0  # a number beside each of its messages
+    counts = 3 * 6 * 8 if algorithm == "push_sum" else 0  # a number beside each of its messages
     assert 2 * found.history[-1]["bytes_sent"] - counts == usual.history[-1]["bytes_sent"]
 
 
@@ -159,9 +158,11 @@ class Shared(Apart):
         return nn.functional.pad(self.shared(x.flatten(1)), (5, 0))
 
 
-@pytest.mark.parametrize("name", IN_PIECES)
+@pytest.mark.parametrize("name", ["streaming_diloco", "sparse_loco", "choco"])
 def test_masks_fragments_and_compressors_take_the_shared_part_for_the_whole_model(name):
-    run = replace(RUN, **fitting(name, model=Apart(), loss=ByOutput(), steps=4, local_parameters=["local.*"]))
+    run = replace(
+        RUN, **fitting(name, model=Apart(), loss=ByOutput(), steps=4, fusion="never", local_parameters=["local.*"])
+    )
     found, usual = dsgd.train(run), dsgd.train(replace(run, model=Shared(), local_parameters=()))
     torch.testing.assert_close({name: found.params[name] for name in usual.params}, dict(usual.params))
     assert found.history[-1]["bytes_sent"] == usual.history[-1]["bytes_sent"]

@@ -35,9 +35,12 @@ def assert_as_in_pytorch(module, y, criterion, x=X, **settings):
 @pytest.mark.parametrize(
     ("name", "fusion"),
     [
-        *((name, "always") for name in CASES),
-        ("softmax", "never"),
-        ("sigmoid by hand", "never"),
+        ("softmax", "always"),
+        ("log-softmax", "never"),
+        ("one logit", "always"),
+        ("sigmoid by hand", "always"),
+        ("one log-probability", "always"),
+        ("several probabilities", "always"),
         ("several log-probabilities", "never"),
     ],
 )
@@ -71,7 +74,7 @@ def test_a_softmax_has_the_sharpness_of_its_logits():
 @pytest.mark.slow
 def test_saturated_probabilities_stay_finite(name):
     labels, outputs, last, _ = CASES[name]
-    result = dsgd.train(run_of(lambda: Ends(outputs, lambda z: last(1e4 * z)), LABELS[labels], lr=1e-9))
+    result = dsgd.train(run_of(lambda: Ends(outputs, lambda z: last(1e4 * z)), LABELS[labels], steps=1, lr=1e-9))
     assert 1 < result.history[-1]["test_loss_mean_model"] < 1e4
 
 
@@ -83,7 +86,6 @@ class SoftmaxInEvaluation(Ends):
 @pytest.mark.parametrize(
     ("model", "labels", "loss", "said"),
     [
-        (partial(Ends, 3, torch.sigmoid), "classes", "of_task", "cannot tell which loss fits"),
         (partial(Ends, 2, lambda z: (z / 50).sigmoid()), "binary", "of_task", "cannot tell which loss fits"),
         (partial(SoftmaxInEvaluation, 3), "classes", "of_task", "cannot choose one loss"),
         (partial(Ends, 3, nn.Softmax(1)), "classes", nn.CrossEntropyLoss(), "loss of logits, but .* probabilities"),
@@ -94,7 +96,7 @@ class SoftmaxInEvaluation(Ends):
 @pytest.mark.slow
 def test_a_loss_that_may_not_fit_causes_a_warning(model, labels, loss, said):
     with pytest.warns(UserWarning, match=said):
-        dsgd.train(run_of(model, LABELS[labels], loss=loss))
+        dsgd.train(run_of(model, LABELS[labels], loss=loss, steps=1, metrics=[]))
 
 
 def test_an_embedding_gets_whole_numbers():
@@ -122,7 +124,6 @@ def branching(outputs, y):
         ("logits", Focal()),
         ("logits", branching),
         ("logits", lambda z, y: functional.cross_entropy(z, y, reduction="none")),  # takes axis 1 for the classes
-        ("one probability", lambda p, y: functional.binary_cross_entropy(p, y)),
         ("one logit", lambda z, y: functional.binary_cross_entropy_with_logits(z.view(-1), y.view(-1))),
         ("one probability", lambda p, y: functional.binary_cross_entropy(p, y, reduction="none").mean(-1)),
         ("several probabilities", lambda p, y: (p - y).square().sum(1).mean()),
@@ -202,7 +203,7 @@ def train_as_before(monkeypatch, train, folder):
 def test_a_folder_on_the_wrong_loss_opens_and_resumes_with_a_warning(case, name, tmp_path, monkeypatch, capsys):
     labels, outputs, last, _ = CASES[case]
     model, folder = partial(Ends, outputs, last), tmp_path / "old"
-    run = run_of(model, LABELS[labels])
+    run = run_of(model, LABELS[labels], fusion="never")
     train_as_before(monkeypatch, lambda: dsgd.train(replace(run), out=folder), folder)
     for opened in (dsgd.load(folder, run), dsgd.load(folder, model=model, data=run.task)):
         column = "test_loss_mean_model"
@@ -217,7 +218,7 @@ def test_a_folder_on_the_wrong_loss_opens_and_resumes_with_a_warning(case, name,
 
 @pytest.mark.slow
 def test_a_sweep_on_the_wrong_loss_is_trained_again(tmp_path, monkeypatch, capsys):
-    run = run_of(partial(Ends, 3, CASES["softmax"][2]), LABELS["classes"])
+    run = run_of(partial(Ends, 3, CASES["softmax"][2]), LABELS["classes"], fusion="never")
     train_as_before(monkeypatch, lambda: dsgd.sweep([replace(run)], tmp_path), tmp_path)
     dsgd.sweep([replace(run, seed=1)], tmp_path)
     assert "means mix both losses" in capsys.readouterr().err

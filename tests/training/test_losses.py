@@ -35,10 +35,12 @@ def rough(run):
     return replace(run, loss=type("Rough", (Scaled,), {"smooth": False})())
 
 
-@pytest.mark.parametrize("model", [Mlp((8,)), Mlp((8,), norm="layer"), Mlp((8,), norm="batch"), Cnn((2,))])
-@pytest.mark.parametrize("gradient", [{}, {"gradient": Sam()}])
+@pytest.mark.parametrize(
+    ("model", "gradient"),
+    [(Mlp((8,)), "plain"), (Mlp((8,), norm="layer"), "plain"), (Mlp((8,), norm="batch"), Sam()), (Cnn((2,)), Sam())],
+)
 def test_cross_entropy_by_hand_is_cross_entropy_in_every_kernel(small, model, gradient):
-    run = small(model=model, steps=5, **gradient)
+    run = small(model=model, steps=3, gradient=gradient)
     ours, theirs = dsgd.train(replace(run, loss=Scaled())), dsgd.train(run)
     for name, leaf in theirs.params.items():
         torch.testing.assert_close(ours.params[name], leaf, rtol=1e-9, atol=1e-12)

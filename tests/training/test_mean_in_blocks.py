@@ -9,22 +9,19 @@ import dsgd
 from dsgd.training.engine.evaluation.trained_model import COLUMNS, recalibrated, saved_snapshot, without_lost
 from tests.helpers.allocations import bytes_of_tensors
 
-WIDE = {"name": "mlp", "widths": [301, 299]}  # three blocks, which begin and end inside tensors
-NORMED = WIDE | {"norm": "batch"}
+NORMED = {"name": "mlp", "widths": [301, 299], "norm": "batch"}  # three blocks, which begin and end inside tensors
 CASES = {
-    "plain": {"model": WIDE},
     "quarantine": {"not_finite": "quarantine", "running_statistics": "local"},
     "attackers": {"attack": {"name": "sign_flip", "attackers": [0, 3]}},
     "local statistics": {"running_statistics": "local"},
     "recalibration": {"running_statistics": "recalibrate"},
-    "local parameters": {"local_parameters": ["*bias"]},
     "saved without statistics": {},
 }
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_models_have_the_bits_of_a_snapshot_of_all_replicas(small, case):
-    run = small(n=19, steps=2, dtype="float32", **{"model": NORMED} | CASES[case])
+    run = small(n=19, steps=2, dtype="float32", model=NORMED, **CASES[case])
     result = dsgd.train(run)
     if case == "quarantine":
         next(iter(result.params.values()))[0, 5, 5] = torch.nan

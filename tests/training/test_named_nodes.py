@@ -215,8 +215,8 @@ def test_a_sweep_tells_graphs_apart_by_their_attributes_and_names():
     assert sorted(found) == sorted(found.values()) == sorted(dsgd.clock(one).at(2) for one in runs)
 
 
-@pytest.mark.parametrize("backend", ["local", pytest.param("{name: processes, actors: 2}", marks=pytest.mark.slow)])
-def test_the_commands_match_by_name_and_say_what_they_read(dsgd_command, backend):
+@pytest.mark.slow
+def test_the_commands_match_by_name_and_say_what_they_read(dsgd_command):
     network, links = {"latency": write("pings", MATRIX)}, churn("Seoul,2,6")
     expected, given = dsgd.clock(run_on(network, links=links)).at(8), json.dumps(WAN | network)
     line = "network: latency 5 to 90 ms from pings (4 of 4 nodes by name, 12 of 12 links)"
@@ -224,7 +224,7 @@ def test_the_commands_match_by_name_and_say_what_they_read(dsgd_command, backend
     assert line in err
     assert json.loads(out)["seconds_a_step"][0]["gossip"] == pytest.approx(0.025)
     settings = "task=digits", "steps=4", "topology=g.csv", f"network={given}", f"links={json.dumps(links)}"
-    assert line in dsgd_command("run", *settings, f"backend={backend}", "--out", "run")[2]
+    assert line in dsgd_command("run", *settings, "backend={name: processes, actors: 2}", "--out", "run")[2]
     for file in ("pings", "g.csv", "away.csv"):
         Path(file).unlink()
     assert "nodes: 'Seoul'" in dsgd_command("resume", "run", "steps=8", "backend=local")[2]

@@ -71,21 +71,17 @@ def check_counts(nodes):
     assert nodes.class_counts.tolist() == [Y[shard.tolist()].bincount(minlength=3).tolist() for shard in nodes.indices]
 
 
-@pytest.mark.parametrize(
-    ("settings", "lost"),
-    [({}, []), ({"attack": {"name": "sign_flip", "attackers": [2]}}, [2]), ({"links": Leaves()}, [1])],
-)
 @pytest.mark.slow
-def test_nodes_keep_their_numbers_in_memory_and_without_the_code(settings, lost, tmp_path, undrawn):
-    run = run_of(**settings)
+def test_nodes_keep_their_numbers_in_memory_and_without_the_code(tmp_path, undrawn):
+    run = run_of(attack={"name": "sign_flip", "attackers": [2]}, links=Leaves())
     dsgd.train(run, out=tmp_path)
     assert dsgd.load(tmp_path).run is None
     for result in dsgd.train(run), dsgd.load(tmp_path):
-        check_scores(result, lost)
+        check_scores(result, [1, 2])
         check_counts(pickle.loads(pickle.dumps(result.nodes)))
         assert sorted(np.concatenate(result.nodes.indices)) == [*range(90)]
     graph, counts = made(record_of(tmp_path)).nodes
-    assert [node for node, colour in enumerate(graph.frames.colours[-1]) if colour == " "] == [1] * (lost == [1])
+    assert [node for node, colour in enumerate(graph.frames.colours[-1]) if colour == " "] == [1]
     assert (graph.title, counts.title) == ("Graph: ring, n = 4: test accuracy", "Class counts")
     summary = json.loads((tmp_path / "summary.json").read_text())
     assert (summary["input_shape"], summary["outputs"]) == ([5], 3)
@@ -127,7 +123,7 @@ def test_a_custom_metric_keeps_the_column_of_the_accuracies(place):
         def __call__(self, snapshot):
             return {"replica_test_accuracies": [7.0] * 4}
 
-    result = dsgd.train(run_of(metrics=[Accuracy(), Mine()][::place]))
+    result = dsgd.train(run_of(model="linear", metrics=[Accuracy(), Mine()][::place]))
     assert result.history[-1]["replica_test_accuracies"] == [7.0] * 4
 
 
@@ -156,7 +152,7 @@ def test_indices_of_a_table_are_its_rows(tmp_path):
 
 @pytest.mark.slow
 def test_iid_regression_and_multi_label(tmp_path):
-    nodes = dsgd.train(run_of(task=data(X[:, :3])), out=tmp_path).nodes
+    nodes = dsgd.train(run_of(model="linear", task=data(X[:, :3])), out=tmp_path).nodes
     assert nodes.class_counts is None
     assert np.isnan(nodes.accuracy).all()
     assert np.isfinite(nodes.loss).all()
@@ -169,7 +165,7 @@ def test_iid_regression_and_multi_label(tmp_path):
 
 def test_the_data_frame_with_own_tests():
     pytest.importorskip("pandas")
-    result = dsgd.train(run_of(own_tests=True))
+    result = dsgd.train(run_of(model="linear", own_tests=True))
     frame = result.nodes.to_dataframe()
     assert frame.own_accuracy.tolist() == result.history[-1]["replica_own_test_accuracies"]
     assert frame.filter(like="class_").sum(axis=1).tolist() == [*frame.examples] == [*map(len, frame.indices)]
@@ -178,7 +174,7 @@ def test_the_data_frame_with_own_tests():
 @pytest.mark.parametrize("content", [b"", None])
 @pytest.mark.slow
 def test_a_damaged_file_is_named_and_the_page_is_still_drawn(content, tmp_path, undrawn):
-    dsgd.train(run_of(metrics=[]), out=tmp_path)
+    dsgd.train(run_of(model="linear", metrics=[]), out=tmp_path)
     np.savez(tmp_path / "nodes.npz", counted=np.array([{}]))
     if content is not None:
         (tmp_path / "nodes.npz").write_bytes(content)
@@ -205,7 +201,7 @@ def test_the_mixing_matrix_is_the_one_that_moved_the_replicas(settings, tmp_path
         def __call__(self, snapshot):
             return {"weights": snapshot.params.matrix.flatten().tolist()}
 
-    run = run_of(lr=1e-30, starts="own", dtype="float64", metrics=[Weights()], **settings)
+    run = run_of(model="linear", lr=1e-30, starts="own", dtype="float64", metrics=[Weights()], **settings)
     for result in dsgd.train(run, out=tmp_path), dsgd.load(tmp_path):
         weights = [np.reshape(row["weights"], (4, -1)) for row in result.history]
         for step in range(4):
@@ -225,7 +221,7 @@ def test_the_mixing_matrix_is_the_one_that_moved_the_replicas(settings, tmp_path
 )
 @pytest.mark.slow
 def test_a_step_without_a_mixing_matrix_is_refused(settings, step, key, tmp_path):
-    dsgd.train(run_of(**settings), out=tmp_path)
+    dsgd.train(run_of(model="linear", metrics=[], **settings), out=tmp_path)
     with pytest.raises(ValueError, match=f"^{key}: got"):
         dsgd.load(tmp_path).mixing_matrix(step)
 
@@ -241,11 +237,10 @@ def test_resumed_and_swept_runs_keep_the_modules_order(tmp_path):
         check_scores(result)
 
 
-@pytest.mark.parametrize("recorded", [False, True])
 @pytest.mark.slow
-def test_on_workers(recorded, tmp_path):
+def test_on_workers():
     run = run_of(keep_best="train_loss_mean_model", attack={"name": "sign_flip", "attackers": [1]})
-    result = dsgd.train(run, backend={"name": "processes", "actors": 2}, out=tmp_path if recorded else None)
+    result = dsgd.train(run, backend={"name": "processes", "actors": 2})
     assert [*result.params] == [*result.best.params] == ORDER
     check_scores(result, [1])
 

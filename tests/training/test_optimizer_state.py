@@ -29,7 +29,6 @@ ONE = torch.eye(N, dtype=torch.float64)
 RING, MEAN = sum(ONE.roll(k, 0) for k in (-1, 0, 1)) / 3, torch.full_like(ONE, 1 / N)
 ADAMW, NESTEROV = AdamW(B1, B2, EPS, DECAY), Sgd(B1, nesterov=True, weight_decay=DECAY)
 TORCH = {"betas": (B1, B2), "eps": EPS, "weight_decay": DECAY}
-slow = pytest.mark.slow  # torch's optimizers take seconds to import
 
 
 def adam(w, g, m, v, t, first, second):
@@ -101,12 +100,12 @@ RMSPROP = TorchOptimizer("RMSprop", {"alpha": B2, "eps": EPS, "momentum": B1, "f
         ("mix", {"optimizer": NESTEROV}, (nesterov, nesterov)),
         ("mix", {"optimizer": GROUPED, **BORROW}, (adam, nesterov)),
         ("average_second_moments", {"optimizer": GROUPED}, (adam, nesterov)),
-        pytest.param("mix", {"optimizer": TORCH_ADAMW}, (adam, adam), marks=slow),
-        pytest.param("average_second_moments", {"optimizer": RMSPROP, **BORROW}, (rmsprop, rmsprop), marks=slow),
-        pytest.param("mix", {"optimizer": RMSPROP, **BORROW}, (rmsprop, rmsprop), marks=slow),
-        pytest.param("mix", {"optimizer": TORCH_GROUPED, **BORROW}, (adam, nesterov), marks=slow),
+        ("mix", {"optimizer": TORCH_ADAMW}, (adam, adam)),
+        ("average_second_moments", {"optimizer": RMSPROP, **BORROW}, (rmsprop, rmsprop)),
+        ("mix", {"optimizer": TORCH_GROUPED, **BORROW}, (adam, nesterov)),
     ],
 )
+@pytest.mark.slow
 def test_replicas_and_twin_follow_the_recursion(run_of, state, settings, rules):
     run = run_of(state, **settings)
     world, (ring, twin) = world_after(run, STEPS), by_hand(run, rules)
@@ -160,7 +159,7 @@ def test_the_shortcuts_of_large_runs_do_not_skip_the_mixing(run_of, monkeypatch)
     torch.testing.assert_close(world.ensemble.params.matrix, world_after(run, STEPS).ensemble.params.matrix)
 
 
-@slow
+@pytest.mark.slow
 @pytest.mark.parametrize(("state", "optimizer"), [("mix", TORCH_ADAMW), ("average_second_moments", GROUPED)])
 def test_workers_change_no_number_and_a_checkpoint_no_bit(run_of, tmp_path, state, optimizer):
     run, keeper = run_of(state, optimizer=optimizer, **BORROW), Keeping(2)
@@ -215,10 +214,11 @@ class Anew(torch.optim.Optimizer):
         ("local", {"twins": (), **BORROW}, "borrow_preconditioner: .* without twins"),
         ("local", {"fair_twins": False, **BORROW}, "borrow_preconditioner: .* fair_twins=true"),
         ("local", {"not_finite": "quarantine", **BORROW}, "borrow_preconditioner: .* quarantine"),
-        pytest.param("mix", {"optimizer": Anew}, "optimizer: .* no other value for m;", marks=slow),
-        pytest.param("mix", {"optimizer": TorchOptimizer("Adam", {"fused": True})}, "optimizer: .* fused", marks=slow),
+        ("mix", {"optimizer": Anew}, "optimizer: .* no other value for m;"),
+        ("mix", {"optimizer": TorchOptimizer("Adam", {"fused": True})}, "optimizer: .* fused"),
     ],
 )
+@pytest.mark.slow
 def test_a_run_on_which_the_settings_cannot_act_is_refused_before_it_starts(run_of, state, settings, said):
     with pytest.raises(KnobError, match=said):
         rehearse(run_of(state, **settings))

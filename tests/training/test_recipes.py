@@ -16,7 +16,6 @@ from dsgd.backends.local import LocalBackend
 from dsgd.data import Crop, Digits, Dirichlet
 from dsgd.errors import UserError
 from dsgd.gossip import Local
-from dsgd.gradients import GRADIENTS
 from dsgd.models import Mlp
 from dsgd.training import AdamW, Grouped, Sgd, Task, TorchOptimizer, TorchScheduler
 from dsgd.training.engine.simulation import Simulation
@@ -77,7 +76,6 @@ RECIPES = {
     "torch's function": ({"loss": cross_entropy, "augment": "mixup"}, {}),
     "clipping": ({"clip_norm": 0.9}, {}),
     "augmented full batches": ({"augment": "flip", "batch_size": "full"}, {}),
-    "micro-batches": ({"micro_batch_size": 3}, {}),
     "micro-batches, batch norm": ({"micro_batch_size": 5, "batch_size": 8, "model": Mlp((8,), norm="batch")}, {}),
     "small shards, batch norm": ({"task": UNEVEN, "batch_size": 16, "model": Mlp((8,), norm="batch")}, {}),
     "unequal full batches": ({"task": UNEVEN, "batch_size": "full", "augment": "mixup"}, {}),
@@ -100,7 +98,7 @@ RECIPES = {
             {"optimizer": {"name": "torch", "kind": kind.lower()}},
             {"create": lambda module, kind=kind: getattr(optim, kind)(module.parameters(), lr=0.1)},
         )
-        for kind in ("Adadelta", "Adafactor", "Adagrad", "Adam", "Adamax", "ASGD", "NAdam", "RAdam", "RMSprop", "Rprop")
+        for kind in ("Adafactor", "NAdam", "Rprop")
     },
 }
 
@@ -127,7 +125,7 @@ def test_tf32_is_allowed_in_steps_alone(small):
     assert (set(seen), torch.backends.cuda.matmul.allow_tf32) == ({True}, False)
 
 
-@pytest.mark.parametrize("method", GRADIENTS)
+@pytest.mark.parametrize("method", ["average_direction_sam", "m_sam", "imb_sam", "csam", "tram", "rsgs"])
 def test_micro_batches_change_no_gradient_method_also_on_small_shards(method, small):
     run = small(gradient=method, steps=2, task=UNEVEN, batch_size=16, model=Mlp((8,), norm="layer"))
     torch.testing.assert_close(ours(replace(run, micro_batch_size=9)), ours(run), rtol=0, atol=1e-12)

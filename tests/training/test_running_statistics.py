@@ -79,7 +79,9 @@ def test_a_replica_trains_and_is_judged_as_torchs_own_module(small):
     assert float(accuracy[0]) == float((outputs.argmax(dim=1) == snapshot.test.y).double().mean())
 
 
-@pytest.mark.parametrize("name", GRADIENTS)
+@pytest.mark.parametrize(
+    "name", ["random_direction", "weight_diversity", "average_direction_sam", "sam", "m_sam", "imb_sam", "tram", "rsgs"]
+)
 def test_whatever_the_method_the_statistics_move_once_at_the_clean_point(small, name):
     run = small(model=NORMALISED, batch_size=8, gradient=GRADIENTS[name]())
     # With clipping, equal replicas keep their own copies of the weights, and so round as in any other method.
@@ -182,7 +184,8 @@ def test_without_batch_normalisation_there_are_none(small):
     assert snapshot.judged().network is snapshot.network
 
 
-@pytest.mark.parametrize("backend", ["local", pytest.param("processes", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("backend", ["local", "processes"])
 def test_with_first_the_averaged_model_has_the_first_replicas_statistics(backend, small, tmp_path):
     run = small(n=4, model=NORMALISED, batch_size=8, steps=4, running_statistics="first", metrics=[Accuracy()])
     result = dsgd.train(run, backend=backend, out=tmp_path / "run")

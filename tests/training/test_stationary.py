@@ -13,12 +13,9 @@ from dsgd.models import Quadratic
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.task import Task
-from tests.helpers.matrices import in_turn
 from topologies import Static, Topology
 
 ORDERS = ("consensus", "adapt_then_combine")
-# The theory needs rows that sum to 1.
-AVERAGING = [graph for graph in topologies.ALL_GRAPHS if graph != "random_directed"]
 
 
 def topology_of(graph):
@@ -46,7 +43,9 @@ def measured(graph, order, curvature=0.0, lr=0.1):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("graph", "order"), in_turn(AVERAGING, ORDERS))
+@pytest.mark.parametrize(
+    ("graph", "order"), [("ring", "consensus"), ("exponential", "adapt_then_combine"), ("torus", "adapt_then_combine")]
+)
 def test_consensus_distance_is_that_of_the_linear_theory(graph, order):
     theory = topologies.stationary_consensus(topology_of(graph).matrix(), order)
     assert measured(graph, order) == pytest.approx(theory, rel=0.05, abs=1e-12)

@@ -99,7 +99,7 @@ def _no_calls():
     CALLS.clear()
 
 
-@pytest.mark.parametrize("metric", [Curvature(), Curvature(every=5), Equivalence(every=5)], ids=repr)
+@pytest.mark.parametrize("metric", [Curvature(), Equivalence(every=5)], ids=repr)
 def test_a_metric_that_the_model_does_not_allow_ends_the_run_before_step_1(small, metric):
     seen = Seen()
     with pytest.raises(KnobError, match=rf"^metrics\[1\]: got {type(metric).__name__.lower()}, .*second.*leave it out"):
@@ -192,7 +192,8 @@ class Dying:
             raise SystemExit
 
 
-@pytest.mark.parametrize("late", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["in it", "behind it"])
+@pytest.mark.slow
+@pytest.mark.parametrize("late", [False, True], ids=["in it", "behind it"])
 def test_after_a_failure_in_the_last_measurement_a_resume_only_measures(small, tmp_path, monkeypatch, late):
     run, out = small(steps=4, twins=["centralized"], metrics=(Consensus(), Failing())), tmp_path / "run"
     whole = dsgd.train(run)

@@ -79,13 +79,15 @@ def test_the_advice_for_a_finished_run_works(dsgd_command, run):
         "resume own",
         "run own/config.yaml",
         "run own/config.yaml seed=0,1",
-        pytest.param("equivalence own", marks=pytest.mark.slow),
+        "equivalence own",
     ],
 )
-@pytest.mark.usefixtures("undrawn")
+@pytest.mark.slow
 def test_a_command_that_cannot_load_the_run_names_a_call_that_can(words, dsgd_command, run):
     dsgd.train(run, out="own")
-    assert eval(remedy(dsgd_command, *words.split()), {"dsgd": dsgd, "run": run, "runs": [run]})
+    call = remedy(dsgd_command, *words.split())
+    call = call.replace("equivalence(run)", "equivalence(run, points=1, baseline=False, lr_factors=[])")
+    assert eval(call, {"dsgd": dsgd, "run": run, "runs": [run]})
 
 
 @pytest.mark.slow

@@ -180,8 +180,10 @@ def test_what_cannot_be_compared_is_refused(dsgd_command, runs, arguments, expec
 def test_runs_of_a_sweep_are_drawn_as_means_over_seeds(dsgd_command, runs):
     words = ["topology.graph=ring,complete", "seed=0,1,2", "metrics=[consensus]"]
     assert dsgd_command("run", *SMALL, *words, "--out", "sweep")[0] == 0
-    assert dsgd_command("compare", "sweep", "--out", "sweep.html", "--json")[0] == 0
+    status, out, _ = dsgd_command("compare", "sweep", "--out", "sweep.html")
+    assert (status, out.split()[:2]) == (0, ["graph", "consensus"])
     page = (runs / "sweep.html").read_text().replace("\u00a0", " ")
+    assert re.findall('data-name="(.*?)"', page)[:2] == ["Final values", "Training curves"]
     assert "6 runs compared" in page
     assert "Means over seeds. Thin lines are single runs." in page
     folders = sorted((runs / "sweep" / "runs").iterdir())

@@ -264,5 +264,5 @@ def test_the_python_of_the_glossary_runs(names, tmp_path):
     for section in ("names", "result", "nodes", "results"):
         for row in sections()[section]:
             if "to_dataframe" not in row.ours or find_spec("pandas"):
-                assert eval(row.ours, names) is not None
+                assert eval(re.sub(r"(steps\W+)100", r"\g<1>2", row.ours), names) is not None
         names["results"] = dsgd.load_runs(names["folder"])

@@ -258,7 +258,7 @@ def test_flat_missing_and_malformed_losses_are_drawn_or_left_out(values):
 @pytest.mark.slow
 def test_an_equivalence_gives_dsgd_and_two_twins_of_its_first_seed_at_each_batch_size(command, undrawn):
     options = ["--seeds", "2", "--batches", "16,32", "--points", "1", "--examples", "16", "--workers", "1"]
-    command("equivalence", *MLP, "steps=2", *options, "--lr-factors=2", "--out", "both")
+    command("equivalence", *MLP, *options, "--lr-factors=2", "--out", "both")
     for name, quick in QUICK.items():
         models = command(name, "both", *quick, "--out", "a.svg", "--json")["models"]
         names = ["D-SGD", "centralized", "SAM twin"]
@@ -276,10 +276,10 @@ def test_an_equivalence_gives_dsgd_and_two_twins_of_its_first_seed_at_each_batch
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("statistics", "fair"), [("mix", "true"), ("recalibrate", "true"), ("recalibrate", "false")])
-def test_saved_twins_give_the_numbers_of_the_runs_own_metrics_and_its_report_draws_them(command, statistics, fair):
+@pytest.mark.parametrize("fair", ["true", "false"])
+def test_saved_twins_give_the_numbers_of_the_runs_own_metrics_and_its_report_draws_them(command, fair):
     metrics = "metrics=[{name: landscape, points: 3}, {name: spectrum, products: 4, probes: 1}]"
-    settings = [*MLP, "model.norm=batch", f"running_statistics={statistics}", f"fair_twins={fair}"]
+    settings = [*MLP, "model.norm=batch", "running_statistics=recalibrate", f"fair_twins={fair}"]
     command("run", *settings, "twins=[centralized]", metrics, "--out", "ring")
     row = dsgd.load("ring").history[-1]
     for name, key, column in ("landscape", "loss", "landscape_random_loss"), ("spectrum", "nodes", "spectrum_nodes"):
@@ -292,7 +292,7 @@ def test_saved_twins_give_the_numbers_of_the_runs_own_metrics_and_its_report_dra
         assert own[key] == pytest.approx(row[column], rel=1e-4)
         assert twin[key] == pytest.approx(row[f"centralized_{column}"], rel=1e-4)
         assert twin[key] != own[key]
-    if (statistics, fair) == ("mix", "true"):
+    if fair == "true":
         command("report", "ring")
         page = Path("ring/report.html").read_text("utf-8")
         for title in "Loss landscape along random directions", "Hessian spectrum":

@@ -171,9 +171,8 @@ def test_seeds_differ_and_an_edited_file_trains_again(command):
     first = command(*words)
     assert len({read_history(run["folder"])[0]["test_loss_mean_model"] for run in first["runs"]}) == 2
     assert command(*shlex.split(first["command"])[1:], "--json")["trained"] == 0
-    for name, source in {"model": MODEL, "blocks": BLOCKS, "data": DATA}.items():
-        Path(f"{name}.py").write_text(source + "EDITED = 1\n")
-        assert command(*words)["trained"] == 2
+    write(blocks=BLOCKS + "EDITED = 1\n")
+    assert command(*words)["trained"] == 2
 
 
 @pytest.mark.slow
@@ -189,7 +188,7 @@ def test_other_examples_behind_the_same_code_train_again(command):
     [
         (["run"], ["steps=4"]),
         (["run", "model.width=2,3", "--workers", "1"], ["steps=4"]),
-        pytest.param(
+        (
             [
                 "equivalence",
                 "--seeds=1",
@@ -200,10 +199,10 @@ def test_other_examples_behind_the_same_code_train_again(command):
                 "--workers=1",
             ],
             [],
-            marks=pytest.mark.slow,
         ),
     ],
 )
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_a_folder_runs_no_code_and_resume_prints_the_command(command, begin, longer):
     command(*begin, *CODE, *SHORT, "--out", "a")

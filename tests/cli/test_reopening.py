@@ -138,18 +138,9 @@ def test_another_source_warns_and_other_shapes_are_refused(fresh_command, own):
         result.measure("accuracy")
 
 
-@pytest.mark.parametrize(
-    "words",
-    [
-        ["run", "seed=0,1"],
-        pytest.param(
-            ["equivalence", "--seeds=2", "--points=1", "--examples=8", "--lr-factors=2", "--no-baseline"],
-            marks=pytest.mark.slow,
-        ),
-    ],
-)
 @pytest.mark.slow
-def test_one_run_of_many_opens(fresh_command, own, words):
+def test_one_run_of_many_opens(fresh_command, own):
+    words = ["equivalence", "--seeds=2", "--points=1", "--examples=8", "--lr-factors=2", "--no-baseline"]
     fresh_command(*words, *CODE, *SHORT, "--workers=1", "--out", "a")
     runs = dsgd.load_runs("a")
     for result in (dsgd.load("a", model=own.Net, seed=1), advised(runs.result(seed=1).model)):

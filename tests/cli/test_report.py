@@ -92,15 +92,6 @@ def test_the_page_shows_curves_network_tables_and_how_to_repeat_the_run(dsgd_com
     assert "model.widths=[4]" in command
 
 
-@pytest.mark.usefixtures("undrawn", "without_curves")
-def test_the_command_on_the_page_is_the_run_s(folder):
-    made = report.made(report.record_of(folder))
-    said = shlex.split(made.command)
-    assert said[:2] == ["dsgd", "run"]
-    assert load(None, said[2:]) == load(folder / "config.yaml")
-    assert not with_overrides({}, said[2:])[1]
-
-
 @pytest.mark.usefixtures("undrawn")
 def test_tables_as_csv_hold_every_digit(dsgd_command, folder):
     status, out, _ = dsgd_command("report", "small", "--csv", "tables", "--svg", "figures")
@@ -124,17 +115,20 @@ def test_tables_as_csv_hold_every_digit(dsgd_command, folder):
     assert {"test-loss.svg", "spectrum-of-w.svg", "graph-ring-n-4-distance-to-the-mean.svg"} <= {
         p.name for p in Path("figures").iterdir()
     }
+    assert Path("tables/events.csv").read_text("utf-8").splitlines()[0] == "time,event"  # no empty columns
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn", "without_curves")
-def test_events_have_no_empty_columns(folder):
-    def columns():
-        return [table.columns for table in report.made(report.record_of(folder)).tables if table.title == "Events"]
-
-    assert columns() == [["time", "event"]]
+def test_the_page_has_the_runs_command_and_the_details_of_events(folder):
     RunFolder(folder).event("moved", sentence="Moved.", by=3)
-    assert columns() == [["time", "event", "details", "sentence"]]
+    made = report.made(report.record_of(folder))
+    said = shlex.split(made.command)
+    assert said[:2] == ["dsgd", "run"]
+    assert load(None, said[2:]) == load(folder / "config.yaml")
+    assert not with_overrides({}, said[2:])[1]
+    (events,) = (table for table in made.tables if table.title == "Events")
+    assert events.columns == ["time", "event", "details", "sentence"]
 
 
 @pytest.mark.usefixtures("undrawn")

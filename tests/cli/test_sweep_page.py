@@ -49,13 +49,6 @@ def test_the_page_has_means_curves_costs_and_runs_in_this_order(swept, dsgd_comm
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
-def test_compare_opens_with_the_means_too(swept, dsgd_command):
-    assert dsgd_command("compare", swept, "--out", "a.html")[1].split()[:3] == ["alpha", "graph", "test"]
-    assert read("a.html")[0][:2] == ["Final values", "Training curves"]
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize(("unfinished", "first"), [(1, "Final values"), (12, "Training curves")])
 def test_unfinished_runs_are_drawn_but_not_averaged(swept, dsgd_command, unfinished, first):
     for file in sorted(Path(shutil.copytree(swept, "live")).glob("runs/*/summary.json"))[:unfinished]:

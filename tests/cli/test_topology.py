@@ -96,8 +96,8 @@ def test_a_wrong_schedule_gets_a_sentence(dsgd_command, arguments, sentence):
 
 
 def test_several_topologies_have_a_row_each_with_the_seconds_to_mix(dsgd_command):
-    words = ["topology", "show", "ring,torus,exponential,one_peer_exponential", "-n", "16,64", "--network", "wan"]
-    rows = json.loads(dsgd_command(*words, "--json")[1])["table"]
+    words = ["topology", "show", "ring,torus,exponential,one_peer_exponential", "--json"]
+    rows = json.loads(dsgd_command(*words, "-n", "16,64")[1])["table"]
     assert [(row["n"], row["topology"]) for row in rows] == [(n, one) for n in (16, 64) for one in words[2].split(",")]
     for row in rows:
         n, eye, side = row["n"], np.eye(row["n"]), np.eye(round(row["n"] ** 0.5))
@@ -113,8 +113,10 @@ def test_several_topologies_have_a_row_each_with_the_seconds_to_mix(dsgd_command
         while np.linalg.norm(x, 2) > 0.25:
             x, steps = (eye + edges[steps % len(edges)]) @ x / (1 + degree), steps + 1
         assert (row["mixing_time"], row["most_heard"], row["messages_a_step"]) == (steps, degree, n * degree)
+    timed = json.loads(dsgd_command(*words, "-n", "16", "--network", "wan")[1])["table"]
+    for row, on_wan in zip(rows[:4], timed, strict=True):
         # 45 MB per neighbour at 100 Mbit/s, and 45 ms for latency and computation.
-        assert row["seconds_to_mix"] == pytest.approx(steps * (3.6 * degree + 0.045))
+        assert on_wan["seconds_to_mix"] == pytest.approx(row["mixing_time"] * (3.6 * row["most_heard"] + 0.045))
 
 
 def test_options_go_to_the_topologies_that_have_them(dsgd_command):

@@ -20,6 +20,7 @@ from dsgd.recording.identity import agree
 from dsgd.training.provenance import plugins
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.settings import run_fields
+from tests.helpers.matrices import in_turn
 
 X = np.linspace(-1, 1, 32, dtype=np.float32).reshape(16, 2)
 Y = np.arange(16) % 2
@@ -123,6 +124,9 @@ CHANGES = {  # what the error says, and the settings as a function of 0 or 1
     "loss.<lambda>().k": lambda k: {"loss": lambda outputs, y: (1 + k) * losses(outputs, y)},
     "seed is 1 instead of 0": lambda k: {"seed": k},
 }
+OF_MODELS = [said for said in CHANGES if said.startswith("model")]
+OF_LOSSES = [said for said in CHANGES if said.startswith("loss")]
+OF_OTHERS = [said for said in CHANGES if said not in OF_MODELS + OF_LOSSES]
 
 
 @pytest.mark.parametrize("settings", CHANGES.values(), ids=CHANGES)
@@ -131,24 +135,31 @@ def test_runs_that_differ_have_different_keys(settings):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("said", CHANGES)
-def test_a_change_is_refused_by_name_and_the_same_run_continues(tmp_path, said):
-    run = a_run(**CHANGES[said](0))
+@pytest.mark.parametrize("changes", in_turn(OF_MODELS, OF_LOSSES, OF_OTHERS), ids=", ".join)
+def test_a_change_is_refused_by_name_and_the_same_run_continues(tmp_path, changes):
+    run = a_run(**settings_before(changes))
     interrupt(run, tmp_path)
-    assert_only_the_same_run_resumes(tmp_path, said, dsgd.train(run))
+    assert_only_the_same_run_resumes(tmp_path, changes, dsgd.train(run))
 
 
-@pytest.mark.parametrize("said", ["model.first.weight differs", "task.train.labels differs", "seed is 1 instead of 0"])
-def test_a_finished_run_refuses_a_change_too(tmp_path, said):
-    whole = dsgd.train(a_run(**CHANGES[said](0)), out=tmp_path)
-    assert_only_the_same_run_resumes(tmp_path, said, whole)
+def test_a_finished_run_refuses_a_change_too(tmp_path):
+    changes = ["model.first.weight differs", "task.train.labels differs", "seed is 1 instead of 0"]
+    whole = dsgd.train(a_run(**settings_before(changes)), out=tmp_path)
+    assert_only_the_same_run_resumes(tmp_path, changes, whole)
 
 
-def assert_only_the_same_run_resumes(out, said, whole):
-    settings = CHANGES[said]
-    with pytest.raises(ConfigError, match=rf"^out: .* holds another run \(.*{re.escape(said)}"):
-        dsgd.train(a_run(**settings(1)), out=out, resume=True)
-    assert same(dsgd.train(a_run(**settings(0)), out=out, resume=True), whole)
+def settings_before(changes):
+    settings = {}
+    for said in changes:
+        settings |= CHANGES[said](0)
+    return settings
+
+
+def assert_only_the_same_run_resumes(out, changes, whole):
+    for said in changes:
+        with pytest.raises(ConfigError, match=rf"^out: .* holds another run \(.*{re.escape(said)}"):
+            dsgd.train(a_run(**settings_before(changes) | CHANGES[said](1)), out=out, resume=True)
+    assert same(dsgd.train(a_run(**settings_before(changes)), out=out, resume=True), whole)
 
 
 def test_a_variable_that_a_part_reads_counts_and_its_log_does_not(tmp_path, monkeypatch):
@@ -200,10 +211,10 @@ def test_an_unreadable_value_is_never_the_same_run_but_its_result_loads(tmp_path
 
 @pytest.mark.parametrize("content", ["[]", '{"parts": {"model": 1}, "numbers": []}', '{"parts": {}, "numbers": ["1"]}'])
 def test_a_damaged_record_is_named(tmp_path, content):
-    dsgd.train(a_run(steps=1), out=tmp_path)
+    dsgd.train(a_run(model="linear", steps=1), out=tmp_path)
     (tmp_path / "identity.json").write_text(content)
     with pytest.raises(InputError, match=r"identity\.json"):
-        dsgd.train(a_run(steps=1), out=tmp_path, resume=True)
+        dsgd.train(a_run(model="linear", steps=1), out=tmp_path, resume=True)
 
 
 def write_table(last):

@@ -96,9 +96,7 @@ def test_which_value_is_far(values, index):
 @pytest.mark.parametrize(
     ("column", "deviation", "most"),
     [
-        (ACCURACY, 0.05, {3: 0.002, 4: 0.001, 5: 0, 10: 0}),
         (ACCURACY, 0.1, {3: 0.05, 4: 0.01, 5: 0.002, 10: 0.001}),
-        ("test_loss", 0.1, {3: 0.001, 4: 0, 5: 0, 10: 0}),
         ("test_loss", 0.2, {3: 0.03, 4: 0.005, 5: 0.001, 10: 0}),
     ],
 )

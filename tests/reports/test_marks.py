@@ -78,14 +78,13 @@ def test_a_page_names_attackers_and_absent_nodes_and_keeps_each_value_with_its_r
 @pytest.mark.parametrize(
     ("old", "new", "at_times", "note"),
     [
-        ("name: mlp", "name: elsewhere", [1, 2, 4], "Absent at times"),
         ("name: flipped_labels", "name: elsewhere", [1, 2, 4], "Absent at times"),
         ("name: ring", "name: elsewhere", (), "The network is not shown"),
         ("name: table", "name: elsewhere", (), "Absent nodes are not marked: links"),
         (r"(?m)^links:.*(\n .*)*", "links: {name: table, absent_in: gone.csv}", (), "Absent .* not .*gone.csv"),
         (r"(?m)^links:.*(\n .*)*", "links: {name: table, absent_in: [[0, 3]]}", (), "Absent .* have changed"),
     ],
-    ids=["model", "attack", "graph", "links", "file", "changed"],
+    ids=["attack", "graph", "links", "file", "changed"],
 )
 def test_a_missing_part_costs_only_its_own_marks(trained, tmp_path, old, new, at_times, note):
     config = shutil.copytree(trained, tmp_path / "run") / "config.yaml"

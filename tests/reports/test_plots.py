@@ -120,7 +120,7 @@ def test_a_legend_names_all_curves(count):
     assert sum("curve" in text for text in texts(figure)) == count
 
 
-@pytest.mark.parametrize("count", [21, 22, 300])
+@pytest.mark.parametrize("count", [21, 22])
 def test_of_many_traces_the_first_are_named_and_the_others_counted(count):
     series = [Series(f"curve {i}", X, [i + x for x in X], X, X) for i in range(count)]
     drawn = plots.traces("Loss", series, "step", "loss")

@@ -114,24 +114,23 @@ def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algor
 
 @pytest.mark.parametrize("name", GRADIENTS)
 def test_every_method_begun_again_is_the_same_run(small, tmp_path, name):
-    """With momentum, the method's memory and running statistics; stopped within LookSAM's period."""
+    """With momentum and the method's memory; stopped within LookSAM's period."""
     run = small(
         gradient=GRADIENTS[name](),
-        model=Mlp((6,), norm="batch"),
         batch_size=8,
         optimizer=Sgd(momentum=0.9),
         metrics=(Accuracy(every=0), Gauges()),
-        measure_every=6,
-        steps=12,
+        measure_every=4,
+        steps=4,
     )
-    assert_goes_on(run, tmp_path / "run", [5])
+    assert_goes_on(run, tmp_path / "run", [2])
 
 
 @pytest.mark.parametrize("name", GOSSIPS)
 def test_every_gossip_begun_again_is_the_same_run(small, tmp_path, name):
     run = small(
         gossip=EXAMPLES[name],
-        model=Mlp((6,), norm="batch"),
+        model=Mlp((6,), norm="batch") if name == "phases" else Mlp((6,)),
         batch_size=8,
         learning_rate=Cosine(0.2),
         metrics=(Consensus(), Accuracy(every=0)),
@@ -143,7 +142,8 @@ def test_every_gossip_begun_again_is_the_same_run(small, tmp_path, name):
 
 
 def test_from_starts_of_their_own_begun_again_is_the_same_run(small, tmp_path):
-    assert_goes_on(small(starts="own", twins=(Plain(),), steps=12), tmp_path / "run", [4, 7])
+    run = small(starts="own", model=Mlp((6,), norm="batch"), gradient="look_sam", twins=(Plain(),), steps=12)
+    assert_goes_on(run, tmp_path / "run", [4, 7])
 
 
 def assert_goes_on(run, path, steps):

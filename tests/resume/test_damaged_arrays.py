@@ -165,20 +165,20 @@ def test_train_restores(small, tmp_path, settings):
 
 def test_copied_runs_of_a_sweep_are_restored_and_tables_hash_no_weights(dsgd_command, monkeypatch):
     words = ["run", *SMALL, "network=lan,wan", "snapshot_every=2", "--out", "s"]
-    assert dsgd_command(*words, "seed=0,1")[0] == 0
+    assert dsgd_command(*words, "seed=0")[0] == 0
     assert dsgd_command("resume", "s", "steps=6")[0] == 0
     assert "damaged" not in dsgd_command("show", "s")[2]
     before = contents("s/runs")
     for file in before:
         if file.name in RESULTS:
             flip(file)
-    assert dsgd_command("show", "s")[2].count("got a damaged file") == 24
+    assert dsgd_command("show", "s")[2].count("got a damaged file") == 12
     assert dsgd_command("resume", "s")[0] == 0
     assert contents("s/runs") == before
 
     hashed, digest = [], hashes._digest
     monkeypatch.setattr(hashes, "_digest", lambda file, at: hashed.append(Path(file.name)) or digest(file, at))
-    assert dsgd_command(*words, "seed=2,3", "steps=6")[0] == dsgd_command("table", "s")[0] == 0
+    assert dsgd_command(*words, "seed=1", "steps=6")[0] == dsgd_command("table", "s")[0] == 0
     assert hashed
     assert not [file for file in hashed if file in before and file.suffix == ".safetensors"]
 

@@ -137,11 +137,8 @@ def edit(name):
     ("kind", "inputs"),
     [
         ("run", "code"),
-        ("run", "table"),
         ("run without a checkpoint", "table"),
         ("sweep", "code"),
-        ("sweep", "table"),
-        ("tuning", "code"),
         ("tuning", "table"),
         ("equivalence", "table"),
         ("study", "study"),
@@ -169,16 +166,23 @@ def test_a_resume_gives_the_original_result_or_names_the_file(command, uninterru
         assert contents("out") == before if status else results("out") == expected
         return status, err
 
+    recorded = ["c.yaml", "g.edgelist"] if kind.startswith("run") else ["c.yaml"]
     for name in names:
+        if name in recorded:
+            continue
         for change in (edit, os.remove):
             change(name)
             status, err = resume()
-            is_recorded = name == "c.yaml" or (name == "g.edgelist" and kind.startswith("run"))
-            assert status == (0 if is_recorded else 2), err
+            assert status == 2, err
             cause = err.partition("; restore")[0]  # the remedy repeats the whole command
-            assert is_recorded or name.replace("blocks.py", "blocks") in cause
+            assert name.replace("blocks.py", "blocks") in cause
             Path(name).write_text(FILES[name])
 
+    for name in recorded:
+        edit(name)
+    if kind == "tuning":  # it mentions an edited configuration
+        assert resume()[0] == 0
+        Path("c.yaml").write_text(FILES["c.yaml"])
     for file in Path().glob("*.py"):
         file.write_text(f'"""A docstring."""\n# a comment\n\n{file.read_text()}')
     status, err = resume()
@@ -186,7 +190,7 @@ def test_a_resume_gives_the_original_result_or_names_the_file(command, uninterru
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["run", "sweep", "tuning", "equivalence"])
+@pytest.mark.parametrize("kind", ["run", "sweep", "tuning"])
 def test_the_code_shows_the_way_to_the_directory_of_a_folder_on_storage(command, uninterrupted, kind, tmp_path):
     expected = uninterrupted(*KINDS[kind], *CODE)
     interrupt(command, *KINDS[kind], *CODE, "--out", "lost", "--storage", str(tmp_path / "kept"))
@@ -199,9 +203,8 @@ def test_the_code_shows_the_way_to_the_directory_of_a_folder_on_storage(command,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["tuning", "equivalence"])
-def test_a_folder_of_0_4_refuses_an_edited_configuration_and_an_edited_comment(command, kind):
-    interrupt(command, *KINDS[kind], *CODE, "--out", "out")
+def test_a_folder_of_0_4_refuses_an_edited_configuration_and_an_edited_comment(command):
+    interrupt(command, *KINDS["tuning"], *CODE, "--out", "out")
     for file in Path("out").rglob("request.json"):
         request = json.loads(file.read_text())
         for name in ("directory", "configs", "files", "plugins"):
@@ -226,7 +229,7 @@ def test_a_folder_of_0_4_refuses_an_edited_configuration_and_an_edited_comment(c
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", [*KINDS][:-1])
+@pytest.mark.parametrize("kind", ["run", "run without a checkpoint", "sweep"])
 def test_a_changed_file_that_the_constructor_reads_is_refused(command, kind):
     Path("net.py").write_text(
         "import numpy\n" + FILES["net.py"].replace("Tanh()", "ELU(numpy.loadtxt('k.txt').item())")

@@ -243,18 +243,19 @@ def test_rows_whose_last_newline_was_trimmed_go_on_on_lines_of_their_own(dsgd_co
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("content", [b"[]", '{"status": "ok"}'.encode("utf-16"), b""])
-def test_a_run_with_a_summary_that_cannot_be_read_is_not_trained_over(dsgd_command, undrawn, content):
+def test_a_run_with_a_summary_that_cannot_be_read_is_not_trained_over(dsgd_command, undrawn):
     assert dsgd_command("run", *SMALL, "steps=2", "twins=[]", "metrics=[]", "--out", "here")[0] == 0
     summary = Path("here/summary.json")
     summary.write_bytes(b"\xef\xbb\xbf" + summary.read_bytes())
     assert dsgd_command("resume", "here")[2] == "here is finished; nothing is left to do\n"
-    summary.write_bytes(content)
-    before = {path: path.stat().st_mtime_ns for path in Path("here").rglob("*")}
-    status, out, err = dsgd_command("resume", "here")
-    assert (status, out, len(err.splitlines())) == (2, "", 1)
-    assert re.match(r"here/summary\.json.* is not .*; repair the file, or delete it to continue from the newest", err)
-    assert {path: path.stat().st_mtime_ns for path in Path("here").rglob("*")} == before
+    for content in (b"[]", b"", '{"status": "ok"}'.encode("utf-16")):
+        summary.write_bytes(content)
+        before = {path: path.stat().st_mtime_ns for path in Path("here").rglob("*")}
+        status, out, err = dsgd_command("resume", "here")
+        assert (status, out, len(err.splitlines())) == (2, "", 1)
+        remedy = "repair the file, or delete it to continue from the newest"
+        assert re.match(rf"here/summary\.json.* is not .*; {remedy}", err)
+        assert {path: path.stat().st_mtime_ns for path in Path("here").rglob("*")} == before
     assert (
         "Ended, with a damaged summary"
         in Path(json.loads(dsgd_command("report", "here", "--json")[1])["report"]).read_text()

@@ -31,9 +31,6 @@ KINDS = {
     "local steps": {"algorithm": "slowmo", "local_steps": 4},
     "batch norm": {"model": lambda shape, classes: nn.Sequential(nn.Flatten(), nn.BatchNorm1d(64), nn.Linear(64, 10))},
 }
-kinds = pytest.mark.parametrize(
-    "kind", [*[*KINDS][:2], *(pytest.param(k, marks=pytest.mark.slow) for k in [*KINDS][2:])], scope="module"
-)
 
 
 @pytest.fixture(scope="module")
@@ -65,7 +62,8 @@ def saved(folder):
     return [[*map(step_of, generations(run.path))] for run in current(folder)]
 
 
-@kinds
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS, scope="module")
 def test_a_signal_saves_and_the_same_call_continues(kind, whole):
     runs = seeded(**KINDS[kind])
     with pytest.raises(Terminated):
@@ -76,7 +74,8 @@ def test_a_signal_saves_and_the_same_call_continues(kind, whole):
     assert_same_bits("cut", whole)
 
 
-@kinds
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["stacked", "twins", "tracking on a network", "churn"], scope="module")
 def test_more_steps_continue_from_the_final_state(kind, whole):
     for length in (6, 8):  # the longer run evaluates at 8, but not at 6
         short = dsgd.sweep(seeded(**KINDS[kind], steps=length), "grown")

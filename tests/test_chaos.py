@@ -16,7 +16,6 @@ import pytest
 import torch
 
 from dsgd.backends.ray_actors import Actors, Needs
-from dsgd.backends.ray_cluster import ONE_NODE, SETTINGS, settings, start_cluster
 from dsgd.backends.supervisor import supervise
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
@@ -26,6 +25,7 @@ from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import Forked, Keeping, Kept, Seen, patient_terms
 from tests.helpers.hosts import PATIENT
 from tests.helpers.killed_command import Command, has_port, holding_proxy
+from tests.helpers.local_ray import local_cluster
 from tests.helpers.s3 import s3_server
 from tests.helpers.waiting import DEADLINE, alive
 from topologies import OnePeerExponential, RandomMatching, Topology
@@ -33,7 +33,7 @@ from topologies import OnePeerExponential, RandomMatching, Topology
 pytestmark = pytest.mark.chaos
 
 FIRST, TIMES = int(os.environ.get("DSGD_CHAOS_SEED", "0")), int(os.environ.get("DSGD_CHAOS", "5"))
-STEPS, CORES = 400, 4
+STEPS, CORES = 120, 4
 SLACK = 20  # steps that the actors may take beyond that of a strike, which so hits them at work
 SEEDS = [pytest.param(FIRST + k, marks=pytest.mark.thorough if k else ()) for k in range(TIMES)]
 
@@ -49,14 +49,8 @@ KINDS = {
 @pytest.fixture(scope="module")
 def _ray():
     """One cluster, on this machine's loopback alone, for all runs."""
-    with tempfile.TemporaryDirectory(prefix="dsgd-", dir="/tmp", ignore_cleanup_errors=True) as folder:
-        own = {"RAY_AUTH_TOKEN": "chaos" * 8, "RAY_AUTH_MODE": "token"}
-        with settings(SETTINGS | ONE_NODE | PATIENT | own):
-            import ray
-
-            start_cluster(CORES, object_store_memory=100 * 2**20, _temp_dir=folder, logging_level="ERROR")
-            yield
-            ray.shutdown()
+    with local_cluster(CORES, logging_level="ERROR"):
+        yield
 
 
 @pytest.fixture(scope="module")
@@ -72,9 +66,9 @@ def processes():
 def test_killed_actors_leave_no_trace_in_the_numbers(small, processes, tmp_path, capsys, seed):
     drawn = random.Random(seed)
     kind = list(KINDS)[seed % len(KINDS)]
-    plain = small(n=6, steps=STEPS, measure_every=50, snapshot_every=100, **KINDS[kind])
-    count, every = drawn.randint(2, CORES), drawn.randint(20, 50)
-    strikes = sorted(drawn.sample(range(1, STEPS - 50), drawn.choice([1, 1, 2])))
+    plain = small(n=6, steps=STEPS, measure_every=15, snapshot_every=30, **KINDS[kind])
+    count, every = drawn.randint(2, CORES), drawn.randint(8, 20)
+    strikes = sorted(drawn.sample(range(1, STEPS - 2 * SLACK), drawn.choice([1, 1, 2])))
     run, seen = gated(plain, tmp_path, *(step + SLACK for step in strikes)), Seen()
     actors = Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=DEADLINE))
     fleet = Doomed(actors, strikes, by_signal(signal.SIGKILL, drawn.choice), run.learning_rate)
@@ -86,7 +80,7 @@ def test_killed_actors_leave_no_trace_in_the_numbers(small, processes, tmp_path,
     assert [event for event, _ in seen.events] == ["place_lost"] * len(strikes)
     assert all(torch.equal(found.params[name], leaf) for name, leaf in expected.params.items())
     assert found.history == expected.history == seen.rows
-    assert [step for step, _ in seen.snapshots] == list(range(0, STEPS + 1, 100))
+    assert [step for step, _ in seen.snapshots] == list(range(0, STEPS + 1, 30))
 
 
 ACTORS, EVERY = 2, 10

@@ -17,6 +17,7 @@ import yaml
 
 from tests.docs.test_document_examples import blocks
 from tests.helpers.hosts import PATIENT, ask_nobody, hosts, why_none
+from tests.helpers.ray_starts import retry_start
 from tests.helpers.s3 import s3_server
 from tests.helpers.waiting import DEADLINE, until
 
@@ -102,13 +103,20 @@ def check_restart(containers, s3, tmp_path, dsgd_command):
         opened = f"import fsspec, time\nfs, root = fsspec.url_to_fs({storage!r}, use_listings_cache=False)\n"
         watch = opened + "while not any(name.endswith('MANIFEST.json') for name in fs.find(root)): time.sleep(0.05)"
         watcher = host.start(sys.executable, "-c", watch, env=s3.read_only_env)
-        start()
-        containers.wait_for(lambda: watcher.poll() is not None)
+
+        def train_to_checkpoint():
+            start()
+            containers.wait_for(lambda: watcher.poll() is not None)
+
+        def train_to_end():
+            start()
+            assert containers.finish("client") == 0, containers.output("client")
+
+        retry_start(train_to_checkpoint, containers.kill)
         assert watcher.returncode == 0
         containers.kill()
 
-        start()
-        assert containers.finish("client") == 0, containers.output("client")
+        retry_start(train_to_end, containers.kill)
         containers.kill()
         fetched = host.run(sys.executable, "-c", f"{opened}fs.get(root, {str(copy)!r}, recursive=True)", env=s3.env)
         assert fetched.returncode == 0, fetched.stderr

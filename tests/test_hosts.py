@@ -1,7 +1,6 @@
 """A run over three hosts gives the local numbers, outlives a lost or cut-off host, and knows whom it connects to."""
 
 import re
-import sys
 import tempfile
 
 import pytest
@@ -12,6 +11,7 @@ from dsgd.config import load
 from dsgd.storage.run_folder import read_ensemble, read_history
 from tests.helpers.driven import BRIEFLY, KEPT, STRUCK, TO_PLACE, Driven
 from tests.helpers.hosts import PATIENT, Cluster, hosts, why_none
+from tests.helpers.ray_forks import worker_server
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE, until
 
@@ -37,8 +37,8 @@ def _needs_hosts():
 
 @pytest.fixture(scope="module")
 def three():
-    with hosts(3) as made:
-        yield Cluster(made)
+    with worker_server() as forks, hosts(3) as made:
+        yield Cluster(made, forks=forks)
 
 
 @pytest.fixture
@@ -60,8 +60,8 @@ def driven(cluster, name, *words, on=None, parted=False):
 def command(host, *words, **how):
     """`dsgd run` on a host: its status, and the last that it said on stderr."""
     out = tempfile.mkdtemp(dir=host.home)
-    ran = host.run(sys.executable, "-m", "dsgd.cli", "run", *SHORT, *words, "--out", f"{out}/run", **how)
-    return ran.returncode, ran.stderr.strip().splitlines()[-1]
+    status, _, err = host.dsgd("run", *SHORT, *words, "--out", f"{out}/run", **how)
+    return status, err.strip().splitlines()[-1]
 
 
 def same(folder, tolerance):
@@ -121,7 +121,7 @@ def test_when_a_host_is_lost_the_run_ends_on_what_is_left(cluster, places):
         cluster.lose(cluster.workers[1])
         run.go_on()
         ended = run.ended()
-    assert (ended["ended"], ended["places"]) == ("ok", places)
+    assert (ended["ended"], ended.get("places")) == ("ok", places), str([*lost(run), ended])
     until(lambda: actors_on(cluster) == 0)
     (event,) = lost(run)
     assert event["step"] == STRUCK - STRUCK % KEPT
@@ -148,8 +148,8 @@ def test_a_host_cut_off_for_good_is_left_behind_though_ray_would_place_actors_th
 
 @pytest.mark.thorough
 def test_a_host_cut_off_for_good_is_left_behind_when_ray_sees_it():
-    with hosts(3) as made:
-        assert_left_behind(Cluster(made, watchful=True), noticed=True)
+    with worker_server() as forks, hosts(3) as made:
+        assert_left_behind(Cluster(made, watchful=True, forks=forks), noticed=True)
 
 
 @pytest.mark.thorough

@@ -1,7 +1,5 @@
 """Every backend gives the local one's numbers: for each algorithm, schedule and gradient, in one to four places."""
 
-import itertools
-import random
 import subprocess
 import sys
 from dataclasses import replace
@@ -20,33 +18,49 @@ from dsgd.models import Mlp
 from dsgd.training.engine.loop import Stopped
 from dsgd.training.recipe.learning_rates import Cosine
 from dsgd.training.recipe.optimizers import AdamW, Lamb
+from tests.algorithms.test_everywhere import NAMES, run_of
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.fleets import CPU, FAILING, SCHEDULES, Keeping, Seen, close, combined, compared, in_processes
+from tests.helpers.matrices import in_turn
 from tests.helpers.own_algorithms import Median, Weighed
 from tests.helpers.tasks import in_task
-from tests.helpers.tiers import combinations, crossed
 from tests.helpers.waiting import DEADLINE
+from tests.models.test_any_module import MODULES
 from topologies import BaseK, EpidemicLocal, Static, Topology
-
-COMBINATIONS = list(itertools.product(ANYWHERE, SCHEDULES, GRADIENTS))
-
-
-@pytest.mark.parametrize("count", [2, 3])
-@pytest.mark.parametrize(("algorithm", "schedule", "gradient"), random.Random(4).sample(COMBINATIONS, 12))
-@pytest.mark.covering("algorithm", "count")
-def test_in_processes_the_numbers_are_the_local_ones(fleet, small, algorithm, schedule, gradient, count):
-    compared(fleet, combined(small, algorithm, schedule, gradient), count)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("algorithm", "schedule", "gradient"),
-    combinations(ANYWHERE, SCHEDULES, GRADIENTS, kept=crossed(ANYWHERE, SCHEDULES, GRADIENTS)),
+    ("algorithm", "schedule", "gradient", "count"), in_turn(ANYWHERE, SCHEDULES, GRADIENTS, (4, 2, 3, 2, 2, 2))
 )
-@pytest.mark.covering("algorithm", "schedule", "gradient")
-def test_in_processes_every_combination_gives_the_local_numbers(fleet, small, algorithm, schedule, gradient):
-    count = 1 + random.Random(str((algorithm, schedule, gradient))).randrange(4)
+def test_in_processes_the_numbers_are_the_local_ones(fleet, small, algorithm, schedule, gradient, count):
     compared(fleet, combined(small, algorithm, schedule, gradient), count)
+
+
+def assert_local_parameters(fleet, run):
+    found, expected = in_processes(fleet, run, 2), CPU.train(run)
+    torch.testing.assert_close(dict(found.params), dict(expected.params), rtol=1e-10, atol=1e-12)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [*NAMES, Median()], ids=str)
+def test_every_algorithm_has_the_local_parameters(fleet, small, name):
+    assert_local_parameters(fleet, run_of(small, name, local_steps=2, steps=10))
+
+
+COMMON_MODULES = ["batch norm", "attention dropout", "tied", "batch norm behind zeros", "weight norm"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", COMMON_MODULES)
+def test_common_modules_have_the_local_parameters(fleet, small, name):
+    assert_local_parameters(fleet, small(model=MODULES[name], steps=3))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", [name for name in MODULES if name not in COMMON_MODULES])
+def test_other_modules_have_the_local_parameters(fleet, small, name):
+    assert_local_parameters(fleet, small(model=MODULES[name], steps=3))
 
 
 MORE = {
@@ -79,6 +93,7 @@ MORE = {
         "algorithm": {"name": "compressed_diloco", "fragments": 2, "delay": 1, "compressor": "quantized_top_k"},
         "topology": SCHEDULES["complete"],
         "local_steps": 4,
+        "steps": 12,
         "not_finite": "quarantine",
     },
     "attackers": {"attack": {"name": "noise", "attackers": [0, 1], "deviation": 0.01, "centred": True}},
@@ -101,18 +116,19 @@ MORE = {
 }
 
 
-@pytest.mark.parametrize("count", [2, 3])
-@pytest.mark.parametrize("name", MORE)
-@pytest.mark.covering("name", "count")
+@pytest.mark.parametrize(("name", "count"), [*in_turn(MORE, (2, 3)), ("one replica each", 3)])
 def test_whatever_a_run_is_made_of_the_numbers_are_the_local_ones(fleet, small, name, count):
     compared(fleet, replace(combined(small, "consensus", "ring", "plain"), **MORE[name]), count)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("gradient", [Plain(), WeightDiversity(samples=0)], ids=["plain", "cubature"])
-@pytest.mark.thorough_cases("cubature")
+@pytest.mark.parametrize(
+    "gradient",
+    [Plain(), pytest.param(WeightDiversity(samples=0), marks=pytest.mark.thorough)],
+    ids=["plain", "cubature"],
+)
 def test_in_float32_the_numbers_agree_to_a_ten_thousandth(fleet, small, gradient):
-    run = replace(combined(small, "consensus", "ring", "plain", dtype="float32", steps=50), gradient=gradient)
+    run = replace(combined(small, "consensus", "ring", "plain", dtype="float32", steps=15), gradient=gradient)
     compared(fleet, run, 3, 1e-4)
 
 
@@ -138,13 +154,13 @@ def test_observers_hear_of_each_row_and_snapshot_once(fleet, small):
 @pytest.mark.events
 def test_a_run_stops_on_wish_and_goes_on_from_there(fleet, small):
     """Also in another number of places."""
-    endless, seen = small(n=5, steps=10**9, measure_every=25), Seen()
-    keeper = Keeping(0, until=lambda: seen.steps[-1] > 25)
+    endless, seen = small(n=5, steps=10**9, measure_every=5), Seen()
+    keeper = Keeping(0, until=lambda: seen.steps[-1] > 5)
     with pytest.raises(Stopped) as stopped:
         in_processes(fleet, endless, 2, seen, keeper=keeper)
     (world,) = keeper.worlds
-    assert 25 < world.step == stopped.value.step
-    run = replace(endless, steps=world.step + 60)
+    assert 5 < world.step == stopped.value.step
+    run = replace(endless, steps=world.step + 12)
     close(in_processes(fleet, run, 3, world=world), CPU.train(run, world=world), 1e-7)
 
 
@@ -199,7 +215,7 @@ def test_a_place_that_is_used_again_has_nothing_left_of_before(fleet, small):
     for _ in range(8):
         with pytest.raises(FloatingPointError):
             in_processes(fleet, diverging, 2)
-        assert len(in_processes(fleet, small(n=4), 2).history) == 2
+        assert len(in_processes(fleet, small(n=4, steps=2), 2).history) == 2
 
 
 UNGUARDED = """

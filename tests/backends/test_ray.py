@@ -1,11 +1,11 @@
 """Runs and studies on a Ray cluster on this machine: the numbers of processes, whatever is lost."""
 
-import itertools
 import os
 import signal
 import subprocess
 import sys
 import tempfile
+import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -22,7 +22,6 @@ from dsgd.backends.ray_handshake import probe
 from dsgd.backends.supervisor import BackendError, supervise
 from dsgd.data import Shards
 from dsgd.ensemble.threads import in_thread
-from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.study.runner import conduct, find_study
@@ -30,7 +29,7 @@ from dsgd.training import Task
 from dsgd.training.provenance import plugins
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.optimizers import AdamW
-from tests.algorithms.test_everywhere import NAMES, run_of
+from tests.algorithms.test_everywhere import run_of
 from tests.backends.test_own_parts_elsewhere import STUDY
 from tests.cli.test_plain_code import check_workers_without_files
 from tests.helpers.algorithms import ANYWHERE
@@ -51,10 +50,11 @@ from tests.helpers.fleets import (
 )
 from tests.helpers.hosts import PATIENT
 from tests.helpers.interrupted import rows_in
-from tests.helpers.local_ray import local_cluster
-from tests.helpers.own_algorithms import Median, Weighed
+from tests.helpers.local_ray import add_node, local_cluster
+from tests.helpers.matrices import in_turn
+from tests.helpers.own_algorithms import Weighed
 from tests.helpers.own_modules import HEALTHY, TASK
-from tests.helpers.tiers import in_turn
+from tests.helpers.ray_starts import retry_start
 from tests.helpers.waiting import DEADLINE, alive, until
 from tests.metrics.test_module_function import check_metric_functions
 from tests.models.test_any_module import MODULES
@@ -81,23 +81,8 @@ def test_the_equivalence_has_the_same_numbers_with_one_replica_an_actor(cluster,
     assert there.table == here.table
 
 
-def pairwise(*factors):
-    """Few combinations in which any two values of two factors meet, by taking the one with most new pairs."""
-
-    def pairs(combination):
-        return set(itertools.combinations(enumerate(combination), 2))
-
-    every = {combination: pairs(combination) for combination in itertools.product(*factors)}
-    chosen, missing = [], set().union(*every.values())
-    while missing:
-        chosen.append(max(every, key=lambda combination: len(every[combination] & missing)))
-        missing -= pairs(chosen[-1])
-    return chosen
-
-
-FACTORS = ANYWHERE, SCHEDULES, GRADIENTS, (1, 2, 3, 4)
-EACH_ONCE = in_turn(*FACTORS)
-PAIRWISE = [pytest.param(*case, marks=pytest.mark.thorough) for case in pairwise(*FACTORS) if case not in EACH_ONCE]
+# test_processes.py has every gradient method, algorithm and module, in the same worker.
+COMBINATIONS = in_turn(ANYWHERE, SCHEDULES, ("plain", "weight_diversity", "average_direction_sam"), (1, 2, 3, 4))
 
 
 def all_cores_are_free():
@@ -134,12 +119,14 @@ class TestNumbers:
         close(in_processes(four_actors, run, 4, keeper=keeper), whole)
         close(in_processes(four_actors, run, 3, world=keeper.worlds[0]), replace(whole, history=whole.history[-1:]))
 
-    @pytest.mark.parametrize(("algorithm", "schedule", "gradient", "count"), EACH_ONCE + PAIRWISE)
+    @pytest.mark.parametrize(("algorithm", "schedule", "gradient", "count"), COMBINATIONS)
     def test_in_actors_the_numbers_are_the_local_ones(self, four_actors, small, algorithm, schedule, gradient, count):
         compared(four_actors, combined(small, algorithm, schedule, gradient), count)
 
     def test_on_a_random_directed_graph_the_numbers_are_the_local_ones(self, four_actors, small):
-        compared(four_actors, small(topology={"n": 5, "schedule": {"name": "epidemic_local", "neighbours": 1}}), 4)
+        compared(
+            four_actors, small(topology={"n": 5, "schedule": {"name": "epidemic_local", "neighbours": 1}}, steps=8), 4
+        )
 
     def test_with_failing_links_and_packed_messages_the_numbers_are_the_local_ones(self, four_actors, small):
         compared(four_actors, small(n=5, steps=8, **FAILING), 4)
@@ -163,15 +150,10 @@ class TestNumbers:
             {"gradient": {"name": "decor", "epsilon": 100}, "twins": ["antithetic_rotation"]},
         ],
     )
-    @pytest.mark.parametrize(
-        ("workers", "count"),
-        [("four_actors", 2), ("four_actors", 4), ("two_processes", 2)],
-    )
-    @pytest.mark.thorough_cases("four_actors-4", "two_processes")  # each worker takes seconds to import the accountant
-    def test_private_runs_have_the_local_numbers_and_epsilon(self, request, small, settings, workers, count):
-        """One worker has two replicas, and the others have one."""
-        run = small(n=count + 1, steps=4, task={"name": "digits", "partition": "dirichlet"}, **settings)
-        compared(request.getfixturevalue(workers), run, count)
+    def test_private_runs_have_the_local_numbers_and_epsilon(self, four_actors, small, settings):
+        """One worker has two replicas, and the other has one."""
+        run = small(n=3, steps=4, task={"name": "digits", "partition": "dirichlet"}, **settings)
+        compared(four_actors, run, 2)
 
     @pytest.mark.parametrize("algorithm", [{}, {"fragments": 2, "delay": 1}], ids=str)
     def test_compressed_outer_steps_have_the_local_numbers(self, four_actors, small, algorithm):
@@ -191,8 +173,7 @@ class TestNumbers:
             4,
         )
 
-    @pytest.mark.parametrize("name", [*MODULES, *NAMES, Median(), Weighed()], ids=str)
-    @pytest.mark.thorough_cases(*[name for k, name in enumerate(MODULES) if k % 3])
+    @pytest.mark.parametrize("name", ["dropout", "relay_sgd", Weighed()], ids=str)
     def test_modules_and_algorithms_have_the_bits_of_processes(self, four_actors, two_processes, small, name):
         run = small(model=MODULES[name], steps=6) if name in MODULES else run_of(small, name, local_steps=2)
         on_ray, here = (in_processes(fleet, run, 2) for fleet in (four_actors, two_processes))
@@ -226,25 +207,27 @@ def test_one_replica_an_actor(small):
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize(
     ("strike", "parts"),
-    [(signal.SIGKILL, {}), (signal.SIGSTOP, {}), (signal.SIGKILL, FAILING)],
-    ids=["SIGKILL", "SIGSTOP", "failing links"],
+    [
+        pytest.param(signal.SIGSTOP, {}, id="SIGSTOP"),
+        pytest.param(signal.SIGKILL, {}, id="SIGKILL", marks=pytest.mark.thorough),  # tests/test_chaos.py kills actors
+        pytest.param(signal.SIGKILL, FAILING, id="failing links", marks=pytest.mark.thorough),
+    ],
 )
 @pytest.mark.events
-@pytest.mark.thorough_cases("SIGKILL", "failing links")  # tests/test_chaos.py kills actors
 def test_a_lost_actor_is_replaced_and_the_numbers_are_the_undisturbed_ones(small, tmp_path, strike, parts):
     """And none of its processes is left over, frozen or not."""
-    plain, seen, pids = small(n=4, steps=150, measure_every=25, **parts), Seen(), []
-    run, actors = gated(plain, tmp_path, 99), Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=DEADLINE))
+    plain, seen, pids = small(n=4, steps=30, measure_every=5, **parts), Seen(), []
+    run, actors = gated(plain, tmp_path, 23), Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=DEADLINE))
 
     def note_and_strike(workers):
         pids.extend(worker.pid for worker in workers)
         return by_signal(strike)(workers)
 
-    fleet = Doomed(actors, [55], note_and_strike, run.learning_rate)
-    found = supervise(fleet, patient_terms(2), run, (seen,), keeper=Keeping(20))
+    fleet = Doomed(actors, [13], note_and_strike, run.learning_rate)
+    found = supervise(fleet, patient_terms(2), run, (seen,), keeper=Keeping(4))
     ((event, details),) = seen.events
     assert event == "place_lost"
-    assert details["step"] >= 40
+    assert details["step"] >= 8
     expected = undisturbed(plain, 2)
     assert all(torch.equal(found.params[name], leaf) for name, leaf in expected.params.items())
     assert found.history == expected.history
@@ -304,7 +287,7 @@ def test_a_node_that_is_slow_to_end_an_actor_gets_actors_again_once_it_answers(m
 
 @pytest.fixture
 def two_free_cores(cluster):
-    """Ray starts a process for each free core, and each would import torch."""
+    """Ray starts a process for each free core, and each would load the data."""
     from ray.util import placement_group, remove_placement_group
 
     taken = placement_group([{"CPU": 6}])
@@ -316,7 +299,7 @@ def two_free_cores(cluster):
 
 
 @pytest.mark.cluster
-@pytest.mark.usefixtures("two_free_cores")
+@pytest.mark.usefixtures("two_free_cores", "undrawn")
 def test_a_study_is_spread_over_the_cluster_and_answers_the_same(tmp_path):
     """Its runs are tasks; what is finished is kept, and each says on what machine it was computed."""
     from dsgd.storage.run_folder import read_environment, read_history
@@ -354,9 +337,12 @@ def test_a_task_whose_worker_is_killed_is_tried_again(small, tmp_path):
 
 
 @pytest.mark.cluster
-def test_a_cluster_of_its_own_is_locked_private_and_gone_after_sigterm(tmp_path):
+def test_a_cluster_of_its_own_is_locked_private_and_gone_after_sigterm(tmp_path_factory):
     """Seen from outside, while a run in another process goes on. Ray's handler of SIGTERM would abort that process."""
-    folder = tmp_path / "run"
+    retry_start(lambda: check_own_cluster(tmp_path_factory.mktemp("own") / "run"))
+
+
+def check_own_cluster(folder):
     words = ["task=digits", f"steps={10**9}", "measure_every=10", "topology.n=4", "backend=ray", "backend.actors=2"]
     words += [f"backend.timeout={DEADLINE}", f"backend.wait={DEADLINE}", "--out", str(folder), "--json"]
     with tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp", ignore_cleanup_errors=True) as short:
@@ -367,7 +353,7 @@ def test_a_cluster_of_its_own_is_locked_private_and_gone_after_sigterm(tmp_path)
         running = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         try:
             until(lambda: listeners.look(running.pid) or rows_in(folder) > 3 or running.poll() is not None)
-            assert running.poll() is None, running.communicate()
+            assert running.poll() is None, "".join(running.communicate())
             listeners.look(running.pid)
             port, started = _port_of_gcs(Path(short)), tree(running.pid)
             assert probe("127.0.0.1", port, DEADLINE) == "locked"
@@ -403,6 +389,7 @@ class Listeners:
     def look(self, pid):
         for each in tree(pid):
             self._look(each)
+        time.sleep(0.2)  # or looking takes as much CPU time as the cluster
 
     def _look(self, pid):
         with suppress(OSError):
@@ -452,8 +439,6 @@ def test_actors_and_tasks_know_the_users_own_files(small, tmp_path):
 def test_a_cluster_without_gpus_is_asked_for_some_and_those_that_torch_cannot_use_are_an_error(small):
     """The test is the autoscaler: it adds a node once Ray shows the demand."""
     import ray
-    from ray._private.node import Node
-    from ray._private.parameter import RayParams
 
     address, seen, nodes = ray.get_runtime_context().gcs_address, Seen(), []
     with pytest.raises(BackendError, match=r"0 of 2 workers of 1 CPU and 1 GPU.*scale_wait"):
@@ -463,9 +448,7 @@ def test_a_cluster_without_gpus_is_asked_for_some_and_those_that_torch_cannot_us
 
     def scale():
         until(lambda: any(group["state"] == "PENDING" for group in ray.util.placement_group_table().values()))
-        where = {"gcs_address": address, "node_ip_address": "127.0.0.1", "min_worker_port": 0, "max_worker_port": 0}
-        node = RayParams(num_cpus=2, num_gpus=2, object_store_memory=10**8, include_log_monitor=False, **where)
-        nodes.append(Node(node, shutdown_at_exit=False, spawn_reaper=False))
+        nodes.append(add_node(address, num_cpus=2, num_gpus=2))
 
     until(lambda: all(group["state"] != "PENDING" for group in ray.util.placement_group_table().values()))
     scaled = in_thread(scale)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.helpers.hosts import PATIENT, QUIET, ask_nobody
-from tests.helpers.offline import offline, why_not
+from tests.helpers.offline import succeed_offline, why_not
 from tests.helpers.waiting import DEADLINE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(why := why_not()), reason=why)]
@@ -32,8 +32,7 @@ with contextlib.suppress(OSError):
 with contextlib.suppress(OSError):
     socket.create_connection(("192.0.2.1", 80), 1)
 """
-    tried = offline(sys.executable, "-c", script, env={}, cwd=home)
-    assert tried.ended.returncode == 0, tried.ended.stderr
+    tried = succeed_offline(sys.executable, "-c", script, env={}, cwd=home)
     assert set(tried.names) == {"somewhere.invalid"}
     assert tried.unroutable > 0
 
@@ -44,8 +43,7 @@ def test_a_run_in_ray_actors_asks_nobody_outside_and_its_cluster_ends(home):
     # The namespace would end what is left unseen. The brackets keep the pattern from finding itself.
     then_gone = '"$@" && while grep -qasE "[g]cs_server|[r]aylet" /proc/[0-9]*/cmdline; do sleep 0.1; done'
     command = "sh", "-c", then_gone, "sh", BIN / "dsgd", *words, *patient
-    tried = offline(*command, env={"HOME": str(home), **PATIENT}, cwd=home)
-    assert tried.ended.returncode == 0, tried.ended.stderr
+    tried = succeed_offline(*command, env={"HOME": str(home), **PATIENT}, cwd=home)
     assert '"status": "ok"' in tried.ended.stdout
     assert json.loads(tried.ended.stdout)["bytes_crossed"] > 0
     assert set(tried.names) <= OF_LOOPBACK
@@ -60,7 +58,6 @@ def test_a_cluster_of_ray_start_asks_nobody_outside(home):
     )
     said = f"grep -rqs 'Usage reporting is disabled' {home}/ray/session_latest/logs"
     script = f"{start} && until {said}; do sleep 0.2; done && sleep 5"
-    tried = offline("sh", "-c", script, env={"HOME": str(home), **QUIET, **PATIENT}, cwd=home)
-    assert tried.ended.returncode == 0, tried.ended.stdout + tried.ended.stderr
+    tried = succeed_offline("sh", "-c", script, env={"HOME": str(home), **QUIET, **PATIENT}, cwd=home)
     assert tried.names == []
     assert tried.unroutable == 0

@@ -19,6 +19,7 @@ from dsgd.ensemble.threads import in_thread
 from tests.backends.test_ray_cluster import trailers
 from tests.helpers.forks import ended
 from tests.helpers.hosts import PATIENT
+from tests.helpers.ray_starts import retry_start
 from tests.helpers.waiting import DEADLINE
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="openssl makes the certificates")
@@ -97,6 +98,10 @@ def test_unusable_certificates_are_refused_before_ray_starts(certificates, monke
 @pytest.mark.thorough
 def test_a_run_joins_a_real_cluster_with_tls(certificates, tmp_path):
     """The cluster is started in another process, because Ray reads its settings once."""
+    retry_start(lambda: check_real_cluster(certificates, tmp_path))
+
+
+def check_real_cluster(certificates, tmp_path):
     head = (
         "import sys, ray, dsgd.backends\n"
         "with dsgd.backends.connect_to_ray(cpus=2):\n"
@@ -107,9 +112,12 @@ def test_a_run_joins_a_real_cluster_with_tls(certificates, tmp_path):
         plain = os.environ | PATIENT | ray_cluster.ONE_NODE | {"HOME": short, "RAY_TMPDIR": short}
         secure = plain | certificates["ours"]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        with subprocess.Popen([sys.executable, "-c", head], env=secure, **pipes) as cluster:
+        with (
+            (tmp_path / "errors").open("w") as errors,
+            subprocess.Popen([sys.executable, "-c", head], env=secure, stderr=errors, **pipes) as cluster,
+        ):
             address = cluster.stdout.readline().strip()
-            assert address.startswith("127.0.0.1:")
+            assert address.startswith("127.0.0.1:"), (tmp_path / "errors").read_text()
             words = ["run", "task=digits", "steps=5", "topology.n=4", "backend=ray", "backend.actors=2"]
             words += [f"backend.address={address}", f"backend.timeout={DEADLINE}", f"backend.wait={DEADLINE}"]
             status, _, err = ended(*words, cwd=tmp_path, env=secure)

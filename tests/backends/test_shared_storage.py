@@ -316,7 +316,7 @@ def test_a_sweep_gets_more_seeds_and_steps_from_its_storage_alone(small, fleet):
     "words",
     [
         ("run", *SMALL, "seed=0,1"),
-        ("equivalence", *SMALL, "--seeds=2"),
+        ("equivalence", *SMALL, "--seeds=2", "--points=2", "--examples=16", "--lr-factors=none"),
         pytest.param(("study", "equivalence", "--preset=smoke"), marks=pytest.mark.thorough),
     ],
     ids=lambda words: words[0],

@@ -11,7 +11,7 @@ import pytest
 
 import dsgd
 from dsgd.backends import RayBackend, ray_fleet
-from dsgd.backends.ray_cluster import _hushed, _killed_at_once, settings
+from dsgd.backends.ray_cluster import _hushed, settings
 from dsgd.backends.ray_fleet import NODE, Actors, Needs
 from dsgd.backends.session import reusing_workers
 from dsgd.backends.supervisor import BackendError, supervise
@@ -22,7 +22,7 @@ from dsgd.training.recipe.learning_rates import Constant
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import CPU, Forked, Keeping, Seen, close, patient_terms
 from tests.helpers.hosts import CHECKS
-from tests.helpers.local_ray import local_cluster
+from tests.helpers.local_ray import add_node, kill_node, local_cluster
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE, until
 
@@ -132,22 +132,12 @@ class Cloud:
         return RayBackend(actors, self.address, **{"timeout": DEADLINE, "wait": 0, "scale_wait": DEADLINE} | others)
 
     def add(self, cpus, **labels):
-        from ray._private.node import Node
-        from ray._private.parameter import RayParams
-
-        where = {
-            "gcs_address": self.address,
-            "node_ip_address": "127.0.0.1",
-            "min_worker_port": 0,
-            "max_worker_port": 0,
-        }
-        node = RayParams(num_cpus=cpus, labels=labels, object_store_memory=10**8, include_log_monitor=False, **where)
-        self.nodes.append(Node(node, shutdown_at_exit=False, spawn_reaper=False))
+        self.nodes.append(add_node(self.address, num_cpus=cpus, labels=labels))
         until(lambda: self.nodes[-1].node_id in ray._private.state.available_resources_per_node())
 
     def lose(self):
         node = self.nodes.pop()
-        _killed_at_once(node, node.kill_all_processes, check_alive=False)
+        kill_node(node)
         until(lambda: not any(one["Alive"] and one["NodeID"] == node.node_id for one in ray.nodes()))
 
 

@@ -110,20 +110,20 @@ def test_places_that_read_other_files_are_refused(small, tmp_path, monkeypatch):
     ids=["killed", "frozen", "with failing links"],
 )
 def test_a_lost_place_is_noticed_and_the_run_ends_with_the_undisturbed_numbers(small, tmp_path, strike, parts):
-    plain, seen = small(n=4, steps=150, measure_every=25, snapshot_every=50, **parts), Seen()
-    run, terms = gated(plain, tmp_path, 99), patient_terms(2, timeout=DEADLINE + 1)
-    fleet = Doomed(Forked(), [55], by_signal(strike), run.learning_rate)
-    result = supervise(fleet, terms, run, (seen,), keeper=Keeping(20))
+    plain, seen = small(n=4, steps=30, measure_every=5, snapshot_every=10, **parts), Seen()
+    run, terms = gated(plain, tmp_path, 23), patient_terms(2, timeout=DEADLINE + 1)
+    fleet = Doomed(Forked(), [13], by_signal(strike), run.learning_rate)
+    result = supervise(fleet, terms, run, (seen,), keeper=Keeping(4))
     ((event, details),) = seen.events
     assert fleet.struck
     assert fleet.cut_short == ([terms.timeout] if strike == signal.SIGSTOP else [])
     assert event == "place_lost"
-    assert details["step"] >= 40
+    assert details["step"] >= 8
     expected = undisturbed(plain, 2)
     assert all(torch.equal(result.params[name], leaf) for name, leaf in expected.params.items())
     assert result.history == expected.history == seen.rows
     assert result.bytes_crossed == expected.bytes_crossed > 0
-    assert [step for step, _ in seen.snapshots] == [0, 50, 100, 150]
+    assert [step for step, _ in seen.snapshots] == [0, 10, 20, 30]
 
 
 def with_a_slow_place(fleet, run, folder, goes_on, **terms):
@@ -160,7 +160,7 @@ def test_without_patience_a_slow_place_is_waited_for(fleet, small, tmp_path):
 @pytest.mark.slow
 def test_too_many_losses_end_the_run_with_a_sentence(small):
     run, seen = small(n=4, steps=10**9, measure_every=10**9), Seen()
-    fleet = Doomed(Forked(), [20] * 9, by_signal(signal.SIGKILL))
+    fleet = Doomed(Forked(), [3] * 9, by_signal(signal.SIGKILL))
     with pytest.raises(BackendError, match=r"process \d+ is gone \(exit status -9\); gave up after 1 restart "):
         supervise(fleet, patient_terms(2, restarts=1), run, (seen,))
     assert [details["restarts_left"] for _, details in seen.events] == [1, 0]

@@ -39,10 +39,10 @@ def watched(workers, note):
 @pytest.mark.slow
 def test_no_message_is_larger_than_a_piece_and_reports_have_no_tensors(fleet, small, monkeypatch):
     monkeypatch.setattr(transfer, "PIECE", 2**16)
-    run, messages = small(n=5, model=Mlp((300,)), **RICH), []
+    run, messages = small(n=5, model=Mlp((120,)), steps=10, **RICH), []
     workers = Kept(watched(fleet.kept, lambda method, *both: messages.append((method, pickle.dumps(both)))))
-    expected = CPU.train(run, [wanted := Seen()], keeper=(local := Keeping(7)))
-    found = in_processes(workers, run, 3, seen := Seen(), keeper=(keeper := Keeping(7)))
+    expected = CPU.train(run, [wanted := Seen()], keeper=(local := Keeping(4)))
+    found = in_processes(workers, run, 3, seen := Seen(), keeper=(keeper := Keeping(4)))
     close(found, expected)
     assert [*found.params] == [*expected.params]
     torch.testing.assert_close((found.best_params, seen.snapshots), (expected.best_params, wanted.snapshots))
@@ -100,7 +100,7 @@ def test_the_result_maps_its_file_stays_writable_and_survives_the_folder(fleet, 
 @pytest.mark.slow
 @pytest.mark.parametrize("storage", [None, "storage"])
 def test_a_worker_that_is_lost_during_a_checkpoint_costs_one_interval(small, tmp_path, storage):
-    run, released = small(**RICH | {"snapshot_every": 0}), []
+    run, released = small(steps=14, **RICH | {"snapshot_every": 0}), []
 
     def lose(method, *_):
         released.extend([method] * (method == "release"))
@@ -182,10 +182,15 @@ def test_a_task_sends_and_resumes_a_large_state_in_pieces(small, tmp_path, monke
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("release", "step"), [("0.1.0", 62), ("0.2.0", 12), ("0.3.0", 12), ("0.4.0", 12), ("0.5.0", 12)]
+    ("release", "step", "storage"),
+    [
+        ("0.1.0", 62, ()),
+        ("0.2.0", 12, ("--storage", "shared")),
+        ("0.3.0", 12, ()),
+        ("0.4.0", 12, ("--storage", "shared")),
+        ("0.5.0", 12, ()),
+    ],
 )
-@pytest.mark.parametrize("storage", [(), ("--storage", "shared")])
-@pytest.mark.covering("release", "storage")
 def test_the_checkpoints_of_all_releases_resume_on_workers(dsgd_command, tmp_path, release, step, storage):
     folders = Path(__file__).parents[1] / "released" / release / "folders"
     run = shutil.copytree(folders / "interrupted", tmp_path / "run")

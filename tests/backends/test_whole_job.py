@@ -23,6 +23,7 @@ from tests.helpers.fleets import Forked, Keeping, Seen, patient_terms
 from tests.helpers.forks import FORKS, Command
 from tests.helpers.hosts import PATIENT
 from tests.helpers.interrupted import rows_in
+from tests.helpers.ray_starts import retry_start
 from tests.helpers.waiting import DEADLINE, alive, until
 from tests.test_security import tree
 
@@ -147,16 +148,20 @@ def test_sigterm_to_all_processes_of_a_sweep_says_how_to_go_on(tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.thorough
-def test_sigterm_to_all_processes_of_a_local_ray_cluster_saves_the_step_reached(tmp_path):
+def test_sigterm_to_all_processes_of_a_local_ray_cluster_saves_the_step_reached(tmp_path_factory):
+    retry_start(lambda: check_sigterm_to_ray(tmp_path_factory.mktemp("job") / "run"))
+
+
+def check_sigterm_to_ray(folder):
     words = [*ENDLESS, "backend=ray", "backend.actors=2", f"backend.timeout={DEADLINE}", f"backend.wait={DEADLINE}"]
     with tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp", ignore_cleanup_errors=True) as short:
         environment = os.environ | PATIENT | {"HOME": short, "RAY_TMPDIR": short}
-        with Command("run", *words, "--out", tmp_path / "run", env=environment) as command:
-            command.until(lambda: rows_in(tmp_path / "run") > 3)
+        with Command("run", *words, "--out", folder, env=environment) as command:
+            command.until(lambda: rows_in(folder) > 3)
             job = signal_all(command.pid)
             assert command.status() == 143, command.err
         until(lambda: not any(map(alive, job)))
-    assert_step_reached_is_saved(tmp_path / "run")
+    assert_step_reached_is_saved(folder)
 
 
 @contextmanager

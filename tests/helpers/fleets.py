@@ -122,8 +122,8 @@ def combined(small, algorithm, schedule, gradient, **parts):
             **paired(algorithm, gradient),
             "optimizer": Sgd(momentum=0.9),
             "metrics": (Consensus(),),
-            "steps": 12,
-            "measure_every": 6,
+            "steps": 7,
+            "measure_every": 4,
             **parts,
         }
     )

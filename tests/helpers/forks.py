@@ -8,6 +8,7 @@ import os
 import sys
 import tempfile
 from contextlib import contextmanager
+from multiprocessing.connection import wait
 from multiprocessing.context import ForkServerContext, ForkServerProcess
 from pathlib import Path
 from pkgutil import resolve_name
@@ -114,6 +115,39 @@ def ended(*words, **how):
     """Run a command to its end; return its status, stdout and stderr."""
     with Command(*words, **how) as command:
         return command.status(), command.out, command.err
+
+
+def run_ranks(count, function, *arguments):
+    """Call a function in `count` processes that form torch's default process group, on loopback."""
+    with tempfile.TemporaryDirectory(prefix="dsgd-") as folder:
+        running = {}
+        try:
+            for rank in range(count):
+                process = FORKS.Process(target=_run_rank, args=(rank, count, folder, function, arguments), daemon=True)
+                process.start()
+                running[process.sentinel] = process
+            while running:
+                finished = wait(running, 2 * DEADLINE)
+                assert finished, "the ranks hang"
+                process = running.pop(finished[0])
+                process.join()
+                errors = [file.read_text() for file in Path(folder).glob("error-*")]
+                assert process.exitcode == 0, "\n".join(errors)
+        finally:
+            for process in running.values():
+                process.kill()
+                process.join()
+
+
+def _run_rank(rank, count, folder, function, arguments):
+    import torch
+
+    with Path(folder, f"error-{rank}").open("w") as errors:
+        os.dup2(errors.fileno(), 2)
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo0" if sys.platform == "darwin" else "lo"
+    torch.set_num_threads(1)
+    torch.distributed.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=count)
+    function(*arguments)
 
 
 def _run(words, cwd, env, files, folder, prepare, hold):

@@ -17,7 +17,9 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from dsgd.ensemble.threads import in_thread
+from tests.helpers.forks import ended
+from tests.helpers.ray_forks import enter_network
+from tests.helpers.ray_starts import retry_start
 from tests.helpers.waiting import DEADLINE
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -25,13 +27,12 @@ PORT = 6379
 QUIET = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_USAGE_STATS_REPORT_URL": "none"}
 LOCKED, OPEN = {"RAY_AUTH_MODE": "token"}, {"RAY_AUTH_MODE": "disabled"}
 # Ray's own limits for a start, and dsgd's for a cluster that does not answer, are seconds.
+# The wait for a raylet stays short, because a late raylet has aborted: see ray_starts.py.
 PATIENT = {
     "RAY_worker_niceness": "0",  # at Ray's 15, workers hardly run beside other busy processes
     "RAY_NUM_REDIS_GET_RETRIES": "20",
-    **dict.fromkeys(
-        ("RAY_py_gcs_connect_timeout_s", "RAY_gcs_rpc_server_connect_timeout_s", "RAY_raylet_start_wait_time_s"),
-        str(int(DEADLINE)),
-    ),
+    "RAY_py_gcs_connect_timeout_s": str(int(DEADLINE)),
+    "RAY_gcs_rpc_server_connect_timeout_s": str(int(DEADLINE)),
 }
 # A node whose process is gone refuses these checks at once, so Ray soon sees that loss; a slow node is waited for.
 CHECKS = {
@@ -81,6 +82,11 @@ class Host:
         return subprocess.run(
             self._there(command), text=True, capture_output=True, timeout=DEADLINE, **self._how(**how)
         )
+
+    def dsgd(self, *words, env=None):
+        """Run a command of dsgd in a fork on this host; return its status, stdout and stderr."""
+        enter = partial(enter_network, f"/run/netns/{self.namespace}")
+        return ended(*words, cwd=ROOT, env=self._how(env)["env"], prepare=enter)
 
     def processes(self, said=""):
         """The numbers of the processes here, those whose command line says so."""
@@ -152,12 +158,17 @@ def _plug_in(host):
 class Cluster:
     """A Ray cluster on hosts, the first of which is its head; locked by a token that all of them have, or open.
 
-    Only a `watchful` one takes a silent host for dead, after half a minute.
+    Only a `watchful` one takes a silent host for dead, after half a minute. With `forks`, the variables of a
+    `ray_forks.worker_server`, its workers are forks.
     """
 
-    def __init__(self, hosts, locked=True, watchful=False):
+    def __init__(self, hosts, locked=True, watchful=False, forks=None):
         self.hosts, self._settings = hosts, QUIET | PATIENT | CHECKS
         self._settings |= (LOCKED if locked else OPEN) | (WATCHFUL if watchful else {})
+        self._ray = [Path(sys.executable).with_name("ray")]
+        if forks:
+            self._ray = [sys.executable, "-m", "tests.helpers.ray_forks"]
+            self._settings |= forks
         self.head, *self.workers = hosts
         self.address = f"{self.head.address}:{PORT}"
         self._struck: list[Host] = []
@@ -167,8 +178,8 @@ class Cluster:
                 _write_token(host.home, token)
         ask_nobody(self.head.home)
         self._start(self.head, "--head", "--port", str(PORT), "--include-dashboard", "false")
-        for started in [in_thread(partial(self._start, worker, "--address", self.address)) for worker in self.workers]:
-            started.result()
+        for worker in self.workers:  # on a busy machine, simultaneous starts time out together, again and again
+            self._start(worker, "--address", self.address)
 
     def lose(self, host):
         """A host is gone with all that ran there."""
@@ -201,11 +212,13 @@ class Cluster:
         self._struck.clear()
 
     def _start(self, host, *how):
+        retry_start(partial(self._start_once, host, *how), host.end)
+
+    def _start_once(self, host, *how):
         """The node's daemons; Ray's paths are short, for they hold sockets."""
-        ray = Path(sys.executable).with_name("ray")
         own = ("--node-ip-address", host.address, "--temp-dir", str(host.home / "ray"))
         sizes = ("--num-cpus", "2", "--object-store-memory", str(100 * 2**20), "--disable-usage-stats")
-        started = host.run(ray, "start", *how, *own, *sizes, env=self._settings)
+        started = host.run(*self._ray, "start", *how, *own, *sizes, env=self._settings)
         assert started.returncode == 0, started.stdout + started.stderr
 
 

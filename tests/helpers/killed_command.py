@@ -14,6 +14,7 @@ from socketserver import BaseRequestHandler, ThreadingTCPServer
 
 from benchmarks.checkpoints import descendants
 from tests.helpers.hosts import ROOT
+from tests.helpers.ray_starts import retry_start
 from tests.helpers.waiting import DEADLINE, alive, until
 
 PLUGIN = '''
@@ -59,7 +60,7 @@ class Command:
         self.kill()
 
     def start(self):
-        with (self.folder / "output").open("a") as output:
+        with (self.folder / "output").open("w") as output:
             words = [sys.executable, "-m", "dsgd.cli", *self.words]
             self.driver = subprocess.Popen(words, env=self.env, cwd=ROOT, stdout=output, stderr=output)
 
@@ -75,11 +76,18 @@ class Command:
 
     def until(self, condition):
         """Wait for a condition; fail with the command's output if the command ends first."""
-        until(lambda: self.driver.poll() is not None or condition())
-        assert self.driver.poll() is None, (self.folder / "output").read_text()
+
+        def wait():
+            until(lambda: self.driver.poll() is not None or condition())
+            assert self.driver.poll() is None, (self.folder / "output").read_text()
+
+        retry_start(wait, self.start)
 
     def finish(self):
-        assert self.driver.wait(DEADLINE) == 0, (self.folder / "output").read_text()
+        def wait():
+            assert self.driver.wait(DEADLINE) == 0, (self.folder / "output").read_text()
+
+        retry_start(wait, self.start)
 
     def steps(self):
         """Return the steps that each actor has begun, by its process id."""

@@ -18,6 +18,7 @@ import threading
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.helpers.ray_starts import retry_start
 from tests.helpers.waiting import DEADLINE
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -52,6 +53,17 @@ def offline(*command, env, cwd):
             inside, env=own | dict(env), cwd=cwd, capture_output=True, text=True, timeout=DEADLINE * 2, check=False
         )
         return Tried(ended, **json.loads(found.read_text()))
+
+
+def succeed_offline(*command, env, cwd):
+    """Run a command that must succeed without any network, and again if its start of Ray times out."""
+
+    def run():
+        tried = offline(*command, env=env, cwd=cwd)
+        assert tried.ended.returncode == 0, tried.ended.stdout + tried.ended.stderr
+        return tried
+
+    return retry_start(run)
 
 
 def _main(found, command):

@@ -1,13 +1,11 @@
-"""The script that torchrun starts for test_loop.py: each rank saves what it finds in every case."""
+"""The loops of test_loop.py. Each of four ranks saves what it finds in every case."""
 
 import os
-import sys
 import warnings
 from contextlib import contextmanager, nullcontext
 from copy import deepcopy
 from datetime import timedelta
 from functools import partial
-from pathlib import Path
 from unittest.mock import patch
 
 import torch
@@ -24,6 +22,7 @@ from dsgd.gradients import Sam
 from dsgd.parallel import Gossip
 from dsgd.training import Cosine, Sgd
 from tests.helpers.doomed import with_timeout
+from tests.helpers.matrices import in_turn
 from tests.helpers.own_algorithms import Median, Squeezed, Weighed
 from tests.helpers.waiting import DEADLINE, until
 
@@ -52,7 +51,17 @@ CASES = {
     "until, of some": {"gossip": {"name": "until", "trace_xi": 1e-4}, "links": SOME},
     **{
         name: {"algorithm": name, "topology": GRAPH.get(name, {})}
-        for name in ALL_ALGORITHMS.keys() - {"ad_psgd", "streaming_diloco"}
+        for name in (
+            "consensus",
+            "adapt_then_combine",
+            "combine_then_adapt",
+            "centralized",
+            "dsgd",
+            "relay_sgd",
+            "sparse_loco",
+            "d2",
+            "decentlam",
+        )
     },
     **{
         f"{name}, local steps": {"algorithm": name, "topology": GRAPH.get(name, {}), "local_steps": 3}
@@ -65,8 +74,7 @@ CASES = {
     },
     **{
         f"{name}, {schedule}": {"algorithm": name, "topology": {"schedule": schedule}}
-        for name in (*SIX, "combine_then_adapt")
-        for schedule in ("one_peer_exponential", "random_matching")
+        for name, schedule in in_turn((*SIX, "combine_then_adapt"), ("random_matching", "one_peer_exponential"))
     },
     "epidemic": {"topology": {"schedule": {"name": "epidemic_local", "neighbours": 1}}, "links": "lossy"},
     "pushed one way": {
@@ -272,7 +280,6 @@ def outcome(scene):
 
 
 def main(folder, cases):
-    dist.init_process_group("gloo")
     dsgd.parallel.replica.LARGE, dsgd.parallel.ranks.PIECE = 50, 80  # so that the small model travels as a large one
     warnings.filterwarnings("error", message=".*optimizer.step.*")
     rank, file = dist.get_rank(), folder / f"found-{dist.get_rank()}.pt"
@@ -297,8 +304,4 @@ def main(folder, cases):
     (folder / f"ready-{rank}").touch()
     until(lambda: len([*folder.glob("ready-*")]) == dist.get_world_size())  # the first must not end in their barrier
     torch.save(found | {"ended": outcome(step) if rank else None}, file)
-    os._exit(0)  # the first rank leaves as after an exception, but with a status for which torchrun spares the others
-
-
-if __name__ == "__main__":
-    main(Path(sys.argv[1]), sys.argv[2:])
+    os._exit(0)  # the first rank leaves as after an exception, but with a status that spares the others

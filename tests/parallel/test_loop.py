@@ -1,9 +1,10 @@
-"""A loop under torchrun ends with the simulator's parameters, and ranks that are out of step say so."""
+"""A loop on four ranks ends with the simulator's parameters, and ranks that are out of step say so."""
 
 import re
 import sys
 import tempfile
 from dataclasses import replace
+from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -14,23 +15,22 @@ import dsgd
 from dsgd.declarations import declared
 from dsgd.gossip.links import LinksTraits
 from tests.helpers.documented import NEWCOMER
+from tests.helpers.forks import run_ranks
 from tests.helpers.hosts import PATIENT
-from tests.helpers.offline import ROOT, offline, why_not
-from tests.parallel.ranks import CASES, EXACT, SIX, STEPS, simulated
+from tests.helpers.offline import ROOT, succeed_offline, why_not
+from tests.parallel.ranks import CASES, EXACT, STEPS, main, simulated
 
 # torchrun's store listens on all addresses, so it gets a network of its own.
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(why := why_not()), reason=why)]
 
-TORCHRUN = (Path(sys.executable).with_name("torchrun"), "--nproc-per-node", "4", "--master-port", "29511")
+TORCHRUN = (Path(sys.executable).with_name("torchrun"), "--master-port", "29511")
 EXAMPLES = ROOT / "docs" / "examples"
 
 
 def started(*command):
     with tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp", ignore_cleanup_errors=True) as home:
         env = {"HOME": home, "GLOO_SOCKET_IFNAME": "lo", "OMP_NUM_THREADS": "1", **PATIENT}
-        tried = offline(*command, env=env, cwd=home)
-    assert tried.ended.returncode == 0, tried.ended.stderr
-    return tried
+        return succeed_offline(*command, env=env, cwd=home)
 
 
 def promised():
@@ -55,19 +55,33 @@ def found(request, tmp_path_factory):
     cases = {test.callspec.params["case"] for test in tests if "case" in test.fixturenames}
     folder = tmp_path_factory.mktemp("ranks")
     dsgd.parallel.export(simulated("consensus"), folder)
-    started(*TORCHRUN, Path(__file__).with_name("ranks.py"), folder, *sorted(cases))
+    run_ranks(4, main, folder, sorted(cases))
     ranks = [torch.load(folder / f"found-{rank}.pt", weights_only=True) for rank in range(4)]
     return {case: [rank[case] for rank in ranks] for case in ranks[0]}
 
 
-# CI keeps every algorithm, also with local steps, and both schedules.
-@pytest.mark.parametrize("case", sorted(CASES))
-@pytest.mark.thorough_cases(*(f"{name}, one_peer" for name in SIX), *(f"{name}, random" for name in SIX[2:]))
-def test_the_loop_ends_where_the_simulator_ends(case, found):
-    run = simulated(case)
+@cache
+def verdicts():
+    """Return the outcome of the module check. All cases have one module, and its check takes longer than their runs."""
+    run = simulated("consensus")
+    dsgd.train(run)
+    assert run.checks.verdicts
+    return run.checks.verdicts
+
+
+@cache
+def simulate(case, **changes):
+    """Return the simulator's result."""
+    run = replace(simulated(case), **changes)
     if case == "absent and lossy":  # its AdamW magnifies rounding errors, so the simulator must round as a rank does
-        run = replace(run, fusion="never")
-    result = dsgd.train(run)
+        return dsgd.train(replace(run, fusion="never"))
+    run.checks.verdicts.update(verdicts())
+    return dsgd.train(run)
+
+
+@pytest.mark.parametrize("case", sorted(CASES))
+def test_the_loop_ends_where_the_simulator_ends(case, found):
+    run, result = simulated(case), simulate(case)
     # Only the simulator mixes the counter of batches, in which absent replicas fall behind.
     left_out = {"2.num_batches_tracked": 0} if declared(LinksTraits, run.links).absences else {}
     for rank, (_, own, distance, mean, _) in enumerate(found[case]):
@@ -91,11 +105,8 @@ def test_the_loop_ends_where_the_simulator_ends(case, found):
 )
 def test_the_loop_counts_the_simulators_bytes(case, found):
     # The simulator also mixes the counter of batches, one number a message, beside the 12 running statistics.
-    run = simulated(case)
-    mixed, local = (
-        dsgd.train(replace(run, running_statistics=one)).history[-1]["bytes_sent"]
-        for one in (run.running_statistics, "local")
-    )
+    mixed = simulate(case).history[-1]["bytes_sent"]
+    local = simulate(case, running_statistics="local").history[-1]["bytes_sent"]
     assert [sent for *_, sent in found[case]] == [local + (mixed - local) * 12 // 13] * 4
 
 
@@ -103,7 +114,7 @@ def test_the_loop_counts_the_simulators_bytes(case, found):
 def test_the_bytes_that_are_counted_are_those_handed_to_torch(case, found):
     handed, *_, counted = zip(*found[case], strict=True)
     assert counted == (sum(handed),) * 4
-    assert counted[0] == dsgd.train(simulated(case)).history[-1]["bytes_sent"] > 0
+    assert counted[0] == simulate(case).history[-1]["bytes_sent"] > 0
 
 
 def test_a_gradient_that_overflowed_on_one_rank_counts_as_zero(found):
@@ -142,9 +153,31 @@ def test_a_rank_that_cannot_go_on_says_why(scene, sentence, found):
     assert all(isinstance(said, str) for said in found[scene][1:])
 
 
+MIXING = """
+import torch, dsgd
+
+torch.distributed.init_process_group("gloo")
+rank = torch.distributed.get_rank()
+gossip = dsgd.parallel.Gossip(torch.nn.Linear(1, 1), topology="complete")
+print(f"rank {rank} has {gossip.mix(torch.tensor([3.0 * rank]), 0).item()}")
+gossip.close()
+torch.distributed.destroy_process_group()
+"""
+
+
+def test_ranks_that_torchrun_starts_mix(tmp_path):
+    (script := tmp_path / "mixing.py").write_text(MIXING)
+    printed = started(*TORCHRUN, "--nproc-per-node=2", script).ended.stdout
+    assert "rank 0 has 1.5" in printed
+    assert "rank 1 has 1.5" in printed
+
+
 @pytest.mark.thorough
 def test_the_example_prints_what_its_page_says():
-    assert NEWCOMER.differences(promised(), started(*TORCHRUN, EXAMPLES / "ring.py").ended.stdout) == []
+    assert (
+        NEWCOMER.differences(promised(), started(*TORCHRUN, "--nproc-per-node=4", EXAMPLES / "ring.py").ended.stdout)
+        == []
+    )
 
 
 @pytest.mark.thorough

@@ -1,17 +1,13 @@
 """Loops that are not the plain one train as they should, or are told that they do not. Two ranks play each."""
 
-import os
 import re
-import subprocess
-import sys
 from math import inf
 
 import pytest
 import torch
 from torch import nn
 
-from tests.helpers.offline import ROOT
-from tests.helpers.waiting import DEADLINE
+from tests.helpers.forks import run_ranks
 
 pytestmark = pytest.mark.slow
 
@@ -19,10 +15,10 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def played(tmp_path_factory):
     """By scene, each rank's result or error, and its warnings."""
+    from tests.parallel.two_ranks import play
+
     folder = tmp_path_factory.mktemp("two-ranks")
-    env = os.environ | {"GLOO_SOCKET_IFNAME": "lo0" if sys.platform == "darwin" else "lo", "OMP_NUM_THREADS": "1"}
-    command = [sys.executable, "-m", "tests.parallel.two_ranks", str(folder)]
-    subprocess.run(command, env=env, cwd=ROOT, timeout=DEADLINE, check=True)
+    run_ranks(2, play, folder)
     ranks = [torch.load(folder / f"found-{rank}.pt", weights_only=True) for rank in (0, 1)]
     return {name: [rank[name] for rank in ranks] for name in ranks[0]}
 

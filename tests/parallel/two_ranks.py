@@ -1,11 +1,8 @@
-"""The loops of test_odd_loops.py. This script forks two ranks, and each saves what it finds in every scene."""
+"""The loops of test_odd_loops.py. Each of two ranks saves what it finds in every scene."""
 
-import multiprocessing
-import sys
 import warnings
 from copy import deepcopy
 from functools import partial
-from pathlib import Path
 
 import numpy as np
 import torch
@@ -473,8 +470,12 @@ def averaged_moments(kind, rank):
     return optimizer.state_dict()["state"]
 
 
-def play(rank, folder):
-    dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=2)
+def play(folder):
+    # These imports are slow, and the tests that import this file do not need them.
+    import torch.distributed._composable
+    import torch.distributed.optim
+
+    rank = dist.get_rank()
     found = {}
     for name, one in SCENES.items():
         with warnings.catch_warnings(record=True) as said:
@@ -487,17 +488,3 @@ def play(rank, folder):
         dist.barrier()
     torch.save(found, folder / f"found-{rank}.pt")
     dist.barrier()
-
-
-if __name__ == "__main__":
-    # Slow imports happen once for both ranks, and not in the tests that import this file.
-    import torch.distributed._composable
-    import torch.distributed.optim
-
-    SGD([torch.zeros(1)]).step()
-    ranks = [multiprocessing.get_context("fork").Process(target=play, args=(k, Path(sys.argv[1]))) for k in (0, 1)]
-    for process in ranks:
-        process.start()
-    for process in ranks:
-        process.join()
-    sys.exit(any(process.exitcode for process in ranks))

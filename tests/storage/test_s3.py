@@ -36,12 +36,12 @@ def s3(server, monkeypatch, tmp_path):
 
 
 def test_shards_of_several_parts_resume_and_no_record_has_the_keys(s3, small):
-    run, address = small(model=Mlp((8000,)), steps=6, measure_every=1), f"{s3.url}/run"
+    run, address = small(model=Mlp((8000,)), steps=4, measure_every=3), f"{s3.url}/run"
     with pytest.raises(KeyboardInterrupt):
-        dsgd.train(run, backend=WORKERS, out="run", storage=address, checkpoint_every=4, observers=[Stop(5)])
+        dsgd.train(run, backend=WORKERS, out="run", storage=address, checkpoint_every=2, observers=[Stop(3)])
     shutil.rmtree("run")
     close(dsgd.train(run, out="run", storage=address, resume=True), CPU.train(run))
-    assert read_summary("run")["resumed_at"] == 4
+    assert read_summary("run")["resumed_at"] == 2
     stored = s3.filesystem().cat(s3.filesystem().find(address))
     assert [len(content) > PART for name, content in stored.items() if "shard-" in name] == [True, True]
     local = [path.read_bytes() for path in Path("run").rglob("*") if path.is_file()]

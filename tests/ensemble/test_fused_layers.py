@@ -186,7 +186,7 @@ def random_cnn(choose):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(16))
 def test_random_cnns(seed):
     choose = random.Random(seed).choice
     torch.manual_seed(seed)

@@ -14,13 +14,20 @@ from tests.helpers.recurrent import SMALL_METRICS
 pytestmark = pytest.mark.gpu
 WAYS = {"vmapped": {"fusion": "always"}, "in_turn": {"fusion": "never"}, "plain": {"plain": True}}
 CASES = [
-    ("masked_encoder", 3, "vmapped"),
-    pytest.param("masked_encoder", 4, "plain", marks=pytest.mark.thorough),
+    ("layer_norm", 3, "vmapped"),
+    pytest.param("masked_encoder", 3, "vmapped", marks=pytest.mark.thorough),
     pytest.param("vit", 4, "in_turn", marks=pytest.mark.thorough),
     pytest.param("resnet18", 3, "in_turn", marks=pytest.mark.thorough),
     pytest.param("densenet", 3, "plain", marks=pytest.mark.thorough),
     pytest.param("mobilenet_v3", 4, "vmapped", marks=pytest.mark.thorough),
 ]
+
+
+def layer_norm():
+    return Odd(nn.Flatten(), nn.LayerNorm(64), nn.Linear(64, 10))
+
+
+MODELS = ARCHITECTURES | {"layer_norm": layer_norm}
 
 
 def short_run(**settings):
@@ -31,7 +38,7 @@ def short_run(**settings):
 @pytest.mark.usefixtures("undrawn", "short_lanczos")
 @pytest.mark.parametrize(("name", "n", "way"), CASES)
 def test_training_evaluation_and_the_equivalence(gpu, name, n, way):
-    run = short_run(model=ARCHITECTURES[name], n=n, metrics=["accuracy"], **WAYS[way])
+    run = short_run(model=MODELS[name], n=n, metrics=["accuracy"], **WAYS[way])
     result = dsgd.train(run, device="cuda")
     assert result.kernels == way, result.execution
     model = result.model().cuda()
@@ -55,7 +62,6 @@ PARTS = {
     "fused optimizer": {"model": MLP, "optimizer": partial(torch.optim.AdamW, fused=True)},
     "clipped layers": {"model": MLP, "gradient": "dp_sgd", "task": SHARDS},
     "clipped examples": {"model": {"name": "cnn", "channels": [3]}, "gradient": "dp_sgd", "task": SHARDS},
-    "Hessian": {"model": convolutional, "metrics": [SMALL_METRICS["curvature"]]},
     "plain Hessian": {"model": convolutional, "plain": True, "metrics": [SMALL_METRICS["spectrum"]]},
     "bf16": {"model": convolutional, "precision": "bf16", "gradient": "sam"},
 }

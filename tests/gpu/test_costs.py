@@ -47,6 +47,7 @@ def test_sixteen_resnets_take_under_5_gb_and_few_launches(norm, metrics):
     assert found["step"].waits == 0
 
 
+@pytest.mark.thorough
 def test_sixteen_transformers_of_ten_million_parameters_take_under_10_gb(monkeypatch):
     monkeypatch.setattr("benchmarks.workloads.EXAMPLES", EXAMPLES_AT_ONCE)
     assert max(cost.peak for cost in costs(with_metrics("transformer", 16)).values()) < 10

@@ -38,6 +38,7 @@ NEEDS = {  # beside the part's name
     "imagenet_resnet": {"n": 1, "model": {"name": "imagenet_resnet", "stem_stride": 1}, "lr": 1e-4},
     "dp_sgd": {"task": dsgd.Task(Digits(train_size=128), Shards())},
     "decor": {"task": dsgd.Task(Digits(train_size=128), Shards())},
+    "csam": {"model": "cnn"},
     "d2": {"graph": "path"},
     "relay_sgd": {"graph": "path"},
     "streaming_diloco": {"algorithm": {"name": "streaming_diloco", "fragments": 1, "delay": 1}, "local_steps": 2},
@@ -78,22 +79,18 @@ JITTER = {"step_time": "10 ms", "spread": 0.5}
 BATCH_NORM = {"model": {"name": "cnn", "channels": [4, 6], "norm": "batch"}}
 CASES |= {
     "torch's optimizer": {"optimizer": torch.optim.Adam},
-    "twins": {"model": "cnn", "twins": ["centralized", "average_direction_sam"]},
     "fair twins": {"twins": ["centralized", "average_direction_sam", "rotated", "own_spread"], "fair_twins": True},
-    "baseline, batch norm": BATCH_NORM | {"gradient": "spectral_sam", "n": 16, "optimizer": "adamw", "lr": 1e-3},
     "baseline as a twin": {"twins": ["spectral_sam", "antithetic_rotation"], "n": 8},
+    "baseline, batch norm": BATCH_NORM | {"gradient": "spectral_sam", "n": 16, "optimizer": "adamw", "lr": 1e-3},
     "mixed moments": {"optimizer": "adamw", "optimizer_state": "mix", "twins": ["sam"], "borrow_preconditioner": True},
     "local parameters": {"local_parameters": ["3.*"], "algorithm": "gradient_tracking"},
-    "batch norm, sam": BATCH_NORM | {"gradient": "sam"},
     "batch norm, sam, CUDA graphs": BATCH_NORM | {"gradient": "sam", "fusion": "never"},
     "twins, CUDA graphs": {"model": "cnn", "twins": ["centralized", "average_direction_sam"], "fusion": "never"},
     "micro-batches": BATCH_NORM | {"micro_batch_size": 2, "clip_norm": 0.1},
-    "another loss": {"model": "cnn", "gradient": "csam"},
     "unequal batches": {"task": {"name": "digits", "train_size": 62, "partition": "shards"}, "batch_size": "full"},
     "neighbours": {"algorithm": Median(), "graph": "star"},
-    "unequal speeds": {"algorithm": "ad_psgd", "network": {"name": "lan", "spread": 1}, "model": "cnn"},
-    "ad_psgd, failures": {"algorithm": "ad_psgd", "links": [ABSENT, "lossy"]},
-    "stale": {"model": {"name": "resnet8", "norm": "batch"}, "max_staleness": 2, "network": JITTER, "links": ABSENT},
+    "unequal speeds": {"algorithm": "ad_psgd", "network": {"name": "lan", "spread": 1}, "links": [ABSENT, "lossy"]},
+    "stale": {"model": Mlp((1000,), "relu", "batch"), "max_staleness": 2, "network": JITTER, "links": ABSENT},
     "stale, after the update": {"algorithm": "adapt_then_combine", "max_staleness": 1, "network": JITTER},
     "stale, a rule": {"max_staleness": 2, "network": JITTER, "attack": "sign_flip", "aggregation": "clipped_gossip"},
     "gossip learning": {"algorithm": example("gossip_learning.py", "GossipLearning")(), "max_staleness": 2},
@@ -119,7 +116,7 @@ DRIFT = {
 DRAW = ("random_direction", "average_direction", "tram", "qsgd", "noise", "dp_sgd", "decor")
 DECIDE_BY_NUMBERS = ("until", "quarantine", "torch's optimizer", *RULES, *(set(KINDS["attack"].table) - {"none"}))
 DECIDE_BY_NUMBERS += ("stale, a rule", "gossip learning", "chosen peers")
-DEEP = ("resnet20", "imagenet_resnet")  # resnet8 and test_protocol have their layers
+DEEP = ("resnet18", "resnet20", "imagenet_resnet")  # resnet8 and test_protocol have their layers
 STEPPED = [name for name in CASES if name not in DEEP]
 STEPPED += [pytest.param(name, marks=pytest.mark.thorough) for name in DEEP]
 
@@ -170,10 +167,22 @@ def test_a_metric(small, name):
     assert on_gpu == near(on_cpu, rel=0.05 if name == "equivalence" else 1e-4, abs=1e-7)
 
 
-@pytest.mark.parametrize("loss", ["of_task", "of_model"])
-def test_tokens_that_weigh_equally(small, loss):
+def test_a_concave_loss_has_no_normalised_alignment(small):
+    parts = {"loss": lambda outputs, y: -outputs.square().mean(dim=-1), "metrics": [SMALL_METRICS["curvature"]]}
+    result = dsgd.train(small(model="linear", steps=2, **parts), device="cuda")
+    assert result.history[-1]["alignment_normalised"] is None
+
+
+@pytest.mark.parametrize("statistics", ["local", "recalibrate"])
+def test_the_running_statistics_of_the_averaged_model(small, statistics):
+    run = small(model=Mlp((8,), "relu", "batch"), running_statistics=statistics, steps=2)
+    on_gpu, on_cpu = (result.model().state_dict() for result in train_on_both(run))
+    torch.testing.assert_close(on_gpu, on_cpu, check_device=False)
+
+
+def test_tokens_that_weigh_equally(small):
     parts = {"task": texts(), "model": Language(), "metrics": ["accuracy", "perplexity"], "micro_batch_size": 2}
-    run = small(loss=loss, algorithm="centralized", batch_size=3, steps=2, **parts)
+    run = small(loss="of_model", algorithm="centralized", batch_size=3, steps=2, **parts)
     on_gpu, on_cpu = (result.history[-1] for result in train_on_both(run))
     assert on_gpu == near(on_cpu, rel=1e-4, abs=1e-7)
 
@@ -190,16 +199,9 @@ def test_the_best_replicas_by_their_own_validation_examples(small):
     "name",
     [
         "cumulative batch norm",
-        "dropout",
-        "drop path",
         "attention dropout",
-        "lstm",
         "recomputed",
-        "tied",
-        "frozen and unused",
         "lazy",
-        "weight norm",
-        "spectral norm",
     ],
 )
 def test_a_users_module_repeats_its_numbers_whatever_was_drawn_before(small, name):

@@ -42,7 +42,7 @@ def convolutional():
 @pytest.mark.usefixtures("failing_in_step_3", "undrawn", "short_lanczos")
 @pytest.mark.parametrize(
     "command",
-    ["run", "run compile=true", "run --sweep", "equivalence --seeds=1 --points=1 --examples=8 --lr-factors=none"],
+    ["run compile=true", "run --sweep", "equivalence --seeds=1 --points=1 --examples=8 --lr-factors=none"],
 )
 def test_the_printed_command_continues_from_the_last_checkpoint(gpu, dsgd_command, monkeypatch, command):
     monkeypatch.setattr("dsgd.study.equivalence.cost._seconds", lambda *_: 1.0)
@@ -63,10 +63,8 @@ def test_the_printed_command_continues_from_the_last_checkpoint(gpu, dsgd_comman
 
 
 @pytest.mark.usefixtures("failing_in_step_3")
-@pytest.mark.parametrize(
-    "model", [convolutional, {"name": "cnn", "channels": [4, 6], "norm": "batch"}], ids=["own", "built in"]
-)
-def test_a_program_continues_with_plain(gpu, small, tmp_path, model):
+def test_a_program_continues_with_plain(gpu, small, tmp_path):
+    model = nn.Sequential(conv_norm(1, 4, 3), *head(4))
     run = small(model=model, n=3, steps=4, twins=["centralized"], optimizer={"name": "sgd", "momentum": 0.9}, lr=0.01)
     how = {"out": tmp_path / "run", "checkpoint_every": 2, "resume": True}
     with pytest.raises(GpuError, match=f"^{ILLEGAL}; .*plain=true.* checkpoint is .*2"):

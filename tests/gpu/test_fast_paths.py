@@ -85,7 +85,7 @@ def test_nothing_is_captured_beside_a_programs_threads():
         assert cuda_graph(ones) is ones
 
 
-@pytest.mark.parametrize("model", ["mlp", "cnn"])
+@pytest.mark.parametrize("model", ["mlp", {"name": "cnn", "channels": [3]}], ids=["mlp", "cnn"])
 def test_only_training_steps_are_captured(small, captures, model):
     metrics = [SMALL_METRICS[name] for name in ("explained", "gradient_noise")]
     dsgd.train(small(model=model, fusion="never", steps=2, measure_every=1, metrics=metrics), device="cuda")
@@ -105,8 +105,9 @@ class PaddedMean(nn.Module):
         return nn.functional.avg_pool2d(x, 3, 1, 1)
 
 
-@pytest.mark.parametrize("fusion", ["always", "never"])
-@pytest.mark.parametrize("pooling", [PaddedMean(), nn.AvgPool2d(3, 1, (1, 1))], ids=["function", "layer"])
+@pytest.mark.parametrize(
+    ("pooling", "fusion"), [(PaddedMean(), "always"), (nn.AvgPool2d(3, 1, (1, 1)), "never")], ids=["function", "layer"]
+)
 def test_padded_average_pooling_never_gets_channels_last(small, watch, fusion, pooling):
     last = watch(lambda name, args: not args[1].is_contiguous() if name == "avg_pool2d_backward" else None)
     module = nn.Sequential(nn.Conv2d(1, 4, 3), nn.Conv2d(4, 4, 3), Joined(concatenate, pooling), *head(8))
@@ -147,7 +148,9 @@ def test_plain_turns_off_every_fast_path(small, watch, captures):
 
     paths = watch(path_of)
     module = nn.Sequential(nn.Conv2d(1, 4, 3), nn.Conv2d(4, 4, 3), *head(4))
-    cnn = small(task={"name": "digits", "train_size": 16, "test_size": 9}, model=module, steps=1, metrics=["accuracy"])
+    cnn = small(
+        task={"name": "digits", "train_size": 16, "test_size": 9}, model=module, n=2, steps=1, metrics=["accuracy"]
+    )
     linear = small(model="linear", n=129, batch_size=1, steps=1, metrics=())
     for plain in (True, False):
         for run in (cnn, linear):

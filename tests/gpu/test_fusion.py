@@ -32,7 +32,7 @@ def test_wide_and_recurrent_layers_take_the_loop():
     assert checked(build(), (3, shape[1])).way == "in_turn"
 
 
-@pytest.mark.parametrize(("name", "per_replica"), [("lenet", 0), ("bn16", 0), ("mlp64_dropout", 3)])
+@pytest.mark.parametrize(("name", "per_replica"), [("bn16", 0), ("mlp64_dropout", 3)])
 def test_only_the_masks_add_launches_to_a_larger_block(gpu, name, per_replica):
     build, shape = MODULES[name]
     net = checked(build(), shape)

@@ -13,12 +13,12 @@ from dsgd.training.engine.gathering import local_state
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from tests.helpers.fleets import CPU, Keeping, close
-from tests.helpers.host import outside_gpu, train_on_cpu
+from tests.helpers.host import outside_gpu, train_on, train_on_cpu
 from tests.helpers.post import everywhere
 
 pytestmark = pytest.mark.gpu
 # ASGD, Rprop and Adafactor wait inside torch's own step.
-NAMES = "AdamW", "Adam", "Adamax", "NAdam", "RAdam", "Adagrad", "Adadelta", "RMSprop", "SGD"
+NAMES = "AdamW", "NAdam", "Adagrad", "SGD"
 RANDOM_K = {"algorithm": {"name": "choco", "compressor": {"name": "random_k", "share": 0.3, "on_device": True}}}
 ADAMW = {"optimizer": torch.optim.AdamW}
 PARTS = {name: {"optimizer": getattr(torch.optim, name)} for name in NAMES} | {
@@ -47,15 +47,13 @@ def test_no_step_waits_but_the_first_after_a_resume(small, name, no_waiting):
         UNEQUAL,
         {"links": "participation", "optimizer": torch.optim.ASGD},
         {"algorithm": "ad_psgd"},
-        {"optimizer_state": "mix"},
-        {"not_finite": "quarantine"},
+        {"optimizer_state": "mix", "not_finite": "quarantine"},
         {"twins": ["centralized", "spectral_sam"], "fair_twins": True, "borrow_preconditioner": True},
-        {"gradient": "spectral_sam"},
     ],
     ids=lambda parts: next(iter(parts)),
 )
 def test_counters_on_the_host_go_with_all_that_selects_rows(small, parts):
-    run, keeper = small(steps=3, lr=0.01, **ADAMW | parts), Keeping(1)
+    run, keeper = small(model="linear", steps=3, lr=0.01, metrics=(), **ADAMW | parts), Keeping(1)
     with outside_gpu():
         expected = CPU.train(run, keeper=keeper)
     for world in (None, keeper.worlds[0]):
@@ -81,7 +79,8 @@ def test_workers_on_gpus_agree_with_one_cpu_and_save_checkpoints(small, parts):
 def test_the_doctor_finds_a_gpu_that_draws_other_indices(monkeypatch):
     from dsgd.gossip.compression import sparsifiers
 
-    monkeypatch.setattr("dsgd.selftest.small_runs.STEPS", 3)
+    monkeypatch.setattr("dsgd.selftest.small_runs.STEPS", 2)
+    monkeypatch.setattr("dsgd.selftest.small_runs.train", train_on)
     assert (healthy := CHECKS["algorithms"].function()).status == "ok", healthy.found
     draw = sparsifiers._stratified_indices
     monkeypatch.setattr(

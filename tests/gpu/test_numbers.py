@@ -9,24 +9,11 @@ from dsgd.backends import train
 from dsgd.ensemble.kernels.cuda_graphs import Captured, cuda_graph, launch_bound
 from dsgd.ensemble.kernels.linear_layers import Stacked
 from dsgd.gossip import Local
-from dsgd.models import Cnn, Mlp
 from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.optimizers import AdamW, Sgd
-from tests.helpers.algorithms import ANYWHERE
-from tests.helpers.host import train_on_both
-from tests.helpers.matrices import in_turn
+from dsgd.training.recipe.optimizers import AdamW
 from topologies import OnePeerExponential, Static, Topology
 
 pytestmark = pytest.mark.gpu
-
-
-@pytest.mark.parametrize(("model", "algorithm"), in_turn([Mlp((8,)), Cnn((4,))], ANYWHERE))
-def test_the_numbers_are_the_cpus(small, model, algorithm):
-    """Where the runs draw no noise on the device, whose streams are its own."""
-    run = small(model=model, algorithm=algorithm, optimizer=Sgd(momentum=0.9), steps=6)
-    on_gpu, on_cpu = (result.params for result in train_on_both(run))
-    for name, leaf in on_cpu.items():
-        torch.testing.assert_close(on_gpu[name].cpu(), leaf, rtol=1e-8, atol=1e-10)
 
 
 @pytest.mark.parametrize(

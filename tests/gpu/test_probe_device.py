@@ -29,9 +29,13 @@ def compared_on(monkeypatch):
     return devices
 
 
-@pytest.mark.parametrize(("trained", "asked"), [("cpu", "cuda"), ("cuda", "cpu")])
-def test_a_result_is_measured_on_another_device(trained, asked, compared_on):
-    result = dsgd.train(run_of(lambda: around(nn.BatchNorm1d(16)), steps=2), device=trained)
+@pytest.mark.parametrize(
+    ("model", "trained", "asked"),
+    [(lambda: around(nn.BatchNorm1d(16)), "cpu", "cuda"), ({"widths": [4]}, "cuda", "cpu")],
+    ids=["own", "built in"],
+)
+def test_a_result_is_measured_on_another_device(model, trained, asked, compared_on):
+    result = dsgd.train(run_of(model, steps=2), device=trained)
     assert result.measure(where, device=asked) == {"devices": asked}
     found, expected = (result.probe(examples=8, own_shards=False, device=one)["share"] for one in (asked, None))
     assert found == pytest.approx(expected, rel=1e-3)

@@ -84,12 +84,20 @@ def test_the_simulated_gpu_refuses_what_cudnn_does(gpu):
         module.eval()(x).sum().backward()
 
 
+# These repeat the evaluations, gradients and Hessian products of the other metrics many times.
+LONG = ["curvature", "smoothing", "equivalence", "uncertainty", "stability_edge", "preconditioned", "landscape"]
+
+
 @pytest.mark.parametrize(
-    ("kind", "names"), [(nn.LSTM, [*SMALL_METRICS]), (nn.GRU, ["preconditioned"])], ids=["LSTM", "GRU"]
+    ("kind", "names"),
+    [
+        pytest.param(nn.LSTM, [name for name in SMALL_METRICS if name not in LONG], id="LSTM"),
+        pytest.param(nn.GRU, LONG, id="GRU", marks=pytest.mark.thorough),
+    ],
 )
 def test_a_recurrent_module_takes_every_metric(small, kind, names):
     metrics = [replace(SMALL_METRICS[name], every=0) for name in names]
-    parts = {"task": Digits(train_size=12, test_size=10), "optimizer": "adamw", "lr": 0.01, "n": 3, "steps": 2}
+    parts = {"task": Digits(train_size=12, test_size=10), "optimizer": "adamw", "lr": 0.01, "n": 2, "steps": 2}
     run = small(model=Reader(kind), metrics=metrics, **parts)
     on_gpu, on_cpu = (result.history[-1] for result in train_on_both(run))
     # Uncertainty draws its noise on the device.

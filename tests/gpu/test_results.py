@@ -18,7 +18,6 @@ pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore:keep_best")]
 LOSS = "test_loss_mean_model"
 MODELS = {
     "built in": {"widths": [4]},
-    "layers": lambda: around(),
     "batch norm": lambda: around(nn.BatchNorm1d(16), nn.Dropout(0.1)),
     "plain way": ODD["keeps activations"][0],
 }
@@ -43,8 +42,12 @@ def loss_of(module):
         return float(F.cross_entropy(module(TEST[0].to(device_of(module))).cpu(), TEST[1]))
 
 
+def mine(module):
+    return F.cross_entropy(module(TEST[0].cuda()), TEST[1].cuda())
+
+
 def sharpness_and_share(result):
-    sharpness = result.measure("curvature", examples=8, probes=0)["lambda_max"]
+    sharpness = result.measure("stability_edge", examples=8, products=3, replicas=False)["edge_lambda_max"]
     return sharpness, result.probe(examples=8, own_shards=False)["share"]
 
 
@@ -55,12 +58,14 @@ def out(request, tmp_path):
 
 @pytest.mark.parametrize(
     ("model", "out"),
-    [("built in", "in memory"), ("built in", "in a folder"), ("batch norm", "in a folder"), ("plain way", "in memory")],
+    [("built in", "in memory"), ("batch norm", "in a folder"), ("plain way", "in memory")],
     indirect=["out"],
 )
 def test_every_method_of_a_result(model, out):
-    run = run_of(MODELS[model], steps=2, keep_best=LOSS)
+    run = run_of(MODELS[model], steps=2, keep_best=LOSS, metrics=[mine])
     result = dsgd.train(run, device="cuda", out=out)
+    for row in result.history:
+        assert row["mine"] == pytest.approx(row[LOSS], rel=1e-5)
     last = result.history[-1]
     assert device_of(result.model()) == device_of(result.model(1)) == ("cpu" if out else "cuda")
     assert loss_of(result.model()) == pytest.approx(last[LOSS], rel=1e-5)
@@ -79,26 +84,21 @@ def test_every_method_of_a_result(model, out):
 
 
 def test_a_probe_fits_the_orders():
-    result = dsgd.train(run_of(MODELS["layers"], steps=2), device="cuda")
+    result = dsgd.train(run_of(MODELS["built in"], steps=2), device="cuda")
     assert result.probe(examples=8, orders=True, pairs=8)["slopes"]
 
 
-def test_a_run_that_stops_early(out):
+def test_a_run_that_stops_early_has_the_models_state_in_python(out):
     rule = {"monitor": LOSS, "target": 100}
     run = run_of(ODD["running maximum"][0], steps=9, measure_every=2, early_stopping=rule)
     result = dsgd.train(run, device="cuda", out=out)
     assert result.history[-1]["step"] == 2
-    assert loss_of(result.model()) == pytest.approx(result.history[-1][LOSS], rel=1e-5)
-
-
-def test_the_model_has_its_state_in_python(out):
-    result = dsgd.train(run_of(ODD["running maximum"][0], steps=2), device="cuda", out=out)
     assert device_of(result.model()) == ("cpu" if out else "cuda")
     assert loss_of(result.model()) == pytest.approx(result.history[-1][LOSS], rel=1e-5)
 
 
-def test_a_module_that_holds_a_tensor_on_the_gpu(out):
-    result = dsgd.train(run_of(around(HoldsGpuTensor()), steps=2, keep_best=LOSS), device="cuda", out=out)
+def test_a_module_that_holds_a_tensor_on_the_gpu(tmp_path):
+    result = dsgd.train(run_of(around(HoldsGpuTensor()), steps=2, keep_best=LOSS), device="cuda", out=tmp_path)
     assert loss_of(result.best.model()) == pytest.approx(result.best.row[LOSS], rel=1e-5)
     expected = pytest.approx(result.history[-1][LOSS], rel=1e-5)
     assert loss_of(result.model()) == expected
@@ -115,15 +115,6 @@ def test_stacked_runs_continue_after_a_signal_and_for_more_steps(tmp_path):
     assert found.final(LOSS).available == pytest.approx(
         dsgd.sweep(runs, tmp_path, backend=on_gpu).final(LOSS).available
     )
-
-
-@pytest.mark.parametrize("model", ["built in", "batch norm"])
-def test_a_metric_function_gets_the_module_on_the_gpu(model):
-    def mine(module):
-        return F.cross_entropy(module(TEST[0].cuda()), TEST[1].cuda())
-
-    for row in dsgd.train(run_of(MODELS[model], steps=2, metrics=[mine]), device="cuda").history:
-        assert row["mine"] == pytest.approx(row[LOSS], rel=1e-5)
 
 
 @pytest.mark.usefixtures("own_parts")

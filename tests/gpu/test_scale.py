@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 import torch
+from torch import nn
 
 from benchmarks.scale import CUDA, VARIANTS, Wide, counts, counts_of, equivalence_run, over_estimate
 from dsgd.training.memory import footprint_of, layout_of
@@ -15,14 +16,19 @@ pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("gpu")]
 NARROW = partial(Wide, 128)
 
 
+def shallow():
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 1000), nn.BatchNorm1d(1000), nn.Linear(1000, 10))
+
+
 def apart(function, *args):
     """Call a function in a thread, outside the fixture's GPU."""
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(function, *args).result()
 
 
-def test_a_step_with_twins_costs_no_more_among_64_workers_than_among_8():
-    runs = [replace(equivalence_run(n, model=NARROW), metrics=()) for n in (8, 64)]
+@pytest.mark.parametrize("workers", [16, pytest.param(64, marks=pytest.mark.thorough)])
+def test_a_step_with_twins_costs_no_more_among_many_workers_than_among_8(workers):
+    runs = [replace(equivalence_run(n, model=shallow), metrics=()) for n in (8, workers)]
     few, many = (apart(counts, run) for run in runs)
     assert many["step"] <= min(26, few["step"] + 2)
     assert many["sent"] <= 8.5

@@ -10,12 +10,13 @@ import torch
 from benchmarks.simulated_gpu.faults import FAULTS
 from dsgd.selftest import gossip, small_runs, speed, user_models
 from dsgd.selftest.checks import CHECKS
+from tests.helpers.host import train_on
 from tests.helpers.waiting import DEADLINE
 
 pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("own_parts")]
 ON_ONE_CARD = [name for name, fault in FAULTS.items() if CHECKS[fault.check].cards == 1]
 LONG = ("cudnn-stays-on", "misaligned-vectors", "wrong-groups", "wrong-tf32")
-CASES = [name for name in ON_ONE_CARD if name not in LONG]
+CASES = [name for name in ON_ONE_CARD if name not in (*LONG, "misaligned-norms")]  # a small CNN shows it
 CASES += [pytest.param(name, marks=pytest.mark.thorough) for name in LONG]
 ERRORS = {
     "triton-without-compiler": "Failed to find C compiler",
@@ -33,8 +34,11 @@ def _smaller(monkeypatch):
     """The tests of the whole command, in other processes, have the true sizes."""
     monkeypatch.setattr(gossip, "COLUMNS", 1000)
     monkeypatch.setattr(gossip, "STEPS", 3)
+    monkeypatch.setattr(user_models, "REPLICAS", 2)
     monkeypatch.setattr(user_models, "LARGE_BLOCK", 5)
     monkeypatch.setattr(small_runs, "STEPS", 2)
+    monkeypatch.setattr(small_runs, "train", train_on)
+    monkeypatch.setattr(user_models, "train", train_on)
     monkeypatch.setitem(small_runs.DIGITS, "train_size", 32)
     monkeypatch.setitem(small_runs.DIGITS, "test_size", 9)
     monkeypatch.setitem(small_runs.MODELS, "ResNet", {"model": {"name": "cnn", "channels": [2]}})
@@ -65,7 +69,7 @@ def test_a_check_passes_and_finds_its_fault(name):
 
 
 @pytest.mark.usefixtures("gpu")
-@pytest.mark.parametrize("name", ["wrong-groups", "wrong-tf32"])
+@pytest.mark.parametrize("name", ["misaligned-norms", "wrong-groups", "wrong-tf32"])
 def test_a_check_of_convolutions_passes_and_finds_its_fault_in_a_small_cnn(monkeypatch, name):
     monkeypatch.setattr(user_models, "custom_run", cnn_run)
     assert_passes_and_finds(name)

@@ -29,7 +29,12 @@ BLOCKS = (0, 3), (1, 2)
 def run(small):
     task = {"name": "digits", "train_size": 64, "test_size": 20}
     return small(
-        task=task, model="cnn", steps=4, metrics=["consensus", "accuracy", "gradient_noise"], optimizer="adamw", lr=0.01
+        task=task,
+        model={"name": "cnn", "channels": [3]},
+        steps=4,
+        metrics=["consensus", "accuracy", "gradient_noise"],
+        optimizer="adamw",
+        lr=0.01,
     )
 
 
@@ -50,7 +55,7 @@ def test_a_numbered_gpu_is_taken_and_the_current_one_stays(run, tmp_path):
 
 @pytest.mark.usefixtures("gpu")
 def test_workers_whose_messages_stay_on_gpus_leave_checkpoints_and_results_on_the_host(run, monkeypatch):
-    monkeypatch.setattr("dsgd.ensemble.transfers.BLOCK", 2**14)
+    monkeypatch.setattr("dsgd.ensemble.transfers.BLOCK", 2**10)
     keeper, expected = Keeping(2), train_on_cpu(run)
 
     def work(place):
@@ -74,7 +79,7 @@ def test_workers_whose_messages_stay_on_gpus_leave_checkpoints_and_results_on_th
     ids=["packed", "gathered through the host", "mean of some"],
 )
 def test_packed_messages_and_means_of_some_cross_between_gpus(small, carrier, parts):
-    run = small(steps=4, **parts)
+    run = small(model="linear", steps=4, **parts)
 
     def work(place):
         install()

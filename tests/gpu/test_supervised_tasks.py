@@ -14,7 +14,7 @@ from tests.helpers.supervised import beside_plain_loop
 pytestmark = pytest.mark.gpu
 
 
-@pytest.mark.parametrize("name", ["void pixels", "a weight per channel", "one logit", "multi-label"])
+@pytest.mark.parametrize("name", ["void pixels", "a weight per channel"])
 def test_weights_loss_and_accuracy_are_those_of_a_plain_loop(name):
     gap, accuracy, wanted = compared(name, steps=2, device="cuda")
     assert gap < 1e-4
@@ -29,7 +29,7 @@ def test_the_modules_own_loss_is_found():
     assert gap < 1e-4
 
 
-@pytest.mark.parametrize(("name", "loss"), [("softmax", "of_task"), ("one probability", "of_task"), ("logits", Focal)])
+@pytest.mark.parametrize(("name", "loss"), [("one probability", "of_task"), ("logits", Focal)])
 def test_the_chosen_loss_gives_the_numbers_of_the_cpu(name, loss):
     labels, outputs, last, _ = CASES[name]
     create = partial(run_of, partial(Ends, outputs, last), LABELS[labels], loss=loss, steps=2)

@@ -14,19 +14,24 @@ NAMED = {f"{path.parts[-3]}-{path.stem}": path for path in PROGRAMS}
 QUICK = [
     "0.1.0-own_8",
     "0.1.0-readme_3",
-    "0.2.0-own_module",
     "0.2.0-data_1",
     "0.2.0-data_2",
     "0.2.0-python_2",
     "0.2.0-python_4",
-    "0.2.0-python_6",
     "0.2.0-python_7",
     "0.2.0-python_8",
     "0.2.0-python_9",
     "0.3.0-modules_2",
 ]
 # The quick programs and the tests of metrics and results make the same calls.
-REPEATS = ["0.1.0-readme_1", "0.2.0-python_1", "0.2.0-python_3", "0.3.0-modules_1"]
+REPEATS = [
+    "0.1.0-readme_1",
+    "0.2.0-own_module",
+    "0.2.0-python_1",
+    "0.2.0-python_3",
+    "0.2.0-python_6",
+    "0.3.0-modules_1",
+]
 OTHERS = [pytest.param(name, marks=pytest.mark.thorough) for name in NAMED if name not in QUICK + REPEATS]
 
 
@@ -44,6 +49,7 @@ def smallest(command):
     return re.sub(r"steps=\d+", "steps=3", command)
 
 
+@pytest.mark.thorough
 @pytest.mark.usefixtures("own_parts", "undrawn", "short_lanczos")
 def test_the_examples_of_the_readme(gpu, dsgd_command, capsys):
     _, (shown, printed), _ = readme.follow_in_process(dsgd_command, capsys, smallest)

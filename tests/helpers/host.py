@@ -10,6 +10,10 @@ def train_on_cpu(run):
         return dsgd.train(run, device="cpu")
 
 
+def train_on(run, device):
+    return train_on_cpu(run) if device == "cpu" else dsgd.train(run, device=device)
+
+
 def train_on_both(run):
     """Return the results of the GPU and of the CPU."""
     return dsgd.train(run, device="cuda"), train_on_cpu(run)

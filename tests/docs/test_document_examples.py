@@ -90,10 +90,15 @@ def shortened(line):
     line = re.sub(r"(?<= )steps=\d+", "steps=6 measure_every=6", line)
     line = re.sub(r"(?<= )seconds=20\b", "seconds=3", line)
     line = re.sub(r"(?<= )seconds=2\b", "seconds=1", line)
-    line = re.sub(r"(?<= )(seed=\d+,\d+)\S*", r"\1", line)
+    if "runs/both" not in line:  # a later command selects one of its seeds
+        line = re.sub(r"(?<= )(seed=\d+),\S*", r"\1", line)
+    line = re.sub(r"(?<= )(lr=[\d.]+,[\d.]+)\S*", r"\1", line)
     line = re.sub(r"(?<=\.)warmup=\d+", "warmup=2", line)
     line = line.replace("warmup_epochs=1 epochs=4", "warmup_epochs=0.2 epochs=0.4")
-    line = line.replace("--batches 64,256", "--batches 8,16 n=4")
+    line = line.replace("--batches 64,256", "--batches 16 n=4")
+    line = line.replace("n=64 topology=torus", "n=9 topology=torus")
+    line = line.replace("epsilon=2,8", "epsilon=2")
+    line = line.replace("ring,exponential n=8,16", "ring,exponential n=8")
     line = line.replace("--target 50%", "--target 12%")
     line = re.sub(r"^(dsgd equivalence .*task=digits)", r"\1 task.train_size=512 task.test_size=20", line)
     return f"{line} {FEWEST.get(line.split()[1], '')}"
@@ -105,6 +110,7 @@ def shortened_script(script):
     script = re.sub(r'"steps": \d+', '"steps": 5', script)
     script = re.sub(r"checkpoint_every=\d+", "checkpoint_every=2", script)
     script = re.sub(r"examples=\d+", "examples=8", script)
+    script = script.replace("runs, seeds=2", "runs, seeds=1")
     script = script.replace("steps=2000", "steps=40")
     return re.sub(r"(dsgd\.equivalence\(.*)points=\d+", r"\1points=1, lr_factors=()", script)
 

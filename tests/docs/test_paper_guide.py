@@ -33,6 +33,7 @@ def test_the_studies_have_runs(words):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_the_laptop_part_runs(dsgd_command, tmp_path, monkeypatch):
     shutil.copytree(ROOT / "docs" / "examples", "docs/examples")
     weights = narrow_weights(tmp_path, monkeypatch)[0]

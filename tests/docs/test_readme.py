@@ -21,7 +21,8 @@ def shortened(command):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("own_parts", "undrawn")
-def test_the_examples_print_the_rows_that_readme_shows(dsgd_command, capsys):
+def test_the_examples_print_the_rows_that_readme_shows(dsgd_command, capsys, monkeypatch):
+    monkeypatch.setattr("dsgd.study.equivalence.plan.MOST_LANCZOS_STEPS", 3)
     table, accuracy, equivalence = readme.follow_in_process(dsgd_command, capsys, shortened)
     shown, printed = table
     assert readme.missing_lines(shown.replace("(GB)", "(MB)"), printed, rel=inf) == []

@@ -33,7 +33,7 @@ def test_the_settings_are_the_authors(preset, steps, batch_size, lr):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("method", "large"), [("C-SGD, slow head", True), ("ring", True), ("exponential", False)])
+@pytest.mark.parametrize(("method", "large"), [("C-SGD, slow head", True), ("exponential", False)])
 def test_its_steps_equal_a_plain_loop_of_the_protocol(method, large, tmp_path, monkeypatch):
     assert_equals_plain_loop(method, *narrow_weights(tmp_path, monkeypatch), large=large)
 
@@ -45,7 +45,9 @@ def test_the_other_methods_differ_from_those_of_the_plain_loop_in_graph_or_optim
     assert runs["C-SGD"] == replace(slow_head, optimizer=exponential.optimizer)
     assert runs["ring, slow head"] == replace(runs["ring"], optimizer=slow_head.optimizer, twins=())
     assert runs["grid"] == replace(exponential, topology=runs["grid"].topology)
-    assert runs["grid"].schedule(0).sparse().toarray() == pytest.approx(mixing_matrix("grid").numpy(), rel=1e-7)
+    assert runs["ring"] == replace(exponential, topology=runs["ring"].topology, twins=runs["ring"].twins)
+    for graph in ("grid", "ring"):
+        assert runs[graph].schedule(0).sparse().toarray() == pytest.approx(mixing_matrix(graph).numpy(), rel=1e-7)
 
 
 @pytest.mark.thorough

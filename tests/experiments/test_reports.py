@@ -4,6 +4,7 @@
 that each refutes.
 """
 
+import json
 import re
 from dataclasses import replace
 from functools import cache
@@ -29,24 +30,31 @@ from dsgd.study.runner import Figure, find_study
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.task import Task
-from tests.helpers.committed import sentences_in
+from tests.helpers.committed import agree, claims_of, pairs_of, sentences_in
 from tests.helpers.planted.change import within
 from topologies import OnePeerExponential, Static, Topology
 
+RESULTS = Path(__file__).parents[2] / "experiments" / "results"
 PLANTED = {
     path.stem: import_module(f"tests.helpers.planted.{path.stem}")
     for path in sorted(Path(__file__).parents[1].glob("helpers/planted/*.py"))
     if path.stem != "change"
 }
-# Planting a study's histories takes longer than most of its tests, so the quick tests stay with one study.
-MARKS = {name: () if name == "equivalence" else pytest.mark.slow for name in PLANTED}
-CHANGES = [pytest.param(name, *change, marks=MARKS[name]) for name in PLANTED for change in PLANTED[name].CHANGES]
-GAPS = [pytest.param(name, *gap, marks=MARKS[name]) for name in PLANTED for gap in getattr(PLANTED[name], "GAPS", ())]
+CHANGES = [(name, *change) for name in PLANTED for change in PLANTED[name].CHANGES]
+GAPS = [(name, *gap) for name in PLANTED for gap in getattr(PLANTED[name], "GAPS", ())]
 STUDIES = {name: find_study(name) for name in PLANTED}  # each call makes another module, with caches of its own
 EXPLICIT = STUDIES["sharpness_and_generalization"].Explicit
 MEASURED = cache(EXPLICIT.measured)  # takes seconds
 # The search for a stable learning rate takes half a second, so each method keeps only its last radius.
 STUDIES["stable_sam"].STABLE = [*dict(STUDIES["stable_sam"].STABLE).items()]
+UNCOMMITTED = {"headline", "rare_synchronisation"}  # some of their planted parts have no committed results
+OTHER_DISPLAYS = {  # functions that return a table or a figure, although their names do not say so
+    "class_imbalance": ("_accuracies", "_differences", "_by_class"),
+    "drift_stream": ("_sessions",),
+    "sam_shootout": ("ranking",),
+    "sharpness_and_generalization": ("_medians",),
+    "slow_networks": ("_details",),
+}
 DENIALS = {  # a pattern of claims, and words that the answer opens with if and only if one of them is refuted
     "calibration": ("SAM: ECE", "SAM does not lower the calibration error"),
     "class_imbalance": ("ring, Few: ImbSAM above D-SGD", "does not raise it on D-SGD's ring"),
@@ -76,6 +84,11 @@ def settings(name):
 @cache
 def first_runs(name):
     return STUDIES[name].runs(settings(name))
+
+
+@cache
+def runs_after(name):
+    return STUDIES[name].runs_after(settings(name), given(planted(name)))
 
 
 @cache
@@ -112,6 +125,15 @@ def denied(name, refuted):
     return any(re.fullmatch(DENIALS[name][0], claim) for claim in refuted)
 
 
+def never_judged(name, claims):
+    """The claims that the study's committed results do not have with the same kind and criterion."""
+    summary = json.loads((RESULTS / name / "summary.json").read_text(encoding="utf-8"))
+    committed = [" ".join(claim) for claim in claims_of(summary["claims"])]
+    pairs = pairs_of(settings(name), STUDIES[name].presets["standard"])
+    today = [" ".join(claim) for claim in claims_of(claim.row() for claim in claims)]
+    return [claim for claim in today if not any(agree(claim, other, pairs) for other in committed)]
+
+
 def verdicts(name, found):
     """The names of its claims, by verdict."""
     of = {"supported": set(), "refuted": set(), "inconclusive": set()}
@@ -127,6 +149,7 @@ def _undrawn(monkeypatch, undrawn):
         for kind in {"curves", "estimates", "log_log", "surface"} & set(vars(study)):
             monkeypatch.setattr(study, kind, lambda title, *_, **__: Figure(title, "<svg/>"))
     monkeypatch.setattr(STUDIES["private_gossip"], "_figure", lambda *_: Figure("privacy", "<svg/>"))
+    monkeypatch.setattr(Results, "curves", lambda _, title, *__, **___: Figure(title, "<svg/>"))
     monkeypatch.setattr(EXPLICIT, "measured", MEASURED)
 
 
@@ -134,12 +157,13 @@ def _undrawn(monkeypatch, undrawn):
 def _verdicts_alone(name, monkeypatch, _undrawn):
     """The report of the study `name` has claims and an answer, but empty tables and figures."""
     for function in vars(STUDIES[name]):
-        if re.fullmatch(r"\w*_(table|figure)s?", function):
+        if re.fullmatch(r"\w*_(table|figure)s?", function) or function in OTHER_DISPLAYS.get(name, ()):
             monkeypatch.setattr(STUDIES[name], function, lambda *_, **__: ())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
-@pytest.mark.parametrize("name", [pytest.param(name, marks=marks) for name, marks in MARKS.items()])
+@pytest.mark.parametrize("name", PLANTED)
 def test_theory_supports_its_claims(name):
     found, report = judged(name, planted(name))
     refuted = {claim for claim, one in found.items() if one.verdict == "refuted"}
@@ -152,8 +176,11 @@ def test_theory_supports_its_claims(name):
     assert name not in DENIALS or (DENIALS[name][1] in opening) == denied(name, refuted)
     assert report.figures
     assert all("<svg" in figure.svg for figure in report.figures)
+    if name not in UNCOMMITTED:
+        assert never_judged(name, found.values()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_verdicts_alone")
 @pytest.mark.parametrize(("name", "change", "refuted"), CHANGES)
 def test_a_change_refutes_its_claims_and_no_others(name, change, refuted):
@@ -168,6 +195,7 @@ def test_every_denial_is_planted():
         assert any(denied(name, refuted) for _, refuted in PLANTED[name].CHANGES), name
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("name", "start", "metric", "claim"), GAPS)
 def test_an_unavailable_metric_leaves_its_claim_open(name, start, metric, claim):
@@ -259,8 +287,7 @@ def test_sam_is_at_its_edge_where_curvature_never_changes(gradient, ratio):
 
 @pytest.mark.slow
 def test_the_best_learning_rate_in_tuning_is_trained():
-    study, found = STUDIES["sam_shootout"], planted("sam_shootout")
-    runs = study.runs_after(settings("sam_shootout"), given(found))
+    runs = runs_after("sam_shootout")
     first = {"setting": "noisy", "place": "ring", "seed": 800}
     tuned = {key["method"]: run for key, run in runs.items() if key.fits(first)}
     rates = {name: tuned[name].learning_rate.lr for name in ("SGD", "SGD-again", "SGD-half", "SAM")}
@@ -271,8 +298,7 @@ def test_the_best_learning_rate_in_tuning_is_trained():
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["sam_shootout", "large_batches", "slow_networks", "private_gossip"])
 def test_tuning_sees_neither_the_verdicts_seeds_nor_its_test_examples(name):
-    study = STUDIES[name]
-    runs = first_runs(name) | study.runs_after(settings(name), given(planted(name)))
+    runs = first_runs(name) | runs_after(name)
     tuned = [run for label, run in runs.items() if "tuning" in str(label).split()[0]]
     others = [run for label, run in runs.items() if "tuning" not in str(label).split()[0]]
     assert not {run.seed for run in tuned} & {run.seed for run in others}
@@ -310,10 +336,10 @@ def test_a_judged_run_that_diverged_has_no_course_and_is_named():
 @pytest.mark.slow
 def test_slow_networks_judges_the_variant_and_rate_that_arrive_first_and_shows_what_is_refused():
     study = STUDIES["slow_networks"]
-    runs = study.runs_after(settings("slow_networks"), given(found := planted("slow_networks")))
+    runs = runs_after("slow_networks")
     diloco = [run for key, run in runs.items() if key.fits({"method": "DiLoCo"})]
     assert {(run.local_steps, run.learning_rate.lr) for run in diloco} == {(20, 0.05)}
-    verdict = given(found).select(part="verdict")
+    verdict = given(planted("slow_networks")).select(part="verdict")
     rows = {row[0]: row[1:] for row in study._seconds_table(settings("slow_networks"), verdict).rows}
     assert (rows["CHOCO"][3], rows["shared mask"][:2]) == ("refused", ("", ""))
     assert float(rows["shared mask"][3].split()[0]) == pytest.approx(8, rel=0.01)
@@ -322,7 +348,7 @@ def test_slow_networks_judges_the_variant_and_rate_that_arrive_first_and_shows_w
 @pytest.mark.slow
 def test_slow_networks_times_the_same_runs_with_both_all_reduces():
     study = STUDIES["slow_networks"]
-    runs = study.runs_after(settings("slow_networks"), given(planted("slow_networks")))
+    runs = runs_after("slow_networks")
     for direct, default in study.DIRECT.items():
         timed, trained = ([run for key, run in runs.items() if key.fits({"network": one})] for one in (direct, default))
         reducing = [run for run in trained if run.topology == Static(Topology("complete", run.n))]

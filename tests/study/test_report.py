@@ -284,3 +284,9 @@ def test_a_verdict_says_when_it_rests_on_something_else_than_two_tests(changed, 
     assert report.tested(claim) == text
     assert text in render_html(a_summary(claim))
     assert text in render_markdown(a_summary(claim))
+
+
+def test_a_claim_that_only_its_adjusted_p_leaves_open_says_so():
+    claim = a_claim(verdict="inconclusive", p_inside=0.08, p_outside=0.9)
+    expected = "adjusted p 0.08, not below 0.0294, although the interval does not reach the bound"
+    assert report.left_open(claim) == expected

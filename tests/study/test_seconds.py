@@ -127,6 +127,8 @@ def test_runs_that_differ_in_the_network_alone_are_trained_once(tmp_path, monkey
     networks = {"none": None, "quick": QUICK, "slow": SLOW}
     dsgd.sweep(grid(lambda network: make(networks[network]), network=["quick", "none"]), tmp_path)
     found = dsgd.sweep(grid(lambda network: make(networks[network]), network=["none", "slow"]), tmp_path)
+    again = dsgd.sweep(grid(lambda network: make(networks[network]), network=["none", "slow"]), tmp_path)
+    assert again == found
     assert len(trained) == 1
     assert found[Key(network="slow")] == dsgd.train(make(SLOW)).history
     assert SECONDS not in found[Key(network="none")][-1]

@@ -45,6 +45,11 @@ def test_the_rule(scores, best, failed, wanted):
     assert choose_rate(scores, untrained=0.1).wanted is None
 
 
+@pytest.mark.parametrize("case", ["a single rate", "none left"])
+def test_there_is_no_remark_without_a_choice(case):
+    assert choose_rate(RULE[case][0], untrained=0.1).remark == ""
+
+
 def test_a_collapse_is_judged_by_the_untrained_model():
     # 0.5 is chance for two classes, and far above it for a hundred.
     scores = {0.05: [0.8], 0.1: [0.85], 0.2: [0.9], 0.4: [0.5]}

@@ -8,7 +8,8 @@ from tests.helpers.planted.change import put
 
 CURVATURE = find_study("topology_comparison").CURVATURE
 GRAPHS = ("ring", "path", "star", "grid", "torus", "hypercube", "exponential", "binary_tree", "complete", "barbell")
-PRESET = {"preset": "standard", "seeds": 6, "seed": 0, "sizes": (16,), "graphs": GRAPHS}
+PRESET = {"preset": "standard", "seeds": 5, "seed": 0, "sizes": (16,), "graphs": GRAPHS}
+PRESET |= {"rules": ("metropolis_hastings", "lazy")}
 
 
 @cache

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[1]
 HEAVY = {"torch", "ray", "matplotlib", "sklearn", "jinja2", "cvxpy"}
 COMPILER = {"torch._dynamo", "sympy"}  # of torch: a second and more
@@ -16,7 +18,15 @@ for room in (dsgd.data, dsgd.models):
     for module in pkgutil.iter_modules(room.__path__, room.__name__ + "."):
         importlib.import_module(module.name)
 """
-REJECTED = ["run", "task=digits", "task.partition=shards", "batch_size=1000"]
+WITHOUT_TRAINING = """
+import dsgd.config, dsgd.training.engine.loop
+from dsgd.cli import main
+assert main(["--help"]) == 0
+assert main(["--version"]) == 0
+assert main(["run", "--help"]) == 0
+assert main(["list", "models"]) == 0
+assert main(["run", "task=digits", "task.partition=shards", "batch_size=1000"]) == 2
+"""
 TRAINED = ["run", "task=digits", "model=cnn", "steps=1", "batch_size=2", "topology.n=2"]
 EMPTY_FOLDER = "import os, tempfile; os.chdir(tempfile.mkdtemp())"
 
@@ -24,17 +34,11 @@ LIGHT = {  # code -> what it must not load
     "import topologies": HEAVY | {"dsgd", "scipy.sparse.linalg", "scipy.linalg"},
     "import dsgd": HEAVY | {"networkx", "numpy"},
     "import dsgd.cli": HEAVY | {"networkx", "numpy"},
-    "import dsgd.config": HEAVY,
-    "import dsgd.training.engine.loop": HEAVY,
     "import dsgd.backends": HEAVY | {"yaml"},
     "import dsgd.study, dsgd.storage.run_folder, dsgd.reports.plots, dsgd.study.report, dsgd.statistics": HEAVY
     | {"scipy", "networkx"},
     ROOMS: HEAVY | {"pydantic"},
-    "from dsgd.cli import main; assert main(['--help']) == 0": HEAVY,
-    "from dsgd.cli import main; assert main(['--version']) == 0": HEAVY,
-    "from dsgd.cli import main; assert main(['run', '--help']) == 0": HEAVY,
-    "from dsgd.cli import main; assert main(['list', 'models']) == 0": HEAVY,
-    f"from dsgd.cli import main; assert main({REJECTED}) == 2": HEAVY,
+    WITHOUT_TRAINING: HEAVY,
     "import dsgd; dsgd.train(dsgd.Run(steps=1, batch_size=4))": (HEAVY | COMPILER) - {"torch", "sklearn"},
     f"{EMPTY_FOLDER}; from dsgd.cli import main; assert main({TRAINED}) == 0": COMPILER,
 }
@@ -59,7 +63,6 @@ def test_public_names_are_imported_from_a_zip_file(tmp_path):
     assert Path(file.strip()).is_relative_to(archive)
 
 
-@pytest.mark.slow
 def test_training_and_probing_need_neither_pydantic_nor_ray_nor_the_command_line():
     code = """
 import sys

@@ -1,4 +1,4 @@
-"""Metrics take an LSTM and a GRU, which torch.func cannot enter. tests/gpu/test_refusals.py has the other metrics."""
+"""Metrics take an LSTM and a GRU, which torch.func cannot enter."""
 
 import pytest
 import torch
@@ -6,15 +6,16 @@ from torch import nn
 
 import dsgd
 from dsgd.data import Digits
+from tests.helpers.matrices import in_turn
 from tests.helpers.recurrent import SMALL_METRICS, Reader
 
 PARTS = {"task": Digits(train_size=12, test_size=10), "optimizer": "adamw", "lr": 0.01, "n": 3, "steps": 2}
 
 
 @pytest.mark.slow
-def test_a_metric_measures_a_recurrent_module(small):
-    metrics = [SMALL_METRICS[name] for name in ("stability_edge", "preconditioned", "smoothing")]
-    rows = dsgd.train(small(model=Reader(nn.GRU), metrics=metrics, **PARTS), device="cpu").history
+@pytest.mark.parametrize(("name", "kind"), in_turn(SMALL_METRICS, [nn.LSTM, nn.GRU]))
+def test_a_metric_measures_a_recurrent_module(small, name, kind):
+    rows = dsgd.train(small(model=Reader(kind), metrics=[SMALL_METRICS[name]], **PARTS), device="cpu").history
     assert rows[-1]["step"] == 2
     assert all(value == value for value in rows[-1].values())
 

@@ -1,16 +1,14 @@
-"""The options and tiers of the tests. Their common fixtures are in `tests/helpers/fixtures.py`."""
+"""The options of the tests. Their common fixtures are in `tests/helpers/fixtures.py`."""
 
 import gc
 import os
 import signal
-from collections import defaultdict
 from contextlib import suppress
+from pathlib import Path
 
-import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.helpers import machine, slow_list
-from tests.helpers.tiers import covering
+from tests.helpers import costs, machine
 
 machine.hide()
 
@@ -35,12 +33,12 @@ gc.set_threshold(50_000)
 
 def pytest_addoption(parser):
     parser.addoption("--simulated-gpu", action="store_true", help="run the tests marked gpu without a card")
-    parser.addoption("--list-slow", action="store_true", help="add the tests that take too long to tests/slow.txt")
+    parser.addoption("--costs", type=Path, metavar="FILE", help="append the CPU and elapsed seconds of each case")
 
 
 def pytest_configure(config):
-    if config.getoption("--list-slow") and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(slow_list.Recorder())
+    if file := config.getoption("--costs"):
+        config.pluginmanager.register(costs.Recorder(file))
     # With -n this process only hands out tests, and the workers would wait for its import of torch.
     if config.getoption("numprocesses", None) and not config.getoption("collectonly"):
         return
@@ -50,32 +48,6 @@ def pytest_configure(config):
         from benchmarks.simulated_gpu import install
 
         install()
-
-
-@pytest.hookimpl(tryfirst=True)  # before tests are chosen by their marks
-def pytest_collection_modifyitems(items):
-    """Mark the tests of tests/slow.txt as slow, and the cases that `covering` or `thorough_cases` defer as thorough."""
-    listed, covered = slow_list.read(), defaultdict(list)
-    for item in items:
-        if slow_list.is_slow(item.nodeid, listed):
-            item.add_marker("slow")
-        if (long := item.get_closest_marker("thorough_cases")) and item.callspec.id.startswith(long.args):
-            item.add_marker("thorough")
-        if item.get_closest_marker("covering") and not item.get_closest_marker("thorough"):
-            covered[slow_list.function_of(item.nodeid)].append(item)
-    for cases in covered.values():
-        defer_all_but_a_covering(cases)
-
-
-def defer_all_but_a_covering(cases):
-    """Leave each value of the named parameters to CI, so that a new part of a registry meets the test."""
-    marker = cases[0].get_closest_marker("covering")
-    kept = covering([{(name, repr(case.callspec.params[name])) for name in marker.args} for case in cases])
-    if "every" in marker.kwargs:
-        kept.update(range(0, len(cases), marker.kwargs["every"]))
-    for place, case in enumerate(cases):
-        if place not in kept:
-            case.add_marker("thorough")
 
 
 def pytest_collection_finish():

@@ -60,6 +60,7 @@ def probed(node):
     return node.args[1].value if is_probe and isinstance(node.args[1], ast.Constant) else None
 
 
+@pytest.mark.slow
 def test_no_trait_is_probed_where_it_is_used():
     names = {field.name for traits in all_traits() for field in fields(traits)} | {"topology", "inner"}
     probes = {(path.as_posix(), probed(node)) for path, node in source()}

@@ -63,6 +63,7 @@ def test_every_built_in_algorithm_is_known_to_oscillate_or_not():
     assert built_in ^ {*CAN_OSCILLATE} == {"adapt_then_combine", "ad_psgd"}
 
 
+@pytest.mark.slow
 def test_non_iid_drift_of_a_custom_algorithm_gives_no_warning(tmp_path):
     task = {"name": "digits", "partition": {"name": "dirichlet", "alpha": 0.1}}
     algorithm = example("periodic.py", "PeriodicAverage")()
@@ -81,6 +82,7 @@ def test_the_remedy_fits_the_run():
     assert "early_stopping" in diagnose(overfitted, {})[0].remedy
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "unstable"),
     [
@@ -122,6 +124,7 @@ def test_the_trimmed_mean_collapses_on_a_torus_and_the_remedy_helps():
     assert mended.history[-1]["test_accuracy_mean_model"] > 0.9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", [{}, {"progress": True}, {"out": "a"}], ids=str)
 def test_train_warns_a_script_that_never_prints_the_result(how, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
@@ -130,6 +133,7 @@ def test_train_warns_a_script_that_never_prints_the_result(how, tmp_path, monkey
     assert [one.filename for one in caught if ROSE in str(one.message)] == [__file__]
 
 
+@pytest.mark.slow
 def test_sweep_warns_once_and_the_warning_moves_no_csv_column(tmp_path):
     with pytest.warns(UserWarning, match=f"{ROSE} in 2 of 3 runs") as caught:
         found = dsgd.sweep([dsgd.Run(n=4, steps=3, lr=lr, algorithm="centralized") for lr in (0.1, 30, 40)], tmp_path)
@@ -142,6 +146,7 @@ def test_sweep_warns_once_and_the_warning_moves_no_csv_column(tmp_path):
     assert f"{LOSS},warning\n" in csv_of_runs(rows)
 
 
+@pytest.mark.slow
 def test_the_client_drift_of_fedavg_is_no_oscillation():
     fedavg = "task=digits task.partition=dirichlet task.partition.alpha=0.1 topology=complete local_steps=8 steps=100"
     result = dsgd.train(dsgd.load_config(None, fedavg.split()))
@@ -149,6 +154,7 @@ def test_the_client_drift_of_fedavg_is_no_oscillation():
     assert result.warnings == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_every_view_of_a_run_warns(dsgd_command, tmp_path):
     status, out, _ = dsgd_command("run", "task=digits", "n=4", "steps=3", "lr=30", "--out", "a")

@@ -128,6 +128,7 @@ def test_compose_asks_for_the_token_and_keeps_the_cluster_to_itself():
     assert all(service["networks"] == ["cluster"] for service in written["services"].values())
 
 
+@pytest.mark.slow
 def test_manifests_keep_to_the_fields_that_kuberay_has():
     schema = yaml.safe_load((ROOT / "tests" / "kuberay_schema.yaml").read_text())
     found = list(resources())
@@ -197,6 +198,7 @@ def test_images_and_versions_are_this_ones():
     assert {spec["rayVersion"] for spec in clusters()} == {pinned("ray")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", commands("dsgd"), ids=" ".join)
 def test_the_commands_of_dsgd_are_there(words):
     group = get_command(app)
@@ -209,6 +211,7 @@ def test_the_commands_of_dsgd_are_there(words):
     load(None, ["task=digits", *(word for word in arguments if "=" in word)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", commands("ray"), ids=" ".join)
 def test_the_commands_of_ray_are_there(words):
     from ray.scripts.scripts import cli

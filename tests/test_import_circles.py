@@ -5,8 +5,10 @@ import-linter's `acyclic_siblings` would miss a circle through a package's `__in
 
 import grimp
 import networkx as nx
+import pytest
 
 
+@pytest.mark.slow
 def test_no_imports_form_a_circle():
     found = grimp.build_graph("dsgd", "topologies", cache_dir=None)
     imports = nx.DiGraph({module: found.find_modules_directly_imported_by(module) for module in found.modules})

@@ -35,6 +35,7 @@ def final(run):
     return torch.cat([leaf.flatten(1) for leaf in train(run, device="cpu").params.values()], dim=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "optimizer"), in_turn([name for name in ANYWHERE if name != "consensus"], OPTIMIZERS)
 )
@@ -51,6 +52,7 @@ def test_no_mixing_is_n_independent_runs(small):
     assert float((ensemble[0] - ensemble[1]).norm()) > 1e-3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("optimizer", [Sgd(momentum=0.9, weight_decay=0.01), Sgd(momentum=0.9, nesterov=True)])
 def test_adapt_then_combine_on_the_complete_graph_is_centralized_sgd(small, optimizer):
     run = small(graph="complete", optimizer=optimizer, algorithm="centralized", steps=10)
@@ -77,6 +79,7 @@ def test_identical_data_keep_the_replicas_equal(small):
     assert train(run, device="cpu").history[-1]["consensus_distance"] < 1e-12
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(
     graph=st.sampled_from(sorted(topologies.ALL_GRAPHS)),
@@ -101,6 +104,7 @@ def topologies_dense(w):
     return w.sparse().toarray()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "gradient",
     [RandomDirection(rho=0.0), AverageDirection(rho=0.0, samples=3), WeightDiversity(samples=0), WeightDiversity()],
@@ -113,6 +117,7 @@ def test_switched_off_every_method_is_the_plain_gradient(small, gradient):
     )
 
 
+@pytest.mark.slow
 def test_m_sam_descends_a_quadratic_without_examples_to_split():
     run = Run(
         task=Task(NoData()),
@@ -140,6 +145,7 @@ def test_a_method_that_needs_classes_is_refused_a_quadratic(name):
         train(Run(task=task, model=model, gradient=GRADIENTS[name](), batch_size="full"), device="cpu")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GRADIENTS)
 def test_the_stacked_estimate_is_each_replicas_own(small, name):
     """One call for four replicas gives the rows of four calls for one."""
@@ -189,6 +195,7 @@ def test_local_steps_is_gossip_every_k_steps(small):
     assert torch.equal(final(small(local_steps=3)), final(small(topology=Periodic(ring, every=3))))
 
 
+@pytest.mark.slow
 def test_bytes_follow_the_sparsity_of_w(small):
     run = small(steps=10)
     d = final(run).shape[1]

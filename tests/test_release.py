@@ -99,6 +99,7 @@ def cuda():
     return pins(ROOT / "requirements" / "linux-x86_64-cp311-torch-cuda.txt").keys() - {"torch"}
 
 
+@pytest.mark.slow
 def test_all_that_the_core_needs_in_turn_is_locked():
     assert len(core()) > 30
     assert core() - cuda() - locked().keys() == set()

@@ -89,6 +89,7 @@ def test_an_algorithm_may_use_the_names_of_later_traits_for_something_else():
 OWN = {"attack": "sign_flip", "aggregation": "median", "seconds": 3, "attackers": (0,), "asynchronous": True}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("annotated", [True, False])
 @pytest.mark.parametrize("made", [dataclass(frozen=True), dataclass(frozen=True, init=False), lambda kind: kind])
 def test_a_subclass_of_run_may_use_the_names_of_later_settings_for_something_else(small, made, annotated):

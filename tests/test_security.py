@@ -58,6 +58,7 @@ def named(node, names):
     return names.get(node.id, node.id) if isinstance(node, ast.Name) else "?"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("room", ROOMS)
 def test_no_file_is_read_by_what_could_run_code(room):
     texts = {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in (ROOT / room).rglob("*.py")}

@@ -29,6 +29,7 @@ OBJECTS = [
 MARKING = "import pathlib; pathlib.Path('hit').mkdir()\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["model", "task", "metrics"])
 @pytest.mark.parametrize("named", OBJECTS)
 def test_rule_2_a_configuration_names_no_python_object(dsgd_command, tmp_path, named, key):
@@ -40,6 +41,7 @@ def test_rule_2_a_configuration_names_no_python_object(dsgd_command, tmp_path, n
     assert not (tmp_path / "hit").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("said", ["[own.py]", "[./own.py]", "[{file: own.py}]", "own.py", "[own]", "[/etc/passwd]"])
 def test_rule_2_plug_ins_come_by_the_command_line_alone(dsgd_command, tmp_path, own_parts, said):
     (tmp_path / "own.py").write_text(MARKING)
@@ -55,6 +57,7 @@ def nested(depth):
     return "[" * depth + "]" * depth
 
 
+@pytest.mark.slow
 def test_rule_3_a_file_of_yaml_is_bounded_in_bytes_depth_and_values(tmp_path):
     path = tmp_path / "a.yaml"
 
@@ -73,6 +76,7 @@ def test_rule_3_a_file_of_yaml_is_bounded_in_bytes_depth_and_values(tmp_path):
     assert [takes(f"[{'1,' * (MAX_NODES - 1)}]"), takes(f"[{'1,' * MAX_NODES}]")] == [True, False]
 
 
+@pytest.mark.slow
 def test_rule_3_they_are_bounded_before_anything_is_made_of_them(monkeypatch, tmp_path):
     def never(*_):
         raise AssertionError("validated")
@@ -106,6 +110,7 @@ def test_rule_3_a_run_s_name_is_a_folder_s_inside_runs(name, allowed, tmp_path, 
     assert run_folder.default_folder(name).resolve().parent == (tmp_path / "runs").resolve()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", ["...yaml", "-x.yaml", "a b;c.yaml", "é<script>.yaml", "x" * 200 + ".yaml", "..yaml"])
 def test_rule_3_a_name_taken_from_a_file_s_is_allowed_too(dsgd_command, tmp_path, file):
     (tmp_path / file).write_text("task: digits\nsteps: 1\n")

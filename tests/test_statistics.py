@@ -144,6 +144,7 @@ def test_holm_worked_by_hand():
     assert holm([]) == []
 
 
+@pytest.mark.slow
 @given(st.lists(st.floats(0, 1), min_size=1, max_size=12))
 def test_holm_keeps_the_order_and_lies_between_p_and_bonferroni(pvalues):
     adjusted = holm(pvalues)

@@ -54,6 +54,7 @@ def other_thread():
         yield pool
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("threads", [1, 2])
 def test_another_thread_keeps_its_random_numbers_and_the_run_its_bits(other_thread, monkeypatch, threads):
     monkeypatch.setattr(local, "threads_for", lambda _: threads)
@@ -114,6 +115,7 @@ class Shaking(nn.Module):
         return x * (random.random() + np.random.rand())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["model", "augment", "task"])
 def test_a_run_that_needs_the_global_generators_repeats_beside_a_thread(other_thread, where):
     parts = {
@@ -126,6 +128,7 @@ def test_a_run_that_needs_the_global_generators_repeats_beside_a_thread(other_th
     assert (random.getstate(), numpy_state()) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["file", "global hook", "patch", "loss"])
 def test_code_outside_the_model_repeats_beside_a_thread(other_thread, where, tmp_path, monkeypatch, request):
     settings, file, forward = {"model": Cnn()}, str(tmp_path / "model.pt"), nn.Linear.forward
@@ -141,6 +144,7 @@ def test_code_outside_the_model_repeats_beside_a_thread(other_thread, where, tmp
     assert same(train(**settings), train(**settings))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [np.random.PCG64, np.random.Philox])
 def test_numpy_may_have_another_bit_generator(kind, request):
     request.addfinalizer(partial(np.random.set_bit_generator, np.random.get_bit_generator()))

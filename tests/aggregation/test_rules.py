@@ -39,6 +39,7 @@ def way(request, monkeypatch):
     monkeypatch.setattr(quick, "LONG_ROW", 0 if request.param == "quick" else 2**62)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rule", "topology", "expected"), OUTPUTS)
 def test_other_peoples_outputs(way, rule, topology, expected):
     found = gossiped(waves(7, 3), rule, topology, attack=LittleIsEnough(attackers=(5, 6), z=1.5))
@@ -70,6 +71,7 @@ def test_a_huge_message_acts_like_a_large_one_and_rounds_nothing_away(way, rule)
     assert np.abs(gossip(huge)[:5]).max() < 2
 
 
+@pytest.mark.slow
 def test_the_bounds_of_the_trimmed_mean_the_median_and_cs_plus():
     draw = np.random.default_rng(0)
     trimmed, median, clipped = (gossip_of((9, 2), rule) for rule in (TrimmedMean(2), Median(), CsPlus(2)))
@@ -107,6 +109,7 @@ def test_the_comparisons_leave_the_middle_values(m):
     assert given.equal(x)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", [WeightedMean(), *RULES], ids=repr)
 def test_a_message_that_is_not_finite_is_lost(way, rule):
     x, attack = waves(7, 3), LittleIsEnough(attackers=(0,))
@@ -125,7 +128,8 @@ def test_a_replica_with_too_few_messages_keeps_its_vector(rule, least):
         assert (found == x).all() == (heard < least)
 
 
-@pytest.mark.parametrize("compiled", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("compiled", [False, True])
 @pytest.mark.parametrize("rule", [WeightedMean(), *RULES], ids=repr)
 def test_the_quick_way_and_blocks_agree_with_one_call_on_unequal_degrees(monkeypatch, rule, compiled):
     x = waves(12, 5000 if compiled else 50)

@@ -122,6 +122,7 @@ def test_warnings_before_the_run(small, settings, words):
         check_mixing(small(**{"graph": "complete", "n": 6} | settings))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [

@@ -28,6 +28,7 @@ def assert_agrees(name):
     np.testing.assert_allclose(found, AUTHORS[name]["parameters"], rtol=0, atol=1e-12)  # the file has 12 decimals
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in AUTHORS if name != WITH_MEAN])
 def test_it_ends_where_the_authors_code_ends(name):
     assert_agrees(name)

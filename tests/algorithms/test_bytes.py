@@ -36,6 +36,7 @@ def numbers_sent(run):
     return dsgd.train(run).history[-1]["bytes_sent"] / 8
 
 
+@pytest.mark.slow
 def test_the_table_of_the_page_holds():
     words = "task=digits task.train_size=64 model.widths=[8] topology.graph=complete steps=8 batch_size=4 dtype=float64"
     found = {row: numbers_sent(dsgd.load_config(overrides=f"{words} {row}".split())) / D for row in TABLE}
@@ -43,6 +44,7 @@ def test_the_table_of_the_page_holds():
     assert found == {row: int(vectors) for row, vectors in TABLE.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "numbers"),
     [
@@ -62,6 +64,7 @@ def test_a_step_costs_what_it_sends(small, settings, numbers):
     assert numbers_sent(small(steps=1, **settings)) == numbers
 
 
+@pytest.mark.slow
 def test_the_setting_changes_no_trained_number(small):
     edges, reduced = (dsgd.train(small("complete", all_reduce=one)) for one in (False, True))
     torch.testing.assert_close(dict(edges.params), dict(reduced.params), rtol=0, atol=0)
@@ -73,6 +76,7 @@ def test_stacked_runs_count_by_their_own_graphs(small):
     assert [result.history[-1]["bytes_sent"] for result in results] == [2 * 8 * D * 8, 2 * 6 * D * 8]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", [*(name for name in ALL_ALGORITHMS if name != "dsgd"), Weighed()], ids=str)
 def test_a_dry_run_knows_the_bytes(small, algorithm):
     graph = "complete" if algorithm in ("diloco", "noloco", "sparse_loco", "compressed_diloco") else "path"

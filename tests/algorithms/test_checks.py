@@ -36,6 +36,7 @@ def growth(W, steps=2000):
     return np.exp(total / steps)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("graph", ALL_GRAPHS)
 def test_d2_is_refused_exactly_where_replicas_would_drift_apart(small, graph, recwarn):
     run = small(graph, 16, algorithm="d2")
@@ -75,6 +76,7 @@ def test_a_run_that_cannot_work_is_refused(small, knob, settings):
     assert "expected" in str(found.value)
 
 
+@pytest.mark.slow
 def test_d2_trains_on_the_default_ring_with_a_warning():
     with pytest.warns(UserWarning, match=r"^algorithm: got d2 .* -1/3.* exact_diffusion"):
         first, *_, last = dsgd.train(dsgd.Run(algorithm="d2", steps=40)).history

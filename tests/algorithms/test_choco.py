@@ -80,6 +80,7 @@ def test_the_window_of_the_authors_problem(gamma, spread):
     assert spreads(TopK(0.01), gamma, [1000])[0] == pytest.approx(spread, rel=0.04)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("every", [1, 2])
 def test_without_compression_it_is_d_sgd_of_its_order(order, every):
@@ -94,6 +95,7 @@ def test_own_starts_are_sent_from_zero():
     np.testing.assert_allclose(found, end(plain, 5), rtol=0, atol=1e-14)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "order"), [*zip(COMPRESSORS, ORDERS * 5, strict=False)])
 def test_the_mean_takes_the_mean_gradients_step_whatever_is_sent(name, order):
     x = np.array([*path(quadratic(algorithm=Choco(COMPRESSORS[name](), 0.2, order), gradient=ClosedForm()), 8)])

@@ -56,6 +56,7 @@ def test_dac_has_at_most_30_lines():
     assert len(text[text.index("@dsgd.register") :].splitlines()) <= 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("links", LINKS)
 def test_dac_has_the_numbers_and_bytes_of_a_plain_loop(links):
     run = dac_run(links=LINKS[links])
@@ -65,12 +66,14 @@ def test_dac_has_the_numbers_and_bytes_of_a_plain_loop(links):
     assert result.history[-1]["bytes_sent"] == sum(map(len, messages)) * message_bytes(problem)
 
 
+@pytest.mark.slow
 def test_dac_takes_the_neighbours_that_a_sparse_graph_has():
     same = {"topology": "random_matching", "links": CHURN, "batch_size": 8}
     chosen, mixed = (dsgd.train(small_run(algorithm=one, **same)) for one in (Dac(), "combine_then_adapt"))
     assert gap(flat(chosen), flat(mixed)) < 1e-14
 
 
+@pytest.mark.slow
 def test_dac_is_the_same_on_workers_of_which_some_have_nobody_present():
     run = dac_run(links=[LOSSY, CHURN], steps=6)
 
@@ -86,6 +89,7 @@ def test_dac_is_the_same_on_workers_of_which_some_have_nobody_present():
     assert [(one.bytes_sent, one.traffic) for one in parts] == [(whole.bytes_sent, whole.traffic)] * 3
 
 
+@pytest.mark.slow
 def test_dac_under_churn_on_two_processes_equals_the_plain_loop(dsgd_command, own_parts):
     Path("dac.py").write_text(source_of("dac.py"))
     settings = "task=digits task.partition=dirichlet topology=complete n=6 dtype=float64 steps=8 links=participation"
@@ -100,6 +104,7 @@ def test_dac_under_churn_on_two_processes_equals_the_plain_loop(dsgd_command, ow
     assert result.history[-1]["bytes_sent"] == sum(map(len, messages)) * message_bytes(problem)
 
 
+@pytest.mark.slow
 def test_the_clock_times_the_chosen_edges_also_from_a_resumed_folder(tmp_path):
     run = dac_run(network=NETWORK)
     problem = Problem(run)
@@ -122,6 +127,7 @@ def test_a_damaged_record_of_peers_is_named():
         chosen_edges("chosen:AAAA", 6)
 
 
+@pytest.mark.slow
 def test_a_budget_of_seconds_ends_the_run_and_can_be_extended(tmp_path):
     timeline = dsgd.clock(dsgd.train(dac_run(network=NETWORK, steps=20))).seconds
     for seconds in (15, 30):

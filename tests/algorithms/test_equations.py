@@ -105,6 +105,7 @@ def followed(run, equations):
 TRACKING = (diging, gradient_tracking, momentum_tracking)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("equations", [extra, exact_diffusion, *TRACKING, qg_dsgdm, decentlam])
 def test_it_is_its_papers_algorithm(equations):
     assert followed(quadratic(algorithm=equations.__name__), equations) < 1e-13
@@ -122,6 +123,7 @@ def test_each_gradient_keeps_its_own_learning_rate(equations):
     assert followed(run, equations) < 1e-13
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("equations", TRACKING)
 @pytest.mark.parametrize("schedule", [OnePeerExponential(N), RandomMatching(Topology("complete", N))])
 def test_tracking_follows_every_schedule(equations, schedule):
@@ -157,6 +159,7 @@ def slowmo(x, run, mix, t, m):
     return x - lr * m, m
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("equations", "topology"),
     [(diloco, "complete"), (noloco, RandomMatching(Topology("complete", N))), (slowmo, "complete"), (diloco, "ring")],
@@ -180,6 +183,7 @@ def led(x, local, c, W, lr):
     return (local + W @ local) / 2, c + (local - W @ local) / (2 * lr)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", [5, 16])
 @pytest.mark.parametrize(("name", "equations"), [("gradient_tracking", k_gt), ("exact_diffusion", led)])
 def test_corrections_come_from_the_whole_round(name, equations, steps):
@@ -193,6 +197,7 @@ def test_corrections_come_from_the_whole_round(name, equations, steps):
         np.testing.assert_allclose(found, x, rtol=0, atol=1e-13)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "momentum"), [("slowmo", 0.7), ("decentlam", 0.9), ("qg_dsgdm", None)])
 def test_on_the_complete_graph_it_is_one_model_with_momentum(name, momentum):
     alone = {"optimizer": {"momentum": momentum}} if momentum else {"algorithm": name}
@@ -214,12 +219,14 @@ PAIRS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("one", "other", "settings"), PAIRS)
 def test_special_cases_are_other_algorithms(one, other, settings):
     pairs = zip(*(path(quadratic(algorithm=name, **settings), STEPS) for name in (one, other)), strict=True)
     assert max(np.abs(a - b).max() for a, b in pairs) < 1e-13
 
 
+@pytest.mark.slow
 def test_one_replica_alone_takes_sgds_steps():
     plain = list(path(quadratic("path", n=1, algorithm="consensus"), STEPS))
     for name in ("extra", "exact_diffusion", "d2", "diging", "gradient_tracking", "relay_sgd"):

@@ -55,6 +55,7 @@ def plain_loop(run, model, fragments, delay=0, keep=0.0, decay=0.9):
     return torch.cat([torch.stack(tensor).flatten(1) for tensor in fast], dim=1).detach()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "loop"),
     [

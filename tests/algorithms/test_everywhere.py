@@ -39,6 +39,7 @@ def assert_same(one, other):
     assert other.history[-1]["bytes_sent"] == one.history[-1]["bytes_sent"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "shared"), [(name, False) for name in SENT] + [pytest.param(name, True, marks=ON_LINUX) for name in SHARED]
 )
@@ -54,11 +55,13 @@ def test_workers_and_batches_agree(small, name, shared):
         assert_same(alone, LocalBackend("cpu").train_pack(runs, [()] * 3)[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_it_goes_on_after_a_stop(small, name, tmp_path):
     assert_goes_on(run_of(small, name, local_steps=2, steps=12), tmp_path / "run", [7])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["extra", "gradient_tracking", "momentum_tracking", "slowmo", "relay_sgd", "push_sum", "overlapped_gossip"]
 )
@@ -106,6 +109,7 @@ def test_a_round_survives_the_loss_of_a_replica(small):
     torch.testing.assert_close(others, others[:1].expand_as(others), rtol=0, atol=1e-14)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["diloco", "slowmo", "gradient_tracking"])
 def test_rounds_of_post_local_gossip_are_those_of_periodic_gossip(small, algorithm):
     """From the first step on they are the same run; before `start` every step ends a round."""

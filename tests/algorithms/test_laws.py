@@ -39,6 +39,7 @@ def away(run, steps):
     return np.abs(end(run, steps) - best()).max()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [*EXACT, "adapt_then_combine", "qg_dsgdm"])
 def test_exact_algorithms_and_no_others_reach_the_minimum(name):
     if ALL_ALGORITHMS[name].facts.exact:
@@ -87,6 +88,7 @@ def test_quasi_global_momentum_has_the_limit_of_d_sgd():
     np.testing.assert_allclose(heavy, plain, rtol=0, atol=1e-7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["consensus", "adapt_then_combine", "extra", "exact_diffusion", "diging", "gradient_tracking"]
 )

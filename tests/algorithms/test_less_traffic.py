@@ -176,6 +176,7 @@ def test_they_are_gathered_until_an_all_reduce_of_whole_vectors_costs_less(small
 AWAY = {"name": "table", "absent_in": [[0, 2, 15], [5, 9, 22]]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "graph", "links"),
     [

@@ -84,6 +84,7 @@ def test_a_neighbour_in_quarantine_is_replaced_by_the_replica_itself():
     assert vectors[:, [0, 1, 3, 4], 0].T.tolist() == [[1, 4], [0, 1], [3, 4], [0, 3]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [{"graph": "star"}, {"graph": "exponential", "local_steps": 3}, {"model": Mlp((8,), norm="batch")}],
@@ -94,6 +95,7 @@ def test_their_weighted_sum_is_gossip_with_its_bytes(small, settings):
     assert_same(dsgd.train(gossip), dsgd.train(summed))
 
 
+@pytest.mark.slow
 def test_a_median_is_the_same_alone_stacked_and_between_workers(small):
     run = small(n=N, algorithm=Median())
     alone = dsgd.train(run)

@@ -70,6 +70,7 @@ def test_it_equals_a_plain_pytorch_loop(network):
         torch.testing.assert_close(found[0].running_mean, model[0].running_mean, rtol=0, atol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("network", NETWORKS)
 def test_one_local_step_is_consensus(network):
     runs = [quadratic(algorithm=name, steps=6, **NETWORKS[network]) for name in (NAME, "consensus")]
@@ -179,6 +180,7 @@ def bowl(H, curvature=1.0, topology=RING, **settings):
     return dsgd.Run(model=model, topology=topology, local_steps=H, **usual | settings)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("H", "limit"), [(1, 0.667), (5, 0.197), (20, 0.0534)])
 def test_the_threshold_of_an_even_ring(H, limit):
     row = dsgd.train(bowl(H, (1.0, 0.5), metrics=[{"name": "stability_edge", "examples": 2}])).history[-1]
@@ -190,11 +192,12 @@ def test_the_threshold_of_an_even_ring(H, limit):
 LAZY, COMPLETE = {"graph": "ring", "n": 4, "weights": "lazy"}, {"graph": "complete", "n": 5}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("H", "topology", "sgd", "gradient"),
     [
-        pytest.param(5, RING, {}, "plain", marks=pytest.mark.slow),
-        pytest.param(5, RING, {"momentum": 0.9}, "plain", marks=pytest.mark.slow),
+        (5, RING, {}, "plain"),
+        (5, RING, {"momentum": 0.9}, "plain"),
         pytest.param(20, RING, {"momentum": 0.9}, "plain", marks=pytest.mark.thorough),
         pytest.param(
             4, RING, {"momentum": 0.8, "nesterov": True, "weight_decay": 0.1}, "plain", marks=pytest.mark.thorough

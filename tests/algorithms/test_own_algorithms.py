@@ -91,6 +91,7 @@ def test_the_mean_follows_the_mean_gradient_and_both_vectors_are_counted(small):
     assert after.bytes_sent == 2 * advanced(small(), 6).bytes_sent
 
 
+@pytest.mark.slow
 def test_it_trains_in_batches_between_workers_and_after_a_stop(small, tmp_path):
     run = small(algorithm=Tracking(noise=1e-3))
     alone = LocalBackend("cpu").train(run)

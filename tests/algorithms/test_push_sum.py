@@ -68,6 +68,7 @@ def test_it_takes_the_papers_steps():
         np.testing.assert_allclose(memory["mass"], mass, rtol=0, atol=1e-14)
 
 
+@pytest.mark.slow
 def test_the_models_reach_the_true_mean_and_the_sums_do_not():
     (first, _), *_, (z, memory) = states(run := directed(), 150)
     np.testing.assert_allclose(z, np.tile(first.mean(0), (N, 1)), rtol=0, atol=1e-12)
@@ -98,6 +99,7 @@ def test_with_a_doubly_stochastic_w_it_is_adapt_then_combine(graph):
     np.testing.assert_allclose(*(end(run, 20) for run in runs), rtol=0, atol=1e-14)
 
 
+@pytest.mark.slow
 def test_a_replica_that_hears_nobody_keeps_its_model_in_float32():
     """By the paper it halves its mass in each step, and float32 ends at 2^-149."""
     run = directed(links=Table(absent_in=((6, 0, 500),)), dtype="float32")
@@ -107,6 +109,7 @@ def test_a_replica_that_hears_nobody_keeps_its_model_in_float32():
     np.testing.assert_allclose(z[7], first[7], rtol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:topology. got a graph on which")
 def test_a_graph_that_starves_a_replica_is_announced_and_only_failures_depart_from_the_paper():
     back = nx.DiGraph([*nx.cycle_graph(N, nx.DiGraph).edges, *((j, 0) for j in range(1, N))])

@@ -40,6 +40,7 @@ def assert_same(one, other):
     assert one.bytes_sent == other.bytes_sent
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("graph", "n"), TREES)
 def test_a_run_in_groups_is_the_same_and_its_memory_is_converted(small, graph, n):
     run = small(graph, n, algorithm="relay_sgd")
@@ -78,6 +79,7 @@ def test_a_star_keeps_two_ensembles_and_makes_no_groups(small, monkeypatch):
         assert sum(one.numel() for one in state.memory["algorithm"].values()) == 2 * 23 * (state.params.layout.d + 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", [RelaySgd(), InGroups()], ids=["by edges", "in groups"])
 def test_workers_continue_either_memory_and_send_one_message_each_way(small, algorithm):
     run, blocks = small("binary_tree", 7, algorithm="relay_sgd"), ((0, 1, 3, 4), (2, 5, 6))  # one edge between them

@@ -57,6 +57,7 @@ def dropout_net(shape, classes):
     return nn.Sequential(nn.Flatten(), nn.Linear(64, 5), nn.BatchNorm1d(5), nn.Dropout(0.3), nn.Linear(5, classes))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -82,6 +83,7 @@ def test_a_loss_changes_no_state_even_where_it_is_not_finite(settings):
     assert asking.answers[-1][1].isnan().all()
 
 
+@pytest.mark.slow
 def test_the_loss_at_the_own_parameters_is_the_running_loss():
     algorithm = Asking(lambda state, step: step.loss(state.params))
     result = dsgd.train(
@@ -90,6 +92,7 @@ def test_the_loss_at_the_own_parameters_is_the_running_loss():
     assert float(algorithm.answers[-1].mean()) == pytest.approx(result.history[-1]["running_loss"], rel=1e-12)
 
 
+@pytest.mark.slow
 def test_a_loss_is_refused_under_differential_privacy_and_for_other_shapes():
     private = {"task": {"name": "digits", "partition": "shards"}, "batch_size": 4}
     private["gradient"] = {"name": "dp_sgd", "noise_multiplier": 1.0}
@@ -126,6 +129,7 @@ def last_table(run, communicator):
     return last_state(run, communicator).memory["algorithm"]["table"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -163,6 +167,7 @@ class Overlapping:
         return state.at(own.like(own.matrix + (vectors * weights[..., None]).sum(dim=0) + update.matrix))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("links", [None, CHURN], ids=["reliable", "churn"])
 def test_parameters_that_were_sent_ahead_can_be_read_one_by_one_on_workers(links):
     run = small_run(algorithm=Overlapping(), links=links, steps=4)
@@ -174,6 +179,7 @@ def test_parameters_that_were_sent_ahead_can_be_read_one_by_one_on_workers(links
     assert gap(torch.cat(everywhere([(0, 1, 2), (3, 4), (5,)], parameters)), expected) < 1e-14
 
 
+@pytest.mark.slow
 def test_stacked_runs_number_their_own_nodes(tmp_path):
     def senders(state, step):
         return step.n, step.nodes, step.neighbours(state.params).senders
@@ -218,6 +224,7 @@ class Sometimes:
         return state.at(step.average(mixed) if averages else mixed)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error:seconds")
 @pytest.mark.parametrize("settings", [{}, {"local_steps": 3, "links": CHURN}], ids=["plain", "local steps and churn"])
 def test_a_custom_algorithm_takes_the_steps_that_fit_a_budget(settings):
@@ -234,6 +241,7 @@ def test_a_budget_that_the_training_breaks_gives_a_warning():
         dsgd.train(small_run(algorithm=Sometimes(by_loss=True), network="wan", steps=None, seconds=0.3))
 
 
+@pytest.mark.slow
 def test_a_budget_follows_a_constant_learning_rate_and_warns_of_a_schedule_that_changes_the_messages():
     algorithm = Asking(lambda state, step: step.at.lr < 0.08 and step.average(state.params))
     same = {"algorithm": algorithm, "network": "wan", "steps": None, "seconds": 1}

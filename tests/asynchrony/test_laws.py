@@ -46,12 +46,14 @@ def no_data(curvature=0.0, **settings):
     return small_run(**{"task": NoData(), "model": model, "batch_size": "full", "gradient_noise": 1.0} | settings)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_it_trains_as_a_plain_loop_over_the_events(name):
     run = small_run(**CASES[name][0])
     assert gap(dsgd.train(run), by_plain_loop(run, **CASES[name][1])) < 1e-12
 
 
+@pytest.mark.slow
 def test_a_large_model_does_too(monkeypatch):
     monkeypatch.setattr(pairs, "COLUMNS", 100)
     settings, judged = CASES["momentum and a schedule"]
@@ -89,13 +91,14 @@ def test_a_random_pair_keeps_all_but_one_in_n_minus_1_of_the_spread():
     assert np.mean(kept) == pytest.approx(1 - 1 / (n - 1), abs=1e-15)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("turns", "step_times"),
     [
-        pytest.param([0], ["1 s"], marks=pytest.mark.slow),
+        ([0], ["1 s"]),
         ([0, 1], ["1 s", "1.0001 s"]),
         ([0, 0, 1], ["1 s", "2.0001 s"]),
-        pytest.param([0, 0, 0, 1], ["1 s", "3.0001 s"], marks=pytest.mark.slow),
+        ([0, 0, 0, 1], ["1 s", "3.0001 s"]),
     ],
     ids=["age 0", "age 1", "age 2", "age 3"],
 )
@@ -119,6 +122,7 @@ def test_old_gradients_diverge_at_the_rate_that_the_order_of_events_gives(turns,
     assert math.log(ends[1]) / cycles == pytest.approx(math.log(radius(1.3 * limit)), rel=0.25)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [{"gradient": "random_direction"}, {"gradient": {"name": "look_sam", "k": 2}}, {"gradient": "vasso"}],

@@ -43,6 +43,7 @@ def worlds_of(run, place=None, spend=False):
     return worlds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SETTINGS)
 def test_workers_and_a_continued_run_agree(name):
     run = small_run(steps=3, **SETTINGS[name])
@@ -73,6 +74,7 @@ def test_a_step_overwrites_no_state_that_somebody_has_seen():
     assert worlds[5].ensemble.params.matrix is worlds[6].ensemble.params.matrix
 
 
+@pytest.mark.slow
 def test_the_network_belongs_to_the_run(tmp_path, monkeypatch):
     table = tmp_path / "nodes.csv"
     table.write_text("step_time\n1 s\n2 s\n3 s\n1 s\n9 s\n")
@@ -155,6 +157,7 @@ def by_seconds(seconds=1, **settings):
     return small_run(**{"steps": None, "seconds": seconds, "network": SLOW_NODE} | settings)
 
 
+@pytest.mark.slow
 def test_a_budget_holds_the_steps_that_end_within_it():
     run = by_seconds(learning_rate="cosine")
     assert (run.steps, replace(run, algorithm="consensus").steps) == (82, 10)  # 4 x 100 + 10 gradients, and 5 x 10

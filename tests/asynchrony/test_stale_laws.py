@@ -54,20 +54,24 @@ def check_equals_synchronous(**settings):
     assert stale.history[-1]["message_age"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "case"), [*in_turn(ORDERS, CASES), ("consensus", "local steps")])
 def test_law_1_without_delay_a_run_is_synchronous(algorithm, case):
     check_equals_synchronous(algorithm=algorithm, **CASES[case])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["qg_dsgdm", "decentlam", "noloco"])
 def test_law_1_holds_for_algorithms_with_memory(algorithm):
     check_equals_synchronous(algorithm=algorithm, local_steps=2, links=LOSSY)
 
 
+@pytest.mark.slow
 def test_law_1_holds_for_running_statistics_that_follow_the_update():
     check_equals_synchronous(algorithm="adapt_then_combine", model={"name": "mlp", "widths": [8], "norm": "batch"})
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:max_staleness")
 @pytest.mark.parametrize(
     ("order", "latency", "limit", "every"),
@@ -98,6 +102,7 @@ REPEATED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["batch norm", "ad_psgd"])
 def test_law_3_resumed_and_swept_runs_have_the_same_bits(case, tmp_path):
     run = small_run(**REPEATED[case])
@@ -111,6 +116,7 @@ def test_law_3_resumed_and_swept_runs_have_the_same_bits(case, tmp_path):
     assert dsgd.clock(tmp_path / "run").at(run.steps) == whole.history[-1]["simulated_seconds"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["swift under attack", "ad_psgd"])
 def test_law_3_two_processes_have_the_same_bits(case):
     run = small_run(**REPEATED[case])
@@ -146,6 +152,7 @@ def with_age(age, algorithm="consensus", **settings):
     return small_run(algorithm=algorithm, network=network, **usual | settings)
 
 
+@pytest.mark.slow
 def test_law_4_a_fixed_age_slows_the_mean_down():
     age = 3
     first, later = (dsgd.train(with_age(age, steps=steps, gradient=Parabola(slope=-1.0))) for steps in (60, 80))
@@ -162,6 +169,7 @@ def test_law_5_fast_nodes_do_not_move_the_fixed_point():
     assert abs(train(**same, network=network, algorithm="ad_psgd").mean() - exact.mean()) > 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("age", "algorithm", "topology", "threshold"),
     [(1, "consensus", "complete", 2 / 8), (1, "adapt_then_combine", "ring", 2)],
@@ -179,6 +187,7 @@ def test_law_6_runs_grow_above_the_predicted_threshold_alone(age, algorithm, top
     assert growth(1.2) > 1.2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "threshold"),
     [
@@ -193,6 +202,7 @@ def test_law_6_the_threshold_falls_only_if_a_message_can_be_late(settings, thres
     assert dsgd.train(run).history[-1]["edge_predicted"] == pytest.approx(threshold)
 
 
+@pytest.mark.slow
 def test_law_7_the_variance_follows_the_transfer_function():
     age = 3
     z = np.exp(2j * np.pi * np.arange(4096) / 4096)
@@ -202,6 +212,7 @@ def test_law_7_the_variance_follows_the_transfer_function():
     assert float(flat(dsgd.train(run)).var(dim=0, correction=0).mean()) == pytest.approx(predicted, rel=0.03)
 
 
+@pytest.mark.slow
 def test_law_8_ad_psgd_keeps_its_bits_where_nothing_fails():
     """tests/released continues its checkpoints, and test_laws.py compares it with a plain loop."""
     same = {"algorithm": "ad_psgd", "network": UNEQUAL | {"spread": 0.3, "bandwidth": "5 kB/s"}}
@@ -210,6 +221,7 @@ def test_law_8_ad_psgd_keeps_its_bits_where_nothing_fails():
     assert lucky.history == reliable.history
 
 
+@pytest.mark.slow
 def test_law_8_ad_psgd_preserves_the_mean_under_failures():
     same = {"algorithm": "ad_psgd", "network": UNEQUAL, "gradient": Parabola(), "starts": "own"}
     start = train(**same, local_steps=99)
@@ -232,6 +244,7 @@ class Pushes:
         return Sparse(csr_array(w / w.sum(axis=1, keepdims=True)))
 
 
+@pytest.mark.slow
 def test_gossip_learning_reproduces_a_trace_of_gossipy():
     """gossipy at ea85ab1 on this problem: PUSH, MERGE_UPDATE, delta 1, ConstantDelay(2), drop_prob 0.2."""
     trace = "440253 43---1 -2-104 355120 13450- --5--3 453-5- 140-32 2-0-51 225400 354024 -05251"

@@ -74,6 +74,7 @@ class Sending:
         return state
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "order", "every"),
     [(Counting(), "adapt_then_combine", 3), (Early(), "consensus", 3)],
@@ -86,6 +87,7 @@ def test_a_custom_algorithm_counts_its_own_turns_and_equals_the_plain_loop(algor
     assert dsgd.clock(run).at(run.steps) == second
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("early", [False, True])
 def test_an_algorithm_that_ignores_the_step_has_the_same_result_in_fewer_passes(early):
     def result_and_passes(ignores):
@@ -106,6 +108,7 @@ def test_an_algorithm_that_ignores_the_step_has_the_same_result_in_fewer_passes(
     assert few < many
 
 
+@pytest.mark.slow
 def test_consensus_in_one_pass_equals_consensus_level_by_level():
     settings = {"local_steps": 2, "local_parameters": ["output.*", "norm1.running_var"]}
     same = {"model": BATCH_NORM, "network": JITTER, "max_staleness": 1, "links": CHURN, "batch_size": 4, **settings}
@@ -113,6 +116,7 @@ def test_consensus_in_one_pass_equals_consensus_level_by_level():
     assert gap(built_in, custom) < 1e-13
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -143,6 +147,7 @@ def test_workers_agree_with_one_process(settings):
     assert gap(torch.cat(everywhere([(0, 1, 2), (3, 4), (5,)], last_state)), last_state(Local(6))) < 1e-13
 
 
+@pytest.mark.slow
 def test_a_torch_optimizer_begins_at_a_nodes_first_update_which_may_follow_its_first_turn():
     same = {"algorithm": example("gossip_learning.py", "GossipLearning")(), "network": UNEQUAL, "max_staleness": 8}
     ours, theirs = {"name": "sgd", "momentum": 0.9}, partial(torch.optim.SGD, momentum=0.9)
@@ -156,6 +161,7 @@ def test_vectors_in_bfloat16_can_be_mixed():
     assert mixed[-1].flatten().tolist() == pytest.approx([2, 1, 2, 3, 4, 3], abs=0.05)
 
 
+@pytest.mark.slow
 def test_a_subclass_keeps_its_own_max_staleness_and_resumes(tmp_path):
     @dataclass(frozen=True)
     class Mine(dsgd.Run):
@@ -230,6 +236,7 @@ def test_privacy_counts_the_gradients_of_present_nodes_alone():
     assert sum(taken) < len(turns)
 
 
+@pytest.mark.slow
 def test_ad_psgd_counts_lost_messages_and_none_of_absent_nodes():
     def sent(links):
         return dsgd.train(small_run(algorithm="ad_psgd", links=links, batch_size=2)).history[-1]["bytes_sent"]
@@ -238,6 +245,7 @@ def test_ad_psgd_counts_lost_messages_and_none_of_absent_nodes():
     assert 0 < sent(CHURN) < 0.7 * sent(None)
 
 
+@pytest.mark.slow
 def test_the_run_says_how_stale_its_messages_are_and_warns_if_they_expire():
     run = small_run(network={"step_time": "1 s", "latency": "2.5 s"}, max_staleness=2)
     assert workload(run) == {"messages": "mean age 2 until step 12, 0% arrive older than max_staleness"}
@@ -273,6 +281,7 @@ def test_the_limit_and_the_network_identify_a_run():
         dsgd.clock(runs[2], "lan")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
@@ -313,6 +322,7 @@ def test_messages_that_the_clock_has_not_planned_are_refused(send, message):
         dsgd.train(small_run(algorithm=Sending(send), max_staleness=2))
 
 
+@pytest.mark.slow
 def test_the_steps_of_epfl_s_swift_table():
     for case, (steps, _) in swift_table.PUBLISHED.items():
         assert swift_table.run_of(*case).steps == pytest.approx(steps, rel=0.02)

@@ -64,6 +64,7 @@ def test_on_the_complete_graph_each_receiver_gets_what_byzfl_sends_its_server(at
     np.testing.assert_allclose([found[i][:3] for i in range(m)], [expected] * m, rtol=0, atol=5e-8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("links", [(), Lossy(0.3), Table(((2, 0, 5),))], ids=["reliable", "lossy", "absent"])
 @pytest.mark.parametrize("graph", ["ring", "exponential_undirected", "star"])
 def test_attackers_know_the_honest_vectors_that_reach_the_receiver_and_no_others(graph, links):

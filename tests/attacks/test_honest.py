@@ -51,6 +51,7 @@ def honest_params(result):
     return {name: leaf[rows] for name, leaf in result.params.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("not_finite", ["stop", "quarantine"])
 def test_a_diverged_attacker_changes_no_number(small, not_finite):
     run = small(task=FEW, steps=4, metrics=[*BY_WORKERS, "gradient_noise"], not_finite=not_finite, own_tests=True)

@@ -112,6 +112,7 @@ def test_a_gpu_that_torch_cannot_use_is_an_error_here_and_in_a_worker(machine, c
             choose(LocalBackend(device))
 
 
+@pytest.mark.slow
 def test_the_doctor_and_a_run_name_a_gpu_that_stays_unused(machine, dsgd_command):
     machine()
     assert "550.54.15" in dsgd_command("run", "task=digits", "steps=1")[2]

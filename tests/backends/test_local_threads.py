@@ -1,5 +1,6 @@
 """Threads go to the steps whose arithmetic repays them, which the trained parameters alone do not show."""
 
+import pytest
 import torch
 from torch import nn
 
@@ -15,6 +16,7 @@ def multiplications(**settings):
     return Simulation(run, Local(run.n), torch.device("cpu")).multiplications
 
 
+@pytest.mark.slow
 def test_a_filter_counts_for_the_size_of_its_images():
     images = torch.utils.data.TensorDataset(torch.zeros(512, 1, 28, 28), torch.arange(512) % 10)
     assert multiplications(task="digits", model="cnn") < SMALL_STEP

@@ -116,6 +116,7 @@ MORE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "count"), [*in_turn(MORE, (2, 3)), ("one replica each", 3)])
 def test_whatever_a_run_is_made_of_the_numbers_are_the_local_ones(fleet, small, name, count):
     compared(fleet, replace(combined(small, "consensus", "ring", "plain"), **MORE[name]), count)
@@ -132,6 +133,7 @@ def test_in_float32_the_numbers_agree_to_a_ten_thousandth(fleet, small, gradient
     compared(fleet, run, 3, 1e-4)
 
 
+@pytest.mark.slow
 def test_one_place_gives_the_local_bits(fleet, small):
     run = combined(small, "adapt_then_combine", "exponential", "weight_diversity")
     found, expected = in_processes(fleet, run, 1), CPU.train(run)
@@ -139,6 +141,7 @@ def test_one_place_gives_the_local_bits(fleet, small):
     assert found.history == expected.history
 
 
+@pytest.mark.slow
 def test_observers_hear_of_each_row_and_snapshot_once(fleet, small):
     seen, alone = Seen(), Seen()
     run = small(n=4, steps=30, snapshot_every=10)
@@ -151,6 +154,7 @@ def test_observers_hear_of_each_row_and_snapshot_once(fleet, small):
     assert seen.steps[-1] == 30
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_a_run_stops_on_wish_and_goes_on_from_there(fleet, small):
     """Also in another number of places."""
@@ -164,6 +168,7 @@ def test_a_run_stops_on_wish_and_goes_on_from_there(fleet, small):
     close(in_processes(fleet, run, 3, world=world), CPU.train(run, world=world), 1e-7)
 
 
+@pytest.mark.slow
 def test_a_run_that_diverges_says_so_from_any_place(fleet, small):
     from dsgd.training.recipe.learning_rates import Constant
 
@@ -171,6 +176,7 @@ def test_a_run_that_diverges_says_so_from_any_place(fleet, small):
         in_processes(fleet, small(n=4, model=Mlp((8,), activation="relu"), learning_rate=Constant(1e100)), 2)
 
 
+@pytest.mark.slow
 def test_bytes_crossed_are_rows_times_receivers(fleet, small):
     """The ring of 8 in two halves: two rows each way a step."""
     run = small(topology=Static(Topology("ring", 8)), steps=10)
@@ -199,6 +205,7 @@ def test_more_places_than_replicas_are_refused_before_any_starts(small):
         ProcessesBackend(actors=9).train(small(n=4))
 
 
+@pytest.mark.slow
 def test_what_travels_is_no_larger_than_what_it_holds(small):
     """Leaves are views of one matrix, of a pack's even: a view pickled is all of it."""
     runs = [small(seed=seed, model=Mlp((64, 32)), snapshot_every=20) for seed in range(6)]

@@ -77,6 +77,7 @@ def test_the_users_own_connection_keeps_its_mode(home, monkeypatch, address):
         assert MODE not in os.environ
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("accepted", [True, False])
 def test_an_open_cluster_is_accepted_on_the_command_line(home, monkeypatch, capsys, accepted):
     """The flag reaches the backend, and the backend's connection."""

@@ -73,11 +73,13 @@ def test_any_number_of_workers_resumes_without_the_drivers_folder(resume, fleet,
     assert sorted(path.name[-2:] for path in Path("shared/checkpoints").iterdir()) == ["14", "16", "18", "20"]
 
 
+@pytest.mark.slow
 def test_a_marker_that_an_editor_has_saved_is_read(resume):
     (marker := Path("shared/storage.json")).write_text(marker.read_text(), "utf-8-sig", newline="\r\n")
     assert resume() == 12
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [(), ("seed=0,1", "--workers=1")], ids=["run", "sweep"])
 def test_the_advice_after_an_interruption_works_without_the_folder(dsgd_command, monkeypatch, words):
     with monkeypatch.context() as patch:
@@ -89,11 +91,13 @@ def test_the_advice_after_an_interruption_works_without_the_folder(dsgd_command,
     assert min(read_summary(file.parent)["resumed_at"] for file in Path("a").rglob("summary.json")) >= 2
 
 
+@pytest.mark.slow
 def test_no_run_trains_in_the_storage_itself(resume):
     with pytest.raises(ConfigError, match="dsgd resume NEW_FOLDER --storage shared"):
         resume(out="shared", storage=None)
 
 
+@pytest.mark.slow
 def test_a_refused_command_does_not_end_the_running_one(resume, small):
     def mistake():
         with pytest.raises(ConfigError, match="holds another run"):
@@ -103,12 +107,14 @@ def test_a_refused_command_does_not_end_the_running_one(resume, small):
     assert resume("second") == 12  # it fetches the finished run over its stale files
 
 
+@pytest.mark.slow
 def test_of_two_commands_that_found_an_empty_address_the_later_is_refused(small):
     with pytest.raises(Superseded, match="has begun to use"), mirrored(Path("late"), "shared", "run"):
         dsgd.train(small(), out="early", storage="shared")
     close(dsgd.load("shared"), dsgd.load("early"), 0)
 
 
+@pytest.mark.slow
 def test_no_run_inherits_the_files_of_a_killed_first_upload(resume, small):
     Path("shared/storage.json").write_text('{"format": 2, "owner": ""}')
     with pytest.raises(ConfigError, match="holds other files"):
@@ -127,6 +133,7 @@ def test_only_the_output_folder_is_uploaded(small):
     assert not [*Path("shared").rglob(".env")]
 
 
+@pytest.mark.slow
 def test_a_tuning_and_its_sweep_share_their_storage(small):
     for out in ("first", "second"):
         how = {"out": out, "storage": "shared"}
@@ -136,6 +143,7 @@ def test_a_tuning_and_its_sweep_share_their_storage(small):
     assert (len(first), first) == (4, second)
 
 
+@pytest.mark.slow
 def test_the_frozen_sample_of_format_2_resumes(dsgd_command):
     shutil.copytree(SAMPLE / "storage", "shared")
     assert dsgd_command("resume", "new", "backend=local", "--storage", "shared")[0] == 0
@@ -152,6 +160,7 @@ DAMAGES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("said", DAMAGES)
 def test_a_bad_shard_is_named_and_the_checkpoint_before_it_is_taken(resume, capsys, said):
     DAMAGES[said](shard := shards(12)[2])
@@ -160,11 +169,13 @@ def test_a_bad_shard_is_named_and_the_checkpoint_before_it_is_taken(resume, caps
     assert all(part in warning for part in (shard.name, said, "ckpt-000006 is taken instead"))
 
 
+@pytest.mark.slow
 def test_shards_without_a_manifest_are_no_checkpoint_and_are_removed(resume, capsys):
     shards(12)[0].with_name("MANIFEST.json").unlink()
     assert (resume(), capsys.readouterr().err, shards(12)) == (6, "", [])
 
 
+@pytest.mark.slow
 def test_a_shard_that_cannot_be_read_now_does_not_count_as_damaged(resume):
     aside = (shard := shards(12)[0]).rename("aside")
     shard.mkdir()
@@ -192,6 +203,7 @@ def test_the_stored_checkpoint_stays_while_no_newer_one_is_committed(resume, fle
     assert resume("newer") == (14 if failing == "metrics.jsonl" else 12)
 
 
+@pytest.mark.slow
 def test_a_worker_that_cannot_write_its_shard_costs_that_checkpoint_alone(resume, fleet, capsys):
     def ask(method, *given):
         if method == "upload" and "ckpt-000018" in given[2]:
@@ -207,6 +219,7 @@ def test_a_worker_that_cannot_write_its_shard_costs_that_checkpoint_alone(resume
     assert "the newest is of step 12, and the run goes on" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_node_without_the_mount_is_named_before_the_first_step(small, fleet, tmp_path):
     def ask(method, *given):
         return fleet.kept[1].ask(method, *([str(tmp_path / "unmounted")] if method == "open_storage" else given))
@@ -217,6 +230,7 @@ def test_a_node_without_the_mount_is_named_before_the_first_step(small, fleet, t
     assert (seen.steps, seen.rows) == ([0], [])
 
 
+@pytest.mark.slow
 def test_a_driver_that_was_replaced_stops_writing(resume):
     def take_over():
         with mirrored(Path("second"), "shared"):
@@ -229,12 +243,14 @@ def test_a_driver_that_was_replaced_stops_writing(resume):
     assert resume("second", storage=None) == 14
 
 
+@pytest.mark.slow
 def test_deleting_the_folder_of_a_live_driver_deletes_nothing_in_the_storage(resume):
     with pytest.raises(RuntimeError, match="new could not be written"):
         resume(observers=at_row(15, lambda: shutil.rmtree("new")), checkpoint_every=2)
     assert resume("second") == 14
 
 
+@pytest.mark.slow
 def test_a_folder_that_is_copied_or_cut_off_from_its_storage_does_not_start_again(resume):
     with mirrored(Path("new"), "shared"):
         pass
@@ -249,6 +265,7 @@ def test_a_folder_that_is_copied_or_cut_off_from_its_storage_does_not_start_agai
     assert resume(storage=None) == 12
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [("run",), ("run", "seed=0,1"), ("equivalence",)])
 def test_another_command_leaves_stored_results_alone(resume, dsgd_command, command):
     before = {path: path.read_bytes() for path in Path("shared").rglob("*.*")}
@@ -258,6 +275,7 @@ def test_another_command_leaves_stored_results_alone(resume, dsgd_command, comma
     assert not Path("other").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("storage", "said"),
     [
@@ -300,6 +318,7 @@ def test_an_address_as_out_is_refused_with_the_name_of_the_setting(dsgd_command,
     assert not [*Path().iterdir()]
 
 
+@pytest.mark.slow
 def test_a_sweep_gets_more_seeds_and_steps_from_its_storage_alone(small, fleet):
     runs, backend = [small(seed=seed, steps=10, measure_every=5) for seed in range(2)], on_workers(fleet, 2)
     dsgd.sweep(runs[:1], "first", backend=backend, storage="shared")

@@ -140,6 +140,7 @@ def with_a_slow_place(fleet, run, folder, goes_on, **terms):
     return result
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_with_patience_a_slow_place_is_left_out_and_the_others_say_how_often(fleet, small, tmp_path):
     """The run has seven steps, since at every eighth all wait for each other, whatever the patience."""
@@ -148,6 +149,7 @@ def test_with_patience_a_slow_place_is_left_out_and_the_others_say_how_often(fle
     assert all(leaf.isfinite().all() for leaf in result.params.values())
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_without_patience_a_slow_place_is_waited_for(fleet, small, tmp_path):
     run = small(n=4, steps=7)
@@ -166,6 +168,7 @@ def test_too_many_losses_end_the_run_with_a_sentence(small):
     assert [details["restarts_left"] for _, details in seen.events] == [1, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_the_store_of_a_stopped_run_stays_for_a_place_that_is_slower_than_the_first(fleet, small):
     """That place still has to read there that the checkpoint is taken; else it would report the first as lost."""

@@ -52,6 +52,7 @@ def test_no_message_is_larger_than_a_piece_and_reports_have_no_tensors(fleet, sm
     assert not any(b"torch._utils" in message for method, message in messages if method == "report")
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_workers_train_on_while_a_checkpoint_travels_and_hold_one_copy_at_most(fleet, small):
     run, reached = small(optimizer="adamw", steps=30, measure_every=30), []
@@ -81,6 +82,7 @@ def test_pieces_are_as_large_as_the_link_allows(monkeypatch, rate, largest):
     assert starts[-1] < 10**8 <= sum(sizes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("out", [None, "run"])
 def test_the_result_maps_its_file_stays_writable_and_survives_the_folder(fleet, small, tmp_path, out):
     found = dsgd.train(small(), backend=on_workers(fleet, 2), out=out and tmp_path / out)
@@ -120,6 +122,7 @@ def test_a_worker_that_is_lost_during_a_checkpoint_costs_one_interval(small, tmp
     assert len({file.name[:14] for file in tmp_path.glob("storage/checkpoints/*12/shard*")}) == bool(storage)
 
 
+@pytest.mark.slow
 def test_a_full_disk_costs_a_checkpoint_and_not_the_run(fleet, small, tmp_path, monkeypatch, capsys):
     def join(path, *others, real=transfer.join_shards):
         real(path, *others)
@@ -136,6 +139,7 @@ def no_space(*_, **__):
     raise OSError(errno.ENOSPC, "No space left on device")
 
 
+@pytest.mark.slow
 def test_the_result_stays_if_its_summary_does_not_fit(fleet, small, tmp_path, monkeypatch):
     monkeypatch.setattr("dsgd.storage.run_folder.RunFolder.finish", no_space)
     with pytest.raises(OSError, match="No space"):
@@ -143,18 +147,21 @@ def test_the_result_stays_if_its_summary_does_not_fit(fleet, small, tmp_path, mo
     torch.testing.assert_close(read_ensemble(tmp_path), CPU.train(small()).params)
 
 
+@pytest.mark.slow
 def test_without_room_for_a_temporary_file_the_result_is_kept_in_memory(fleet, small, monkeypatch):
     monkeypatch.setattr(transfer, "join_shards", no_space)
     with pytest.warns(UserWarning, match="kept in memory; set TMPDIR"):
         close(in_processes(fleet, small(n=5), 3), CPU.train(small(n=5)))
 
 
+@pytest.mark.slow
 def test_a_callback_can_save_a_snapshot_for_torch_load(fleet, small, tmp_path):
     saving = SimpleNamespace(snapshotted=lambda step, params: torch.save(params, tmp_path / "own.pt"))
     found = dsgd.train(small(snapshot_every=20), backend=on_workers(fleet, 2), out=tmp_path / "a", observers=[saving])
     torch.testing.assert_close(torch.load(tmp_path / "own.pt"), found.params)
 
 
+@pytest.mark.slow
 def test_a_task_sends_and_resumes_a_large_state_in_pieces(small, tmp_path, monkeypatch):
     monkeypatch.setattr(groups, "LARGEST_MESSAGE", 50_000)
     monkeypatch.setattr(groups, "SECONDS_BETWEEN_REPORTS", 0)

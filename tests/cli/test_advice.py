@@ -62,6 +62,7 @@ def remedy(command, *words):
     return "".join(CALL.findall(line)[0])
 
 
+@pytest.mark.slow
 def test_the_advice_for_a_finished_run_works(dsgd_command, run):
     first = dsgd.train(run, out="own")
     assert follow(dsgd_command, "own", run=run) == (1, 2)
@@ -111,6 +112,7 @@ def test_the_probe_is_not_advised_for_equal_replicas(settings, dsgd_command, sma
     assert "dsgd probe" not in dsgd_command("show", "equal")[1]
 
 
+@pytest.mark.slow
 def test_a_misspelled_name_is_no_part_of_a_program(dsgd_command, run):
     dsgd.train(run, out="own")
     assert "did you mean mlp?" in dsgd_command("equivalence", "task=digits", "model.name=mlq")[2]

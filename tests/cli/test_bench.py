@@ -54,6 +54,7 @@ def test_what_cannot_be_timed_is_refused(capsys):
     assert "--seconds: got 0" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_the_contenders_do_the_same_work(tiny):
     """One round of the sparse loop moves every replica as our step does."""
     speed, loops = (import_module(f"dsgd_benchmarks.{name}") for name in ("speed", "loops"))
@@ -70,6 +71,7 @@ def test_the_contenders_do_the_same_work(tiny):
     torch.testing.assert_close(found, world.ensemble.params.matrix, rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_the_ways_that_are_compared_do_the_same(suite):
     """On a small workload, each comparison's steps return the same numbers."""
     ways, speed, workloads = (import_module(f"dsgd_benchmarks.{name}") for name in ("ways", "speed", "workloads"))

@@ -32,6 +32,7 @@ def test_commands_are_completed(complete):
     assert set(complete("dsgd s")) == {"study", "studies", "show", "spectrum"}
 
 
+@pytest.mark.slow
 def test_names_of_studies_and_parts_are_completed(complete):
     assert complete("dsgd study equi") == ["equivalence"]
     assert set(complete("dsgd study ")) == set(list_studies())
@@ -60,6 +61,7 @@ def test_folders_of_runs_are_completed(complete):
     assert complete("dsgd runs gone/") == []
 
 
+@pytest.mark.slow
 def test_completion_is_installed_for_the_shell(tmp_path):
     environment = {"HOME": str(tmp_path), "PATH": "/usr/bin:/bin", "_TYPER_COMPLETE_TEST_DISABLE_SHELL_DETECTION": "1"}
     command = [sys.executable, "-c", "from dsgd.cli import script; script()", "--install-completion", "bash"]

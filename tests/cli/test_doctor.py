@@ -22,6 +22,7 @@ def test_the_doctor_reports_and_changes_nothing(dsgd_command, tmp_path):
     assert "packages.torch" in dsgd_command("doctor")[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "warns"), [("2.5.1+cpu", True), ("2.6.0", False), ("2.13.1+cpu", False), ("3.0.0a1", False)]
 )

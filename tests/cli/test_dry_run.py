@@ -33,6 +33,7 @@ def outlast(limit):
     pytest.fail("the alarm has not ended the work")
 
 
+@pytest.mark.slow
 def test_the_cost_is_told_beside_the_configuration(dsgd_command, tmp_path):
     status, out, err = dsgd_command("run", *SMALL, "steps=50", "--dry-run")
     assert (status, "steps: 50" in out, list(tmp_path.iterdir())) == (0, True, [])
@@ -44,6 +45,7 @@ def test_the_cost_is_told_beside_the_configuration(dsgd_command, tmp_path):
     assert not re.search(r"\bparameters", out)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "sent", "saved"),
     # In models. A ring sends 2; each of 3 twins takes an all-reduce, and 2 of them two all-to-alls, all of 1.5.
@@ -64,6 +66,7 @@ def test_the_cost_on_a_cluster_is_told_without_ray_or_a_gpu(dsgd_command, monkey
     assert ("each of 4 workers sends up to 2.85 MB per step" in out) == (command[0] == "equivalence")
 
 
+@pytest.mark.slow
 def test_bytes_a_step_are_those_that_a_run_sends(small):
     ring = Static(Topology("ring", 4))
     for fields in (
@@ -79,6 +82,7 @@ def test_bytes_a_step_are_those_that_a_run_sends(small):
         assert found.sent["bytes_a_step"] * run.steps == pytest.approx(sent)
 
 
+@pytest.mark.slow
 def test_the_time_is_that_of_the_steps_and_the_measurements(small):
     run = small(steps=100, measure_every=30, metrics=(Consensus(), Accuracy(every=0), Curvature(every=0)))
     timing = cost_estimate.Timing(step=0.5, metrics={"consensus": 2.0, "accuracy": 3.0})
@@ -86,6 +90,7 @@ def test_the_time_is_that_of_the_steps_and_the_measurements(small):
     assert len(dsgd.train(small(steps=100, measure_every=30)).history) == 5
 
 
+@pytest.mark.slow
 def test_what_cannot_be_known_is_said_and_why(dsgd_command):
     assert (
         "time        not known: it diverges: " in dsgd_command("run", *SMALL, "learning_rate.lr=1e38", "--dry-run")[2]
@@ -97,6 +102,7 @@ def test_what_cannot_be_known_is_said_and_why(dsgd_command):
     assert "not known: only runs with backend=local are timed" in elsewhere
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_a_slow_step_or_metric_is_cut_short(monkeypatch):
     monkeypatch.setattr(Accuracy, "__call__", lambda *_: outlast(METRICS))
@@ -147,6 +153,7 @@ def test_steps_end_by_themselves_when_their_time_is_over(monkeypatch, small):
     assert list(found.metrics) == ["consensus"]
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_an_alarm_that_rings_as_a_block_ends_is_caught_too():
     for microseconds in range(4000):
@@ -155,6 +162,7 @@ def test_an_alarm_that_rings_as_a_block_ends_is_caught_too():
     assert not signal.getitimer(signal.ITIMER_REAL)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statistics", ["local", "recalibrate", "first"])
 def test_the_step_is_tried_with_running_statistics_that_are_not_mixed(statistics, dsgd_command):
     status, _, err = dsgd_command("run", *SMALL, "model.norm=batch", f"running_statistics={statistics}", "--dry-run")

@@ -84,6 +84,7 @@ GUESSES = [[f"run task=digits {side}" for side in line.split(" -> ")] for line i
 GUESSES += [line.split(" -> ") for line in COMMANDS.strip().splitlines()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("typed", "corrected"), GUESSES)
 def test_the_corrected_command_comes_first(dsgd_command, tmp_path, typed, corrected):
     status, out, err = dsgd_command(*typed.split())
@@ -159,6 +160,7 @@ def test_a_hint_keeps_the_components_of_the_file_and_runs_no_code(dsgd_command, 
     assert not (tmp_path / "ran").exists()
 
 
+@pytest.mark.slow
 def test_no_command_of_the_manual_gets_a_correction():
     text = "\n".join(page.read_text(encoding="utf-8") for page in [ROOT / "README.md", *ROOT.glob("docs/**/*.md")])
     scripts = "".join(re.findall(r"```sh\n(.*?)```", text, re.DOTALL)).replace("\\\n", " ")
@@ -167,6 +169,7 @@ def test_no_command_of_the_manual_gets_a_correction():
     assert {one: lines for one in commands if (lines := hint_lines(GROUP, shlex.split(one)))} == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("section", ["settings", "values"])
 def test_the_glossary_names_only_settings_that_exist(section):
     for row in sections()[section]:
@@ -176,6 +179,7 @@ def test_the_glossary_names_only_settings_that_exist(section):
         assert all(word.partition("=")[0] in problems for word in words if word != "--data"), row
 
 
+@pytest.mark.slow
 def test_no_words_break_the_correction():
     words = [word for typed, _ in GUESSES for word in typed.split()]
     words += ["", "=", "-", "--", "a..b=1", "n=1e", "byzantine=-1e999", "seeds=1,", "--out", "task.=", "lr={", "~n"]

@@ -69,6 +69,7 @@ def test_a_folder_is_read_elsewhere_after_its_files_are_gone(dsgd_command, data,
     assert [(Path(moved) / name).read_bytes() for name in names] == before
 
 
+@pytest.mark.slow
 def test_the_runs_of_a_sweep_hold_them_too(dsgd_command, data):
     assert dsgd_command("run", *SMALL, OWN[0], "seed=0,1", "--out", "sweep")[0] == 0
     assert [path.read_text() for path in Path("sweep").glob("runs/*/inputs/data/net.edgelist")] == [RING, RING]
@@ -86,6 +87,7 @@ def test_runs_side_by_side_share_the_space_of_a_large_file(tmp_path):
     assert (a.read_text()[2], c.read_text()[2]) == ("x", "y")
 
 
+@pytest.mark.slow
 def test_the_configuration_has_the_names_that_were_given_and_its_reader_the_copies(dsgd_command, data, monkeypatch):
     """As releases wrote it: who copies the configuration out of the folder, or compares two, sees no difference."""
     (data / "inputs").mkdir()
@@ -133,12 +135,14 @@ def test_a_folder_that_finds_no_room_is_left_empty(tmp_path):
     assert (full.value.filename, list((tmp_path / "run").iterdir())) == (str(tmp_path / "run" / "config.yaml"), [])
 
 
+@pytest.mark.slow
 def test_a_run_may_be_called_as_its_graph_is(dsgd_command, data):
     shutil.copy(data / "net.edgelist", "ring.edgelist")
     assert dsgd_command("run", *SMALL, "topology=ring.edgelist", "name=ring.edgelist", "--out", "run")[0] == 0
     assert dsgd_command("probe", "run", "--no-orders")[0] == 0
 
 
+@pytest.mark.slow
 def test_a_file_that_is_too_large_stays_where_it_is_and_is_told(dsgd_command, data, monkeypatch):
     monkeypatch.setattr(inputs, "MOST_BYTES", len(RING) - 1)
     status, _, err = dsgd_command("run", *SMALL, OWN[0], "--out", "run")

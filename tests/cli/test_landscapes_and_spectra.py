@@ -101,6 +101,7 @@ def net_of_biases():
     return net
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [

@@ -74,6 +74,7 @@ def test_one_name_has_its_details(dsgd_command):
     assert "did you mean choco" in dsgd_command("list", "algorithms", "choko")[2]
 
 
+@pytest.mark.slow
 def test_studies_are_listed(dsgd_command):
     found = json.loads(dsgd_command("studies", "--json")[1])
     assert all(set(study) == {"question", "takes"} for study in found.values())

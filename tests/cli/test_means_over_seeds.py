@@ -157,6 +157,7 @@ def test_the_folder_tells_the_methods_apart():
         assert student(batch_size, 2)[1] < 0
 
 
+@pytest.mark.slow
 def test_a_sweeps_table(printed):
     text = printed("show")
     assert_printed(text, r"(?m)^\d.*?# \[#, #\]", student)  # the first cell of each row
@@ -168,6 +169,7 @@ def test_a_sweeps_table(printed):
     assert_csv(csv_of_table(table), [LOSS, f"{LOSS}_lo", f"{LOSS}_hi"], student)
 
 
+@pytest.mark.slow
 def test_dsgd_table(printed):
     text = printed("table", "--out", "a.tex")
     assert_printed(text, "# ± #", mean_and_half)
@@ -204,6 +206,7 @@ def test_data_frames(found):
     assert [*found.table().groupby("batch_size")[LOSS].mean()] == pytest.approx([student(size)[0] for size in SEEDS])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("x", ["step", "bytes", "seconds"])
 def test_dsgd_plot(printed, drawings, x):
     printed("plot", "--x", x, "--log", "none", "--out", "a.svg")
@@ -220,6 +223,7 @@ def test_a_plot_against_a_setting(found):
     assert "(40 of 42)" in texts_of(drawing)
 
 
+@pytest.mark.slow
 def test_a_sweeps_page(printed, drawings):
     printed("report", "--out", "a.html", "--csv", "tables")
     assert_printed(Path("a.html").read_text("utf-8"), r"#\s±\s#", mean_and_half)
@@ -230,6 +234,7 @@ def test_a_sweeps_page(printed, drawings):
         assert_curves(drawing)
 
 
+@pytest.mark.slow
 def test_dsgd_compare(printed, drawings):
     assert_printed(printed("compare", "--svg", "figures"), "# ± #", mean_and_half)
     of_loss = [drawing for drawing in drawings if drawing.axes[0].get_ylabel() == "train loss"]

@@ -75,6 +75,7 @@ def test_the_least_seconds_that_a_refusal_names_hold_a_step():
     assert Run(n=2, network=network, seconds=float(re.findall(r"at least ([\d.]+)", str(refusal.value))[0])).steps == 1
 
 
+@pytest.mark.slow
 def test_a_table_has_a_row_for_each_attack_and_schedule_and_no_idle_column(dsgd_command):
     swept = "attack=sign_flip,noise", "attack.attackers=0,1", "topology.schedule=static,base_k"
     assert dsgd_command("run", *SMALL, "steps=1", *swept, "--out", "swept")[0] == 0

@@ -49,6 +49,7 @@ def test_json_keeps_what_it_spells_out(capsys):
     assert json.loads(out) == {ODD: ["größe", ODD]}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_parts")
 def test_own_columns_docstrings_and_folders_are_spelled_out(dsgd_command, tmp_path):
     (tmp_path / "odd.py").write_text(PLUGIN)

@@ -27,6 +27,7 @@ def graphs(trained, dsgd_command):
     return shutil.copytree(trained, Path("graphs"))
 
 
+@pytest.mark.slow
 def test_a_sweep_becomes_a_figure_and_a_table(graphs, dsgd_command):
     status, out, _ = dsgd_command(
         "plot", "graphs", "--y", "consensus_distance", "--out", "distance.pdf", "--label", "ring=R", *LOOK
@@ -42,6 +43,7 @@ def test_a_sweep_becomes_a_figure_and_a_table(graphs, dsgd_command):
     assert len(found.final("consensus_distance", graph="ring").values) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_the_folder_of_the_output_is_created(graphs, dsgd_command):
     for command, out in (("plot", "figures/new/a.svg"), ("table", "tables/a.tex")):
@@ -50,6 +52,7 @@ def test_the_folder_of_the_output_is_created(graphs, dsgd_command):
     assert (status, err.startswith("--out: the folder "), "cannot be created" in err) == (2, True, True)
 
 
+@pytest.mark.slow
 def test_json_and_csv_without_a_layout_keep_the_columns_and_units_that_scripts_read(tmp_path, small, dsgd_command):
     found = dsgd.sweep(dsgd.grid(lambda seed: small(seed=seed, steps=2), seed=[0, 1]), tmp_path / "sweep")
     sent = f"{next(iter(found.values()))[-1]['bytes_sent']:.2f} ± 0.00"
@@ -77,11 +80,13 @@ def test_the_options_of_the_commands_are_those_of_python(graphs, dsgd_command):
         assert (status, err.startswith(f"{option}: got")) == (2, True), err
 
 
+@pytest.mark.slow
 def test_the_folder_of_a_sweep_in_python_is_read_too(tmp_path, small):
     dsgd.sweep(dsgd.grid(lambda seed: small(seed=seed), seed=[3, 4]), tmp_path / "seeds")
     assert sorted(dsgd.load_runs(tmp_path / "seeds").values_of("seed")) == [3, 4]
 
 
+@pytest.mark.slow
 def test_algorithms_with_and_without_parameters_are_told_apart(tmp_path, small):
     for k, algorithm in enumerate(["consensus", "diging", QgDsgdm(0.5), QgDsgdm()]):
         dsgd.train(small(algorithm=algorithm, steps=2), out=tmp_path / str(k))
@@ -89,6 +94,7 @@ def test_algorithms_with_and_without_parameters_are_told_apart(tmp_path, small):
     assert len(found.tabulate("consensus_distance").rows) == 4
 
 
+@pytest.mark.slow
 def test_an_unfinished_run_is_refused_and_a_diverged_one_marked(tmp_path, small, dsgd_command):
     words = [
         "run",
@@ -106,6 +112,7 @@ def test_an_unfinished_run_is_refused_and_a_diverged_one_marked(tmp_path, small,
         dsgd.load_runs(*Path("rates/runs").iterdir())
 
 
+@pytest.mark.slow
 def test_equal_runs_are_told_apart_by_their_folders(tmp_path, small):
     for name in "ab":
         dsgd.train(small(), out=tmp_path / name)
@@ -113,6 +120,7 @@ def test_equal_runs_are_told_apart_by_their_folders(tmp_path, small):
     assert [Path(folder).name for folder in found.values_of("folder")] == ["a", "b"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "key"),
     [

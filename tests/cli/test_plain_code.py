@@ -62,6 +62,7 @@ def run_of(*words, model="model.py:Net", data="data.py:load"):
     return dsgd.load_config(*config_and_overrides([*words, "n=2", "batch_size=2"], model, data))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeding", ["", "torch.manual_seed(7)\n"])
 def test_the_numbers_are_those_of_python(command, seeding):
     write(data=DATA + seeding)
@@ -156,6 +157,7 @@ SIZE = parser.parse_known_args()[0].data
     assert sys.argv == ["dsgd", "run", *CODE]
 
 
+@pytest.mark.slow
 def test_the_options_replace_the_parts_of_a_configuration(command):
     Path("a.yaml").write_text("task: {name: digits, train_size: 64, partition: dirichlet}\nmodel: {width: 7}")
     run = run_of("a.yaml")
@@ -231,6 +233,7 @@ def test_the_commands_for_a_finished_run(command):
     assert "has changed" in command("resume", "a", "steps=4", *CODE, status=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sources", "words", "said"),
     [
@@ -282,6 +285,7 @@ def test_workers_need_no_files(dsgd_command, words):
     check_workers_without_files(dsgd_command, words)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_parts")
 def test_a_seed_that_is_added_after_the_data_changed_is_not_averaged_silently(dsgd_command):
     Path("drawn.py").write_text(

@@ -45,6 +45,7 @@ def test_a_folder_remembers_the_file_and_its_hash(trained):
     assert [(one["file"], len(one["sha256"])) for one in config["plugins"]] == [("sign.py", 64)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words", [["run", "a/config.yaml"], ["resume", "a"], ["probe", "a"], ["landscape", "a", "--out", "a.svg"]]
 )
@@ -53,6 +54,7 @@ def test_a_configuration_alone_loads_nothing(dsgd_command, trained, words):
     assert dsgd_command(*words) == (2, "", said)
 
 
+@pytest.mark.slow
 def test_with_the_file_it_is_the_same_run(dsgd_command, trained):
     status, _, err = dsgd_command("run", "a/config.yaml", "--plugin", "sign.py", "--out", "b")
     assert (status, "warning" in err) == (0, False)
@@ -61,6 +63,7 @@ def test_with_the_file_it_is_the_same_run(dsgd_command, trained):
     assert dsgd_command("probe", "a", "--plugin", "sign.py")[0] == 0
 
 
+@pytest.mark.slow
 def test_an_edited_file_is_warned_of_and_not_resumed_with(dsgd_command, trained, sign):
     (trained / "summary.json").unlink()
     sign.write_text(SIGN + "EDITED = True\n")
@@ -75,6 +78,7 @@ def test_an_edited_file_is_warned_of_and_not_resumed_with(dsgd_command, trained,
     assert (status, "warning: the plug-in sign.py has changed" in err) == (0, True)
 
 
+@pytest.mark.slow
 def test_a_configuration_by_hand_says_what_it_needs(dsgd_command, sign):
     Path("run.yaml").write_text("task: digits\ngradient: sign\nplugins: [parts/sign.py]\n")
     status, _, err = dsgd_command("run", "run.yaml", "--dry-run")
@@ -114,6 +118,7 @@ def test_a_table_has_the_rows_of_a_plug_in(dsgd_command, sign):
     assert (status, "\nsign " in out, out.splitlines()[-3].strip()) == (0, True, "scale=0.01")
 
 
+@pytest.mark.slow
 def test_a_sweep_names_the_files_for_who_goes_on_with_it(dsgd_command, sign):
     words = [*SMALL, "gradient=sign,plain", "--out", "swept", "--plugin", "sign.py"]
     assert dsgd_command("run", *words)[0] == 0
@@ -122,6 +127,7 @@ def test_a_sweep_names_the_files_for_who_goes_on_with_it(dsgd_command, sign):
     assert read_file(run / "config.yaml")["plugins"][0]["file"] == "sign.py"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_what_is_shown_of_a_run_names_them_too(dsgd_command, trained):
     _, out, _ = dsgd_command("show", "a")
@@ -133,6 +139,7 @@ def test_what_is_shown_of_a_run_names_them_too(dsgd_command, trained):
     assert "The network is not shown" not in page
 
 
+@pytest.mark.slow
 def test_a_run_with_a_python_function_says_how_to_go_on(dsgd_command, small):
     def net():
         return nn.Sequential(nn.Flatten(), nn.Linear(64, 10))

@@ -14,6 +14,7 @@ def net():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize("norm", ["layer.weight.norm().item()", "float(layer.weight.detach().numpy().max())"])
 def test_a_model_that_needs_real_weights_trains(dsgd_command, norm):

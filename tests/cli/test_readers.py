@@ -70,6 +70,7 @@ def test_all_readers_agree_and_say_what_they_leave_out(said):
         dsgd.load_runs(damaged)
 
 
+@pytest.mark.slow
 def test_a_plot_shows_unfinished_runs_but_not_as_final_values(said):
     seeds("finished", "stopped early", "interrupted")
     text = said("plot", OUT, "--out", "a.svg")

@@ -87,6 +87,7 @@ def advised(attempt, **names):
     return eval(re.search(r"dsgd\.load\(.*?\)(\.run)?", str(caught.value))[0], {"dsgd": dsgd, **names})
 
 
+@pytest.mark.slow
 def test_a_run_of_the_flags_opens_by_class_file_and_message(fresh_command, own):
     fresh_command("run", *CODE, *SHORT, "keep_best=validation_loss_mean_model", "--out", "a")
     before = plugins.carried(), dict(KINDS["model"].table), dict(own_modules._READ)
@@ -120,6 +121,7 @@ def test_a_folder_runs_no_code(fresh_command, own):
     assert not Path("ran").exists()
 
 
+@pytest.mark.slow
 def test_another_source_warns_and_other_shapes_are_refused(fresh_command, own):
     fresh_command("run", *CODE, *SHORT, "--out", "a")
     Path("other.py").write_text(SOURCE + "EDITED = True")
@@ -226,6 +228,7 @@ def test_every_form_of_three_splits_and_of_clients():
         data_set_of(mapping | {"extra": test})
 
 
+@pytest.mark.slow
 def test_a_mapping_stands_for_the_args_of_argparse(fresh_command):
     Path("own.py").write_text(SOURCE.replace("size=60", "args").replace("3, size", "3, args.size"))
     assert "33 training" in fresh_command("run", *CODE[:4], *SHORT, "task.args.size=33", "--json")["data"]

@@ -68,6 +68,7 @@ def page_of(folder):
     return Reader((folder / "report.html").read_text(encoding="utf-8"))
 
 
+@pytest.mark.slow
 def test_the_page_shows_curves_network_tables_and_how_to_repeat_the_run(dsgd_command, folder):
     status, out, _ = dsgd_command("report", "small", "--json")
     assert (status, json.loads(out)) == (0, {"run_dir": "small", "status": "ok", "report": "small/report.html"})
@@ -92,6 +93,7 @@ def test_the_page_shows_curves_network_tables_and_how_to_repeat_the_run(dsgd_com
     assert "model.widths=[4]" in command
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_tables_as_csv_hold_every_digit(dsgd_command, folder):
     status, out, _ = dsgd_command("report", "small", "--csv", "tables", "--svg", "figures")
@@ -131,6 +133,7 @@ def test_the_page_has_the_runs_command_and_the_details_of_events(folder):
     assert events.columns == ["time", "event", "details", "sentence"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_a_run_that_did_not_end_has_a_page_that_says_so(dsgd_command, folder):
     for name in ("summary.json", "ensemble.safetensors", "env.json"):
@@ -142,6 +145,7 @@ def test_a_run_that_did_not_end_has_a_page_that_says_so(dsgd_command, folder):
     assert 'class="verdicts calm"' not in (folder / "report.html").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn", "without_curves")
 @pytest.mark.parametrize(("part", "note"), [("mlp", ""), ("ring", "The network is not shown, since config.yaml")])
 def test_a_page_lacks_the_network_only_if_the_graph_is_not_here(dsgd_command, folder, part, note):

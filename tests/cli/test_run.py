@@ -72,6 +72,7 @@ def test_a_folder_that_is_taken_is_refused(dsgd_command, tmp_path, taken):
     assert err.startswith(f"--out: {taken} is ")
 
 
+@pytest.mark.slow
 def test_a_dry_run_prints_a_configuration_and_trains_nothing(dsgd_command, tmp_path):
     status, out, _ = dsgd_command("run", *SMALL, "--dry-run")
     (tmp_path / "resolved.yaml").write_text(out)
@@ -135,6 +136,7 @@ def test_a_run_that_diverges_fails_with_a_sentence(dsgd_command, tmp_path):
     assert "lower learning_rate.lr" in err.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_a_table_says_of_which_step_its_metrics_are(dsgd_command):
     assert "metrics_as_of_step" not in dsgd_command("run", *SMALL)[1]
     status, out, _ = dsgd_command("run", *SMALL, "learning_rate.lr=1e38")

@@ -48,6 +48,7 @@ def listed(command, *where):
     return {one["folder"]: one for one in json.loads(out)}
 
 
+@pytest.mark.slow
 def test_runs_are_listed_with_how_they_stand(trained):
     found = listed(trained)
     standing = {name: (one["kind"], one["status"]) for name, one in found.items()}
@@ -68,6 +69,7 @@ def test_runs_are_listed_with_how_they_stand(trained):
     assert [Path(name).name[:6] for name in inside] == ["seed-0", "seed-1"]
 
 
+@pytest.mark.slow
 def test_one_that_is_being_trained_is_running(trained):
     with locked(Path("runs/cut")), locked(Path("runs/both")):
         found = listed(trained)
@@ -76,6 +78,7 @@ def test_one_that_is_being_trained_is_running(trained):
     assert found["runs/good"]["status"] == "ok"
 
 
+@pytest.mark.slow
 def test_a_damaged_folder_hides_no_other(trained):
     Path("runs/good/summary.json").write_text('{"status": ')
     Path("runs/both/sweep.json").write_text("[]")
@@ -85,6 +88,7 @@ def test_a_damaged_folder_hides_no_other(trained):
     assert (status, "not JSON" in out) == (0, True)
 
 
+@pytest.mark.slow
 def test_a_run_is_shown_again(trained):
     status, out, err = trained("show", "runs/good")
     assert (status, err) == (0, "")
@@ -100,6 +104,7 @@ def test_a_run_is_shown_again(trained):
     assert re.search(r"^error +Diverged: .*lower learning_rate.lr$", out, re.M)
 
 
+@pytest.mark.slow
 def test_a_sweep_and_its_runs_are_shown_again(trained):
     told = trained("run", *SMALL, "seed=0,1", "--out", "runs/both")[1]
     status, out, _ = trained("show", "runs/both")
@@ -110,6 +115,7 @@ def test_a_sweep_and_its_runs_are_shown_again(trained):
     assert trained("show", str(first))[1].splitlines()[-1].endswith("seed=0,1 --out runs/both")
 
 
+@pytest.mark.slow
 def test_a_sweep_of_a_program_is_shown_like_that_of_the_command(dsgd_command, small):
     dsgd.sweep(dsgd.grid(lambda n, seed: small(n=n, steps=2, seed=seed), n=[16, 8], seed=[0, 1]), "both")
     status, out, err = dsgd_command("show", "both")
@@ -154,6 +160,7 @@ def test_nothing_there_is_said(dsgd_command, tmp_path):
         assert (status, err.startswith(f"{folder}: ")) == (2, True)
 
 
+@pytest.mark.slow
 def test_what_a_terminal_would_obey_is_spelled_out(trained):
     rows = Path("runs/good/metrics.jsonl").read_text().splitlines()
     Path("runs/good/metrics.jsonl").write_text("\n".join([*rows[:-1], '{"step": 4, "\\u001b[2Jx": "\\u001b]0;"}\n']))
@@ -162,6 +169,7 @@ def test_what_a_terminal_would_obey_is_spelled_out(trained):
     assert "\\x1b[2Jx" in out
 
 
+@pytest.mark.slow
 def test_names_in_a_folder_that_anybody_wrote_stay_words_of_the_commands_to_copy(trained):
     name, study = "it's; touch hit.py", Path("runs/study")
     config = Path("runs/cut/config.yaml")

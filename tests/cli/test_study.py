@@ -129,6 +129,7 @@ def report(settings, histories):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize("name", ["signs [1].py", "_a.b.py", "\N{GREEK SMALL LETTER RHO}.py"])
 def test_the_command_that_is_shown_goes_on_with_the_study(dsgd_command, tmp_path, name):

@@ -26,6 +26,7 @@ def finals(folder):
     return {path.name: run_folder.read_history(path)[-1] for path in sorted(Path(folder, "runs").iterdir())}
 
 
+@pytest.mark.slow
 def test_a_sweep_trains_the_product_and_tells_means_over_seeds(dsgd_command):
     words = [word for word in SWEPT if word != "topology.n=4"]
     status, out, err = dsgd_command("run", *words, "--out", "here", "--json")
@@ -44,6 +45,7 @@ def test_a_sweep_trains_the_product_and_tells_means_over_seeds(dsgd_command):
         assert [told["mean"], told["lo"], told["hi"]] == pytest.approx([expected.estimate, expected.lo, expected.hi])
 
 
+@pytest.mark.slow
 def test_a_sweeps_run_has_the_numbers_that_it_has_alone(dsgd_command):
     assert dsgd_command("run", *SMALL, "learning_rate.lr=0.1,0.2", "--out", "both")[0] == 0
     assert dsgd_command("run", *SMALL, "learning_rate.lr=0.2", "--out", "alone")[0] == 0
@@ -52,6 +54,7 @@ def test_a_sweeps_run_has_the_numbers_that_it_has_alone(dsgd_command):
     assert finals("both")[name] == near(alone, rel=1e-5)
 
 
+@pytest.mark.slow
 def test_what_is_finished_is_reused_also_by_a_larger_sweep(dsgd_command):
     first = dsgd_command("run", *SMALL, "seed=0,1")[1]
     (folder,) = Path("runs").iterdir()
@@ -68,6 +71,7 @@ def test_what_is_finished_is_reused_also_by_a_larger_sweep(dsgd_command):
     )
 
 
+@pytest.mark.slow
 def test_a_run_that_diverges_stops_no_other_and_is_told(dsgd_command):
     words = [*SMALL, "learning_rate.lr=0.1,1e38", "seed=0,1"]
     status, out, err = dsgd_command("run", *words, "--out", "here")
@@ -81,6 +85,7 @@ def test_a_run_that_diverges_stops_no_other_and_is_told(dsgd_command):
     assert (status, "run 4/4" in err) == (1, True)
 
 
+@pytest.mark.slow
 def test_the_csv_files_hold_the_runs_and_the_table(dsgd_command):
     assert dsgd_command("run", *SMALL, "learning_rate=cosine,constant", "--out", "here")[0] == 0
     runs, table = (list(csv.DictReader(io.StringIO(Path("here", f"{n}.csv").read_text()))) for n in ("runs", "table"))
@@ -91,6 +96,7 @@ def test_the_csv_files_hold_the_runs_and_the_table(dsgd_command):
         assert mean["train_loss_mean_model_lo"] == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "sentence"),
     [
@@ -120,6 +126,7 @@ def test_a_folder_that_is_no_sweeps_is_refused(dsgd_command, tmp_path):
     assert [path.name for path in (tmp_path / "mine").iterdir()] == ["notes"]
 
 
+@pytest.mark.slow
 def test_a_dry_run_of_a_sweep_names_its_runs_and_writes_nothing(dsgd_command, tmp_path):
     status, out, err = dsgd_command("run", *SMALL, "seed=0,1", "--dry-run")
     assert (status, list(tmp_path.iterdir())) == (0, [])
@@ -128,6 +135,7 @@ def test_a_dry_run_of_a_sweep_names_its_runs_and_writes_nothing(dsgd_command, tm
     assert "parameters" in err
 
 
+@pytest.mark.slow
 def test_a_dry_run_for_a_cluster_estimates_the_largest_run_of_a_sweep(dsgd_command):
     status, _, err = dsgd_command("run", "task=digits", "n=4,8,6", "backend=ray", "backend.actors=2", "--dry-run")
     assert status == 0
@@ -170,6 +178,7 @@ def test_a_table_is_of_the_runs_that_ended_well():
     assert found["metrics"]["loss"]["n"] == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [100, 8000], ids=["at once", "while a run is measured"])
 def test_a_disk_that_takes_no_more_ends_a_sweep_in_a_sentence(dsgd_command, size):
     words = [*SMALL, f"steps={4 if size == 100 else 30}", "seed=0,1", "--out", "here"]

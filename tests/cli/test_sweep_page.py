@@ -33,6 +33,7 @@ def rows_in(file):
     return [*csv.DictReader(Path(file).read_text("utf-8").splitlines())]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_the_page_has_means_curves_costs_and_runs_in_this_order(swept, dsgd_command):
     assert dsgd_command("report", swept, "--out", "a.html", "--csv", "csv", "--network", "wan")[0] == 0
@@ -106,6 +107,7 @@ def test_a_task_without_classes_shows_its_own_metrics(main):
     assert metrics_of(Results({Key(): [dict.fromkeys(["step", *sorted(names)], 1)]})) == names
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_plot_names_the_options_that_separate_its_bands(swept, dsgd_command):
     remedy = "--hue graph --col alpha"
@@ -155,6 +157,7 @@ def test_captions_explain_short_and_missing_curves(dsgd_command):
     assert all(text in read("a/report.html")[1] for text in ("its shortest run", "curves that stay at 0"))
 
 
+@pytest.mark.slow
 def test_runs_without_metrics_are_not_called_unfinished(dsgd_command):
     dsgd_command("run", *SMALL, "metrics=[]", "seed=0,1", "--out", "a")
     assert [dsgd_command(command, "a", "--out", "a.html")[0] for command in ("compare", "report")] == [0, 0]

@@ -95,6 +95,7 @@ def test_a_wrong_schedule_gets_a_sentence(dsgd_command, arguments, sentence):
     assert re.search(sentence, err)
 
 
+@pytest.mark.slow
 def test_several_topologies_have_a_row_each_with_the_seconds_to_mix(dsgd_command):
     words = ["topology", "show", "ring,torus,exponential,one_peer_exponential", "--json"]
     rows = json.loads(dsgd_command(*words, "-n", "16,64")[1])["table"]

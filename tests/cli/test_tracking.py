@@ -54,6 +54,7 @@ def test_one_that_fails_is_warned_of_and_the_run_is_done(dsgd_command, heard, mo
     assert [line for line in err.splitlines() if "warning" in line] == [warned]
 
 
+@pytest.mark.slow
 def test_a_run_that_fails_says_so_there_and_goes_on_there(dsgd_command, heard):
     status, _, _ = dsgd_command(
         "run", *SMALL, "model.activation=relu", "learning_rate.lr=1e38", "--out", "a", "--track", "numpy"
@@ -64,6 +65,7 @@ def test_a_run_that_fails_says_so_there_and_goes_on_there(dsgd_command, heard):
     assert heard.told[0][:2] == ("start", "a")
 
 
+@pytest.mark.slow
 def test_a_run_that_is_ended_from_outside_is_interrupted_there(tmp_path, heard):
     class Another(Exception):
         """Of a user's own, which only has the name."""
@@ -94,6 +96,7 @@ def test_a_tracker_that_is_not_there_is_refused_before_anything_is_made(
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_each_run_of_a_sweep_is_one_run_there_with_all_its_rows(dsgd_command, monkeypatch):
     logs = []
 

@@ -33,6 +33,7 @@ def scoring(monkeypatch):
     return use
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "score", "tried", "best", "warning"),
     [
@@ -61,6 +62,7 @@ def test_python_tunes_an_integer_up_to_what_the_data_allow(scoring):
     assert [*tuned.values()] == [dsgd.Run(batch_size=1024, lr=0.3)]
 
 
+@pytest.mark.slow
 def test_unsupported_and_diverging_arms_do_not_hide_the_others(dsgd_command, scoring):
     scoring(lambda key: None if key["algorithm"] == "choco" else 0.5)
     words = ["algorithm=dsgd,choco", "links=reliable,lossy", "lr=0.1,0.2", "--widen=0", "--skip-unsupported"]
@@ -121,6 +123,7 @@ def test_an_interrupted_tuning_continues_and_its_commands_fill_one_sweep(dsgd_co
     assert "also differ in" in read_store(Path("out")).warnings[0]
 
 
+@pytest.mark.slow
 def test_a_dry_run_lists_the_runs_and_writes_nothing(dsgd_command):
     status, out, _ = dsgd_command(*TUNE, "lr=0.1,0.2", "--dry-run")
     assert (status, out.split(), Path("out").exists()) == (0, ["lr=0.1", "lr=0.2"], False)
@@ -192,6 +195,7 @@ def test_resume_runs_no_file_that_only_the_tuning_names(dsgd_command):
     assert (status, "if you trust that code" in err, Path("ran").exists()) == (2, True, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("words", "final"), [("", "1"), ("seed=0", "1"), ("seed=3,1 --confirm-on seed=4", "5,6")])
 def test_the_final_commands_have_new_seeds(dsgd_command, scoring, words, final):
     scoring(lambda key: 0.5)

@@ -33,6 +33,7 @@ memory                   model.widths=[10000] | topology.n=100000
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", REFUSED.strip().splitlines())
 def test_what_cannot_be_run_is_refused_and_leaves_nothing(dsgd_command, tmp_path, line):
     key, overrides = re.split("  +", line)
@@ -58,6 +59,7 @@ def test_a_file_that_is_no_configuration_is_refused(dsgd_command, tmp_path, cont
     assert expected in err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [

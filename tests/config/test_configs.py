@@ -105,6 +105,7 @@ RUNS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", list(every_row()), ids=str)
 def test_every_row_of_every_table_is_read_back_as_written(config):
     found = read(config | {"lr": 0.1})
@@ -113,6 +114,7 @@ def test_every_row_of_every_table_is_read_back_as_written(config):
     assert parse(found.run.describe()) == found.run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", RUNS.values(), ids=RUNS)
 def test_a_run_is_read_back_as_described(run):
     assert parse(run.describe()) == run
@@ -255,6 +257,7 @@ def test_a_message_says_what_was_given_and_what_is_allowed(problem, override, ex
     assert re.fullmatch(".*".join(map(re.escape, re.split(r" ?\.\.\. ?", expected))), problem([override]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", MISTAKES.strip().splitlines())
 def test_a_mistake_is_named_by_its_key(problem, line):
     key, overrides = line.split(maxsplit=1)

@@ -12,6 +12,7 @@ def read(words):
     return dsgd.load_config({"task": "digits"}, words)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize(
     "words",
@@ -41,6 +42,7 @@ def test_the_later_value_of_a_key_counts(words):
     assert read(words) == read(words[-1:])
 
 
+@pytest.mark.slow
 def test_a_sweep_keeps_parameters_and_a_resume_replaces_the_backend(dsgd_command):
     words = "run gradient.rho=0.3 gradient=sam,usam task=digits n=3 steps=1 backend.device=cpu --out out"
     assert dsgd_command(*words.split())[0] == 0

@@ -64,6 +64,7 @@ def test_a_folder_records_the_long_forms():
     assert not {"n", "lr"} & resolved(short).keys()
 
 
+@pytest.mark.slow
 def test_a_sweep_keeps_its_rate_apart_from_the_last_one(dsgd_command):
     words = "task=digits", "n=2", "steps=2", "metrics=consensus", "learning_rate=cosine", "lr=0.2,0.4"
     assert dsgd_command("run", *words, "--workers", "1", "--out", "rates")[0] == 0

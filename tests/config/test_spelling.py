@@ -18,6 +18,7 @@ SAID = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("said", SAID.values(), ids=SAID)
 def test_what_was_said_is_said_again(said):
     found = words(load(None, said))
@@ -25,6 +26,7 @@ def test_what_was_said_is_said_again(said):
     assert sorted(found) == sorted(said)
 
 
+@pytest.mark.slow
 def test_what_a_word_would_be_read_as_is_quoted():
     config = read({"task": {"name": "text", "domain": "prose"}, "name": "true", "dtype": "float64"})
     found = words(config)

@@ -33,6 +33,7 @@ class Doing:
         self.action()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrapped", [lambda table: table, LabelNoise, InputNoise])
 def test_a_finished_run_is_not_returned_for_other_data(wrapped):
     write(1)

@@ -92,6 +92,7 @@ def saved(folder, x, y):
     return Arrays(*[folder / "x.npy", folder / "y.npy"] * 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch_size", [4, "full"])
 @pytest.mark.parametrize("dtype", ["uint8", ">f8"])
 def test_arrays_in_files_train_as_those_in_memory(dtype, batch_size, tmp_path):

@@ -70,6 +70,7 @@ def source(request, tmp_path, monkeypatch):
     return SOURCES[request.param]()
 
 
+@pytest.mark.slow
 def test_a_step_in_float64_is_that_of_pytorch(source):
     model, (x, y) = nn.Linear(2, 1).double(), PAIRS.tensors
     result = dsgd.train(task=source, model=model, n=1, batch_size=12, steps=1, lr=0.5, dtype="float64")
@@ -135,6 +136,7 @@ def test_data_that_fit_only_in_float32_are_rounded(monkeypatch):
         assert (from_torch(pairs, pairs[:2]).load().train.in_float64().x == x.astype(np.float32)).all()
 
 
+@pytest.mark.slow
 def test_a_float64_folder_of_0_3_0_opens_and_resumes(tmp_path, capsys):
     """That release trained the first 2 steps of this run, on rounded data, with a checkpoint at step 1."""
     folder = shutil.copytree(Path(__file__).with_name("float64_run_0_3_0"), tmp_path / "run")

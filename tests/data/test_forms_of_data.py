@@ -92,6 +92,7 @@ KINDS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", KINDS)
 def test_loss_and_gradient_are_torchs(name):
     examples, model, criterion = KINDS[name]
@@ -111,6 +112,7 @@ def test_loss_and_gradient_are_torchs(name):
 SMALLER = {"landscape": {"points": 3}, "smoothing": {"pairs": 8, "directions": 2}, "stability_edge": {"products": 4}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "measured"),
     [
@@ -161,6 +163,7 @@ def test_data_made_of_other_data_keep_their_owners():
         assert all(x in PARTS[owner].tensors[0] for x, owner in zip(part.x[:, 0].tolist(), part.owners, strict=True))
 
 
+@pytest.mark.slow
 def test_index_lists_are_read_and_kept_with_the_run(dsgd_command, tmp_path):
     (file := tmp_path / "lists.json").write_text(json.dumps({"10": [5, 1], "2": [0, 2, 3]}))
     assert [shard.tolist() for shard in IndexLists(str(file)).shards(Y, 2, 0)] == [[0, 2, 3], [1, 5]]

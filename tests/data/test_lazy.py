@@ -68,6 +68,7 @@ def indices_of(x):
     return (x[..., 0] * 100).round().long()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("more", [{}, {"gradient": "sam", "twins": ["plain"], "augment": ["mixup"]}])
 def test_without_random_transforms_it_trains_as_data_in_memory(more):
     trains = [Points(count, noise=0) for count in (20, 9, 3)]  # the last one has smaller mini-batches
@@ -99,6 +100,7 @@ class Keeper:
         return True
 
 
+@pytest.mark.slow
 def test_workers_and_a_resume_give_the_same_bits_and_leave_no_process(monkeypatch):
     monkeypatch.setattr("dsgd.data.sampling.CHUNK_STEPS", 4)  # so that workers read from later tables of indices
     children = set(multiprocessing.active_children())
@@ -115,6 +117,7 @@ def test_workers_and_a_resume_give_the_same_bits_and_leave_no_process(monkeypatc
     assert set(multiprocessing.active_children()) == children
 
 
+@pytest.mark.slow
 def test_workers_follow_other_steps_and_replicas():
     feed, plain = simulation_of(lazy(workers=1)).feed, simulation_of(lazy()).feed
     with feed.lazy.ahead([0], 6):
@@ -122,6 +125,7 @@ def test_workers_follow_other_steps_and_replicas():
             assert feed.of(replicas).examples(step)[0].equal(plain.of(replicas).examples(step)[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [0, 1])
 def test_an_error_of_the_data_set_names_the_example(workers):
     children = set(multiprocessing.active_children())
@@ -169,6 +173,7 @@ def blend(items):
     return share * x + (1 - share) * x.flip(0), share * y + (1 - share) * y.flip(0)
 
 
+@pytest.mark.slow
 def test_a_collator_blends_the_labels_of_mini_batches_and_examples_keep_their_classes():
     data = lazy(DataLoader(Points(), collate_fn=blend))
     assert data.load().train.y.tolist() == [i % 3 for i in range(48)]
@@ -234,6 +239,7 @@ def test_other_samplers_choose_the_examples_or_are_refused():
         taken(Some())
 
 
+@pytest.mark.slow
 def test_large_splits_are_measured_in_parts_and_may_differ_in_size(monkeypatch):
     def images(count, side):
         x = torch.randn(count, 1, side, side, generator=torch.Generator().manual_seed(side))
@@ -274,6 +280,7 @@ class Files(Dataset):
         return self.transform(torch.tensor(float(Path(self.samples[i][0]).read_text()))), self.samples[i][1]
 
 
+@pytest.mark.slow
 def test_the_digest_follows_files_labels_and_transform_but_not_folder_or_workers(tmp_path):
     def rarely(share):
         return lambda x: x + (random.random() < share)
@@ -295,6 +302,7 @@ def test_the_digest_follows_files_labels_and_transform_but_not_folder_or_workers
     assert len(digests) == 4
 
 
+@pytest.mark.slow
 def test_a_folder_resumes_with_the_same_data_alone(tmp_path, undrawn):
     class Interrupting:
         def stepped(self, step):

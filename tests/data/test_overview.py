@@ -63,6 +63,7 @@ def test_kinds_of_inputs_and_labels(example, said):
     assert overview(NoData().load()) == "none"
 
 
+@pytest.mark.slow
 def test_run_dry_run_summary_and_report_say_the_same(dsgd_command, tmp_path):
     words = *SMALL, "task.partition=shards"
     _, out, err = dsgd_command("run", *words, "--out", "here", "--json")

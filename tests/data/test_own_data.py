@@ -146,6 +146,7 @@ def test_a_split_or_column_that_is_not_there_is_named(given, knobs, message):
         from_hugging_face(given, **knobs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [None, "?", " ? ", "", math.nan, np.float64("nan"), "NaN", "n/a", math.inf, 1e300])
 @pytest.mark.parametrize("column", ["height", "weight"])
 @pytest.mark.parametrize("x", [["height", "weight"], "column"])

@@ -67,6 +67,7 @@ def test_dirichlet_keeps_its_minimum(seed):
     assert min(map(len, shards)) >= 20
 
 
+@pytest.mark.slow
 def test_dirichlet_gives_up_with_advice():
     with pytest.raises(ValueError, match="alpha: "):
         Dirichlet(0.01).shards(Y, 32, 0)

@@ -97,6 +97,7 @@ def test_one_command_trains_as_well_as_logistic_regression(write, dsgd_command):
     assert ours > np.bincount(data.test.y).max() / len(data.test) + 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("write", "given"),
     [(titanic, ["task.y=Survived"]), (adult, ["task.test=adult.test", "task.y=-1"]), (iris, ["task.y=-1"])],

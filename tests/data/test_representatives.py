@@ -39,6 +39,7 @@ def test_of_blocks_in_which_every_class_comes_back_the_last_are_taken():
     assert representatives(y, 120, True, last=True) == slice(480, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("classes", [1, 2, 10])
 def test_examples_in_a_random_order_are_not_sorted(classes):
     draw = np.random.default_rng(0)

@@ -17,6 +17,7 @@ def images(*shape):
     return Own("images", str(shape), DataSet(examples, examples, 2, str(shape)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "size"), [((3, 32, 32), 56), ((1, 28, 28), 16), ((1, 28, 28), 14), ((2, 9, 5), 7), ((1, 4, 4), 1)]
 )

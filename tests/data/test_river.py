@@ -13,6 +13,7 @@ from dsgd.metrics import Accuracy
 from dsgd.training.task import Task
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stream", STREAMS)
 def test_every_stream_is_standardised_and_numbered(stream):
     pytest.importorskip("river")
@@ -39,6 +40,7 @@ def test_another_split_is_another_draw_and_the_same_one_the_same(stream):
     assert (one.alike == replace(one, split=1).alike) is (stream in SYNTHETIC)
 
 
+@pytest.mark.slow
 def test_examples_stand_in_the_order_of_the_stream():
     """So that none is both trained and tested on."""
     datasets = pytest.importorskip("river.datasets")
@@ -66,6 +68,7 @@ def test_the_rule_of_sea_drift_changes():
     assert before < 0.03 < 0.06 < after
 
 
+@pytest.mark.slow
 def test_it_is_learnt(small):
     pytest.importorskip("river")
     row = (

@@ -110,6 +110,7 @@ def z_scores(name, legacy):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 def test_estimates_lie_within_four_standard_errors_in_any_order(order):
     found = z_scores(order, legacy=False)
@@ -308,6 +309,7 @@ def splits(validation):
     return {"train": (X[:60], Y[:60]), "test": (X[60:90], Y[60:90]), "validation": (X[validation], Y[validation])}
 
 
+@pytest.mark.slow
 def test_a_folder_knows_the_validation_split_of_a_mapping(tmp_path):
     def run_with(validation):
         data = run_on(splits(validation)).task.data.load()
@@ -322,6 +324,7 @@ def test_a_folder_knows_the_validation_split_of_a_mapping(tmp_path):
     assert len(rules_in(tmp_path / "sweep")) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:lr")
 def test_tuning_uses_the_validation_split_of_the_data():
     def make(lr):

@@ -59,6 +59,7 @@ def test_passes_are_uniform(size):
     assert abs(first.mean() / (size - 1) - 0.5) < 4 * 0.3 / 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partition", ALL, ids=repr)
 @pytest.mark.parametrize(("n", "B"), [(1, 1), (3, 5), (8, 20)])
 def test_agrees_with_the_definition(partition, n, B):

@@ -146,6 +146,7 @@ SETTINGS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "settings"),
     [
@@ -177,6 +178,7 @@ def test_the_equivalence_has_an_answer(name, undrawn):
     assert arm.values["sharpness_dsgd"].estimate > 0
 
 
+@pytest.mark.slow
 def test_one_logit_keeps_the_fast_kernels_and_the_metrics_of_classes():
     result = dsgd.train(run_of("one logit", metrics=["class_accuracy"], augment=["mixup"], steps=20))
     right = ((result.model()(X)[:, 0] > 0) == YES).float()
@@ -186,6 +188,7 @@ def test_one_logit_keeps_the_fast_kernels_and_the_metrics_of_classes():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "kind"), [((1,), "binary"), ((3,), "binary"), ((9, 9), "binary"), ((9, 9), "positions")]
 )
@@ -202,6 +205,7 @@ def test_binary_labels_and_masks_have_non_iid_partitions(shape, kind):
     assert skew(0.2) > 4 * skew(1000)
 
 
+@pytest.mark.slow
 def test_files_and_tables_give_the_masks_of_torch_data(tmp_path):
     np.savez(file := tmp_path / "a.npz", x=IMAGES, y=MASKS)
     table = {"image": [*IMAGES.numpy()], "label": [*MASKS.numpy()]}
@@ -219,6 +223,7 @@ def test_shape_and_kind_of_labels_identify_the_data():
         assert len({from_torch(*[pairs(X, y)] * 2, labels=kind, lazy=lazy).sha256 for y, kind in read}) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "settings", "words"),
     [
@@ -241,6 +246,7 @@ def test_mismatches_are_refused_with_a_remedy(name, settings, words):
         dsgd.train(run_of(name, **settings))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "settings", "words"),
     [

@@ -21,6 +21,7 @@ def test_there_are_examples():
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", WITH_EXAMPLES)
 def test_the_examples_of_a_module(module):
     found = doctest.testmod(import_module(module), optionflags=doctest.ELLIPSIS)

@@ -26,6 +26,7 @@ def test_verdicts_in_documents_are_those_of_the_committed_results():
     assert {study: tuple(verdicts) for study, *verdicts in listed} == {one: counted(one) for one in there}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_parts", "undrawn")
 @pytest.mark.parametrize("preset", ["smoke", pytest.param("standard", marks=pytest.mark.thorough)])
 def test_the_study_of_the_documents_prints_what_it_says(preset, dsgd_command):

@@ -20,6 +20,7 @@ COMMANDS = re.findall(
 TRACKED = re.findall(r"```python\n((?:(?!```).)*import track\b.*?)```", TEXT, re.DOTALL)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_parts")
 @pytest.mark.parametrize("line", COMMANDS)
 def test_the_commands_run_with_the_files_of_the_examples(dsgd_command, line, size, request):

@@ -33,6 +33,7 @@ def headings(page):
     return frozenset(re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_every_link_leads_somewhere(page):
     lost = [link for link in LINK.findall(prose(page)) if not _leads(page, link)]

@@ -40,6 +40,7 @@ def works(kinds, topology):
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:attack", "ignore:aggregation")
 def test_the_table_says_which_pairs_are_refused():
     lines = [line for line in PAGE.split("## Which features combine")[1].splitlines() if line.startswith("|")]

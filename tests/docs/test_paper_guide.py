@@ -18,6 +18,7 @@ LINES = [shlex.split(line)[1:] for line in commands("docs/guides/paper.md") if l
 RUNS = [words for words in LINES if words[0] == "run"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("words", "method"), [*zip(RUNS, ("C-SGD, lr 0.1", "C-SGD", "C-SGD, slow head"), strict=True)])
 def test_the_runs_are_arms_of_the_study(words, method, monkeypatch):
     monkeypatch.setattr("dsgd.config.check_run", lambda run: None)  # which loads the images

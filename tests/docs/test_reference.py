@@ -14,6 +14,7 @@ from dsgd.training.settings.registry import KINDS, OURS
 PAGES = {page.relative_to(ROOT).as_posix(): page.read_text("utf-8") for page in (ROOT / "docs").rglob("*.md")}
 
 
+@pytest.mark.slow
 def test_the_reference_is_current(monkeypatch):
     for kind in KINDS.values():  # the scripts of the pages register parts
         for name in [name for name, part in kind.table.items() if part.__module__.partition(".")[0] not in OURS]:

@@ -19,6 +19,7 @@ def defined(path):
     return frozenset(node.name for node in tree.body if isinstance(node, ast.FunctionDef | ast.ClassDef))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "name"), NAMED)
 def test_what_is_named_exists(path, name):
     assert name in defined(path)

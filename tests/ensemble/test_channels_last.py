@@ -86,6 +86,7 @@ def orders(monkeypatch):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", [Cnn(), *(ResNet8("tanh", norm=norm) for norm in ("group", "batch", "evo"))], ids=str)
 def test_dsgds_models_have_them_in_training_and_evaluation(model, orders):
     net, (x, y) = network(model.build((1, 8, 8), 3), "cross_entropy"), examples(5, (1, 8, 8))
@@ -105,6 +106,7 @@ def test_float64_and_a_module_that_says_so_keep_the_usual_order(orders):
     assert (set(orders), net.verdict.record()["channels_last"]) == ({False}, False)
 
 
+@pytest.mark.slow
 def test_a_users_module_has_them_after_its_check_and_keeps_its_masks(orders):
     x, y = examples(8)
     net = network(Around(), "cross_entropy", x[0])
@@ -135,6 +137,7 @@ BOUND_TO_THE_ORDER = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BOUND_TO_THE_ORDER)
 def test_a_module_that_depends_on_the_order_keeps_the_fast_way_without_them(name):
     if name == "masks" and torch.__version__ < "2.7":
@@ -155,6 +158,7 @@ def test_a_trained_group_norm_behind_frozen_filters_keeps_the_usual_order(checke
     assert_as_plain_loop(net, x, y)
 
 
+@pytest.mark.slow
 def test_an_instance_norm_of_one_example_keeps_its_gradient():
     module = Around()
     module.norm, module.dropout = nn.InstanceNorm2d(4, affine=True), nn.Identity()
@@ -171,6 +175,7 @@ def test_shapes_at_which_onednn_may_crash_keep_the_usual_order(settings, orders)
     assert not orders[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("threads", [1, 2])
 def test_a_view_that_the_check_did_not_reach_takes_that_pass_again(threads):
     module = Around(lambda x: x.view(-1).view(x.shape) if len(x) == 5 else x)
@@ -187,6 +192,7 @@ def test_a_view_that_the_check_did_not_reach_takes_that_pass_again(threads):
     assert net.statistics(p, x, False, buffers).equal(usual.statistics(p, x, False, buffers))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [

@@ -37,6 +37,7 @@ def layer_of(kind, axes, options):
     return getattr(nn, f"{kind}{axes}d")(*((4, 4) if "Conv" in kind else ()), **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("axes", [1, 2, 3])
 @pytest.mark.parametrize("kind", OF_ANY_RANK)
 def test_layers_in_one_to_three_dimensions(kind, axes):
@@ -97,6 +98,7 @@ ON_IMAGES = {  # (B, 4, 6, 6)
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ON_IMAGES)
 def test_layers_behind_a_convolution(name):
     module = classifier((1, 8, 8), nn.Conv2d(1, 4, 3), ON_IMAGES[name]())
@@ -157,6 +159,7 @@ ON_SEQUENCES = {  # (B, 5, 8)
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ON_SEQUENCES)
 def test_layers_on_sequences(name):
     module = classifier((5, 2), nn.Linear(2, 8), ON_SEQUENCES[name]())

@@ -70,6 +70,7 @@ def test_squared_errors_are_taken_by_the_same_kernels():
         torch.testing.assert_close(one, other, rtol=1e-10, atol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shared", "weighted", "threads"), [(False, False, 1), (False, True, 2), (True, False, 2), (True, True, 1)]
 )
@@ -194,6 +195,7 @@ def call(model, *, shared=False, weighted=False, rows=ROWS):
     return batch, (p.like(p.matrix[:rows]), x, y, shared, weights)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", [Mlp((7, 5), "gelu"), Cnn((4,))], ids=["mlp", "cnn"])
 def test_what_is_captured_gives_the_same_numbers_over_many_steps_of_many_shapes(model):
     """To the last bit; each shape is recorded once."""
@@ -238,6 +240,7 @@ def test_inputs_that_share_memory_among_rows_are_captured_too():
     assert len(recordings) == 1
 
 
+@pytest.mark.slow
 def test_shapes_beyond_those_kept_are_computed_uncaptured():
     batch, _ = call(Mlp((7,)))
     kernels, recordings = captured(batch)

@@ -53,6 +53,7 @@ def test_layout_of_a_single_row_has_no_replica_axis():
     assert found["b"].item() == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["neural_lm", "transformer", "resnet8", "linear"])
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
 def test_gradients_through_all_leaves_are_those_through_each_leaf(name, dtype, monkeypatch):

@@ -116,6 +116,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 def test_the_sum_is_that_of_a_pytorch_loop(case, ways):
     build, loss, way = CASES[case]
@@ -165,6 +166,7 @@ def test_a_rows_bits_depend_on_neither_padding_nor_other_rows(case):
     assert not clipped_sum(batch.part(0, 0), p, 1.0, [0, 0, 0])[1].matrix.any()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("way", "precision"), [("in_turn", "full"), ("plain", "full"), ("in_turn", "bf16")])
 def test_under_dropout_each_example_has_its_own_mask_and_adds_the_bound(way, precision):
     batch, p = setting(around(nn.Dropout()), checked=True)

@@ -14,6 +14,7 @@ def gaussian_moment(powers):
     return math.prod(0 if p % 2 else math.prod(range(1, p, 2)) for p in powers)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rank", [1, 2, 3, 4, 5, 9])
 @pytest.mark.parametrize(("rule", "degree"), [(degree3, 3), (degree5, 5)])
 def test_exact_for_every_monomial_up_to_the_degree(rank, rule, degree):

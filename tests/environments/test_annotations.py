@@ -5,6 +5,8 @@ import sys
 from dataclasses import dataclass, field
 from typing import NamedTuple, get_type_hints
 
+import pytest
+
 import dsgd
 from dsgd.introspection.digests import digest
 
@@ -47,6 +49,7 @@ def test_reading_annotations_does_not_change_a_digest():
     assert before == digest(Config(Shape(1))) != digest(Config(Shape(2)))
 
 
+@pytest.mark.slow
 def test_a_model_may_be_annotated_with_names_that_only_a_type_checker_imports():
     script = {"__name__": "__main__"}
     exec(("from __future__ import annotations" if sys.version_info < (3, 14) else "") + MODEL, script)

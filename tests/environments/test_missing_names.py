@@ -16,6 +16,7 @@ from tests.helpers.process_state import Cnn, Noisy, train
 from tests.helpers.waiting import DEADLINE
 
 
+@pytest.mark.slow
 def test_ordinary_modules_need_no_torchscript(monkeypatch):
     model = Cnn()
     model.calls = 0
@@ -25,6 +26,7 @@ def test_ordinary_modules_need_no_torchscript(monkeypatch):
     assert (digest(model), train(model=model).history, are_counters(model, ["calls"], None)) == wanted
 
 
+@pytest.mark.slow
 def test_a_loaders_workers_end_without_its_private_names(monkeypatch):
     usual, before, started = torch.utils.data.DataLoader, {*multiprocessing.active_children()}, set()
     loaders = []  # so that no collection ends the workers

@@ -60,6 +60,7 @@ NO_CHANGE = "equally sharp within 10 %. There is no clear difference for SAM to 
 UNCHANGED = {"sharp": 1.0, "twin": 1.0}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("planted", "verdict", "conclusion", "said"),
     [
@@ -100,6 +101,7 @@ def test_the_answer_follows_from_both_confidence_limits(planted, verdict, conclu
     assert re.search(said, answer), answer
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize(
     ("columns", "answered", "said"),

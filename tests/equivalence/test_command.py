@@ -37,6 +37,7 @@ def realistic(shape, classes):
     return nn.Sequential(*convolution, nn.Dropout(0.2), nn.Linear(72, classes))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     command = ("equivalence", *RUN, *QUICK, "--out", "runs/mine", "--seeds")
@@ -202,6 +203,7 @@ def test_the_demo_finds_a_flatter_model_that_sam_explains(dsgd_command):
     assert re.search(r"final model is [45]\d % .* less sharp.* SAM twin reproduces (9|10)\d %", " ".join(out.split()))
 
 
+@pytest.mark.slow
 def test_two_replicas_are_not_explained_by_construction(small):
     """Xi has one direction, along which Gauss-Hermite quadrature gives G_A."""
     result = dsgd.train(small(model=net, n=2, lr=1.0, steps=5))
@@ -222,6 +224,7 @@ def test_two_replicas_are_not_explained_by_construction(small):
     assert 1 - result.probe()["share"] == pytest.approx(left, rel=0.2)
 
 
+@pytest.mark.slow
 def test_the_sharpness_of_twins_is_that_of_the_metric_curvature(small):
     ((run,),) = Plan(small(model=net, steps=3, lr=1.0), seeds=1, points=1, examples=16).runs.values()
     last = dsgd.train(

@@ -30,6 +30,7 @@ def gaining(gain, examples=360, **planted):
     return arm(five(gain, **planted), test_examples=examples)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("gain", "planted", "outcome", "said"),
     [
@@ -143,6 +144,7 @@ def test_models_that_agree_on_every_test_example_may_differ_on_others():
     assert found.values["accuracy_difference_vs_centralized_x1"].half_width == 3 / 600
 
 
+@pytest.mark.slow
 def test_many_seeds_keep_students_interval():
     gains = [0.001 * seed**1.5 - 0.03 for seed in range(20)]
     difference = arm([history(seed, gain=gain) for seed, gain in enumerate(gains)]).values["accuracy_difference"]

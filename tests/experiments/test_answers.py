@@ -89,6 +89,7 @@ def test_the_opening_says_what_was_planted_in_two_sentences(name, change, said):
     assert sentences(found) <= 2
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("left", "concluded"), [(2.0, True), (1.1, False)])
 def test_the_shape_of_xi_counts_only_if_isotropic_noise_explains_nothing(left, concluded):
@@ -101,6 +102,7 @@ def report_of_equivalence(change, **changes):
     return reports.STUDIES["equivalence"].report(replace(reports.settings("equivalence"), **changes), found)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(
     "own",
@@ -121,6 +123,7 @@ def test_with_a_users_setting_the_built_in_paths_are_named_and_do_not_decide(own
     assert sentences(found) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 def test_the_built_in_claims_are_those_that_a_users_runs_do_not_reach():
     """With every value of the built-in runs missing, exactly the named claims are left without an estimate."""

@@ -69,6 +69,7 @@ def test_a_setting_that_a_study_cannot_honour_is_refused_by_its_name(name, word,
     assert refusal(name, changed, tmp_path / "out").startswith(f"{setting}: got ")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "word", "said"), cases(WARNED))
 def test_a_setting_that_a_study_replaces_gives_runs_and_one_warning(name, word, said):
     smoke = study(name).presets["smoke"]
@@ -77,6 +78,7 @@ def test_a_setting_that_a_study_replaces_gives_runs_and_one_warning(name, word, 
     assert [bool(re.match(said, str(one.message))) for one in caught] == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", study_files())
 def test_unknown_names_are_refused(name, tmp_path):
     """As the name of a setting, and as the value of every setting that holds names."""

@@ -31,6 +31,7 @@ def test_steps_follow_the_authors_formulas(method):
         np.testing.assert_allclose(found, w, rtol=0, atol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("simplified", [False, True])
 def test_evo_norm_is_its_formula(simplified):
     layer, x = evo_norm_class()(6, 3, simplified).double(), torch.randn(2, 6, 4, 5).double()

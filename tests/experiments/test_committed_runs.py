@@ -32,6 +32,7 @@ def test_only_the_known_results_lack_their_runs():
     assert {name for name in ALL if not (RESULTS / name / portable.FILE).is_file()} == WITHOUT_RUNS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(ALL - WITHOUT_RUNS))
 def test_a_result_and_its_runs_name_commits_that_this_repository_holds(name):
     if not (ROOT / ".git").exists() or git("rev-parse", "--is-shallow-repository").stdout.strip() != "false":

@@ -204,6 +204,7 @@ def test_an_unavailable_metric_leaves_its_claim_open(name, start, metric, claim)
     assert found["refuted"] <= getattr(PLANTED[name], "REFUTED", set())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_undrawn")
 @pytest.mark.parametrize(("missing", "verdict"), [(1, "supported"), (2, "inconclusive"), (10, "inconclusive")])
 def test_beyond_a_tenth_of_missing_values_nothing_is_concluded(missing, verdict):

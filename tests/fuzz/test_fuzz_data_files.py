@@ -53,12 +53,14 @@ def refused(*words, by=(2,)):
     return answer.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_images_that_are_not_the_published_ones_are_refused(room, damage):
     DAMAGES[damage](room / "data" / "train-images-idx3-ubyte")
     assert "train-images-idx3-ubyte" in refused("task=fashion_mnist")
 
 
+@pytest.mark.slow
 def test_a_gzip_bomb_is_not_unpacked(room):
     (room / "data" / "train-images-idx3-ubyte").unlink()
     (room / "data" / "train-images-idx3-ubyte.gz").write_bytes(256 * gzip.compress(bytes(2**20)))
@@ -76,6 +78,7 @@ def test_a_gzip_bomb_is_not_unpacked(room):
     assert max(taken) <= idx_images.MOST_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_records_of_another_size_or_label_are_refused(room, monkeypatch, damage):
     monkeypatch.setattr(cifar10, "FILE_BYTES", 10 * cifar10.RECORD)
@@ -106,6 +109,7 @@ OTHERS = {
 SMALL = ["task=digits", "task.train_size=40", "topology.n=2", "batch_size=2", "metrics=[]", "model=net"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [*DAMAGES, *OTHERS])
 def test_weights_that_are_not_the_model_s_are_refused(room, own_parts, damage):
     (room / "net.py").write_text(NET)
@@ -119,6 +123,7 @@ def test_weights_that_are_not_the_model_s_are_refused(room, own_parts, damage):
     assert harmless or "w.safetensors" in said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", ["int64", "bool", "float16", "complex64", "float64"])
 def test_weights_of_another_type_train_or_are_refused(room, own_parts, dtype):
     (room / "net.py").write_text(NET)
@@ -147,6 +152,7 @@ def test_garbled_weights_are_the_model_s_or_refused(tmp_path):
         assert 0 < len(said) < 700, number
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/dev/zero", "fifo", "folder", "loop", "gone"])
 def test_weights_that_are_no_file_are_refused(room, path):
     os.mkfifo("fifo")

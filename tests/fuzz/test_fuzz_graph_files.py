@@ -74,6 +74,7 @@ def said(error):
     return "refused"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [*GRAPHS, *MATRICES])
 def test_garbled_files_mix_or_are_one_sentence(tmp_path, name):
     content, became = (GRAPHS | MATRICES)[name], []
@@ -88,6 +89,7 @@ def test_garbled_files_mix_or_are_one_sentence(tmp_path, name):
     assert {"refused"} <= set(became) <= {"mixed", "refused"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize("name", ["g.edgelist", "g.graphml", "g.npy", "g.json", "w.npy", "w.json"])
 def test_damaged_files_are_told_by_the_command_line(tmp_path, monkeypatch, name, damage):

@@ -117,6 +117,7 @@ def test_a_plug_in_that_does_not_load_is_a_sentence(name):
     assert os.listdir() == ["mine.py"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_a_damaged_plug_in_is_a_sentence(damage):
     Path("mine.py").write_text(GOOD)
@@ -134,6 +135,7 @@ def test_a_huge_file_is_not_read(tmp_path):
     assert (answer.status, "at most" in answer.err, answer.faults()) == (2, True, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "body"), BROKEN)
 def test_a_part_that_breaks_ends_the_run_in_a_sentence(kind, body):
     Path("mine.py").write_text(part(kind, BODIES[body]))

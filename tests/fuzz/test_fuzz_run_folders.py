@@ -9,6 +9,8 @@ from dsgd import cli
 from tests.fuzz.damage import DAMAGES, put_back
 from tests.fuzz.guarded import answered, contents
 
+pytestmark = pytest.mark.slow
+
 SMALL = ["task=digits", "task.train_size=100", "model.widths=[4]", "topology.n=3", "batch_size=4", "measure_every=4"]
 FILES = (
     "config.yaml",
@@ -100,7 +102,6 @@ def test_who_looks_at_a_damaged_folder_is_told(room, finished, name):
     assert [fault for damage in FEW for fault in answers(room, finished, name, damage, LOOKS)] == []
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize("name", FILES)
 @pytest.mark.thorough
@@ -112,7 +113,6 @@ def test_who_looks_or_computes_on_a_folder_damaged_in_any_way_is_told(room, fini
     assert found == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("damages", ["few", pytest.param("all", marks=pytest.mark.thorough)])
 @pytest.mark.parametrize("name", BEFORE_RESUMING)
 def test_a_damaged_run_is_resumed_or_left_as_it_is(room, begun, finished, name, damages):

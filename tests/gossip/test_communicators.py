@@ -37,6 +37,7 @@ def in_parts(run, blocks):
     return first.params, first.history
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "name", "blocks"),
     [
@@ -109,6 +110,7 @@ def test_the_matrices_in_torchs_form_are_kept_but_not_for_ever():
     assert len(local._kept) == KEPT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("added", [False, True])
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("blocks", BLOCKS.values(), ids=BLOCKS)
@@ -142,6 +144,7 @@ def test_only_the_rows_that_w_asks_for_cross_and_each_once():
 FAULTS = {"delay": {"delay": 0.2}, "double": {"double": 0.5}, "both": {"delay": 0.2, "double": 0.3}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("faults", "seed"), in_turn(FAULTS.values(), range(3)), ids=FAULTS)
 def test_late_and_doubled_messages_change_nothing(small, faults, seed):
     run, office = small(n=5, steps=5), Office(3, faults=faults, seed=seed)
@@ -209,6 +212,7 @@ def test_whoever_is_late_is_left_out_and_its_weight_stays_with_who_should_have_h
         torch.testing.assert_close(rows, p.matrix, rtol=1e-14, atol=0)
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_with_patience_enough_nobody_is_left_out(small):
     run = small(n=5, steps=10)
@@ -241,6 +245,7 @@ def test_a_measurement_may_take_longer_than_the_timeout(small):
     assert office.now == 9
 
 
+@pytest.mark.slow
 @ON_LINUX
 @pytest.mark.parametrize(
     ("schedule", "algorithm", "name"),
@@ -268,6 +273,7 @@ def test_rows_handed_over_in_memory_are_those_that_would_be_sent(small, schedule
         assert one.bytes_crossed == (run.steps * 2 * row if by_mean else other.bytes_crossed)
 
 
+@pytest.mark.slow
 @ON_LINUX
 @pytest.mark.events
 def test_rows_in_memory_wait_for_a_slow_reader():

@@ -91,6 +91,7 @@ def test_a_worker_unpacks_the_bits_that_the_others_have(compressor):
         assert type(whole + whole) is type(whole * 2.0) is type(whole.row(0)) is Params
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compressor", BYTES, ids=str)
 def test_zeros_stay_zeros_and_a_diverged_row_shows_but_spoils_no_other(compressor):
     p = vectors()

@@ -40,6 +40,7 @@ def way(request, monkeypatch):
     return str(request.param)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
 @pytest.mark.parametrize("threads", [1, 3])
 @pytest.mark.parametrize("adds", [False, True])
@@ -72,6 +73,7 @@ def test_a_row_that_hears_nobody_is_zero(way, adds):
     torch.testing.assert_close(mixed(w, matrix, plus), expected)
 
 
+@pytest.mark.slow
 def test_the_number_of_threads_changes_no_bit(way):
     matrix = torch.randn(64, 900)
     w = neighbours(Topology("exponential", 64).matrix())  # type: ignore[arg-type]
@@ -166,6 +168,7 @@ def test_a_spare_sum_gives_its_memory(way):
     assert torch.equal(matrix, before)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("optimizer", "gradient"),
     in_turn(

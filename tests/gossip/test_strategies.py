@@ -121,6 +121,7 @@ def test_adaptive_consensus_keeps_a_share_of_the_replica_itself():
     assert rounds == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ORDERS)
 @pytest.mark.parametrize(
     ("gossip", "learning_rate"),
@@ -157,6 +158,7 @@ def test_repeated_is_a_power_of_w(times):
     assert rounds == times
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ORDERS)
 def test_repeated_on_a_graph_is_once_on_its_power(small, algorithm):
     """Through whole runs, in each order: W^2 in place of W."""
@@ -268,6 +270,7 @@ def test_until_rests_between_gossips():
     assert after.bytes_sent > 16 * D * 8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("target", [3e-3, 1e-4])
 def test_under_control_the_replicas_of_a_run_are_as_near_as_asked(small, target):
     run = small(n=8, algorithm="adapt_then_combine")
@@ -303,6 +306,7 @@ def test_every_gossip_keeps_the_mean(name):
     torch.testing.assert_close(mean, p.mean(dim=0), rtol=1e-12, atol=1e-14)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "name", "blocks"),
     [
@@ -330,6 +334,7 @@ def test_held_in_parts_the_numbers_are_the_same(small, algorithm, name, blocks):
         assert row == near(expected_row, rel=1e-8, abs=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("target", [None, 1e-3])
 @pytest.mark.parametrize("policy", ["mix", "local"])
 def test_running_statistics_are_mixed_as_the_parameters_are(small, policy, target):
@@ -346,6 +351,7 @@ def test_running_statistics_are_mixed_as_the_parameters_are(small, policy, targe
     torch.testing.assert_close(after.ensemble.buffers[STATISTICS], expected, rtol=1e-12, atol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["partial", "repeated", "until"])
 def test_in_quarantine_the_others_gossip_among_themselves(small, name):
     """Also in parts, of which one holds only the lost replica; the target is that of those that are left."""

@@ -268,6 +268,7 @@ def test_a_timeout_of_months_can_be_waited_for(ends):
     assert here.read(1, None) == b"here"
 
 
+@pytest.mark.slow
 def test_rooms_of_earlier_runs_are_let_go():
     """Means, mixes and gathers: afterwards no file is open that was not before."""
     p = Params(torch.randn(2, 50_000, dtype=torch.float64), Layout(("w",), ((50_000,),)))

@@ -58,6 +58,7 @@ def test_neighbours_get_the_packed_bytes_and_unpack_them(name):
     assert posted(office) == sum(counts) == 7 * compressed(compressor, [0]).size  # 0 goes to one worker, 1 and 4 to two
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shared", SHARED)
 @pytest.mark.parametrize(
     "present", [[1, 1, 1, 1, 1], [1, 1, 1, 0, 0], [0, 1, 1, 1, 0], [0, 0, 1, 1, 0], [0] * 5], ids=str
@@ -140,6 +141,7 @@ def test_lengths_and_matrices_may_change_in_every_mix(shared):
     assert everywhere(BLOCKS, work, Office(3, shared=shared)) == [KEPT] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("blocks", [BLOCKS, tuple((k,) for k in range(5))], ids=["three", "five"])
 def test_with_failing_links_only_what_arrives_crosses(small, blocks):
     run = small(n=5, steps=6, **FAILING)

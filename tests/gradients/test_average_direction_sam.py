@@ -136,6 +136,7 @@ def by_impulses(schedule, order, plan, optimizer):
     return total / (n * period)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("schedule", "order", "plan", "optimizer"),
     [
@@ -238,6 +239,7 @@ def test_what_has_no_stationary_spread_is_refused(key, overrides):
         loaded(f"gradient={NAME} {overrides}")
 
 
+@pytest.mark.slow
 def test_wrapped_it_takes_the_steps_of_a_run_of_one_replica(small):
     torch.manual_seed(0)
     module = nn.Sequential(nn.Flatten(), nn.Linear(64, 5), nn.BatchNorm1d(5), nn.Tanh(), nn.Linear(5, 10)).double()
@@ -284,6 +286,7 @@ def test_it_warns_of_what_its_spread_leaves_out(overrides, word):
 COMPLETE = "topology.graph=complete algorithm="
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "overrides",
     [

@@ -144,6 +144,7 @@ SWITCHED_OFF = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SWITCHED_OFF)
 def test_without_a_radius_each_is_the_plain_gradient(batch, name):
     objective, p = batch
@@ -166,6 +167,7 @@ SAME = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SAME)
 def test_one_method_is_another_at_the_end_of_its_range(batch, name):
     objective, p = batch
@@ -257,6 +259,7 @@ def test_where_the_gradient_is_zero_nothing_is_perturbed(name):
         assert all(torch.equal(point[0], numbers(*START)) for point in flat.points)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GRADIENTS)
 def test_the_replicas_are_left_as_they_are_and_the_loss_is_that_at_them(small, name):
     run = small(gradient=GRADIENTS[name](), model=Mlp((8,)))
@@ -273,6 +276,7 @@ def test_the_replicas_are_left_as_they_are_and_the_loss_is_that_at_them(small, n
         torch.testing.assert_close(found.loss, objective.loss(p))
 
 
+@pytest.mark.slow
 def test_with_a_learning_rate_of_nothing_the_replicas_stay_to_the_bit(small):
     for name in GRADIENTS:
         gradient = AverageDirectionSam("ring", 2) if name == "average_direction_sam" else GRADIENTS[name]()

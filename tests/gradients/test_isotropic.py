@@ -38,6 +38,7 @@ def test_a_random_direction_has_length_rho_exactly():
     assert float(found.mean(dim=0).norm()) < 0.3 * 3 / 500**0.5
 
 
+@pytest.mark.slow
 def test_an_average_direction_has_root_mean_square_length_rho():
     found = offsets(AverageDirection(rho=0.3, samples=4000), 4000)
     assert float(found.square().sum(dim=1).mean().sqrt()) == pytest.approx(0.3, rel=0.01)

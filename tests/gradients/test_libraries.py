@@ -29,6 +29,7 @@ def libraries(name, module):
     return po.GSAM(module.parameters(), base, module, constant, alpha=0.4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "gradient"),
     [

@@ -39,6 +39,7 @@ def test_descent_goes_on_from_where_it_is():
     torch.testing.assert_close(next(rows), numbers((0.6, 0.9), (0.2, 0.8)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("gradient", "theory"),
     [(Plain(), 2 / 4), (Usam(0.5), 2 / 12), (Ssam(1.0), 2 / 4)],
@@ -54,6 +55,7 @@ def test_a_learning_rate_off_the_grid_is_not_made_up(h):
         stable_lr(Plain(), h)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rho", [0.0, 0.05, 0.2, 0.45])
 def test_usam_leaves_a_saddle_as_its_closed_form(rho):
     """|y| grows by 1 + lr kappa (1 - rho kappa) a step, from 0.01 to 1."""
@@ -63,6 +65,7 @@ def test_usam_leaves_a_saddle_as_its_closed_form(rho):
     assert escape(Usam(rho), SADDLE, START, 0.1, expected - 1) is None
 
 
+@pytest.mark.slow
 def test_beyond_one_over_kappa_a_saddle_attracts():
     assert escape(Usam(0.6), SADDLE, START, 0.01, 3000) is None
     path = descent(Usam(0.6), SADDLE, numbers(START), 0.01)

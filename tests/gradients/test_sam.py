@@ -12,6 +12,7 @@ def test_the_radius_changes_at_its_milestones():
     assert [sam.rho_at(step) for step in range(7)] == [0.1, 0.1, 0.1, 0.5, 0.5, 0.0, 0.0]
 
 
+@pytest.mark.slow
 def test_a_run_follows_them(small):
     """Up to the milestone with the one radius, from there on with the other."""
 

@@ -90,6 +90,7 @@ def test_bands_keep_the_number_of_modes_the_smallest_eigenvalue_and_five_moments
         assert modes @ (mu**power / (1.01 - mu)) == pytest.approx((values**power / (1.01 - values)).sum())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -109,6 +110,7 @@ def test_on_a_ring_of_four_it_is_d_sgd(settings):
         close(found.buffers[name][0], rows.mean(dim=0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("order", "adam"), [("consensus", False), ("adapt_then_combine", True)])
 def test_the_step_is_that_of_plain_pytorch_with_one_nodes_batch_statistics(order, adam):
     optimizer = ADAM | {"weight_decay": 0.01} if adam else MOMENTUM
@@ -137,6 +139,7 @@ def test_the_step_is_that_of_plain_pytorch_with_one_nodes_batch_statistics(order
     close(found.memory["spectral"]["deviations"][0], z)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -166,6 +169,7 @@ def test_without_a_spread_it_is_centralized_sgd():
     close(baseline(run).params.matrix[0], centralized.params.matrix[0])
 
 
+@pytest.mark.slow
 def test_the_twin_borrows_nothing():
     run = run_of(model=with_dropout, optimizer=ADAM)
     beside = replace(run, twins=["rotated", "spectral_sam"], borrow_preconditioner=True)
@@ -178,6 +182,7 @@ def test_its_state_does_not_depend_on_n():
     assert state_bytes(few) == state_bytes(many) == 8 * (8 * few.ensemble.params.layout.d + 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("use", "optimizer"),
     [({"twins": ["spectral_sam"]}, ADAM), ({"gradient": "spectral_sam"}, {"name": "torch", "kind": "Adam"})],
@@ -196,6 +201,7 @@ def test_it_warns_if_batch_norm_sees_fewer_examples_than_in_a_node():
         baseline(run_of(model=normalised, n=5, steps=1))
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:batch_size")
 @pytest.mark.parametrize(("n", "batch_size"), [(12, 2), (14, 2), (1020, 2), (1021, 3)])
 def test_batch_norm_gets_two_examples_and_hardly_any_is_dropped(n, batch_size):
@@ -217,6 +223,7 @@ def test_epochs_count_the_examples_of_all_nodes():
     assert replace(run, gradient="spectral_sam").steps == run.steps
 
 
+@pytest.mark.slow
 def test_it_warns_of_non_iid_shards_and_pools_them():
     run = run_of(
         gradient="spectral_sam",

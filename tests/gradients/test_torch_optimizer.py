@@ -74,6 +74,7 @@ def of_one_replica(gradient, batches):
 
 
 # test_average_direction_sam.py compares that method with a run, which gives it its momentum.
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in WRAPPED if name != "average_direction_sam"])
 def test_a_wrapped_optimizer_takes_the_steps_of_one_replica(batches, name):
     gradient, module = method(name), model()
@@ -94,6 +95,7 @@ def closure_of(module, optimizer, x, y):
     return closure
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["plain", "sam", "ssam", "asam", "gsam", "look_sam", "vasso", "average_direction"])
 def test_a_closure_does_as_well(batches, name):
     gradient, module = GRADIENTS[name](), model()
@@ -136,6 +138,7 @@ def test_what_looks_at_examples_is_refused_a_closure(batches, gradient):
     assert torch.equal(flat(module), before)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gradient", [Vasso(), LookSam(k=4), Tram(), Sam()], ids=lambda g: type(g).__name__)
 def test_a_saved_state_goes_on_to_the_same_bits(batches, gradient):
     """Momentum, moving averages and the count of steps."""
@@ -159,6 +162,7 @@ def test_a_state_of_another_method_is_refused():
         vasso.load_state_dict(sam.state_dict())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WRAPPED)
 def test_running_statistics_move_once_as_in_a_plain_step(name):
     def trained(gradient):
@@ -221,6 +225,7 @@ def test_a_scheduler_of_the_wrapper_is_the_bases(batches):
     assert base.param_groups[0]["lr"] == 0.05
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WRAPPED)
 def test_within_autocast_each_pass_sees_the_weights_of_its_own_point(batches, name):
     """Autocast keeps copies of weights; a context that keeps none has the right steps."""
@@ -319,6 +324,7 @@ def test_a_scaler_may_not_make_a_step_on_a_closure(batches):
     torch.testing.assert_close(found, expected, rtol=1e-12, atol=1e-14)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "dtype"),
     [*in_turn(WRAPPED, [torch.float16]), *in_turn(WRAPPED, [torch.bfloat16, torch.float32, torch.float64])],
@@ -343,6 +349,7 @@ def test_a_batch_that_is_learnt_leaves_finite_parameters(name, dtype):
     assert {p.dtype for p in module.parameters()} == {dtype}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WRAPPED)
 def test_with_16_bits_each_method_takes_nearly_its_own_steps(batches, name):
     """Not those of a plain gradient: what a method remembers or projects is not taken for rounding."""

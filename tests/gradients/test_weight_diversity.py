@@ -121,6 +121,7 @@ def test_the_cubature_is_refused_where_there_are_no_axes():
         WeightDiversity(Stationary(), samples=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["consensus", "adapt_then_combine"])
 def test_trajectories_on_a_quadratic_do_not_see_the_perturbation(order):
     """On a quadratic all three follow one path."""
@@ -141,6 +142,7 @@ def test_trajectories_on_a_quadratic_do_not_see_the_perturbation(order):
     assert end["consensus_distance"] > 0.05
 
 
+@pytest.mark.slow
 def test_under_additive_noise_the_twin_is_nearer_than_centralized_sgd(small):
     run = small(n=8, batch_size="full", gradient_noise=1.0, steps=40, twins=(WeightDiversity(samples=0), Plain()))
     end = train(run, device="cpu").history[-1]

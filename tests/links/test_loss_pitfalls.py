@@ -37,6 +37,7 @@ def test_a_custom_algorithm_that_only_averages_gets_a_warning():
     dsgd.train(**SMALL, n=4, algorithm=Averaging())
 
 
+@pytest.mark.slow
 def test_a_star_that_cannot_fit_is_refused_at_the_start(monkeypatch):
     monkeypatch.setenv("DSGD_MEMORY", "0.15")
     with pytest.raises(ConfigError, match=r"memory: .*209 MB.*largest in-degree"):

@@ -75,6 +75,7 @@ def test_tempered_probabilities_are_those_of_divided_logits():
     np.testing.assert_allclose(calibration.tempered(P, 1.0), P, rtol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("temperature", [0.4, 3.0])
 def test_the_fitted_temperature_is_that_by_which_the_logits_were_scaled(temperature):
     stream = generator(3, "test")

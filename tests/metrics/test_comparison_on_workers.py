@@ -59,6 +59,7 @@ def rows_of(run, blocks=BLOCKS, lost=(), scale=1.0):
     return everywhere(blocks, work)[0], Monitor(alone).measure(world, run.metrics)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "metric", "lost"),
     [
@@ -76,6 +77,7 @@ def test_workers_equal_one_process(small, settings, metric, lost):
     assert found == near(expected, rel=1e-10, abs=1e-14)
 
 
+@pytest.mark.slow
 def test_all_workers_give_up_an_inaccurate_cubature(small, monkeypatch):
     monkeypatch.setattr("dsgd.metrics.numerics.training_loss.NUMBERS_AT_ONCE", 1)  # one point per worker and round
     found, expected = rows_of(small(n=6, metrics=(Explained(16),)), scale=60)
@@ -83,6 +85,7 @@ def test_all_workers_give_up_an_inaccurate_cubature(small, monkeypatch):
     assert found == near(expected, rel=1e-10, abs=1e-14)
 
 
+@pytest.mark.slow
 def test_all_workers_retry_in_float64(small):
     found, expected = rows_of(small(n=6, model=RELU, dtype="float32", metrics=(Explained(16),)), scale=1e-3)
     assert found["explained_rounding"] < 1e-14
@@ -94,6 +97,7 @@ def test_equal_replicas_give_no_columns(small):
     assert [*found] == ["step", "lr", "bytes_sent"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "metric"),
     [
@@ -110,6 +114,7 @@ def test_the_orders_of_workers_equal_those_of_one_process(small, settings, metri
     assert found == near(expected, rel=1e-10, abs=1e-14)
 
 
+@pytest.mark.slow
 def test_four_workers_take_about_a_quarter_of_the_gradients_each(small, monkeypatch):
     at, taken = TrainingLoss.at, Counter()
 

@@ -80,6 +80,7 @@ def test_a_residual_bounds_the_error_of_its_eigenvalue(tiny):
     assert len(rough.values) == 60  # all of them, by the dense matrix
 
 
+@pytest.mark.slow
 def test_what_has_not_converged_is_not_there(trained, monkeypatch):
     monkeypatch.setattr("dsgd.metrics.numerics.hessian.MOST_ITERATIONS", 1)
     monkeypatch.setattr("dsgd.metrics.numerics.hessian.TOLERANCE", 1e-15)
@@ -101,6 +102,7 @@ def test_a_loss_that_is_flat_has_no_curvature():
     assert torch.equal(found.vectors @ found.vectors.T, torch.eye(3).double())
 
 
+@pytest.mark.slow
 def test_the_trace_is_unbiased_and_known_directions_are_exact():
     A = torch.randn(50, 50, dtype=torch.float64)
     A = A @ A.T
@@ -198,6 +200,7 @@ def test_equal_replicas_have_no_alignment(small, snapshot_of):
     assert Sharpness()(same)["sharpness_xi"] == 0
 
 
+@pytest.mark.slow
 def test_the_gradients_scatter_as_a_loop_finds(trained):
     found = GradientNoise()(trained)
     for name, loss in probe_losses(trained, 64).items():

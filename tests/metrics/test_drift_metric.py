@@ -104,6 +104,7 @@ def test_what_is_never_sure_or_never_steps_is_frozen(trained, method, knobs):
     assert (found["x_kept"] == 0.0) == ("margin" in knobs)
 
 
+@pytest.mark.slow
 def test_replicas_that_never_step_are_frozen_on_their_parts_of_the_batches(trained):
     still = replace(FEW, replicas=4)(trained)
     assert replace(FEW, replicas=4, method="tent", lr=0.0)(trained) == still
@@ -128,6 +129,7 @@ def test_gossip_is_on_the_graph_or_not_at_all(trained):
     assert len({str(values) for values in found}) == 3
 
 
+@pytest.mark.slow
 def test_every_method_has_the_same_stream(trained):
     others = [{"method": "tent"}, {"replicas": 4}, {"calibration": 0.0}, {"statistics": "source"}]
     assert all(replace(FEW, **other).stream(trained) == FEW.stream(trained) for other in others)
@@ -135,6 +137,7 @@ def test_every_method_has_the_same_stream(trained):
     assert FEW(replace(trained, seed=trained.seed + 1)) != FEW(trained)
 
 
+@pytest.mark.slow
 def test_names_begin_with_the_label_and_the_model_is_left_as_it_is(trained):
     before, module = trained.params.matrix.clone(), copy.deepcopy(trained.network.module.state_dict())
     adapting = replace(FEW, label="one", method="rsgs", lr=0.5)

@@ -36,6 +36,7 @@ def ensemble(n, spread=0.3):
     return {"w": torch.randn(D, dtype=torch.float64) + spread * (torch.rand(n, D, dtype=torch.float64) ** 3)}
 
 
+@pytest.mark.slow
 def test_quadratic_all_three_gradients_are_equal():
     found = dsgd.probe(polynomial(1, 2), ensemble(8))
     assert found["correction"] < 1e-12
@@ -45,12 +46,14 @@ def test_quadratic_all_three_gradients_are_equal():
     assert found["cosine"] is None
 
 
+@pytest.mark.slow
 def test_cubic_d_sgd_is_average_direction_sam_and_not_sgd():
     found = dsgd.probe(polynomial(1, 2, 3), ensemble(8))
     assert found["residual"] < 1e-12
     assert found["correction"] > 1e-3
 
 
+@pytest.mark.slow
 def test_quartic_the_symmetrised_replicas_are_exact_and_the_replicas_are_not():
     found = dsgd.probe(polynomial(1, 2, 3, 4), ensemble(8))
     assert found["symmetrised_residual"] < 1e-12 * max(1, found["correction"])
@@ -70,6 +73,7 @@ def test_smooth_loss_has_the_orders_of_the_theorem():
         assert found["slopes"][name] == pytest.approx(order, abs=0.05), name
 
 
+@pytest.mark.slow
 def test_trace_and_hessian_term_are_those_of_the_dense_matrices():
     loss, stacked = polynomial(2, 3), ensemble(5)
     mean = stacked["w"].mean(dim=0)
@@ -99,6 +103,7 @@ def _rule(probe):  # type: ignore[no-untyped-def]
     return degree5(len(probe.axes), probe.axes)
 
 
+@pytest.mark.slow
 def test_monte_carlo_agrees_with_the_cubature_on_a_smooth_loss():
     a = torch.randn(20, D, dtype=torch.float64)
     stacked = ensemble(9, spread=0.15)
@@ -113,6 +118,7 @@ def test_monte_carlo_agrees_with_the_cubature_on_a_smooth_loss():
     assert sampled["residual"] == pytest.approx(exact["residual"], rel=0.25)
 
 
+@pytest.mark.slow
 def test_kinks_break_the_orders():
     torch.manual_seed(3)
     a, b = torch.randn(2000, D, dtype=torch.float64), torch.randn(2000, dtype=torch.float64)
@@ -134,6 +140,7 @@ def test_a_sampled_slope_is_never_fitted_across_the_gap_to_the_natural_scale(mon
     assert set(found["slopes"].values()) == {None}
 
 
+@pytest.mark.slow
 def test_own_losses_bring_a_first_order_term():
     losses = [polynomial(1, 2, 3) for _ in range(3)]
 
@@ -144,6 +151,7 @@ def test_own_losses_bring_a_first_order_term():
     assert found["slopes"]["residual"] == pytest.approx(1, abs=0.05)
 
 
+@pytest.mark.slow
 def test_above_rank_40_degree_three_and_no_symmetrised_residual():
     stacked = {"w": 0.1 * torch.randn(50, 60, dtype=torch.float64)}
     found = dsgd.probe(lambda p: torch.cos(p["w"]).sum(), stacked)
@@ -177,6 +185,7 @@ def test_what_is_not_an_ensemble_is_refused(stacked, message):
         dsgd.probe(polynomial(2), stacked)
 
 
+@pytest.mark.slow
 def test_a_loss_with_float32_data_is_computed_in_float64():
     a = torch.randn(3, D)
     stacked = ensemble(3)
@@ -209,6 +218,7 @@ def test_the_loss_gap_keeps_its_sign():
     assert found["curves"]["loss_gap"][3] == pytest.approx(2**-9 - 4 * 2**-12, rel=1e-9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crossing", [2.0**-2.5, 2.0**-6.5, 2.0**-8.5])
 def test_a_window_across_a_sign_change_is_left_for_smaller_scales(crossing):
     loss, stacked = along_a_line(1.0, -1 / crossing)

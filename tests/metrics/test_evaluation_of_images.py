@@ -9,6 +9,7 @@ import dsgd
 from dsgd.ensemble.objective import Batch
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("running_statistics", "largest_pass"), [(True, 256), (False, 600)])
 def test_passes_are_small_and_give_the_loss_of_plain_pytorch(monkeypatch, running_statistics, largest_pass):
     torch.manual_seed(0)

@@ -217,6 +217,7 @@ def test_a_drift_that_may_be_noise_has_no_share():
     assert 0.4 < found["share_lo"] < 0.5 < found["share_hi"] < 0.6
 
 
+@pytest.mark.slow
 def test_many_replicas_are_sampled_at_a_bounded_cost(small, snapshot_of):
     snapshot = snapshot_of(small(n=160, steps=5, batch_size=1, task=Task(Digits(train_size=320))))
     found = measured(snapshot, examples=32)
@@ -224,6 +225,7 @@ def test_many_replicas_are_sampled_at_a_bounded_cost(small, snapshot_of):
     assert found["share_lo"] <= measured(snapshot, examples=32, draws=40)["share"] <= found["share_hi"] + 0.02
 
 
+@pytest.mark.slow
 def test_a_large_model_passes_one_point_and_few_examples_at_a_time(small, snapshot_of, monkeypatch):
     snapshot = snapshot_of(small(n=3, graph="path", steps=3))
     cheap, orders = measured(snapshot), Equivalence(64).instrument(snapshot)

@@ -147,11 +147,13 @@ def test_the_examples_of_sampled_shards_grow_linearly_with_n(small, snapshot_of,
     assert passed[1] < 2 * passed[0]
 
 
+@pytest.mark.slow
 def test_few_examples_do_not_shrink_the_batches_of_batch_norm(small, snapshot_of):
     snapshot = snapshot_of(small(model=mlp(nn.BatchNorm1d(6)), steps=1, task=Task(Digits(train_size=320), Shards())))
     assert {len(one.y) for one in Explained(8).loss_of(snapshot)[0].sets} == {32}
 
 
+@pytest.mark.slow
 def test_shrunk_deviations_of_a_float32_run_are_formed_in_float64(small, snapshot_of):
     task, module = Task(Digits(train_size=64), Dirichlet()), mlp(nn.Tanh())
     snapshot = scaled(snapshot_of(small(n=3, graph="path", model=module, task=task, dtype="float32", steps=3)), 0.01)
@@ -163,6 +165,7 @@ def test_shrunk_deviations_of_a_float32_run_are_formed_in_float64(small, snapsho
         Explained(shrink_at=-1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("scale", "retried"), [(4, False), (0.01, True)])
 def test_shrunk_deviations_at_kinks_take_float64_only_if_needed(small, snapshot_of, monkeypatch, scale, retried):
     snapshot = scaled(snapshot_of(small(model=Mlp((8,), "relu"), dtype="float32", steps=3)), scale)
@@ -175,6 +178,7 @@ def test_shrunk_deviations_at_kinks_take_float64_only_if_needed(small, snapshot_
         assert found[f"shrunk_{divisor}"] == pytest.approx(expected[f"shrunk_{divisor}"], abs=0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"affine": False, "track_running_stats": False}])
 def test_batch_norm_over_many_pixels_has_an_accurate_gradient_in_float32(small, snapshot_of, options):
     torch.manual_seed(0)
@@ -187,6 +191,7 @@ def test_batch_norm_over_many_pixels_has_an_accurate_gradient_in_float32(small, 
     assert (found - expected).norm() < 3e-5 * expected.norm()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("examples", "own", "smooth"), [(8, True, True), (64, True, True), (64, False, False)])
 def test_the_announced_gradients_are_taken(small, snapshot_of, examples, own, smooth):
     snapshot = snapshot_of(small(n=3, steps=3, task=Task(Digits(train_size=128), Shards())))
@@ -229,6 +234,7 @@ def test_a_fraction_is_right_or_lost_in_rounding(small, snapshot_of):
     assert (shrunk["shrunk_1"] > 0.9, shrunk["shrunk_16"]) == (True, None)
 
 
+@pytest.mark.slow
 def test_kinks_are_not_taken_for_rounding_nor_rounding_for_zero(small, snapshot_of):
     assert measured(snapshot_of(small(model=Mlp((8,), "relu"))))["rounding"] < 1e-14
     snapshot = snapshot_of(small())
@@ -245,6 +251,7 @@ def test_a_large_relu_network_stays_in_float32_and_agrees_with_float64(small, sn
     assert found["share"] == pytest.approx(measured(snapshot)["share"], abs=0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("examples", [4, 1024])
 def test_a_quadratic_loss_on_shards_has_only_the_heterogeneity_term(small, snapshot_of, examples):
     run = small(task="regression", model="linear", dtype="float32")
@@ -253,6 +260,7 @@ def test_a_quadratic_loss_on_shards_has_only_the_heterogeneity_term(small, snaps
     assert found["heterogeneity"] == pytest.approx(found["drift"])
 
 
+@pytest.mark.slow
 def test_an_inaccurate_cubature_gives_way_to_sampling(small, snapshot_of, monkeypatch):
     module = mlp(nn.Tanh()).double()
     near = snapshot_of(small(n=2, graph="path", model=module, steps=3))

@@ -65,6 +65,7 @@ LAYERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("training", "channels_last"), [(False, False), (False, True), (True, True)])
 @pytest.mark.parametrize("name", LAYERS)
 def test_rewritten_layers_give_the_product_of_torch(name, training, channels_last):
@@ -88,6 +89,7 @@ def cnn(activation=nn.ReLU):
     return nn.Sequential(*convolved, activation(), nn.MaxPool2d(3), nn.Flatten(), nn.Linear(8, 10))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("activation", [nn.ReLU, pytest.param(nn.Hardsigmoid, marks=pytest.mark.thorough)])
 def test_a_float32_run_has_the_eigenvalues_of_the_dense_hessians(small, snapshot_of, activation):
     snapshot = snapshot_of(small(model=partial(cnn, activation), dtype="float32", batch_size=8, steps=3))
@@ -100,6 +102,7 @@ def test_a_float32_run_has_the_eigenvalues_of_the_dense_hessians(small, snapshot
         assert found[column] == pytest.approx(float(torch.linalg.eigvalsh(dense)[-1]), rel=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scale", [0.7, -0.7])
 def test_pooling_first_keeps_the_loss_and_the_gradient_of_torch(small, snapshot_of, monkeypatch, scale):
     snapshot, sides = snapshot_of(small(model=cnn, dtype="float32", batch_size=8, steps=2)), []
@@ -126,6 +129,7 @@ def test_a_saturated_softmax_is_measured_in_float64(small, snapshot_of):
     assert FAST(snapshot)["edge_lambda_max"] == pytest.approx(wanted, rel=1e-3, abs=0)
 
 
+@pytest.mark.slow
 def test_graphs_of_few_examples_are_alive_and_final_twins_wait(small, snapshot_of, monkeypatch):
     snapshot = snapshot_of(small(model=cnn, batch_size=4, steps=1, twins=["centralized", "rotated"], fair_twins=True))
     outputs, alive, seen = Network.outputs, weakref.WeakKeyDictionary(), []
@@ -200,6 +204,7 @@ def test_a_subclass_keeps_the_position_of_its_own_field():
     assert Labelled(16, 8, False, None, False, "mine").label == "mine"
 
 
+@pytest.mark.slow
 def test_pooling_first_follows_the_order_in_which_a_sequential_iterates(small, snapshot_of):
     class Reversed(nn.Sequential):
         def __iter__(self):

@@ -97,6 +97,7 @@ def sharpness(model):
     return eigsh(LinearOperator((len(gradient),) * 2, product, dtype=float), 1, which="LA", ncv=8, tol=1e-4)[0][0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kinds", "plain"),
     [
@@ -138,6 +139,7 @@ def test_training_one_function_at_two_scales_gives_one_sharpness(snapshot_of):
     assert rows[0]["edge_fixed_lambda_max"] == pytest.approx(rows[1]["edge_fixed_lambda_max"], rel=1e-4)
 
 
+@pytest.mark.slow
 def test_each_twin_has_its_own_scale_and_other_columns_stay(snapshot_of):
     snapshot = snapshot_of(run_of(Mlp((4,), "tanh", norm="batch"), steps=4, lr=0.5, twins=["centralized"]))
     row, without = EDGE(snapshot), replace(EDGE, fixed_scale=False)(snapshot)
@@ -182,6 +184,7 @@ MODELS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MODELS)
 def test_the_data_flow_decides_the_scale(snapshot_of, name):
     torch.manual_seed(0)

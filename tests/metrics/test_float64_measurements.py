@@ -127,6 +127,7 @@ def casting_loss(outputs, y):
     return -(outputs.float() @ EYE[:2, :2]).log_softmax(-1).gather(-1, y[..., None])[..., 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "settings"),
     [
@@ -144,6 +145,7 @@ def test_casts_do_not_round_a_measurement(name, settings):
     assert row["explained_drift"] == pytest.approx(drift(result), rel=1e-7)
 
 
+@pytest.mark.slow
 def test_training_keeps_its_casts():
     measured = train(cast, dtype="float64", metrics=(replace(EDGE, every=1, products=2), Explained(every=1)))
     alone, without = (train(between, dtype="float64", metrics=()) for between in (cast, torch.tanh))
@@ -151,6 +153,7 @@ def test_training_keeps_its_casts():
     assert not measured.params["first.weight"].equal(without.params["first.weight"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("between", [only_float32, lambda h: Once.apply(h) + 0 * only_float32(h)])
 def test_a_module_without_float64_is_measured_in_float32(between):
     with pytest.warns(UserWarning, match="cannot run entirely in float64"):
@@ -159,6 +162,7 @@ def test_a_module_without_float64_is_measured_in_float32(between):
     assert result.history[-1]["explained_drift"] == pytest.approx(drift(result), rel=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("between", "equal"),
     [
@@ -188,6 +192,7 @@ class Rough(Once):
         return outer * (1e15 * ctx.saved_tensors[0]).sin()
 
 
+@pytest.mark.slow
 def test_a_missing_sharpness_has_its_reason():
     row = train(lambda h: Rough.apply(h), metrics=(replace(EDGE, replicas=True),)).history[-1]
     assert row["edge_lambda_max"] is row["edge_training_lambda_max"] is row["edge_ensemble"] is None
@@ -199,6 +204,7 @@ class LouderInTraining(nn.Module):
         return h.tanh() * (3 if self.training else 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("between", "settings"),
     [
@@ -215,6 +221,7 @@ def test_the_training_sharpness_has_the_mode_and_the_batches_of_training(between
     assert row["edge_training_ratio"] == row["edge_training_lambda_max"] / row["edge_predicted"]
 
 
+@pytest.mark.slow
 def test_dropout_masks_are_fixed_for_the_training_sharpness():
     result = train(nn.Dropout(0.5))
     row = result.history[-1]
@@ -236,6 +243,7 @@ class Rescaled(nn.Linear):
         return super().forward(x.flatten(1)) / self.scale / 1e3
 
 
+@pytest.mark.slow
 def test_a_module_that_writes_in_place_has_a_training_sharpness(small):
     metric = {"name": "stability_edge", "examples": 16, "replicas": False, "every": 0}
     last = dsgd.train(small(model=Rescaled, steps=1, metrics=[metric])).history[-1]

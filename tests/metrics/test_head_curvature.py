@@ -30,6 +30,7 @@ def convolutional():
     return nn.Sequential(nn.Conv2d(1, 3, 8), nn.Tanh(), nn.Conv2d(3, 10, 1), nn.Flatten())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("build", "layer"), [(HeadFirst, "out"), (convolutional, "2")])
 def test_it_is_the_largest_eigenvalue_of_the_layers_dense_hessian(build, layer):
     torch.manual_seed(0)

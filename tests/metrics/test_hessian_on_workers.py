@@ -23,7 +23,6 @@ BLOCKS = (0,), (1, 4), (2,), (3,)
 DIRICHLET = {"name": "digits", "train_size": 120, "partition": "dirichlet"}
 TWINS = {"twins": ["rotated"], "fair_twins": True}
 EDGE = StabilityEdge(19, 3, replicas=False, twins=True)
-THOROUGH = pytest.mark.thorough
 
 
 def cnn(running=True, activation=nn.ReLU):
@@ -61,6 +60,7 @@ def measured(run, lost=()):
     return everywhere(BLOCKS, work), lambda: metric(whole_snapshot(alone, world))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "metric"),
     [
@@ -74,13 +74,16 @@ def measured(run, lost=()):
             {"loss": nn.CrossEntropyLoss(torch.arange(1.0, 11).double(), reduction="none")}, EDGE, id="class weights"
         ),
         pytest.param(
-            {"model": cnn, "not_finite": "quarantine", "gradient": "ssam"}, StabilityEdge(5), id="ssam", marks=THOROUGH
+            {"model": cnn, "not_finite": "quarantine", "gradient": "ssam"},
+            StabilityEdge(5),
+            id="ssam",
+            marks=pytest.mark.thorough,
         ),
         pytest.param(
             {"model": cnn, **TWINS},
             StabilityEdge(32, 48, False, None, True, tolerance=0.005),
             id="tolerance",
-            marks=THOROUGH,
+            marks=pytest.mark.thorough,
         ),
         pytest.param({"optimizer": "adamw", **TWINS}, Preconditioned(9, 3), id="preconditioned"),
         pytest.param({}, GaussNewton(3), id="gauss newton"),

@@ -161,6 +161,7 @@ def test_of_more_replicas_the_plane_shows_the_share_of_the_two_widest_axes(train
     assert inside["landscape_eigenvectors_replicas_share"] == pytest.approx(share, rel=1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["random", "eigenvectors", "replicas"])
 def test_the_order_of_the_replicas_changes_nothing_but_the_order_of_their_dots(trained, kind):
     order = [2, 0, 3, 1]

@@ -67,6 +67,7 @@ def test_numbers_are_finite_and_named_like_no_other_metric_s(values_of):
         taken |= set(found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", METRICS)
 def test_the_replicas_have_no_order(trained, values_of, name):
     params = trained.params.like(trained.params.matrix[[2, 0, 3, 1]])
@@ -76,6 +77,7 @@ def test_the_replicas_have_no_order(trained, values_of, name):
             assert turned[key] == pytest.approx(value, rel=0.05 if name in CUBATURE else 1e-4, abs=1e-9), key
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", METRICS)
 def test_it_looks_and_does_not_touch(trained, values_of, name):
     before = trained.params.matrix.clone()

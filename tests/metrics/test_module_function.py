@@ -76,6 +76,7 @@ def test_a_failing_function_is_named_before_training():
         dsgd.train(run_of({"widths": [4]}, metrics=[broken]))
 
 
+@pytest.mark.slow
 def test_a_resume_repeats_the_numbers_and_refuses_another_function(tmp_path):
     def make(steps, *others):
         return run_of({"widths": [4], "norm": "batch"}, metrics=[careless, *others], steps=steps)
@@ -86,6 +87,7 @@ def test_a_resume_repeats_the_numbers_and_refuses_another_function(tmp_path):
         dsgd.train(make(4, lambda model: 0), out=tmp_path, resume=True)
 
 
+@pytest.mark.slow
 def test_each_run_of_a_sweep_has_its_own_model(tmp_path):
     runs = dsgd.grid(lambda seed: run_of({"widths": [4]}, metrics=[my_loss], seed=seed, steps=2), seed=[0, 1])
     for found in (dsgd.sweep(runs, tmp_path), dsgd.load_runs(tmp_path)):

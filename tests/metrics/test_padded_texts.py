@@ -23,6 +23,7 @@ def trained(y, **settings):
     return dsgd.train(task=from_torch(texts, texts, 6), model=model, **run, **settings)
 
 
+@pytest.mark.slow
 def test_perplexity_weighs_every_token_equally(monkeypatch):
     monkeypatch.setattr("dsgd.metrics.accuracy.EXAMPLES_AT_ONCE", 15)  # three texts
     result = trained(PADDED)
@@ -42,6 +43,7 @@ def test_a_large_vocabulary_passes_in_smaller_parts_with_the_same_result(monkeyp
     assert sizes == {2}
 
 
+@pytest.mark.slow
 def test_the_mean_of_torch_causes_a_warning_only_where_it_is_another():
     with pytest.warns(UserWarning, match="^loss: .*1 to 5 tokens.*labels='tokens'"):
         trained(PADDED, loss=cross_entropy)

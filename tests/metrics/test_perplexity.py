@@ -24,6 +24,7 @@ def trained(small, snapshot_of):
     return snapshot_of(small(task=Task(Text("prose", 5, 60, 30)), model=NeuralLm(3, 4), twins=(Plain(),)))
 
 
+@pytest.mark.slow
 def test_a_model_that_knows_nothing_is_as_perplexed_as_there_are_characters(trained):
     blank = trained.params.like(torch.zeros_like(trained.params.matrix))
     found = Perplexity(OTHERS)(replace(trained, params=blank))
@@ -32,6 +33,7 @@ def test_a_model_that_knows_nothing_is_as_perplexed_as_there_are_characters(trai
     assert len(known) == 8
 
 
+@pytest.mark.slow
 def test_it_is_exp_of_the_test_loss(trained):
     found, losses = Perplexity(OTHERS)(trained), Accuracy()(trained)
     pairs = {"perplexity_mean_model": "test_loss_mean_model", "centralized_perplexity": "centralized_test_loss"}
@@ -41,6 +43,7 @@ def test_it_is_exp_of_the_test_loss(trained):
     assert found["perplexity_replicas_mean"] == pytest.approx(float(own), rel=1e-12)
 
 
+@pytest.mark.slow
 def test_zero_shot_is_the_mean_over_the_others_test_sets(trained):
     found = Perplexity(OTHERS)(trained)
     for k, other in enumerate(OTHERS):

@@ -72,6 +72,7 @@ def test_the_constants_of_a_quadratic_are_those_of_its_hessian():
         assert found[f"smoothed_{where}"] == pytest.approx(expected, rel=1e-10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isotropic", [False, True])
 def test_of_a_quadratic_the_bound_is_known_along_every_line(isotropic):
     """alpha is the largest gradient seen, and along u the gradient changes by |H u| per distance, shifted or not."""
@@ -128,6 +129,7 @@ def test_cosines_are_smoothed_as_in_closed_form(isotropic):
         assert few[f"smoothed_{where}"] == pytest.approx(exact[f"lipschitz_{where}"], rel=0.2)
 
 
+@pytest.mark.slow
 def test_the_standard_error_is_how_much_the_ratio_scatters_over_draws():
     """Two replicas have one direction in their span, so that seeds change the draws alone."""
     lines = Lines(replicas(2), cosines(), directions=1, pairs=32)
@@ -137,6 +139,7 @@ def test_the_standard_error_is_how_much_the_ratio_scatters_over_draws():
         assert fmean(values[f"{name}_span_error"] for values in found) == pytest.approx(scatter, rel=0.35)
 
 
+@pytest.mark.slow
 def test_noise_does_not_lengthen_what_averages_to_nothing():
     """A wave many standard deviations short: E change is 0 to the last digit, where the mean's length is not."""
     wave = along_the_first(lambda x: torch.sin(20 * x))
@@ -163,6 +166,7 @@ def test_a_kink_has_the_share_of_the_bound_that_the_normal_law_gives_it(reach):
     assert found["spread"] == pytest.approx(5**0.5)
 
 
+@pytest.mark.slow
 def test_a_kink_attains_the_bound_in_the_limit_of_no_reach():
     """In any dimension, along the one direction of two replicas."""
     rows = torch.zeros(2, D, dtype=torch.float64)
@@ -174,6 +178,7 @@ def test_a_kink_attains_the_bound_in_the_limit_of_no_reach():
     assert found["lipschitz_off"] == 0
 
 
+@pytest.mark.slow
 def test_the_bound_holds_along_every_direction_of_the_cosines():
     for scale in (0.25, 1.0, 4.0):
         found = measure(Lines(replicas(), cosines(), scale=scale, pairs=512, block=2**14))
@@ -220,12 +225,14 @@ def test_the_ratio_is_the_product_of_the_surroundings_and_what_cancels():
         assert found[f"cancelling_{where}"] < 1
 
 
+@pytest.mark.slow
 def test_a_scale_is_the_same_as_replicas_so_far_apart():
     rows = replicas()
     stretched = rows.mean(dim=0) + 3 * (rows - rows.mean(dim=0))
     assert measure(Lines(rows, cosines(), scale=3.0)) == pytest.approx(measure(Lines(stretched, cosines())))
 
 
+@pytest.mark.slow
 def test_smoothing_grows_with_the_scale_where_waves_are_all_there_is():
     ratios = [measure(Lines(replicas(), cosines(), scale=scale))["ratio_span"] for scale in (0.25, 0.5, 1.0)]
     assert 1 > ratios[0] > ratios[1] > ratios[2]
@@ -296,6 +303,7 @@ def test_the_metric_is_the_measurement_on_the_first_training_examples(monkeypatc
     assert Smoothing(40, 2, 8)(snapshot) == pytest.approx(whole, rel=1e-9)
 
 
+@pytest.mark.slow
 def test_a_run_can_have_several_scales_and_noises():
     metrics = [Smoothing(16, 1, 8, scale=scale) for scale in (0.25, 1.0)]
     row = trained(*metrics, Smoothing(16, 1, 8, isotropic=True))[-1]
@@ -313,6 +321,7 @@ def test_equal_replicas_have_the_same_names_and_no_values():
     assert None not in [end[name] for name in names]
 
 
+@pytest.mark.slow
 def test_the_quadratic_landscape_is_not_smoothed_by_a_runs_own_noise():
     model, topology = Quadratic(60, (0.1, 1.0, 2.0)), Static(Topology("ring", 8))
     run = {"task": Task(NoData()), "model": model, "topology": topology, "batch_size": "full", "gradient_noise": 1.0}

@@ -66,6 +66,7 @@ def test_a_few_steps_find_a_value_within_its_residual():
     assert float((diagonal - value).abs().min()) <= residual
 
 
+@pytest.mark.slow
 def test_on_a_quadratic_all_is_known(small, snapshot_of):
     curved = tuple(float(h) for h in range(1, 41))
     run = small(
@@ -85,6 +86,7 @@ def test_on_a_quadratic_all_is_known(small, snapshot_of):
     assert number(StabilityEdge(products=160)(snapshot), "edge_ensemble") == pytest.approx(0.8 + 1 / 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gradient", [Usam(0.3), Sam(0.1), Ssam(0.3), Ssam(0.1, "sam")], ids=repr)
 def test_edges_are_those_of_the_gradient_at_hand(shards, snapshot_of, gradient):
     snapshot = snapshot_of(shards(gradient=gradient, algorithm="adapt_then_combine"))
@@ -104,6 +106,7 @@ def test_edges_are_those_of_the_gradient_at_hand(shards, snapshot_of, gradient):
     assert found["edge_ensemble"] is None
 
 
+@pytest.mark.slow
 def test_each_replica_is_judged_by_its_own_shard(shards, snapshot_of):
     snapshot = snapshot_of(shards(task=Task(Regression(Digits(train_size=64)), Shards()), model=Mlp((2,))))
     found = StabilityEdge()(snapshot)
@@ -138,6 +141,7 @@ def test_the_ensemble_s_number_is_of_the_step_itself(shards, snapshot_of, order,
     assert found == pytest.approx(-float(torch.linalg.eigvals(steps[order]).real.min()), rel=1e-3)
 
 
+@pytest.mark.slow
 def test_replicas_that_are_equal_on_equal_data_are_their_mean(small, snapshot_of):
     task = Task(Regression(Digits(train_size=64)))
     found = StabilityEdge()(snapshot_of(small(task=task, batch_size="full", metrics=METRICS)))

@@ -46,6 +46,7 @@ def threshold(rule, mode=1.0):
 ASCENTS = [{}, {"ascent": "gradient", "rho": 0.3}, {"ascent": "unit", "rho": 0.05}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ascent", ASCENTS, ids=str)
 @pytest.mark.parametrize("nesterov", [False, True])
 @pytest.mark.parametrize(

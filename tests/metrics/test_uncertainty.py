@@ -131,6 +131,7 @@ def test_at_a_scale_of_one_scaled_draws_are_the_draws(snapshot):
         assert {key: values[key.removesuffix("_scaled")] for key in scaled} == scaled
 
 
+@pytest.mark.slow
 def test_draws_have_the_covariance_that_they_are_named_for():
     rows = torch.from_numpy(generator(0, "test").standard_normal((4, 6))) * torch.tensor([3.0, 1, 1, 1, 0.1, 0.1])
     p = Params(rows, Layout(("a", "b"), ((4,), (2,))))
@@ -150,12 +151,14 @@ def test_draws_have_the_covariance_that_they_are_named_for():
     assert float(cloud(rows).trace) == pytest.approx(float(xi.trace()))
 
 
+@pytest.mark.slow
 def test_numbering_the_replicas_otherwise_changes_nothing(small):
     snapshot = after(small(n=6))
     permuted = replace(snapshot, params=snapshot.params.like(snapshot.params.matrix[torch.tensor([3, 1, 5, 0, 2, 4])]))
     assert FEW(permuted) == pytest.approx(FEW(snapshot), rel=1e-9, abs=1e-12)
 
 
+@pytest.mark.slow
 def test_blocks_bound_the_memory_and_change_nothing(snapshot, monkeypatch):
     whole = FEW(snapshot)
     monkeypatch.setattr(uncertainty, "ROWS_AT_ONCE", 3)
@@ -198,6 +201,7 @@ def test_without_samples_there_are_no_draws(snapshot):
     }
 
 
+@pytest.mark.slow
 def test_models_with_batch_normalisation_are_judged_by_their_running_statistics(small):
     snapshot = after(small(model=Mlp((8,), norm="batch"), batch_size=8), 4)
     values, judged = FEW(snapshot), snapshot.judged()
@@ -252,6 +256,7 @@ def test_noise_is_measured_in_spreads_of_the_inputs():
     assert found(1.0, unit=7.0) == pytest.approx(found(1.0), abs=1e-9)
 
 
+@pytest.mark.slow
 def test_inputs_that_are_no_square_images_are_not_turned(snapshot):
     flat = replace(snapshot, test=Split(snapshot.test.x.flatten(1), snapshot.test.y))
     values, images = FEW(flat), FEW(snapshot)

@@ -16,6 +16,8 @@ from dsgd.training.engine.simulation import Simulation
 from tests.helpers.own_modules import CPU, around, outputs_of, run_of
 from tests.helpers.post import everywhere
 
+pytestmark = pytest.mark.slow
+
 LOG = logging.getLogger(__name__)
 
 
@@ -181,7 +183,6 @@ def test_a_growing_list_gives_one_warning_under_its_own_name(tmp_path):
     assert len({str(warning.message) for warning in caught}) == 1
 
 
-@pytest.mark.slow
 def test_a_counter_trains_on_several_workers():
     run = run_of(lambda: around(Logs()), steps=2, metrics=[])
     alone = dsgd.train(run)

@@ -70,7 +70,6 @@ MASKED = IDS.masked_fill(HIDDEN, 2), IDS.masked_fill(~HIDDEN, -100), "tokens"
 TRANSLATED = IDS, TOKENS.flip(0)[:, :6].clone(), "tokens"
 RESTORED = IDS, TOKENS, "tokens"
 CLASSES, NUMBERS = (IDS, torch.arange(8) % 3, "classes"), (IDS, IDS[:, :1] / 10, "numbers")
-THOROUGH = pytest.mark.thorough
 
 
 @pytest.mark.parametrize(
@@ -80,15 +79,15 @@ THOROUGH = pytest.mark.thorough
         (gpt, CAUSAL, {"loss": "of_model", "micro_batch_size": 2}),
         (masked, MASKED, {"loss": "of_model"}),
         (t5, TRANSLATED, {"loss": "of_model"}),
-        pytest.param(t5, RESTORED, {"loss": "of_model"}, marks=THOROUGH),
+        pytest.param(t5, RESTORED, {"loss": "of_model"}, marks=pytest.mark.thorough),
         (lambda: classifier(1), NUMBERS, {"loss": "of_model"}),
-        pytest.param(masked, MASKED, {}, marks=THOROUGH),
-        pytest.param(classifier, CLASSES, {}, marks=THOROUGH),
-        pytest.param(classifier, CLASSES, {"loss": "of_model"}, marks=THOROUGH),
-        pytest.param(lora, CAUSAL, {"loss": "of_model"}, marks=THOROUGH),
-        pytest.param(distilgpt2, CAUSAL, {}, marks=THOROUGH),
-        pytest.param(distilgpt2, CAUSAL, {"loss": "of_model"}, marks=THOROUGH),
-        pytest.param(distilbert, MASKED, {}, marks=THOROUGH),
+        pytest.param(masked, MASKED, {}, marks=pytest.mark.thorough),
+        pytest.param(classifier, CLASSES, {}, marks=pytest.mark.thorough),
+        pytest.param(classifier, CLASSES, {"loss": "of_model"}, marks=pytest.mark.thorough),
+        pytest.param(lora, CAUSAL, {"loss": "of_model"}, marks=pytest.mark.thorough),
+        pytest.param(distilgpt2, CAUSAL, {}, marks=pytest.mark.thorough),
+        pytest.param(distilgpt2, CAUSAL, {"loss": "of_model"}, marks=pytest.mark.thorough),
+        pytest.param(distilbert, MASKED, {}, marks=pytest.mark.thorough),
     ],
 )
 def test_a_step_and_the_measurements_are_those_of_the_model(monkeypatch, build, texts, settings):
@@ -163,7 +162,7 @@ TEXTS, TAGS = {"input_ids": IDS, "attention_mask": MASK}, (IDS[:, :3] > 9).float
 PIXELS = torch.randn(8, 3, 16, 16, generator=SEEDED)
 
 
-@THOROUGH
+@pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore:loss. on 3 examples.*trains on the model's loss")
 @pytest.mark.parametrize(
     ("build", "columns", "kind"),
@@ -191,7 +190,7 @@ def test_without_a_named_loss_training_is_a_plain_loop_on_the_models_and_the_equ
     assert None not in (arm.values["share"].estimate, arm.values["sharpness_dsgd"].estimate)
 
 
-@THOROUGH
+@pytest.mark.thorough
 def test_the_comparison_leaves_a_regression_and_the_models_config_alone():
     """Given these labels, BERT would set its problem_type to multi-label classification."""
     model, labels = classifier().train(), IDS[:, :3] / 10

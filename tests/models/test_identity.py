@@ -95,6 +95,7 @@ def test_a_global_value_counts(monkeypatch):
     assert digest(by_global) != before
 
 
+@pytest.mark.slow
 def test_a_sweep_trains_each_function(tmp_path):
     def make(width):
         return dsgd.Run(model=enclosing(width), n=2, steps=2, batch_size=4, dtype="float64")
@@ -259,6 +260,7 @@ if hasattr(torch.jit, "script"):  # torch 2.16 has removed it
     VARIANTS["scripted"] = (lambda k: quietly(torch.jit.script, nn.Sequential(nn.LeakyReLU(k / 2))), "forward[0]")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("make", "part"), VARIANTS.values(), ids=VARIANTS)
 def test_a_variant_differs_in_a_named_part_and_equals_itself(make, part):
     one, again, other = (read(make(k)) for k in (0, 0, 1))
@@ -309,6 +311,7 @@ def test_strings_are_never_spelled():
     assert "secret" not in str(read(layer(token="secret", both=("secret", 1), where=Path("secret"))).found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "uses", ["import {0}\ndef build():\n  return {0}.net()", "def build():\n  from {0} import net"]
 )

@@ -45,6 +45,7 @@ def hub(weights, monkeypatch):
     return downloads
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("depth", "parameters"),
     [(18, 11_689_512), (34, 21_797_672), (50, 25_557_032), (101, 44_549_160), (152, 60_192_808)],
@@ -55,6 +56,7 @@ def test_the_sizes_are_those_that_torchvision_lists(depth, parameters):
     assert sum(leaf.numel() for leaf in module.parameters()) == parameters
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stem_stride", [1, 2])
 @pytest.mark.parametrize("network", [{}, {"blocks": (3, 4, 6, 3)}, {"blocks": (3, 4, 6, 3), "bottlenecks": True}])
 def test_the_outputs_are_those_of_the_checkpoint(network, stem_stride, tmp_path, monkeypatch):
@@ -78,6 +80,7 @@ def test_a_checkpoint_without_a_head_or_in_half_precision_loads(weights):
     assert ImagenetResNet(path).build(IMAGES, 10).conv1.weight.equal(state["conv1.weight"].half().float())
 
 
+@pytest.mark.slow
 def test_a_run_reopens_without_the_original_file(weights, tmp_path):
     path, _ = weights
     result = dsgd.train(
@@ -90,6 +93,7 @@ def test_a_run_reopens_without_the_original_file(weights, tmp_path):
     assert loss.item() == pytest.approx(result.history[-1]["test_loss_mean_model"], rel=1e-5)
 
 
+@pytest.mark.slow
 def test_a_name_is_downloaded_once_and_stays_in_the_configuration(hub, weights, tmp_path):
     settings = {"task": DATA, "n": 2, "batch_size": 8, "steps": 1, "fusion": "never"}
     by_name = dsgd.train(model=ImagenetResNet(f"{NAME}@v1"), out=tmp_path / "run", **settings)
@@ -100,6 +104,7 @@ def test_a_name_is_downloaded_once_and_stays_in_the_configuration(hub, weights, 
     assert hub == ["v1"]
 
 
+@pytest.mark.slow
 def test_the_measurements_open_without_the_hub(hub, tmp_path, monkeypatch):
     result = dsgd.train(
         task=DATA, model=ImagenetResNet(NAME), n=2, batch_size=8, steps=1, fusion="never", out=tmp_path / "run"

@@ -8,6 +8,7 @@ from torch import nn
 import dsgd
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mark", "warns"), [("_is_hf_initialized", False), ("count", True)])
 def test_the_mark_of_from_pretrained_on_running_statistics_draws_no_warning(mark, warns, small):
     model = nn.Sequential(nn.Flatten(), nn.BatchNorm1d(64), nn.Linear(64, 10))

@@ -58,6 +58,7 @@ def loss(model, p, x, y):
     return out.mean() if out.ndim == 1 else cross_entropy(out, y)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", CASES, ids=repr)
 @pytest.mark.parametrize("shape", [DIGITS, FASHION, CIFAR])
 def test_output_shape(spec, shape):
@@ -93,6 +94,7 @@ def test_parameter_count(spec, shape, expected):
     assert parameters(spec.build(shape, 10)) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", CASES, ids=repr)
 def test_the_start_is_the_callers_seed(spec):
     starts = []
@@ -102,6 +104,7 @@ def test_the_start_is_the_callers_seed(spec):
     assert all(torch.equal(starts[0][name], starts[1][name]) for name in starts[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "spec",
     [*(spec for spec in CASES if spec != ResNet18()), pytest.param(ResNet18(), marks=pytest.mark.thorough)],
@@ -124,6 +127,7 @@ def test_vmapped_gradients_are_those_of_each_replica(spec):
             torch.testing.assert_close(together[name][j], expected, rtol=1e-10, atol=1e-10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", CASES, ids=repr)
 def test_float64_parameters_need_no_other_module(spec):
     model = spec.build(DIGITS, 3)
@@ -131,6 +135,7 @@ def test_float64_parameters_need_no_other_module(spec):
     assert functional_call(model, p, (torch.randn(2, *DIGITS, dtype=torch.float64),)).dtype == torch.float64
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", CASES, ids=repr)
 def test_no_example_sees_another(spec):
     model, x = spec.build(DIGITS, 3).double(), torch.randn(4, *DIGITS, dtype=torch.float64)

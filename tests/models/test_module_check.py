@@ -32,6 +32,7 @@ def assert_as_by_hand(make, **settings):
     return result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
@@ -55,6 +56,7 @@ def test_a_healthy_module_raises_no_alarm(name):
     assert result.check["gap"] < (3e-4 if name == "convolution with batch norm" else 1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kernels", "way", "said"),
     [(InTurn, "plain", "the way in_turn differs"), (Vmapped, "in_turn", "the fused pass differs from plain PyTorch")],
@@ -102,6 +104,7 @@ def backward_passes(monkeypatch):
     return sizes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [HEALTHY["lstm"], ODD["counter"][0]])
 def test_the_check_takes_ten_small_passes_at_most_and_is_made_once(make, backward_passes, tmp_path, monkeypatch):
     monkeypatch.setattr(
@@ -118,6 +121,7 @@ def test_dsgds_own_models_are_not_checked(small, backward_passes):
     assert (backward_passes, simulation.network.verdict) == ([], None)
 
 
+@pytest.mark.slow
 def test_the_check_copies_no_frozen_tensor():
     def adapted():
         return around(nn.Linear(16, 1000), nn.Linear(1000, 1000), nn.Linear(1000, 16))
@@ -143,10 +147,12 @@ class OneSize(nn.Module):
         return x.view(12, 16) if self.training else x
 
 
+@pytest.mark.slow
 def test_a_module_for_one_batch_size_is_checked_at_that_size():
     assert assert_as_by_hand(lambda: around(OneSize())).check["examples"] == 12
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_module", [True, False])
 def test_two_parameters_over_one_memory_are_refused(as_module):
     def make(columns):
@@ -171,6 +177,7 @@ def with_body():
     return around(nn.Sequential(nn.BatchNorm1d(16), nn.Dropout(0.5), nn.Dropout(0.0), nn.Dropout(0.1)).eval())
 
 
+@pytest.mark.slow
 def test_layers_left_in_evaluation_mode_are_counted_and_stay():
     with pytest.warns(
         UserWarning, match=r"^model: got 3 layers in evaluation mode \(2 Dropout, 1 BatchNorm1d; .* 1.0\)"
@@ -212,6 +219,7 @@ def later(what, side=1, declared=False):
     return make
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("side", "plain"), [(1, True), (300, False)])
 def test_a_tensor_that_changes_after_the_check_is_refused_or_declared(side, plain):
     with pytest.raises(KnobError, match=r"^model: got 1.frozen, which training changed after the check"):
@@ -219,6 +227,7 @@ def test_a_tensor_that_changes_after_the_check_is_refused_or_declared(side, plai
     assert_as_by_hand(later("frozen", side, declared=True), plain=plain)
 
 
+@pytest.mark.slow
 def test_an_attribute_or_a_parameter_that_changes_after_the_check_is_named():
     with pytest.warns(UserWarning, match=r"^model: got 1.gain, which training changed after the check"):
         dsgd.train(run_of(later("gain")))
@@ -228,6 +237,7 @@ def test_an_attribute_or_a_parameter_that_changes_after_the_check_is_named():
     assert_as_by_hand(later("weight"), plain=True)
 
 
+@pytest.mark.slow
 def test_state_outside_the_module_gives_a_warning():
     calls = []
 
@@ -248,6 +258,7 @@ class ReadsAGlobal(nn.Module):
 WHOLE = nn.Sequential(nn.Linear(8, 16), nn.Linear(16, 16), ReadsAGlobal(), nn.Linear(16, 3))
 
 
+@pytest.mark.slow
 def test_a_module_that_reads_itself_by_a_global_name_trains_and_has_no_copy():
     before = outputs_of(WHOLE)
     result = dsgd.train(run_of(WHOLE))
@@ -257,6 +268,7 @@ def test_a_module_that_reads_itself_by_a_global_name_trains_and_has_no_copy():
     assert outputs_of(WHOLE).equal(before)
 
 
+@pytest.mark.slow
 def test_a_run_has_the_module_as_it_was_when_the_run_was_made():
     module = built(lambda: around(nn.Dropout(0.5)))
     run, wanted = run_of(module, plain=True), dsgd.train(run_of(module)).params
@@ -266,6 +278,7 @@ def test_a_run_has_the_module_as_it_was_when_the_run_was_made():
     assert (module[1].p, bool(module[0].weight.any())) == (0.0, False)
 
 
+@pytest.mark.slow
 def test_a_layer_that_was_replaced_since_is_left_as_it_was():
     module = built(around)
     run, old = run_of(module, plain=True), module[2]
@@ -287,6 +300,7 @@ class Bank(nn.Module):
         return x + self.bank[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plain", [False, True])
 def test_a_large_attribute_that_changes_after_the_check_is_refused(plain):
     module = around(Bank())
@@ -304,6 +318,7 @@ class Shuffles(nn.Module):
         return x[:, self.order]
 
 
+@pytest.mark.slow
 def test_runs_are_stacked_only_if_their_modules_compute_the_same():
     def seeds(make, **settings):
         return [run_of(make, seed=seed, **settings) for seed in range(2)]

@@ -81,6 +81,7 @@ NEXT = [{"input_ids": ids[:-1], "labels": ids[1:]} for ids in IDS]
 NUMBERS, TAKEN, KEPT = {"read": {"labels": "numbers"}}, "trains on the model's loss", "trains on the task's loss"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "rows", "settings", "judge", "said"),
     [
@@ -108,6 +109,7 @@ def test_the_run_takes_the_right_loss_and_reports_a_difference(model, rows, sett
     assert [said in str(one.message) for one in caught] == [True] * bool(said)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("builds", [True, False])
 def test_the_comparison_works_in_float64_and_for_a_function_and_workers_get_the_choice(builds):
     run = dsgd.Run(
@@ -142,6 +144,7 @@ def test_a_module_that_cannot_train_on_its_own_loss_is_refused_with_the_cause(mo
         dsgd.train(task=from_torch(rows, rows), model=model, n=2, batch_size=4, steps=1, **settings)
 
 
+@pytest.mark.slow
 def test_a_hook_from_the_first_pass_allows_checkpoints(tmp_path):
     settings = {"task": from_torch(TAGGED, TAGGED), "model": filled(Hooks()), "n": 2, "batch_size": 4}
     dsgd.train(**settings, steps=2, out=tmp_path / "run", checkpoint_every=1)
@@ -153,6 +156,7 @@ def build(shape, classes):
     return Translator()
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:loss. on 3 examples")
 @pytest.mark.parametrize(("name", "wrong"), [("translator", True), ("tagger", True), ("named", False)])
 def test_folders_of_0_3_0_load_and_resume_with_a_warning_if_their_loss_was_wrong(name, wrong, tmp_path, capsys):

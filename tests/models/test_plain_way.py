@@ -46,6 +46,7 @@ def frozen_state(module):
     return state
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "as_module"),
     [
@@ -84,6 +85,7 @@ def odd_layers():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [odd_layers, own_modules.Teacher])
 def test_workers_and_checkpoints_give_the_same(make, tmp_path):
     run = run_of(make, steps=3, measure_every=3)
@@ -94,6 +96,7 @@ def test_workers_and_checkpoints_give_the_same(make, tmp_path):
     assert_goes_on(run, tmp_path / "run", [2])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["consensus", "combine_then_adapt"])
 def test_workers_send_the_parameters_that_the_pass_left(algorithm):
     run = run_of(ODD["norm limit"][0], algorithm=algorithm, steps=3, metrics=[])
@@ -121,6 +124,7 @@ def test_a_module_that_pickle_changes_is_refused_in_the_worker():
         dsgd.train(pickle.loads(cloudpickle.dumps(run)))
 
 
+@pytest.mark.slow
 def test_state_in_python_is_refused_by_name_where_it_would_be_lost(tmp_path):
     make = ODD["counter"][0]
     run = run_of(make, metrics=[])
@@ -138,6 +142,7 @@ def test_state_in_python_is_refused_by_name_where_it_would_be_lost(tmp_path):
         dsgd.load(tmp_path / "run", replace(run)).model()
 
 
+@pytest.mark.slow
 def test_each_replica_and_twin_is_evaluated_with_its_own_state():
     result = dsgd.train(run_of(ODD["running maximum"][0], steps=3, twins=["centralized"]))
     models = [result.model(j) for j in range(2)]
@@ -148,6 +153,7 @@ def test_each_replica_and_twin_is_evaluated_with_its_own_state():
     torch.testing.assert_close(result.params, without.params, rtol=0, atol=0)
 
 
+@pytest.mark.slow
 def test_the_second_pass_of_a_step_changes_nothing():
     """Else a SAM step of no length would not be a plain one."""
 
@@ -162,6 +168,7 @@ def test_the_second_pass_of_a_step_changes_nothing():
     torch.testing.assert_close(sam.params, plain.params, **NEAR)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "twins"), [("weight_diversity", ["average_direction_sam"]), ("m_sam", []), ("tram", [])]
 )
@@ -181,6 +188,7 @@ def test_gradient_methods_give_the_same_on_the_plain_way(method, twins):
         assert_same_row(plain, fast)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{"micro_batch_size": 5, "running_statistics": "recalibrate", "starts": "own"}, {"precision": "bf16"}]
 )
@@ -214,6 +222,7 @@ def snapshot_of(make):
     return whole_snapshot(simulation, world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [

@@ -88,6 +88,7 @@ def test_shared_layers_keep_the_weights_of_the_run():
     assert compare(with_new_head, seed=1)[3].weight.equal(compare(lambda: nn.Linear(4, 10), seed=1).weight)
 
 
+@pytest.mark.slow
 def test_different_architectures_are_found():
     widths = count(2)
     with pytest.warns(UserWarning, match="different architectures"):
@@ -96,6 +97,7 @@ def test_different_architectures_are_found():
         dsgd.train(model=lambda: net(next(widths)), starts="own", **TINY)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_parts", "undrawn")
 def test_a_command_warns(dsgd_command):
     Path("net.py").write_text(

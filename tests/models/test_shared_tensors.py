@@ -83,6 +83,7 @@ def test_two_arms_hold_the_frozen_tensors_once_beside_the_users(way, tmp_path):
     assert 3 < count.most / module[1].weight.nbytes < (3.9 if way == "vmapped" else 3.5)  # a block has more activations
 
 
+@pytest.mark.slow
 def test_the_check_holds_ten_vectors_and_the_network_none():
     run = run_of(
         built(lambda: around(nn.Linear(16, 256), *(nn.Linear(256, 256) for _ in range(8)), nn.Linear(256, 16))),
@@ -95,6 +96,7 @@ def test_the_check_holds_ten_vectors_and_the_network_none():
     assert len({module[2].weight.data_ptr() for module in modules}) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["saved", "pickled", "replaced"])
 def test_frozen_tensors_are_shared_whichever_way_the_run_gets_them(way, tmp_path):
     run = run_of(module := built(with_()))
@@ -110,6 +112,7 @@ def test_frozen_tensors_are_shared_whichever_way_the_run_gets_them(way, tmp_path
     assert_equal(numbers(run.model.module), numbers(module))
 
 
+@pytest.mark.slow
 def test_what_the_user_holds_is_no_part_of_a_run():
     run = run_of(module := built(with_()), steps=2)
     result = dsgd.train(run)
@@ -122,6 +125,7 @@ def test_what_the_user_holds_is_no_part_of_a_run():
     assert run_of(module).model.module[1].weight.eq(7).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Merging, Moving])
 def test_a_module_that_writes_to_large_tensors_trains_as_by_hand_and_changes_no_run(kind):
     def make():
@@ -135,6 +139,7 @@ def test_a_module_that_writes_to_large_tensors_trains_as_by_hand_and_changes_no_
     assert_equal(numbers(module), given)
 
 
+@pytest.mark.slow
 def test_a_run_that_writes_after_its_check_spoils_no_other():
     module = built(with_(lambda: Moving(after=3)))
     short, long = run_of(module, steps=2), run_of(module, steps=6)
@@ -158,6 +163,7 @@ def test_equal_tensors_of_one_module_stay_apart_and_unequal_ones_of_two():
     assert run_of(module).model.module[1].table.equal(module[1].table)
 
 
+@pytest.mark.slow
 def test_the_tensors_go_with_the_last_run_and_wait_for_no_collection():
     run = run_of(built(with_(), seed=2), steps=1)
     kept = weakref.ref(run.model.module[1].weight.untyped_storage())

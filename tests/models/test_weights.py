@@ -13,6 +13,7 @@ def model():
     return Mlp(widths=(5,)).build(SHAPE, 10)
 
 
+@pytest.mark.slow
 def test_a_resnet18_starts_from_its_file(tmp_path):
     saved = ResNet18().build(SHAPE, 10).state_dict()
     save_file(saved, tmp_path / "start.safetensors")

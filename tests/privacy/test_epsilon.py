@@ -22,6 +22,7 @@ def rho(run):
     return 1 / (2 * run.method.calibration[1] ** 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("q", "sigma", "steps", "expected"),
     [(0.01, 1, 1000, 2.10137), (0.004, 1.1, 15000, 2.50287), (0.1, 2, 500, 6.03432), (1, 10, 100, 4.72851)],
@@ -76,10 +77,11 @@ def test_without_independent_noise_there_is_no_privacy(method):
     assert [row["epsilon"] for row in dsgd.train(private_run(method)).history] == [math.inf] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "noise"),
     [
-        pytest.param(DpSgd(epsilon=3), "noise_multiplier", marks=pytest.mark.slow),
+        (DpSgd(epsilon=3), "noise_multiplier"),
         (Decor(0.01, epsilon=3), "noise_std"),
         (Decor(edge_noise_std=4, epsilon=3), "noise_std"),
     ],

@@ -20,6 +20,7 @@ WIDE = {"name": "mlp", "widths": [2000]}  # each parameter is a sample of the no
 NO_SIGNAL = 1e-9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", [DpSgd(1e9, 0.0), Decor(1e9, 0.0)])
 def test_without_noise_clipping_and_sampling_it_is_plain_training(method):
     settings = {"batch_size": "full", "task": task_of(partition=Dirichlet(1.0, 3))}
@@ -85,6 +86,7 @@ def test_each_example_is_sampled_independently():
     np.testing.assert_allclose(np.corrcoef(np.hstack([taken[1:], taken[:-1]]).T), np.eye(128), atol=0.11)
 
 
+@pytest.mark.slow
 def test_every_batch_gets_the_same_noise_even_an_empty_one():
     settings = {"model": WIDE, "batch_size": 2}
     sampler = check(private_run(DpSgd(1, 0.0), **settings))[1]

@@ -80,6 +80,7 @@ def assert_refused(method, settings, key, reason):
         dsgd.train(private_run(method, **settings))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", [DpSgd(), Decor()])
 @pytest.mark.parametrize(
     ("settings", "key", "reason"),
@@ -116,6 +117,7 @@ def test_pretraining_is_refused_on_the_same_examples_in_another_form():
     assert dsgd.train(private_run(LOCAL, pretraining=Pretrained(public, steps=1))).history[-1]["epsilon"] > 0
 
 
+@pytest.mark.slow
 def test_a_frozen_batch_norm_trains_and_keeps_its_statistics():
     module = nn.Sequential(nn.Linear(5, 4), nn.BatchNorm1d(4).eval(), nn.Linear(4, 3))
     assert not dsgd.train(private_run(DpSgd(), model=module, steps=2)).model()[1].running_mean.any()
@@ -143,6 +145,7 @@ def weighted():
     return dsgd.Task(from_torch(loader, examples(6), lazy=True), Shards())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "settings", "key", "reason"),
     [

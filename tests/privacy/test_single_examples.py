@@ -44,6 +44,7 @@ def test_a_module_that_mixes_examples_gets_a_warning():
         train(Ending(lambda z: z - z.mean(0)))
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error:model")
 @pytest.mark.parametrize("model", [Recurrent, lambda: Ending(nn.Dropout())])
 def test_usual_modules_get_no_warning(model):

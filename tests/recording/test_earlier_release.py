@@ -49,6 +49,7 @@ def stored(run, folder="old", every=1):
     return run
 
 
+@pytest.mark.slow
 def test_a_table_with_an_own_module_is_the_same_run(capsys):
     run = stored(dsgd.Run(task=TABLE, **SMALL | {"model": torch.nn.Linear(2, 2)}))
     assert dsgd.train(run, out="old", resume=True).history[-1]["step"] == 2
@@ -95,6 +96,7 @@ def test_seeds_of_two_releases_differ_in_the_seed_alone(dsgd_command):
     assert json.loads(dsgd_command("compare", "table", "new", "--json")[1])["settings"] == {"seed": [0, 1]}
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*lists.json")
 def test_wrong_index_lists_open_warn_and_do_not_continue(dsgd_command, capsys):
     run = stored(dsgd.Run(task=TABLE | LISTS, **SMALL))
@@ -124,6 +126,7 @@ def test_tf32_was_wrong_on_a_gpu_only():
     assert fault_warning(Path("table"), run) == ""
 
 
+@pytest.mark.slow
 def test_a_table_that_is_read_differently_names_the_release(dsgd_command):
     """One more ward stands for two codes that 0.2.0 took for one."""
     table, doubt = Path("patients.csv"), "this release may read the same table differently.*use dsgd 0.2.0"
@@ -140,6 +143,7 @@ def test_a_table_that_is_read_differently_names_the_release(dsgd_command):
     assert isinstance(dsgd.load("old").model(), torch.nn.Module)  # its shapes fit
 
 
+@pytest.mark.slow
 def test_a_loader_that_lost_examples_to_drop_last_gives_its_model_with_a_warning(capsys):
     x = torch.randn(103, 5, generator=torch.Generator().manual_seed(0))
     data = TensorDataset(x, (x.sum(1) > 0).long())

@@ -129,6 +129,7 @@ OF_LOSSES = [said for said in CHANGES if said.startswith("loss")]
 OF_OTHERS = [said for said in CHANGES if said not in OF_MODELS + OF_LOSSES]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", CHANGES.values(), ids=CHANGES)
 def test_runs_that_differ_have_different_keys(settings):
     assert key(a_run(**settings(0))) == key(a_run(**settings(0))) != key(a_run(**settings(1)))
@@ -142,6 +143,7 @@ def test_a_change_is_refused_by_name_and_the_same_run_continues(tmp_path, change
     assert_only_the_same_run_resumes(tmp_path, changes, dsgd.train(run))
 
 
+@pytest.mark.slow
 def test_a_finished_run_refuses_a_change_too(tmp_path):
     changes = ["model.first.weight differs", "task.train.labels differs", "seed is 1 instead of 0"]
     whole = dsgd.train(a_run(**settings_before(changes)), out=tmp_path)
@@ -162,6 +164,7 @@ def assert_only_the_same_run_resumes(out, changes, whole):
     assert same(dsgd.train(a_run(**settings_before(changes)), out=out, resume=True), whole)
 
 
+@pytest.mark.slow
 def test_a_variable_that_a_part_reads_counts_and_its_log_does_not(tmp_path, monkeypatch):
     run = a_run(loss=ByGlobal())
     before = key(run)
@@ -175,12 +178,14 @@ def test_a_variable_that_a_part_reads_counts_and_its_log_does_not(tmp_path, monk
         dsgd.train(run, out=tmp_path, resume=True)
 
 
+@pytest.mark.slow
 def test_a_sweep_warns_of_lambdas_that_share_a_variable(tmp_path):
     runs = [a_run(model=lambda: Net(eps=eps), steps=1) for eps in (0, 1)]  # noqa: B023  # the mistake under test
     with pytest.warns(UserWarning, match=r"^model: .*functools\.partial"):
         dsgd.sweep(runs, tmp_path)
 
 
+@pytest.mark.slow
 def test_replicas_load_only_into_their_model(tmp_path):
     trained = dsgd.train(a_run(model=Net(frozen=True)), out=tmp_path).model()
     # The folder holds the trained tensors, so their initial values do not matter; it lacks the frozen ones.
@@ -197,6 +202,7 @@ def test_replicas_load_only_into_their_model(tmp_path):
             dsgd.load(tmp_path, a_run(**settings))
 
 
+@pytest.mark.slow
 def test_an_unreadable_value_is_never_the_same_run_but_its_result_loads(tmp_path, capsys):
     def made():
         rates = (k for k in range(3))
@@ -209,6 +215,7 @@ def test_an_unreadable_value_is_never_the_same_run_but_its_result_loads(tmp_path
     assert "rates is a generator" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content", ["[]", '{"parts": {"model": 1}, "numbers": []}', '{"parts": {}, "numbers": ["1"]}'])
 def test_a_damaged_record_is_named(tmp_path, content):
     dsgd.train(a_run(model="linear", steps=1), out=tmp_path)
@@ -222,6 +229,7 @@ def write_table(last):
     Path("rows.csv").write_text("\n".join(["a,b,label", *rows, f"{last},0,1"]))
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")
 def test_a_changed_file_of_data_is_noticed(tmp_path, dsgd_command):
     write_table(0)
@@ -249,6 +257,7 @@ def bent(shape, classes):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_parts")
 def test_commands_refuse_a_changed_model_of_a_plug_in(tmp_path, dsgd_command):
     file = tmp_path / "bent.py"
@@ -288,6 +297,7 @@ def test_the_former_digest_is_that_of_the_release(monkeypatch):
     assert former_digest(partial(doubled, np.ones(2), by=torch.ones(2))) == released
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("salted", [False, True])
 def test_a_folder_with_the_former_digest_continues(tmp_path, monkeypatch, capsys, salted):
     def made(salt, eps=0):
@@ -330,6 +340,7 @@ def by_file(file):
     return a_run(model=lambda: Net(eps=float(file.read_text())))
 
 
+@pytest.mark.slow
 def test_other_numbers_are_another_run(tmp_path, capsys):
     file, out = tmp_path / "eps", tmp_path / "run"
     file.write_text("0")
@@ -348,6 +359,7 @@ def test_other_numbers_are_another_run(tmp_path, capsys):
     dsgd.train(by_file(file), out=out, resume=True)
 
 
+@pytest.mark.slow
 def test_a_checkpoint_knows_its_numbers(tmp_path):
     file, out = tmp_path / "eps", tmp_path / "run"
     file.write_text("0")
@@ -361,6 +373,7 @@ def test_a_checkpoint_knows_its_numbers(tmp_path):
         dsgd.train(by_file(file), out=out, resume=True)
 
 
+@pytest.mark.slow
 def test_a_sweep_keeps_runs_with_other_numbers_apart(tmp_path):
     file, found = tmp_path / "eps", []
     for text in "010":

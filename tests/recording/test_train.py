@@ -31,6 +31,7 @@ def same(one, other):
     assert all(torch.equal(one.params[name], leaf) for name, leaf in other.params.items())
 
 
+@pytest.mark.slow
 def test_a_recorded_run_is_that_of_the_command(small, tmp_path, dsgd_command):
     assert dsgd_command("run", *SMALL, "--out", "command")[0] == 0
     run = dsgd.load_config("command/config.yaml")
@@ -41,6 +42,7 @@ def test_a_recorded_run_is_that_of_the_command(small, tmp_path, dsgd_command):
     assert dsgd_command("show", "program")[0] == 0
 
 
+@pytest.mark.slow
 def test_an_interrupted_run_is_continued(small, tmp_path):
     run, out = small(steps=12, measure_every=4), tmp_path / "run"
     with pytest.raises(KeyboardInterrupt):
@@ -110,6 +112,7 @@ def test_a_model_that_does_not_fit_leaves_no_folder(tmp_path):
     assert not (tmp_path / "run").exists()
 
 
+@pytest.mark.slow
 def test_a_folder_from_before_a_setting_existed_is_taken_again(small, tmp_path):
     """With a module of the user's the folder's configuration alone cannot be read as a run."""
     run = small(model=torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(64, 10)), steps=2)

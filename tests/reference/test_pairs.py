@@ -96,6 +96,7 @@ def test_every_part_of_the_registry_has_a_row_with_its_parameters():
     assert not (sentences := missing()), "\n".join(sentences)
 
 
+@pytest.mark.slow
 def test_plain_d_sgd_alone_and_stacked():
     assert_right([FIRST], ways.alone, ways.stacked)
 

@@ -11,6 +11,8 @@ import pytest
 from dsgd.results import read_ensemble, read_history, read_summary
 from tests.helpers.rows import near
 
+pytestmark = pytest.mark.slow
+
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/folders"))
 OWN = {"plugin": "sign.py", "batch_norm": "normalised.py"}
 RUNS = ("finished", "own_graph", *OWN)

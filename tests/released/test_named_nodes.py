@@ -12,6 +12,8 @@ import dsgd
 from dsgd.storage import read_history
 from tests.helpers.rows import near
 
+pytestmark = pytest.mark.slow
+
 FROZEN = Path(__file__).parent / "0.3.0" / "named_nodes"
 PROGRAM, FINALS = runpy.run_path(str(FROZEN / "runs.py")), json.loads((FROZEN / "finals.json").read_text())
 SECONDS, WARNING = "simulated_seconds", "was trained by dsgd 0.3, which read"

@@ -49,6 +49,7 @@ def test_a_changed_parameter_is_seen():
     assert changed(old, old[::-1]) == ["a has another place", "b has another place"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("version", "name"), NAMES)
 def test_a_documented_name_is_called_as_before(version, name):
     old, now = OFFERS[version]["names"][name], described(found(name))

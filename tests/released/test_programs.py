@@ -12,6 +12,7 @@ PROGRAMS = sorted(Path(__file__).parent.glob("*/programs/*.py"))
 NUMBER = re.compile(r"-?\d+(?:\.\d+)?(?:e-?\d+)?")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: f"{path.parts[-3]}-{path.stem}")
 def test_a_program_prints_what_it_printed(program, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)

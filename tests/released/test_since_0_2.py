@@ -41,6 +41,7 @@ def folders(request, tmp_path, dsgd_command):
     return tmp_path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", sorted(HERE.glob("*/registering/*.py")), ids=named)
 def test_a_program_that_registers_prints_what_it_printed(program, tmp_path, monkeypatch, capsys, own_parts):
     monkeypatch.chdir(tmp_path)
@@ -65,6 +66,7 @@ def test_a_loop_under_torchrun_prints_what_it_printed(program, tmp_path):
     check_printed(program, ended.stdout)
 
 
+@pytest.mark.slow
 def test_a_run_on_a_table_opens_and_trains_again(folders, dsgd_command):
     assert dsgd_command("show", "table")[0] == 0
     assert dsgd_command("run", "table/config.yaml", "--out", "again")[0] == 0
@@ -72,6 +74,7 @@ def test_a_run_on_a_table_opens_and_trains_again(folders, dsgd_command):
     assert {name: now[name] for name in then} == near(then, rel=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", ["finished", "own_graph", "table"])
 def test_a_run_is_loaded_with_its_model(folders, run):
     result, stored = dsgd.load(run), read_ensemble(folders / run)
@@ -79,11 +82,13 @@ def test_a_run_is_loaded_with_its_model(folders, run):
     torch.testing.assert_close(dict(result.model().state_dict()), {name: leaf.mean(0) for name, leaf in stored.items()})
 
 
+@pytest.mark.slow
 def test_the_runs_of_a_sweep_are_loaded(folders):
     then = [read_history(run)[-1]["consensus_distance"] for run in folders.glob("sweep/runs/*ring*")]
     assert dsgd.load_runs("sweep").final("consensus_distance", graph="ring").mean == pytest.approx(sum(then) / 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("folder", "command"),
     [("sweep", f"run {SWEEP}"), ("study", "study ./signs.py --preset smoke --plugin sign.py")],
@@ -99,6 +104,7 @@ def test_finished_runs_are_not_trained_again(folders, dsgd_command, own_parts, f
     assert events() == then
 
 
+@pytest.mark.slow
 def test_diloco_goes_on_inside_a_round_to_the_same_parameters(folders, dsgd_command):
     run = folders / "interrupted_diloco"
     assert dsgd_command("resume", run.name, "--other-version")[0] == 0

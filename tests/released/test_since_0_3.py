@@ -65,6 +65,7 @@ def check_resumed(run):
     torch.testing.assert_close(dict(read_ensemble(run)), whole, rtol=1e-4, atol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", ["interrupted_attacked", "interrupted_ad_psgd", "interrupted_twins"])
 def test_a_run_resumes_to_the_same_parameters(folders, dsgd_command, run):
     status, _, err = dsgd_command("resume", run, "--other-version")
@@ -72,11 +73,13 @@ def test_a_run_resumes_to_the_same_parameters(folders, dsgd_command, run):
     check_resumed(folders / run)
 
 
+@pytest.mark.slow
 def test_a_model_function_that_names_a_class_of_dsgd_resumes(folders, own_runs):
     dsgd.train(own_runs.own_model(), out="interrupted_own_model", resume=True)
     check_resumed(folders / "interrupted_own_model")
 
 
+@pytest.mark.slow
 def test_a_lazy_data_set_that_names_a_class_of_dsgd_resumes(folders, own_runs):
     run = folders / "interrupted_lazy_data"
     python = read_json(run / "env.json")["python"]
@@ -86,6 +89,7 @@ def test_a_lazy_data_set_that_names_a_class_of_dsgd_resumes(folders, own_runs):
     check_resumed(run)
 
 
+@pytest.mark.slow
 def test_a_sweep_of_a_user_s_model_is_not_trained_again(folders, own_runs):
     then = events_of_runs(folders / "own_sweep")
     found = dsgd.sweep(own_runs.swept(), "own_sweep")
@@ -94,6 +98,7 @@ def test_a_sweep_of_a_user_s_model_is_not_trained_again(folders, own_runs):
     assert found.final("consensus_distance").mean == pytest.approx((first + second) / 2)
 
 
+@pytest.mark.slow
 def test_pickled_runs_equal_fresh_ones_and_train(folders, own_runs):
     runs = pickle.loads((folders / "runs.pickle").read_bytes())
     assert runs == own_runs.pickled()

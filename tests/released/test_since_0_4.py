@@ -58,6 +58,7 @@ def check_final_rows(sweep):
         check_row(rows[-1], then[str(key["seed"])])
 
 
+@pytest.mark.slow
 def test_user_code_that_names_an_offered_object_keeps_its_digest(release):
     digest_of_user_code = runpy.run_path(str(release / "digests.py"))["digest_of_user_code"]
     then = read_json(release / "digests.json")
@@ -68,6 +69,7 @@ def test_user_code_that_names_an_offered_object_keeps_its_digest(release):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", sorted(HERE.glob("*/with_extras/*.py")), ids=named)
 def test_a_program_that_needs_an_extra_prints_what_it_printed(program, tmp_path, monkeypatch, capsys):
     pytest.importorskip(EXTRAS[program.stem])
@@ -76,6 +78,7 @@ def test_a_program_that_needs_an_extra_prints_what_it_printed(program, tmp_path,
     check_printed(program, capsys.readouterr().out)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["baseline", "overlapped", "compressed_diloco", "patience", "private"])
 def test_a_new_kind_of_checkpoint_resumes_to_the_same_parameters(copy, dsgd_command, kind):
     if kind == "private":
@@ -85,12 +88,14 @@ def test_a_new_kind_of_checkpoint_resumes_to_the_same_parameters(copy, dsgd_comm
     check_resumed(run)
 
 
+@pytest.mark.slow
 def test_a_run_of_plain_pytorch_files_resumes(copy, dsgd_command, own_parts):
     run = copy("interrupted_plain_files")
     succeed(dsgd_command, f"resume {run.name} --model net.py:Net --data data.py:load")
     check_resumed(run)
 
 
+@pytest.mark.slow
 def test_a_finished_run_gets_more_steps_from_its_final_state(copy, dsgd_command):
     run = copy("final_state")
     succeed(dsgd_command, "resume final_state steps=21")
@@ -99,6 +104,7 @@ def test_a_finished_run_gets_more_steps_from_its_final_state(copy, dsgd_command)
     torch.testing.assert_close(dict(read_ensemble(run)), load_file("longer.safetensors"), rtol=1e-4, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_an_extended_sweep_resumes_and_replaces_its_shorter_runs(copy, dsgd_command):
     sweep = copy("grown_sweep")
     succeed(dsgd_command, "resume grown_sweep")
@@ -108,6 +114,7 @@ def test_an_extended_sweep_resumes_and_replaces_its_shorter_runs(copy, dsgd_comm
     assert len(dsgd.load_runs(sweep, replaced=True)) == 4
 
 
+@pytest.mark.slow
 def test_a_sweep_resumes_from_its_shared_storage(copy, dsgd_command):
     copy("storage")
     succeed(dsgd_command, "resume elsewhere --storage storage")
@@ -120,6 +127,7 @@ def test_the_runs_of_several_calls_are_loaded(copy):
     assert sorted((key["lr"], key["seed"]) for key in results) == [(0.1, 0), (0.1, 1), (0.5, 0), (0.5, 1)]
 
 
+@pytest.mark.slow
 def test_a_tuning_is_shown_and_reuses_its_runs(copy, dsgd_command):
     tuning = copy("tuned") / "tuning"
     then = events_of_runs(tuning)

@@ -54,6 +54,7 @@ def contents(run):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["stale", "lossy_ad_psgd", "scaled"])
 def test_a_new_kind_of_checkpoint_resumes_to_the_same_parameters(copy, dsgd_command, kind):
     run = copy(f"interrupted_{kind}")
@@ -61,6 +62,7 @@ def test_a_new_kind_of_checkpoint_resumes_to_the_same_parameters(copy, dsgd_comm
     check_resumed(run)
 
 
+@pytest.mark.slow
 def test_an_algorithm_with_chosen_peers_and_state_per_neighbour_resumes(copy, dsgd_command, own_parts):
     run = copy("interrupted_peers")
     succeed(dsgd_command, f"resume {run.name} --plugin dac.py")
@@ -73,6 +75,7 @@ def test_chosen_edges_give_the_seconds_on_another_network_without_the_algorithm(
     assert [*timeline.seconds] == pytest.approx(read_json(Path("peers_on_mobile.json")))
 
 
+@pytest.mark.slow
 def test_a_run_resumes_after_a_comment_has_changed(copy, dsgd_command, own_parts):
     run = copy("interrupted_plain_files")
     Path("net.py").write_text(f"# A new comment.\n{Path('net.py').read_text('utf-8')}", "utf-8")
@@ -122,6 +125,7 @@ def test_damaged_files_are_restored_from_the_final_state(copy, dsgd_command):
     torch.testing.assert_close(contents(run), then, rtol=0, atol=0)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error::UserWarning")
 def test_a_moved_run_of_plain_pytorch_files_is_loaded_with_its_model(copy, own_parts):
     Path("archive").mkdir()
@@ -135,6 +139,7 @@ def test_a_moved_run_of_plain_pytorch_files_is_loaded_with_its_model(copy, own_p
     assert measured["test_loss_mean_model"] == pytest.approx(result.history[-1]["test_loss_mean_model"])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_an_equivalence_gets_its_curves_from_its_stored_runs(copy, dsgd_command):
     folder = copy("equivalence")
@@ -164,6 +169,7 @@ def test_a_stored_landscape_or_spectrum_is_measured_again(copy, metric, paramete
     check_row(result.measure(metric, examples=16, **parameters), then)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_a_report_draws_the_stored_landscape_and_spectrum(copy, dsgd_command):
     run = copy("geometry")

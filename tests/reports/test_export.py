@@ -45,6 +45,7 @@ def test_nor_is_one_in_a_sweeps_files():
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(NODE is None, reason="no Node.js here")
 def test_the_button_of_a_page_writes_the_same_cells():
     cells = [*FORMULAS, *OTHERS]

@@ -65,6 +65,7 @@ def test_a_drawing_that_does_more_than_draw_has_no_file():
         standalone(Figure("f", f'<svg xmlns="{SVG}"><script>alert(1)</script></svg>'))
 
 
+@pytest.mark.slow
 def test_the_same_figure_is_the_same_file():
     assert standalone(drawn()) == standalone(drawn())
 

@@ -57,6 +57,7 @@ def shapes(figure, name):
     return [one for one in group.iter() if one.tag.endswith(("use", "path")) and one not in defined]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_a_page_names_attackers_and_absent_nodes_and_keeps_each_value_with_its_replica(trained):
     report = made(record_of(trained))
@@ -98,6 +99,7 @@ def test_a_missing_part_costs_only_its_own_marks(trained, tmp_path, old, new, at
     assert numbers == ([0, 1, 2, 5] if at_times else [None] * 4)
 
 
+@pytest.mark.slow
 def test_marks_have_shapes_and_a_legend():
     marks = Marks([0], [1, 2], {"early": [1], "late": [2]})
     values = {"early": [None, 1.0, 2.0, 3.0], "late": [None, 1.0, None, 3.0]}
@@ -150,6 +152,7 @@ def test_a_list_of_unknown_replicas_is_not_placed():
     assert listed(range(100)).endswith("9, 10 and 89 more")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changed", "note"),
     [

@@ -29,6 +29,7 @@ def a_record(name, column):
     return Record(Path("runs") / name, {"seed": len(name)}, rows, [], {}, {}, running=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("column", NAMES)
 def test_a_column_of_any_name_has_a_curve(column):
     report = run_report(a_record("a", column), "dsgd run", None)
@@ -55,6 +56,7 @@ def test_quantities_have_the_names_of_the_field(column, title):
     assert measurements.title(column) == title
 
 
+@pytest.mark.slow
 def test_a_quantity_that_never_changes_is_said_in_words():
     rows = [{"step": step, "lr": 0.2, "gain": step / 3} for step in (0, 10)]
     record = Record(Path("a"), {}, rows, [], {}, {}, running=False)

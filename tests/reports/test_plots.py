@@ -61,12 +61,14 @@ def test_every_figure_is_inert_scalable_and_takes_the_page_s_ink(every_kind):
         assert "#010203" not in figure.svg
 
 
+@pytest.mark.slow
 def test_the_same_figure_is_the_same_text(every_kind):
     assert {name: figure.svg for name, figure in every_kind.items()} == {
         name: figure.svg for name, figure in drawings().items()
     }
 
 
+@pytest.mark.slow
 def test_ids_of_different_figures_differ_and_references_are_kept(every_kind):
     figures = list(every_kind.values())
     for i, one in enumerate(figures):
@@ -76,12 +78,14 @@ def test_ids_of_different_figures_differ_and_references_are_kept(every_kind):
             assert not ids(one.svg) & ids(other.svg)
 
 
+@pytest.mark.slow
 def test_hostile_labels_are_drawn_as_text():
     figure = powers(HOSTILE)
     check_inert(figure.svg)
     assert f"{HOSTILE} (slope 3.00)" in texts(figure)
 
 
+@pytest.mark.slow
 def test_matplotlib_is_left_as_it_was():
     import matplotlib as mpl
 
@@ -91,6 +95,7 @@ def test_matplotlib_is_left_as_it_was():
         assert dict(mpl.rcParams) == before
 
 
+@pytest.mark.slow
 def test_points_that_a_logarithm_cannot_show_are_left_out():
     curve = Series(
         "a", [0.0, 1.0, 2.0, 3.0, 4.0], [1.0, -1.0, None, math.nan, 5.0], [0, 0, 0, 0, -1.0], [9, 9, 9, 9, 6.0]
@@ -102,6 +107,7 @@ def test_points_that_a_logarithm_cannot_show_are_left_out():
     assert "nan" not in drawn.svg.lower()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ys", "pieces", "ends"),
     [([1, 2, 3, 4], 1, [1, 2, 3, 4]), ([1, 2, None, 4], 2, None), ([1, None, 3, 4], 2, [1, 2, 3, 4])],
@@ -114,12 +120,14 @@ def test_a_line_is_broken_where_nothing_was_measured(ys, pieces, ends):
     assert line.count("M") == pieces
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 12])
 def test_a_legend_names_all_curves(count):
     figure = plots.log_log("Loss", [Series(f"curve {i}", X, X) for i in range(count)], "x", "y")
     assert sum("curve" in text for text in texts(figure)) == count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [21, 22])
 def test_of_many_traces_the_first_are_named_and_the_others_counted(count):
     series = [Series(f"curve {i}", X, [i + x for x in X], X, X) for i in range(count)]
@@ -138,6 +146,7 @@ def test_many_long_traces_have_no_more_points_than_a_few():
     assert len(plots.traces("Loss", long, "step", "loss").svg) < 3_000_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["title", "label", "xlabel", "ylabel", "caption"])
 def test_characters_that_no_drawing_can_hold_are_spelled_out(place):
     said = dict.fromkeys(["title", "label", "xlabel", "ylabel", "caption"], "a") | {place: "b\x01\x1b[31m\udcf6"}
@@ -148,6 +157,7 @@ def test_characters_that_no_drawing_can_hold_are_spelled_out(place):
     assert "b\\x01\\x1b[31m\\udcf6" in file
 
 
+@pytest.mark.slow
 def test_labels_are_in_the_signs_of_print():
     drawn = plots.log_log("t", [Series("|G_A - g|", X, X)], "lr * steps", "Tr Xi", guides=((2, "s^2"),))
     assert {"|G_A\u00a0− g|", "lr\u00a0· steps", "Tr Ξ", "s²"} <= set(texts(drawn))
@@ -160,6 +170,7 @@ def test_powers_of_ten_are_plain_text(value, text):
     assert plots.power_of_ten(value) == text
 
 
+@pytest.mark.slow
 def test_a_guides_label_is_between_the_ticks_and_the_points():
     drawn = plots.log_log("t", [Series("a", X, X)], "x", "y", guides=((1, "equality"),))
     found = re.findall(r'text-anchor: end[^>]* x="([\d.]+)"[^>]*>([^<]+)<', drawn.svg)
@@ -180,6 +191,7 @@ def contours(figure):
     ]
 
 
+@pytest.mark.slow
 def test_a_surfaces_first_values_are_those_of_the_lowest_row_from_the_left():
     """So a value that grows with x alone has upright contour lines, and ink that is denser behind each."""
     rising = plane([x for _ in X for x in X])
@@ -193,6 +205,7 @@ def test_a_surfaces_first_values_are_those_of_the_lowest_row_from_the_left():
     assert float(shades[-1]) == pytest.approx(plots.DENSEST)
 
 
+@pytest.mark.slow
 def test_contour_lines_carry_their_values_and_marks_their_names():
     replicas = Series("replicas", [0.2, 0.3, 0.7], [0.2, None, 0.7])
     bare, drawn = (
@@ -206,6 +219,7 @@ def test_contour_lines_carry_their_values_and_marks_their_names():
     assert len(re.findall("<use", drawn.svg)) - len(re.findall("<use", bare.svg)) == 2 + 1 + 2  # and two in the legend
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("values", [[1.0] * 16, [None] * 16, [math.nan, math.inf] * 8, [1.0, *[None] * 15]])
 def test_a_plane_without_heights_is_drawn_without_contours(values):
     figure = plane(values)
@@ -213,6 +227,7 @@ def test_a_plane_without_heights_is_drawn_without_contours(values):
     assert check_inert(figure.svg)
 
 
+@pytest.mark.slow
 def test_missing_values_leave_holes():
     values = [None if x < 0.3 else x + y for y in X for x in X]
     left = min(x for line in contours(plane(values)) for x, _ in line)

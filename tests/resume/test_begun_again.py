@@ -91,6 +91,7 @@ def test_every_schedule_is_here():
     assert OF_EACH_KIND.keys() == ALL_SCHEDULES.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "schedule"), in_turn(ANYWHERE, OF_EACH_KIND))
 def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algorithm, schedule):
     if (algorithm, schedule) == ("gradient_tracking", "epidemic_local"):  # refused, since the mean moves
@@ -112,6 +113,7 @@ def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algor
     assert_goes_on(run, tmp_path / "run", sorted(chance.sample(range(1, run.steps), 2)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GRADIENTS)
 def test_every_method_begun_again_is_the_same_run(small, tmp_path, name):
     """With momentum and the method's memory; stopped within LookSAM's period."""
@@ -126,6 +128,7 @@ def test_every_method_begun_again_is_the_same_run(small, tmp_path, name):
     assert_goes_on(run, tmp_path / "run", [2])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GOSSIPS)
 def test_every_gossip_begun_again_is_the_same_run(small, tmp_path, name):
     run = small(
@@ -141,6 +144,7 @@ def test_every_gossip_begun_again_is_the_same_run(small, tmp_path, name):
     assert_goes_on(run, tmp_path / "run", [3, 13])
 
 
+@pytest.mark.slow
 def test_from_starts_of_their_own_begun_again_is_the_same_run(small, tmp_path):
     run = small(starts="own", model=Mlp((6,), norm="batch"), gradient="look_sam", twins=(Plain(),), steps=12)
     assert_goes_on(run, tmp_path / "run", [4, 7])

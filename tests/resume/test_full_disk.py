@@ -12,6 +12,7 @@ from tests.helpers.disks import files_up_to
 from tests.helpers.interrupted import SMALL, assert_same_run
 
 
+@pytest.mark.slow
 def test_a_run_whose_disk_is_full_stops_where_that_is_asked(dsgd_command, monkeypatch, small_whole):
     def full(*_):
         raise OSError(28, "No space left on device")
@@ -35,6 +36,7 @@ LIMIT = "could not be written (File too large); raise the limit on file sizes (u
 LARGE = [*SMALL, "twins=[]", "model.widths=[64]", "snapshot_every=0", "measure_every=20"]
 
 
+@pytest.mark.slow
 def test_a_run_whose_result_finds_no_room_says_so_early_and_resumes(dsgd_command):
     size = 4 * 4 * (64 * 64 + 64 + 64 * 10 + 10)
     assert dsgd_command("run", *LARGE, "--out", "whole")[0] == 0
@@ -61,6 +63,7 @@ def test_a_run_whose_measurements_find_no_room_resumes(dsgd_command):
     assert_same_run(Path("here"), Path("whole"))
 
 
+@pytest.mark.slow
 def test_the_oldest_checkpoints_make_way_for_the_next_one_and_for_the_result(dsgd_command, monkeypatch):
     """On a disk with room for two checkpoints, or for one and the result."""
     from dsgd.recording import checkpoints
@@ -82,6 +85,7 @@ def test_the_oldest_checkpoints_make_way_for_the_next_one_and_for_the_result(dsg
     assert [step_of(path) for path in generations(Path("here"))] == [32]
 
 
+@pytest.mark.slow
 def test_a_run_whose_result_finds_no_room_keeps_the_checkpoint_to_go_on_from(dsgd_command, monkeypatch, small_whole):
     def full(*_):
         raise OSError(28, "No space left on device")

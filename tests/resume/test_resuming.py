@@ -22,6 +22,7 @@ from tests.helpers.interrupted import SMALL, assert_same_run, events_of
 from topologies import Static, Topology
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_a_run_that_is_signalled_stops_after_its_step_and_resumes(dsgd_command, signalled, small_whole):
     before = signal.getsignal(signal.SIGINT), signal.getsignal(signal.SIGTERM)
@@ -57,6 +58,7 @@ def test_a_run_that_is_signalled_stops_after_its_step_and_resumes(dsgd_command, 
     assert [step_of(path) for path in generations(Path("a run"))] == [24, 30, 32, 40]
 
 
+@pytest.mark.slow
 def test_a_finished_run_is_shown_again_and_left_as_it_is(dsgd_command):
     assert dsgd_command("run", *SMALL, "steps=8", "--out", "here")[0] == 0
     assert [step_of(path) for path in generations(Path("here"))] == [8]  # its final state
@@ -83,6 +85,7 @@ def stopped(dsgd_command, signalled, tmp_path_factory):
     return Path("here")
 
 
+@pytest.mark.slow
 def test_what_a_crash_left_is_put_right(dsgd_command, stopped, small_whole):
     """Rows and snapshots after the checkpoint, lines that were cut, temporary files; the user's own file stays."""
     dead = subprocess.Popen(["true"])
@@ -103,6 +106,7 @@ def test_what_a_crash_left_is_put_right(dsgd_command, stopped, small_whole):
     assert not list(stopped.rglob("*.tmp-*"))
 
 
+@pytest.mark.slow
 def test_without_a_checkpoint_a_run_starts_anew(dsgd_command, stopped, small_whole):
     shutil.rmtree(stopped / "checkpoints")
     status, out, err = dsgd_command("resume", "here", "--json")
@@ -111,6 +115,7 @@ def test_without_a_checkpoint_a_run_starts_anew(dsgd_command, stopped, small_who
     assert_same_run(stopped, small_whole)
 
 
+@pytest.mark.slow
 def test_a_damaged_checkpoint_is_gone_back_from_or_with_strict_refused(dsgd_command, stopped, small_whole):
     newest = generations(stopped)[-1] / "replicas.safetensors"
     newest.write_bytes(newest.read_bytes()[:-1])
@@ -147,6 +152,7 @@ def test_what_cannot_be_resumed_is_refused_in_a_line(dsgd_command, stopped, argu
     assert {path: path.stat().st_mtime_ns for path in stopped.rglob("*")} == before
 
 
+@pytest.mark.slow
 def test_a_changed_configuration_is_refused_and_what_decides_no_number_is_not(dsgd_command, stopped):
     config = (stopped / "config.yaml").read_text()
     (stopped / "config.yaml").write_text(config.replace("seed: 0\nd", "seed: 1\nd"))
@@ -159,6 +165,7 @@ def test_a_changed_configuration_is_refused_and_what_decides_no_number_is_not(ds
     assert [step_of(path) for path in generations(stopped)] == [37, 38, 39, 40]
 
 
+@pytest.mark.slow
 def test_changed_data_are_refused_and_changed_sources_unless_accepted(dsgd_command, stopped, monkeypatch):
     from dsgd.recording import resumed as resume
 
@@ -181,6 +188,7 @@ def test_changed_data_are_refused_and_changed_sources_unless_accepted(dsgd_comma
     assert "here/checkpoints/ckpt-000013" in resumed["notes"][0]
 
 
+@pytest.mark.slow
 def test_a_run_goes_on_that_a_version_of_fewer_knobs_began(dsgd_command, signalled, monkeypatch, small_whole):
     """Twice: the checkpoints that the later version adds are of a run which that version describes otherwise."""
     from dsgd.recording import recorded
@@ -234,6 +242,7 @@ def test_a_row_without_its_step_is_refused_in_a_line(dsgd_command, stopped):
     assert re.match(r"here/metrics.jsonl, line \d+, has no step that is a whole number$", err)
 
 
+@pytest.mark.slow
 def test_rows_whose_last_newline_was_trimmed_go_on_on_lines_of_their_own(dsgd_command, stopped, small_whole):
     for name in ("metrics.jsonl", "events.jsonl"):
         (stopped / name).write_text((stopped / name).read_text().removesuffix("\n"))
@@ -262,6 +271,7 @@ def test_a_run_with_a_summary_that_cannot_be_read_is_not_trained_over(dsgd_comma
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("finished", [True, False])
 def test_more_steps_go_on_from_the_newest_checkpoint(dsgd_command, signalled, small_whole, finished):
     """With a constant learning rate that is the longer run itself."""
@@ -277,6 +287,7 @@ def test_more_steps_go_on_from_the_newest_checkpoint(dsgd_command, signalled, sm
     assert "is finished; nothing is left" in dsgd_command("resume", "a run")[2]
 
 
+@pytest.mark.slow
 def test_fewer_steps_and_runs_without_a_checkpoint_are_refused(dsgd_command):
     assert dsgd_command("run", *SMALL, "steps=8", "final_state_mb=0", "--out", "here")[0] == 0
     assert "steps: got 6; expected at least 8" in dsgd_command("resume", "here", "steps=6")[2]
@@ -286,6 +297,7 @@ def test_fewer_steps_and_runs_without_a_checkpoint_are_refused(dsgd_command):
     assert read_summary("here")["status"] == "ok"
 
 
+@pytest.mark.slow
 def test_a_program_goes_on_with_more_steps(small, tmp_path):
     run = small(steps=12)
     dsgd.train(run, out=tmp_path / "run", checkpoint_every=5)

@@ -27,6 +27,7 @@ def test_a_child_answers_survives_an_error_and_names_its_crash(capfd):
     assert capfd.readouterr() == ("", "")
 
 
+@pytest.mark.slow
 def test_a_child_that_hangs_is_ended_and_leaves_no_file():
     with Child() as child:
         pid, folder = asked(child, os.getpid), asked(child, eval, "__import__('tempfile').mkdtemp()")

@@ -20,6 +20,7 @@ with locked(pathlib.Path(sys.argv[1])):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_a_second_holder_is_refused_by_name_and_a_dead_one_s_lock_taken_over(tmp_path):
     folder = tmp_path / "run"
@@ -76,6 +77,7 @@ def test_a_link_is_not_followed(tmp_path):
     assert not (tmp_path / "elsewhere").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.events
 def test_a_folder_that_others_look_at_can_be_taken(tmp_path, monkeypatch):
     monkeypatch.setattr("dsgd.storage.locks.LONGEST_LOOK", DEADLINE)

@@ -25,6 +25,7 @@ def test_yaml_is_that_of_1_2():
     } | {"<<": {"x": 1}, "i": 0.5, "j": "0x10"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -118,6 +119,7 @@ def test_strings_that_look_like_something_else_stay_strings(text):
     assert read_text(to_text({"run": text}), "x") == {"run": text}
 
 
+@pytest.mark.slow
 @given(st.text(CHARACTERS, max_size=200))
 def test_any_text_is_read_or_refused(text):
     with suppress(ValueError):

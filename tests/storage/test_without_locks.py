@@ -56,6 +56,7 @@ def test_a_long_run_keeps_its_folder(tmp_path, monkeypatch):
         until(lambda: time.time() - (tmp_path / LOCK).stat().st_mtime < FRESH_FOR)
 
 
+@pytest.mark.slow
 def test_a_run_trains_is_seen_running_and_resumes_after_a_kill(dsgd_command, monkeypatch):
     def status():
         return json.loads(dsgd_command("show", "runs/a", "--json")[1])["status"]

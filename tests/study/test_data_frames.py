@@ -65,6 +65,7 @@ def test_a_notebook_shows_the_figure_once_with_and_without_pyplot(tmp_path, monk
     assert [sum("image/png" in one.get("data", {}) for one in cell.outputs) for cell in notebook.cells] == [0, 1, 0, 1]
 
 
+@pytest.mark.slow
 def test_loaded_runs_have_the_columns_that_trained_them(tmp_path):
     fixed = {"n": 3, "steps": 1, "model.widths": (4,), "task.partition": "dirichlet"}
     swept = {"topology": ["ring", "star"], "task.partition.alpha": [9], "network": ["lan"]}

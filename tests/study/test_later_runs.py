@@ -37,6 +37,7 @@ def test_more_runs_are_asked_for_until_there_are_none_and_then_the_later_ones(ru
     assert [run.graph for run in train.trained] == ["ring"] * 3 + ["grid"] * 2 + ["star"] * 3
 
 
+@pytest.mark.slow
 def test_later_runs_alone_are_tried_again_where_one_failed(run_study):
     with pytest.raises(StudyError, match="run 'star, seed 101': RuntimeError: no"):
         run_study(a_study_in_two_stages(), Trainer({101: RuntimeError("no")}))

@@ -49,6 +49,7 @@ def finished(tmp_path_factory):
     return str(file), folder / "here", summary
 
 
+@pytest.mark.slow
 def test_another_machine_goes_on_from_the_file_alone(finished, tmp_path):
     study, here, summary = finished
     assert str(here) not in (here / portable.FILE).read_text()
@@ -61,6 +62,7 @@ def test_another_machine_goes_on_from_the_file_alone(finished, tmp_path):
     assert dict(dsgd.load_runs(here).on("wan")) == dict(dsgd.load_runs(there).on("wan"))  # by the recorded rounds
 
 
+@pytest.mark.slow
 def test_runs_that_finished_before_an_error_are_in_the_file(finished, tmp_path):
     study, _, _ = finished
 
@@ -79,6 +81,7 @@ def test_runs_that_finished_before_an_error_are_in_the_file(finished, tmp_path):
     assert len((tmp_path / "out" / portable.FILE).read_text().splitlines()) == 3
 
 
+@pytest.mark.slow
 def test_deleted_runs_are_trained_again(finished, tmp_path):
     study, here, _ = finished
     shutil.copytree(here, tmp_path / "copy")

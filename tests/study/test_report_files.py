@@ -69,6 +69,7 @@ def test_a_figure_that_does_more_than_draw_leaves_the_report_as_it_was(run_study
     } == before
 
 
+@pytest.mark.slow
 def test_the_report_names_the_pilot_beside_the_study_but_not_in_the_pilot_itself(run_study, tmp_path):
     study = a_study()
     study.__file__ = str(tmp_path / "fake.py")

@@ -113,6 +113,7 @@ def test_a_cloud_has_a_point_for_each_run_with_both_measurements(found):
     assert (cloud.label, cloud.x, cloud.y) == ("sam", [2.0, 5.0], [1.0, 1.0])
 
 
+@pytest.mark.slow
 def test_the_table_and_the_figure_have_means_and_intervals(found):
     table = found.summary("Loss", "method", ["loss"], digits=2)
     mean = mean_interval([1.0, 2.0, 4.0])
@@ -121,6 +122,7 @@ def test_the_table_and_the_figure_have_means_and_intervals(found):
     assert "<svg" in found.curves("Loss", "method", "loss").svg
 
 
+@pytest.mark.slow
 def test_a_sweep_trains_what_its_folder_lacks(small, tmp_path, monkeypatch):
     runs = grid(lambda lr, seed: small(steps=2, lr=lr, learning_rate="constant", seed=seed), lr=[0.1, 0.3], seed=[0, 1])
     found = dsgd.sweep(runs, tmp_path / "sweep")

@@ -58,6 +58,7 @@ def test_an_interrupted_study_continues_without_repeating(run_study, tmp_path):
     assert summary == {**run_study(), "seconds": summary["seconds"], "trained": 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["summary.json", "metrics.jsonl"])
 def test_a_damaged_run_is_trained_again(run_study, tmp_path, damage):
     run_study()
@@ -86,6 +87,7 @@ def test_of_several_failed_runs_the_first_is_named(run_study):
         run_study(train=failing)
 
 
+@pytest.mark.slow
 def test_inconclusive_doubles_the_seeds_once(run_study):
     trainer = Trainer()
     told = []

@@ -138,6 +138,7 @@ def test_runs_that_differ_in_the_network_alone_are_trained_once(tmp_path, monkey
     assert len(loaded.on("wan")) == 1
 
 
+@pytest.mark.slow
 def test_an_edited_table_changes_the_seconds_of_a_finished_sweep(tmp_path):
     table = tmp_path / "nodes.csv"
     for seconds in (1, 3):

@@ -39,6 +39,7 @@ def found():
     return recorded((config(*values), history(*values)) for values in product(*VALUES.values()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("short", "long"), [(short, long) for short, some in SPELLINGS.items() for long in some])
 def test_every_reader_accepts_every_spelling(found, short, long):
     def read(name, column):
@@ -109,6 +110,7 @@ def test_final_warns_of_a_misspelt_column(found):
         assert found.final("test_acc").mean is None
 
 
+@pytest.mark.slow
 def test_a_figure_has_panels_and_limits(found):
     figure = found.plot("test_accuracy", hue="topology", col="task.partition.alpha", row="n", xlim=(0, 9), ylim=(0, 2))
     assert [(axes.get_xlim(), axes.get_ylim()) for axes in figure.axes] == [((0, 9), (0, 2))] * 4

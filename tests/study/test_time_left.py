@@ -59,6 +59,7 @@ def time_left(monkeypatch, tmp_path):
     return estimates
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", OTHERS)
 def test_the_time_left_is_right_after_every_step_and_run(name, time_left):
     settings, examples = OTHERS[name]

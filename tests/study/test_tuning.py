@@ -58,6 +58,7 @@ def test_a_collapse_is_judged_by_the_untrained_model():
     assert "0.2 scores higher than 0.1, but lies next to one that fails" in choose_rate(scores, 0.5).remark
 
 
+@pytest.mark.slow
 @settings(max_examples=100, derandomize=True, deadline=None)
 @given(st.lists(st.none() | st.floats(0, 1), min_size=2, max_size=6), st.floats(1.01, 10))
 def test_no_choice_touches_a_divergence_and_no_rate_is_wanted_twice(values, ratio):

@@ -86,6 +86,7 @@ def test_more_steps_continue_from_the_final_state(kind, whole):
     assert {key.without(["steps"]): rows for key, rows in stored.items()} == dict(short)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "options", "reason"),
     [
@@ -106,6 +107,7 @@ def test_a_longer_run_that_cannot_continue_says_why(settings, options, reason, c
     assert found == dsgd.train(run).history
 
 
+@pytest.mark.slow
 def test_a_stack_that_was_killed_between_two_checkpoints_goes_back_together():
     with pytest.raises(KeyboardInterrupt):
         dsgd.sweep(seeded(), "cut", checkpoint_every=3, observers=[Crashes(7)])
@@ -133,6 +135,7 @@ def test_a_stack_keeps_its_rounding_although_one_of_its_runs_has_ended():
     assert_same_bits("cut", "whole")
 
 
+@pytest.mark.slow
 def test_by_default_runs_save_every_ten_minutes(monkeypatch):
     monkeypatch.setattr(checkpoint_schedule, "time", SimpleNamespace(monotonic=count(0, 200).__next__))
     with pytest.raises(KeyboardInterrupt):
@@ -165,6 +168,7 @@ class Warming(nn.Module):
         return self.linear(x.flatten(1)) * min(1, (1 + self.calls) / 8)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:model")
 def test_a_checkpoint_that_cannot_be_taken_warns_and_ends_no_run(monkeypatch, capsys):
     with pytest.raises(KeyboardInterrupt):
@@ -195,6 +199,7 @@ def test_workers_save_by_time_and_at_a_signal_and_obey_callbacks(how, monkeypatc
     assert_same_bits("cut", "whole")
 
 
+@pytest.mark.slow
 def test_a_run_that_a_callback_has_stopped_trains_on_without_it():
     dsgd.sweep(seeded(), "out", observers=[SimpleNamespace(stop_training=lambda row: True)])
     assert states("out") == ["stopped early"] * 2

@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 import networkx as nx
+import pytest
 from torch import nn
 
 import dsgd
@@ -20,12 +21,14 @@ def labels(**settings):
     return [row["label"] for row in summary_of(Path("out"))["runs"]]
 
 
+@pytest.mark.slow
 def test_models_have_a_digest_only_if_they_share_a_name():
     found = labels(n=3, model=[net, net(), net()])
     assert re.fullmatch(r"(model=Sequential \w{8},){2}model=net", ",".join(found))
     assert [key.fits({"model": "Sequential"}) for key in dsgd.load_runs("out")].count(True) == 2
 
 
+@pytest.mark.slow
 def test_networkx_graphs_are_named_by_their_edges():
     found = labels(topology=[nx.cycle_graph(4), nx.path_graph(4), nx.star_graph(3)])
     assert re.fullmatch(r"(graph=3 edges \w{8},){2}graph=4 edges", ",".join(found))

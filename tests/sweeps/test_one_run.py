@@ -48,6 +48,7 @@ def test_resume_extends_one_run_and_the_table_shows_it(dsgd_command, swept, code
         assert (json.loads(dsgd_command(*words)[1])["trained"], lengths()) == (0, expected)
 
 
+@pytest.mark.slow
 def test_python_is_told_a_call_that_works():
     dsgd.sweep({"n": 3, "steps": 2, "seed": [0, 1]}, "out")
     run = dsgd.Run(n=3, steps=4)

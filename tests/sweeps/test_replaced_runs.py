@@ -60,6 +60,7 @@ def rates_and_seeds(folder):
     return sorted((key["lr"], key["seed"]) for key in dsgd.load_runs(folder))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", LOOPS)
 def test_a_loop_of_calls_adds_runs(form):
     for lr in (0.1, 0.5):
@@ -94,12 +95,14 @@ def test_a_run_of_an_earlier_release_is_compared_by_the_settings_that_it_recorde
         assert replacements(Path(), [old, request("call", 1, **changed)]) == {}
 
 
+@pytest.mark.slow
 def test_a_longer_call_replaces_only_the_runs_of_its_own_settings():
     for lr, steps in [(0.1, 1), (0.5, 1), (0.1, 2)]:
         dsgd.sweep(seeded([0], lr=lr, steps=steps), "rates")
     assert states("rates") == ["replaced", "finished", "finished"]
 
 
+@pytest.mark.slow
 def test_calls_with_other_settings_and_other_seeds_warn():
     for seeds, lr in [([0, 1], 0.1), ([0], 0.5)]:
         dsgd.sweep(seeded(seeds, lr=lr, steps=1), "rates")
@@ -108,6 +111,7 @@ def test_calls_with_other_settings_and_other_seeds_warn():
     assert "learning_rate" in warning
 
 
+@pytest.mark.slow
 def test_an_edited_configuration_file_adds_runs_with_a_warning(dsgd_command):
     for lr in (0.1, 0.5):
         Path("my.yaml").write_text(json.dumps(TINY | {"steps": 1, "lr": lr}))
@@ -116,6 +120,7 @@ def test_an_edited_configuration_file_adds_runs_with_a_warning(dsgd_command):
         assert rates_and_seeds("rates") == RATES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("graphs", [["ring"], ["ring", "star"]], ids=["some replaced", "all replaced"])
 def test_a_call_keeps_the_names_of_a_command_s_settings(dsgd_command, graphs):
     assert dsgd_command("run", *WORDS, "steps=2", "topology.graph=ring,star", "seed=0,1", "--out", "out")[0] == 0

@@ -29,6 +29,7 @@ def test_one_function_creates_all_run_folders():
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("indexed", [True, False], ids=["this release", "without an index"])
 def test_python_finds_the_runs_of_the_command_line(dsgd_command, indexed):
     assert dsgd_command("run", *WORDS, "steps=2", "seed=0,1", "--out", "out")[0] == 0
@@ -53,6 +54,7 @@ def test_a_mended_model_replaces_its_runs_unless_the_keys_tell_them_apart():
         assert dsgd.load_runs("out").final(LOSS).mean == found.final(LOSS).mean
 
 
+@pytest.mark.slow
 def test_a_log_that_has_lost_its_end_is_named_and_trained_again():
     found = dsgd.sweep(seeded(), "out")
     log = current("out")[0].path / "metrics.jsonl"
@@ -64,6 +66,7 @@ def test_a_log_that_has_lost_its_end_is_named_and_trained_again():
     assert dsgd.sweep(seeded(), "out") == found
 
 
+@pytest.mark.slow
 def test_a_diverged_run_raises_by_default_and_is_not_trained_again():
     runs = seeded([0]) | seeded([1], lr=1e38, model="mlp")
     with pytest.raises(StudyError, match="accepts_divergence=True"):
@@ -74,6 +77,7 @@ def test_a_diverged_run_raises_by_default_and_is_not_trained_again():
         assert found.final(LOSS).mean == found.final(LOSS, seed=0).mean
 
 
+@pytest.mark.slow
 def test_unsupported_combinations_are_skipped_on_request(dsgd_command):
     words = ["run", *WORDS, "steps=1", "algorithm=consensus,choco", "links=reliable,lossy", "--out", "out"]
     assert "--skip-unsupported" in dsgd_command(*words)[2]
@@ -81,6 +85,7 @@ def test_unsupported_combinations_are_skipped_on_request(dsgd_command):
     assert (status, "unsupported" in out, states("out")) == (0, True, [*["finished"] * 3, "unsupported"])
 
 
+@pytest.mark.slow
 def test_resume_continues_a_program_s_sweep_and_gives_it_more_steps(dsgd_command):
     with pytest.raises(KeyboardInterrupt):
         dsgd.sweep(seeded(twins=["centralized"]), "out", observers=[Signals(3)])
@@ -144,6 +149,7 @@ def test_a_mean_says_that_it_lacks_a_loss_which_has_overflowed():
         assert found.final(LOSS).mean == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", [0, 12])
 def test_a_run_with_a_cut_configuration_is_trained_again(lines):
     dsgd.sweep(runs := seeded([0], steps=1), "out")
@@ -157,6 +163,7 @@ def test_a_run_with_a_cut_configuration_is_trained_again(lines):
         dsgd.sweep(runs, "out")
 
 
+@pytest.mark.slow
 def test_an_interrupted_resume_has_given_more_steps_to_the_runs_of_all_jobs(dsgd_command):
     for seed in (0, 1):
         dsgd.sweep(seeded([seed], steps=1), "out")

@@ -63,6 +63,7 @@ def shuffled(W, seed=0):
     return Sparse(csr_array(W.sparse()[order][:, order]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("graph", "parts"), in_turn(ALL_GRAPHS, [1, 2, 3, 4, 5]))
 def test_laws_of_blocks(graph, parts):
     for W in (Topology(graph, 16).matrix(), shuffled(Topology(graph, 16).matrix())):
@@ -88,6 +89,7 @@ SCHEDULES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schedule", SCHEDULES, ids=repr)
 def test_laws_of_a_schedule(schedule):
     parted = check(schedule, schedule.n, 3)
@@ -124,12 +126,14 @@ def test_a_barbell_is_cut_at_its_bridge_whatever_its_numbers():
     assert np.count_nonzero(W.toarray()[np.ix_(left, right)]) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("n", "parts"), [(64, 2), (64, 3), (65, 8), (10_000, 16)])
 def test_a_ring_is_found_again_behind_shuffled_numbers(n, parts):
     W = shuffled(Topology("ring", n).matrix())
     assert crossings(W, blocks(W, parts)) == 2 * parts
 
 
+@pytest.mark.slow
 def test_a_large_grid_and_a_large_tree_are_cut_across():
     grid, tree = Topology("grid", 10_000).matrix(), Topology("binary_tree", 10_000).matrix()
     assert crossings(grid, contiguous(10_000, 16)) == 3000

@@ -90,6 +90,7 @@ class Own:
         return self.inner(step)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("k", PERIODS)
 def test_base_k_reaches_the_mean_with_k_neighbours_in_the_authors_period(k):
     assert [BaseK(n, k).period for n in SIZES] == PERIODS[k]
@@ -105,11 +106,13 @@ def test_base_k_reaches_the_mean_with_k_neighbours_in_the_authors_period(k):
         assert (p.matrix - 1 / n).abs().max() < 1e-15
 
 
+@pytest.mark.slow
 def test_base_k_has_the_authors_matrices():
     schedules = [BaseK(n, k) for k in range(1, 5) for n in range(k + 1, 27)]
     assert digest(one(step).toarray() for one in schedules for step in range(one.period)) == DIGEST
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("n", "k"), [(4999, 1), (5000, 2), (4999, 40)])
 def test_base_k_of_thousands_is_sparse(n, k):
     schedule, x = BaseK(n, k), waves(n)
@@ -121,6 +124,7 @@ def test_base_k_of_thousands_is_sparse(n, k):
     assert BaseK(n, n - 1)(0) == Mean(n)
 
 
+@pytest.mark.slow
 def test_a_run_with_local_steps_has_the_exact_mean_after_a_period_of_rounds(small):
     schedule = BaseK(5)  # of 5 matrices; if 5 local steps counted, every round would take the last one
     start = gossiped(small, schedule, 1, local_steps=5)
@@ -129,6 +133,7 @@ def test_a_run_with_local_steps_has_the_exact_mean_after_a_period_of_rounds(smal
     np.testing.assert_allclose(after - start.mean(axis=0), 0, atol=1e-15)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schedule", [EpidemicOracle(6, 3), EpidemicLocal(6, 2), OdEquiDyn(6, 0.7)], ids=repr)
 def test_a_run_takes_one_matrix_for_each_round(small, schedule):
     x = gossiped(small, schedule, 1, local_steps=2)

@@ -8,6 +8,7 @@ from topologies.clock import AllReduce, AlongEdges
 from topologies.networks import Custom, Wan
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("knobs", "latencies"), [({}, 8), ({"collective": "direct"}, 2)])
 def test_the_collectives_differ_only_in_their_latencies(knobs, latencies):
     expected = 0.01 + latencies * 0.035 + 2 * 15 / 16 * 1e6 / 12.5e6

@@ -81,6 +81,7 @@ LINES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("header", ["", "id,a,b\n"])
 @pytest.mark.parametrize("name", LINES)
 @pytest.mark.parametrize("graph", [nx.petersen_graph(), nx.star_graph(5), nx.cycle_graph(6)], ids=len)

@@ -40,6 +40,7 @@ WRITERS = {
 UNDIRECTED = ("edgelist", "adjlist")  # which cannot say that a graph is directed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("writer", "name"),
     [(writer, name) for writer in WRITERS for name in ("ring", "grid", "barbell")]

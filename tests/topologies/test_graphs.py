@@ -11,6 +11,7 @@ from topologies import ALL_GRAPHS, KnobError, build_graph, knobs_of
 RANDOM = ["random_regular", "erdos_renyi", "watts_strogatz", "random_geometric"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ALL_GRAPHS)
 @given(n=st.integers(-2, 40), seed=st.integers(0, 5))
 @settings(max_examples=30, deadline=None)

@@ -63,6 +63,7 @@ def test_a_ring_of_100_000_takes_one_sparse_factorisation(cost):
     assert described["stationary_consensus"] == {"consensus": None, "adapt_then_combine": None}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("graph", "n", "gap"),
     [
@@ -78,6 +79,7 @@ def test_gap_in_closed_form(graph, n, gap):
     assert spectral_gap(Topology(graph, n).matrix()) == pytest.approx(gap, rel=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "graph",
     [
@@ -95,6 +97,7 @@ def test_sparse_and_dense_agree(graph):
     assert sparse_slem(W) == pytest.approx(dense_slem(W.toarray()), abs=1e-11)
 
 
+@pytest.mark.slow
 def test_sparse_and_dense_agree_on_directed_graphs():
     circulant = ALL_WEIGHTS["auto"](build_graph("exponential", 400))
     assert sparse_slem(circulant) == pytest.approx(dense_slem(circulant.toarray()), abs=1e-11)
@@ -103,6 +106,7 @@ def test_sparse_and_dense_agree_on_directed_graphs():
     assert sparse_slem(csr_array(mixed)) == pytest.approx(dense_slem(mixed.toarray()), abs=1e-9)
 
 
+@pytest.mark.slow
 def test_two_expanders_joined_by_one_edge():
     """A wide gap at first sight, with one slow mode hidden in it."""
     halves = [nx.random_regular_graph(4, 600, seed=seed) for seed in (1, 2)]
@@ -144,6 +148,7 @@ def test_a_large_disconnected_graph_has_no_gap():
     assert slem(ALL_WEIGHTS["auto"](nx.disjoint_union(nx.cycle_graph(800), nx.cycle_graph(900)))) == 1
 
 
+@pytest.mark.slow
 def test_matchings_of_large_graphs():
     for topology in (Topology("ring", 50_000), Topology("complete", 100_000)):
         assert RandomMatching(topology)(3).messages > 0.8 * topology.n
@@ -156,6 +161,7 @@ def circulant(n, weights):
     return csr_array(W), sum(w * np.exp(2j * np.pi * rows * k / n) for k, w in weights.items())
 
 
+@pytest.mark.slow
 def test_negative_weights_may_reach_below_the_diagonal():
     W, eigenvalues = circulant(3001, {0: 0.1, 1: 0.5, -1: 0.5, 2: -0.05, -2: -0.05})
     assert slem(W) == pytest.approx(np.abs(eigenvalues[1:]).max(), abs=1e-12)

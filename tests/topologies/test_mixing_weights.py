@@ -36,6 +36,7 @@ def test_most_pairs_are_accepted():
     assert len(CASES) == 14 * 7 + 3 * 2 + 9  # undirected without uniform, digraphs' auto and push_sum, regular graphs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "rule"), CASES)
 def test_laws_of_a_mixing_matrix(name, rule):
     graph = build_graph(name, SIZES.get(name, 12))
@@ -56,6 +57,7 @@ def test_laws_of_a_mixing_matrix(name, rule):
     check_mixing_matrix(W, graph, sums=sums_by(graph, rule))
 
 
+@pytest.mark.slow
 @given(n=st.integers(1, 25), p=st.floats(0.01, 1), seed=st.integers(0, 99), rule=st.sampled_from(sorted(ALL_WEIGHTS)))
 @settings(max_examples=60, deadline=None)
 def test_rules_hold_on_any_undirected_graph_connected_or_not(n, p, seed, rule):
@@ -115,6 +117,7 @@ def test_uniform_refuses_an_irregular_graph():
         ALL_WEIGHTS["uniform"](nx.DiGraph([(0, 1)]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["path", "star", "grid", "barbell", "binary_tree", "ring"])
 def test_optimal_weights_are_no_slower(name):
     graph = build_graph(name, 10)

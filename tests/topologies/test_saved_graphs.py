@@ -54,6 +54,7 @@ def to_csv(file, rows, header=True, index=False, separator=","):
         csv.writer(opened, delimiter=separator, lineterminator="\n").writerows(above + rows)
 
 
+@pytest.mark.slow
 @every_graph
 @pytest.mark.parametrize("ending", ["csv", "edgelist"])
 @pytest.mark.parametrize("form", ["%d", "%.18e"])
@@ -64,6 +65,7 @@ def test_a_weighted_matrix_is_no_list_of_edges(tmp_path, graph, ending, form):
         named_graph_from_file(file)
 
 
+@pytest.mark.slow
 @every_graph
 @pytest.mark.parametrize("index", [False, True])
 @pytest.mark.parametrize("separator", [",", "\t", " "])
@@ -107,6 +109,7 @@ def test_a_header_of_positions_is_left_out_or_told(tmp_path, graph):
         assert_read(nx.Graph([(0, 1), *graph.edges]), file)
 
 
+@pytest.mark.slow
 @every_graph
 @pytest.mark.parametrize("name", ["edges.csv", "edges.edgelist"])
 def test_headers_of_pandas_that_cannot_be_edges_are_left_out(tmp_path, graph, name):

@@ -61,6 +61,7 @@ def test_every_schedule_of_the_table_is_tested():
     assert {type(schedule) for schedule in EXAMPLES} == set(ALL_SCHEDULES.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schedule", EXAMPLES, ids=repr)
 @given(step=st.integers(0, 10**9))
 @settings(max_examples=8, deadline=None)

@@ -21,6 +21,7 @@ def test_whether_a_graph_is_directed(tmp_path, graph):
     assert shown(tmp_path / "g.graphml")[0]["directed"] is graph.is_directed()
 
 
+@pytest.mark.slow
 def test_a_first_line_that_may_be_a_header_is_told(tmp_path):
     (tmp_path / "g.csv").write_text("0,1\n1,2\n2,3\n")
     found, said = shown(tmp_path / "g.csv")

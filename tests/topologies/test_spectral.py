@@ -71,6 +71,7 @@ def test_the_complete_graph_is_exact(n):
     assert effective_neighbours(W) == n
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("n", [2, 5, 16, 700])
 def test_the_complete_graph_is_recognised_in_any_form(n):
     W = np.full((n, n), 1 / n)
@@ -152,6 +153,7 @@ def test_stationary_consensus_is_the_limit_of_the_recursion(W, order):
     assert stationary_consensus(W, order) == pytest.approx(np.trace(centre @ moments) / n, rel=1e-9)
 
 
+@pytest.mark.slow
 def test_stationary_consensus_of_sampled_replicas():
     W, rng = np.array(RING8), np.random.default_rng(1)
     w = np.zeros((8, 4000))

@@ -10,12 +10,13 @@ from dsgd.errors import UserError
 from dsgd.metrics import Curvature, Explained, Merging, StabilityEdge
 from dsgd.training import Task
 
+pytestmark = pytest.mark.slow
+
 
 def net():
     return nn.Sequential(nn.Flatten(), nn.Linear(64, 4), nn.BatchNorm1d(4), nn.GELU(), nn.Dropout(), nn.Linear(4, 10))
 
 
-@pytest.mark.slow
 def test_a_loaded_run_of_ones_own_measures_as_it_did_at_its_end(small, tmp_path):
     metrics = Curvature(16, probes=0), Explained(16), StabilityEdge(examples=16, products=3, every=0), Merging()
     run = small(model=net, task=Task(Digits(train_size=64), Shards()), steps=3, metrics=metrics)
@@ -32,7 +33,6 @@ def test_a_loaded_run_of_ones_own_measures_as_it_did_at_its_end(small, tmp_path)
         dsgd.load(tmp_path / "own").probe()
 
 
-@pytest.mark.slow
 def test_the_orders_of_a_smooth_module_need_no_declaration(small):
     result, told = dsgd.train(small(model=net, n=3, graph="path", steps=3, clip_norm=5.0)), []
     found = result.probe(examples=16, orders=True, progress=lambda *counts: told.append(counts))

@@ -46,12 +46,14 @@ def assert_as_alone(runs):
             assert row == near(expected, rel=1e-9, abs=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "name", "topologies"), in_turn(ANYWHERE, ROW_WISE, [*pairwise(TOPOLOGIES)]))
 def test_numbers_are_those_of_the_run_alone(small, algorithm, name, topologies):
     parts = {"algorithm": algorithm, "gradient": GRADIENTS[name](), "optimizer": Sgd(momentum=0.9)}
     assert_as_alone([small(topology=topology, seed=seed, steps=4, **parts) for seed, topology in enumerate(topologies)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "parts",
     [
@@ -67,6 +69,7 @@ def test_whatever_else_the_runs_share(small, parts):
     assert_as_alone([small(seed=seed, steps=8, **parts) for seed in range(2)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "name"), in_turn(["consensus", "adapt_then_combine", "combine_then_adapt"], GOSSIPS)
 )
@@ -93,6 +96,7 @@ def test_runs_that_mix_at_other_steps_are_in_other_packs(small):
     assert packs(runs) == [[0], [1], [2, 4], [3]]
 
 
+@pytest.mark.slow
 def test_a_packs_runs_need_different_rounds_of_which_they_keep_a_share(small):
     runs = [small(topology=topology, gossip=Halfway(1e-4), steps=4, measure_every=1) for topology in TOPOLOGIES]
     assert_as_alone(runs)
@@ -101,6 +105,7 @@ def test_a_packs_runs_need_different_rounds_of_which_they_keep_a_share(small):
     assert len(sent) > 2
 
 
+@pytest.mark.slow
 def test_a_larger_pack_mixes_along_the_edges(small):
     """Where the blocks are too large for a dense product."""
     runs = [
@@ -110,6 +115,7 @@ def test_a_larger_pack_mixes_along_the_edges(small):
     assert_as_alone(runs)
 
 
+@pytest.mark.slow
 def test_a_run_that_diverges_leaves_the_others_alone(small):
     """Learning rate and model are one pack's, so one run is made to diverge by its start."""
     runs = [small(seed=seed) for seed in range(3)]
@@ -171,6 +177,7 @@ def test_only_runs_alike_but_for_seed_and_graph_go_together(small):
     assert packs(runs) == [[0, 1, 2, 3], [4], [5], [6], [7], [8], [9]]
 
 
+@pytest.mark.slow
 def test_nets_that_normalise_by_their_data_go_together_where_that_is_one(small):
     """Under cross-entropy nothing keeps the inputs of several draws apart; in closed form they are."""
     assert_as_alone([small(model=SimBn(3), seed=seed, steps=3) for seed in (1, 2)])

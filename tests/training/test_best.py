@@ -41,6 +41,7 @@ def assert_same(params, others):
     torch.testing.assert_close(dict(params), dict(others), rtol=0, atol=0)
 
 
+@pytest.mark.slow
 def test_the_best_model_is_that_of_a_run_which_ends_at_the_first_best_step():
     result, shorter = dsgd.train(PEAKED), dsgd.train(replace(PEAKED, steps=4, keep_best=""))
     assert (result.best.step, result.best.row, shorter.best) == (4, shorter.history[-1], None)
@@ -50,6 +51,7 @@ def test_the_best_model_is_that_of_a_run_which_ends_at_the_first_best_step():
     assert dsgd.train(replace(PEAKED, keep_best="min:score")).best.step == 0
 
 
+@pytest.mark.slow
 def test_each_run_of_a_sweep_keeps_its_own_best(tmp_path):
     runs = [replace(RUN, seed=seed, lr=1.0, model="linear", local_parameters=(), learning_rate={}) for seed in range(3)]
     assert LocalBackend("cpu").packs(runs) == [[0, 1, 2]]

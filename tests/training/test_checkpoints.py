@@ -52,6 +52,7 @@ def assert_equal_worlds(one, other):
         assert torch.equal(tensor, tensors(other)[place]), place
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("optimizer", "gradient"), in_turn(ALL_OPTIMIZERS, ["plain", "look_sam", "vasso", "ssam", "tram", "rsgs"])
 )
@@ -133,6 +134,7 @@ DAMAGES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", FILES)
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_a_damaged_checkpoint_is_named_and_the_one_before_taken(three, tmp_path, file, damage):
@@ -238,6 +240,7 @@ def test_one_of_the_same_step_is_replaced(small, tmp_path):
     assert newest(tmp_path, small(), strict=True) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("every", "expected"), [(5, [5, 10, 15]), (0, []), (20, []), (200, [])])
 def test_checkpoints_come_every_so_many_steps_and_a_large_last_goes_with_the_result(small, tmp_path, every, expected):
     run = small()

@@ -38,6 +38,7 @@ def test_equal_steps_without_a_network_take_their_time(small):
     assert dsgd.clock(small(), network(step_time=0.25)).seconds.tolist() == [k / 4 for k in range(21)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [
@@ -173,6 +174,7 @@ SETTINGS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", SETTINGS, ids=lambda one: "-".join(str(value)[:16] for value in one.values()))
 def test_the_seconds_before_during_and_after_training_agree(small, settings):
     run = small(**{"steps": 9, "measure_every": 1, "network": "mobile"} | settings)

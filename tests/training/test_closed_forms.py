@@ -46,6 +46,7 @@ def vmapped(batch):
     return replace(batch, network=replace(batch.network, way="vmapped"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("weighted", [False, True])
 @pytest.mark.parametrize("shared", [False, True])
 @pytest.mark.parametrize("name", MODELS)
@@ -128,6 +129,7 @@ def trained(run):
     return torch.cat([leaf.flatten(1) for leaf in train(run, device="cpu").params.values()], dim=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "n"), in_turn(MODELS, [1, 4]))
 def test_twenty_steps_by_hand_are_those_of_the_plain_path(name, n, monkeypatch):
     fast = trained(run(MODELS[name], n=n))
@@ -137,6 +139,7 @@ def test_twenty_steps_by_hand_are_those_of_the_plain_path(name, n, monkeypatch):
     assert float((fast - trained(run(MODELS[name], n=n, steps=1))).abs().max()) > 1e-3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "knobs"), [("bias", {}), ("sim_bn", {"batch_size": "full"}), ("bias", {"gradient_noise": 0.1})]
 )

@@ -109,6 +109,7 @@ def histories_in(folder):
     return {read_summary(run)["label"]: read_history(run) for run in (folder / "runs").iterdir()}
 
 
+@pytest.mark.slow
 def test_a_study_that_accepts_it_scores_runs_that_diverged(a_study, counting, tmp_path):
     summary = conduct(a_study(accepts_divergence=True), out=tmp_path / "out", backend=counting)
     assert {claim["name"]: claim["verdict"] for claim in summary["claims"]} == {"calm": "refuted", "wild": "supported"}
@@ -123,6 +124,7 @@ def test_a_study_that_accepts_it_scores_runs_that_diverged(a_study, counting, tm
     assert "4, of which 2 diverged; training took" in (tmp_path / "out" / "report.md").read_text()
 
 
+@pytest.mark.slow
 def test_runs_that_diverged_are_not_trained_again(a_study, counting, tmp_path):
     study = a_study(accepts_divergence=True)
     first = conduct(study, out=tmp_path / "out", backend=counting)
@@ -132,6 +134,7 @@ def test_runs_that_diverged_are_not_trained_again(a_study, counting, tmp_path):
     assert {**first, "seconds": 0, "trained": 0} == {**second, "seconds": 0}
 
 
+@pytest.mark.slow
 def test_a_study_that_does_not_accept_it_ends_and_may_say_later_that_it_does(a_study, counting, tmp_path):
     with pytest.raises(StudyError, match=rf"^2 of 4 runs failed, first 'wild 0': Diverged: {SENTENCE}$"):
         conduct(a_study(), out=tmp_path / "out", backend=counting)
@@ -166,6 +169,7 @@ def test_in_a_pack_a_run_ends_after_the_same_step_and_with_the_same_words_as_alo
         assert told.steps == alone.steps == [1, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [0, 3, 5, 7])
 def test_the_other_runs_of_a_pack_go_on(small, step):
     """One is spoilt after some step, whether that is measured or not."""
@@ -200,6 +204,7 @@ class Spoilt(Mlp):
         return module
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("twins", [(), (Plain(),)], ids=["replicas", "twin"])
 def test_before_the_first_step_no_learning_rate_is_at_fault(small, twins):
     who = "the twin centralized is" if twins else "4 of 4 replicas are"
@@ -234,6 +239,7 @@ def test_the_folder_says_so_in_its_rows_its_events_and_its_summary(tmp_path):
     assert read_history(folder.path) == [{"step": 5, "loss": 1e300}]
 
 
+@pytest.mark.slow
 def test_a_run_resumed_from_before_says_it_once(dsgd_command, tmp_path):
     small = ["task=digits", "task.train_size=64", "model.widths=[8]", "topology.n=4", "batch_size=4", "steps=9"]
     wild = [*small, "learning_rate.lr=1e38", "checkpoint_every=1", "measure_every=1"]
@@ -244,6 +250,7 @@ def test_a_run_resumed_from_before_says_it_once(dsgd_command, tmp_path):
     assert read_history(tmp_path / "here") == rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("not_finite", ["stop", "quarantine"])  # found in a step, and at a measurement
 def test_a_diverged_run_is_freed_without_a_garbage_collection(small, not_finite):
     run, result = small(lr=1e30, optimizer={"name": "sgd", "weight_decay": 1.0}, not_finite=not_finite), None

@@ -91,6 +91,7 @@ def test_the_rule_survives_its_description_and_decides_the_key():
     assert key(Run(**run.describe())) == key(run) != key(run_of())
 
 
+@pytest.mark.slow
 def test_a_subclass_keeps_its_own_field_of_that_name():
     @dataclass(frozen=True)
     class Own(Run):
@@ -100,6 +101,7 @@ def test_a_subclass_keeps_its_own_field_of_that_name():
     assert (result.run.early_stopping, result.stopped_early, len(result.history)) == (2, "", 4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -121,11 +123,13 @@ def test_a_stopped_run_equals_the_run_of_that_many_steps(settings, tmp_path):
         assert dsgd.clock(result.folder or result, "wan").seconds[-1] == dsgd.clock(expected, "wan").seconds[-1]
 
 
+@pytest.mark.slow
 def test_a_stopped_run_by_epochs_ends_with_a_full_evaluation():
     run = Run(n=4, epochs=9, batch_size=128)
     assert_same(dsgd.train(replace(run, early_stopping=THIRD)), dsgd.train(replace(run, epochs=3)))
 
 
+@pytest.mark.slow
 def test_stacked_runs_stop_each_at_its_own_step():
     runs = [run_of(seed=seed, early_stopping=THIRD, keep_best="train_loss_mean_model") for seed in range(3)]
     stops = 4, 99, 2
@@ -135,6 +139,7 @@ def test_stacked_runs_stop_each_at_its_own_step():
         assert_same(result, dsgd.train(run, observers=[StopAt(step)]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("hook", "at"), [("stepped", 5), ("measured", 6)])
 def test_a_resume_keeps_the_count_of_the_patience(tmp_path, hook, at):
     def interrupt(_, seen):
@@ -151,6 +156,7 @@ def test_a_resume_keeps_the_count_of_the_patience(tmp_path, hook, at):
         assert result.stopped_early
 
 
+@pytest.mark.slow
 def test_the_runs_of_a_sweep_stop_early(tmp_path):
     runs = [run_of(seed=seed, early_stopping=THIRD) for seed in (0, 1)]
     for observers, step in (([StopAt(2)], 2), ([], 6)):  # without the callback, its runs train on

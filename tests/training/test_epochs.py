@@ -116,6 +116,7 @@ def test_keys_tell_the_ways_of_measuring_apart():
     assert key(small(epochs=8.0)) == key(runs[0])
 
 
+@pytest.mark.slow
 def test_an_override_replaces_the_length_in_the_file():
     file = {"task": "digits"}
     assert load_config(file | {"steps": 7}, ["epochs=2"]) == Run(epochs=2)
@@ -174,6 +175,7 @@ def test_a_torch_scheduler_that_seems_to_count_epochs_is_warned_of(kind, options
         assert any("this run has 13 steps for epochs=4" in str(one.message) for one in heard) == warned
 
 
+@pytest.mark.slow
 def test_each_epoch_is_measured_lightly(monkeypatch):
     passes, evaluate = [], accuracy.evaluate
 
@@ -213,6 +215,7 @@ def test_the_running_loss_is_the_mean_since_the_last_measurement():
     assert "losses" not in unasked.advance(unasked.start()).ensemble.memory
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["consensus", "centralized", "gradient_tracking", "diloco", "ad_psgd", "push_sum"])
 def test_an_algorithm_keeps_the_running_loss(name):
     each, both = (
@@ -232,6 +235,7 @@ def test_the_running_loss_leaves_out_a_replica_in_quarantine():
     assert found["running_loss"] == pytest.approx(float(losses[1:].mean()))
 
 
+@pytest.mark.slow
 def test_stacked_runs_measure_as_they_do_alone():
     runs = [small(epochs=2, seed=seed) for seed in (0, 1)]
     backend = LocalBackend("cpu")
@@ -249,6 +253,7 @@ def test_workers_measure_as_one_process_does():
         assert theirs == {name: pytest.approx(value, rel=1e-4, abs=1e-6) for name, value in ours.items()}
 
 
+@pytest.mark.slow
 def test_a_folder_is_extended_in_either_unit(tmp_path):
     def into(run):
         return dsgd.train(run, out=tmp_path / "run", resume=True, checkpoint_every=5)
@@ -271,12 +276,14 @@ def test_a_run_by_steps_is_extended_by_epochs(tmp_path):
     assert config_of(tmp_path / "run", ["epochs=8"]).run == small(steps=25)
 
 
+@pytest.mark.slow
 def test_a_sweep_is_plotted_over_epochs(tmp_path):
     dsgd.sweep([small(epochs=2, batch_size=size) for size in (5, 25)], tmp_path)
     curves = panel(dsgd.load_runs(tmp_path), "running_loss", "epoch").series
     assert {curve.label: list(curve.x) for curve in curves} == {f"batch_size = {b}": [0, 1, 2] for b in (5, 25)}
 
 
+@pytest.mark.slow
 def test_runs_by_epochs_and_by_steps_are_told_apart(tmp_path, capsys):
     for name, length in (("epochs", 1), ("steps", 2)):
         dsgd.train(small(**{name: length}), out=tmp_path / name)
@@ -292,6 +299,7 @@ def test_seeds_are_averaged_by_epoch_if_their_steps_differ():
     assert (list(curve.x), list(curve.y)) == ([0, 1, 2], [5, 5, 5])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("length", "step", "measurement", "told"),
     [({"steps": 5}, 5, 15, 1), ({"steps": 5}, 20, 15, 0), ({"steps": 5}, 0, 1, 0), ({"epochs": 1.6}, 5, 15, 0)],

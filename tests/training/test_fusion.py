@@ -114,6 +114,7 @@ def with_drawn_branch():
     return shallow(Calls(lambda x: x + factor * (torch.rand(1) < 0.1)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "model", [with_drawn_branch, lambda: shallow(nn.BatchNorm2d(4, momentum=float(torch.rand(()))))]
 )
@@ -206,6 +207,7 @@ REASONS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", REASONS)
 def test_the_result_says_why_replicas_were_not_fused(reason, passes):
     result = dsgd.train(run_of(**{"model": lambda: shallow(), "steps": 1, "n": 2} | REASONS[reason]))
@@ -214,12 +216,14 @@ def test_the_result_says_why_replicas_were_not_fused(reason, passes):
     assert not passes
 
 
+@pytest.mark.slow
 def test_always_overrides_the_rule_but_not_the_check():
     wide, hooked = (REASONS[reason]["model"] for reason in ("more than 131,072 weights", "hooks on gradients"))
     ways = [dsgd.train(run_of(model, fusion="always", steps=1, n=2)).kernels for model in (wide, hooked)]
     assert ways == ["vmapped", "in_turn"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("faulty", "way"), [((torch.float32,), "vmapped"), ((torch.float32, torch.float64), "in_turn")]
 )
@@ -239,6 +243,7 @@ def batch_of(module, rows, examples=4):
     return Batch(net, torch.randn(rows, examples, *SHAPE), torch.randint(10, (rows, examples))), p
 
 
+@pytest.mark.slow
 def test_a_branch_that_the_check_did_not_reach_takes_the_loop_with_a_warning():
     batch, p = batch_of(cnn(Calls(lambda x: x / x.max().item() if len(x) == 5 else x)), 3, examples=5)
     with pytest.warns(UserWarning, match="replica by replica, because the module or its loss reads"):
@@ -246,6 +251,7 @@ def test_a_branch_that_the_check_did_not_reach_takes_the_loop_with_a_warning():
     assert found.matrix.equal(replace(batch, network=batch.network.unfused("")).loss_and_grad(p)[1].matrix)
 
 
+@pytest.mark.slow
 def test_threads_take_blocks_with_the_same_masks(monkeypatch, passes):
     batch, p = batch_of(cnn(), 11)
     whole = batch.loss_and_grad(p)[1].matrix
@@ -255,6 +261,7 @@ def test_threads_take_blocks_with_the_same_masks(monkeypatch, passes):
     assert sorted(rows for rows, _ in passes) == [3, 4, 4, 11]
 
 
+@pytest.mark.slow
 def test_memory_beside_the_gradients_does_not_grow_with_the_replicas(monkeypatch):
     monkeypatch.setattr(plan, "NUMBERS_PER_OPERATION", 1)
 

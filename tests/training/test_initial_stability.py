@@ -60,6 +60,7 @@ def heard(**settings):
     return log
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:loss rose")
 def test_the_warning_comes_first_names_the_layer_and_its_remedy_works(capsys):
     sentence, *steps = heard(lr=0.8)
@@ -72,6 +73,7 @@ def test_the_warning_comes_first_names_the_layer_and_its_remedy_works(capsys):
     assert heard(lr=0.8, optimizer=remedy) == [1, 2, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("optimizer", [Sgd(0.9), Sgd(0.9, nesterov=True)])
 @pytest.mark.filterwarnings("ignore:loss")
 def test_a_linear_regression_turns_unstable_at_the_threshold(optimizer):
@@ -83,6 +85,7 @@ def test_a_linear_regression_turns_unstable_at_the_threshold(optimizer):
         assert (last > first) == (factor > 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "factor"),
     [
@@ -113,11 +116,13 @@ def test_no_threshold_is_claimed_for_steps_of_bounded_length(settings):
     assert stability(model=Mlp((8,)), lr=50.0, **settings) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("norm", [nn.BatchNorm1d, nn.LayerNorm])
 def test_a_normalised_head_has_no_threshold(norm):
     assert stability(model=nn.Sequential(nn.Flatten(), nn.Linear(64, 10), norm(10)), lr=2.0) is None
 
 
+@pytest.mark.slow
 def test_no_optimizer_is_suggested_that_would_drop_the_runs_own():
     for optimizer in (Sgd(0.9), Grouped(("fc.*",), lr_factor=0.5)):
         assert stability(lr=8.0, optimizer=optimizer).warning().endswith("with the optimizer grouped")
@@ -129,6 +134,7 @@ def test_the_warning_begins_at_its_factor():
     assert stability(model=Linear(), lr=1.01 * FAR * threshold).warning()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plain", [False, True])
 def test_the_check_leaves_no_trace(plain, monkeypatch):
     def trained():
@@ -177,6 +183,7 @@ def test_a_module_without_second_derivatives_trains():
     assert heard(model=Net, lr=0.001) == [1, 2, 3]
 
 
+@pytest.mark.slow
 def test_a_run_prints_and_stores_it_and_a_dry_run_prints_it(dsgd_command, tmp_path):
     assert "times the stability threshold" in dsgd_command("run", *WORDS, "lr=50", "--dry-run")[2]
     assert "stability" not in dsgd_command("run", *WORDS, "--dry-run")[2]
@@ -185,6 +192,7 @@ def test_a_run_prints_and_stores_it_and_a_dry_run_prints_it(dsgd_command, tmp_pa
     assert [event["event"] for event in events].count(UNSTABLE) == 1
 
 
+@pytest.mark.slow
 def test_a_sweep_says_it_once_and_names_a_run(dsgd_command):
     err = " ".join(dsgd_command("run", *WORDS, "lr=0.1,50", "seed=0,1", "--workers", "1")[2].split())
     assert err.count("stability threshold") == 1

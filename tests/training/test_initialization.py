@@ -69,6 +69,7 @@ def test_torchs_own_generator_is_left_as_it_was(small):
     assert torch.equal(torch.get_rng_state(), before)
 
 
+@pytest.mark.slow
 def test_without_gossip_each_replica_is_trained_from_its_own_start_alone(small):
     """By hand, on its own mini-batches."""
     run = small(starts="own", steps=10, local_steps=11, task=Task(small().task.data, Shards()))

@@ -62,6 +62,7 @@ PARTS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", PARTS, ids=lambda part: str(part)[:50])
 def test_a_large_ensemble_has_the_numbers_of_a_small_one(small, part):
     run = small(steps=2, metrics=(), **part)

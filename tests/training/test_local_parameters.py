@@ -59,6 +59,7 @@ def by_loop(run, module, is_shared, outer_step):
     return modules
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["adapt_then_combine", "diloco"])
 def test_a_personal_head_and_local_batch_norm_train_as_in_a_plain_loop(algorithm):
     module, slow, momenta = normalised(), {}, {}
@@ -131,6 +132,7 @@ def alone():
     return dsgd.train(replace(run_apart(), local_steps=9, local_parameters=()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "algorithm",
     ["centralized", "gradient_tracking", "ad_psgd", "push_sum", WithoutOptimizer()],
@@ -158,6 +160,7 @@ class Shared(Apart):
         return nn.functional.pad(self.shared(x.flatten(1)), (5, 0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["streaming_diloco", "sparse_loco", "choco"])
 def test_masks_fragments_and_compressors_take_the_shared_part_for_the_whole_model(name):
     run = replace(
@@ -168,6 +171,7 @@ def test_masks_fragments_and_compressors_take_the_shared_part_for_the_whole_mode
     assert found.history[-1]["bytes_sent"] == usual.history[-1]["bytes_sent"]
 
 
+@pytest.mark.slow
 def test_stacked_runs_with_sam_and_repeated_gossip_end_as_each_alone():
     runs = [replace(RUN, seed=seed, gradient="sam", gossip={"name": "repeated", "times": 2}) for seed in range(2)]
     backend = LocalBackend("cpu")

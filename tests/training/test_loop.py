@@ -55,6 +55,7 @@ def by_hand(run, optimizer_of):
     return torch.stack([torch.cat([leaf.detach().flatten() for leaf in module.parameters()]) for module in modules])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["sgd", "nesterov", "adamw"])
 def test_it_is_the_loop_over_modules_and_torchs_optimizers(small, name):
     """Weight decay of torch's optimizers acts on the mixed parameters, so it is compared without mixing."""
@@ -66,6 +67,7 @@ def test_it_is_the_loop_over_modules_and_torchs_optimizers(small, name):
     torch.testing.assert_close(stacked, by_hand(run, optimizer_of), rtol=1e-9, atol=1e-11)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lr", "stable"), [(1.98, True), (2.02, False)])
 def test_gradient_descent_is_stable_up_to_two_over_the_curvature(lr, stable):
     """On the mode of curvature 1 each step multiplies by 1 - lr, whatever the graph does to the differences."""
@@ -91,6 +93,7 @@ def test_gradient_descent_is_stable_up_to_two_over_the_curvature(lr, stable):
     assert (size < 1) == stable
 
 
+@pytest.mark.slow
 def test_a_run_goes_on_from_any_of_its_worlds(small):
     """To the last bit, with twins and momentum; what was due before is not measured again."""
     from dsgd.gradients.plain import Plain

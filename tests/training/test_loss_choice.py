@@ -32,6 +32,7 @@ def assert_as_in_pytorch(module, y, criterion, x=X, **settings):
     return result.history[-1]["test_accuracy_mean_model"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "fusion"),
     [
@@ -99,12 +100,14 @@ def test_a_loss_that_may_not_fit_causes_a_warning(model, labels, loss, said):
         dsgd.train(run_of(model, LABELS[labels], loss=loss, steps=1, metrics=[]))
 
 
+@pytest.mark.slow
 def test_an_embedding_gets_whole_numbers():
     ids = (X.abs() * 3).long().clamp(max=6)
     assert_as_in_pytorch(Ids(), ids[:, 0] % 3, functional.cross_entropy, ids)
     dsgd.train(run_of(Ends(3), ids[:, 0] % 3, ids))  # a linear layer still gets floats
 
 
+@pytest.mark.slow
 def test_of_several_outputs_the_one_that_fits_is_trained():
     module = Ends(3, lambda z: (z.repeat(1, 2), z.softmax(1)))
     with pytest.warns(UserWarning, match="item 1 alone"):
@@ -160,6 +163,7 @@ def test_a_loss_with_parameters_causes_a_warning():
         dsgd.train(run_of(Ends(3), LABELS["classes"], loss=loss))
 
 
+@pytest.mark.slow
 def test_a_frozen_head_gives_logits():
     def net():
         return nn.Sequential(nn.Linear(4, 2), nn.Sigmoid(), nn.Linear(2, 1).requires_grad_(False))

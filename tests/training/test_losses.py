@@ -35,6 +35,7 @@ def rough(run):
     return replace(run, loss=type("Rough", (Scaled,), {"smooth": False})())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "gradient"),
     [(Mlp((8,)), "plain"), (Mlp((8,), norm="layer"), "plain"), (Mlp((8,), norm="batch"), Sam()), (Cnn((2,)), Sam())],
@@ -46,6 +47,7 @@ def test_cross_entropy_by_hand_is_cross_entropy_in_every_kernel(small, model, gr
         torch.testing.assert_close(ours.params[name], leaf, rtol=1e-9, atol=1e-12)
 
 
+@pytest.mark.slow
 def test_what_is_measured_is_of_the_loss(small):
     metrics = (Accuracy(), ClassAccuracy(), Curvature(examples=32, every=1))
     run = small(steps=1, metrics=metrics)

@@ -19,6 +19,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 def test_models_have_the_bits_of_a_snapshot_of_all_replicas(small, case):
     run = small(n=19, steps=2, dtype="float32", model=NORMED, **CASES[case])
@@ -35,6 +36,7 @@ def test_models_have_the_bits_of_a_snapshot_of_all_replicas(small, case):
         torch.testing.assert_close(result.model(replica).state_dict(), expected.state_dict(), rtol=0, atol=0)
 
 
+@pytest.mark.slow
 def test_a_further_replica_costs_only_its_part_of_a_block(small):
     settings = {"model": NORMED | {"widths": [700, 700]}, "dtype": "float32", "steps": 1} | CASES["quarantine"]
     trained = dsgd.train(small(n=4, **settings))

@@ -97,6 +97,7 @@ def test_a_new_modifier_takes_no_shortcut(small, add, monkeypatch, algorithm, ow
         assert dsgd.train(small(n=8, algorithm=algorithm, steps=2)).history[-1]["step"] == 2
 
 
+@pytest.mark.slow
 def test_a_new_modifier_trains_alone_and_gets_a_caveat_and_no_prediction(small, add):
     def outcome():
         run = small(steps=1, metrics=["stability_edge"])
@@ -108,6 +109,7 @@ def test_a_new_modifier_trains_alone_and_gets_a_caveat_and_no_prediction(small, 
     assert outcome() == ([[0], [1]], {"a new setting": "The theorem does not cover a new setting."}, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "named"),
     [
@@ -214,6 +216,7 @@ def test_all_hooks_together_equal_a_pytorch_loop(small, add, aggregation):
     assert result.history[-1]["novel"] == 8
 
 
+@pytest.mark.slow
 def test_local_parameters_get_no_stability_prediction_and_folders_of_0_3_a_warning(small, tmp_path):
     run = small(steps=1, metrics=["stability_edge"], local_parameters=["*weight"])
     row = dsgd.train(run, out=tmp_path / "run").history[-1]

@@ -47,6 +47,7 @@ def path_graph(slow=1):
     return graph
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_permuting_rows_and_columns_changes_no_simulated_time(seed):
     """Each permutation is compared with the same numbers given by index, without any file."""
@@ -141,6 +142,7 @@ def test_round_trips_and_the_choice_of_a_column():
         Wan(**network).speeds(2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["consensus", "ad_psgd"])
 @pytest.mark.parametrize("schedule", ["static", "random_matching"])
 def test_unused_links_need_no_values(algorithm, schedule):
@@ -206,6 +208,7 @@ def test_an_absence_after_the_run_warns():
         check_mixing(run_on({}, links=churn("1,1700000000,1700003600")))
 
 
+@pytest.mark.slow
 def test_a_sweep_tells_graphs_apart_by_their_attributes_and_names():
     run = run_on({"link_bandwidth": "edges"}, topology=path_graph(), steps=2, links=churn("Seoul,1,2"))
     renamed = nx.relabel_nodes(path_graph(), {"Seoul": "Paris", "Tokyo": "Seoul"})  # the same W

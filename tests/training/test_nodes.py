@@ -105,6 +105,7 @@ def test_a_node_in_quarantine(tmp_path, undrawn):
         result.mixing_matrix(2)
 
 
+@pytest.mark.slow
 def test_a_run_without_metrics(tmp_path):
     result = dsgd.train(run_of(metrics=[]), out=tmp_path)
     check_scores(result)
@@ -245,6 +246,7 @@ def test_on_workers():
     check_scores(result, [1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("instance", [False, True])
 def test_the_order_of_a_custom_module_without_recorded_names(instance, tmp_path):
     run = run_of(model=Net() if instance else Net)
@@ -256,6 +258,7 @@ def test_the_order_of_a_custom_module_without_recorded_names(instance, tmp_path)
     assert [*dsgd.load(tmp_path, None if instance else run).params] == ORDER
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"])
 def test_folders_of_earlier_releases(release):
     result = dsgd.load(RELEASED / release / "folders/finished")

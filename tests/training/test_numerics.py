@@ -45,6 +45,7 @@ def numbers(name):
     return [float(weighed), *(value for name, value in row.items() if "_slope_" not in name)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RUNS)
 def test_a_run_ends_at_the_numbers_of_this_numerics_version(name):
     kept = json.loads(KEPT.read_text("utf-8"))

@@ -104,6 +104,7 @@ def own_key(file):
     return key(Run(model=plugins.load(file).own()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_an_edited_module_is_loaded_anew_and_makes_another_result(tmp_path, way):
     file = written(tmp_path, *WAYS[way])
@@ -258,6 +259,7 @@ def test_the_modules_of_a_script_count(tmp_path):
     assert (len(before), said() == before) == (64, False)
 
 
+@pytest.mark.slow
 def test_a_sweep_trains_again_and_a_run_says_what_was_edited(dsgd_command, tmp_path):
     written(tmp_path, *WAYS["at depth"])
     words = [word for word in SMALL if not word.startswith("model")] + ["model=own", "--plugin", "own.py"]

@@ -26,6 +26,7 @@ def test_a_share_gets_the_most_test_examples_in_its_own_proportions_whatever_tho
     assert all(len(set(own)) == len(own) for own in found)
 
 
+@pytest.mark.slow
 def test_each_replica_is_judged_on_its_own_classes_as_in_a_plain_loop():
     y = torch.arange(5).repeat(14)
     x = torch.randn(70, 3, generator=torch.Generator().manual_seed(0)) + y[:, None]
@@ -98,6 +99,7 @@ def texts(lengths, masks):
     return [{"input_ids": one, "attention_mask": [1] * len(one)} for one in ids] if masks else ids
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tested", "validated", "masks"), [([3], [7, 2], True), ([8], [3, 4], True), ([3], [7], False)]
 )

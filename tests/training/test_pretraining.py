@@ -44,12 +44,14 @@ def by_hand(run, steps, *whose):
     return torch.cat([leaf.detach().flatten() for leaf in leaves])
 
 
+@pytest.mark.slow
 def test_it_is_adam_from_the_random_start(small):
     run = small(pretraining=BEFORE, seed=3, dtype="float32")
     for row in start(run):
         torch.testing.assert_close(row, by_hand(run, 30), rtol=1e-4, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_replicas_with_starts_of_their_own_are_each_trained_alone(small):
     run = small(n=3, pretraining=BEFORE, starts="own", dtype="float32")
     for j, row in enumerate(start(run)):
@@ -65,6 +67,7 @@ def test_it_is_the_same_however_many_threads_there_are(small):
     assert torch.equal(*found)
 
 
+@pytest.mark.slow
 def test_it_lowers_the_loss_with_which_the_run_begins(small):
     losses = [
         LocalBackend("cpu").train(small(metrics=(Accuracy(),), **given)).history[0]["train_loss_mean_model"]
@@ -73,6 +76,7 @@ def test_it_lowers_the_loss_with_which_the_run_begins(small):
     assert float(losses[1]) < 0.5 * float(losses[0])  # type: ignore[arg-type]  # numbers
 
 
+@pytest.mark.slow
 def test_a_pack_trains_what_a_run_trains_alone(small):
     runs = [small(pretraining=BEFORE, seed=seed) for seed in (1, 2)]
     assert packs(runs) == [[0, 1]]

@@ -103,6 +103,7 @@ RECIPES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RECIPES)
 def test_it_ends_where_a_loop_of_torch_ends(name, small):
     settings, loop = RECIPES[name]
@@ -125,6 +126,7 @@ def test_tf32_is_allowed_in_steps_alone(small):
     assert (set(seen), torch.backends.cuda.matmul.allow_tf32) == ({True}, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["average_direction_sam", "m_sam", "imb_sam", "csam", "tram", "rsgs"])
 def test_micro_batches_change_no_gradient_method_also_on_small_shards(method, small):
     run = small(gradient=method, steps=2, task=UNEVEN, batch_size=16, model=Mlp((8,), norm="layer"))
@@ -139,6 +141,7 @@ def whole_recipe(small, **more):
     return small(optimizer=optimizer, learning_rate=TorchScheduler(0.1, "StepLR", {"step_size": 4}), **settings, **more)
 
 
+@pytest.mark.slow
 def test_a_recipe_is_recorded_and_resumed(small, tmp_path):
     run = whole_recipe(small, steps=6, task=UNEVEN, batch_size=16, micro_batch_size=8)
     dsgd.train(replace(run, steps=3), out=tmp_path / "run", checkpoint_every=2)
@@ -148,6 +151,7 @@ def test_a_recipe_is_recorded_and_resumed(small, tmp_path):
     torch.testing.assert_close(dict(loaded.params), dict(dsgd.train(run).params), rtol=0, atol=0)
 
 
+@pytest.mark.slow
 def test_runs_with_a_recipe_are_trained_together_unless_their_mini_batches_differ(small):
     runs, backend = [whole_recipe(small, steps=3, seed=seed) for seed in range(2)], LocalBackend("cpu")
     assert backend.packs(runs) == [[0, 1]]

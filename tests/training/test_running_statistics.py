@@ -79,6 +79,7 @@ def test_a_replica_trains_and_is_judged_as_torchs_own_module(small):
     assert float(accuracy[0]) == float((outputs.argmax(dim=1) == snapshot.test.y).double().mean())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["random_direction", "weight_diversity", "average_direction_sam", "sam", "m_sam", "imb_sam", "tram", "rsgs"]
 )
@@ -93,6 +94,7 @@ def test_whatever_the_method_the_statistics_move_once_at_the_clean_point(small, 
     assert not torch.equal(of_plain, advanced(small(model=NORMALISED), 0)[1].ensemble.buffers[STATISTICS])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["consensus", "adapt_then_combine", "combine_then_adapt", "centralized"])
 def test_they_are_mixed_as_the_parameters_are_or_stay_where_they_are(small, algorithm):
     mixed, local = (
@@ -108,6 +110,7 @@ def test_they_are_mixed_as_the_parameters_are_or_stay_where_they_are(small, algo
     assert torch.equal(mixed.ensemble.params.matrix, local.ensemble.params.matrix)
 
 
+@pytest.mark.slow
 def test_recalibrated_the_mean_model_has_the_statistics_of_the_train_split(small):
     simulation, world = advanced(small(model=NORMALISED, batch_size=8, running_statistics="recalibrate"), 5)
     snapshot = whole_snapshot(simulation, world)

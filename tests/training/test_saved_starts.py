@@ -11,6 +11,8 @@ from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.pretraining import Saved
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def finished(small, tmp_path_factory):

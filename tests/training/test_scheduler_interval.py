@@ -42,6 +42,7 @@ class Crash:
             raise ZeroDivisionError
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:The epoch parameter")  # SequentialLR's own call, in torch 2.6
 @pytest.mark.parametrize(("rate", "create"), [(BY_EPOCH, DECAY), (per_epoch(warm_cosine), warm_cosine)])
 def test_a_run_equals_a_plain_loop_also_after_a_resume(rate, create, tmp_path):
@@ -104,6 +105,7 @@ def test_the_lengths_inside_a_composite_scheduler_count():
             check(small(rate))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "rate"), [("named", NAMED), ("function", DECAY)])
 def test_a_folder_of_0_3_0_opens_and_resumes(name, rate, tmp_path):
     """That release trained the first 2 steps of these runs, with a checkpoint at step 1."""

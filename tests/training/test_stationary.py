@@ -51,6 +51,7 @@ def test_consensus_distance_is_that_of_the_linear_theory(graph, order):
     assert measured(graph, order) == pytest.approx(theory, rel=0.05, abs=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 def test_curvature_damps_each_mode_as_the_lyapunov_equation_says(order):
     """With curvature h: 1 / (1 - (lam - lr h)^2) a mode for consensus, lam^2 / (1 - lam^2 (1 - lr h)^2) for ATC."""

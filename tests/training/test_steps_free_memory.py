@@ -15,6 +15,7 @@ def odd(shape, classes):
     return nn.Sequential(nn.Flatten(), nn.Linear(64, 8), nn.BatchNorm1d(8), nn.Dropout(0.1), nn.Linear(8, classes))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [

@@ -74,6 +74,7 @@ def assert_same(found, wanted):
     torch.testing.assert_close(found, wanted, rtol=1e-10, atol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", LOSSES)
 @pytest.mark.parametrize("settings", [{}, {"micro_batch_size": 2, "plain": True}])
 def test_a_mini_batch_has_the_loss_and_gradient_of_torch(loss, settings):
@@ -92,6 +93,7 @@ def test_a_mini_batch_has_the_loss_and_gradient_of_torch(loss, settings):
     assert_same(batch.loss_and_grad(p, weights)[0], (batch.losses(p) * weights).sum(dim=1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", LOSSES)
 def test_a_mini_batch_without_a_token_has_no_loss_and_no_gradient(loss):
     simulation, world = started(loss=loss)
@@ -101,6 +103,7 @@ def test_a_mini_batch_without_a_token_has_no_loss_and_no_gradient(loss):
     assert not grads.matrix.any()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", LOSSES)
 def test_a_centralized_run_takes_the_step_of_the_joint_batch_also_when_stacked(loss):
     run = run_of(loss=loss, algorithm="centralized", metrics=["running_loss"])
@@ -128,6 +131,7 @@ def test_the_parts_of_m_sam_weigh_by_their_tokens():
     assert_same(simulation.advance(world).ensemble.params.matrix[0], row - 0.5 * step)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{}, {"loss": "of_model"}, {"loss": "of_model", "task": TOKENS}], ids=["task", "model", "unshifted"]
 )
@@ -183,6 +187,7 @@ class Prompted(Language):
         return super().forward(pad(x, (1, 0), value=8), pad(labels, (1, 0), value=-100))
 
 
+@pytest.mark.slow
 def test_a_model_with_a_prompt_counts_the_first_token_or_dsgd_warns(monkeypatch):
     monkeypatch.setattr("dsgd.metrics.accuracy.EXAMPLES_AT_ONCE", 30)  # five texts
     with pytest.warns(UserWarning, match="first token too"):
@@ -211,6 +216,7 @@ def test_a_model_may_return_its_loss_alone():
     assert result.history[-1]["test_accuracy_mean_model"] is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "said"),
     [

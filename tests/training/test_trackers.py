@@ -123,6 +123,7 @@ def test_a_tracker_hears_all_numbers_of_all_rows_and_the_end(small, heard, tmp_p
     assert known_ids(tmp_path / "run") == {name: {"tensorboard": None, "wandb": "w1", "mlflow": "m1"}[name]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TRACKERS)
 @pytest.mark.parametrize("fails", ["start", "config", "row", "end"])
 def test_one_that_fails_is_said_once_and_the_run_goes_on(small, heard, tmp_path, name, fails):
@@ -166,6 +167,7 @@ def test_mlflow_is_told_names_that_it_takes_and_none_twice():
     assert names_at_mlflow(reversed(ODD_NAMES), told) == told
 
 
+@pytest.mark.slow
 def test_mlflow_is_told_no_more_at_once_than_it_takes(heard, tmp_path, small):
     tracker = track("mlflow", small(), tmp_path, config={f"knob {i}": i for i in range(250)})
     tracker.measured({"step": 0, **{f"class {i}": 0.5 for i in range(2500)}})

@@ -99,6 +99,7 @@ def _no_calls():
     CALLS.clear()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("metric", [Curvature(), Equivalence(every=5)], ids=repr)
 def test_a_metric_that_the_model_does_not_allow_ends_the_run_before_step_1(small, metric):
     seen = Seen()
@@ -174,6 +175,7 @@ def test_only_code_without_state_and_effects_counts_as_pure():
     assert not any(is_pure(Holding(one)) for one in effects + state)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [MemoryError(), KeyboardInterrupt()], ids=repr)
 def test_an_error_of_the_last_measurement_has_the_trained_result(small, error):
     plain = dsgd.train(run := small(steps=2))

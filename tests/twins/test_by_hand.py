@@ -90,6 +90,7 @@ def by_hand():
     return {"ring": ring.w, "single": single.w} | {name: rows.w.mean(dim=0) for name, rows in fair.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plain", [False, pytest.param(True, marks=pytest.mark.thorough)])
 def test_fair_twins(plain):
     names = ["centralized", "rotated", "own_spread", "antithetic_rotation"]
@@ -100,6 +101,7 @@ def test_fair_twins(plain):
     assert torch.pdist(torch.stack([expected["ring"].mean(dim=0), *map(expected.get, names)])).min() > 1e-3
 
 
+@pytest.mark.slow
 def test_a_twin_with_one_optimizer_has_masks_statistics_and_clipping_by_replica():
     with pytest.warns(UserWarning, match="fair_twins"):
         world = world_after(run_of(twins=["centralized"]), STEPS)

@@ -96,6 +96,7 @@ class TowardsTheLastReplica:
         return Estimate(loss, grads, memory)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{"gradient": TowardsTheLastReplica()}, {"gradient": CUBATURE, "task": DIRICHLET, "batch_size": 40}]
 )

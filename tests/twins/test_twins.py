@@ -59,6 +59,7 @@ class Halved:
         return Estimate(loss, grads * 0.5, memory)
 
 
+@pytest.mark.slow
 def test_several_of_one_kind_are_numbered_read_back_and_grouped_in_reports(small, tmp_path):
     twins = ["sam", "average_direction", {"name": "sam", "rho": 0.5}, "average_direction_sam", "rotated", "rotated"]
     run = small(twins=[*twins, "plain", Plain(), "own_spread"], steps=3)
@@ -178,6 +179,7 @@ def test_on_the_plain_way_twins_leave_the_replicas_and_each_other_alone():
         assert dsgd.train(replace(run, twins=twins)).history[-1].items() <= together.items()
 
 
+@pytest.mark.slow
 def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
     def of_second(twin, **settings):
         one, two = (footprint_of(small(twins=[twin] * k, **settings)).parts["twins"] for k in (1, 2))

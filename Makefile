@@ -42,35 +42,43 @@ slow: $(VENV)/installed-dev
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "slow and not thorough and $(ORDINARY)"
 
 # All that continuous integration leaves out. Each kind is a target, and runs also after another has failed.
-MARKED := thorough-ordinary thorough-gpu thorough-wheel thorough-cluster thorough-chaos
+MARKED := thorough-ordinary thorough-examples thorough-reference thorough-gpu thorough-wheel thorough-cluster thorough-chaos
 KINDS := real-packages lowest environments deployment $(MARKED)
 .PHONY: $(MARKED)
-# $(call each,TARGETS): make all of them in turn, then list those that failed.
+# $(call each,TARGETS): make and time all of them in turn, then list those that failed.
 each = failed=; for target in $(1); do \
-		echo "== $$target"; $(MAKE) --no-print-directory $$target || failed="$$failed $$target"; \
+		echo "== $$target"; begun=$$(date +%s); \
+		$(MAKE) --no-print-directory $$target || failed="$$failed $$target"; \
+		echo "== $$target took $$(($$(date +%s) - begun)) s"; \
 	done; \
 	if [ -n "$$failed" ]; then echo "$@ FAILED:$$failed"; exit 1; fi; echo "$@ passed: $(1)"
 
 thorough: $(VENV)/installed-dev
 	+@$(call each,$(KINDS))
 
-# A kind may have no thorough test.
-OR_NONE := || [ $$? = 5 ]
+EXAMPLES := tests/docs tests/study tests/experiments
 
 thorough-ordinary: $(VENV)/installed-dev
-	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "thorough and $(ORDINARY)"
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "thorough and $(ORDINARY)" $(addprefix --ignore=,$(EXAMPLES) tests/reference)
+
+thorough-examples: $(VENV)/installed-dev
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest $(SPREAD) -m "thorough and $(ORDINARY)" $(EXAMPLES)
+
+# In one process: these tests share the search for their cases.
+thorough-reference: $(VENV)/installed-dev
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m thorough tests/reference
 
 thorough-gpu: $(VENV)/installed-dev
-	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "thorough and gpu" --simulated-gpu tests/gpu $(OR_NONE)
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "thorough and gpu" --simulated-gpu tests/gpu
 
 thorough-wheel: $(VENV)/installed-dev
-	$(BIN)/python -m pytest -m "thorough and wheel" tests/test_wheel.py $(OR_NONE)
+	$(BIN)/python -m pytest -m "thorough and wheel" tests/test_wheel.py
 
 thorough-cluster: $(VENV)/installed-dev $(DSGD_WEED)
-	$(BIN)/python -m pytest -m "thorough and cluster" --ignore tests/test_deployment.py $(OR_NONE)
+	$(BIN)/python -m pytest -m "thorough and cluster" --ignore tests/test_deployment.py
 
 thorough-chaos: $(VENV)/installed-dev $(DSGD_WEED)
-	$(BIN)/python -m pytest -m "thorough and chaos" tests/test_chaos.py $(OR_NONE)
+	$(BIN)/python -m pytest -m "thorough and chaos" tests/test_chaos.py
 
 # The wheel in conda environments with the oldest and the newest supported Python and torch. The newest torch comes from
 # PyPI, with 3 GB of CUDA, because conda-forge follows later. An environment is kept until its line below changes.
@@ -108,11 +116,9 @@ simulated-gpu: $(VENV)/installed-dev
 fuzz: $(VENV)/installed-dev
 	DSGD_FUZZ=$${DSGD_FUZZ:-10000} OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "slow or not slow" tests/fuzz tests/test_security_rules.py
 
-# torchrun; Ray clusters on this machine, and over hosts that are network namespaces (needs root); actors killed at random, in
-# a process of their own: Ray keeps a process's first token.
+# torchrun; Ray clusters on this machine, and over hosts that are network namespaces (needs root); actors killed at random.
 cluster: $(VENV)/installed-dev $(DSGD_WEED)
-	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "cluster and not thorough"
-	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "chaos and not thorough" tests/test_chaos.py
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "(cluster or chaos) and not thorough"
 
 # Actors are killed at random steps, a line for each run; another DSGD_CHAOS_SEED draws other runs.
 chaos: $(VENV)/installed-dev $(DSGD_WEED)
@@ -246,7 +252,8 @@ $(VENV)/installed-dev: pyproject.toml constraints.txt $(wildcard requirements/*)
 
 $(SEAWEEDFS)/bin/weed: PACKAGE := seaweedfs=4.18
 $(COMPOSE)/bin/docker-compose: PACKAGE := docker-compose
-$(SEAWEEDFS)/bin/weed $(COMPOSE)/bin/docker-compose:
+build/python/bin/python: PACKAGE = python=$(FOUND)
+$(SEAWEEDFS)/bin/weed $(COMPOSE)/bin/docker-compose build/python/bin/python:
 	@$(CHECK_CONDA)
 	$(CONDA) create --quiet --yes --prefix "$(abspath $(@D)/..)" --override-channels --channel conda-forge $(PACKAGE)
 

@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[2]
 SUPPORTED = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text("utf-8"))
 RANGE = f"{SUPPORTED[0]} to {SUPPORTED[-1]}"
 KINDS = ["real-packages", "lowest", "environments", "deployment"]
-KINDS += [f"thorough-{kind}" for kind in ("ordinary", "gpu", "wheel", "cluster", "chaos")]
+KINDS += [f"thorough-{kind}" for kind in ("ordinary", "examples", "reference", "gpu", "wheel", "cluster", "chaos")]
 
 
 @pytest.fixture

@@ -16,9 +16,9 @@ export PYTHONDONTWRITEBYTECODE :=
 demo: $(VENV)/installed
 	$(BIN)/dsgd equivalence docs/examples/ring.yaml --out runs/demo
 
-# A file's tests stay together; a process a core, four at most.
+# A file's tests stay together; a process a core, four at most. xdist would hang after replacing a crashed process.
 test: $(VENV)/installed-dev
-	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -n auto --maxprocesses 4 --dist loadfile
+	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -n auto --maxprocesses 4 --dist loadfile --max-worker-restart 0
 
 ORDINARY := not gpu and not cluster and not chaos and not wheel
 QUICK_AND_SLOW := -m "not thorough and $(ORDINARY)"
@@ -252,8 +252,7 @@ $(VENV)/installed-dev: pyproject.toml constraints.txt $(wildcard requirements/*)
 
 $(SEAWEEDFS)/bin/weed: PACKAGE := seaweedfs=4.18
 $(COMPOSE)/bin/docker-compose: PACKAGE := docker-compose
-build/python/bin/python: PACKAGE = python=$(FOUND)
-$(SEAWEEDFS)/bin/weed $(COMPOSE)/bin/docker-compose build/python/bin/python:
+$(SEAWEEDFS)/bin/weed $(COMPOSE)/bin/docker-compose:
 	@$(CHECK_CONDA)
 	$(CONDA) create --quiet --yes --prefix "$(abspath $(@D)/..)" --override-channels --channel conda-forge $(PACKAGE)
 

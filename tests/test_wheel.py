@@ -136,7 +136,8 @@ def test_every_extra_names_something(metadata):
 
 def test_the_sdist_builds_the_same_wheel(wheel, sdist, tmp_path):
     with tarfile.open(sdist) as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        archive.extractall(tmp_path)
     (source,) = tmp_path.iterdir()
     beside = {"README.md", "LICENSE", "CITATION.cff", "CHANGELOG.md", "Makefile", "tests", "docs", "requirements"}
     assert beside <= {path.name for path in source.iterdir()}

@@ -84,6 +84,7 @@ def test_the_store_is_served_by_the_server_that_takes_an_open_socket_in_every_to
     assert not store.libuvBackend
 
 
+@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="workers share memory by memfd")
 def test_places_on_one_machine_know_that_they_can_read_each_other():
     import os
 
@@ -287,6 +288,7 @@ def test_rooms_of_earlier_runs_are_let_go():
         assert len(os.listdir("/proc/self/fd")) <= before
 
 
+@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="workers share memory by memfd")
 def test_a_letter_of_another_length_is_refused():
     def gives(place, count):
         peer = 1 - place.me

@@ -15,18 +15,17 @@ from tests.helpers.quadratics import LR, ClosedForm, N, best, end, gradients, pa
 
 EXPANDER = "exponential_undirected"  # it mixes fast, and allows larger learning rates than the ring
 # The graph, learning rate and steps that bring an exact algorithm within 1e-9 of the minimum.
-USUAL = ("ring", LR, 650)
-FASTER = {
+EXACT = {
     "centralized": ("ring", 0.4, 80),
     "extra": (EXPANDER, 0.14, 200),
     "exact_diffusion": (EXPANDER, 0.2, 150),
     "d2": (EXPANDER, 0.2, 150),
+    "diging": ("ring", LR, 650),
     "gradient_tracking": (EXPANDER, 0.2, 150),
     "momentum_tracking": (EXPANDER, 0.008, 400),
     "relay_sgd": ("binary_tree", 0.2, 360),
 }
 HEAVY = {"qg_dsgdm"}  # ten times the step at the same learning rate
-EXACT = [name for name, kind in ALL_ALGORITHMS.items() if name != "dsgd" and kind.facts.exact]
 
 
 def quadratic(*graph, **settings):
@@ -39,11 +38,15 @@ def away(run, steps):
     return np.abs(end(run, steps) - best()).max()
 
 
+def test_the_registry_calls_these_algorithms_exact_and_no_others():
+    assert {name for name, kind in ALL_ALGORITHMS.items() if name != "dsgd" and kind.facts.exact} == EXACT.keys()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [*EXACT, "adapt_then_combine", "qg_dsgdm"])
 def test_exact_algorithms_and_no_others_reach_the_minimum(name):
-    if ALL_ALGORITHMS[name].facts.exact:
-        graph, lr, steps = FASTER.get(name, USUAL)
+    if name in EXACT:
+        graph, lr, steps = EXACT[name]
         assert away(quadratic(graph, algorithm=name, learning_rate=lr), steps) < 1e-8
     else:
         run = quadratic(algorithm=name, learning_rate=LR / 10 if name in HEAVY else LR)

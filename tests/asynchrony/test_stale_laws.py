@@ -160,7 +160,7 @@ def test_law_4_a_fixed_age_slows_the_mean_down():
     assert later.history[-1]["message_age"] == age
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_law_5_fast_nodes_do_not_move_the_fixed_point():
     same = {"gradient": Parabola(h=0.5, tilt=1.0), "lr": 1.0, "task": "digits", "batch_size": 1, "steps": 200}
     network = UNEQUAL | {"spread": 0.3, "latency_spread": 0.5}

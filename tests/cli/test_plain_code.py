@@ -173,8 +173,9 @@ def test_seeds_differ_and_an_edited_file_trains_again(command):
     first = command(*words)
     assert len({read_history(run["folder"])[0]["test_loss_mean_model"] for run in first["runs"]}) == 2
     assert command(*shlex.split(first["command"])[1:], "--json")["trained"] == 0
-    write(blocks=BLOCKS + "EDITED = 1\n")
-    assert command(*words)["trained"] == 2
+    for name, source in {"model": MODEL, "blocks": BLOCKS, "data": DATA}.items():
+        Path(f"{name}.py").write_text(source + "EDITED = 1\n")
+        assert command(*words)["trained"] == 2
 
 
 @pytest.mark.slow

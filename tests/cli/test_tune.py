@@ -3,6 +3,7 @@
 import json
 import shlex
 import signal
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from dsgd.data import Digits, HeldOut
 from dsgd.study import Results
 from dsgd.study.run_store import read_store
 from dsgd.study.sweeps.time_left import Remaining
+from tests.helpers.local_ray import local_cluster
 
 ACCURACY = "test_accuracy_mean_model"
 TUNE = ("tune", "task=digits", "model=linear", "n=4", "steps=3", "--out", "out")
@@ -180,7 +182,8 @@ def test_custom_code_is_tuned_without_its_test_set(dsgd_command, backend):
     Path("mine.py").write_text(CODE)
     code = "--model mine.py:net --data mine.py:load"
     words = f"tune n=3 steps=10 batch_size=8 lr=0.0001,0.5 backend={backend} --widen 0 --validation 20 --json {code}"
-    (row,) = json.loads(dsgd_command(*words.split())[1])["table"]
+    with local_cluster(2) if backend == "ray" else nullcontext():
+        (row,) = json.loads(dsgd_command(*words.split())[1])["table"]
     # The test labels are flipped, so the test set would choose the rate that learns nothing.
     assert (row["best"], code in row["command"]) == (0.5, True)
 

@@ -110,24 +110,23 @@ def test_loss_and_gradient_are_torchs(name):
 
 
 SMALLER = {"landscape": {"points": 3}, "smoothing": {"pairs": 8, "directions": 2}, "stability_edge": {"products": 4}}
+MEASURED = {
+    "soft": ["accuracy", "equivalence", "gauss_newton", "gradient_noise", "preconditioned", "smoothing"],
+    "numbers": ["class_accuracy", "curvature", "explained", "head_curvature", "regulariser", "spectrum"],
+    "positions": ["consensus", "gauges", "landscape", "running_loss", "stability_edge"],
+    "named inputs": ["merging", "sharpness", "stability_edge", "uncertainty"],
+}
+
+
+def test_the_measured_metrics_cover_the_registry():
+    assert set().union(*MEASURED.values()) == METRICS.keys() - {"drift", "features", "perplexity"}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("name", "measured"),
-    [
-        (
-            "soft",
-            ["accuracy", "equivalence", "gradient_noise", "preconditioned", "smoothing"],
-        ),
-        ("numbers", ["class_accuracy", "curvature", "explained", "head_curvature", "regulariser", "spectrum"]),
-        ("positions", ["consensus", "gauges", "landscape", "running_loss", "stability_edge"]),
-        ("named inputs", ["merging", "sharpness", "stability_edge"]),
-    ],
-)
-def test_metrics_take_every_kind_of_data(name, measured):
+@pytest.mark.parametrize("name", MEASURED)
+def test_metrics_take_every_kind_of_data(name):
     examples, model, _ = KINDS[name]
-    metrics = [METRICS[metric](**SMALLER.get(metric, {})) for metric in measured]
+    metrics = [METRICS[metric](**SMALLER.get(metric, {})) for metric in MEASURED[name]]
     settings = {"n": 4, "batch_size": 4, "steps": 2, "gradient": {"name": "m_sam", "m": 3}, "metrics": metrics}
     last = dsgd.train(
         task=dsgd.Task(from_torch(examples, examples), dsgd.data.Shards()), model=model, **settings

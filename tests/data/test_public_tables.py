@@ -81,9 +81,10 @@ def logistic_regression(rows, labels, trained):
 
 
 @pytest.mark.slow
-@pytest.mark.thorough
 @pytest.mark.filterwarnings("error::UserWarning")
-@pytest.mark.parametrize("write", [titanic, adult, iris])
+@pytest.mark.parametrize(
+    "write", [titanic, pytest.param(adult, marks=pytest.mark.thorough), pytest.param(iris, marks=pytest.mark.thorough)]
+)
 def test_one_command_trains_as_well_as_logistic_regression(write, dsgd_command):
     rows, labels, count = write()
     words = COMMANDS[write.__name__]

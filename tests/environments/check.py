@@ -19,6 +19,7 @@ from pytest import approx  # noqa: PT013  # pytest does not run this file
 
 HERE = Path(__file__).resolve().parent
 README = runpy.run_path(str(HERE.parent / "helpers" / "readme.py"))
+retry_start = runpy.run_path(str(HERE.parent / "helpers" / "ray_starts.py"))["retry_start"]
 VARIABLES = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "DSGD_"))}
 VARIABLES |= {"OMP_NUM_THREADS": "1", "PYTHONNOUSERSITE": "1"}
 COMMANDS = (
@@ -123,11 +124,18 @@ def flatten(value, path=""):
     return {name: leaf for key, item in items for name, leaf in flatten(item, f"{path}/{key}").items()}
 
 
+def remove_ray_run():
+    shutil.rmtree("on-ray", ignore_errors=True)
+    for file in Path().glob("pid-*"):
+        file.unlink()
+
+
 def check_ray():
     command = "dsgd equivalence task=digits n=4 lr=0.3 batch_size=8 steps=20 dtype=float64"
     command += " model=net --plugin net.py --seeds 1 --points 2 --examples 32 --json"
     Path("net.py").write_text(PLUGIN.format(folder=os.getcwd()))
-    ray = flatten(json.loads(run(f"{command} --out on-ray backend=ray backend.actors=2")))
+    printed = retry_start(partial(run, f"{command} --out on-ray backend=ray backend.actors=2"), remove_ray_run)
+    ray = flatten(json.loads(printed))
     processes = [*Path().glob("pid-*")]
     assert len(processes) == 3, f"expected the driver and two actors; got {processes}"
     local = flatten(json.loads(run(f"{command} --out local")))

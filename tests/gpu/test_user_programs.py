@@ -23,16 +23,7 @@ QUICK = [
     "0.2.0-python_9",
     "0.3.0-modules_2",
 ]
-# The quick programs and the tests of metrics and results make the same calls.
-REPEATS = [
-    "0.1.0-readme_1",
-    "0.2.0-own_module",
-    "0.2.0-python_1",
-    "0.2.0-python_3",
-    "0.2.0-python_6",
-    "0.3.0-modules_1",
-]
-OTHERS = [pytest.param(name, marks=pytest.mark.thorough) for name in NAMED if name not in QUICK + REPEATS]
+OTHERS = [pytest.param(name, marks=pytest.mark.thorough) for name in NAMED if name not in QUICK]
 
 
 def words_of(output):

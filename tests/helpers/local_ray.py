@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dsgd.backends.ray_cluster import ONE_NODE, SETTINGS, _killed_at_once, keep_token_private, settings, start_cluster
-from tests.helpers.hosts import PATIENT
+from tests.helpers.hosts import LOCKED, PATIENT
 from tests.helpers.ray_forks import forked_workers, worker_server
 from tests.helpers.ray_starts import retry_start
 
@@ -20,7 +20,7 @@ def local_cluster(cpus, **options):
         tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp", ignore_cleanup_errors=True) as folder,
         pytest.MonkeyPatch.context() as patch,
         worker_server() as variables,
-        settings(SETTINGS | ONE_NODE | PATIENT | variables),
+        settings(SETTINGS | ONE_NODE | LOCKED | PATIENT | variables),  # older Rays do not lock by default
         forked_workers(),
     ):
         import ray

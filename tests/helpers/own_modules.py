@@ -12,7 +12,7 @@ import numpy as np
 import torch
 from torch import nn
 from torch.nn import functional as F
-from torch.nn.utils import parametrizations
+from torch.nn.utils import parametrizations, prune
 from torch.utils.checkpoint import checkpoint
 
 import dsgd
@@ -348,6 +348,11 @@ def in_script(module):
         return torch.jit.script(module)
 
 
+class LimitedTokens(nn.Embedding):
+    def forward(self, x):
+        return x + super().forward((x[:, 0] > 0).long())
+
+
 # By name: the function that builds it, the way that it takes, and whether it has state in Python that matters
 ODD = {
     "merges in eval": (lambda: nn.Sequential(Merging(8, 600), nn.Tanh(), Merging(600, 3)), "plain", False),
@@ -375,6 +380,9 @@ ODD = {
     "adapter in a hook": (adapter_in_hook, "vmapped", False),
     "weak reference": (weakly, "vmapped", False),
     "compiled": (compiled, None, False),
+    "old weight norm": (quietly(nn.utils.weight_norm), "plain", False),
+    "max_norm": (lambda: around(LimitedTokens(2, 16, max_norm=1.0)), "plain", False),
+    "pruned": (quietly(lambda layer: prune.l1_unstructured(layer, "weight", 0.5)), "plain", False),
 }
 
 
@@ -429,10 +437,13 @@ HEALTHY = {
     "residual with layer norm": lambda: around(Residual(nn.LayerNorm(16), nn.Linear(16, 16), nn.ReLU())),
     "batch norm and dropout": lambda: around(nn.BatchNorm1d(16), nn.ReLU(inplace=True), nn.Dropout(0.3)),
     "convolution with batch norm": lambda: as_image(nn.BatchNorm2d(4), nn.ReLU(), nn.Dropout2d(0.2)),
+    "convolution with group norm": lambda: as_image(nn.GroupNorm(2, 4), nn.PReLU()),
     "instance norm": lambda: as_image(nn.InstanceNorm2d(4, affine=True, track_running_stats=True)),
     "lstm": lambda: around(AsSequence(nn.LSTM(4, 4, 2, dropout=0.2, batch_first=True))),
+    "gru": lambda: around(AsSequence(nn.GRU(4, 2, batch_first=True, bidirectional=True))),
     "encoder with dropout": encoder,
     "tied weights": tied,
+    "weight norm": lambda: around(parametrizations.weight_norm(nn.Linear(16, 16))),
     "spectral norm": lambda: around(parametrizations.spectral_norm(nn.Linear(16, 16))),
     "experts": lambda: around(Experts(nn.Linear(16, 16) for _ in range(3))),
     "frozen body": frozen_body,

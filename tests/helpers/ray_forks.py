@@ -2,6 +2,7 @@
 
 The raylet starts `ray_worker.py` as a stand-in. A fork takes the stand-in's arguments, environment, folder, output and
 network namespace, and runs Ray's worker. The end of either process ends the other.
+This needs prctl and /proc, so off Linux Ray starts its usual workers.
 
 The server must not import Ray, which reads the ids of a worker's job and raylet from the environment only once.
 
@@ -34,6 +35,9 @@ PR_SET_PDEATHSIG = 1
 @contextmanager
 def worker_server():
     """Run the server for one cluster; yield the environment variables for the cluster's nodes."""
+    if sys.platform != "linux":
+        yield {}
+        return
     with tempfile.TemporaryDirectory(prefix="forks-", dir="/tmp") as folder, socket.socket(socket.AF_UNIX) as listener:
         listener.bind(f"{folder}/socket")
         listener.listen()
@@ -49,6 +53,9 @@ def worker_server():
 @contextmanager
 def forked_workers():
     """Let the nodes that this process starts during the block take their workers from the server."""
+    if sys.platform != "linux":
+        yield
+        return
     from ray._private.node import Node
 
     start_raylet = Node.start_raylet

@@ -167,6 +167,7 @@ def test_a_module_without_float64_is_measured_in_float32(between):
     ("between", "equal"),
     [
         (functional.hardsigmoid, lambda h: (h / 6 + 0.5).clamp(0, 1)),
+        (lambda h: functional.embedding_bag(torch.arange(len(h))[:, None], h.relu()), torch.relu),
         (lambda h: ByNumpy.apply(h), torch.tanh),
     ],
 )

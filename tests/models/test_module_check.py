@@ -37,10 +37,13 @@ def assert_as_by_hand(make, **settings):
     "name",
     [
         "convolution with batch norm",
+        "convolution with group norm",
         "instance norm",
         "lstm",
+        "gru",
         "encoder with dropout",
         "tied weights",
+        "weight norm",
         "spectral norm",
         "experts",
         "frozen body",

@@ -232,6 +232,8 @@ def snapshot_of(make):
         "complex",
         "reentrant checkpoint",
         "encoder with dropout",
+        "weight norm",
+        "old weight norm",
     ],
 )
 def test_derivatives_are_those_of_the_loss_that_is_reported(name):

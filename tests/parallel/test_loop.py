@@ -20,14 +20,16 @@ from tests.helpers.hosts import PATIENT
 from tests.helpers.offline import ROOT, succeed_offline, why_not
 from tests.parallel.ranks import CASES, EXACT, STEPS, main, simulated
 
-# torchrun's store listens on all addresses, so it gets a network of its own.
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(why := why_not()), reason=why)]
+pytestmark = pytest.mark.cluster
 
 TORCHRUN = (Path(sys.executable).with_name("torchrun"), "--master-port", "29511")
 EXAMPLES = ROOT / "docs" / "examples"
 
 
 def started(*command):
+    # torchrun's store listens on all addresses, so it gets a network of its own.
+    if why := why_not():
+        pytest.skip(why)
     with tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp", ignore_cleanup_errors=True) as home:
         env = {"HOME": home, "GLOO_SOCKET_IFNAME": "lo", "OMP_NUM_THREADS": "1", **PATIENT}
         return succeed_offline(*command, env=env, cwd=home)

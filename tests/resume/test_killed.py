@@ -137,7 +137,7 @@ def whole_in_two(tmp_path_factory):
     return folder
 
 
-def hold_workers(folder, assign=setattr):
+def hold_workers(folder):
     """Let the workers of this process's run wait after step 35, until they are asked to stop."""
     supervise, pass_on_stop = processes.supervise, supervisor.Attempt._pass_on_stop
 
@@ -146,11 +146,8 @@ def hold_workers(folder, assign=setattr):
         if attempt._stop_asked:
             attempt.run.learning_rate.open(35)
 
-    def supervise_gated(fleet, terms, run, *others):
-        return supervise(fleet, terms, gated(run, folder, 35), *others)
-
-    assign(supervisor.Attempt, "_pass_on_stop", pass_on_and_open)
-    assign(processes, "supervise", supervise_gated)
+    supervisor.Attempt._pass_on_stop = pass_on_and_open
+    processes.supervise = lambda fleet, terms, run, *others: supervise(fleet, terms, gated(run, folder, 35), *others)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="a process's children are looked up in /proc")
@@ -171,17 +168,10 @@ def test_of_a_killed_owner_no_process_is_left_and_its_run_goes_on_to_the_same_bi
 def test_a_run_in_several_processes_goes_on_there_to_the_same_bits_and_here_to_the_same_numbers(tmp_path, whole_in_two):
     """Plain SGD with a small step: AdamW would make another order of sums another run."""
     folder = tmp_path / "run"
-    measured = Recorder.measured
-
-    def measured_and_terminated(recorder, row):
-        measured(recorder, row)
-        if row["step"] == 20:
-            signal.raise_signal(signal.SIGTERM)
-
-    with pytest.MonkeyPatch.context() as patch:
-        hold_workers(tmp_path, patch.setattr)
-        patch.setattr(Recorder, "measured", measured_and_terminated)
-        assert cli.main(["run", *CALM, *TWO, "--out", str(folder)]) == 143
+    with Command("run", *CALM, *TWO, "--out", folder, prepare=partial(hold_workers, tmp_path)) as command:
+        command.until(lambda: generations(folder))
+        command.signal(signal.SIGTERM)
+        assert command.status() == 143, command.err
     shutil.copytree(folder, tmp_path / "here")
     assert cli.main(["resume", str(folder), "--strict"]) == 0
     assert_same_run(folder, whole_in_two)

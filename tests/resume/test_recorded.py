@@ -140,6 +140,7 @@ def edit(name):
         ("run without a checkpoint", "table"),
         ("sweep", "code"),
         ("tuning", "table"),
+        ("equivalence", "code"),
         ("equivalence", "table"),
         ("study", "study"),
     ],
@@ -179,6 +180,11 @@ def test_a_resume_gives_the_original_result_or_names_the_file(command, uninterru
             Path(name).write_text(FILES[name])
 
     for name in recorded:
+        os.remove(name)
+    status, err = resume()
+    assert status == 0, err
+
+    for name in recorded:
         edit(name)
     if kind == "tuning":  # it mentions an edited configuration
         assert resume()[0] == 0
@@ -203,8 +209,9 @@ def test_the_code_shows_the_way_to_the_directory_of_a_folder_on_storage(command,
 
 
 @pytest.mark.slow
-def test_a_folder_of_0_4_refuses_an_edited_configuration_and_an_edited_comment(command):
-    interrupt(command, *KINDS["tuning"], *CODE, "--out", "out")
+@pytest.mark.parametrize("kind", ["tuning", "equivalence"])
+def test_a_folder_of_0_4_refuses_an_edited_configuration_and_an_edited_comment(command, kind):
+    interrupt(command, *KINDS[kind], *CODE, "--out", "out")
     for file in Path("out").rglob("request.json"):
         request = json.loads(file.read_text())
         for name in ("directory", "configs", "files", "plugins"):

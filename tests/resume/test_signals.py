@@ -56,7 +56,8 @@ def test_an_ignored_signal_stays_ignored():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("number", "status", "rows"), [(signal.SIGINT, 130, 1), (signal.SIGTERM, 143, 5)])
+@pytest.mark.parametrize("rows", [1, *(pytest.param(rows, marks=pytest.mark.thorough) for rows in (3, 5, 6))])
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_signalled_at_any_moment_it_goes_on(tmp_path, whole, number, status, rows):
     folder = tmp_path / "run"
     with Command("run", *LONG, "--out", folder, hold=at_step(70)) as command:

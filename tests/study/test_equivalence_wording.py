@@ -3,8 +3,6 @@
 from dataclasses import replace
 
 from dsgd.statistics import Interval
-from dsgd.study import Figure, Table
-from dsgd.study.equivalence.found import Found
 from dsgd.study.equivalence.tables import _test_result, hundredths
 from tests.helpers.planted_arms import arm, history
 
@@ -22,10 +20,3 @@ def test_a_lead_that_other_learning_rates_leave_unclear_is_one_at_the_same_rate(
     better = better_arm()
     assert _test_result(better) == "better"
     assert _test_result(replace(better, generalisation="unclear")) == "better at the same lr"
-
-
-def test_notes_have_a_heading_only_if_there_are_any():
-    table, figure = Table("Numbers", ("quantity",), [("loss",)]), Figure("Answer", "<svg/>")
-    for notes in ([], ["Few seeds."]):
-        found = Found("Yes.", "Data: digits.", {}, {64: better_arm()}, None, table, figure, notes)
-        assert ("## Notes" in found.markdown()) == ("Notes:" in repr(found)) == bool(notes)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 from pathlib import Path
 
@@ -9,7 +10,9 @@ import pytest
 
 from dsgd.storage.run_folder import read_events
 from dsgd.training.engine.simulation import Simulation
-from tests.helpers.forks import Command
+from tests.helpers.forks import Command, ended
+from tests.helpers.hosts import PATIENT
+from tests.helpers.ray_starts import retry_start
 from tests.helpers.sweeps import WORDS, assert_same_bits, current, resumed_at
 from tests.helpers.waiting import DEADLINE
 
@@ -38,6 +41,12 @@ CASES = [
 ]
 
 
+def remove_killed_run():
+    shutil.rmtree("cut", ignore_errors=True)
+    for file in [Path("go"), *Path().glob("pid-*")]:
+        file.unlink(missing_ok=True)
+
+
 @pytest.mark.parametrize("where", CASES)
 @pytest.mark.usefixtures("own_parts", "undrawn")
 def test_at_most_one_interval_is_repeated(where, tmp_path, dsgd_command, monkeypatch):
@@ -46,16 +55,27 @@ def test_at_most_one_interval_is_repeated(where, tmp_path, dsgd_command, monkeyp
     options = ["--plugin", "held.py", "--json"]
     brief = ["--seeds=2", "--points=2", "--examples=16", "--lr-factors=none"]
     words = ["equivalence", *WORDS, "n=4", "steps=20", "checkpoint_every=6", *brief, *options]
-    with Command(*words, *where, "--out", "cut") as command:
-        command.until(lambda: any(tmp_path.glob("pid-*")) and any(tmp_path.glob("cut/runs/*/checkpoints/ckpt-000012")))
-        os.kill(int(max(tmp_path.glob("pid-*")).name.removeprefix("pid-")), signal.SIGKILL)
-        Path("go").touch()
-        assert command.status() == (0 if where else -signal.SIGKILL), command.err
-        out = command.out if where else dsgd_command("resume", "cut", *options)[1]
+
+    def train_killed():
+        with Command(*words, *where, "--out", "cut", env=os.environ | PATIENT) as command:
+            command.until(lambda: any(tmp_path.glob("pid-*")))
+            command.until(lambda: any(tmp_path.glob("cut/runs/*/checkpoints/ckpt-000012")))
+            os.kill(int(max(tmp_path.glob("pid-*")).name.removeprefix("pid-")), signal.SIGKILL)
+            Path("go").touch()
+            assert command.status() == (0 if where else -signal.SIGKILL), command.err
+            return command.out if where else dsgd_command("resume", "cut", *options)[1]
+
+    def train_whole():
+        if where in ([], RAY):  # a task adds as the driver does, so no second cluster is needed
+            status, out, err = dsgd_command(*words, "--out", "whole")
+        else:  # a failed start in this process would leave Ray's programs running
+            status, out, err = ended(*words, *where, "--out", "whole", env=os.environ | PATIENT)
+        assert (status, "Traceback" in err) == (0, False), err
+        return out
+
+    out = retry_start(train_killed, remove_killed_run)
     restarts = (one for run in current("cut") for one in read_events(run.path) if "restarts_left" in one)
     assert [*(one["step"] for one in restarts), *(step for steps in resumed_at("cut") for step in steps)] == [12]
-    same_sums = [] if where == RAY else where  # a task adds as the driver does, so no second cluster is needed
-    status, whole, err = dsgd_command(*words, *same_sums, "--out", "whole")
-    assert status == 0, err
+    whole = retry_start(train_whole, lambda: shutil.rmtree("whole", ignore_errors=True))
     assert json.loads(out.replace('"cut', '"whole')) == json.loads(whole)
     assert_same_bits("cut", "whole")

@@ -105,11 +105,11 @@ def test_workers_that_may_make_different_calls_get_all_rows(small, settings):
     assert_equal_to_one_process(run, UNEQUAL, lambda worker: trained(run, worker))
 
 
+@pytest.mark.parametrize("model", [{"name": "mlp", "widths": [4]}, {"name": "mlp", "widths": [4], "norm": "batch"}])
 @pytest.mark.slow
-def test_the_baseline_gives_each_worker_one_mini_batch_to_read_and_to_differentiate(small, monkeypatch):
-    model = {"name": "mlp", "widths": [4], "norm": "batch"}
-    run = small(n=4, steps=2, model=model, task=DIRICHLET, twins=["spectral_sam"])
-    blocks = [[j] for j in range(4)]
+def test_the_baseline_gives_each_worker_one_mini_batch_to_read_and_to_differentiate(small, monkeypatch, model):
+    run = small(n=16, steps=2, model=model, task=DIRICHLET | {"train_size": 800}, twins=["spectral_sam"])
+    blocks = [[j] for j in range(16)]
     assert_equal_to_one_process(run, blocks, lambda worker: trained(run, worker))
 
     def examples(feed, step, read=Feed.examples):
@@ -120,4 +120,4 @@ def test_the_baseline_gives_each_worker_one_mini_batch_to_read_and_to_differenti
         return len(Simulation(replace(run), worker, CPU).twins.each["spectral_sam"]._examples(0)[0])
 
     monkeypatch.setattr(Feed, "examples", examples)
-    assert everywhere(blocks, work) == [run.batch_size] * 4
+    assert everywhere(blocks, work) == [run.batch_size] * 16

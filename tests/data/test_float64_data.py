@@ -112,10 +112,13 @@ def test_large_originals_stay_out_of_memory():
     try:
         data = from_torch(pairs, pairs).load()
         gc.collect()
-        held = tracemalloc.get_traced_memory()[0]
+        traces = tracemalloc.take_snapshot().traces
     finally:
         tracemalloc.stop()
-    assert held < 1.2 * (data.train.x.nbytes + data.test.x.nbytes)
+    # Only arrays count: what else the interpreter allocates meanwhile depends on earlier tests.
+    held = sum(trace.size for trace in traces if trace.domain == np.lib.tracemalloc_domain)
+    rounded = data.train.x.nbytes + data.test.x.nbytes
+    assert rounded <= held < 1.2 * rounded
     assert (data.train.in_float64().x == x).all()
 
 

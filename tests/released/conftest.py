@@ -8,10 +8,3 @@ def _one_drawn_report(request):
     """Of each release's four reports, the figures of one are laid out and rendered."""
     if request.node.originalname == "test_a_run_is_shown_reported_and_read" and "finished" not in request.node.name:
         request.getfixturevalue("undrawn")
-
-
-@pytest.fixture(autouse=True)
-def _undrawn_equivalences(request):
-    """The stored equivalences are checked by their numbers."""
-    if request.node.originalname in ("test_an_equivalence_reuses_its_runs", "test_an_interrupted_equivalence_resumes"):
-        request.getfixturevalue("undrawn")

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from tests.helpers import machine
-from tests.helpers.costs import cpu_seconds
 from tests.helpers.matrices import in_turn
 
 BUSY = """
@@ -16,6 +15,16 @@ while time.process_time() < 0.2:
     pass
 print(flush=True)
 input()
+"""
+PARENT = r"""
+import subprocess, sys
+from tests.helpers.costs import cpu_seconds
+before = cpu_seconds()
+with subprocess.Popen([sys.executable, "-c", sys.argv[1]], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+    child.stdout.readline()
+    assert cpu_seconds() - before > 0.15
+    child.communicate(b"\n")
+assert cpu_seconds() - before > 0.15
 """
 
 
@@ -26,12 +35,8 @@ def test_a_small_matrix_has_every_value_in_as_many_cases_as_the_largest_factor()
 @pytest.mark.slow
 @pytest.mark.skipif(not Path("/proc/thread-self/children").exists(), reason="living children are found in /proc")
 def test_the_cpu_time_of_a_child_counts_before_and_after_its_end():
-    before = cpu_seconds()
-    with subprocess.Popen([sys.executable, "-c", BUSY], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
-        child.stdout.readline()
-        assert cpu_seconds() - before > 0.15
-        child.communicate(b"\n")
-    assert cpu_seconds() - before > 0.15
+    # In a new process: here, children of earlier tests could end meanwhile, and take their time out of the sum.
+    subprocess.run([sys.executable, "-c", PARENT, BUSY], cwd=Path(__file__).parents[1], check=True)
 
 
 def test_settings_and_home_folder_of_the_machine_are_hidden(tmp_path, monkeypatch):

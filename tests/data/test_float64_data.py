@@ -108,17 +108,15 @@ def test_only_runs_in_float64_tell_data_from_their_rounding():
 def test_large_originals_stay_out_of_memory():
     x = np.random.default_rng(0).normal(size=(12, 2**15))
     pairs = [*zip(x, Y, strict=True)]
+    from_torch(pairs, pairs).load()  # a first call fills the caches of `isinstance`, for all imported classes
     tracemalloc.start()
     try:
         data = from_torch(pairs, pairs).load()
         gc.collect()
-        traces = tracemalloc.take_snapshot().traces
+        held = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
-    # Only arrays count: what else the interpreter allocates meanwhile depends on earlier tests.
-    held = sum(trace.size for trace in traces if trace.domain == np.lib.tracemalloc_domain)
-    rounded = data.train.x.nbytes + data.test.x.nbytes
-    assert rounded <= held < 1.2 * rounded
+    assert held < 1.2 * (data.train.x.nbytes + data.test.x.nbytes)
     assert (data.train.in_float64().x == x).all()
 
 

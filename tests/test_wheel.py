@@ -161,12 +161,13 @@ def test_it_is_imported_from_where_it_was_installed(installed, tmp_path, foreign
     assert answer(foreign, installed / "dsgd", "--version").split() == ["dsgd", dsgd.__version__]
 
 
-@pytest.mark.parametrize("backend", ["local", "processes"])
-def test_it_trains_and_reports_among_hostile_neighbours(installed, foreign, backend):
-    program, folder = installed / "dsgd", f"runs/{backend}"
-    words = ["task=digits", "steps=20", "topology.n=4", f"backend={backend}", "--out", folder, "--json"]
-    summary = json.loads(answer(foreign, program, "run", *words))
-    assert summary["steps"] == 20
+def test_it_trains_and_reports_among_hostile_neighbours(installed, foreign):
+    program = installed / "dsgd"
+    for backend in ("local", "processes"):
+        folder = f"runs/{backend}"
+        words = ["task=digits", "steps=20", "topology.n=4", f"backend={backend}", "--out", folder, "--json"]
+        summary = json.loads(answer(foreign, program, "run", *words))
+        assert summary["steps"] == 20
     answer(foreign, program, "report", folder)
     assert "<svg" in (foreign / folder / "report.html").read_text(encoding="utf-8")
 

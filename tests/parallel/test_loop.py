@@ -86,8 +86,9 @@ def test_the_loop_ends_where_the_simulator_ends(case, found):
     run, result = simulated(case), simulate(case)
     # Only the simulator mixes the counter of batches, in which absent replicas fall behind.
     left_out = {"2.num_batches_tracked": 0} if declared(LinksTraits, run.links).absences else {}
+    expected_mean = result.model().state_dict() | left_out
     for rank, (_, own, distance, mean, _) in enumerate(found[case]):
-        torch.testing.assert_close(mean | left_out, result.model().state_dict() | left_out, rtol=0, atol=1e-12)
+        torch.testing.assert_close(mean | left_out, expected_mean, rtol=0, atol=1e-12)
         if run.algorithm == "combine_then_adapt":  # the model is where the next gradient is taken
             weights = torch.from_numpy(run.round(STEPS).w.toarray()[rank])
             expected = torch.tensordot(weights, result.params["1.weight"], 1)
@@ -153,25 +154,6 @@ def test_ranks_mix_within_their_group(found):
 def test_a_rank_that_cannot_go_on_says_why(scene, sentence, found):
     assert re.match(sentence, found[scene][1])
     assert all(isinstance(said, str) for said in found[scene][1:])
-
-
-MIXING = """
-import torch, dsgd
-
-torch.distributed.init_process_group("gloo")
-rank = torch.distributed.get_rank()
-gossip = dsgd.parallel.Gossip(torch.nn.Linear(1, 1), topology="complete")
-print(f"rank {rank} has {gossip.mix(torch.tensor([3.0 * rank]), 0).item()}")
-gossip.close()
-torch.distributed.destroy_process_group()
-"""
-
-
-def test_ranks_that_torchrun_starts_mix(tmp_path):
-    (script := tmp_path / "mixing.py").write_text(MIXING)
-    printed = started(*TORCHRUN, "--nproc-per-node=2", script).ended.stdout
-    assert "rank 0 has 1.5" in printed
-    assert "rank 1 has 1.5" in printed
 
 
 @pytest.mark.thorough

@@ -16,6 +16,7 @@ from dsgd.gossip import Local
 from dsgd.gossip.compression import Int8
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.engine.workload import workload
+from dsgd.training.memory.footprint import waiting_bytes
 from dsgd.training.provenance.fingerprint import key, origin
 from dsgd.training.validation.fit import check
 from tests.helpers.node_loops import CHURN, LOSSY, TIMES, UNEQUAL, Problem, example, flat, gap, small_run, stale_gossip
@@ -173,6 +174,14 @@ def test_a_subclass_keeps_its_own_max_staleness_and_resumes(tmp_path):
     dsgd.train(mine(2), out=tmp_path)
     resumed = dsgd.train(mine(4), out=tmp_path, resume=True)
     assert flat(resumed).equal(flat(dsgd.train(n=4, batch_size=4, steps=4)))
+
+
+@pytest.mark.parametrize("dtype", ["float32", "float64"])
+def test_the_memory_estimate_counts_the_outbox(dtype):
+    run = small_run(network=UNEQUAL, max_staleness=2, dtype=dtype)
+    simulation = Simulation(run, Local(6), torch.device("cpu"))
+    outbox = simulation.advance(simulation.start()).ensemble.memory["outbox"]["0"]
+    assert waiting_bytes(run, 6, simulation.network.layout) == outbox.nbytes
 
 
 def test_a_step_leaves_the_outbox_of_a_state_that_was_handed_out():

@@ -107,3 +107,12 @@ def test_texts_are_skewed_by_topics_although_one_token_is_the_commonest_in_all()
     source = from_torch(texts, texts, labels="next_token")
     shards = mini_batches(Task(source, Dirichlet(0.01)), source.load(), 8, 1, 0).shards
     assert np.mean([abs(domain[shard].mean() - 0.5) for shard in shards]) > 0.25
+
+
+def test_masks_are_grouped_by_their_typical_class_although_each_lacks_some():
+    objects = np.array([1, 2, 3, 3, 2, 1])
+    masks = np.zeros((6, 3, 3), dtype=np.int64)
+    masks[:, 1, 1] = objects
+    pairs = [*zip(X[:54].reshape(6, 1, 3, 3), masks, strict=True)]
+    trained, tested = groups_of(Dirichlet(0.1), from_torch(pairs, pairs[:2]).load())
+    assert (trained.tolist(), tested.tolist()) == ([*objects], [1, 2])

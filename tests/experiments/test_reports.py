@@ -307,6 +307,28 @@ def test_tuning_sees_neither_the_verdicts_seeds_nor_its_test_examples(name):
     assert not any("HeldOut" in repr(run.task.data) for run in others)
 
 
+@pytest.mark.slow
+def test_only_the_ring_of_class_imbalance_has_several_replicas():
+    for key, run in first_runs("class_imbalance").items():
+        assert run.n == (settings("class_imbalance").n if key["place"] == STUDIES["class_imbalance"].RING else 1)
+
+
+@pytest.mark.slow
+def test_private_gossip_averages_exactly_only_in_its_central_and_exact_arms():
+    study = STUDIES["private_gossip"]
+    centralized = {key["arm"] for key, run in runs_after("private_gossip").items() if run.algorithm == "centralized"}
+    assert centralized == {study.CENTRAL, study.EXACT, study.EXACT_NO_EDGE}
+
+
+@pytest.mark.slow
+def test_gradient_smoothing_measures_its_isotropic_control_on_the_networks():
+    probed = set()
+    for key, run in first_runs("gradient_smoothing").items():
+        if any(getattr(metric, "isotropic", False) for metric in run.metrics):
+            probed.add(key["part"])
+    assert probed == {"network"}
+
+
 def test_all_methods_of_the_shootout_have_as_many_knobs_and_gradients():
     study = STUDIES["sam_shootout"]
     given = study.presets["standard"]

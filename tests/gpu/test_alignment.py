@@ -79,19 +79,22 @@ def test_every_metric(gpu):
     assert not gpu.misaligned
 
 
-class ClampedLater(nn.Linear):
+class ClampedLater(nn.Sequential):
     def forward(self, x):
-        if self.training and self.weight.abs().max() > 0.3:
-            self.weight.data.clamp_(-0.3, 0.3)
-        return super().forward(x.flatten(1))
+        for weight in self.parameters():
+            if self.training and weight.abs().max() > 0.3:
+                weight.data.clamp_(-0.3, 0.3)
+        return super().forward(x.reshape(-1, 4, 4, 4))
 
 
 def test_the_copies_lose_no_write_that_begins_after_the_check():
-    model = ClampedLater(64, 10)
+    """The copy of a filter has its channels last, and that of a matrix keeps its order."""
+    model = ClampedLater(nn.Conv2d(4, 8, 3), nn.Flatten(), nn.Linear(32, 10))
     found = dsgd.train(short_run(model=model, steps=8, lr=1, dtype="float64"), device="cuda")
     expected = dsgd.train(short_run(model=model, steps=8, lr=1, dtype="float64", plain=True), device="cpu")
     assert found.kernels == "in_turn"
-    assert expected.params["weight"].abs().max() > 0.3
+    for name in ("0.weight", "2.weight"):
+        assert expected.params[name].abs().max() > 0.3
     torch.testing.assert_close(dict(found.params), dict(expected.params), check_device=False)
 
 

@@ -111,6 +111,13 @@ def test_on_a_ring_of_four_it_is_d_sgd(settings):
 
 
 @pytest.mark.slow
+def test_its_first_loss_is_the_mean_of_the_nodes_losses():
+    run = run_of(steps=1, metrics=["running_loss"])
+    ours, theirs = (dsgd.train(replace(run, gradient=name)).history[-1] for name in ("spectral_sam", "plain"))
+    assert ours["running_loss"] == pytest.approx(theirs["running_loss"], rel=1e-12)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("order", "adam"), [("consensus", False), ("adapt_then_combine", True)])
 def test_the_step_is_that_of_plain_pytorch_with_one_nodes_batch_statistics(order, adam):
     optimizer = ADAM | {"weight_decay": 0.01} if adam else MOMENTUM

@@ -116,6 +116,7 @@ def test_monte_carlo_agrees_with_the_cubature_on_a_smooth_loss():
     assert sampled["estimator"] == "antithetic_monte_carlo"
     assert sampled["correction"] == pytest.approx(exact["correction"], rel=0.1)
     assert sampled["residual"] == pytest.approx(exact["residual"], rel=0.25)
+    assert 1 - sampled["curves"]["one_minus_cosine"][0] == pytest.approx(exact["cosine"], abs=0.01)
 
 
 @pytest.mark.slow

@@ -268,6 +268,10 @@ def absent_ahead(rank):
     line(algorithm="combine_then_adapt", links="participation")
 
 
+def without_step(rank):
+    Gossip(nn.Linear(1, 1), topology={"schedule": "one_peer_exponential"}).mix(torch.ones(1))
+
+
 def with_ddp(rank):
     Gossip(nn.parallel.DistributedDataParallel(nn.Linear(1, 1)))
 
@@ -295,6 +299,7 @@ def main(folder, cases):
         other_rank,
         unstable,
         absent_ahead,
+        without_step,
         with_ddp,
     ):
         found[scene.__name__] = outcome(partial(scene, rank))

@@ -148,6 +148,7 @@ def test_ranks_mix_within_their_group(found):
         ("other_rank", "InputError: got a state with rank 2; expected 1"),
         ("unstable", "KnobError: algorithm: "),
         ("absent_ahead", "KnobError: links: .* expected adapt_then_combine"),
+        ("without_step", "KnobError: step: .* since W changes"),
         ("with_ddp", "KnobError: model: "),
     ],
 )

@@ -100,6 +100,16 @@ def test_labels_of_gml_and_pajek_are_shown(tmp_path):
         assert (list(graph.edges), names, graph.is_directed()) == ([(0, 1)], ("b", "a"), False)
 
 
+@pytest.mark.parametrize(
+    ("rows", "edges", "directed"),
+    [("0 1 0\n1 0 1\n0 1 0", [(0, 1), (1, 2)], False), ("0 1 0\n0 0 1\n1 0 0", [(0, 1), (1, 2), (2, 0)], True)],
+)
+def test_a_pajek_matrix_is_directed_unless_it_is_symmetric(tmp_path, rows, edges, directed):
+    (tmp_path / "g.net").write_text(f"*Vertices 3\n*Matrix\n{rows}\n")
+    graph = graph_from_file(tmp_path / "g.net")
+    assert (sorted(graph.edges), graph.is_directed()) == (edges, directed)
+
+
 def test_graphml_in_the_encoding_that_it_marks(tmp_path):
     text = "\n".join(nx.generate_graphml(nx.path_graph(["\u00e5", "b"])))
     for encoding, declared in (("utf-16", "utf-8"), ("cp1252", "windows-1252"), ("utf-8-sig", "utf-8")):

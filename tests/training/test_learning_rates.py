@@ -36,6 +36,8 @@ def test_rates_stay_between_zero_and_lr(name):
     [
         (lambda: Constant(0), "lr: "),
         (lambda: Constant(float("nan")), "lr: "),
+        (lambda: Multistep(-0.1), "lr: "),
+        (lambda: Cosine(-0.1), "lr: "),
         (lambda: Multistep(warmup=-1), "warmup: "),
         (lambda: Multistep(milestones=(0.5, 2.0)), "milestones: "),
         (lambda: Multistep(milestones=(0.8, 0.4)), "milestones: "),

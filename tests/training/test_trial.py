@@ -171,6 +171,7 @@ def test_only_code_without_state_and_effects_counts_as_pure():
     pure = [Own("typo"), Holding(), Holding(Curvature()), Holding(lambda x: torch.cat([x, x]).log().sum())]
     effects = [lambda: print(1), lambda x: torch.save(x, "x"), lambda x: x.zero_(), lambda: warnings.warn]
     state = [counts, kept, kept.append, lambda x: kept + x, nn.Linear(1, 1), Counting(), Trying(), Changing()]
+    state.append(lambda rows: sum(CALLS.pop() for _ in rows))  # only the generator's code names the list
     assert all(map(is_pure, pure))
     assert not any(is_pure(Holding(one)) for one in effects + state)
 

@@ -3,6 +3,7 @@
 import getpass
 import json
 import os
+import re
 import socket
 from pathlib import Path
 
@@ -149,10 +150,12 @@ def test_rule_8_no_secret_of_the_environment_is_recorded(dsgd_command, tmp_path,
     found = dsgd_command("doctor", "--json")[1]
     written = {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
     assert len(written) >= 6
-    theirs = [SECRET, str(tmp_path), os.path.expanduser("~/"), socket.gethostname()]
-    for text in theirs:
-        assert [path for path, content in written.items() if text.encode() in content] == [], text
-        assert text not in out + err
+    patterns = [re.escape(text) for text in (SECRET, str(tmp_path), os.path.expanduser("~/"))]
+    # Inside a longer word, such as an embedded image, a short host name occurs by chance.
+    patterns.append(f"(?<![A-Za-z0-9]){re.escape(socket.gethostname())}(?![A-Za-z0-9])")
+    for pattern in patterns:
+        assert [path for path, content in written.items() if re.search(pattern.encode(), content)] == [], pattern
+        assert not re.search(pattern, out + err)
     assert SECRET not in found
     environment = json.loads((tmp_path / "run" / "env.json").read_text())
     assert getpass.getuser() not in environment.values()

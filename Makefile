@@ -166,7 +166,7 @@ lock:
 wheel-check: $(VENV)/installed-dev
 	$(BIN)/python -m pytest -m "wheel and not thorough" tests/test_wheel.py
 
-# The trackers themselves, Hugging Face's data sets, models and trainer, Lightning and pandas: the other tests do without.
+# The trackers themselves, Hugging Face's data sets, models and trainer, Lightning, pandas and statsmodels: the other tests do without.
 # They go into an environment that also sees the packages of .venv, so that .venv stays as it is locked.
 TRACK := build/track
 PACKAGES := -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
@@ -174,7 +174,7 @@ WITH_TRAINERS := -k "example_with or test_trainers"
 TRACK_TESTS := models/test_published_resnets.py \
 	models/test_hugging_face.py models/test_hugging_face_loss.py training/test_trackers.py cli/test_tracking.py \
 	data/test_own_data.py data/test_data_files.py data/test_hugging_face_texts.py data/test_lazy_hugging_face.py \
-	data/test_table_settings.py::test_vectors_in_parquet_are_named \
+	data/test_table_settings.py::test_vectors_in_parquet_are_named test_statistics.py::test_statsmodels_agrees \
 	study/test_data_frames.py cli/test_means_over_seeds.py::test_data_frames docs/test_extending.py::test_a_run_is_tracked \
 	training/test_nodes.py::test_the_data_frame_with_own_tests equivalence/test_answers.py::test_the_data_frame_has_the_labels_and_numbers_of_the_report \
 	released/test_since_0_4.py::test_a_program_that_needs_an_extra_prints_what_it_printed
@@ -183,7 +183,7 @@ track-check: $(VENV)/installed-dev
 	$(BIN)/python -m venv --without-pip $(TRACK)
 	$(BIN)/python $(PACKAGES) > "$$($(TRACK)/bin/python $(PACKAGES))/locked.pth"
 	$(TRACK)/bin/python -m pip install --quiet --no-compile --no-build-isolation --constraint constraints.txt \
-		--editable ".[track,train,hub]" datasets pillow transformers accelerate lightning
+		--editable ".[track,train,hub]" datasets pillow transformers accelerate lightning statsmodels
 	OMP_NUM_THREADS=1 $(TRACK)/bin/python -m pytest -rs $(QUICK_AND_SLOW) $(addprefix tests/,$(TRACK_TESTS))
 	$(TRACK)/bin/python -m pytest -rs -m "cluster and not thorough" tests/parallel $(WITH_TRAINERS)
 

@@ -25,12 +25,13 @@ from dsgd.data.groups import column_digest, column_of
 from dsgd.data.representatives import Order, order_of
 from dsgd.errors import ConfigError, InputError
 from dsgd.introspection.digests import HASHED, read
+from dsgd.introspection.own_code import is_installed
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import is_users
 from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import IDENTITY
 from dsgd.training.provenance.fingerprint import own_files, without_network
-from dsgd.training.provenance.own_parts import own_parts
+from dsgd.training.provenance.own_parts import named_algorithm, own_parts
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.recipe.pretraining import Pretrained
 from dsgd.training.task import has_legacy_rule
@@ -115,6 +116,8 @@ def parts_of(run: Run) -> Parts:
         given = {f.name: getattr(part.value, f.name) for f in fields(part.value)} if is_dataclass(part.value) else {}
         named = {name for name, value in given.items() if isinstance(value, str) and str(PurePath(value)) in paths}
         parts[part.place] = {name: text for name, text in part.read().parts.items() if name not in named}
+    if algorithm := algorithm_parts(run):
+        parts["algorithm"] = algorithm
     if isinstance(run.task.data, Own):
         data = run.task.data.load()
         splits = {"train": data.train, "test": data.test}
@@ -137,6 +140,17 @@ def parts_of(run: Run) -> Parts:
     # By their order, since the copies in a folder have other paths.
     files = {str(place): _of_file(path) for place, path in enumerate(run.files())}
     return parts | ({FILES: files} if files else {})
+
+
+def algorithm_parts(run: Run) -> dict[str, str]:
+    """Return the code of a custom algorithm that the run holds by name; empty for any other algorithm."""
+    algorithm = named_algorithm(run)
+    if algorithm is None:
+        return {}
+    parts = algorithm.read().parts
+    if is_installed(type(algorithm.value).__module__):  # a reading has only the names of installed code
+        parts |= {name: HASHED + sha256 for name, sha256 in own_files(algorithm.value, comments=False)}
+    return parts
 
 
 def _of_file(path: Path) -> str:

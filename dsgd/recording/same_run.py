@@ -21,6 +21,7 @@ from dsgd.recording.identity import (
     Numbers,
     Parts,
     agree,
+    algorithm_parts,
     has_other_validation,
     numbers_of,
     parts_of,
@@ -138,6 +139,7 @@ def refuse_another_run(path: Path, run: Run) -> None:
             f"out: got {path}, which holds another run ({_listed(differences)}); expected the folder of this one, or a "
             f"new one{why_data_differ(path, run) if data else ''}"
         )
+    warn_of_unrecorded_algorithm(path, run)
 
 
 def _is_same(path: Path, stored: Run, run: Run) -> bool:
@@ -224,12 +226,29 @@ def distinct_folders(runs: Mapping[str, Run], folders: Mapping[str, Path]) -> di
         while (
             ignored_activation(folder, run)
             or has_other_validation(folder, run)
+            or _algorithm_in(folder, run) not in ({}, algorithm_parts(run))
             or (numbers and not agree(taken.setdefault(folder, _numbers_in(folder) or numbers), numbers))
         ):
             again += 1
             folder = folder.with_name(f"{folders[label].name}-{again}")
         found[label] = folder
     return found
+
+
+def _algorithm_in(path: Path, run: Run) -> dict[str, str]:
+    with suppress(OSError, ValueError):
+        if algorithm_parts(run) and (recorded := recorded_identity(path)):
+            return recorded.parts.get("algorithm", {})
+    return {}
+
+
+def warn_of_unrecorded_algorithm(path: Path, run: Run) -> None:
+    """Warn if a folder is reused although it has not recorded the code of the run's custom algorithm."""
+    if algorithm_parts(run) and (path / "config.yaml").is_file() and not _algorithm_in(path, run):
+        say(
+            f"warning: {path}: the code of the algorithm {run.algorithm} is not recorded, so the results are stale if "
+            "you have edited it; in that case, train in a new folder"
+        )
 
 
 def _numbers_in(path: Path) -> Numbers:

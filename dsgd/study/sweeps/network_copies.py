@@ -16,7 +16,7 @@ from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import jsonable, read_history, read_summary, to_json
 from dsgd.storage.run_record import read_record
 from dsgd.targets import SECONDS
-from dsgd.training.provenance.own_parts import described
+from dsgd.training.provenance.own_parts import described, own_parts
 from dsgd.training.settings.named_network import network_files
 from topologies.networks import Custom
 
@@ -100,8 +100,9 @@ def copy_run(source: Path, folder: Path, run: Run, label: str) -> None:
 
 
 def retime(folder: Path, run: Run) -> None:
-    """Give a finished run the seconds of its present network, if that or one of its tables has changed."""
+    """Give a finished run the seconds of its present network, which may have other settings, tables or code."""
     if run.network is None and not any(SECONDS in row for row in read_history(folder)[:1]):
         return
-    if network_files(run.network) or read_record(folder).config.get("network") != jsonable(described(run)["network"]):
+    may_be_edited = network_files(run.network) or any(part.place == "network" for part in own_parts(run))
+    if may_be_edited or read_record(folder).config.get("network") != jsonable(described(run)["network"]):
         set_network(folder, run)

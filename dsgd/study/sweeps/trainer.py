@@ -32,7 +32,7 @@ from dsgd.recording.display.console import say
 from dsgd.recording.display.progress import Together, in_words
 from dsgd.recording.job import Config, beside_run
 from dsgd.recording.recorded import Listeners
-from dsgd.recording.same_run import edited_sources
+from dsgd.recording.same_run import edited_sources, warn_of_unrecorded_algorithm
 from dsgd.recording.signals import Wish, wishing
 from dsgd.recording.stacks import Member, RecordedStack, stack_of
 from dsgd.recording.tracking import check_trackers, track_afterwards
@@ -151,6 +151,8 @@ class KeptRuns:
                     f"a callback has stopped {len(stopped)} of the runs earlier; for another callback, use a new folder"
                 )
             say(*(start_from_shorter(placed, trained) if _saves(self.backend) else ()))
+            for label, run in runs.items():
+                warn_of_unrecorded_algorithm(folders[label], run)
             if mirror := mirror_of(self.folder):
                 mirror.upload(self.folder)
                 saved = sum(bool(generations(folders[label])) for label in trained)

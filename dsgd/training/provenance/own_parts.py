@@ -48,6 +48,13 @@ def own_parts(run: Run) -> list[OwnPart]:
     return [part for name, value in run.settings().items() for part in _within(name, value)]
 
 
+def named_algorithm(run: Run) -> OwnPart | None:
+    """Return a custom algorithm that the run holds by its registered name. No key covers its code."""
+    if isinstance(run.algorithm, str) and not _is_ours(type(run.scheme)):
+        return OwnPart("algorithm", run.scheme)
+    return None
+
+
 def mutable_parts(run: Run) -> list[str]:
     """List the places of custom components that may keep state in their attributes, which no checkpoint holds."""
     objects = (part for part in own_parts(run) if part.sha256 is None and not isroutine(part.value))

@@ -214,7 +214,7 @@ image-check:
 bench: $(VENV)/installed-dev
 	$(BIN)/dsgd bench --full --out benchmarks/results
 
-# The tables, drawings and API pages that are made from the code, to be committed.
+# The tables, drawings, API pages and lists of settings that are made from the code, to be committed.
 reference: $(VENV)/installed
 	$(BIN)/python -m docs.extension
 

@@ -241,7 +241,7 @@ SINCE_0_4 = {
     "dsgd._compat.digests_0_2": "dsgd.introspection.digests_0_2",
     "dsgd._compat.later_settings": "dsgd.storage.later_settings",
     "dsgd._compat.run_subclasses": "dsgd.training.settings.run_subclasses",
-    "dsgd._compat.subclass_fields": "dsgd.training.settings.subclass_fields",
+    "dsgd._compat.subclass_fields": "dsgd.training.settings.old_runs",
     "dsgd._compat.reserved_names": "dsgd.training.settings.reserved_names",
     "dsgd._compat.corrections": "dsgd.training.provenance.corrections",
     "dsgd._compat.old_tables": "dsgd.training.provenance.old_tables",

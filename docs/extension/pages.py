@@ -12,7 +12,7 @@ from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
-from docs.extension import api, commands, configuration, drawings, gallery, glossary, methods
+from docs.extension import api, commands, configuration, drawings, gallery, glossary, methods, setting_lists
 from docs.extension.source import ROOT
 
 COMMAND = "python -m docs.extension"
@@ -50,6 +50,8 @@ def outdated(solve: bool) -> dict[Path, str]:
     old = {page: page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs").rglob("*.md"))}
     new = {page: filled(text, kept) for page, text in old.items()} | {SHEET: drawings.sheet()}
     old[SHEET] = SHEET.read_text(encoding="utf-8") if SHEET.is_file() else ""
+    old[setting_lists.PATH] = setting_lists.PATH.read_text(encoding="utf-8")
+    new[setting_lists.PATH] = setting_lists.module()
     return {path: text for path, text in new.items() if text != old[path]}
 
 

@@ -29,11 +29,11 @@ from dsgd.storage.safe_yaml import read_file
 from dsgd.training.provenance.old_tables import recorded_config
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
+from dsgd.training.settings.choices import settings_with
 from dsgd.training.settings.optimizer_rate import warn_of_default_rate
 from dsgd.training.settings.parts import Read, knob_readers, part, plain
 from dsgd.training.settings.problems import ConfigError, attempted, choice, collected, refuse, refused, shown
 from dsgd.training.settings.registry import PARTS
-from dsgd.training.settings.run_fields import READERS
 from dsgd.training.settings.user_objects import plain_containers
 from dsgd.training.task import TASKS
 
@@ -184,7 +184,9 @@ def _amount(kind: type, given: Any, path: str) -> Any:
 
 def _run(given: Mapping[str, Any]) -> Run:
     given, conflicts = spelled_out(given)
-    values, problems = attempted(knob_readers(Run, given, "", READERS, (), (*SHORT_KEYS, *BESIDE_RUN)))
+    readers: dict[str, Read] = {name: partial(choice, words) for name, words in settings_with(Run, "choices").items()}
+    readers |= settings_with(Run, "read")
+    values, problems = attempted(knob_readers(Run, given, "", readers, (), (*SHORT_KEYS, *BESIDE_RUN)))
     problems += conflicts
     if "task" not in given:
         problems.append(f"task: missing; expected one of {', '.join(TASKS)}")

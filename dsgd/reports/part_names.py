@@ -10,11 +10,11 @@ from typing import Any
 from dsgd.quantities import number_in
 from dsgd.reports.settings import as_typed
 from dsgd.storage.later_settings import LATER_SETTINGS
+from dsgd.storage.later_settings import OF_MESSAGES as OF_MESSAGES
 
 NETWORK, LINKS, COMPRESSOR = "network", "links", "algorithm.compressor"
 LONGEST = 24  # characters of a value; a longer one, such as a matrix, is named by its number among the others
 AGGREGATION = "aggregation"
-OF_MESSAGES = (LINKS, "attack", AGGREGATION)  # the parts that change what a replica hears; by default none does
 TOGETHER = "parts"  # the parameter of links that act together
 GRAPH, SCHEDULE = "topology.graph.name", "topology.schedule"
 MATRIX = tuple(f"{SCHEDULE}.{name}" for name in ("rows", "columns", "weights"))  # of a networkx graph or an array

@@ -5,15 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dsgd.reports.code_labels import code_labels
-from dsgd.storage.later_settings import LATER_SETTINGS
+from dsgd.storage.later_settings import LATER_SETTINGS, OF_EVALUATION
 from dsgd.storage.run_record import flat
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 NOT_THE_RUN = frozenset(  # settings that do not affect curves
-    {"name", "backend", "checkpoint_every", "on_full_disk", "metrics", "measure_every", "snapshot_every"}
-    | {"checkpoint_minutes", "final_state_mb"}
+    {"name", "backend", "checkpoint_every", "on_full_disk", "checkpoint_minutes", "final_state_mb", *OF_EVALUATION}
 )
 
 

@@ -1,10 +1,21 @@
-"""Complete the configurations and the pickled runs of earlier releases with the settings that came later."""
+"""Lists of settings for code that cannot import `Run`. `make reference` writes them from training/spec.py."""
 
-from collections.abc import Mapping
-from dataclasses import fields
 from typing import Any
 
-# Settings that a run's configuration lacks if an earlier release wrote it, with the values that its run had.
+LENGTHS = ("steps", "epochs", "seconds")
+OF_EVALUATION = ("measure_every", "snapshot_every", "metrics")
+OF_SINGLE_RUNS = ("compile", "plain", "network", "fusion")
+OF_MESSAGES = ("links", "attack", "aggregation")
+CHOICES = {
+    "dtype": ("float32", "float64"),
+    "not_finite": ("stop", "quarantine"),
+    "running_statistics": ("mix", "local", "recalibrate", "first"),
+    "starts": ("same", "own", "mean"),
+    "precision": ("full", "tf32", "bf16"),
+    "optimizer_state": ("local", "mix", "average", "mix_second_moments", "average_second_moments"),
+    "fusion": ("auto", "always", "never"),
+}
+# Settings that a stored configuration may lack, with the values that its run had.
 LATER_SETTINGS: dict[str, Any] = {
     "augment": [],
     "clip_norm": 0.0,
@@ -31,9 +42,3 @@ LATER_SETTINGS: dict[str, Any] = {
     "lr_scaling": None,
     "max_staleness": None,
 }
-
-
-def with_later_fields(kind: type[Any], state: Mapping[str, Any]) -> dict[str, Any]:
-    """Complete the state of a run that an earlier release has pickled. A field with a factory has no class default."""
-    later = (f for f in fields(kind) if f.name not in state)
-    return {**{f.name: f.default_factory() for f in later if callable(f.default_factory)}, **state}

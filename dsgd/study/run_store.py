@@ -20,7 +20,8 @@ from typing import Any, Literal
 from dsgd.errors import ConfigError
 from dsgd.reports.code_labels import code_labels
 from dsgd.storage.files import json_in, writable
-from dsgd.storage.later_settings import LATER_SETTINGS
+from dsgd.storage.later_settings import LATER_SETTINGS, OF_EVALUATION
+from dsgd.storage.later_settings import LENGTHS as LENGTHS
 from dsgd.storage.locks import is_locked, refuse_busy
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import Row, check_format, read_events, read_history, read_summary, refuse_occupied
@@ -42,8 +43,7 @@ State = Literal[
     "waiting", "running", "finished", "stopped early", "diverged", "failed", "damaged", "replaced", "unsupported"
 ]
 RESULTS: tuple[State, ...] = ("finished", "stopped early", "diverged")  # the states that need no more training
-LENGTHS = ("steps", "epochs", "seconds")
-EXTENT = (*LENGTHS, "metrics", "measure_every", "snapshot_every")  # runs that differ in these alone are one run
+EXTENT = (*LENGTHS, *OF_EVALUATION)  # runs that differ in these alone are one run
 SWEEP = "sweep.json"  # the table of the last `dsgd run` with several values
 EQUIVALENCE = "equivalence.json"  # marks the folder of `dsgd equivalence`, and holds its findings at the end
 RIVAL = "centralized_lr_factor"  # in the keys of the centralized runs that an equivalence adds

@@ -68,6 +68,11 @@ def split_rule(task: Task) -> SplitRule:
     return SplitRule(has_legacy_rule(task), sites)
 
 
+def pretraining_for(task: Task, pretraining: Any) -> Any:
+    """Return the pretraining with the task's sampling rule in its validation splits."""
+    return with_split_rule(pretraining, SplitRule(has_legacy_rule(task)))
+
+
 def mini_batches(task: Task, data: DataSet, n: int, batch_size: int | None, seed: int) -> Sampler:
     """Create the sampler of n replicas. Examples that have owners stay with them, unless the task names a partition."""
     partition, owners = task.partition, data.train.owners

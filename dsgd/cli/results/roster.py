@@ -17,7 +17,7 @@ from dsgd.training.settings.named_network import on_graph
 from dsgd.training.settings.parts import plain
 from dsgd.training.settings.problems import REFUSALS, one_line
 from dsgd.training.settings.rounds import Rounds
-from dsgd.training.settings.run_fields import READERS
+from dsgd.training.settings.run_fields import read_links
 
 if TYPE_CHECKING:
     from dsgd.storage.run_record import Record
@@ -38,7 +38,7 @@ def roster_of(record: Record, content: Mapping[str, Any], topology: Schedule, ru
     """
     roster = recorded_roster(record, topology.n)
     try:
-        links = on_graph(READERS["links"](content.get("links", "reliable"), "links"), topology)
+        links = on_graph(read_links(content.get("links", "reliable"), "links"), topology)
         if (traits := declared(LinksTraits, links)).absences:
             if traits.check:
                 traits.check(topology.n)

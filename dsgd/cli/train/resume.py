@@ -17,6 +17,7 @@ from dsgd.recording.restoring import restore_files, warn_of_missing
 from dsgd.recording.same_run import in_unit_of, length_given
 from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.integrity import finished_runs
+from dsgd.storage.later_settings import LENGTHS, OF_SINGLE_RUNS
 from dsgd.storage.log_check import has_whole_log
 from dsgd.storage.run_folder import check_format, is_finished, read_summary, steps_of
 from dsgd.study.run_store import sweep_of
@@ -27,14 +28,7 @@ if TYPE_CHECKING:
 
     from dsgd.training.run import Run
 
-OF_SINGLE_RUNS = ("network", "fusion", "plain", "compile")
-CHANGEABLE = [
-    *(key for key in BESIDE_RUN if key not in ("name", "plugins")),
-    "steps",
-    "epochs",
-    "seconds",
-    *OF_SINGLE_RUNS,
-]
+CHANGEABLE = [*(key for key in BESIDE_RUN if key not in ("name", "plugins")), *LENGTHS, *OF_SINGLE_RUNS]
 
 
 @contextmanager

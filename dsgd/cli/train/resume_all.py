@@ -16,13 +16,14 @@ from dsgd.cli.results.run_status import call_for_all
 from dsgd.cli.results.sweep_tables import summary_of
 from dsgd.cli.train.checks import as_options, check_machine
 from dsgd.cli.train.recorded_request import recorded_command, refuse_changed_files, refuse_other_inputs
-from dsgd.cli.train.resume import CHANGEABLE, OF_SINGLE_RUNS, refuse_other_settings
+from dsgd.cli.train.resume import CHANGEABLE, refuse_other_settings
 from dsgd.cli.train.sweep import ending_sweep, show_table, train_placed, trainer_for
 from dsgd.config import Config, ConfigError, load
 from dsgd.config.program_parts import program_parts
 from dsgd.config.sweeps import file_name_of, key_of
 from dsgd.recording.recorded import resume_command
 from dsgd.storage import host
+from dsgd.storage.later_settings import OF_SINGLE_RUNS
 from dsgd.storage.launch import Launch
 from dsgd.storage.locks import refuse_busy
 from dsgd.storage.run_folder import jsonable, unit_of

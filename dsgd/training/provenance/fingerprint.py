@@ -6,7 +6,7 @@ import hashlib
 import json
 import sys
 from collections.abc import Iterator
-from dataclasses import MISSING, Field, fields, is_dataclass, replace
+from dataclasses import fields, is_dataclass, replace
 from functools import cache
 from importlib import import_module
 from importlib.metadata import version
@@ -17,11 +17,14 @@ from dsgd._moved import digest_name
 from dsgd.data.groups import column_digest, column_of
 from dsgd.introspection.object_contents import ADDRESS
 from dsgd.introspection.own_code import code_digest
+from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.training.provenance.corrections import corrections
 from dsgd.training.provenance.old_tables import reads_differently
 from dsgd.training.provenance.own_parts import OURS, described, own_parts, undescribed
 from dsgd.training.provenance.plugins import Plugin, carried
 from dsgd.training.run import Run
+from dsgd.training.settings.choices import settings_with
+from dsgd.training.settings.parts import default_of
 from dsgd.training.task import Task
 from topologies import ALL_GRAPHS, ALL_WEIGHTS, Explicit, Topology
 from topologies.arguments import about
@@ -29,7 +32,6 @@ from topologies.networks import EDGES, Custom
 from topologies.schedules import gossips
 
 SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own sources
-OPTIONAL_SETTINGS = ("network", "early_stopping", "lr_scaling", "max_staleness")  # in a digest only if they are set
 
 # Raise it when a change makes any run's numbers others, so that studies and sweeps train their runs again instead of
 # taking finished ones. tests/training/test_numerics.py says when.
@@ -90,29 +92,20 @@ def _spelled(value: Any) -> str:
         else {f.name: getattr(value, f.name) for f in fields(value) if f.repr}
     )
     spelled = {f: _spelled(settings[f.name]) for f in fields(value) if f.repr}
-    given = (f"{f.name}={text}" for f, text in spelled.items() if text != _default(f))
+    given = (f"{f.name}={text}" for f, text in spelled.items() if text != _spelled(default_of(f)))
     return f"{type(value).__qualname__}({', '.join(given)})"
-
-
-def _default(f: Field[Any]) -> str:
-    """Return a field's default in the form of `_spelled`; empty if it has none."""
-    if f.default_factory is not MISSING:
-        return _spelled(f.default_factory())
-    return "" if f.default is MISSING else _spelled(f.default)
 
 
 def origin(run: Run) -> dict[str, str]:
     """Return the digests that a checkpoint stores: of the run's description, its data and files, and dsgd's sources."""
     run = without_network(run)
     own = hashlib.sha256("\n".join(sources).encode()).hexdigest()[:12] if (sources := own_sources(run)) else ""
+    settings = dict(described(run))
+    for name, counts in settings_with(Run, "digest").items():
+        if counts == "never" or settings.get(name) == LATER_SETTINGS[name]:
+            settings.pop(name, None)
     return {
-        "run": digest_of(
-            {
-                name: value
-                for name, value in described(run).items()
-                if name != "fusion" and (value is not None or name not in OPTIONAL_SETTINGS)
-            }
-        ),
+        "run": digest_of(settings),
         "data": data_digest(run),
         "sources": f"{source_digest()} with torch {torch_series()}{f' and own parts {own}' if own else ''}",
         **({"code": digest_of(own_sources(run, comments=False))} if sources else {}),

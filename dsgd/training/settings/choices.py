@@ -1,16 +1,46 @@
-"""The settings of a run that take one of a few words."""
+"""Declare which values a setting of a run takes and when it may change, and derive the lists of settings."""
 
-from dsgd.training.settings.optimizer_state import LOCAL, MIXINGS
+from collections.abc import Callable, Mapping
+from dataclasses import field, fields, is_dataclass
+from functools import lru_cache
+from typing import Any, Literal, TypedDict, Unpack
 
 FULL = "full"
 
 
-CHOICES = {
-    "dtype": ("float32", "float64"),
-    "not_finite": ("stop", "quarantine"),
-    "running_statistics": ("mix", "local", "recalibrate", "first"),
-    "starts": ("same", "own", "mean"),
-    "precision": ("full", "tf32", "bf16"),
-    "optimizer_state": (LOCAL, *MIXINGS),
-    "fusion": ("auto", "always", "never"),
-}
+class Setting(TypedDict, total=False):
+    """The metadata of a field of `RunSpec`. Run `make reference` after a change."""
+
+    since: str  # the release that added it; a folder without the setting had its default, which must never change
+    read: Callable[[Any, str], Any]  # reads a configuration's value at a path, if type and choices do not suffice
+    convert: Callable[[Any], Any]  # converts a Python object that stands for the value
+    least: float
+    choices: tuple[str, ...]
+    boolean: bool
+    # A resume may change the length, and the execution of a single run. Length and evaluation only extend a run.
+    # Reports name the components that act on messages.
+    role: Literal["length", "execution", "evaluation", "messages"]
+    digest: Literal["if_set", "never"]  # its part in a checkpoint's digest; without this key it always counts
+    yields_name: bool  # a subclass may use the name for something else, so read the setting by `later_setting`
+
+
+def setting(default: Any, **metadata: Unpack[Setting]) -> Any:
+    """Return a field of `RunSpec`. A callable default is a factory."""
+    if metadata.get("since") not in (None, "0.2", "0.3"):  # stored checkpoints and users' subclasses must stay valid
+        metadata = {"digest": "if_set", "yields_name": True, **metadata}
+    if callable(default):
+        return field(default_factory=default, metadata=metadata)
+    return field(default=default, metadata=metadata)
+
+
+def spec_of(kind: type) -> type[Any]:
+    """Return `RunSpec`, which lies above this module, from a subclass that may have redefined its fields."""
+    return next(base for base in reversed(kind.__mro__) if base.__module__.startswith("dsgd.") and is_dataclass(base))
+
+
+def _settings_with(kind: type, key: str) -> Mapping[str, Any]:
+    """Return one key of the metadata by setting, for a run's class."""
+    return {f.name: f.metadata[key] for f in fields(spec_of(kind)) if key in f.metadata}
+
+
+settings_with: Callable[[type, str], Mapping[str, Any]] = lru_cache(maxsize=256)(_settings_with)

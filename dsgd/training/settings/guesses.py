@@ -11,8 +11,8 @@ from dataclasses import fields, is_dataclass
 from typing import Any
 
 from dsgd.glossary import Row, closest, rows_for, same_word, sections
+from dsgd.storage.later_settings import CHOICES
 from dsgd.training.recipe.learning_rates import added_parameters
-from dsgd.training.settings.choices import CHOICES
 from dsgd.training.settings.registry import KINDS
 from topologies import knobs_of
 

@@ -101,7 +101,7 @@ def knob_readers(
     knobs = {f.name: f for f in fields(kind) if f.name not in fixed}
     hints = type_hints(kind)
     readers: dict[str, Callable[[], Any]] = {}
-    for key in (k for k in knobs if k not in given and _default(knobs[k]) is MISSING):
+    for key in (k for k in knobs if k not in given and default_of(knobs[k]) is MISSING):
         named = _table(hints[key])
         what = f"a name, one of {', '.join(named)}" if named else key
         readers[key] = partial(refuse, dotted(path, key), f"missing; give {what}")
@@ -127,10 +127,10 @@ def _names(kind: type[Any]) -> list[str]:
 
 def reader(hint: Any, knob: Field[Any]) -> Read:
     """Return the function that reads a value of the type `hint`."""
-    if hint is Compressor and type(default := _default(knob)) in PARTS:
+    if hint is Compressor and type(default := default_of(knob)) in PARTS:
         return partial(_changed_part, TABLES[hint], default)
     if table := _table(hint):
-        return partial(part, table, PARTS.get(type(_default(knob))))
+        return partial(part, table, PARTS.get(type(default_of(knob))))
     if get_origin(hint) is tuple and (table := _table(get_args(hint)[0])):
         return partial(part_list, table)
     return partial(plain, hint) if sayable(hint) else _refuse_object
@@ -164,13 +164,8 @@ def _refuse_object(given: Any, path: str) -> NoReturn:
     refuse(path, f"got {shown(given)}; expected {allowed}: change this setting in the study's file")
 
 
-def _default(knob: Field[Any]) -> Any:
+def default_of(knob: Field[Any]) -> Any:
     return knob.default if knob.default_factory is MISSING else knob.default_factory()
-
-
-def has_defaults(found: Any) -> bool:
-    """True if no parameter of a part differs from its default."""
-    return all(getattr(found, knob.name) == _default(knob) for knob in fields(found))
 
 
 def plain(hint: Any, given: Any, path: str) -> Any:

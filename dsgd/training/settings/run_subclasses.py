@@ -5,33 +5,27 @@ A program for dsgd 0.2 may have its own `attack` or `seconds`. Its run then has 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from dataclasses import is_dataclass
 from inspect import get_annotations
 from typing import Any, ClassVar
 
 from dsgd.declarations import declared
-from dsgd.gossip.aggregation import WeightedMean
-from dsgd.gossip.attacks.attack import AttackTraits, NoAttack
-from dsgd.training.recipe.lr_scaling import LrScaling
-from dsgd.training.settings.choices import CHOICES
-from dsgd.training.settings.early_stopping import EarlyStopping
+from dsgd.gossip.attacks.attack import AttackTraits
+from dsgd.training.settings.choices import settings_with, spec_of
+from dsgd.training.settings.parts import default_of, type_hints
+from dsgd.training.settings.registry import KINDS
 
 
-def _attacks(value: object) -> bool:
-    traits = declared(AttackTraits, value)
-    return hasattr(value, "attackers") and bool(traits.forge or traits.relabel)
-
-
-# By setting: its value in a run without it, and the test that a subclass has only changed its default.
-LATER: dict[str, tuple[Any, Callable[[object], bool]]] = {
-    "attack": (NoAttack(), _attacks),
-    "aggregation": (WeightedMean(), lambda value: hasattr(value, "combine")),
-    "seconds": (None, lambda value: False),
-    "early_stopping": (None, lambda value: isinstance(value, EarlyStopping)),
-    "fusion": ("auto", lambda value: isinstance(value, str) and value in CHOICES["fusion"]),
-    "lr_scaling": (None, lambda value: isinstance(value, LrScaling)),
-    "max_staleness": (None, lambda value: False),
-}
+def _is_setting(spec: type[Any], name: str, value: object) -> bool:
+    """True if a subclass has only changed the setting's default. A number does not tell, and is the subclass's."""
+    if name == "attack":
+        traits = declared(AttackTraits, value)
+        return hasattr(value, "attackers") and bool(traits.forge or traits.relabel)
+    if name in KINDS:
+        return all(hasattr(value, member) for member in KINDS[name].members)
+    if isinstance(value, str):
+        return value in settings_with(spec, "choices").get(name, ())
+    return is_dataclass(value) and isinstance(value, type_hints(spec)[name])
 
 
 def redefined(run: object) -> frozenset[str]:
@@ -39,22 +33,26 @@ def redefined(run: object) -> frozenset[str]:
     bases = type(run).__mro__[:-1]  # all but `object`
     subclasses = (base for base in bases if not base.__module__.startswith("dsgd."))
     names = {name for base in subclasses for name in (*vars(base), *get_annotations(base))}
-    return frozenset(names & LATER.keys())
+    return frozenset(names & settings_with(type(run), "yields_name").keys())
 
 
 def is_namesake(run: object, name: str) -> bool:
     """True if this attribute of the run is its subclass's own affair."""
-    return name in LATER and name in redefined(run) and not LATER[name][1](getattr(run, name))
+    if not is_dataclass(run) or type(run).__module__.startswith("dsgd.") or name not in redefined(run):
+        return False
+    return not _is_setting(spec_of(type(run)), name, getattr(run, name))
 
 
 def later_setting(run: object, name: str) -> Any:
-    """Return one of a run's settings in `LATER` in dsgd's sense."""
-    return LATER[name][0] if is_namesake(run, name) else getattr(run, name)
+    """Return a setting in dsgd's sense: its default, if the run's subclass uses the name for something else."""
+    if is_namesake(run, name):
+        return default_of(spec_of(type(run)).__dataclass_fields__[name])
+    return getattr(run, name)
 
 
 def keep_attributes(kind: type[Any]) -> None:
     """Drop the fields that would hide a new subclass's plain attributes and properties of the same names."""
-    own = LATER.keys() & vars(kind).keys()
+    own = settings_with(kind, "yields_name").keys() & vars(kind).keys()
     # The decorator `dataclass`, if it follows, collects the fields again by these annotations.
     kind.__annotations__ = kind.__annotations__ | dict.fromkeys(own - kind.__annotations__.keys(), ClassVar[Any])
     kind.__dataclass_fields__ = {name: one for name, one in kind.__dataclass_fields__.items() if name not in own}

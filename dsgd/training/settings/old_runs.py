@@ -1,10 +1,13 @@
-"""Refuse a field of an older subclass of `Run` whose name a later release needs for itself."""
+"""Complete a `Run` that an earlier release has pickled, and refuse an old subclass whose field clashes with a name."""
 
+from dataclasses import fields
 from typing import Any
 
 from dsgd.algorithms.traits import is_built_in
 from dsgd.errors import KnobError
+from dsgd.training.settings.named_network import on_graph
 from dsgd.training.settings.part_checks import in_words, is_part
+from dsgd.training.task import pretraining_for, with_rule
 
 # Fields and properties that 0.2.0 lacked, and that no subclass can keep for itself as those of run_subclasses.py.
 LATER_FIELDS = ("links", "network")
@@ -20,3 +23,16 @@ def check_own_fields(run: Any) -> None:
         if name in LATER_NAMES or not is_part(name, value):
             got = f"got {in_words(value)} in a field of the subclass {type(run).__name__}, whose name Run uses itself"
             raise KnobError(name, f"{got}; expected another name: rename the field")
+
+
+def restore_pickle(run: Any, state: dict[str, Any]) -> None:
+    """Give an unpickled run its state, and what its release lacked."""
+    for f in fields(run):
+        if f.name not in state and callable(f.default_factory):  # other defaults are attributes of the class
+            vars(run)[f.name] = f.default_factory()
+    vars(run).update(state)
+    vars(run)["network"] = on_graph(run.network, run.topology)  # dsgd 0.3 pickled it without the graph
+    is_old = not vars(run).pop("_has_sampling_rule", False)  # a pickle of dsgd 0.4 or earlier
+    if is_old and not run._has_shuffled_data():
+        vars(run)["task"] = with_rule(run.task, legacy=True)
+        vars(run)["pretraining"] = pretraining_for(run.task, run.pretraining)

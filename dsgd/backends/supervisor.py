@@ -23,7 +23,7 @@ from dsgd.backends.session import Session
 from dsgd.backends.transfer import ShardTraits, WorkerShards, send_state
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
 from dsgd.declarations import declared
-from dsgd.ensemble.gpu_errors import PLAIN, is_assertion
+from dsgd.ensemble.gpu_errors import PLAIN, gpu_error, is_assertion
 from dsgd.ensemble.state import with_tensors
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import Diverged, GpuError, UserError
@@ -524,8 +524,9 @@ def _raise_failure(outcomes: Sequence[Outcome | None], completed: Callable[[Resu
         raise Diverged(kinds["diverged"][1].sentence, kinds["diverged"][1].step)
     if failure := kinds.get("gpu_failed") or kinds.get("failed"):
         place, outcome = failure
-        kind = WorkerGpuError if outcome.kind == "gpu_failed" else BackendError
-        error = kind(f"place {place} failed: {outcome.sentence}")
+        message = f"place {place} failed: {outcome.sentence}"
+        of_gpu = outcome.kind == "gpu_failed"
+        error = gpu_error(WorkerGpuError, message, outcome.cause) if of_gpu else BackendError(message)
         if outcome.result and (trained := completed(outcome.result)).params:
             vars(error)["result"] = trained
         raise error

@@ -22,7 +22,7 @@ from dsgd.backends.devices import gpu_problem, gpus_of, load_torch
 from dsgd.backends.mixed_gpus import GpuModel, check_same_draws, model_of
 from dsgd.backends.transfer import state_template
 from dsgd.declarations import declared
-from dsgd.ensemble.gpu_errors import naming_gpu_errors
+from dsgd.ensemble.gpu_errors import naming_gpu_errors, torch_error
 from dsgd.ensemble.heap import WORTH_RELEASING, keep_freed_memory, release_freed_memory
 from dsgd.ensemble.params import shared_mask
 from dsgd.ensemble.resources import available
@@ -109,6 +109,7 @@ class Outcome:
     sentence: str = ""
     step: int = 0
     result: Result | None = None
+    cause: RuntimeError | None = None  # torch's error behind a failure of the GPU
 
 
 @dataclass(frozen=True)
@@ -343,7 +344,8 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
         sentence = " ".join([describe_error(error), *vars(error).get("__notes__", ())])
         trained = vars(error).get("result")  # of an error in the last measurement
         trained = _numbers_of(trained) if isinstance(trained, Result) else None
-        sitting.end(Outcome(kind, sentence, result=trained))
+        cause = torch_error(error) if kind == "gpu_failed" else None
+        sitting.end(Outcome(kind, sentence, result=trained, cause=cause))
 
 
 def _numbers_of(result: Result) -> Result:

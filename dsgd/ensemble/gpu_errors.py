@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
+from typing import Any
 
 from dsgd.ensemble.resources import ran_out
 from dsgd.errors import GpuError
@@ -26,19 +28,55 @@ PLAIN = "plain=true turns off all GPU fast paths"
 DOCTOR = "`dsgd doctor --gpu` tests the GPU"
 
 
-def cuda_message(error: BaseException | None) -> str:
-    """Return the line of CUDA's error that has caused this one; empty if there is none, or memory has run out."""
-    found = ""
+def _with_causes(error: BaseException | None) -> Iterator[BaseException]:
     seen = set()
     while error is not None and id(error) not in seen:
         seen.add(id(error))
-        if ran_out(error):
-            return ""
-        if isinstance(error, RuntimeError):
-            found = next(filter(OF_CUDA.search, str(error).splitlines()), found)
+        yield error
         replaced = error.__context__ if error.__suppress_context__ else None  # by `raise ... from None`
         error = error.__cause__ or replaced
+
+
+def cuda_message(error: BaseException | None) -> str:
+    """Return the line of CUDA's error that has caused this one; empty if there is none, or memory has run out."""
+    found = ""
+    for cause in _with_causes(error):
+        if ran_out(cause):
+            return ""
+        if isinstance(cause, RuntimeError):
+            found = next(filter(OF_CUDA.search, str(cause).splitlines()), found)
     return found
+
+
+def torch_error(error: BaseException | None) -> RuntimeError | None:
+    """Return a small copy of the error or cause that has a class of torch's, such as `torch.AcceleratorError`."""
+    for cause in _with_causes(error):
+        kind = type(cause)
+        # The compiler's errors have constructors of their own, which need more than a message.
+        if kind.__module__.partition(".")[0] == "torch" and kind.__init__ is RuntimeError.__init__:
+            copied: Any = kind(str(cause))
+            if hasattr(cause, "error_code"):
+                copied.error_code = cause.error_code
+            return copied
+    return None
+
+
+def gpu_error(kind: type[GpuError], message: str, cause: BaseException | None) -> GpuError:
+    """Create an error that handlers of `kind` catch, and also those of the class that torch has given its cause."""
+    original = torch_error(cause)
+    if original is None:
+        return kind(message)
+    error = _joint_class(kind, type(original))(message)  # type: ignore[arg-type]  # classes are hashable
+    vars(error).update(vars(original))
+    return error
+
+
+@cache
+def _joint_class(kind: type[GpuError], torch_class: type[RuntimeError]) -> type[GpuError]:
+    def reduce(error: GpuError) -> tuple[Any, ...]:  # pickle cannot find this class by its name
+        return gpu_error, (kind, str(error), torch_class()), vars(error)
+
+    return type(kind.__name__, (kind, torch_class), {"__module__": kind.__module__, "__reduce__": reduce})
 
 
 def is_fatal(error: BaseException) -> bool:
@@ -66,7 +104,7 @@ def naming_gpu_errors(plain: bool) -> Iterator[None]:
         parts = [message[:160], OF_DATA if ASSERTION in message else DOCTOR]
         if not plain:
             parts.append(PLAIN)
-        named = GpuError("; ".join(parts))
+        named = gpu_error(GpuError, "; ".join(parts), error)
         # An error of the last measurement carries the trained replicas, which only a usable GPU can hand over.
         if "result" in vars(error) and not is_fatal(error):
             vars(named)["result"] = vars(error)["result"]

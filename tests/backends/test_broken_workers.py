@@ -1,6 +1,7 @@
 """A broken worker or GPU costs a restart, and never the rest of a sweep. The errors of CUDA are imitated."""
 
 import os
+import pickle
 import signal
 from dataclasses import dataclass
 from pathlib import Path
@@ -8,6 +9,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
+import torch
 
 import dsgd
 from dsgd.backends import LocalBackend, ray_tasks
@@ -17,7 +19,7 @@ from dsgd.backends.ray_gpus import Arrival, BadGpus
 from dsgd.backends.recording import RecordedGroup
 from dsgd.backends.supervisor import BackendError, PlaceLost, supervise
 from dsgd.backends.worker import Rank
-from dsgd.ensemble.gpu_errors import cuda_message
+from dsgd.ensemble.gpu_errors import cuda_message, naming_gpu_errors, with_remark
 from dsgd.storage.run_folder import read_summary
 from dsgd.study.sweeps import StudyError
 from tests.helpers.commands import SMALL
@@ -26,6 +28,7 @@ from tests.helpers.local_ray import local_cluster
 
 ASSERTION = "CUDA error: device-side assert triggered"
 ECC = "CUDA error: uncorrectable ECC error encountered"
+ACCELERATOR_ERROR = getattr(torch, "AcceleratorError", RuntimeError)  # since torch 2.8
 PROCESS = {}  # the GPU of this process, and the error that has spoiled it
 
 
@@ -100,7 +103,7 @@ class Failing:
         if (snapshot.seed, snapshot.step) == (0, 3):
             for file in Path(self.folder).iterdir():
                 file.unlink()
-                raise RuntimeError(self.error)
+                raise ACCELERATOR_ERROR(self.error)
         return {"nothing": 0.0}
 
 
@@ -108,6 +111,39 @@ def test_an_error_whose_causes_form_a_cycle_is_recognized():
     outer, inner = ValueError("the model fails"), RuntimeError(ECC)
     outer.__cause__, inner.__cause__ = inner, outer
     assert cuda_message(outer) == ECC
+
+
+@pytest.mark.parametrize("kind", [RuntimeError, ACCELERATOR_ERROR, torch.linalg.LinAlgError])
+@pytest.mark.parametrize("wrapped", [False, True])
+def test_a_gpu_error_keeps_the_class_that_torch_gave_it(kind, wrapped):
+    original, outer = kind(ECC), ValueError("the model fails")
+    original.error_code, outer.__cause__ = 214, original
+    with pytest.raises(kind) as caught, naming_gpu_errors(False), naming_gpu_errors(False):
+        raise outer if wrapped else original
+    sent = pickle.loads(pickle.dumps(with_remark(caught.value, "go on")))
+    assert str(sent) == f"{caught.value}; go on"
+    assert type(sent) is type(caught.value)
+    assert isinstance(sent, dsgd.GpuError)
+    assert type(sent) is dsgd.GpuError if kind is RuntimeError else sent.error_code == 214
+
+
+@pytest.mark.parametrize("kind", [torch.OutOfMemoryError, ACCELERATOR_ERROR])
+def test_a_lack_of_memory_stays_torchs_error(kind):
+    with pytest.raises(kind) as caught, naming_gpu_errors(False):
+        raise kind("CUDA error: out of memory")
+    assert caught.type is kind
+
+
+@pytest.mark.slow
+def test_torchs_class_catches_the_gpu_error_of_a_folder_and_of_a_worker(small, tmp_path):
+    run = small(steps=5, metrics=[failing(tmp_path, 3, ASSERTION)])
+    with pytest.raises(ACCELERATOR_ERROR, match="checkpoint") as local:
+        dsgd.train(run, out=tmp_path / "run", checkpoint_every=2)
+    with pytest.raises(ACCELERATOR_ERROR) as remote:
+        supervise(Forked(), patient_terms(2), run)
+    assert isinstance(local.value, dsgd.GpuError)
+    assert isinstance(remote.value, dsgd.GpuError)
+    assert isinstance(remote.value, BackendError)
 
 
 def failing(tmp_path, times, error=ECC):

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
-from dsgd.ensemble.gpu_errors import PLAIN, is_fatal
+from dsgd.ensemble.gpu_errors import PLAIN, gpu_error, is_fatal
 from dsgd.ensemble.kernels.interface import Kernels
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.process_state import filtered_warnings
@@ -132,7 +132,7 @@ def cuda_graph(compute: Compute) -> Compute:
             results = compute()
     except Exception as error:
         said = str(error).partition("\n")[0]
-        raise CaptureError(f"the gradients failed as a CUDA graph ({said}); {PLAIN}") from error
+        raise gpu_error(CaptureError, f"the gradients failed as a CUDA graph ({said}); {PLAIN}", error) from error
 
     def replay() -> tuple[Tensor, ...]:
         graph.replay()

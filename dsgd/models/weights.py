@@ -31,9 +31,11 @@ def load_leaves(model: nn.Module, given: Mapping[str, Tensor], path: Path) -> No
     needed = trained(model)
     expected = {name: leaf for name, leaf in model.state_dict().items() if name in given or name in needed}
     if misfits := _misfits(expected, given):
+        has_replicas = any(given[name].dim() > leaf.dim() for name, leaf in expected.items() if name in given)
+        hint = ", or pretraining=saved for the replicas of a run" if has_replicas else ""
         raise InputError(
             f"{path}: got the weights of another model: {'; '.join(misfits)}; expected a file that "
-            "safetensors.torch.save_model wrote from a model of the same settings"
+            f"safetensors.torch.save_model wrote from a model of the same settings{hint}"
         )
     # The model may be on the meta device, where its parameters have no values.
     spoilt = [name for name, leaf in needed.items() if not given[name].to(leaf.dtype).isfinite().all()]
@@ -58,6 +60,10 @@ def read_state_dict(path: Path) -> dict[str, Tensor]:
     from safetensors import SafetensorError
     from safetensors.torch import load_file
 
+    if (path / "config.yaml").is_file():
+        raise InputError(
+            f"{path}: got a run's folder; expected a state dict, or pretraining=saved for that run's model"
+        )
     if not path.is_file():
         raise FileNotFoundError(f"{path}: no such file; expected a safetensors state dict, or leave weights out")
     if problem := torch_file_problem(path):

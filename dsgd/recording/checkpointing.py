@@ -8,7 +8,7 @@ import math
 import os
 import shutil
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from numbers import Real
@@ -51,6 +51,7 @@ Written = TypeVar("Written")
 Write = Callable[["Path"], Mapping[str, Any]] | None  # see `save`
 
 BUFFERS = "buffers"  # in the summary: their dtypes and shapes, which a training state lacks
+FINAL_STATE = "the final training state, which extending the run and restoring its files need"
 ON_FULL_DISK = ("continue", "stop")
 MOST_LAST = 2**28  # bytes; a run among many does not write a larger final state only to delete it
 
@@ -103,6 +104,7 @@ class FolderKeeper:
     last: int | None = None  # the step of `keep_last`, which is earlier than `steps` in a run that stops early
     has_replicas: bool = False  # `keep_last` has written them
     trained_names: Sequence[str] = ()  # of the parameters in the final state
+    lost: set[str] = field(default_factory=set)  # what the disk had no room for at the run's end
     forgets = True
 
     def __post_init__(self) -> None:
@@ -136,7 +138,7 @@ class FolderKeeper:
         Both are a precaution: if the disk refuses them, the run goes on. `finish` reports a result that does not fit.
         """
         self.last = world.step
-        with contextlib.suppress(Exception):
+        with contextlib.suppress(Exception), self.noting_loss(FINAL_STATE):
             write_leaves(self.folder.path / ENSEMBLE, params, self.folder.attackers)
             self.has_replicas = True
             self._save_last(world)
@@ -209,7 +211,10 @@ class FolderKeeper:
             flush_folder(path.parent)
             self.damaged = [found for found in self.damaged if found.name != written.name]
             self.upload()
-        except (NotKept, OSError, StorageError):
+        except (NotKept, OSError, StorageError) as error:
+            would_stay = world.ensemble.params.matrix.nbytes <= 1e6 * self.keeping.final_state_mb
+            if _number(error) in FULL and would_stay:
+                self.lost.add(FINAL_STATE)
             return None
         finally:
             shutil.rmtree(aside, ignore_errors=True)
@@ -233,12 +238,40 @@ class FolderKeeper:
             if error.errno not in FULL:
                 raise
             # The precautions must not take the room of the result, or of the checkpoint before them.
-            self._remove(most=0)
+            self._give_up_final_state()
             if not isinstance(params, SavedLeaves):  # else that file is the only copy
                 (path / ENSEMBLE).unlink(missing_ok=True)
             summary = self.fitted(lambda: self.folder.finish(params, traffic, **facts))
         self._remove(1e6 * self.keeping.final_state_mb)
+        if self.lost:
+            self.warn(f"warning: the disk is full, so {path} has its model but lacks {' and '.join(sorted(self.lost))}")
         return summary
+
+    def write_result(self, write: Callable[[], Written]) -> Written:
+        """Call `write` for a file that the run's models need. On a full disk it takes the final state's room."""
+        try:
+            return self.fitted(write)
+        except OSError as error:
+            if error.errno not in FULL:
+                raise
+        self._give_up_final_state()
+        return write()
+
+    @contextlib.contextmanager
+    def noting_loss(self, name: str) -> Iterator[None]:
+        """Note a name for the warning of `finish` if the block fails on a full disk."""
+        try:
+            yield
+        except OSError as error:
+            if error.errno in FULL:
+                self.lost.add(name)
+            raise
+
+    def _give_up_final_state(self) -> None:
+        self._remove(1e6 * self.keeping.final_state_mb)  # a larger one is no loss
+        if self.has_last:
+            self.lost.add(FINAL_STATE)
+        self._remove(most=0)
 
     def _remove(self, most: float) -> None:
         """Remove the final state if it has more than `most` bytes, and the other checkpoints of a run among many."""

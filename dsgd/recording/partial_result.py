@@ -11,14 +11,16 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.simplified_batch_norm import normalises
+from dsgd.ensemble.modules.tensors import trained
 from dsgd.errors import InputError, one_line
 from dsgd.metrics import METRICS, Metric, Values
 from dsgd.metrics.metric import MetricTraits
 from dsgd.recording.reopening import Reopened, reopen_run
 from dsgd.recording.saved_module import initial_module
-from dsgd.training.engine.evaluation.trained_model import trained_module, with_weights
+from dsgd.training.engine.evaluation.trained_model import check_replica, record_of, trained_module
 from dsgd.training.engine.result import Best, Result
 from dsgd.training.provenance.plugins import SETTINGS
+from dsgd.training.recipe.saved_weights import assign
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -65,12 +67,19 @@ class PartialResult(Result):
     def _module(self, leaves: Mapping[str, Tensor], replica: int | None, step: int) -> nn.Module:
         run = self._run_for(FOR_MODELS)
         if not self._known.missing.keys() & {"task", "loss"}:
-            return trained_module(run, leaves, replica, step)
-        module = initial_module(self.folder or self.path, self._known)
-        recalibrates = replica is None and run.running_statistics == "recalibrate"
-        if module is None or recalibrates or normalises(module) or "Python state" in str(self.check):
-            return trained_module(self._run_for(["task", "loss"]), leaves, replica, step)
-        return with_weights(module, run, leaves, replica, step)
+            return trained_module(run, leaves, replica, step, self.model_record)
+
+        check_replica(run, replica)
+        module = initial_module(self.folder or self.path, self._known, leaves.keys(), self.model_record)
+        if module is not None and not normalises(module) and "Python state" not in str(self.check):
+            parameters = [*trained(module)]
+            buffers = [name for name in leaves if name not in parameters]
+            record = self.model_record or record_of(run, parameters, buffers, step)
+            if replica is not None or not record.needs_data(step):
+                assign(module, record.tensors(leaves, step, replica))
+                module.eval()
+                return module
+        return trained_module(self._run_for(["task", "loss"]), leaves, replica, step, self.model_record)
 
     def _known_run(self) -> Run:
         return self._run_for(self._known.missing)

@@ -12,6 +12,7 @@ from dsgd.errors import UserError
 from dsgd.recording.checkpointing import BUFFERS
 from dsgd.recording.checkpoints import SHARDED, generations, open_state, path_of
 from dsgd.recording.display.console import say
+from dsgd.recording.final_model import RECORD_SHA256, restore_final_model
 from dsgd.recording.parameter_order import PARAMETER_NAMES
 from dsgd.recording.recorded import alone_in
 from dsgd.recording.twin_models import HAS_TWINS, twins_in
@@ -20,6 +21,7 @@ from dsgd.storage.input_hashes import input_copies
 from dsgd.storage.integrity import damaged_files, is_checkpoint
 from dsgd.storage.manifest import Damaged, manifest_of
 from dsgd.storage.mirror import mirror_of
+from dsgd.storage.model_record import MODEL_RECORD
 from dsgd.storage.node_file import NODES, write_node_data
 from dsgd.storage.run_folder import EVENTS, TRAFFIC, RunFolder, read_ensemble, read_summary
 from dsgd.storage.safe_yaml import read_file
@@ -44,7 +46,7 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
 
     Args:
         folder: The run's folder.
-        load_run: Returns the run. Only `nodes.npz` needs it.
+        load_run: Returns the run. Only `nodes.npz` and the model record need it.
 
     Returns:
         The results and inputs that were damaged or missing, restored or not.
@@ -60,6 +62,8 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
         expected.append(folder / NODES)
     if HAS_TWINS in summary:
         expected.append(folder / TWINS)
+    if RECORD_SHA256 in summary:
+        expected.append(folder / MODEL_RECORD)
     missing = [file for file in expected if not file.exists()]
     if not (folder / EVENTS).is_file():  # a study's runs.jsonl carries neither events nor arrays
         missing = []
@@ -94,6 +98,8 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
             leaves = twins_in(state_at(summary["steps"]))
             set_aside(file)
             write_leaves(file, leaves)
+        elif file.name == MODEL_RECORD:
+            restore_final_model(folder, load_run(), summary)
         elif file.name == NODES:
             _rewrite_nodes(folder, load_run(), summary)
         elif file.name == TRAFFIC and (traffic := state_at(summary["steps"]).traffic):
@@ -101,7 +107,8 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
         else:
             raise NoSource("no training state holds it")
 
-    for file in sorted([*damage, *missing], key=lambda file: file.name == NODES):  # which needs the replicas
+    # Two files come last, since they need the replicas.
+    for file in sorted([*damage, *missing], key=lambda file: file.name in (NODES, MODEL_RECORD)):
         if is_checkpoint(folder, file) or file in input_copies(folder):
             say(f"warning: {damage[file]}")
         else:

@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import numpy as np
 
 from dsgd.data import DataSet, Examples
-from dsgd.ensemble.modules.modes import start_training
 from dsgd.ensemble.modules.outline import differences, outline_of
 from dsgd.ensemble.modules.tensors import layout_of, saved_names, trained
 from dsgd.errors import ConfigError, one_line
 from dsgd.models.model import is_users
 from dsgd.recording.identity import recorded_identity
+from dsgd.storage.model_record import ModelRecord, read_model_record
 from dsgd.storage.run_folder import read_summary
-from dsgd.training.recipe.pretraining import Pretrained, Scratch
+from dsgd.training.engine.finished_module import Finished
+from dsgd.training.recipe.pretraining import Scratch
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -25,10 +26,10 @@ if TYPE_CHECKING:
     from dsgd.recording.reopening import Reopened
 
 
-def initial_module(path: Path, known: Reopened) -> nn.Module | None:
-    """Build the module as at the run's start, which gives the frozen weights. Return None if that needs the data."""
+def initial_module(path: Path, known: Reopened, saved: Collection[str], record: ModelRecord | None) -> nn.Module | None:
+    """Build the module for the `saved` tensors, with the run's frozen ones. Return None if that needs the data."""
     run = known.run
-    start = Scratch() if isinstance(run.pretraining, Pretrained) else run.pretraining
+    start = Finished(run, saved, record, shares=False)
     if "task" not in known.missing:
         return start.start(run.model, run.task.data.load(), run.seed)
 
@@ -49,10 +50,10 @@ def initial_module(path: Path, known: Reopened) -> nn.Module | None:
 
 def check_saved_weights(path: Path, known: Reopened, leaves: Mapping[str, Tensor]) -> None:
     """Raise ConfigError unless the user's model has the saved names and shapes. Warn of other differences."""
-    module = None if "model" in known.missing else initial_module(path, known)
+    record = read_model_record(path)
+    module = None if "model" in known.missing else initial_module(path, known, leaves.keys(), record)
     if module is None:
         return
-    start_training(module)
     layout = layout_of(dict(module.named_parameters()))
     shapes = dict(zip(layout.names, layout.shapes, strict=True))
     # A buffer may be None, or have another shape, until the first pass.
@@ -77,7 +78,7 @@ def check_saved_weights(path: Path, known: Reopened, leaves: Mapping[str, Tensor
         if found := differences(identity.outline, outline):
             got = f"a module that differs from the one that {path} has trained ({'; '.join(found[:3])})"
             warnings.warn(one_line(f"model: got {got}; build it as for the training"), stacklevel=1)
-    elif is_users(known.run.model) and (fixed := saved_names(module) - leaves.keys()):
+    elif not record and is_users(known.run.model) and (fixed := saved_names(module) - leaves.keys()):
         warnings.warn(
             f"model: {path} has no record of frozen tensors, such as {min(fixed)}; your module keeps its own",
             stacklevel=1,

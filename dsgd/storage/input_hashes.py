@@ -9,6 +9,8 @@ from pathlib import Path
 from dsgd.storage.files import json_in, write_atomically
 from dsgd.storage.inputs import FOLDER, Names, copy_into, copy_of, is_large
 from dsgd.storage.manifest import Damaged, file_digest
+from dsgd.storage.model_record import MODEL_RECORD, write_model_record
+from dsgd.storage.weight_files import folder_of, record_beside
 
 INPUT_HASHES = "inputs.json"
 
@@ -23,7 +25,19 @@ def copy_with_hashes(folder: Path, names: Names) -> None:
     if others != recorded:  # a kill must not leave a new copy with the old hash
         _write(folder, others)
     copy_into(folder, names)
+    copies += _copy_model_records(folder, names)
     _write(folder, others | {copy: file_digest(copy) for copy in copies})
+
+
+def _copy_model_records(folder: Path, names: Names) -> list[Path]:
+    """Put its model record beside each copy of a run's replicas, and return the new files."""
+    written = []
+    for file, name in names.items():
+        target = folder_of(copy_of(folder, name))
+        if target and not is_large(file) and (record := record_beside(Path(file))):
+            write_model_record(target, record)
+            written.append(target / MODEL_RECORD)
+    return written
 
 
 def input_copies(folder: Path) -> list[Path]:

@@ -1,4 +1,4 @@
-"""Copy the user's input files into the run's folder: graph, mixing matrix and weights.
+"""Copy the user's input files into the run's folder: those of `Run.inputs` that its configuration names.
 
     RUN/inputs/data/net.edgelist
 
@@ -23,7 +23,7 @@ FOLDER = "inputs"
 OF_A_RUN = ("config.yaml", "metrics.jsonl")  # the files that identify a run's folder
 MOST_BYTES = 64 * 2**20  # the largest file that is copied
 SHARED_BYTES = 2**20  # from this size on, the runs of a sweep share one copy
-ANY_ENDING = ("weights", "latency", "link_bandwidth", "nodes", "absent_in", "present_in")  # settings that name files
+ANY_ENDING = ("latency", "link_bandwidth", "nodes")  # the settings of a network that name files
 SPELLED = {"": "%", ".": "%2E", "..": "%2E%2E"}  # path components that cannot name anything inside a folder
 READ = {spelled: part for part, spelled in SPELLED.items()}
 
@@ -32,7 +32,7 @@ Names = Mapping[str, str]
 
 def placed(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
     """Return the configuration from the file `path`; in a run's folder, with the paths of the folder's copies."""
-    if path.name != OF_A_RUN[0] or not _is_run(path.parent):
+    if path.name != OF_A_RUN[0] or not is_run(path.parent):
         return dict(config)
 
     def found(name: str) -> str:
@@ -103,17 +103,18 @@ def _given(text: str) -> str:
     """Return the name that the user gave to the file whose copy is `text`; `text` itself if it is no copy."""
     parts = text.replace(os.sep, "/").split("/")
     for place, part in enumerate(parts):
-        if part == FOLDER and _is_run(Path("/".join(parts[:place]))):
+        if part == FOLDER and is_run(Path("/".join(parts[:place]))):
             return "/".join(READ.get(inside, unquote(inside)) for inside in parts[place + 1 :])
     return text
 
 
-def _is_run(folder: Path) -> bool:
+def is_run(folder: Path) -> bool:
+    """Return True for the folder of a run."""
     return all((folder / name).is_file() for name in OF_A_RUN)
 
 
 def _changed(config: Mapping[str, Any], change: Callable[[str], str]) -> dict[str, Any]:
-    """Apply `change` to each text in a configuration that can name a file; the run's name cannot."""
+    """Apply `change` to each text in a configuration except the names of the run and of its parts."""
     from topologies.formats.files import is_file_name  # loads scipy and networkx, which reading results does not need
 
     def within(value: Any, key: str) -> Any:
@@ -121,6 +122,8 @@ def _changed(config: Mapping[str, Any], change: Callable[[str], str]) -> dict[st
             return {name: within(item, name) for name, item in value.items()}
         if isinstance(value, list | tuple):
             return [within(item, key) for item in value]
-        return change(value) if isinstance(value, str) and (key in ANY_ENDING or is_file_name(value)) else value
+        if not isinstance(value, str) or (key == "name" and not is_file_name(value)):  # a graph's name may be a file
+            return value
+        return change(value)
 
     return {key: value if key == "name" else within(value, key) for key, value in config.items()}

@@ -10,6 +10,7 @@ from dsgd.storage.hashes import check_hash, damaged
 from dsgd.storage.input_hashes import check_copy, input_copies
 from dsgd.storage.inputs import FOLDER as INPUTS
 from dsgd.storage.manifest import Damaged, check_files, manifest_of
+from dsgd.storage.model_record import MODEL_RECORD
 from dsgd.storage.node_file import NODES, read_node_data
 from dsgd.storage.run_folder import TRAFFIC, is_finished, read_summary
 from dsgd.storage.run_index import TUNING
@@ -30,7 +31,7 @@ def finished_runs(folder: Path) -> Iterator[Path]:
 
 def damaged_files(run: Path) -> dict[Path, str]:
     """Return the damaged array files and checkpoints of a run, each with a message that has the remedy."""
-    files = [run / name for name in (ENSEMBLE, BEST, TWINS, NODES, TRAFFIC)]
+    files = [run / name for name in (ENSEMBLE, BEST, TWINS, MODEL_RECORD, NODES, TRAFFIC)]
     files += [snapshot_path(run, step) for step in snapshot_steps(run)]
     checkpoints = [path for path in sorted(run.glob(f"{CHECKPOINTS}/ckpt-*")) if not path.suffix]
     paths = [*filter(Path.is_file, files), *input_copies(run), *checkpoints]

@@ -102,14 +102,23 @@ def read_leaves(path: Path, verify: bool = True) -> dict[str, Tensor]:
         ) from None
 
 
-def read_honest_leaves(path: Path) -> dict[str, Tensor]:
-    """Read the same without the rows that the file names as attackers."""
+def read_metadata(path: Path) -> dict[str, str]:
+    """Read the metadata of a valid safetensors file."""
     from safetensors import safe_open
 
-    leaves = read_leaves(path)
     with safe_open(str(path), "np") as file:
-        noted = (file.metadata() or {}).get(ATTACKERS, "")
-    if not (attackers := {*map(int, re.findall(r"\d{1,9}", noted))}):
+        return file.metadata() or {}
+
+
+def attackers_in(path: Path) -> list[int]:
+    """Return the rows that a file of replicas names as attackers."""
+    return [*map(int, re.findall(r"\d{1,9}", read_metadata(path).get(ATTACKERS, "")))]
+
+
+def read_honest_leaves(path: Path) -> dict[str, Tensor]:
+    """Read the tensors (n, ...) of a file without the rows of its attackers."""
+    leaves = read_leaves(path)
+    if not (attackers := {*attackers_in(path)}):
         return leaves
     return {
         name: leaf[[row for row in range(len(leaf)) if row not in attackers]] if leaf.dim() else leaf

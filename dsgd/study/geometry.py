@@ -270,7 +270,7 @@ def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mappi
             raise InputError(f"{error}. This function takes the same keyword arguments") from None
 
         def replicas() -> tuple[Run, Snapshot]:
-            return run, finished_snapshot(run, result.params, result._steps(), device)
+            return run, finished_snapshot(run, result.params, result._steps(), device, result.model_record)
 
         return FinishedRun(label, replicas, twin_params, twin_names(run.twins), result.folder)
 

@@ -157,7 +157,7 @@ def test_train_restores(small, tmp_path, settings):
     run = small(**settings)
     dsgd.train(run, out=tmp_path)
     before = contents(tmp_path)
-    for name in ("ensemble.safetensors", "nodes.npz", "traffic.json"):
+    for name in ("ensemble.safetensors", "nodes.npz", "traffic.json", "model_record.safetensors"):
         flip(tmp_path / name)
     dsgd.train(run, out=tmp_path, resume=True)
     assert contents(tmp_path) == before

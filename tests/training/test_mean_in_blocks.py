@@ -6,7 +6,8 @@ import pytest
 import torch
 
 import dsgd
-from dsgd.training.engine.evaluation.trained_model import COLUMNS, recalibrated, saved_snapshot, without_lost
+from dsgd.storage.model_record import COLUMNS
+from dsgd.training.engine.evaluation.trained_model import recalibrated, saved_snapshot, without_lost
 from tests.helpers.allocations import bytes_of_tensors
 
 NORMED = {"name": "mlp", "widths": [301, 299], "norm": "batch"}  # three blocks, which begin and end inside tensors

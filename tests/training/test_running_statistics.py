@@ -18,7 +18,6 @@ from dsgd.metrics import Accuracy
 from dsgd.metrics.accuracy import evaluate
 from dsgd.models import Mlp, ResNet8
 from dsgd.training.engine.evaluation.measuring import whole_snapshot
-from dsgd.training.engine.evaluation.trained_model import with_weights
 from dsgd.training.engine.simulation import Simulation
 from topologies import Static, Topology
 
@@ -199,5 +198,3 @@ def test_with_first_the_averaged_model_has_the_first_replicas_statistics(backend
         assert not statistics_of(averaged).equal(statistics_of(source.model(1)))
         loss = nn.functional.cross_entropy(averaged(torch.tensor(test.x).double()), torch.tensor(test.y))
         assert loss.item() == pytest.approx(result.history[-1]["test_loss_mean_model"], rel=1e-10)
-    without_data = with_weights(NORMALISED.build((1, 8, 8), 10), run, result.params, None, run.steps)
-    torch.testing.assert_close(without_data.state_dict(), averaged.state_dict())

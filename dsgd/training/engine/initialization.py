@@ -20,11 +20,13 @@ from dsgd.errors import KnobError
 from dsgd.gossip.shared_part import check_patterns
 from dsgd.models.own import kept_by, sharing
 from dsgd.training import modifiers
-from dsgd.training.recipe.pretraining import Pretrained, Pretraining, Saved, Scratch
+from dsgd.training.engine.finished_module import Finished
+from dsgd.training.recipe.pretraining import Pretrained, Pretraining, Saved, Scratch, start_module
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import check_fit
 from dsgd.training.validation.module_check import checked, in_type, proposed_for, real_module
 from dsgd.training.validation.repeated_builds import build_and_compare
+from dsgd.training.validation.warm_start import keep_local_parameters
 
 if TYPE_CHECKING:
     import torch
@@ -47,14 +49,14 @@ def start_network(
     # A check writes to the tensors that it shares, and puts them back. No other thread may read them meanwhile.
     with PROCESS_STATE if kept else nullcontext():
         if type(start) is not Scratch:
-            module = start.start(run.model, data, run.seed)
+            module = start_module(start, run.model, data, run.seed, run.dtype)
         elif instead is None:
             module = build_and_compare(run, data, start)
         else:
             module = start.start(sharing(run.model), data, run.seed)
         module = in_type(module.to(device), dtype)
         left = start_training(module)
-        if kept and type(start) in (Pretrained, Saved):
+        if kept and type(start) in (Pretrained, Saved, Finished):
             kept.share_with(module)
         size = sum(tensor.numel() * tensor.element_size() for tensor in tensors_of(module).values())
         release_freed_memory(size)  # of an earlier run
@@ -87,13 +89,15 @@ def starts(run: Run, network: Network, replicas: Sequence[int], dtype: torch.dty
     if run.starts == "own":
         for i, replica in enumerate(replicas):
             matrix[i : i + 1], buffers[i : i + 1] = _own_start(run, network, replica, row)
+    elif run.starts == "same":
+        keep_local_parameters(run, network, replicas, matrix, buffers)
     return matrix, buffers
 
 
 def _own_start(run: Run, network: Network, replica: int, like: Tensor) -> tuple[Tensor, Tensor]:
     """Return the parameters (1, d) and buffers (1, numbers) that a replica draws for itself."""
     # On the CPU, so that all devices get the same
-    own = run.pretraining.start(run.model, run.task.data.load(), run.seed, replica)
+    own = start_module(run.pretraining, run.model, run.task.data.load(), run.seed, run.dtype, replica)
     start_training(own)
     _check_architecture(own, network)
     return start_row(replace(network, module=own.to(like.device)), like.dtype)

@@ -20,6 +20,7 @@ from dsgd.glossary import attribute_hint
 from dsgd.metrics import Equivalence, Explained, Metric, Values
 from dsgd.quantities import FULL_EPSILON, OWN_TEST_COLUMNS, RESULT_COLUMNS, main_columns
 from dsgd.storage.files import json_in
+from dsgd.storage.model_record import ModelRecord
 from dsgd.storage.node_file import read_node_data
 from dsgd.targets import SECONDS, Arrival, target_of
 from dsgd.training.engine.evaluation.finished_run import current_device, measure_saved, probe_saved
@@ -56,16 +57,18 @@ class Best:
             `Result.full_length_epsilon`.
         params: The replicas' parameters and changing buffers by name, tensors (n, ...) on the CPU.
         run: The run; None if it is unknown.
+        model_record: That of the result.
     """
 
     step: int
     row: Values
     params: dict[str, Tensor]
     run: Run | None = None
+    model_record: ModelRecord | None = field(default=None, compare=False)
 
     def model(self, replica: int | None = None) -> nn.Module:
         """Return the model of this step as a torch module in evaluation mode: a replica, or by default their mean."""
-        return trained_module(_known(self.run), self.params, replica, self.step)
+        return trained_module(_known(self.run), self.params, replica, self.step, self.model_record)
 
     def __repr__(self) -> str:
         criterion = criterion_of(self.run.keep_best) if self.run else None
@@ -106,6 +109,7 @@ class Result:
             folder of dsgd 0.4 or earlier.
         twin_params: The twins' parameters (1, ...) on the CPU, named `TWIN/params/NAME`, and their flattened buffers
             `TWIN/statistics`. Empty for a folder of dsgd 0.4 or earlier.
+        model_record: The small frozen tensors, and all else that `model` needs beside `params`; None if it is unknown.
     """
 
     params: dict[str, Tensor]
@@ -126,6 +130,7 @@ class Result:
     stopped_early: str = ""
     execution: str = ""
     twin_params: dict[str, Tensor] = field(default_factory=dict)
+    model_record: ModelRecord | None = field(default=None, compare=False)
 
     if not TYPE_CHECKING:
 
@@ -144,7 +149,7 @@ class Result:
         if self.best_step is None:
             return None
         row = next((row for row in self.history if row["step"] == self.best_step), {})
-        return Best(self.best_step, row, self.best_params, self.run)
+        return Best(self.best_step, row, self.best_params, self.run, self.model_record)
 
     @property
     def full_length_epsilon(self) -> float | None:
@@ -176,7 +181,7 @@ class Result:
         Args:
             replica: The number of a replica, from 0 on; by default the mean of all honest replicas.
         """
-        return trained_module(self._known_run(), self.params, replica, self._steps())
+        return trained_module(self._known_run(), self.params, replica, self._steps(), self.model_record)
 
     @cached_property
     def nodes(self) -> Nodes:
@@ -251,7 +256,9 @@ class Result:
         >>> result.measure("curvature", examples=32, probes=0)["lambda_max"] > 0
         True
         """
-        return measure_saved(self._on_its_data(), self.params, self._steps(), metric, parameters, device)
+        return measure_saved(
+            self._on_its_data(), self.params, self._steps(), metric, parameters, device, self.model_record
+        )
 
     def probe(
         self,
@@ -291,7 +298,7 @@ class Result:
         run, at = self._on_its_data(), self._steps() if shrink else None
         metric = Explained(examples, draws, own_shards, smooth=smooth, shrink_at=at)
         scaled = Equivalence(examples, pairs, own_shards) if orders else None
-        snapshot = finished_snapshot(run, self.params, self._steps(), device)
+        snapshot = finished_snapshot(run, self.params, self._steps(), device, self.model_record)
         with current_device(snapshot):
             return probe_saved(run, snapshot, metric, scaled, progress)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 from dsgd.algorithms.outer_step import Slowmo
 from dsgd.algorithms.traits import is_built_in
@@ -17,10 +18,13 @@ from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import ModelTraits, is_users
 from dsgd.models.sim_bn import SimBn
+from dsgd.storage.weight_files import read_weight_file
 from dsgd.training.provenance.old_tables import misread_by_0_4, reads_differently
 from dsgd.training.recipe.learning_rates import Constant
+from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.run import Run
 from dsgd.training.validation.module_check import replaces_loss
+from dsgd.training.validation.warm_start import staying_local
 from topologies import Mean
 from topologies.schedules import gossips
 
@@ -29,6 +33,7 @@ LABELS_SHIFTED, MASK_GIVEN = "labels that are the input tokens are shifted", "a 
 LOCAL_STABILITY = "local parameters have no stability prediction"
 FLOAT64_DATA = "float64 runs keep float64 data"
 OWN_LOSS = "a model's own loss is the judge"
+WARM_START = "a warm start takes the saved run's model"
 FAULTS = {  # what earlier releases did, for the user, by the row of `corrections`
     "own algorithms are trained alone": "an algorithm of your own could take shortcuts that do not hold for it",
     "bytes are those sent": "bytes_sent did not count what is sent",
@@ -43,15 +48,23 @@ FAULTS = {  # what earlier releases did, for the user, by the row of `correction
     LOCAL_STABILITY: "stability_edge predicted a limit as if local parameters were mixed",
     FLOAT64_DATA: "dtype=float64 rounded the data to float32",
     OWN_LOSS: "the model trained on another loss than its own",
+    WARM_START: "pretraining=saved began from the plain mean of the replicas, which was not the saved run's model",
 }
 # The rows of `corrections` that each release lacks.
-LACKING = {"0.1": FAULTS.keys(), "0.2": FAULTS.keys(), "0.3": {LOCAL_STABILITY, FLOAT64_DATA, OWN_LOSS}}
+LACKING = {
+    "0.1": FAULTS.keys(),
+    "0.2": FAULTS.keys(),
+    "0.3": {LOCAL_STABILITY, FLOAT64_DATA, OWN_LOSS, WARM_START},
+    "0.4": {WARM_START},
+    "0.5": {WARM_START},
+}
 
 
 def faults(run: Run, release: str) -> dict[str, str]:
     """Return what a release, such as 0.2.0, did wrongly in runs of this kind, by the name of each correction."""
     lacking = LACKING.get(".".join(release.split(".")[:2]))
-    return {name: FAULTS[name] for name in corrections(run) if name in lacking} if lacking else {}
+    rows = _of_warm_start(run) if lacking == {WARM_START} else corrections(run)  # the others load data and modules
+    return {name: FAULTS[name] for name in rows if name in lacking} if lacking else {}
 
 
 def corrections(run: Run) -> Iterator[str]:
@@ -94,3 +107,18 @@ def corrections(run: Run) -> Iterator[str]:
         yield "units in headers are read"
     if run.network_decides and reads_differently(run.network, run.topology):
         yield "nodes are matched by name"  # not in FAULTS: old_tables.py warns whenever such a folder is read
+    yield from _of_warm_start(run)
+
+
+def _of_warm_start(run: Run) -> Iterator[str]:
+    """Yield what decides a warm start beside the bytes of its file, which are all that dsgd 0.5 read."""
+    if not isinstance(run.pretraining, Saved):
+        return
+    try:
+        file = read_weight_file(Path(run.pretraining.path), verify=False)
+    except (OSError, ValueError):  # the start itself reports it
+        return
+    if not file.record.inferred:
+        yield f"the saved model is {file.digest()}"
+    elif run.starts == "same" and (staying_local(run, file) or not file.is_plain_mean()):
+        yield WARM_START

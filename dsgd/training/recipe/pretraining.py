@@ -17,6 +17,8 @@ from dsgd.ensemble.kernels import trained
 from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.ensemble.kernels.criteria import IGNORED, losses_of, token_weights
 from dsgd.ensemble.kernels.draws import drawing
+from dsgd.ensemble.modules.modes import start_training
+from dsgd.ensemble.modules.tensors import differ, in_float64, saved_names, tensors_of
 from dsgd.ensemble.rng import Key, stream_key
 from dsgd.ensemble.threads import torch_threads
 from dsgd.ensemble.torch_files import torch_file_problem
@@ -24,8 +26,9 @@ from dsgd.errors import KnobError, bad_value, check_least
 from dsgd.models import Model
 from dsgd.models.own import sharing
 from dsgd.models.weights import load_leaves, with_tied_names
-from dsgd.storage.files import json_in
-from dsgd.storage.snapshots import ENSEMBLE, FOLDER, read_honest_leaves, read_leaves, snapshot_path
+from dsgd.storage.snapshots import ENSEMBLE, snapshot_path
+from dsgd.storage.weight_files import WeightFile, read_weight_file, summary_beside
+from dsgd.training.recipe.saved_weights import frozen_tensors, inferred_state, recorded_state
 from dsgd.training.task import module_for
 
 if TYPE_CHECKING:
@@ -164,9 +167,10 @@ def _trained(start: _Start) -> dict[str, Tensor]:
 class Saved:
     """Initial weights from a finished run, or from a state dict in a safetensors file.
 
-    All replicas start from the mean of that run's honest ones, or with `starts=own` each from that with its number.
+    All replicas start from that run's `result.model()`, which is its last model also with `keep_best`. Parameters
+    that are local in both runs stay with their node. With `starts=own`, replica j starts from `result.model(j)`.
 
-    - `path`: the run's folder, or the file
+    - `path`: the run's folder, its `best.safetensors`, or the file of a state dict
     - `step`: take the run's snapshot after so many steps instead of its final replicas
     """
 
@@ -191,42 +195,64 @@ class Saved:
 
     def data_sha256(self) -> str:
         """Return the hash of the data on which the weights were trained; empty outside a finished run's folder."""
-        folder = Path(self.path).resolve().parent
-        if folder.name == FOLDER:
-            folder = folder.parent
-        try:
-            return str(json_in(folder / "summary.json").get("data_sha256") or "")
-        except (OSError, ValueError):
-            return ""
+        return str(summary_beside(Path(self.path)).get("data_sha256") or "")
 
     def start(self, model: Model, data: DataSet, seed: int, *whose: Key) -> nn.Module:
-        """Return the model with the saved weights: the mean, or those of a replica."""
-        module, other = Scratch().start(model, data, seed), Scratch().start(sharing(model), data, seed + 1)
+        """Return the model with the saved weights: the averaged model, or a replica."""
+        return self._start(model, data, seed, int(whose[0]) if whose else None, float64=False)
+
+    def _start(self, model: Model, data: DataSet, seed: int, replica: int | None, float64: bool) -> nn.Module:
+        module = Scratch().start(model, data, seed)
+        random = _random_tensors(module, Scratch().start(sharing(model), data, seed + 1))
         # Every run first builds the common start, which checks the hash once for all replicas.
-        leaves = read_leaves(Path(self.path), verify=False) if whose else read_honest_leaves(Path(self.path))
-        own, drawn = module.state_dict(), other.state_dict()
-        if any(name in own and leaf.dim() == own[name].dim() + 1 for name, leaf in leaves.items()):
-            leaves = {name: _of_run(leaf, self.path, *whose) for name, leaf in leaves.items()}
-        leaves = with_tied_names(module, leaves)
-        tied = {*own} - {name for name, _ in (*module.named_parameters(), *module.named_buffers())}
-        for name in own.keys() - leaves.keys() - tied - trained(module).keys():
-            if not own[name].equal(drawn[name]):
-                wanted = "a state dict with it, such as safetensors.torch.save_model(result.model(), FILE)"
-                raise KnobError(
-                    "path", f"got {self.path} without {name}, which training leaves random; expected {wanted}"
-                )
-        load_leaves(module, leaves, Path(self.path))
+        file = read_weight_file(Path(self.path), verify=replica is None)
+
+        state = file.leaves
+        if file.has_replicas(tensors_of(module)):
+            if replica is not None and replica >= file.n:
+                wanted = f"more than {replica}, or starts=same"
+                raise KnobError("path", f"got {self.path} with {file.n} replicas; expected {wanted}")
+            state = _state_of_run(module, file, replica, random, float64)
+
+        if missing := random - with_tied_names(module, state).keys():
+            wanted = "a state dict with it, such as safetensors.torch.save_model(result.model(), FILE)"
+            got = f"{self.path} without {min(missing)}, which training leaves random"
+            raise KnobError("path", f"got {got}; expected {wanted}")
+        load_leaves(module, state, file.path)
         return module
 
 
-def _of_run(leaf: Tensor, path: str, *whose: Key) -> Tensor:
-    """Return one replica's tensor out of (n, ...), or the mean over all."""
-    if not whose:
-        return leaf.mean(dim=0) if leaf.is_floating_point() else leaf[0]
-    replica = int(whose[0])
-    if replica >= len(leaf):
-        raise KnobError("path", f"got {path} with {len(leaf)} replicas; expected more than {replica}, or starts=same")
-    return leaf[replica]
+def _random_tensors(module: nn.Module, other: nn.Module) -> set[str]:
+    """Return the frozen tensors in which two builds of a model differ."""
+    drawn = tensors_of(other)
+    return {name for name, tensor in frozen_tensors(module, trained(module)).items() if differ(tensor, drawn[name])}
+
+
+def _state_of_run(
+    module: nn.Module, file: WeightFile, replica: int | None, random: set[str], float64: bool
+) -> dict[str, Tensor]:
+    """Prepare a new module for a run's model, and return that model as a state dict."""
+    start_training(module)  # which may do work, and the run has saved its tensors in this mode
+    if file.record.inferred:
+        state = inferred_state(module, file, replica, {*random, *trained(module)})
+    else:
+        state = recorded_state(in_float64(module) if float64 else module, file, replica)
+
+    # Training may have created a buffer, or have changed one that no state dict has.
+    persistent = saved_names(module)
+    for path, layer in module.named_modules():
+        for attribute in layer._buffers:
+            name = f"{path}.{attribute}".lstrip(".")
+            if name in state and name not in persistent:
+                setattr(layer, attribute, state.pop(name).clone())
+    return state
+
+
+def start_module(start: Pretraining, model: Model, data: DataSet, seed: int, dtype: str, *whose: int) -> nn.Module:
+    """Return the initial module of a run of this dtype. Saved weights in float64 do not pass through float32."""
+    if type(start) is Saved:
+        return start._start(model, data, seed, whose[0] if whose else None, dtype == "float64")
+    return start.start(model, data, seed, *whose)
 
 
 PRETRAININGS: dict[str, type[Pretraining]] = {"scratch": Scratch, "pretrained": Pretrained, "saved": Saved}

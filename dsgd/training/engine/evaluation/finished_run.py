@@ -15,6 +15,7 @@ from dsgd.metrics.consensus import equal_up_to_rounding
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.numerics.equivalence.gradient_comparison import gradients_of_orders, measure
 from dsgd.metrics.numerics.training_loss import Tick
+from dsgd.storage.model_record import ModelRecord
 from dsgd.training import modifiers
 from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.evaluation.measuring import columns_of
@@ -39,6 +40,7 @@ def measure_saved(
     given: str | Metric,
     parameters: Mapping[str, Any],
     device: str | torch.device | None = None,
+    record: ModelRecord | None = None,
 ) -> Values:
     """Return the columns of a metric, or of the one with this name and these parameters, at the final replicas."""
     metric: Metric
@@ -63,7 +65,7 @@ def measure_saved(
             f"metric: got {name_of(metric)}, which needs {lacking}; expected one that needs only the replicas, which "
             "are all that a result keeps: add it to the run's metrics, and train again"
         )
-    snapshot = finished_snapshot(run, leaves, step, device)
+    snapshot = finished_snapshot(run, leaves, step, device, record)
     if traits.check:
         traits.check(run.task.data.load(), snapshot.network.module)
     if traits.reads_rule:

@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from itertools import pairwise
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.ensemble.modules.state import ModuleState
-from dsgd.ensemble.modules.tensors import from_real, tensors_of
 from dsgd.ensemble.params import Params, finite
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import InputError, bad_value
 from dsgd.metrics.metric import RECALIBRATION, Snapshot
+from dsgd.storage.model_record import ModelRecord
 from dsgd.training import modifiers
 from dsgd.training.engine.evaluation.local_test_sets import own_examples
+from dsgd.training.engine.finished_module import Finished
 from dsgd.training.engine.initialization import start_network, start_row
 from dsgd.training.feed import split_on
-from dsgd.training.recipe.pretraining import Pretrained, Scratch
+from dsgd.training.recipe.saved_weights import frozen_tensors, split_by_size
 from dsgd.training.spec import is_baseline
 from dsgd.training.task import assumed_order
 from dsgd.training.validation.fit import sampler_of
-from dsgd.training.validation.module_check import check_keeps_state, in_type
+from dsgd.training.validation.module_check import check_keeps_state
 
 if TYPE_CHECKING:
     import torch
@@ -32,15 +32,18 @@ if TYPE_CHECKING:
     from dsgd.data import DataSet
     from dsgd.training.run import Run
 
-COLUMNS = 2**15  # of all replicas that are averaged at a time
-
 
 def saved_snapshot(
-    run: Run, leaves: Mapping[str, Tensor], step: int, device: str | torch.device | None = None
+    run: Run,
+    leaves: Mapping[str, Tensor],
+    step: int,
+    device: str | torch.device | None = None,
+    record: ModelRecord | None = None,
 ) -> Snapshot:
     """Return the replicas whose parameters and buffers are `leaves` (n, ...), for metrics.
 
     The snapshot is on `device`; by default on that of `leaves`, unless the module needs a GPU.
+    The frozen tensors are those of the run's `record`, and without one those of its initial weights.
     Without buffers, as dsgd 0.1 saved them, the snapshot has no running statistics.
 
     Raises:
@@ -54,7 +57,7 @@ def saved_snapshot(
     except (AssertionError, ImportError, RuntimeError, TypeError) as error:  # torch has one for each kind of device
         reason = str(error).partition("\n")[0]
         raise bad_value("device", device, f"cpu, or a GPU that torch can use, such as cuda:0 ({reason})") from None
-    network = _network(run, data, asked or _device_of(leaves), step)
+    network = _network(run, data, asked or _device_of(leaves), step, Finished(run, leaves.keys(), record))
     device = next(network.module.parameters()).device
     if asked not in (None, device):
         raise bad_value("device", str(asked), f"{device}, where the module keeps tensors or state that cannot be moved")
@@ -100,10 +103,14 @@ def saved_snapshot(
 
 
 def finished_snapshot(
-    run: Run, leaves: Mapping[str, Tensor], step: int, device: str | torch.device | None = None
+    run: Run,
+    leaves: Mapping[str, Tensor],
+    step: int,
+    device: str | torch.device | None = None,
+    record: ModelRecord | None = None,
 ) -> Snapshot:
     """Return the final replicas as the run's last measurement saw them, but without twins."""
-    return without_lost(run, recalibrated(saved_snapshot(run, leaves, step, device))[0])
+    return without_lost(run, recalibrated(saved_snapshot(run, leaves, step, device, record))[0])
 
 
 def _device_of(leaves: Mapping[str, Tensor]) -> torch.device:
@@ -112,15 +119,13 @@ def _device_of(leaves: Mapping[str, Tensor]) -> torch.device:
     return next((leaf.device for leaf in leaves.values()), torch.device("cpu"))
 
 
-def _network(run: Run, data: DataSet, device: torch.device, step: int) -> Network:
+def _network(run: Run, data: DataSet, device: torch.device, step: int, start: Finished) -> Network:
     """Return the network for the replicas after `step` steps, on `device` if the module works there."""
     import torch
 
     # Only the network that trained the run in this process has the replicas' state in Python.
     if (trained := run.checks.trained) and trained.real and trained.real.steps == step:
         return trained
-    # Only frozen weights are kept of the start, and pretraining would take long.
-    start = Scratch() if isinstance(run.pretraining, Pretrained) else run.pretraining
     dtype = getattr(torch, run.dtype)
     try:
         network = start_network(run, data, dtype, device, start)
@@ -133,16 +138,23 @@ def _network(run: Run, data: DataSet, device: torch.device, step: int) -> Networ
     return network
 
 
-def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None, step: int | None = None) -> nn.Module:
+def trained_module(
+    run: Run,
+    leaves: Mapping[str, Tensor],
+    replica: int | None,
+    step: int | None = None,
+    record: ModelRecord | None = None,
+) -> nn.Module:
     """Return the mean model, or a replica, as a module in evaluation mode: the one whose accuracy a run reports.
 
     `leaves` are those after `step` steps, by default the last. The module is on their device.
     """
-    _check_replica(run, replica)
+    check_replica(run, replica)
+    step = run.steps if step is None else step
     # The leaves may be mapped from a file that is larger than the memory, so the snapshot gets one row.
     first = replica or 0
     one = {name: leaf[first : first + 1] for name, leaf in leaves.items()}
-    snapshot = replace(saved_snapshot(run, one, run.steps if step is None else step), replicas=(first,))
+    snapshot = replace(saved_snapshot(run, one, step, record=record), replicas=(first,))
     if replica is not None:
         row = recalibrated(snapshot)[0].judged().replicas.matrix[0]
     else:
@@ -157,58 +169,49 @@ def trained_module(run: Run, leaves: Mapping[str, Tensor], replica: int | None, 
     return module
 
 
-def with_weights(
-    module: nn.Module, run: Run, leaves: Mapping[str, Tensor], replica: int | None, step: int
-) -> nn.Module:
-    """Load the mean model, or a replica, into a new module. Unlike `trained_module`, this needs no data."""
-    import torch
-
-    _check_replica(run, replica)
-    parameters = [leaves[name] for name, _ in module.named_parameters() if name in leaves]
-    rows = _averaged_replicas(run, parameters, step) if replica is None else [replica]
-    for name, tensor in tensors_of(in_type(module, getattr(torch, run.dtype))).items():
-        if name in leaves:
-            of_first = run.running_statistics == "first" and not tensor.requires_grad
-            averaged = rows[:1] if of_first else rows
-            total = sum(leaves[name][j].double() for j in averaged)  # all rows together may not fit into memory
-            tensor.data = from_real(cast("Tensor", total) / len(averaged), tensor.dtype).to(tensor.device)
-    module.eval()
-    return module
-
-
-def _check_replica(run: Run, replica: int | None) -> None:
+def check_replica(run: Run, replica: int | None) -> None:
+    """Raise InputError unless the run has this replica."""
     if replica is not None and not 0 <= replica < run.n:
         raise InputError(f"replica: got {replica}; expected a number from 0 to {run.n - 1}")
 
 
-def _averaged_replicas(run: Run, parameters: Sequence[Tensor], step: int) -> list[int]:
-    counted = modifiers.counted(run, step)
-    kept = [j for j in range(len(parameters[0])) if counted is None or counted[j]]
-    if run.not_finite == "quarantine":
-        return [j for j in kept if all(leaf[j].isfinite().all() for leaf in parameters)]
-    return kept
+def record_of(run: Run, parameters: Sequence[str], buffers: Sequence[str], step: int) -> ModelRecord:
+    """Return the record that averages a run's replicas after `step` steps. It has no frozen tensors."""
+    return ModelRecord(
+        parameters,
+        buffers,
+        local_parameters=run.local_parameters,
+        running_statistics=run.running_statistics,
+        quarantine=run.not_finite == "quarantine",
+        left_out=left_out_at(run, [step]),
+        last_step=step,
+    )
+
+
+def final_record(run: Run, network: Network, step: int) -> ModelRecord:
+    """Return the record of a run that this network has trained, with its frozen tensors."""
+    parameters, buffers = network.layout.names, network.statistics_layout.names
+    frozen, sketches = split_by_size(frozen_tensors(network.module, [*parameters, *buffers]))
+    return replace(record_of(run, parameters, buffers, step), frozen=frozen, sketches=sketches)
+
+
+def left_out_at(run: Run, steps: Iterable[int]) -> dict[int, list[int]]:
+    """Return the attackers and the nodes that have left for good, for each of these steps that has some."""
+    masks = {step: modifiers.counted(run, step) for step in steps}
+    return {step: (~mask).nonzero()[0].tolist() for step, mask in masks.items() if mask is not None}
 
 
 def _average_into(snapshot: Snapshot, run: Run, leaves: Mapping[str, Tensor]) -> Snapshot:
-    """Overwrite a snapshot's only row with the mean of the replicas in `leaves` that `without_lost` would keep."""
-    import torch
-
-    params = snapshot.params
-    n = len(leaves[params.layout.names[0]])
-    kept = _averaged_replicas(run, [leaves[name] for name in params], snapshot.step)
-    for row, layout in (params.matrix, params.layout), (snapshot.statistics, snapshot.network.statistics_layout):
-        if row is None:
-            continue
-        averaged = kept[:1] if row is snapshot.statistics and snapshot.first_statistics else kept
-        # Blocks of the whole row, with the remainder in the last, round as one mean of all columns does on a CPU.
-        for left, right in pairwise([0, *range(COLUMNS, layout.d - COLUMNS, COLUMNS), layout.d]):
-            parts = [
-                leaves.get(name, layout.leaf(row, name)).reshape(-1, size)[:, max(0, left - start) : right - start]
-                for name, (start, size, _) in layout.spans.items()
-                if max(left, start) < min(right, start + size)
-            ]
-            row[0, left:right] = torch.cat([part.expand(n, -1)[averaged].to(row) for part in parts], dim=1).mean(dim=0)
-    return replace(snapshot, replicas=tuple(kept[:1]))
+    """Overwrite a snapshot's only row with the averaged model of the replicas in `leaves`."""
+    buffers = snapshot.network.statistics_layout
+    record = record_of(run, snapshot.params.layout.names, buffers.names, snapshot.step)
+    row = dict(snapshot.params)
+    if snapshot.statistics is not None:
+        row |= buffers.leaves(snapshot.statistics)
+    for name, tensor in record.tensors(leaves, snapshot.step).items():
+        if name in row:
+            row[name][0].copy_(tensor)
+    return replace(snapshot, replicas=tuple(record.counted(leaves, snapshot.step)[:1]))
 
 
 def without_lost(run: Run, snapshot: Snapshot) -> Snapshot:

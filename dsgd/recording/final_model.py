@@ -1,0 +1,91 @@
+"""Store a finished run's model record in its folder, and restore it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from dsgd.ensemble.modules.tensors import as_real, tensors_of
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.storage.inputs import copy_of, given_names
+from dsgd.storage.manifest import file_digest
+from dsgd.storage.model_record import MODEL_RECORD, ModelRecord, write_model_record
+from dsgd.storage.snapshots import BEST, ENSEMBLE, own_leaves, read_leaves
+from dsgd.storage.weight_files import record_beside
+from dsgd.training.engine.evaluation.trained_model import final_record, left_out_at, trained_module
+from dsgd.training.engine.finished_module import initial_weight_files
+from dsgd.training.engine.initialization import start_network
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from torch import Tensor
+
+    from dsgd.training.engine.result import Result
+    from dsgd.training.run import Run
+
+
+RECORD_SHA256 = "model_record_sha256"  # in the summary
+
+
+def write_final_model(folder: Path, run: Run, result: Result) -> dict[str, str]:
+    """Write the model record, and return what the summary says of it. A backend of the user's may return none."""
+    (folder / MODEL_RECORD).unlink(missing_ok=True)  # that of a shorter run
+    if result.model_record is None:
+        return {}
+    record = replace(result.model_record, best_step=result.best_step)
+    write_model_record(folder, _complete(folder, run, record, result.params, result.best_params))
+    return {RECORD_SHA256: file_digest(folder / MODEL_RECORD)}
+
+
+def restore_final_model(folder: Path, run: Run, summary: Mapping[str, Any]) -> None:
+    """Write the record again from the run's start. Raise InputError unless that gives the same file."""
+    import torch
+
+    with filtered_warnings("ignore"):  # the training has shown them
+        network = start_network(run, run.task.data.load(), getattr(torch, run.dtype), torch.device("cpu"))
+    record = replace(final_record(run, network, summary["steps"]), best_step=summary.get("best", {}).get("step"))
+    best = read_leaves(folder / BEST) if (folder / BEST).is_file() else {}
+    record = _complete(folder, run, record, read_leaves(folder / ENSEMBLE), best)
+    write_model_record(folder, record, summary.get(RECORD_SHA256))
+
+
+def _complete(
+    folder: Path, run: Run, record: ModelRecord, last: Mapping[str, Tensor], best: Mapping[str, Tensor]
+) -> ModelRecord:
+    """Add what a reader needs who has neither the run nor its data, given the last and the best replicas."""
+    replicas = {record.last_step: last}
+    if record.best_step is not None:
+        replicas.setdefault(record.best_step, best)
+
+    recalibrated = {}
+    for step, leaves in replicas.items():
+        if record.needs_data(step):
+            # Data that fail to load again must not cost the result. A warm start warns of the missing statistics.
+            with suppress(Exception), filtered_warnings("ignore"):
+                tensors = tensors_of(trained_module(run, leaves, None, step, record))
+                recalibrated[step] = own_leaves({name: as_real(tensors[name]) for name in record.buffers})
+
+    snapshots = range(0, record.last_step, run.snapshot_every) if run.snapshot_every else ()
+    return replace(
+        record,
+        left_out=left_out_at(run, [*replicas, *snapshots]),
+        recalibrated=recalibrated,
+        sources=_sources(folder, run) if record.sketches else (),
+    )
+
+
+def _sources(folder: Path, run: Run) -> list[Path]:
+    """Return the run's files of initial weights, the folder's copies of them, and their own sources."""
+    sources = []
+    for text, name in given_names(run.describe(), initial_weight_files(run)).items():
+        files = [Path(text)]
+        if (copy := copy_of(folder, name)).is_file():
+            files.insert(0, copy)
+        sources += files
+        with suppress(OSError, ValueError):
+            if earlier := record_beside(files[0]):
+                sources += earlier.sources
+    return sources

@@ -29,6 +29,7 @@ from dsgd.recording.tracking import check_trackers
 from dsgd.recording.twin_models import read_twins
 from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.log_check import check_log, has_whole_log
+from dsgd.storage.model_record import read_model_record
 from dsgd.storage.run_folder import (
     check_format,
     is_finished,
@@ -148,7 +149,7 @@ def result_in(
     counts |= read_best(path, summary, names)
     if (path / TWINS).is_file():
         counts |= {"twin_params": read_twins(path)}
-    counts |= {"folder": path.resolve()}
+    counts |= {"folder": path.resolve(), "model_record": read_model_record(path)}
     try:
         counts |= {"traffic": kept_ledger(path)}
     except (ValueError, OSError) as error:  # only the clock needs it

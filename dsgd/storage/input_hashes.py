@@ -10,7 +10,6 @@ from dsgd.storage.files import json_in, write_atomically
 from dsgd.storage.inputs import FOLDER, Names, copy_into, copy_of, is_large
 from dsgd.storage.manifest import Damaged, file_digest
 from dsgd.storage.model_record import MODEL_RECORD, write_model_record
-from dsgd.storage.weight_files import folder_of, record_beside
 
 INPUT_HASHES = "inputs.json"
 
@@ -31,6 +30,8 @@ def copy_with_hashes(folder: Path, names: Names) -> None:
 
 def _copy_model_records(folder: Path, names: Names) -> list[Path]:
     """Put its model record beside each copy of a run's replicas, and return the new files."""
+    from dsgd.storage.weight_files import folder_of, record_beside  # loads NumPy, which listing runs does not need
+
     written = []
     for file, name in names.items():
         target = folder_of(copy_of(folder, name))

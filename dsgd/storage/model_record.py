@@ -21,7 +21,7 @@ from dsgd.storage.files import replacing
 from dsgd.storage.hashes import HASH_ENTRY, damaged, embed_hash
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.shards import write_whole
-from dsgd.storage.snapshots import own_leaves, read_leaves, read_metadata
+from dsgd.storage.snapshots import read_leaves, read_metadata
 
 if TYPE_CHECKING:
     import torch
@@ -142,7 +142,7 @@ def read_model_record(folder: Path) -> ModelRecord | None:
     if not path.is_file():
         return None
     groups: dict[str, dict[str, Tensor]] = {}
-    for key, tensor in own_leaves(read_leaves(path)).items():
+    for key, tensor in read_leaves(path).items():
         group, _, name = key.partition("/")
         groups.setdefault(group, {})[name] = tensor
     try:

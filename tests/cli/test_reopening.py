@@ -128,6 +128,8 @@ def test_another_source_warns_and_other_shapes_are_refused(fresh_command, own):
     for model in ("other.py:Net", runpy.run_path("other.py")["Net"]):
         with pytest.warns(UserWarning, match="source"):
             assert read_history("a")[-1][LOSS] == loss_of(dsgd.load("a", model=model).model(), own)
+    assert read_history("a")[-1][LOSS] == loss_of(dsgd.load("a", model=own.Net(3, 5)).model(), own)
+    Path("a/model_record.safetensors").unlink()
     with pytest.warns(UserWarning, match="the frozen 0.weight has other values"):
         dsgd.load("a", model=own.Net(3, 5))
     with pytest.raises(dsgd.ConfigError, match=r"has the shape \(4,\) instead of \(5,\)"):

@@ -127,3 +127,16 @@ def test_plain_files_may_move_their_model_and_data_to_the_gpu(dsgd_command):
         assert status == 0, err
         losses.append(dsgd.load_runs(device).final(LOSS).mean)
     assert losses[1] == pytest.approx(losses[0], rel=1e-5)
+
+
+def test_a_warm_start_equals_the_model_of_a_run_with_frozen_and_local_parameters(tmp_path):
+    def model():
+        return around(nn.Linear(16, 16).requires_grad_(False), nn.BatchNorm1d(16))
+
+    run = run_of(model, steps=2, local_parameters=["0.bias"], running_statistics="recalibrate")
+    first = dsgd.train(run, device="cuda", out=tmp_path / "first")
+    start = {"name": "saved", "path": str(tmp_path / "first")}
+    second = dsgd.train(replace(run, pretraining=start), device="cuda")
+    (tmp_path / "first/ensemble.safetensors").unlink()
+    assert second.history[0][LOSS] == pytest.approx(first.history[-1][LOSS], rel=1e-4)
+    assert loss_of(second.model()) == pytest.approx(second.history[-1][LOSS], rel=1e-4)

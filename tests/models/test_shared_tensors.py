@@ -73,7 +73,8 @@ def assert_equal(one, other):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["vmapped", "plain"])
-def test_two_arms_hold_the_frozen_tensors_once_beside_the_users(way, tmp_path):
+def test_two_arms_hold_the_frozen_tensors_once_beside_the_users(way, tmp_path, monkeypatch):
+    monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", 10**6)  # these stand for large ones
     settings = {"vmapped": {}, "plain": {"plain": True}}
     module = built(with_(lambda: Frozen(1000), 1000), seed=[*settings].index(way))  # numbers that no other run holds
     with bytes_of_tensors() as count:

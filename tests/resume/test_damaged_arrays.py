@@ -64,7 +64,7 @@ def test_one_flipped_byte_in_any_array_file_is_noticed(dsgd_command, own_parts):
     run = Path("r")
     texts = (".json", ".jsonl", ".yaml")
     arrays = [file for file in contents(run) if file.suffix not in texts or file.name == "traffic.json"]
-    assert len(arrays) == 11
+    assert len(arrays) == 12
     assert not damaged_files(run)
     for file in arrays:
         size = file.stat().st_size

@@ -38,7 +38,7 @@ SETTINGS = [
     {"algorithm": "push_sum", "optimizer": "adamw"},
     {"early_stopping": {"monitor": "consensus_distance", "patience": 1}, "measure_every": 1},
     {"gradient": "spectral_sam", "algorithm": "centralized"},
-    {"plain": True, "not_finite": "quarantine"},
+    {"plain": False, "not_finite": "quarantine"},
 ]
 
 
@@ -62,7 +62,16 @@ def in_empty_folder(tmp_path, monkeypatch):
 
 def run_of(model=whole, source=None, **settings):
     start = {"pretraining": Saved(source)} if source else {}
-    return dsgd.Run(**{"task": DATA, "model": model, "n": 4, "batch_size": 4, "steps": 2} | start | settings)
+    small = {
+        "task": DATA,
+        "model": model,
+        "n": 4,
+        "batch_size": 4,
+        "steps": 2,
+        "plain": True,
+        "metrics": ["accuracy", "consensus"],
+    }
+    return dsgd.Run(**small | start | settings)
 
 
 def assert_equal(one, other):
@@ -87,12 +96,14 @@ def assert_starts_from(run, result, local=(), atol=0):
 
 
 @pytest.mark.filterwarnings("ignore")
-@pytest.mark.parametrize("seed", range(2))
-def test_each_warm_start_of_a_chain_equals_the_folders_model(seed):
+@pytest.mark.parametrize(
+    ("seed", "links"), [(1, 4), *(pytest.param(seed, len(SETTINGS), marks=pytest.mark.thorough) for seed in (0, 2, 3))]
+)
+def test_each_warm_start_of_a_chain_equals_the_folders_model(seed, links):
     draw = random.Random(seed)
     dtype = ("float32", "float64")[seed % 2]
     source = None
-    for link, settings in enumerate(draw.sample(SETTINGS, len(SETTINGS))):
+    for link, settings in enumerate(draw.sample(SETTINGS[:links], links)):
         run = run_of(draw.choice([whole, head]), source, dtype=dtype, seed=link, **settings)
         result = dsgd.train(run, out=f"run{link}")
         if source:
@@ -146,7 +157,7 @@ def test_the_copy_in_inputs_stands_for_the_source(monkeypatch):
     assert_starts_from(run_of(source="../second"), result)
 
 
-@pytest.mark.parametrize("fate", ["deleted", "extended"])
+@pytest.mark.parametrize("fate", ["deleted", pytest.param("extended", marks=pytest.mark.thorough)])
 def test_only_large_frozen_tensors_need_a_source_that_is_too_large_to_copy(fate, monkeypatch, capsys):
     monkeypatch.setattr("dsgd.storage.inputs.MOST_BYTES", 100)
     dsgd.train(run_of(), out="first")

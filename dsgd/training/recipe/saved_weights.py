@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 from dsgd.ensemble.kernels.simplified_batch_norm import normalises
 from dsgd.ensemble.modules.tensors import as_real, differ, from_real, has_memory, saved_names, tensors_of, trained
 from dsgd.ensemble.modules.verdict import listed
+from dsgd.ensemble.transfers import to_host
 from dsgd.errors import InputError
 from dsgd.models.weights import with_tied_names
 from dsgd.storage.model_record import ModelRecord
 from dsgd.storage.shards import DTYPES
-from dsgd.storage.snapshots import own_leaves
 from dsgd.storage.weight_files import STATISTICS, WeightFile, read_weight_file
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def frozen_tensors(module: nn.Module, changing: Collection[str]) -> dict[str, Te
 
 
 def split_by_size(frozen: Mapping[str, Tensor]) -> tuple[dict[str, Tensor], dict[str, list[float]]]:
-    """Return copies of the smallest tensors that fit into a record together, and sketches of the others."""
+    """Return the smallest tensors that fit into a record together, on the CPU, and sketches of the others."""
     small, sketches = {}, {}
     size = 0
     for name in sorted(frozen, key=lambda name: frozen[name].nbytes):
@@ -46,10 +46,10 @@ def split_by_size(frozen: Mapping[str, Tensor]) -> tuple[dict[str, Tensor], dict
             continue
         size += numbers.nbytes
         if size <= MOST_FROZEN_BYTES:
-            small[name] = numbers
+            small[name] = to_host(numbers)
         else:
             sketches[name] = _sketch(numbers)
-    return own_leaves(small), sketches
+    return small, sketches
 
 
 def _sketch(tensor: Tensor) -> list[float]:

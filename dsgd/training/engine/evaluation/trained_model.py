@@ -13,7 +13,9 @@ from dsgd.ensemble.params import Params, finite
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import InputError, bad_value
 from dsgd.metrics.metric import RECALIBRATION, Snapshot
+from dsgd.models.own import kept_by
 from dsgd.storage.model_record import ModelRecord
+from dsgd.storage.snapshots import own_leaves
 from dsgd.training import modifiers
 from dsgd.training.engine.evaluation.local_test_sets import own_examples
 from dsgd.training.engine.finished_module import Finished
@@ -192,6 +194,8 @@ def final_record(run: Run, network: Network, step: int) -> ModelRecord:
     """Return the record of a run that this network has trained, with its frozen tensors."""
     parameters, buffers = network.layout.names, network.statistics_layout.names
     frozen, sketches = split_by_size(frozen_tensors(network.module, [*parameters, *buffers]))
+    if not kept_by(run.model):  # a function may return tensors that the user changes later
+        frozen = own_leaves(frozen)
     return replace(record_of(run, parameters, buffers, step), frozen=frozen, sketches=sketches)
 
 

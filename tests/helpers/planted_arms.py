@@ -5,9 +5,9 @@ from dataclasses import replace
 from itertools import product
 
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.comparison import compared
 from dsgd.study.equivalence.final_models import with_final_models
 from dsgd.study.equivalence.findings import arm_of
+from dsgd.study.equivalence.upgrade import judge_arm, upgrade_history
 
 TWINS = ("centralized", "rotated")
 WOBBLE = (-0.02, 0.0, 0.01, 0.02, -0.01)
@@ -74,10 +74,14 @@ def history(
 
 def arm(histories, diverged=(), rivals=None, batch=64, twins=TWINS, seeds=(), **fields):
     """`rivals` has the histories by factor, with None for a seed that diverged."""
+    histories = [*map(upgrade_history, histories)]
     by_seed = dict(zip(seeds or range(len(histories)), histories, strict=True))
-    finished = {factor: {seed: rows for seed, rows in enumerate(own) if rows} for factor, own in (rivals or {}).items()}
+    finished = {
+        factor: {seed: upgrade_history(rows) for seed, rows in enumerate(own) if rows}
+        for factor, own in (rivals or {}).items()
+    }
     found = replace(arm_of(batch, histories, twins, diverged, seeds), lr=0.5, **fields)
-    return compared(with_final_models(found, by_seed, finished))
+    return judge_arm(with_final_models(found, by_seed, finished))
 
 
 def in_sweep(arms, settings, batches):

@@ -45,7 +45,6 @@ from dsgd.study.equivalence.findings import (
     Arm,
     change_of,
     excludes,
-    is_legacy,
     value_of,
 )
 from dsgd.study.equivalence.power import most_feasible
@@ -373,7 +372,7 @@ def _seed_advice(arms: Sequence[Arm]) -> str:
         if trained < FEW_SEEDS:  # so few seeds hardly tell their variance
             return f"too few seeds leave {question} open: try --seeds {min(total or NEXT_SEEDS, NEXT_SEEDS)}"
         if total is None:
-            if name == "generalisation" and not is_legacy(undecided[0]):
+            if name == "generalisation" and undecided[0].test_examples:
                 question += f" on {_span([arm.test_examples for arm in undecided], ',')} examples"
             return f"even {most_feasible(trained)} seeds may not decide {question}"
         where = f" {_where(feasible, arms)}" if len(feasible) < len(arms) else ""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from statistics import fmean
 
@@ -14,7 +14,6 @@ from dsgd.study.equivalence.findings import (
     DSGD,
     FAIR_TWIN,
     LEAST_CHANGE,
-    MOST,
     NOTHING,
     SAME_RATE,
     SOME,
@@ -22,7 +21,6 @@ from dsgd.study.equivalence.findings import (
     change_of,
     excludes,
     interval,
-    is_legacy,
     paired_interval,
     seed_values,
     value_of,
@@ -43,9 +41,15 @@ FAILURES = (CENTRALIZED_FAILED, DSGD_FAILED, BOTH_FAILED)
 RATIO = f"compared_ratio_{DSGD}"
 TWIN_RATIO = f"sharpness_ratio_vs_{FAIR_TWIN}"  # the difference that the theorem is about
 SHARE = "compared_sharpness_share"
+Question = tuple[str, list[float], list[Region]]  # its name, each seed's number, and where an interval would decide it
 
 
-def compared(arm: Arm) -> Arm:
+def _open_share(arm: Arm) -> Iterator[Question]:
+    if change_of(value_of(arm, TWIN_RATIO)) and not excludes(value_of(arm, SHARE), SOME):
+        yield "SAM", missed_changes(arm), [(-math.inf, 1 - SOME), (1 - SOME, math.inf)]
+
+
+def compared(arm: Arm, sam_question: Callable[[Arm], Iterator[Question]] = _open_share) -> Arm:
     """Return the arm with its `generalisation`, `flatness` and `seeds_needed`."""
     if not arm.seeds:
         return replace(arm, generalisation="diverged")
@@ -55,7 +59,8 @@ def compared(arm: Arm) -> Arm:
     if arm.generalisation == BOTH_FAILED or is_mistuned(arm):  # more seeds would train no better
         return arm
     trained = arm.seeds + len(arm.diverged)
-    needed = {name: seeds_to_decide(values, regions, trained) for name, values, regions in _open_questions(arm)}
+    questions = (*_open_flatness(arm), *sam_question(arm))
+    needed = {name: seeds_to_decide(values, regions, trained) for name, values, regions in questions}
     arm = replace(arm, seeds_needed=needed)
     return _with_test_advice(arm, trained) if arm.generalisation == "unclear" else arm
 
@@ -219,7 +224,7 @@ def _with_test_advice(arm: Arm, trained: int) -> Arm:
     whole_error = value_of(arm, f"{measure}_difference_vs_{model}").half_width or 0.0
     error = math.sqrt(max(0.0, whole_error**2 - _error_of_seeds(arm, model, measure) ** 2))
     # Fewer seeds tell too little of the examples' variance to blame the test set.
-    can_blame = not is_legacy(arm) and len(gains) >= FEW_SEEDS
+    can_blame = arm.test_examples > 0 and len(gains) >= FEW_SEEDS
     if can_blame and chance_to_decide(gains, regions, 100 * MOST_SEEDS, error) < 0.5:
         return replace(arm, limited_by_test_set=True, seeds_needed={"generalisation": None, **arm.seeds_needed})
     if "worse" in unbeaten.values():  # no number of seeds would make D-SGD the better one
@@ -231,7 +236,7 @@ def _with_test_advice(arm: Arm, trained: int) -> Arm:
 def _gains(arm: Arm, model: str) -> list[float]:
     """Return by how much D-SGD's test result is better than a model's, in each seed."""
     measure = measure_of(arm)
-    return [BETTER[measure] * difference for difference in _known(arm, f"{measure}_difference_vs_{model}")]
+    return [BETTER[measure] * difference for difference in known_values(arm, f"{measure}_difference_vs_{model}")]
 
 
 def _error_of_seeds(arm: Arm, model: str, measure: str) -> float:
@@ -261,30 +266,16 @@ def is_within(found: Interval, low: float, high: float) -> bool:
     return found.lo is not None and found.hi is not None and low <= found.lo and found.hi <= high
 
 
-def _open_questions(arm: Arm) -> Iterator[tuple[str, list[float], list[Region]]]:
-    """Yield what seeds can decide, with each seed's number and the regions in which an interval would decide it."""
+def _open_flatness(arm: Arm) -> Iterator[Question]:
     if arm.flatness == "unclear":
         least, margin = math.log(LEAST_CHANGE), math.log(SHARPNESS_MARGIN)
-        changes = [math.log(ratio) for ratio in _known(arm, RATIO)]
+        changes = [math.log(ratio) for ratio in known_values(arm, RATIO)]
         yield "flatness", changes, [(-math.inf, -least), (least, math.inf), (-margin, margin)]
-    most = 1 - SOME
-    is_changed = change_of(value_of(arm, TWIN_RATIO))
-    if not is_legacy(arm):
-        if is_changed and not excludes(value_of(arm, SHARE), SOME):
-            yield "SAM", _missed_changes(arm), [(-math.inf, most), (most, math.inf)]
-        return
-    # Folders of dsgd 0.5 and earlier ask for the seeds that would decide `conclusion`.
-    if "share" in arm.missing or is_heterogeneous(arm):
-        return
-    if arm.conclusion == "unclear":
-        yield "SAM", _known(arm, "share"), [(SOME, math.inf), (-math.inf, MOST)]
-    elif arm.conclusion == "at least in the gradient" and is_changed:
-        yield "SAM", _missed_changes(arm), [(-most, most), (most, math.inf), (-math.inf, -most)]
 
 
-def _missed_changes(arm: Arm) -> list[float]:
+def missed_changes(arm: Arm) -> list[float]:
     """Return for each seed the fraction of D-SGD's mean change in log sharpness that the SAM twin misses."""
-    change = fmean(map(math.log, _known(arm, TWIN_RATIO)))
+    change = fmean(map(math.log, known_values(arm, TWIN_RATIO)))
     missed = []
     for values in arm.by_seed.values():
         own = values[f"compared_sharpness_{DSGD}"] or 0.0
@@ -294,5 +285,5 @@ def _missed_changes(arm: Arm) -> list[float]:
     return missed
 
 
-def _known(arm: Arm, name: str) -> list[float]:
+def known_values(arm: Arm, name: str) -> list[float]:
     return [value for value in seed_values(arm, name) if value is not None]

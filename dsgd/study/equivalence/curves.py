@@ -93,7 +93,7 @@ def _series(arms: Sequence[Arm], place: int, name: str) -> list[Series]:
 
 
 def _points(arm: Arm, name: str, model: str) -> Points:
-    """Return each seed's curve. Runs of dsgd 0.3 and 0.4 have only their last point."""
+    """Return each seed's curve, or its last point if the plan has no `curves`."""
     if not arm.seeds:
         return []
     curve = f"curve_{name}_{model}"

@@ -23,7 +23,6 @@ from dsgd.study.equivalence.findings import (
     History,
     column_of,
     interval,
-    is_legacy,
     of_fractions,
     of_positive,
     paired_interval,
@@ -136,12 +135,7 @@ def _comparable(rival: Mapping[int, History], dsgd: Mapping[int, History]) -> di
 
 def _common_scale(models: Iterable[_Model]) -> str:
     """Return the scale at which all these models have a sharpness."""
-    scales = set()
-    for model in models:
-        for history in model.histories.values():
-            # Runs of dsgd 0.5 and earlier tell only of batch normalization.
-            normalizes = any(row.get("explained_statistics") for row in history)
-            scales.add(history[-1].get("edge_scale", "trained" if normalizes else "plain"))
+    scales = {history[-1]["edge_scale"] for model in models for history in model.histories.values()}
     return scales.pop() if len(scales) == 1 else "trained"
 
 
@@ -159,7 +153,7 @@ def _with_differences(arm: Arm, dsgd: _Model, name: str, other: _Model) -> Arm:
 
         in_test = _differences(dsgd, other, f"test_{measure}")
         mean: Mean = paired_interval
-        if in_test and not is_legacy(arm):
+        if in_test and arm.test_examples:
             by_example = dsgd.example_scores(measure, in_test) - other.example_scores(measure, in_test)
             unseen = UNSEEN / arm.test_examples if measure == "accuracy" else 0.0
             mean = partial(difference_interval, error=error_of_test_set(by_example, arm.test_examples), unseen=unseen)

@@ -26,6 +26,7 @@ NOTHING = "nothing to explain"
 DIVISORS = (1, 2, 4, 16)  # of the deviations, in the columns `explained_shrunk_*`
 CURVES = ("accuracy", "loss")  # on a sample of the test set, in `Arm.course` as `curve_NAME_MODEL`
 SHARPNESS_COLUMNS = {"sharpness": "edge_lambda_max", "fixed_sharpness": "edge_fixed_lambda_max"}
+LABELS = {"generalisation": "D-SGD's test result", "flatness": "D-SGD's final model", FAIR_TWIN: "fair twin"}
 TERMS = {"sam_term": "correction", "heterogeneity_term": "heterogeneity", "remainder_term": "remainder"}
 
 
@@ -61,9 +62,9 @@ class Arm:
         twin_is_centralized: The step is linear in the gradients, so the fair twin is the rival at the factor 1.
         scale: The scale of the weights at which the sharpness is compared: "fixed", "partly fixed" or "trained";
             "plain" for a model without normalization.
-        test_examples: The size of the test set that the intervals of differences cover; 0 in a folder of dsgd 0.5 or
-            earlier, where they cover only the seeds.
+        test_examples: The size of the test set that the intervals of differences cover; 0 if they cover only the seeds.
         limited_by_test_set: The test result is undecided, and would probably stay so with any number of seeds.
+        labels: The report's labels for the fair twin, and for the verdicts that it lists.
     """
 
     batch: Total
@@ -88,6 +89,7 @@ class Arm:
     scale: str = "plain"
     test_examples: int = 0
     limited_by_test_set: bool = False
+    labels: dict[str, str] = field(default_factory=LABELS.copy, repr=False)
 
     @property
     def seeds(self) -> int:
@@ -121,7 +123,7 @@ def arm_of(
     reasons = [history[-1]["edge_missing"] for history in histories if history[-1].get("edge_missing")]
     missing = {"sharpness": reasons[0]} if reasons else {}
     if compared and not values["share"].n:
-        missing["share"] = min({*map(why_unresolved, compared)} - {"zero"}, default="zero")
+        missing["share"] = min({row["explained_unresolved"] for row in compared} - {"zero"}, default="zero")
     verdict = verdict_of(values) if compared else "no spread"
     conclusion = conclusion_of(values) if compared and missing.get("share") != "zero" else NOTHING
     side = side_of(values["threshold_ratio"])
@@ -138,16 +140,12 @@ def _estimates(
     at = {step: rows for step, rows in logged.items() if "edge_predicted" in rows[0]}
     ends, later = at[max(at)], [step for step in at if step]
     middle = halfway(later)
-    compared = [row for history in histories for row in history if "explained_drift" in row]
-    # Runs of dsgd 0.3 have the sharpness in evaluation mode alone, which will do if training has no other mode.
-    training = "edge_training_lambda_max"
-    if training not in _columns(histories) and not any(row.get("explained_statistics") for row in compared):
-        training = "edge_lambda_max"
+    training, threshold = "edge_training_lambda_max", "edge_training_predicted"
     course = {
         "share": {step: _share_at(at[step]) for step in later},
         "regulariser": {step: interval(row.get("explained_regulariser") for row in at[step]) for step in later},
         "edge": {step: interval(row["edge_predicted"] for row in at[step]) for step in at},
-        "threshold": {step: interval(map(_threshold, at[step])) for step in at},
+        "threshold": {step: interval(row[threshold] for row in at[step]) for step in at},
         "training_sharpness": {step: of_positive(row.get(training) for row in at[step]) for step in at},
     }
     values = {
@@ -156,8 +154,8 @@ def _estimates(
         "lr_sharpness": interval(_product(row["lr"], row["edge_lambda_max"]) for row in at[middle]),
         "lr_edge": interval(_product(row["lr"], row["edge_predicted"]) for row in at[middle]),
         "lr_training_sharpness": interval(_product(row["lr"], row.get(training)) for row in at[middle]),
-        "lr_threshold": interval(_product(row["lr"], _threshold(row)) for row in at[middle]),
-        "threshold_ratio": of_positive(_ratio(row.get(training), _threshold(row)) for row in at[middle]),
+        "lr_threshold": interval(_product(row["lr"], row[threshold]) for row in at[middle]),
+        "threshold_ratio": of_positive(_ratio(row.get(training), row[threshold]) for row in at[middle]),
         "consensus_distance": of_positive(row["consensus_distance"] for row in at[middle]),
     }
     for model in (DSGD, *twins):
@@ -201,11 +199,6 @@ def middle_in_words(arms: Sequence[Arm]) -> tuple[str, str]:
     return f"at step {steps}", f"at step {steps}"
 
 
-def is_legacy(arm: Arm) -> bool:
-    """True for the runs of dsgd 0.5 or earlier, which have no rivals and no results of single test examples."""
-    return not arm.test_examples
-
-
 def value_of(arm: Arm, name: str) -> Interval:
     """Return a value of an arm, or the empty interval if the arm has none of that name."""
     return arm.values.get(name, MISSING)
@@ -214,11 +207,6 @@ def value_of(arm: Arm, name: str) -> Interval:
 def seed_values(arm: Arm, name: str) -> list[float | None]:
     """Return each seed's number behind a value of an arm."""
     return [values.get(name) for values in arm.by_seed.values()]
-
-
-def why_unresolved(row: Row) -> str:
-    """Return why a point has no fraction explained. Runs of dsgd 0.3 have not recorded the reason."""
-    return str(row.get("explained_unresolved") or ("sampling" if row.get("explained_own_shards") else "rounding"))
 
 
 def path_of(values: Mapping[str, Interval]) -> Interval:
@@ -349,12 +337,6 @@ def _length(history: History, term: str) -> float | None:
     column = f"explained_{term}"
     rows = [row for row in history if row.get(column) is not None and row.get("explained_share") is not None]
     return _ratio(sum(row[column] for row in rows), sum(row["explained_drift"] for row in rows))
-
-
-def _threshold(row: Row) -> float | None:
-    """Return the stability threshold of the training loss. That of a SAM step depends on the loss's gradient."""
-    found: float | None = row.get("edge_training_predicted", row["edge_predicted"])
-    return found
 
 
 def _ratio(one: float | None, other: float | None) -> float | None:

@@ -27,6 +27,7 @@ from dsgd.study.equivalence.figure import figure_of
 from dsgd.study.equivalence.findings import MISSING, Arm
 from dsgd.study.equivalence.plan import Total
 from dsgd.study.equivalence.tables import overviews_of, quantities_of
+from dsgd.study.equivalence.upgrade import overview_in
 from dsgd.study.report import prose
 
 if TYPE_CHECKING:
@@ -89,6 +90,8 @@ class Found:
                 "folder": self.folder,
             }
         )
+        for arm in found["arms"]:
+            del arm["labels"]  # the table has them
         return found
 
     def to_dataframe(self) -> pd.DataFrame:
@@ -186,12 +189,9 @@ def in_text(summary: Mapping[str, Any], code_options: Sequence[str] = ()) -> str
     def listed(title: str, items: list[str]) -> str:
         return "\n".join([f"{title}:", *(fill(f"- {item}", WIDTH, subsequent_indent="  ") for item in items)])
 
-    rows = summary["table"]  # a folder of dsgd 0.3 has no overview
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    table = "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
     broken = [f"{TITLES.get(name, name)}: {why}" for name, why in summary["assumptions"].items()]
     answer = "\n".join(map(_wrapped, sentences_of(summary["answer"])))
-    parts = [answer, fill(summary["setting"], WIDTH), summary.get("overview", table)]
+    parts = [answer, fill(summary["setting"], WIDTH), overview_in(summary)]
     parts.append(listed(BREAKS, broken) if broken else BREAKS_NONE)
     parts += [listed("Notes", summary["notes"])] if summary["notes"] else []
     if folder := summary["folder"]:

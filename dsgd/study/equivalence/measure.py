@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -20,14 +20,12 @@ from dsgd.recording.train_run import named_backend
 from dsgd.reports.figures import standalone
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import write_atomically
-from dsgd.storage.launch import current_launch
 from dsgd.storage.locks import locked
 from dsgd.storage.mirror import mirrored
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import EQUIVALENCE
 from dsgd.study.equivalence.answer import answer_of
 from dsgd.study.equivalence.assumptions import broken
-from dsgd.study.equivalence.comparison import compared
 from dsgd.study.equivalence.comparison_figure import comparison_of
 from dsgd.study.equivalence.cost import Cost, cost_of
 from dsgd.study.equivalence.curves import curves_of
@@ -39,7 +37,8 @@ from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import LR_FACTORS, Plan, Rate, Total, naming, plans_of
 from dsgd.study.equivalence.rivals import rival_name, twin_is_centralized
 from dsgd.study.equivalence.tables import THE_FAIR_TWIN, brackets_of, setting_of, table_of
-from dsgd.study.run_store import RESULTS, RIVAL, is_rival, read_contents, read_requests, refuse_foreign
+from dsgd.study.equivalence.upgrade import candidate_plans, judge_arm, upgrade_history
+from dsgd.study.run_store import RESULTS, RIVAL, is_rival, read_contents, refuse_foreign
 from dsgd.study.setting import setting_line
 from dsgd.study.sweeps.placement import Placed, place, plain_settings
 from dsgd.study.sweeps.trainer import KeptRuns
@@ -213,41 +212,14 @@ def _check_start(plans: Plans, folder: Path) -> None:
 def _prepared(plans: Plans, folder: Path) -> tuple[Plans, Placed]:
     """Return the plans to follow in a folder, and their runs. Raise ValueError if they cannot start, or go there."""
     _check_start(plans, folder)
-    # The folder of an earlier release goes on with its kind of runs, so that no finished run is trained again.
-    earlier = _of_earlier_releases(plans) if (folder / "runs").is_dir() else []
-    for parameter in ("each_example", "only_sample"):  # of the metric accuracy, which 0.5 and 0.4 lacked
-        if earlier and _resumes_without(parameter, folder):
-            plans = earlier.pop(0)
+    plans, *others = candidate_plans(plans, folder)
     placed = _placed(plans, folder)
     if not any(map(Path.exists, _own_folders(placed))):
-        for other in earlier:
+        for other in others:  # so that no finished run is trained again
             stored = _placed(other, folder)
             if any(map(Path.exists, stored.folders.values())):
                 return other, stored
     return plans, placed
-
-
-def _of_earlier_releases(plans: Plans) -> list[Plans]:
-    """Return the plans of dsgd 0.5 (no rivals), of 0.4 (no curves either) and of 0.3 (fewer twins, and no sweeps)."""
-    of_0_5 = {key: replace(plan, final_models=False, lr_factors=()) for key, plan in plans.items()}
-    releases: list[Plans] = [of_0_5]
-    with suppress(KnobError):  # these releases could not scale every schedule
-        of_0_4 = {key: replace(plan, curves=False) for key, plan in of_0_5.items()}
-        for plan in of_0_4.values():
-            _ = plan.runs
-        releases.append(of_0_4)
-        if Key() in plans:
-            releases.append({Key(): replace(of_0_4[Key()], baseline=False, extended=False)})
-    return releases
-
-
-def _resumes_without(parameter: str, folder: Path) -> bool:
-    """True if `dsgd resume` holds this command to a request whose metrics lack a parameter. It places no other runs."""
-    requests, _ = read_requests(folder)
-    if current_launch().check is None or not requests:
-        return False
-    metrics = [metric for entry in requests[-1].entries for metric in entry.config.get("metrics", ())]
-    return not any(isinstance(metric, dict) and metric.get(parameter) for metric in metrics)
 
 
 def _requested(plans: Plans) -> Iterator[tuple[str, Key, Run]]:
@@ -311,7 +283,7 @@ def _read_arm(key: Key, plan: Plan, total: Total, folders: Mapping[str, Path]) -
         twin_is_centralized=is_linear,
         test_examples=len(plan.run.task.data.load().test) if plan.final_models else 0,
     )
-    return compared(with_final_models(arm, histories, rivals)), histories
+    return judge_arm(with_final_models(arm, histories, rivals)), histories
 
 
 def _read_runs(folders: Mapping[int, Path]) -> tuple[dict[int, History], list[str]]:
@@ -322,7 +294,7 @@ def _read_runs(folders: Mapping[int, Path]) -> tuple[dict[int, History], list[st
         if "diverged_after" in (summary := run_folder.read_summary(path)):
             diverged.append(f"seed {seed}: {summary['error'].partition(';')[0]}")
         else:
-            histories[seed] = run_folder.read_history(path)
+            histories[seed] = upgrade_history(run_folder.read_history(path))
     return histories, diverged
 
 

@@ -31,11 +31,11 @@ from dsgd.study.equivalence.findings import (
     change_of,
     path_of,
     seed_values,
-    why_unresolved,
 )
 from dsgd.study.equivalence.plan import BASELINE, Plan
 from dsgd.study.equivalence.rivals import ORDERS, centralized_run
 from dsgd.study.equivalence.tables import has_separate_twin
+from dsgd.study.equivalence.upgrade import release_notes
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.run import FULL
 from dsgd.training.settings.registry import name_of
@@ -55,8 +55,7 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     run, rows = plan.run, [row for history in histories for row in history]
     if stopping_rule(run):
         yield f"Early stopping is off: the comparison needs all {run.steps} steps of every run."
-    if not plan.final_models:
-        yield _of_earlier_release(plan)
+    yield from release_notes(plan)
     yield from _of_reference(plan, arms[0], rows)
     if len(plan.batches) > 1 and (scaling := later_setting(run, "lr_scaling")):
         yield f"The learning rate follows the batch size by the run's lr_scaling ({scaling.name})."
@@ -91,7 +90,8 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     for reason in dict.fromkeys(row["edge_missing"] for row in rows if row.get("edge_missing")):
         yield f"Values of the sharpness are missing: {reason.rstrip('.')}."
     compared = [row for row in rows if "explained_drift" in row]
-    for why, count in Counter(why_unresolved(row) for row in compared if row["explained_share"] is None).items():
+    unresolved = Counter(row["explained_unresolved"] for row in compared if row["explained_share"] is None)
+    for why, count in unresolved.items():
         yield f"{count} of {len(compared)} points are left out, where the gradient difference {UNRESOLVED[why]}."
     # A sampled square of the residual can be negative, and then counts as 0.
     limits = (row.get("explained_share_lo") for row in compared if row["explained_share"] == 1)
@@ -124,20 +124,6 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         yield f"Every batch size gets the same {run.steps} steps, so a larger one sees more examples."
     if len(arms) > 1 and run.epochs is not None:
         yield f"epochs={run.epochs} holds at batch_size={run.batch_size}. For equal epochs, sweep batch_size instead."
-
-
-def _of_earlier_release(plan: Plan) -> str:
-    if not plan.extended:
-        runs = "0.3, which lack the curves, the SAM baseline and several measurements"
-    elif not plan.curves:
-        runs = "0.4, which lack the curves"
-    else:
-        runs = "0.5"
-    return (
-        f"This folder continues runs of dsgd {runs}. Its verdicts compare D-SGD with the fair twin (labelled "
-        "centralized), at one learning rate and at the trained scale of the weights, and its intervals ignore the "
-        "sampling error of the test set. For the full comparison and --lr-factors, use a new folder."
-    )
 
 
 def _of_reference(plan: Plan, arm: Arm, rows: Sequence[Row]) -> Iterator[str]:

@@ -48,9 +48,7 @@ class Plan:
 
     `extended` adds the antithetic twin and the shrinking deviations. With it or `adaptive`, Lanczos stops at
     convergence. `curves` adds the test accuracy and loss during the training. `final_models` adds each test example's
-    result and the sharpness at a fixed scale. Without it and `lr_factors` the runs are those of dsgd 0.5, and without
-    `curves` too, those of dsgd 0.4. With none of these and no `baseline`, they are those of dsgd 0.3 and of the study
-    `flatness`.
+    result and the sharpness at a fixed scale. `scales_schedule` puts the factor of the rate "scaled" into the schedule.
     """
 
     run: Run
@@ -67,6 +65,7 @@ class Plan:
     curves: bool = False
     final_models: bool = False
     lr_factors: tuple[float, ...] = ()
+    scales_schedule: bool = False
 
     def __post_init__(self) -> None:
         if not isinstance(self.run, Run):
@@ -199,7 +198,7 @@ class Plan:
         if self.rate == "fixed":
             return run
         base = int(self.own_total)
-        if self.rate == "scaled" and not self.curves:  # the keys of dsgd 0.3 and 0.4 have the factor in the schedule
+        if self.rate == "scaled" and self.scales_schedule:
             return replace(run, learning_rate=_scaled(run.learning_rate, total / base, run.steps))
         return replace(run, lr_scaling=LrScaling(RULES[self.rate], base_total_batch_size=base))
 

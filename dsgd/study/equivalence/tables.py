@@ -24,7 +24,6 @@ from dsgd.study.equivalence.findings import (
     SAME_RATE,
     Arm,
     change_of,
-    is_legacy,
     middle_in_words,
     value_of,
 )
@@ -140,10 +139,8 @@ def common_reference(arms: Sequence[Arm]) -> str:
 
 
 def reference_label(arms: Sequence[Arm]) -> str:
-    """Return the reference's label. Folders of earlier releases keep theirs, by which programs select rows."""
-    if common_reference(arms) == THE_FAIR_TWIN and not is_legacy(arms[0]):
-        return "fair twin"
-    return "centralized"
+    """Return the reference's label."""
+    return arms[0].labels[FAIR_TWIN] if common_reference(arms) == THE_FAIR_TWIN else "centralized"
 
 
 def scale_of(arms: Sequence[Arm]) -> str:
@@ -156,7 +153,7 @@ def scale_of(arms: Sequence[Arm]) -> str:
 
 def brackets_of(arms: Sequence[Arm]) -> str:
     """Say what the confidence intervals cover."""
-    return BRACKETS if is_legacy(arms[0]) else BOTH_ERRORS
+    return BOTH_ERRORS if arms[0].test_examples else BRACKETS
 
 
 def has_batches(arms: Sequence[Arm]) -> bool:
@@ -279,13 +276,10 @@ def _test_result(arm: Arm) -> str:
 
 def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
     """Return the table with a row for each measured quantity and a column for each arm, and its main rows."""
-    rows = [
-        ["D-SGD's test result", *map(_test_result, arms)],
-        ["D-SGD's final model", *(arm.flatness for arm in arms)],
-    ]
-    if is_legacy(arms[0]):
-        rows[0][0], rows[1][0] = "D-SGD's generalisation", "D-SGD's minimum"
-        rows.append(["SAM explains D-SGD", *(arm.conclusion for arm in arms)])
+    labels = arms[0].labels
+    rows = [[labels["generalisation"], *map(_test_result, arms)], [labels["flatness"], *(arm.flatness for arm in arms)]]
+    if "conclusion" in labels:
+        rows.append([labels["conclusion"], *(arm.conclusion for arm in arms)])
     main = []
     for question in dict.fromkeys(question for arm in arms for question in arm.seeds_needed):
         rows.append([f"seeds needed in all: {question}", *(_seeds_needed(arm, question) for arm in arms)])

@@ -42,6 +42,7 @@ from dsgd.data.partition import (
     Partition,
     Shards,
 )
+from dsgd.data.preprocessing import Preprocessing
 from dsgd.data.sampling import Sampler, sampler
 
 DATASETS: dict[str, type[DataSource]] = {
@@ -106,6 +107,7 @@ __all__ = [
     "Own",
     "Partition",
     "PartitionTraits",
+    "Preprocessing",
     "Regression",
     "Resized",
     "River",

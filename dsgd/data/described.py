@@ -1,11 +1,13 @@
 """The names that a data set gives to its inputs and classes, and its notes, for the line that says what was read.
 
-They are for people only: no hash of the data and no fingerprint of a run contains them.
+No hash of the data and no fingerprint of a run contains them.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+
+from dsgd.data.encoding import NO_ENCODING, Encoding
 
 
 @dataclass(frozen=True)
@@ -31,9 +33,11 @@ class Description:
         classes: The names of the classes, in the source's order. A wrapper may number the classes anew.
         notes: Short phrases on what the reader did, such as "177 cells filled" or "2 rows dropped".
         rows: The user's index of each training example, if the reader has selected them; else empty.
+        encoding: The steps that have made the arrays of the raw rows.
     """
 
     columns: tuple[Column, ...] = ()
     classes: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
     rows: tuple[int, ...] = field(default=(), repr=False, metadata={"dsgd_digest": False})  # those of 0.4 lack it
+    encoding: Encoding = field(default=NO_ENCODING, repr=False, compare=False, metadata={"dsgd_digest": False})

@@ -21,6 +21,7 @@ from dsgd.data.conversion.padding import NO_ID, TextSettings, padded_texts
 from dsgd.data.conversion.stacking import Read, read_examples
 from dsgd.data.conversion.token_rows import TokenRows, token_rows
 from dsgd.data.conversion.values import class_names, read_class, read_input
+from dsgd.data.encoding import Encoding, InputColumn
 from dsgd.data.examples import DataSet
 from dsgd.ensemble.kernels.arguments import IDS, MASK
 from dsgd.ensemble.rng import generator
@@ -62,7 +63,8 @@ def _of_arrays(
     if by_class := settings.labels == "classes" or (settings.labels == "auto" and not arrays):
         _check_labelled(found[train], found[test], y, test)
     called = class_names([table[y] for table in found.values() if tables.has(table, y)]) if by_class else {}
-    input_of = partial(read_input, columns=[x] if isinstance(x, str) else list(x))
+    inputs = [x] if isinstance(x, str) else list(x)
+    input_of = partial(read_input, columns=inputs)
     label_of = partial(read_class, names=called, column=y) if by_class else np.asarray
     parts, pixels = [], x if len(x) > MANY_INPUTS and not isinstance(x, str) else ()
     for name in (train, test):
@@ -76,6 +78,7 @@ def _of_arrays(
         "classes" if by_class else settings.labels,
         classes,
         names=called,
+        encoding=Encoding("frame_column" if isinstance(x, str) else "frame", [InputColumn(str(one)) for one in inputs]),
         notes=[f"tested on the split {test!r}"] * (test != names[1]),
         remedies=Remedies(input_remedy(parts[0]), STANDARDISE, "say classes={classes}"),
     )

@@ -74,7 +74,7 @@ def records(table: Any, at: str) -> Iterator[dict[str, Any]]:
     if _is_dataset(table):
         hidden = values_of(table, without=[*next(iter(table), ())])
         return ({name: column[i] for name, column in hidden.items()} | dict(row) for i, row in enumerate(table))
-    names = _columns(table)
+    names = column_names(table)
     columns = [table[name].to_pylist() if hasattr(table[name], "to_pylist") else table[name] for name in names]
     _check_lengths(columns, at)
     return (dict(zip(names, cells, strict=True)) for cells in zip(*columns, strict=True))
@@ -89,7 +89,7 @@ def values_of(table: Any, without: Sequence[str] = ()) -> dict[str, Any]:
         plain = [name for name, kind in kinds.items() if "binary" not in kind.dtype]
         return {name: table.with_format(None)[name][:] for name in plain if name not in without}
     found: dict[str, Any] = {}
-    for name in _columns(table):
+    for name in column_names(table):
         with suppress(TypeError):  # a mapping may have entries that are no columns
             column = () if name in without else table[name]
             if isinstance(kind := getattr(column, "dtype", None), np.dtype) and kind.kind in "buif":
@@ -110,7 +110,7 @@ def _is_dataset(table: Any) -> bool:
 
 
 def has(table: Any, column: str) -> bool:
-    return column in _columns(table)
+    return column in column_names(table)
 
 
 def rows(table: Any, x: str | Sequence[str], y: str, at: str) -> Iterable[tuple[Any, Any]]:
@@ -129,7 +129,7 @@ def check_columns(table: Any, wanted: Sequence[str], at: str) -> None:
     """Raise ValueError if the split `at` lacks a column."""
     if missing := [column for column in wanted if not has(table, column)]:
         remedy = f"; if the input is text, {TOKENISE}" if missing[0] == "image" and _has_text(table) else ""
-        names = ", ".join(map(_shown, _columns(table)))
+        names = ", ".join(map(_shown, column_names(table)))
         raise InputError(f"{at}: got the column {missing[0]!r}; expected one of {names}{remedy}")
 
 
@@ -152,7 +152,7 @@ def _shown(name: Any) -> str:
     return plain if plain.isprintable() and plain == plain.strip() else repr(name)
 
 
-def _columns(table: Any) -> list[str]:
+def column_names(table: Any) -> list[str]:
     """Return the column names of a structured array, a Hugging Face or Arrow table, a frame, or a mapping."""
     if _is_dataset(table) and table.column_names is None:  # a stream knows them only from its rows
         return list(next(iter(table), ()))

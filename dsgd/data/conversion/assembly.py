@@ -16,6 +16,7 @@ from dsgd.data.conversion.scales import large_labels, unscaled_inputs
 from dsgd.data.conversion.token_labels import NOT_SHIFTED
 from dsgd.data.conversion.values import spelt_plainly
 from dsgd.data.described import Column, Description
+from dsgd.data.encoding import NO_ENCODING, Encoding
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
 from dsgd.data.originals import SetAside
 from dsgd.data.representatives import seeded_sample
@@ -59,13 +60,15 @@ def assembled(
     sha256: str = "",
     columns: Sequence[Column] = (),
     notes: Sequence[str] = (),
+    encoding: Encoding = NO_ENCODING,
     remedies: Remedies = NO_REMEDIES,
     form: Mapping[str, Any] | None = None,
 ) -> DataSet:
     """Return the data set, with labels converted by their kind.
 
-    `names` gives the number of each named class. They, `columns` and `notes` make the `Description`. `form` has
-    further fields of the data set, those of padded texts. Labels of the kind "next_token" are shifted already.
+    `names` gives the number of each named class. They, `columns`, `notes` and `encoding` make the `Description`.
+    `form` has further fields of the data set, those of padded texts.
+    Labels of the kind "next_token" are shifted already.
 
     Raises:
         ValueError: A label does not fit, or the splits do not fit each other.
@@ -101,7 +104,7 @@ def assembled(
         least = max(least, _vocabulary(ids, train.y[: len(ids)], test.x, shifted or NOT_SHIFTED in notes))
     criterion = {"numbers": "mean_squared_error", "binary": BINARY}.get(kind, "cross_entropy")
     called = tuple(name for name, _ in sorted((names or {}).items(), key=lambda pair: pair[1]))
-    description = Description(tuple(columns), called, tuple(notes))
+    description = Description(tuple(columns), called, tuple(notes), encoding=encoding)
     data = DataSet(
         train, test, classes or least, sha256, criterion, tokens, arguments, description, label_shape=label_shape
     )

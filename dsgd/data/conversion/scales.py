@@ -5,22 +5,24 @@ from __future__ import annotations
 import numpy as np
 
 from dsgd.data.conversion.labels import Array
+from dsgd.data.encoding import Scale
 
 LARGE_LABELS = 5  # the root mean square from which the default learning rate may diverge
 LARGE_INPUTS = 20  # the root mean square of one input; raw digits of 0 to 16 still train well
 SMALL_INPUTS = 0.01  # the largest of all inputs
 
 
-def scale_of(numbers: Array) -> tuple[Array, Array]:
+def scale_of(numbers: Array) -> Scale:
     """Return mean and deviation along the rows; equal numbers have the deviation 1, and not that of their rounding."""
     deviation = np.where(np.ptp(numbers, axis=0) > 0, numbers.std(axis=0, dtype=np.float64), 1.0)
-    return numbers.mean(axis=0, dtype=np.float64), deviation
+    return Scale(numbers.mean(axis=0, dtype=np.float64).tolist(), deviation.tolist())
 
 
-def standardised_labels(y: Array, trained: Array) -> tuple[Array, str]:
-    """Return a regression's labels (N,) with mean 0 and deviation 1 over the rows `trained`, and a note of it."""
-    mean, deviation = scale_of(y[trained])
-    return (y - mean) / deviation, f"labels standardised from mean {mean:.6g} and deviation {deviation:.6g}"
+def standardised_labels(y: Array, trained: Array) -> tuple[Array, Scale, str]:
+    """Return a regression's labels (N,) with mean 0 and deviation 1 over the rows `trained`, the scale, and a note."""
+    scale = scale_of(y[trained])
+    note = f"labels standardised from mean {scale.mean:.6g} and deviation {scale.deviation:.6g}"
+    return scale.standardise(y), scale, note
 
 
 def large_labels(y: Array) -> str:

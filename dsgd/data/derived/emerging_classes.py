@@ -46,8 +46,13 @@ class EmergingClasses:
         train, test = number[whole.train.y], number[whole.test.y]
         known = train < self.base
         trained = replace(whole.train, y=train).subset(known)
+
+        encoding = whole.description.encoding
+        before = encoding.source_classes or range(whole.classes)
+        source_classes = [before[label] for label in labels[np.argsort(number[labels])]]
         return replace(
             whole,
             train=trained if declared(InputTraits, trained.x).drawn else trained.loaded(),
             test=replace(whole.test, y=test),
+            description=replace(whole.description, encoding=replace(encoding, source_classes=source_classes)),
         )

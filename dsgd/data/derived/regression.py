@@ -6,12 +6,12 @@ Agarwala & Dauphin 2023, arXiv 2302.08692, and Cohen et al. 2021, arXiv 2103.000
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from functools import partial
 
 import numpy as np
 
 from dsgd.data.builtin.digits import Digits
-from dsgd.data.examples import DataSet, DataSource, Inputs, InputTraits
+from dsgd.data.encoding import Scale
+from dsgd.data.examples import DataSet, DataSource, InputTraits
 from dsgd.declarations import declared
 from dsgd.errors import KnobError, bad_value
 
@@ -38,13 +38,14 @@ class Regression:
             raise KnobError("source", "got tokens; expected numeric inputs")
         if declared(InputTraits, whole.train.x).drawn:
             raise KnobError("source", "got data with lazy=True; expected data in memory, or a custom loss")
-        whole = replace(whole, train=whole.train.loaded())
+        whole = replace(whole, train=whole.train.loaded(), criterion="squared_error")
+        if not self.standardise:
+            return whole
+
         mean = whole.train.x.mean(axis=0, dtype=np.float64).astype(np.float32)
         spread = (whole.train.x - mean).std(dtype=np.float64).astype(np.float32) or np.float32(1)
-        inputs = partial(_standardised, mean, spread)
-        train, test = (part.mapped(inputs) if self.standardise else part for part in (whole.train, whole.test))
-        return replace(whole, train=train, test=test, criterion="squared_error")
-
-
-def _standardised(mean: Inputs, spread: np.float32, x: Inputs) -> Inputs:
-    return (x - mean) / spread
+        scale = Scale(mean.tolist(), float(spread))
+        train, test = (part.mapped(scale.standardise) for part in (whole.train, whole.test))
+        encoding = whole.description.encoding
+        description = replace(whole.description, encoding=replace(encoding, scales=(*encoding.scales, scale)))
+        return replace(whole, train=train, test=test, description=description)

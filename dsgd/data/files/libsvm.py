@@ -25,6 +25,7 @@ from dsgd.data.conversion.assembly import Remedies, assembled, with_float64_inpu
 from dsgd.data.conversion.labels import Array, kind_of
 from dsgd.data.conversion.scales import scale_of, standardised_labels
 from dsgd.data.conversion.values import LARGEST
+from dsgd.data.encoding import Encoding, Scale
 from dsgd.data.examples import DataSet, Inputs
 from dsgd.data.files.table_examples import Rows
 from dsgd.ensemble.resources import host_memory
@@ -153,7 +154,7 @@ class Libsvm:
 @lru_cache(maxsize=4)
 def _load(spec: Libsvm, versions: Versions, wide: bool = False) -> DataSet:
     """Read the files; `versions` keeps a changed file from being taken out of the cache."""
-    x, y, count = _dense(spec, np.dtype(np.float64 if wide else np.float32))
+    x, y, count, first_index = _dense(spec, np.dtype(np.float64 if wide else np.float32))
     trained, tested = np.arange(count), np.arange(count, len(y))
     if not spec.test:
         tested = np.sort(generator(0, "libsvm").permutation(count)[: min(count - 1, round(spec.test_share * count))])
@@ -161,29 +162,32 @@ def _load(spec: Libsvm, versions: Versions, wide: bool = False) -> DataSet:
         if not len(tested):
             wanted = f"a fraction that leaves some of the {count} rows for the test"
             raise bad_value("test_share", spec.test_share, wanted)
+    scales = []
     if spec.standardise:
-        mean, deviation = scale_of(x[trained])
-        x -= mean
-        x /= deviation
+        scales.append(scale_of(x[trained]))
+        x = scales[0].standardise(x)
 
     names, notes = {}, []
+    label_scale = Scale()
     if _are_classes(spec, y[:count]):
         if spec.standardise_labels:
             raise KnobError("standardise_labels", "got true for classes; expected false, or labels=numbers")
         values, y = np.unique(y, return_inverse=True)
         names = {f"{value:.15g}": k for k, value in enumerate(values)}
     elif spec.standardise_labels:
-        y, note = standardised_labels(y, trained)
+        y, label_scale, note = standardised_labels(y, trained)
         notes.append(note)
     whole = Rows(x, y, rows=np.arange(len(y)), in_file=count)  # so that index lists mean the rows of the file
     kind: Literal["classes", "numbers"] = "classes" if names else "numbers"
     remedies = Remedies("" if spec.standardise else "say task.standardise=true", "say task.standardise_labels=true")
-    data = assembled(whole.subset(trained), whole.subset(tested), kind, names=names, notes=notes, remedies=remedies)
+    encoding = Encoding("libsvm", first_index=first_index, scales=scales, label_scale=label_scale)
+    train, test = whole.subset(trained), whole.subset(tested)
+    data = assembled(train, test, kind, names=names, notes=notes, encoding=encoding, remedies=remedies)
     return data if wide else with_float64_inputs(data, partial(_load, spec, versions, wide=True))
 
 
-def _dense(spec: Libsvm, dtype: np.dtype[Any]) -> tuple[Inputs, Array, int]:
-    """Return the inputs and labels of both files, one below the other, and the number of rows of the first."""
+def _dense(spec: Libsvm, dtype: np.dtype[Any]) -> tuple[Inputs, Array, int, int]:
+    """Return the inputs and labels of both files, one below the other, the first's rows, and the first index."""
     parts = [read_sparse(knob, file) for knob, file in (("file", spec.file), ("test", spec.test)) if file is not None]
     # A file names only the inputs that are not 0, so either one may lack the last ones. Most count from 1.
     first = min(1, *(int(sparse.indices.min()) for sparse, _ in parts))
@@ -196,9 +200,26 @@ def _dense(spec: Libsvm, dtype: np.dtype[Any]) -> tuple[Inputs, Array, int]:
         )
     x, start = np.zeros((rows, width), dtype), 0
     for sparse, y in parts:
-        x[start + np.repeat(np.arange(len(y)), np.diff(sparse.indptr)), sparse.indices - first] = sparse.data
+        _scatter(sparse, first, x[start:])
         start += len(y)
-    return x, np.concatenate([y for _, y in parts]), len(parts[0][1])
+    return x, np.concatenate([y for _, y in parts]), len(parts[0][1]), first
+
+
+def _scatter(sparse: Any, first_index: int, x: Array) -> None:
+    """Write the entries of a CSR matrix into the first rows of x."""
+    x[np.repeat(np.arange(sparse.shape[0]), np.diff(sparse.indptr)), sparse.indices - first_index] = sparse.data
+
+
+def libsvm_inputs(file: str, first_index: int, width: int, dtype: type) -> Array:
+    """Return the unscaled inputs (N, width) of a file with new rows. Raise InputError for an unknown index."""
+    sparse, y = read_sparse("rows", file)
+    last_index = first_index + width - 1
+    for index in (sparse.indices.min(), sparse.indices.max()):
+        if not first_index <= index <= last_index:
+            raise InputError(f"{file}: got the index {index}; expected {first_index} to {last_index}, as in training")
+    x: Array = np.zeros((len(y), width), dtype)
+    _scatter(sparse, first_index, x)
+    return x
 
 
 def _are_classes(spec: Libsvm, y: Array) -> bool:

@@ -94,7 +94,7 @@ def read_column(
         found = f"got vectors in column {name!r}, which task=arrays reads from a .npy file"
         raise Unreadable(Need(found, {"without": (name,)}))
     parts = [table.columns[table.name(name)] for table in tables]
-    text = "\n".join(parts if reading == "texts" else [_with_points(part, decimal) for part in parts])
+    text = "\n".join(parts if reading == "texts" else [with_points(part, decimal) for part in parts])
     cells = [cell.removesuffix(suffix) for cell in text.split("\n")] if suffix else text.split("\n")
     if reading == "texts":
         return _categories(name, cells, {cell: _composed(cell) for cell in {*cells} - {""}})
@@ -180,7 +180,7 @@ def is_id(values: Values, rows: int) -> bool:
     return bool(ID_NAME.fullmatch(values.name)) and len(np.unique(cells)) > rows / 2
 
 
-def _with_points(text: str, decimal: str) -> str:
+def with_points(text: str, decimal: str) -> str:
     """Write a column's numbers with decimal points. With auto, keep commas that may all separate thousands."""
     if decimal != "auto":
         signs = str.maketrans({",": ".", ".": None} if decimal == "comma" else {",": None})

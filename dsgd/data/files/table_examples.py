@@ -14,6 +14,7 @@ from dsgd.data.conversion.assembly import assembled, warn_of_spellings
 from dsgd.data.conversion.labels import Array, kind_of
 from dsgd.data.conversion.scales import large_labels, scale_of, standardised_labels
 from dsgd.data.described import Column
+from dsgd.data.encoding import Encoding, InputColumn, Scale, TableLayout
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
 from dsgd.data.files.table_advice import Need, Unreadable, in_file, listed
 from dsgd.data.files.table_columns import (
@@ -62,6 +63,8 @@ class Settings(Protocol):
     def decimal(self) -> str: ...
     @property
     def label_suffix(self) -> str: ...
+    @property
+    def separator(self) -> str: ...
 
 
 @dataclass(frozen=True, eq=False, init=False)
@@ -165,14 +168,19 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     notes = [f"labels from column {label.name[:40]!r}", _counted(len(complete) - len(kept), "row", "dropped")]
     notes.append(_counted(sum(int(np.isnan(column.cells[kept]).sum()) for column in inputs), "cell", "filled"))
     y, names = (label.cells[kept], []) if label.texts is None else _numbered(label, kept)
+    label_scale = Scale()
     if spec.standardise_labels:
-        y, note = standardised_labels(y, trained)
+        y, label_scale, note = standardised_labels(y, trained)
         notes.append(note)
     elif not names and (found := large_labels(y[trained])):
         doubts.append(Need(found, {"standardise_labels": True}))
 
     dtype = np.float64 if wide else np.float32
-    columns, blocks = zip(*(_inputs(column, kept, trained, spec.standardise, dtype) for column in inputs), strict=True)
+    columns, blocks = [], []
+    for values in inputs:
+        columns.append(_fit_column(spec, values, kept[trained], values.name in categories))
+        blocks.append(columns[-1].encode(values.cells[kept], values.texts, dtype))
+    layout = TableLayout(tuple(first.columns), label.name, first.named, spec.separator, spec.decimal)
     whole = Rows(np.concatenate(blocks, axis=1, dtype=dtype), y, owners, rows=kept, in_file=len(first))
     whole = replace(whole, columns=Columns(FileColumns.of(tables), kept))
     del inputs, required, blocks  # each is as large as the examples, which are now copied
@@ -181,7 +189,8 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
         whole.subset(tested),
         "classes" if names else "numbers",
         names={name: k for k, name in enumerate(names)},
-        columns=columns,
+        columns=[Column(one.name, len(one.categories) if one.categories else None) for one in columns],
+        encoding=Encoding("table", columns, layout, label_scale=label_scale),
         notes=[*filter(None, notes)],
     )
     return data, doubts
@@ -342,18 +351,21 @@ def _warn_of_totals(tables: Sequence[Cells], columns: Sequence[Values], complete
             warnings.warn(f"{in_file(table.file, found)}; delete the row if it is a total", stacklevel=2)
 
 
-def _inputs(column: Values, kept: Array, trained: Array, standardise: bool, dtype: type) -> tuple[Column, Array]:
-    """Return a column's description and its inputs (N, k). Only the training rows decide what is filled in."""
-    cells = column.cells[kept]
-    if (gaps := np.isnan(cells)).any():
-        known = cells[trained][~gaps[trained]]
-        cells[gaps] = known.mean() if column.texts is None else np.bincount(known.astype(np.int64)).argmax()
+def _fit_column(spec: Settings, column: Values, trained: Array, verbatim: bool) -> InputColumn:
+    """Return a column's encoding, which only the rows `trained` decide."""
+    cells = column.cells[trained]
+    gaps = np.isnan(cells)
+    fills = spec.missing == "fill"
     if column.texts is None:
-        mean, deviation = scale_of(cells[trained]) if standardise else (0, 1)
-        return Column(column.name), ((cells - mean) / deviation).astype(dtype)[:, None]
+        cells[gaps] = mean = float(cells[~gaps].mean())
+        scale = scale_of(cells) if spec.standardise else Scale()
+        return InputColumn(column.name, scale, fill=mean if fills else None)
+
     warn_of_spellings(f"{column.name}: got values", column.texts)
-    known = np.unique(cells[trained])
-    return Column(column.name, len(known)), cells[:, None] == known
+    counts = np.bincount(cells[~gaps].astype(np.int64))
+    categories = [column.texts[k] for k in np.flatnonzero(counts)]
+    fill = column.texts[counts.argmax()] if fills else None
+    return InputColumn(column.name, categories=categories, fill=fill, verbatim=verbatim)
 
 
 def _counted(count: int, noun: str, done: str) -> str:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 from warnings import warn
 
 from dsgd.data.changes import files_of
+from dsgd.data.preprocessing import Preprocessing
 from dsgd.diagnosis import diagnose, diagnose_folder
 from dsgd.ensemble.ledger import Ledger
 from dsgd.errors import InputError, bad_value
@@ -27,6 +28,7 @@ from dsgd.training.engine.evaluation.finished_run import current_device, measure
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot, trained_module
 from dsgd.training.engine.mixing_matrix import mixing_matrix_of, mixing_run_in
 from dsgd.training.engine.nodes import Nodes, has_scores, node_data_of, nodes_of
+from dsgd.training.engine.preprocessing_file import load_preprocessing
 from dsgd.training.modifiers import privacy
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
@@ -208,6 +210,14 @@ class Result:
             except InputError as error:
                 warn(f"nodes: accuracy and loss are NaN where the run has not measured them ({error})", stacklevel=3)
         return nodes_of(data, row)
+
+    @cached_property
+    def preprocessing(self) -> Preprocessing:
+        """Return the preprocessing of the data: `inputs(rows)` encodes new raw rows, and `labels(outputs)` decodes.
+
+        A run's folder records it. Without that record it is computed from the data, which must be unchanged.
+        """
+        return load_preprocessing(self.folder, self.data_sha256, self._on_its_data)
 
     def mixing_matrix(self, step: int = 0) -> np.ndarray:
         """Return the mixing matrix W (n, n) of a step: node i gave the weight W[i, j] to the message of node j.

@@ -146,11 +146,10 @@ def diagnose_folder(rows: Rows, folder: Path | None) -> list[Symptom]:
     """Diagnose a run by the configuration in its folder. Parsing is slow, so that of a healthy run is not read."""
     found = diagnose(rows, {})
     if folder and (found or _curve(rows, PERSONAL_LOSS)):
-        from dsgd.storage.safe_yaml import read_file  # training needs no YAML
+        from dsgd.storage.run_folder import read_config  # training needs no YAML
 
         with suppress(OSError, ValueError):  # the folder may be gone
-            if isinstance(config := read_file(folder / "config.yaml"), dict):
-                return diagnose(rows, config)
+            return diagnose(rows, read_config(folder))
     return found
 
 

@@ -32,14 +32,16 @@ from dsgd.storage.log_check import check_log, has_whole_log
 from dsgd.storage.model_record import read_model_record
 from dsgd.storage.run_folder import (
     check_format,
+    has_config,
+    has_summary,
     is_finished,
     name_like,
+    read_config,
     read_ensemble,
     read_history,
     read_summary,
     steps_of,
 )
-from dsgd.storage.safe_yaml import read_file
 from dsgd.storage.snapshots import TWINS
 from dsgd.training.engine.loop import Result
 from dsgd.training.provenance.old_tables import recorded_run
@@ -57,7 +59,7 @@ def train_into(
 ) -> Result:
     """Train a run in a new folder; with `resume`, train what is left of it where the folder holds it already."""
     check_trackers(listeners.track)
-    if begun := resume and (path / "config.yaml").is_file():
+    if begun := resume and has_config(path):
         check_format(path)
         run = recorded_run(path, in_unit_of(path, with_recorded_sampling(path, run)))
     else:
@@ -81,18 +83,15 @@ def train_into(
 
 
 def _finished(path: Path) -> bool:
-    try:
-        return is_finished(path, read_summary(path))
-    except FileNotFoundError:
-        return False
+    return has_summary(path) and is_finished(path, read_summary(path))
 
 
 def load(folder: str | Path, run: Run | None = None) -> Result:
     """Return the result of a single finished run, as `dsgd.load` does."""
     path = Path(folder)
-    if run is None or not (path / "config.yaml").is_file():
+    if run is None or not has_config(path):
         return result_in(path, run)
-    if isinstance(run.model, Own) and ".py:" in str(read_file(path / "config.yaml").get("model")):
+    if isinstance(run.model, Own) and ".py:" in str(read_config(path).get("model")):
         # A command has described the model by its file and arguments, which no object of a program equals.
         code: dict[str, Any] = {"model": run.model, "data": run.task}
         if not isinstance(run.loss, OfTask):
@@ -114,7 +113,7 @@ def result_in(
 
     Without a run, the folder's is rebuilt, with the user's code as `reopen_run` takes it.
     """
-    if not (path / "config.yaml").is_file():
+    if not has_config(path):
         hint = f" (did you mean dsgd.load_runs({str(path)!r})?)" * (path / "runs").is_dir()
         raise ConfigError(f"{path}: got no run{hint}; expected the folder of a finished run")
     check_format(path)

@@ -20,7 +20,8 @@ from dsgd.errors import InputError
 from dsgd.recording.checkpoints import STATE, generations
 from dsgd.recording.old_traffic import bytes_as_in_0_2, rebuild_ledger
 from dsgd.storage.files import json_in
-from dsgd.storage.run_record import CONFIG, Record
+from dsgd.storage.run_folder import CONFIG
+from dsgd.storage.run_record import Record
 from dsgd.storage.traffic_file import kept_ledger as kept_ledger
 from dsgd.training.clock.event_clock import FRESH, NEWEST, PAIRS
 from dsgd.training.clock.stopwatch import Timeline

@@ -12,7 +12,11 @@ from dsgd.introspection.digests_0_2 import former_digests
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import recorded_identity, refuse_other_validation
 from dsgd.recording.sampling_rule import with_recorded_sampling
-from dsgd.storage.run_folder import read_environment, read_events
+from dsgd.storage.run_folder import (
+    has_config,
+    read_environment,
+    read_events,
+)
 from dsgd.storage.run_record import flat
 from dsgd.training.engine.result import Result
 from dsgd.training.provenance.corrections import GOSSIP_ROUNDED, INDEX_LISTS, faults
@@ -60,7 +64,7 @@ def ignored_activation(path: Path, run: Run) -> str:
     """Return the model's last activation if the folder's run took its outputs for logits, as dsgd 0.4 did."""
     with suppress(OSError, ValueError):  # other readers report damaged files and missing data
         identity = recorded_identity(path)
-        if (path / "config.yaml").is_file() and not (identity and identity.fits_outputs):
+        if has_config(path) and not (identity and identity.fits_outputs):
             return undone_activation(run)
     return ""
 

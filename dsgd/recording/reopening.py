@@ -30,8 +30,12 @@ from dsgd.recording.identity import CODE, SOURCES, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.known_faults import with_recorded_loss
 from dsgd.recording.sampling_rule import recorded_task
-from dsgd.storage.run_folder import read_summary, steps_of
-from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.run_folder import (
+    CONFIG,
+    read_config,
+    read_summary,
+    steps_of,
+)
 from dsgd.training.provenance import plugins
 from dsgd.training.provenance.old_tables import recorded_config
 from dsgd.training.provenance.plain_code import create_loss, load_data, model_factory, object_in
@@ -66,7 +70,7 @@ class Reopened:
 
 def reopen_run(path: Path, code: Mapping[str, Any], plugin_files: Sequence[str | Path] = ()) -> Reopened:
     """Rebuild a folder's run. `code` has the user's model, data or loss, each as an object or as FILE.py:NAME."""
-    config = recorded_config(path / "config.yaml", read_file(path / "config.yaml"))
+    config = recorded_config(path / CONFIG, read_config(path))
     settings = {name: value for name, value in config.items() if name not in BESIDE_RUN}
     missing = {}
     for file in plugin_files:

@@ -23,8 +23,14 @@ from dsgd.storage.manifest import Damaged, manifest_of
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.model_record import MODEL_RECORD
 from dsgd.storage.node_file import NODES, write_node_data
-from dsgd.storage.run_folder import EVENTS, TRAFFIC, RunFolder, read_ensemble, read_summary
-from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.run_folder import (
+    EVENTS,
+    TRAFFIC,
+    RunFolder,
+    read_config,
+    read_ensemble,
+    read_summary,
+)
 from dsgd.storage.shards import template_of
 from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS, read_leaves, snapshot_path, write_leaves
 from dsgd.storage.traffic_file import write_traffic
@@ -135,7 +141,7 @@ def _replica_files(folder: Path, summary: Mapping[str, Any]) -> dict[Path, int]:
     steps = {folder / ENSEMBLE: summary["steps"]}
     if "best" in summary:
         steps[folder / BEST] = summary["best"]["step"]
-    if every := read_file(folder / "config.yaml").get("snapshot_every"):
+    if every := read_config(folder).get("snapshot_every"):
         steps |= {snapshot_path(folder, step): step for step in range(0, summary["steps"] + 1, every)}
     return steps
 

@@ -31,8 +31,16 @@ from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.known_faults import ignored_activation, is_former, read_differently, with_recorded_loss
 from dsgd.recording.sampling_rule import with_recorded_sampling
 from dsgd.storage.later_settings import LATER_SETTINGS
-from dsgd.storage.run_folder import check_format, jsonable, read_summary, steps_of, unit_of
-from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.run_folder import (
+    CONFIG,
+    check_format,
+    has_config,
+    jsonable,
+    read_config,
+    read_summary,
+    steps_of,
+    unit_of,
+)
 from dsgd.training.provenance.fingerprint import own_files, without_network
 from dsgd.training.provenance.old_tables import recorded_config
 from dsgd.training.provenance.own_parts import described, own_parts
@@ -60,7 +68,7 @@ def run_in(path: Path) -> Run | None:
     """Return the run that a folder describes; None if it has parts of the user's own without a name."""
     try:
         settings = _settings_in(path)
-        recorded = recorded_config(path / "config.yaml", settings)
+        recorded = recorded_config(path / CONFIG, settings)
         copied = [name for name in ("network", "links") if recorded.get(name) != settings.get(name)]
         if copied or EDGES in _leaves({"network": settings.get("network")}).values():  # these need the graph's nodes
             settings |= {name: recorded[name] for name in (*copied, "topology")}
@@ -244,7 +252,7 @@ def _algorithm_in(path: Path, run: Run) -> dict[str, str]:
 
 def warn_of_unrecorded_algorithm(path: Path, run: Run) -> None:
     """Warn if a folder is reused although it has not recorded the code of the run's custom algorithm."""
-    if algorithm_parts(run) and (path / "config.yaml").is_file() and not _algorithm_in(path, run):
+    if algorithm_parts(run) and has_config(path) and not _algorithm_in(path, run):
         say(
             f"warning: {path}: the code of the algorithm {run.algorithm} is not recorded, so the results are stale if "
             "you have edited it; in that case, train in a new folder"
@@ -260,14 +268,14 @@ def _numbers_in(path: Path) -> Numbers:
 
 
 def _settings_in(path: Path) -> dict[str, Any]:
-    return {name: value for name, value in read_file(path / "config.yaml").items() if name not in BESIDE_RUN}
+    return {name: value for name, value in read_config(path).items() if name not in BESIDE_RUN}
 
 
 def _completed_in(path: Path, run: Run) -> dict[str, Any]:
     """Return the folder's settings as this release would have written them, without a network that may change."""
     settings = LATER_SETTINGS | _settings_in(path)
     # One that decides keeps the names that its tables were given, as a graph's file does.
-    network = read_file(path / "config.yaml").get("network") if network_decides(settings, run) else None
+    network = read_config(path).get("network") if network_decides(settings, run) else None
     return completed(settings | {"network": network})
 
 

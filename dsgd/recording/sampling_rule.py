@@ -11,8 +11,8 @@ from typing import Any
 from dsgd.data.representatives import SHUFFLED, order_of
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import SEEDED, recorded_identity, sampling_of
+from dsgd.storage.run_folder import has_config
 from dsgd.storage.run_index import Entry
-from dsgd.storage.run_record import CONFIG
 from dsgd.training.run import Run
 from dsgd.training.settings.description import describe
 from dsgd.training.settings.run_fields import read_task
@@ -81,7 +81,7 @@ def _is_shuffled(config: Mapping[str, Any]) -> bool:
 def _is_legacy(path: Path) -> bool | None:
     """Return True unless a run's folder has recorded the seeded rule; None if it has not begun, or is damaged."""
     with suppress(OSError, ValueError):  # other readers report the damage
-        if (path / CONFIG).is_file():
+        if has_config(path):
             identity = recorded_identity(path)
             return identity is None or identity.sampling != SEEDED
     return None

@@ -22,7 +22,10 @@ from dsgd.recording.resumed import reopen_folder, usable_checkpoint
 from dsgd.recording.signals import Wish
 from dsgd.storage.files import is_unwritten
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import read_events
+from dsgd.storage.run_folder import (
+    SUMMARY,
+    read_events,
+)
 from dsgd.training.provenance.fingerprint import digest_of
 from dsgd.training.provenance.own_parts import mutable_parts
 
@@ -93,7 +96,7 @@ class RecordedStack:
         for index in (index for index in saved if steps[index] == step):
             member, facts = self.members[index], {"resumed_at": step} if step else {}
             if step:
-                (member.path / "summary.json").unlink(missing_ok=True)
+                (member.path / SUMMARY).unlink(missing_ok=True)
                 folder = reopen_folder(member.config, member.path, saved[index], notes[index])
             else:
                 if member.path.exists():

@@ -14,9 +14,17 @@ from dsgd.storage.files import write_atomically
 from dsgd.storage.input_hashes import check_inputs, copy_with_hashes
 from dsgd.storage.inputs import ANY_ENDING, given_names, placed, renamed
 from dsgd.storage.inputs import FOLDER as INPUTS
-from dsgd.storage.run_folder import METRICS, jsonable, to_json
-from dsgd.storage.run_record import CONFIG, Record, read_record
-from dsgd.storage.safe_yaml import read_file, read_text, to_text
+from dsgd.storage.run_folder import (
+    CONFIG,
+    METRICS,
+    jsonable,
+    read_config,
+    to_json,
+    write_config,
+    write_summary,
+)
+from dsgd.storage.run_record import Record, read_record
+from dsgd.storage.safe_yaml import read_file, read_text
 from dsgd.targets import SECONDS
 from dsgd.training.clock.stopwatch import Stopwatch, Timeline, stopwatch_of
 from dsgd.training.engine.result import Result
@@ -149,7 +157,7 @@ def timed_rows(rows: Iterable[Row], timeline: Timeline | None) -> list[dict[str,
 
 def with_network(result: Result, folder: Path, run: Run) -> Result:
     """Return a folder's result with the seconds of the run's network, which need not be the folder's."""
-    config = read_file(folder / CONFIG)
+    config = read_config(folder)
     if run.network is None and config.get("network") is None:
         return result  # a column of that name is then a metric's own
     if run.steps_by_events:  # its events belong to the folder's network
@@ -176,9 +184,9 @@ def set_network(folder: str | Path, run: Run) -> None:
     write_atomically(path / METRICS, "".join(f"{to_json(row)}\n" for row in rows))
     if isinstance(last := record.summary.get("metrics"), dict) and last:
         timed = next((row for row in rows if row["step"] == last.get("step")), *timed_rows([last], None))
-        write_atomically(path / "summary.json", to_json(record.summary | {"metrics": timed}, indent=2) + "\n")
+        write_summary(path, record.summary | {"metrics": timed})
     names = given_names(setting, network_files(run.network))
     copy_with_hashes(
         path, {file: name for file, name in names.items() if path.resolve() not in Path(file).resolve().parents}
     )
-    write_atomically(path / CONFIG, to_text(record.config | renamed(setting, names)))
+    write_config(path, record.config | renamed(setting, names))

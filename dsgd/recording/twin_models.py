@@ -9,7 +9,10 @@ from dsgd.ensemble.state import World, with_tensors
 from dsgd.recording.checkpoints import open_state, path_of
 from dsgd.storage.integrity import damage_of
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import read_summary
+from dsgd.storage.run_folder import (
+    has_summary,
+    read_summary,
+)
 from dsgd.storage.snapshots import TWINS, read_leaves, write_leaves
 from dsgd.training.engine.evaluation.trained_twins import twin_leaves
 from dsgd.training.engine.result import Result
@@ -35,7 +38,7 @@ def read_twins(path: Path) -> dict[str, Tensor]:
     """
     if (path / TWINS).is_file():
         return read_leaves(path / TWINS)
-    if not (path / "summary.json").is_file():  # the last evaluation was interrupted
+    if not has_summary(path):  # the last evaluation was interrupted
         return {}
     checkpoint = path_of(path, read_summary(path).get("steps", 0))
     if not checkpoint.is_dir() or damage_of(path, checkpoint):

@@ -8,12 +8,13 @@ from typing import Any
 
 from dsgd.errors import InputError
 from dsgd.storage.run_folder import METRICS, Row, _step, read_history, read_summary
+from dsgd.storage.run_state import RESULTS, state_of
 
 
 def check_log(path: Path, summary: Mapping[str, Any], rows: Sequence[Row]) -> None:
     """Raise ValueError if the log of a run that has ended lacks the last row that its summary names."""
     steps = [_step(path / METRICS, *row) for row in enumerate(rows, start=1)]
-    last = summary.get("metrics") if summary.get("status") == "ok" or "diverged_after" in summary else None
+    last = summary.get("metrics") if state_of(summary) in RESULTS else None
     if isinstance(last, dict) and "step" in last and last["step"] not in steps:
         got = f"a log that ends at step {steps[-1]}" if steps else "an empty log"
         raise InputError(f"{path / METRICS}: got {got}; expected step {last['step']}, as in summary.json")

@@ -38,6 +38,7 @@ from dsgd.storage.input_hashes import INPUT_HASHES, copy_with_hashes
 from dsgd.storage.inputs import FOLDER as INPUTS
 from dsgd.storage.inputs import given_names, renamed
 from dsgd.storage.locks import LINK, LOCK
+from dsgd.storage.run_state import FINISHED, state_of
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.storage.snapshots import ATTACKERS, read_leaves, snapshot_path, write_leaves
 from dsgd.storage.snapshots import ENSEMBLE as ENSEMBLE
@@ -55,6 +56,8 @@ Row = dict[str, Any]
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 RUNS = Path("runs")  # the default folder for runs
+CONFIG, SUMMARY = "config.yaml", "summary.json"
+PARAMETER_NAMES = "parameter_names"  # in the summary
 METRICS, EVENTS, IDENTITY = "metrics.jsonl", "events.jsonl", "identity.json"
 FORMAT = 1  # of run folders, in env.json; a folder without a number has format 1
 
@@ -107,7 +110,7 @@ class RunFolder:
             METRICS: "",
             EVENTS: "",
             **({IDENTITY: to_json(identity, indent=2) + "\n"} if identity else {}),
-            "config.yaml": to_text(renamed(plain, names)),  # written last: if it exists, all files do
+            CONFIG: to_text(renamed(plain, names)),  # written last: if it exists, all files do
         }
         folder.path.mkdir(parents=True, exist_ok=True)
         try:
@@ -165,12 +168,12 @@ class RunFolder:
 
     def extend(self, steps: int, epochs: float | None = None, seconds: float | None = None) -> None:
         """Raise the steps in the run's configuration, or its `epochs` or `seconds`, which come to so many steps."""
-        config = read_file(self.path / "config.yaml")
+        config = read_config(self.path)
         lengths = {"steps": steps, "epochs": epochs, "seconds": seconds}
         length = lengths[unit := unit_of(lengths)]
         # The event comes first, because a resume identifies the checkpoints of the shorter run by it.
         self.event("extended", **{"steps": steps, unit: length}, before=config[unit])
-        write_atomically(self.path / "config.yaml", to_text({**config, unit: length}))
+        write_config(self.path, {**config, unit: length})
 
     def rewind(self, step: int) -> None:
         """Remove the rows after `step`, before a run continues from there, and lines that a crash cut off.
@@ -231,11 +234,34 @@ class RunFolder:
     def _close(self, status: str, facts: Mapping[str, object]) -> dict[str, Any]:
         summary = self._summary(status, facts)
         self.event("finished" if status == "ok" else status, **{k: v for k, v in facts.items() if k == "error"})
-        write_atomically(self.path / "summary.json", to_json(summary, indent=2) + "\n")
+        write_summary(self.path, summary)
         return summary
 
     def _append(self, name: str, row: Mapping[str, object]) -> None:
         append_line(self.path / name, to_json(row))
+
+
+def has_config(path: Path) -> bool:
+    return (path / CONFIG).is_file()
+
+
+def has_summary(path: Path) -> bool:
+    return (path / SUMMARY).is_file()
+
+
+def read_config(path: Path) -> dict[str, Any]:
+    config = read_file(path / CONFIG)
+    if not isinstance(config, dict):
+        raise InputError(f"{path / CONFIG}: got no configuration; expected that of a run")
+    return config
+
+
+def write_config(path: Path, config: Mapping[str, Any]) -> None:
+    write_atomically(path / CONFIG, to_text(config))
+
+
+def write_summary(path: Path, summary: Mapping[str, Any]) -> None:
+    write_atomically(path / SUMMARY, to_json(summary, indent=2) + "\n")
 
 
 def read_history(path: str | Path) -> list[Row]:
@@ -258,7 +284,7 @@ def read_summary(path: str | Path) -> dict[str, Any]:
         FileNotFoundError: The run is not finished.
         ValueError: The file is damaged.
     """
-    return json_in(Path(path) / "summary.json")
+    return json_in(Path(path) / SUMMARY)
 
 
 def read_environment(path: str | Path) -> dict[str, Any]:
@@ -278,9 +304,7 @@ def check_format(path: str | Path) -> None:
 def steps_of(path: Path) -> int | None:
     """Return the steps of the whole run; None if a file is damaged, which reading the run will report."""
     try:
-        config = read_file(path / "config.yaml")
-        if not isinstance(config, dict):
-            return None
+        config = read_config(path)
         return planned_steps(config, () if unit_of(config) == "steps" else read_events(path))
     except (OSError, ValueError):
         return None
@@ -301,9 +325,7 @@ def planned_steps(config: Mapping[str, Any], events: Sequence[Row]) -> int | Non
 
 def is_finished(path: Path, summary: Mapping[str, Any]) -> bool:
     """True if the run has taken all steps of its configuration, which may have been raised since."""
-    steps = steps_of(path)
-    planned = summary.get("planned_steps", summary.get("steps", steps))  # they differ after early stopping
-    return summary.get("status") == "ok" and (steps is None or planned == steps)
+    return state_of(summary, planned_steps=steps_of(path)) in FINISHED
 
 
 def read_ensemble(path: str | Path, step: int | None = None) -> dict[str, Tensor]:

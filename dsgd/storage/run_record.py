@@ -14,22 +14,21 @@ from dsgd.quantities import BESIDE_METRICS, number_in
 from dsgd.storage.locks import Busy, is_locked
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import (
+    CONFIG,
     Row,
     check_format,
     planned_steps,
+    read_config,
     read_environment,
     read_events,
     read_history,
     read_summary,
 )
 from dsgd.storage.run_index import TUNING, refuse_reserved
-from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.run_state import state_of, status_word
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
-
-
-CONFIG = "config.yaml"
 
 
 @dataclass(frozen=True)
@@ -66,7 +65,8 @@ class Record:
     @property
     def status(self) -> str:
         """Return ok, failed, interrupted, damaged, running, or unfinished if the run was killed."""
-        return "running" if self.running else str(self.summary.get("status", "unfinished"))
+        state = state_of(self.summary, self.running)
+        return "failed" if state == "diverged" else status_word(state)
 
     @property
     def steps(self) -> int:
@@ -108,9 +108,7 @@ def read_record(path: Path) -> Record:
         raise FileNotFoundError(f"{path}: got a folder without {' and '.join(lacking)}; expected that of a run")
     check_format(path)
     summary = _summary(path)  # before the log, which is then complete even if the run ends meanwhile
-    config, rows = read_file(path / CONFIG), read_history(path)
-    if not isinstance(config, dict):
-        raise InputError(f"{path / CONFIG}: got no configuration; expected that of a run")
+    config, rows = read_config(path), read_history(path)
     for number, row in enumerate(rows, start=1):
         if type(row.get("step")) is not int:
             raise InputError(f"{path / 'metrics.jsonl'}, line {number}, has no step that is a whole number")

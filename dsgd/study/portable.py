@@ -14,8 +14,19 @@ from typing import Any
 from dsgd.errors import InputError
 from dsgd.storage.files import json_in, json_of, rows_of, write_atomically
 from dsgd.storage.locks import LINK, LOCK
-from dsgd.storage.run_folder import IDENTITY, METRICS, TRAFFIC, read_environment, read_history, to_json, valid_name
-from dsgd.storage.safe_yaml import read_file, to_text
+from dsgd.storage.run_folder import (
+    IDENTITY,
+    METRICS,
+    TRAFFIC,
+    has_summary,
+    read_config,
+    read_environment,
+    read_history,
+    to_json,
+    valid_name,
+    write_config,
+    write_summary,
+)
 from dsgd.study.run_store import RESULTS, read_contents
 
 FILE = "runs.jsonl"
@@ -50,7 +61,7 @@ def unpack(study: Path) -> None:
         line = json_of(text, where)
         try:
             run = study / "runs" / valid_name(line["run"])
-            if not (run / "summary.json").is_file():
+            if not has_summary(run):
                 _create(run, line)
         except (KeyError, TypeError, IndexError, AttributeError, InputError) as error:
             raise InputError(f"{where}: got a line that is no run ({error}); expected one that dsgd wrote") from None
@@ -81,7 +92,7 @@ def _carried(run: Path, summary: dict[str, Any]) -> dict[str, Any]:
         "summary": {name: value for name, value in summary.items() if name not in NOT_CARRIED},
         "env": read_environment(run),
         # The backend may have the address of a cluster.
-        "config": {name: value for name, value in read_file(run / "config.yaml").items() if name != "backend"},
+        "config": {name: value for name, value in read_config(run).items() if name != "backend"},
         "rows": read_history(run),
         # Without it, the run would pass for one with the loss and the sampling rule of dsgd 0.4.
         **({"identity": json_in(run / IDENTITY)} if (run / IDENTITY).is_file() else {}),
@@ -95,12 +106,12 @@ def _create(run: Path, line: dict[str, Any]) -> None:
     texts = {
         "env.json": to_json(line["env"], indent=2) + "\n",
         **({IDENTITY: to_json(line["identity"]) + "\n"} if "identity" in line else {}),
-        "config.yaml": to_text(line["config"]),
         METRICS: "".join(f"{to_json(row)}\n" for row in line["rows"]),
         **({TRAFFIC: to_json(line["traffic"])} if "traffic" in line else {}),
-        "summary.json": to_json({**line["summary"], "metrics": line["rows"][-1]}, indent=2) + "\n",
     }
     shutil.rmtree(run, ignore_errors=True)
     run.mkdir(parents=True)
     for name, text in texts.items():
         write_atomically(run / name, text)
+    write_config(run, line["config"])
+    write_summary(run, {**line["summary"], "metrics": line["rows"][-1]})

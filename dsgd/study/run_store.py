@@ -24,7 +24,18 @@ from dsgd.storage.later_settings import LATER_SETTINGS, OF_EVALUATION
 from dsgd.storage.later_settings import LENGTHS as LENGTHS
 from dsgd.storage.locks import is_locked, refuse_busy
 from dsgd.storage.log_check import check_log
-from dsgd.storage.run_folder import Row, check_format, read_events, read_history, read_summary, refuse_occupied
+from dsgd.storage.run_folder import (
+    CONFIG,
+    SUMMARY,
+    Row,
+    check_format,
+    has_config,
+    read_config,
+    read_events,
+    read_history,
+    read_summary,
+    refuse_occupied,
+)
 from dsgd.storage.run_index import (
     INDEX,
     REQUEST,
@@ -36,13 +47,14 @@ from dsgd.storage.run_index import (
     names_in,
     read_request,
 )
-from dsgd.storage.run_record import CONFIG
-from dsgd.storage.safe_yaml import flat, read_file
+from dsgd.storage.run_state import RESULTS as RESULTS
+from dsgd.storage.run_state import state_of
+from dsgd.storage.safe_yaml import flat
 
 State = Literal[
     "waiting", "running", "finished", "stopped early", "diverged", "failed", "damaged", "replaced", "unsupported"
 ]
-RESULTS: tuple[State, ...] = ("finished", "stopped early", "diverged")  # the states that need no more training
+
 EXTENT = (*LENGTHS, *OF_EVALUATION)  # runs that differ in these alone are one run
 SWEEP = "sweep.json"  # the table of the last `dsgd run` with several values
 EQUIVALENCE = "equivalence.json"  # marks the folder of `dsgd equivalence`, and holds its findings at the end
@@ -92,7 +104,7 @@ class RunStore:
 
 def holds_runs(folder: Path) -> bool:
     """Return True for a folder of many runs, also before the first of them has started."""
-    return not (folder / CONFIG).is_file() and ((folder / INDEX).is_dir() or (folder / "runs").is_dir())
+    return not has_config(folder) and ((folder / INDEX).is_dir() or (folder / "runs").is_dir())
 
 
 def refuse_foreign(folder: Path, mark: str, expected: str) -> None:
@@ -125,7 +137,7 @@ def sweep_of(path: Path) -> Path | None:
     folder = whole.parent.parent
     if whole.parent.name != "runs" or not is_indexed(path) or not is_sweep(folder):
         return None
-    if is_tuning_run(path, read_file(path / CONFIG)):
+    if is_tuning_run(path, read_config(path)):
         return None
     if path.parent.parent.resolve() == folder:
         return path.parent.parent  # messages keep the user's spelling
@@ -145,7 +157,7 @@ def is_rival(entry: Entry) -> bool:
 
 def is_only_tuned(folder: Path) -> bool:
     """Return True for the folder of `dsgd tune` or `dsgd.tune` until a sweep adds the final runs."""
-    requests = () if holds_runs(folder) or (folder / CONFIG).is_file() else read_requests(folder / TUNING)[0]
+    requests = () if holds_runs(folder) or has_config(folder) else read_requests(folder / TUNING)[0]
     return any(is_tuning_run(folder / TUNING / "runs" / e.name, e.config) for one in requests for e in one.entries)
 
 
@@ -156,8 +168,8 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
     """
     try:
         # The summary is written last and read first, so the log of a run that ends meanwhile is complete.
-        summary = read_summary(path) if (path / "summary.json").exists() else {}
-        if not summary and not (path / CONFIG).is_file():
+        summary = read_summary(path) if (path / SUMMARY).exists() else {}
+        if not summary and not has_config(path):
             return Contents("waiting", "not started")
         check_format(path)
         if config is not None:
@@ -166,7 +178,7 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
                 "plugins",
                 "network",
             }
-            if not isinstance(written := read_file(path / CONFIG), dict) or needed - {*written}:
+            if needed - read_config(path).keys():
                 return Contents(
                     "damaged", f"{path / CONFIG}: got an incomplete configuration; expected that of the run"
                 )
@@ -174,14 +186,11 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
     except (OSError, ValueError) as error:
         unread = any(isinstance(one, OSError) and one.errno not in (None, ENOENT) for one in (error, error.__context__))
         return Contents("damaged", str(error), may_be_intact=unread or str(error).startswith(f"{path}: got format"))
-    if (step := summary.get("diverged_after")) is not None:
-        marked = rows if rows and "diverged" in rows[-1] else [*rows, {"step": step, "diverged": 1.0}]
-        return Contents("diverged", str(summary.get("error", "")), summary, marked)
-    if summary.get("status") == "ok":
-        reason = str(summary.get("stopped_early", ""))
-        return Contents("stopped early" if reason else "finished", reason, summary, rows)
-    if summary.get("status") == "failed":
-        return Contents("failed", str(summary.get("error", "")), summary, rows)
+    state = state_of(summary)
+    if state == "diverged" and not (rows and "diverged" in rows[-1]):
+        rows = [*rows, {"step": summary["diverged_after"], "diverged": 1.0}]
+    if state in ("finished", "stopped early", "diverged", "failed"):
+        return Contents(state, str(summary.get("error") or summary.get("stopped_early", "")), summary, rows)
     if is_locked(path) or (running and not summary):
         return Contents("running", "", {}, rows)
     return Contents("waiting", "interrupted", summary, rows)
@@ -253,7 +262,7 @@ def _unindexed(folder: Path, names: Collection[str], has_index: bool) -> Request
     for name in [*filter(names.__contains__, listed), *sorted({*names} - {*listed})]:
         path, config, label, started[name] = folder / "runs" / name, {}, name, ""
         with suppress(OSError, ValueError, TypeError, LookupError):  # `read_contents` names the damage
-            config = dict(read_file(path / CONFIG))
+            config = read_config(path)
             label = str(read_summary(path)["label"])
             started[name] = str(read_events(path)[0]["time"])
         excluded = NOT_LISTED if listed and name not in listed else ""

@@ -32,6 +32,7 @@ from dsgd.storage import host, run_folder
 from dsgd.storage.files import json_in, remove_stale, write_atomically
 from dsgd.storage.locks import locked
 from dsgd.storage.mirror import mirrored
+from dsgd.storage.run_state import state_of
 from dsgd.study import portable
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.discovery import (
@@ -323,7 +324,7 @@ def _cost(folders: set[Path]) -> dict[str, Any]:
     """Return the number of runs, the diverged ones, the training time in seconds, and the machine of one run."""
     ended = [run_folder.read_summary(folder) for folder in folders]
     seconds = sum(float(summary["seconds"]) for summary in ended)
-    diverged = sum("diverged_after" in summary for summary in ended)
+    diverged = sum(state_of(summary) == "diverged" for summary in ended)
     trained_on = run_folder.read_environment(min(folders)) if folders else {**host.machine(), "device": "none"}
     machine = {name: trained_on[name] for name in ("python", "platform", "cpus", "device")}
     return {"runs": len(folders), "diverged": diverged, "run_seconds": seconds, "machine": machine}

@@ -14,7 +14,8 @@ from dsgd.cli.results.run_status import is_program_sweep, kind_of
 from dsgd.config import ConfigError, content_of, load_config
 from dsgd.recording.timing import clock, network_name, timeline_in
 from dsgd.storage.input_hashes import check_inputs
-from dsgd.storage.run_record import CONFIG, read_record
+from dsgd.storage.run_folder import CONFIG, has_config
+from dsgd.storage.run_record import read_record
 from dsgd.targets import SECONDS
 from dsgd.training.memory.room import in_bytes
 from dsgd.training.settings.description import describe
@@ -26,7 +27,7 @@ def clocked(path: Path, networks: Sequence[str], knobs: Sequence[str], overrides
         if path.is_file():
             run = load_config(path, overrides)
             own, steps, timeline_on = describe(run.network), [run.steps], partial(clock, run)
-        elif not (path / CONFIG).is_file() and path.is_dir() and (kind_of(path) or is_program_sweep(path)):
+        elif not has_config(path) and path.is_dir() and (kind_of(path) or is_program_sweep(path)):
             raise ConfigError(f"{path}: got several runs; expected the folder of one, or dsgd table with --network")
         else:
             record = read_record(path)

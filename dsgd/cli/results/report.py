@@ -17,7 +17,10 @@ from dsgd.cli.results.run_status import is_program_sweep, kind_of
 from dsgd.config import ConfigError, content_of, read
 from dsgd.config.program_parts import program_parts
 from dsgd.config.spelling import words
-from dsgd.storage.run_folder import refuse_occupied
+from dsgd.storage.run_folder import (
+    CONFIG,
+    refuse_occupied,
+)
 from dsgd.storage.run_record import Record, is_running, read_record
 from dsgd.study.analysis.loading import UNFINISHED, Reading, count_states
 from dsgd.study.analysis.selections import recorded_selection
@@ -180,7 +183,7 @@ def _with_command(record: Record) -> RunReport:
     from dsgd.cli.results.roster import roster_of
     from dsgd.reports.run import run_report
 
-    file = record.path / "config.yaml"
+    file = record.path / CONFIG
     by_file = " ".join(["dsgd run", argument(file), *map(shlex.quote, named() or recorded_options(record.config))])
     try:
         content = content_of(file)

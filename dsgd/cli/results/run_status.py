@@ -25,21 +25,30 @@ from dsgd.storage.files import json_in
 from dsgd.storage.integrity import damaged_files, finished_runs, is_checkpoint
 from dsgd.storage.locks import is_locked
 from dsgd.storage.log_check import check_log
-from dsgd.storage.run_folder import METRICS, read_history, read_summary, steps_of
+from dsgd.storage.run_folder import (
+    CONFIG,
+    METRICS,
+    SUMMARY,
+    has_summary,
+    read_config,
+    read_history,
+    read_summary,
+    steps_of,
+)
 from dsgd.storage.run_index import INDEX, TUNING
 from dsgd.storage.run_record import is_running
-from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.run_state import state_of, status_word
 from dsgd.study.analysis.loading import EQUIVALENCE, SWEEP, left_out
 from dsgd.study.run_store import RESULTS, is_only_tuned, is_sweep, is_tuning_run, read_requests, read_store
 from dsgd.study.runner import MARK as STUDY
 from dsgd.study.runner import command_of, how_begun
 from dsgd.training.settings.problems import ConfigError, one_line
 
-MARKS = {"study": STUDY, "sweep": SWEEP, "equivalence": EQUIVALENCE, "run": "config.yaml"}
+MARKS = {"study": STUDY, "sweep": SWEEP, "equivalence": EQUIVALENCE, "run": CONFIG}
 OF_MANY = ("study", "sweep", "equivalence")  # the kinds that hold runs
 BREAKS = re.compile(r"[\n\r]")
 DEEPEST = 4  # levels below the listed folder
-WRITTEN = ("summary.json", SWEEP, EQUIVALENCE, METRICS)  # files whose age is that of the folder
+WRITTEN = (SUMMARY, SWEEP, EQUIVALENCE, METRICS)  # files whose age is that of the folder
 
 Facts = dict[str, Any]
 
@@ -130,8 +139,8 @@ def _status(
 
 
 def _of_run(folder: Path) -> Facts:
-    ended = (folder / "summary.json").is_file()  # before the log, since the run may end meanwhile
-    asked, rows = read_file(folder / "config.yaml"), read_history(folder)
+    ended = has_summary(folder)  # before the log, since the run may end meanwhile
+    asked, rows = read_config(folder), read_history(folder)
     measured = [row for row in rows if "diverged" not in row]
     total = asked["steps"] or steps_of(folder)
     found: Facts = {"config": asked, "of_steps": total, "metrics": measured[-1] if measured else {}}
@@ -142,7 +151,7 @@ def _of_run(folder: Path) -> Facts:
     told = ("seconds", "replica_steps_per_second", "error", "diverged_after", "resumed_at", "bytes_crossed", "dropped")
     found |= {name: summary[name] for name in (*told, "data", "execution", "stopped_early") if name in summary}
     done = summary.get("steps", summary.get("diverged_after", rows[-1]["step"] if rows else 0))
-    return {"status": "diverged" if "diverged_after" in summary else str(summary["status"]), "steps": done} | found
+    return {"status": status_word(state_of(summary)), "steps": done} | found
 
 
 def _of_sweep(folder: Path) -> Facts:
@@ -188,7 +197,7 @@ def call_for_all(folder: Path) -> str | None:
 
 def _of_study(folder: Path) -> Facts:
     told: Facts = {"metrics": {}, **json_in(folder / STUDY)}
-    if is_running(folder) or not (folder / "summary.json").is_file():
+    if is_running(folder) or not has_summary(folder):
         return told | {"status": "unfinished", "runs": _count(folder)}
     summary = read_summary(folder)
     return told | {"status": "ok", "runs": summary["runs"], "summary": summary}

@@ -19,7 +19,14 @@ from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.integrity import finished_runs
 from dsgd.storage.later_settings import LENGTHS, OF_SINGLE_RUNS
 from dsgd.storage.log_check import has_whole_log
-from dsgd.storage.run_folder import check_format, is_finished, read_summary, steps_of
+from dsgd.storage.run_folder import (
+    CONFIG,
+    check_format,
+    has_config,
+    is_finished,
+    read_summary,
+    steps_of,
+)
 from dsgd.study.run_store import sweep_of
 
 if TYPE_CHECKING:
@@ -56,13 +63,13 @@ def restore_runs(folder: Path) -> list[tuple[Path, Path]]:
 
 def _run_in(path: Path) -> Run:
     run = config_of(path, ()).run
-    refuse_changes(path / "config.yaml", False)
+    refuse_changes(path / CONFIG, False)
     return run
 
 
 def finished(path: Path) -> dict[str, Any] | None:
     """Return the summary of a finished run, else None. Raise ConfigError if the folder is damaged or holds no run."""
-    if not (path / "config.yaml").is_file():
+    if not has_config(path):
         what = "has no config.yaml" if path.is_dir() else "is no folder"
         raise ConfigError(f"{path} {what}; expected the folder of a run")
     try:
@@ -95,8 +102,8 @@ def config_of(path: Path, overrides: Sequence[str]) -> Config:
         raise ConfigError(str(error)) from None
     sweep = sweep_of(path)
     in_python = f"dsgd.sweep([run], {str(sweep)!r})" if sweep else resume_call(path)
-    with known_parts(path / "config.yaml", in_python):
-        config = load(path / "config.yaml", overrides)
+    with known_parts(path / CONFIG, in_python):
+        config = load(path / CONFIG, overrides)
     if config.run.network_decides and any(one.lstrip().startswith("network") for one in overrides):
         raise ConfigError(
             "network: cannot change in this run, since it decides what is trained; expected a new dsgd run with it"

@@ -28,7 +28,12 @@ from dsgd.recording.same_run import changed_data, why_data_differ
 from dsgd.recording.signals import status_of
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.mirror import mirror_of, mirrored, storage_option
-from dsgd.storage.run_folder import read_history, steps_of
+from dsgd.storage.run_folder import (
+    CONFIG,
+    SUMMARY,
+    read_history,
+    steps_of,
+)
 from dsgd.study.analysis.selections import selection_fields
 from dsgd.study.run_store import sweep_of
 
@@ -77,7 +82,7 @@ def go_on(
             warn_of_faults(folder, with_recorded_loss(folder, config.run))
         _print_summary(summary, folder, as_json)
         return
-    refuse_changes(folder / "config.yaml", other_version)
+    refuse_changes(folder / CONFIG, other_version)
     check_trackers(track)
     is_longer = steps_of(folder) not in (None, config.run.steps)
     needs_own_folder = strict or other_version or mirror_of(folder)
@@ -116,7 +121,7 @@ def _tell(outcome: Outcome, folder: Path, as_json: bool) -> None:
     summary, error = outcome
     _print_summary(summary, folder, as_json)
     if why := summary.get("unwritten"):
-        output.say(f"warning: {folder / 'summary.json'} could not be written ({why})")
+        output.say(f"warning: {folder / SUMMARY} could not be written ({why})")
     if isinstance(error, KeyboardInterrupt):
         output.say(
             f"interrupted after {summary['steps']} steps; to continue: {resume_command(folder)}"

@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 from dsgd.errors import InputError, bad_value
 from dsgd.quantities import number_in
 from dsgd.reports.settings import as_typed
-from dsgd.storage.run_record import CONFIG, Record, read_record
+from dsgd.storage.run_folder import has_config
+from dsgd.storage.run_record import Record, read_record
 from dsgd.study.analysis.arms import SEED
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import Reading
@@ -42,7 +43,7 @@ def first_seeds(folder: Path, settings: Mapping[str, Any], title: str = "", alon
     """
     name = folder.resolve().name
     if not holds_runs(folder):
-        twins = read_record(folder).twins if (folder / CONFIG).is_file() else ()
+        twins = read_record(folder).twins if has_config(folder) else ()
         return [ChosenRun(title or name, folder, twins)]
 
     reading = Reading([folder])

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import one_line
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
 from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, with_whole_lists
+from dsgd.storage.run_folder import CONFIG
 from dsgd.storage.run_index import Entry, Request
-from dsgd.storage.run_record import CONFIG, Record, flat, read_record
+from dsgd.storage.run_record import Record, flat, read_record
 from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates
 from dsgd.study.analysis.keys import FULL_PATHS
 from dsgd.study.analysis.results import Key, Results

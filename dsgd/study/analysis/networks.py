@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import InputError, KnobError, UserError, bad_value
 from dsgd.recording.timing import network_name, network_of, timed_rows, timeline_in
 from dsgd.reports.part_names import NETWORK, part_name
-from dsgd.storage.run_folder import jsonable
-from dsgd.storage.run_record import CONFIG, Record, read_record
-from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.run_folder import (
+    jsonable,
+    read_config,
+)
+from dsgd.storage.run_record import Record, read_record
 from dsgd.study.analysis.keys import Key
 from dsgd.targets import SECONDS
 from dsgd.training.settings.description import describe
@@ -98,7 +100,7 @@ def own_network(key: Key, folder: Path, run: Run | None) -> str:
         word = dict(key.settings).get(NETWORK)
         return "" if run.network is None else word if isinstance(word, str) else network_name(run.network)
     with suppress(UserError, OSError, ValueError, AttributeError):
-        if (described := read_file(folder / CONFIG).get(NETWORK)) is not None:
+        if (described := read_config(folder).get(NETWORK)) is not None:
             return name_of_network(described)
     return ""
 

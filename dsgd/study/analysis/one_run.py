@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, InputError
 from dsgd.recording import into_folder
+from dsgd.storage.run_folder import has_config
 from dsgd.study.analysis.loading import load_runs
 from dsgd.study.run_store import holds_runs
 
@@ -63,7 +64,7 @@ def load(
             if isinstance(code.get(name), str) and ".py" not in code[name]:
                 settings[name] = code.pop(name)
         path = _selected(path, settings, code)
-    elif settings and (path / "config.yaml").is_file():
+    elif settings and has_config(path):
         wanted = "model, data, loss or plugins: settings select among the runs of a sweep"
         raise ConfigError(f"{next(iter(settings))}: got it for the single run {path}; expected {wanted}")
     if run is not None:

@@ -13,15 +13,19 @@ from dsgd.errors import KnobError
 from dsgd.quantities import FULL_EPSILON, number_in
 from dsgd.reports.selection import Row, reported_columns, selection_notes
 from dsgd.reports.selection import Selection as Selection
-from dsgd.storage.run_folder import read_summary
-from dsgd.storage.run_record import CONFIG, Record, read_record
-from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.run_folder import (
+    has_config,
+    read_config,
+    read_summary,
+)
+from dsgd.storage.run_record import Record, read_record
+from dsgd.storage.run_state import FINISHED, state_of
 from dsgd.training.settings.best import criterion_of
 
 
 def selection_of(rows: Sequence[Row], summary: Row, config: Row) -> Selection:
     """Return the selection of a run; an empty one unless the run has finished."""
-    if summary.get("status") != "ok":
+    if state_of(summary) not in FINISHED:
         return Selection()
     # While a run is extended, its summary may be that of the shorter run.
     if rows and rows[-1]["step"] > (number_in(summary.get("steps")) or math.inf):
@@ -59,9 +63,8 @@ def recorded_selection(record: Record) -> Selection:
 def read_selection(folder: Path, rows: Sequence[Row]) -> Selection:
     """Return the selection of the run in a folder; an empty one if the folder is gone or damaged."""
     with suppress(OSError, ValueError):
-        config = read_file(folder / CONFIG) if (folder / CONFIG).is_file() else {}
-        if isinstance(config, Mapping):
-            return selection_of(rows, read_summary(folder), config)
+        config = read_config(folder) if has_config(folder) else {}
+        return selection_of(rows, read_summary(folder), config)
     return Selection()
 
 

@@ -22,6 +22,7 @@ from dsgd.storage import host, run_folder
 from dsgd.storage.files import write_atomically
 from dsgd.storage.locks import locked
 from dsgd.storage.mirror import mirrored
+from dsgd.storage.run_state import state_of
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import EQUIVALENCE
 from dsgd.study.equivalence.answer import answer_of
@@ -291,7 +292,7 @@ def _read_runs(folders: Mapping[int, Path]) -> tuple[dict[int, History], list[st
     histories: dict[int, History] = {}
     diverged = []
     for seed, path in folders.items():
-        if "diverged_after" in (summary := run_folder.read_summary(path)):
+        if state_of(summary := run_folder.read_summary(path)) == "diverged":
             diverged.append(f"seed {seed}: {summary['error'].partition(';')[0]}")
         else:
             histories[seed] = upgrade_history(run_folder.read_history(path))

@@ -11,9 +11,14 @@ from typing import TYPE_CHECKING
 from dsgd.recording.same_run import distinct_folders
 from dsgd.recording.timing import set_network
 from dsgd.recording.trackers import IDS
-from dsgd.storage.files import write_atomically
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import jsonable, read_history, read_summary, to_json
+from dsgd.storage.run_folder import (
+    jsonable,
+    read_history,
+    read_summary,
+    to_json,
+    write_summary,
+)
 from dsgd.storage.run_record import read_record
 from dsgd.targets import SECONDS
 from dsgd.training.provenance.own_parts import described, own_parts
@@ -90,7 +95,7 @@ def copy_run(source: Path, folder: Path, run: Run, label: str) -> None:
         # A page and the trackers have the other seconds.
         shutil.copytree(source, draft, ignore=shutil.ignore_patterns("*.html", IDS, "tensorboard", "wandb"))
         set_network(draft, run)
-        write_atomically(draft / "summary.json", to_json(read_summary(draft) | {"label": label}, indent=2) + "\n")
+        write_summary(draft, read_summary(draft) | {"label": label})
         if mirror := mirror_of(folder):
             mirror.copy_shards(source, folder)
         shutil.rmtree(folder, ignore_errors=True)

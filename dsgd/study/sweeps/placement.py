@@ -24,7 +24,12 @@ from dsgd.storage.locks import LOCK
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.model_record import MODEL_RECORD
-from dsgd.storage.run_folder import TRAFFIC, jsonable, unit_of
+from dsgd.storage.run_folder import (
+    SUMMARY,
+    TRAFFIC,
+    jsonable,
+    unit_of,
+)
 from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS
@@ -44,7 +49,7 @@ from topologies import NETWORKS
 
 SHORT = 8  # characters of the digest in a folder's name that begins with the run's settings
 # The files that a longer run makes anew
-OWN_FILES = ("summary.json", ENSEMBLE, BEST, TWINS, MODEL_RECORD, TRAFFIC, LOCK, IDS, "tensorboard", "wandb")
+OWN_FILES = (SUMMARY, ENSEMBLE, BEST, TWINS, MODEL_RECORD, TRAFFIC, LOCK, IDS, "tensorboard", "wandb")
 
 
 @dataclass(frozen=True)

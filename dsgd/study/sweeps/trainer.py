@@ -39,9 +39,13 @@ from dsgd.recording.tracking import check_trackers, track_afterwards
 from dsgd.storage.launch import current_launch
 from dsgd.storage.locks import Busy, locked, refuse_busy
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import describe_error, name_like
+from dsgd.storage.run_folder import (
+    CONFIG,
+    describe_error,
+    has_summary,
+    name_like,
+)
 from dsgd.storage.run_index import live_requests, names_in
-from dsgd.storage.run_record import CONFIG
 from dsgd.study.run_store import RESULTS, Contents, is_rival, is_tuning_run, read_contents, replacements
 from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
 from dsgd.study.sweeps.catalog import add_to_catalog
@@ -160,7 +164,7 @@ class KeptRuns:
                 say(f"runs and reports are kept at {mirror.storage.address} ({found_there})")
             errors = self._train(placed, [label for label in runs if label not in copied], trained)
             for label, source in copied.items():
-                if (source / "summary.json").is_file():
+                if has_summary(source):
                     copy_run(source, folders[label], runs[label], label)
 
             failures, diverged = {}, False

@@ -20,7 +20,6 @@ from dsgd.errors import InputError, bad_value
 from dsgd.glossary import attribute_hint
 from dsgd.metrics import Equivalence, Explained, Metric, Values
 from dsgd.quantities import FULL_EPSILON, OWN_TEST_COLUMNS, RESULT_COLUMNS, main_columns
-from dsgd.storage.files import json_in
 from dsgd.storage.model_record import ModelRecord
 from dsgd.storage.node_file import read_node_data
 from dsgd.targets import SECONDS, Arrival, target_of
@@ -389,7 +388,12 @@ class Result:
             return self.traffic.steps
         if self.history:
             return cast("int", self.history[-1]["step"])
-        return json_in(self.folder / "summary.json").get("steps", 0) if self.folder else 0
+        return self._stored_steps()
+
+    def _stored_steps(self) -> int:
+        from dsgd.storage.run_folder import read_summary  # training needs no YAML
+
+        return int(read_summary(self.folder).get("steps", 0)) if self.folder else 0
 
     def _on_its_data(self) -> Run:
         """Return the run. Raise InputError if its files hold other examples than it was trained on."""
@@ -423,7 +427,7 @@ class Result:
         from dsgd.study.analysis.selections import Selection, read_selection, selection_of
 
         with suppress(OSError, ValueError):
-            if self.folder and json_in(self.folder / "summary.json").get("steps") == self._steps():
+            if self.folder and self._stored_steps() == self._steps():
                 return read_selection(self.folder, self.history)
         if (run := self.run) is None:
             return Selection()

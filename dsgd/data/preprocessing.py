@@ -7,10 +7,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from os import PathLike
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
-import torch
 
 from dsgd.data.adapters.frames import check_columns, column_names
 from dsgd.data.columns import Array
@@ -21,6 +20,9 @@ from dsgd.data.files.libsvm import libsvm_inputs
 from dsgd.data.files.table_rows import names_by_position, table_inputs
 from dsgd.ensemble.kernels.criteria import BINARY
 from dsgd.errors import InputError, bad_value
+
+if TYPE_CHECKING:
+    import torch
 
 INTEGER = re.compile(r"0|-?[1-9]\d{0,17}")
 
@@ -55,6 +57,8 @@ class Preprocessing:
         Raises:
             InputError: A column is absent or a cell is unreadable, or dsgd has not encoded this run's inputs.
         """
+        import torch
+
         x = self._read(rows, options)
         shapes = {tuple(self.input_shape), *(np.shape(scale.mean) for scale in self.encoding.scales)}
         if others := shapes - {x.shape[1:]}:
@@ -69,6 +73,8 @@ class Preprocessing:
         Args:
             outputs: The model's outputs (N, outputs), or class indices (N,).
         """
+        import torch
+
         tensor = torch.as_tensor(outputs).detach().cpu()
         if tensor.ndim == 2:
             tensor = tensor.squeeze(1)

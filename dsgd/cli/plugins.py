@@ -39,8 +39,8 @@ def load_code(model: str | None, data: str | None, loss: str | None, run_dir: Pa
     for path, parts in files_of({option: value for option, value in given.items() if value is not None}):
         load_plugin(path, parts)
         names.update({option: part_name(str(path), name) for option, name in parts})
-    if names and run_dir and (run_dir / "config.yaml").is_file():
-        named_plugins(config := content_of(run_dir / "config.yaml"))
+    if names and run_dir and (file := config_file(run_dir)) != run_dir:
+        named_plugins(config := content_of(file))
         for option in (option for option, name in names.items() if not uses_part(config, name)):
             raise ConfigError(f"--{option}: got {names[option]}, which {run_dir} does not use; leave it out")
     return names
@@ -93,21 +93,10 @@ def recorded_options(config: Mapping[str, Any]) -> list[str]:
 def warn_of_changes(config: Path) -> None:
     """Warn about plug-ins that changed since the configuration was written."""
     from dsgd.config import content_of
-    from dsgd.config.plugins import changed_plugins
+    from dsgd.recording.stored.comparison import changed_plugins
 
-    for changed in changed_plugins(content_of(config)):
+    for changed in changed_plugins(content_of(config).get("plugins")):
         say(f"warning: {changed}")
-
-
-def refuse_changes(config: Path, other_version: bool) -> None:
-    """Raise ConfigError if a run would continue with changed plug-ins; with `other_version` only warn."""
-    from dsgd.config import content_of
-    from dsgd.config.plugins import changed_plugins
-
-    if other_version:
-        warn_of_changes(config)
-    elif changed := changed_plugins(content_of(config)):
-        raise ConfigError(*(f"{sentence}; restore it, or continue with --other-version" for sentence in changed))
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.training.provenance import plugins
-from dsgd.training.settings.problems import ConfigError, one_line, refuse, shown
+from dsgd.training.settings.problems import ConfigError, refuse, shown
 from dsgd.training.settings.registry import KINDS
 
 ADD_OPTIONS = "plugins: the run's code is not loaded; it runs as a program, so read it first, then add "
@@ -61,27 +61,6 @@ def is_unloaded(error: ConfigError) -> bool:
 def uses_part(given: Mapping[str, Any], name: str) -> bool:
     """Return True if a configuration has the part of `--model` or `--data` at any depth, as in `task.source`."""
     return repr(name) in repr(given)
-
-
-def changed_plugins(given: Mapping[str, Any]) -> list[str]:
-    """Return a sentence for each plug-in or imported module whose code has changed since `given` was written."""
-    here = {Path(plugin.file).name: plugin for plugin in plugins.carried()}
-    changed = []
-    for named in _listed(given):
-        plugin = here.get(Path(named.file).name)
-        if plugin is None or plugin.code_sha256 == named.code_sha256:
-            continue
-        now = {module.name: module.sha256 for module in plugin.imports}
-        pairs = {f"plug-in {plugin.file}": (named.sha256 or plugin.sha256, plugin.sha256)}
-        pairs |= {
-            f"module {name} of {plugin.file}": (was, now.get(name, "none")) for name, was in named.imports.items()
-        }
-        changed += [
-            one_line(f"the {what} has changed: sha256 {is_now[:12]} instead of {was[:12]}")
-            for what, (was, is_now) in pairs.items()
-            if was != is_now
-        ]
-    return changed
 
 
 def _listed(given: Mapping[str, Any]) -> tuple[Named, ...]:

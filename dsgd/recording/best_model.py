@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from dsgd.recording.parameter_order import in_order
 from dsgd.storage.run_folder import read_history
 from dsgd.storage.snapshots import BEST, read_leaves, write_leaves
 from dsgd.training import modifiers
 from dsgd.training.engine.result import Result
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
+
+if TYPE_CHECKING:
+    from torch import Tensor
 
 
 def write_best(path: Path, run: Run, result: Result) -> dict[str, Any]:
@@ -30,3 +32,8 @@ def read_best(path: Path, summary: Mapping[str, Any], names: Sequence[str]) -> d
     if not isinstance(best := summary.get("best"), dict) or not (path / BEST).is_file():
         return {}
     return {"best_step": best.get("step"), "best_params": in_order(read_leaves(path / BEST), names)}
+
+
+def in_order(leaves: Mapping[str, Tensor], names: Sequence[str]) -> dict[str, Tensor]:
+    """Return the tensors in the order of `names`, followed by those that are not named."""
+    return {name: leaves[name] for name in (*names, *leaves) if name in leaves}

@@ -40,9 +40,6 @@ FORMAT, SHARDED = 1, 2
 KEPT = 3  # checkpoints
 TENSORS, STATE = "replicas.safetensors", "state.json"
 
-OWN = " and own parts "  # separates the versions from the digest of the user's own sources
-ANY_PARTS = "*"  # in place of that digest, if the run's code has been compared already
-
 Place = tuple[str, ...]
 Tell = Callable[[str], None]
 
@@ -52,25 +49,19 @@ class NotKept(UserError, RuntimeError):
 
 
 class Refused(InputError):
-    """The checkpoint is complete, but does not belong to this run."""
-
-
-class OtherData(Refused):
-    """The run's examples or files are not those of the checkpoint."""
-
-
-class OtherSources(Refused):
-    """A file of the user's that defines a part of the run has changed since the checkpoint."""
+    """The checkpoint is complete, but this release cannot use it."""
 
 
 @dataclass(frozen=True)
 class Checkpoint:
-    """The training state read from `path`, the `seconds` that its run had trained, and its module's `numbers`."""
+    """The training state read from `path`, the `seconds` that its run had trained, and what identifies that run."""
 
     path: Path
     world: World
     seconds: float
-    numbers: Numbers = ()
+    numbers: Numbers
+    origin: Mapping[str, str]
+    versions: Mapping[str, str]
 
     @property
     def logged(self) -> int:
@@ -155,14 +146,7 @@ def step_of(path: Path) -> int:
 
 
 def latest(
-    run_folder: Path,
-    origin: Mapping[str, str],
-    layout: Layout,
-    *,
-    strict: bool = False,
-    other_version: bool = False,
-    tell: Tell = print,
-    until: int | None = None,
+    run_folder: Path, *, strict: bool = False, tell: Tell = print, until: int | None = None
 ) -> Checkpoint | None:
     """Load the newest intact checkpoint; return None if there is none. `tell` receives warnings about damaged ones.
 
@@ -170,9 +154,7 @@ def latest(
 
     Raises:
         Damaged: The newest one is damaged, and `strict` is set.
-        Refused: It belongs to another run, other data or another format; or the user's plug-ins changed and
-            `other_version` is not set; or another version of dsgd or torch wrote it and `strict` is set, else a
-                warning.
+        Refused: It has another format.
     """
     damaged: list[Damaged] = []
     found = None
@@ -180,7 +162,7 @@ def latest(
         if until is not None and step_of(path) > until:
             continue
         try:
-            found = load(path, origin, layout, None if strict else tell, other_version)
+            found = load(path)
             break
         except Damaged as error:
             if strict:
@@ -191,15 +173,12 @@ def latest(
     return found
 
 
-def load(
-    path: Path, origin: Mapping[str, str], layout: Layout, warn: Tell | None = None, other_parts: bool = False
-) -> Checkpoint:
+def load(path: Path) -> Checkpoint:
     """Load the checkpoint in a folder.
 
     Raises:
         Damaged: Its bytes have changed; this is checked before anything is parsed.
-        Refused: Its format, run, data or layout differ; the user's plug-ins differ and `other_parts` is not set; or the
-            version differs and there is no `warn`.
+        Refused: It has another format.
     """
     manifest = manifest_of(path)
     if (written := manifest.get("format")) not in (FORMAT, SHARDED):
@@ -209,12 +188,8 @@ def load(
         )
     check_files(path, manifest, (TENSORS, STATE) if written == FORMAT else (STATE,))
     state = json.loads((path / STATE).read_text(encoding="utf-8"))
-    _refuse_other(path, state, origin, layout)
-    sources = origin["sources"]
-    if "code" in origin and state["origin"].get("code") == origin["code"]:  # at most comments have changed
-        sources = sources.partition(OWN)[0] + OWN + ANY_PARTS
-    _compare_sources(path, manifest["versions"], state["origin"]["sources"], sources, warn, other_parts)
-    return Checkpoint(path, open_state(path, mirror_of(path), verify=True), state["seconds"], state.get("numbers", ()))
+    world = open_state(path, mirror_of(path), verify=True)
+    return Checkpoint(path, world, state["seconds"], state.get("numbers", ()), state["origin"], manifest["versions"])
 
 
 def open_state(path: Path, mirror: Mirror | None, verify: bool = False) -> World:
@@ -240,44 +215,6 @@ def _stored_shards(path: Path, manifest: Mapping[str, Any], n: int, mirror: Mirr
             f"or delete {path.parent} to start again"
         )
     return StoredShards(f"{mirror.storage.address}/{mirror.name_of(path)}", files, template_of(manifest["tensors"]))
-
-
-def _refuse_other(path: Path, state: Mapping[str, Any], origin: Mapping[str, str], layout: Layout) -> None:
-    # Another version describes the run by other parameters and may name its files otherwise: then compare the file
-    # itself.
-    known = {state["origin"]["run"], *state["origin"].get("config", "").split()[:1]}
-    written = bool(known & {*origin.get("config", "").split()})
-    for part, given in (("run", "config.yaml describes"), ("data", "the data and files here are")):
-        kept, now = state["origin"][part], origin[part]
-        if kept != now and not (part == "run" and written):
-            refusal = OtherData if part == "data" else Refused
-            raise refusal(f"{path} is of {part} {kept[:12]}, and {given} {now[:12]}; put back what it was, or run anew")
-    if (kept := _layout(state)) != layout:
-        raise Refused(
-            f"{path} holds a model of {kept.d} parameters in another layout than the {layout.d} of this run's"
-        )
-
-
-def _compare_sources(
-    path: Path, versions: Mapping[str, str], kept: str, now: str, warn: Tell | None, other_parts: bool
-) -> None:
-    """Refuse or warn if the run was trained so far with other plug-ins, or another dsgd or torch."""
-    (then, _, own_then), (ours, _, own_now) = (sources.partition(OWN) for sources in (kept, now))
-    if own_now == ANY_PARTS:
-        kept, now = then, ours
-    elif own_then != own_now and not other_parts:
-        raise OtherSources(
-            f"{path} was written with other custom components; put them back"
-            " (for plug-ins, dsgd resume has --other-version)"
-        )
-    if kept == now:
-        return
-    told = f"dsgd {versions['dsgd']} and torch {versions['torch']} wrote {path}"
-    if then.split()[0] != ours.split()[0] and versions["dsgd"] == __version__:
-        told += " before dsgd's sources were edited"
-    if warn is None:
-        raise Refused(f"{told}; use these, or leave out --strict")
-    warn(f"{told}; the numbers may differ from those of an uninterrupted run")
 
 
 def _refuse_misfits(path: Path, state: Mapping[str, Any], tensors: Mapping[Place, Tensor], layout: Layout) -> None:

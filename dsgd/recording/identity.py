@@ -11,10 +11,8 @@ A run of dsgd's own parts on shuffled built-in data has no such file.
 
 from __future__ import annotations
 
-import hashlib
 import math
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, fields, is_dataclass
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
@@ -23,12 +21,13 @@ from dsgd.data.changes import files_of
 from dsgd.data.derived.validation import Validated, ValidatedOn
 from dsgd.data.groups import column_digest, column_of
 from dsgd.data.representatives import Order, order_of
-from dsgd.errors import ConfigError, InputError
+from dsgd.errors import InputError
 from dsgd.introspection.digests import HASHED, read
 from dsgd.introspection.own_code import is_installed
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import is_users
 from dsgd.storage.files import json_in
+from dsgd.storage.manifest import file_digest
 from dsgd.storage.run_folder import IDENTITY
 from dsgd.training.provenance.fingerprint import own_files, without_network
 from dsgd.training.provenance.own_parts import named_algorithm, own_parts
@@ -61,6 +60,7 @@ class Identity:
     outline: dict[str, Any] = field(default_factory=dict)
     sampling: str = ""
     validation: str = ""
+    damage: str = ""  # the reason why a folder's record cannot be read
 
     def record(self) -> dict[str, Any]:
         """Return the content of the file; empty if the configuration says all."""
@@ -81,12 +81,19 @@ def identity_of(run: Run) -> Identity:
     run = without_network(run)
     sources = dict(own_files(run))
     parts = parts_of(run) | ({SOURCES: sources, CODE: dict(own_files(run, comments=False))} if sources else {})
+    if algorithm := algorithm_parts(run):
+        parts["algorithm"] = algorithm
     sampling = sampling_of(run)
     validation = validation_digest(run)
     if not is_users(run.model):
         return Identity(parts, sampling=sampling, validation=validation)
     numbers = numbers_of(run)
-    return Identity(parts, numbers, isinstance(run.loss, OfTask), run.checks.outline, sampling, validation)
+    return Identity(parts, numbers, fits_outputs(run), run.checks.outline, sampling, validation)
+
+
+def fits_outputs(run: Run) -> bool:
+    """Return True if dsgd chooses the loss by the model's outputs: the run names none, and its folder keeps none."""
+    return isinstance(run.loss, OfTask) and not vars(run.loss)
 
 
 def sampling_of(run: Run) -> str:
@@ -106,18 +113,22 @@ def validation_digest(run: Run) -> str:
     return read((split.x if split.in_memory else None, split.y, split.owners)).sha256
 
 
-def parts_of(run: Run) -> Parts:
-    """Return the parts of a run's own objects, of its data in memory, and of its files."""
-    from dsgd.data.adapters.custom import Own
-
+def code_parts(run: Run) -> Parts:
+    """Return the parts of a run's own objects."""
     parts, paths = {}, {*map(str, run.files())}
     for part in own_parts(run):
         # A file counts by its content, below: the folder's copy of it has another path.
         given = {f.name: getattr(part.value, f.name) for f in fields(part.value)} if is_dataclass(part.value) else {}
         named = {name for name, value in given.items() if isinstance(value, str) and str(PurePath(value)) in paths}
         parts[part.place] = {name: text for name, text in part.read().parts.items() if name not in named}
-    if algorithm := algorithm_parts(run):
-        parts["algorithm"] = algorithm
+    return parts
+
+
+def parts_of(run: Run) -> Parts:
+    """Return the parts of a run's own objects, of its data in memory, and of its files."""
+    from dsgd.data.adapters.custom import Own
+
+    parts = code_parts(run)
     if isinstance(run.task.data, Own):
         data = run.task.data.load()
         splits = {"train": data.train, "test": data.test}
@@ -138,7 +149,7 @@ def parts_of(run: Run) -> Parts:
     if others := {name: HASHED + source.load().sha256[:32] for name, source in sources.items() if files_of(source)}:
         parts[OTHER_DATA] = others
     # By their order, since the copies in a folder have other paths.
-    files = {str(place): _of_file(path) for place, path in enumerate(run.files())}
+    files = {str(place): file_part(path) for place, path in enumerate(run.files()) if path.is_file()}
     return parts | ({FILES: files} if files else {})
 
 
@@ -153,9 +164,8 @@ def algorithm_parts(run: Run) -> dict[str, str]:
     return parts
 
 
-def _of_file(path: Path) -> str:
-    with path.open("rb") as content:
-        return HASHED + hashlib.file_digest(content, "sha256").hexdigest()[:32]
+def file_part(path: Path) -> str:
+    return HASHED + file_digest(path)[:32]
 
 
 def numbers_of(run: Run) -> Numbers:
@@ -201,18 +211,3 @@ def recorded_identity(path: Path) -> Identity | None:
         raise InputError(f"{path / IDENTITY}: got the sampling rule {sampling!r}; expected {SEEDED} or {LEGACY}")
     validation = str(content.get("validation", ""))
     return Identity(content["parts"], numbers, content.get("fits_outputs") is True, outline, sampling, validation)
-
-
-def has_other_validation(path: Path, run: Run) -> bool:
-    """Return True if a folder has recorded another validation split than the run's."""
-    with suppress(OSError, ValueError):  # other readers report damaged files and missing data
-        recorded = recorded_identity(path)
-        if recorded and recorded.validation:
-            return recorded.validation != validation_digest(run)
-    return False
-
-
-def refuse_other_validation(path: Path, run: Run) -> None:
-    """Raise ConfigError if a folder has recorded another validation split than the run's."""
-    if has_other_validation(path, run):
-        raise ConfigError(f"task: got other validation examples than {path} has begun with; expected the same")

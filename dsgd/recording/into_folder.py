@@ -3,33 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import ConfigError
 from dsgd.models.own import Own
-from dsgd.recording.best_model import read_best
+from dsgd.recording.best_model import in_order, read_best
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.display.console import say
-from dsgd.recording.input_files import has_only_copies, replaced_file
 from dsgd.recording.job import Config
-from dsgd.recording.kept_traffic import kept_ledger
-from dsgd.recording.known_faults import EarlierResult, read_differently, warn_of_faults, with_recorded_loss
-from dsgd.recording.parameter_order import in_order, parameter_names
 from dsgd.recording.partial_result import PartialResult
 from dsgd.recording.recorded import Listeners, record, refuse_taken
-from dsgd.recording.reopening import reopen_run
 from dsgd.recording.restoring import restore_files, warn_of_missing
+from dsgd.recording.resumed import in_unit_of
 from dsgd.recording.resumed import resume as resume_run
-from dsgd.recording.same_run import in_unit_of, refuse_another_model, refuse_another_run, run_in
-from dsgd.recording.sampling_rule import with_recorded_sampling, with_sampling
 from dsgd.recording.saved_module import check_saved_weights
+from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.opening import (
+    OpenRun,
+    open_run,
+    parameter_names,
+    partial_run,
+    rebuild_run,
+    result_of,
+    with_rules,
+)
+from dsgd.recording.stored.policy import Purpose, require
+from dsgd.recording.stored.user_code import import_code
 from dsgd.recording.timing import with_network
 from dsgd.recording.tracking import check_trackers
 from dsgd.recording.twin_models import read_twins
 from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.log_check import check_log, has_whole_log
-from dsgd.storage.model_record import read_model_record
 from dsgd.storage.run_folder import (
     check_format,
     has_config,
@@ -43,14 +50,16 @@ from dsgd.storage.run_folder import (
     steps_of,
 )
 from dsgd.storage.snapshots import TWINS
+from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.engine.loop import Result
-from dsgd.training.provenance.old_tables import recorded_run
 from dsgd.training.provenance.own_modules import temporary_imports
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import rehearse
 
 if TYPE_CHECKING:
+    from torch import Tensor
+
     from dsgd.backends import Backend
 
 
@@ -59,27 +68,23 @@ def train_into(
 ) -> Result:
     """Train a run in a new folder; with `resume`, train what is left of it where the folder holds it already."""
     check_trackers(listeners.track)
-    if begun := resume and has_config(path):
-        check_format(path)
-        run = recorded_run(path, in_unit_of(path, with_recorded_sampling(path, run)))
-    else:
-        run = with_sampling(run, legacy=False)  # it may be the run of an old result
-    config = Config(name_like(path.name), run, backend, keeping)
-    if begun:
-        refuse_another_run(path, run)
+    if resume and has_config(path):
+        opened = open_run(path, in_unit_of(path, run))
+        run = opened.run
+        require(opened, Purpose.REPEAT)
         if _finished(path) and has_whole_log(path) and steps_of(path) == run.steps:
-            warn_of_faults(path, run)
+            require(opened, Purpose.SHOW)
             warn_of_missing(restore_files(path, lambda: run))
-            return with_network(result_in(path, run), path, run)
-        run = with_recorded_loss(path, run, warns=False)  # the resume warns
-        _, error = resume_run(config, path, listeners, strict=False, other_version=False)
+            return with_network(_result(opened), path, run)
+        _, error = resume_run(Config(name_like(path.name), run, backend, keeping), opened, listeners)
     else:
+        run = with_rules(run, old=False)  # it may be the run of an old result
         refuse_taken(path)
         rehearse(run)
-        _, error = record(config, path, listeners)
+        _, error = record(Config(name_like(path.name), run, backend, keeping), path, listeners)
     if error is not None:
         raise error
-    return result_in(path, run)
+    return _result(OpenRun(Evidence(path), run))
 
 
 def _finished(path: Path) -> bool:
@@ -97,13 +102,11 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
         if not isinstance(run.loss, OfTask):
             code["loss"] = run.loss
         return with_network(result_in(path, None, code), path, run)
-    run = recorded_run(path, with_recorded_sampling(path, run))
-    result = result_in(path, run)
-    refuse_another_model(path, run, result.params, needs_data=False)
-    if problem := replaced_file(path, run):
-        say(f"warning: {problem}")
-    warn_of_faults(path, run)
-    return with_network(result, path, run)
+    _check_finished(path)
+    opened = open_run(path, run)
+    result = _result(opened)
+    require(replace(opened, saved=result.params), Purpose.LOAD)
+    return with_network(result, path, opened.run)
 
 
 def result_in(
@@ -111,51 +114,52 @@ def result_in(
 ) -> Result:
     """Return the result in a folder that is known to be this run's. Raise ConfigError if it is not finished.
 
-    Without a run, the folder's is rebuilt, with the user's code as `reopen_run` takes it.
+    Without a run, the folder's is rebuilt, with the user's code as `import_code` takes it.
     """
+    _check_finished(path)
+    if run:
+        return _result(OpenRun(Evidence(path), run))
+    check_inputs(path)
+    leaves = read_ensemble(path)
+    if not (code or plugin_files):
+        opened = rebuild_run(path)
+        require(replace(opened, saved=leaves), Purpose.OPEN)
+        return _result(opened, leaves)
+    with temporary_imports():  # a constructor may import, too
+        opened = rebuild_run(path, import_code(code or {}, plugin_files))
+        outline = check_saved_weights(path, opened, leaves)
+        require(replace(opened, saved=leaves, outline=outline), Purpose.OPEN)
+    return _result(replace(opened, code=None), leaves)  # pickle cannot carry modules
+
+
+def _check_finished(path: Path) -> None:
     if not has_config(path):
         hint = f" (did you mean dsgd.load_runs({str(path)!r})?)" * (path / "runs").is_dir()
         raise ConfigError(f"{path}: got no run{hint}; expected the folder of a finished run")
     check_format(path)
     if not _finished(path):
         raise ConfigError(f"{path}: got a run that is not finished; expected a finished run: continue it first")
-    summary = read_summary(path)
+
+
+def _result(opened: OpenRun, leaves: Mapping[str, Tensor] | None = None) -> Result:
+    path, summary = opened.evidence.path, opened.evidence.summary
     check_log(path, summary, history := read_history(path))
+    leaves = leaves or read_ensemble(path)
+    names = parameter_names(opened)
+
     kept = "bytes_crossed", "dropped", "places", "kernels", "execution", "check", "data", "stopped_early"
-    counts = {name: summary[name] for name in kept if name in summary}
-    found = summary.get("data_sha256") or ""
-    leaves = read_ensemble(path)
-
-    if run is None:
-        check_inputs(path)
-
-    reopened = None
-    needs_reopening = bool(code or plugin_files)
-    if not (run or needs_reopening) and (run := run_in(path)):
-        # Reopening takes the folder's copies of the files.
-        needs_reopening = bool(replaced_file(path, run)) or has_only_copies(path, run)
-    if needs_reopening:
-        with temporary_imports():  # a constructor may import, too
-            reopened = reopen_run(path, code or {}, plugin_files)
-            check_saved_weights(path, reopened, leaves)
-        if problem := replaced_file(path, reopened.run):
-            say(f"warning: {problem}")
-        run = None if reopened.missing else reopened.run
-    elif run:
-        run = with_recorded_loss(path, run)
-
-    names = parameter_names(path, summary, run)
-    counts |= read_best(path, summary, names)
+    facts = {name: summary[name] for name in kept if name in summary} | read_best(path, summary, names)
+    facts.update(params=in_order(leaves, names), history=history, seconds=summary["seconds"], run=opened.whole_run)
+    facts["data_sha256"] = summary.get("data_sha256") or ""
+    facts["folder"] = path.resolve()
+    facts["model_record"] = opened.evidence.model_record
+    facts["read_run"] = partial(partial_run, path.resolve())
     if (path / TWINS).is_file():
-        counts |= {"twin_params": read_twins(path)}
-    counts |= {"folder": path.resolve(), "model_record": read_model_record(path)}
+        facts["twin_params"] = read_twins(path)
     try:
-        counts |= {"traffic": kept_ledger(path)}
+        facts["traffic"] = kept_ledger(path)
     except (ValueError, OSError) as error:  # only the clock needs it
         say(f"warning: {error}")
-    values = in_order(leaves, names), history, summary["seconds"], found
-    if run is None:
-        return PartialResult(*values, **counts, path=path, reopened=reopened)
-    if doubt := read_differently(path, run):
-        return EarlierResult(*values, **counts, run=run, doubt=doubt)
-    return Result(*values, **counts, run=run)
+    if opened.missing:
+        return PartialResult(**facts, path=path, reopened=opened)
+    return result_of(opened, **facts)

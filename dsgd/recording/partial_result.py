@@ -15,8 +15,9 @@ from dsgd.ensemble.modules.tensors import trained
 from dsgd.errors import InputError, one_line
 from dsgd.metrics import METRICS, Metric, Values
 from dsgd.metrics.metric import MetricTraits
-from dsgd.recording.reopening import Reopened, reopen_run
 from dsgd.recording.saved_module import initial_module
+from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.opening import OpenRun, rebuild_run
 from dsgd.training.engine.evaluation.trained_model import check_replica, record_of, trained_module
 from dsgd.training.engine.result import Best, Result
 from dsgd.training.provenance.plugins import SETTINGS
@@ -37,11 +38,11 @@ class PartialResult(Result):
     """A result without its whole `run`. `path` is its folder as the user wrote it."""
 
     path: Path = field(default=Path(), compare=False)
-    reopened: Reopened | None = field(default=None, compare=False)
+    reopened: OpenRun | None = field(default=None, compare=False)
 
     @cached_property
-    def _known(self) -> Reopened:
-        return self.reopened or reopen_run(self.folder or self.path, {})
+    def _known(self) -> OpenRun:
+        return self.reopened or rebuild_run(self.folder or self.path)
 
     @property
     def best(self) -> Best | None:
@@ -99,9 +100,10 @@ class PartialResult(Result):
             return self._known.run
         if missing[lacking[0]].startswith("data:"):
             raise InputError(f"{missing[lacking[0]]}; expected the same")
-        call = load_call(self.path, self._known.config, lacking)
+        config = Evidence(self.folder or self.path).config
+        call = load_call(self.path, config, lacking)
         why = f"as the run has a custom {' and '.join(lacking)}, and a folder runs no code by itself"
-        if any(not Path(str(one.get("file"))).is_file() for one in self._known.config.get("plugins", ())):
+        if any(not Path(str(one.get("file"))).is_file() for one in config.get("plugins", ())):
             why += ". The files are named from the working directory of the training, so adjust their paths"
         raise InputError(one_line(f"run: missing; expected {call}, {why}"))
 

@@ -13,7 +13,6 @@ from dsgd.recording.checkpointing import BUFFERS
 from dsgd.recording.checkpoints import SHARDED, generations, open_state, path_of
 from dsgd.recording.display.console import say
 from dsgd.recording.final_model import RECORD_SHA256, restore_final_model
-from dsgd.recording.parameter_order import PARAMETER_NAMES
 from dsgd.recording.recorded import alone_in
 from dsgd.recording.twin_models import HAS_TWINS, twins_in
 from dsgd.storage.hashes import check_hash
@@ -25,6 +24,7 @@ from dsgd.storage.model_record import MODEL_RECORD
 from dsgd.storage.node_file import NODES, write_node_data
 from dsgd.storage.run_folder import (
     EVENTS,
+    PARAMETER_NAMES,
     TRAFFIC,
     RunFolder,
     read_config,

@@ -10,12 +10,11 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd.data import DataSet, Examples
-from dsgd.ensemble.modules.outline import differences, outline_of
+from dsgd.ensemble.modules.outline import Outline, outline_of
 from dsgd.ensemble.modules.tensors import layout_of, saved_names, trained
-from dsgd.errors import ConfigError, one_line
+from dsgd.errors import ConfigError
 from dsgd.models.model import is_users
-from dsgd.recording.identity import recorded_identity
-from dsgd.storage.model_record import ModelRecord, read_model_record
+from dsgd.storage.model_record import ModelRecord
 from dsgd.storage.run_folder import read_summary
 from dsgd.training.engine.finished_module import Finished
 from dsgd.training.recipe.pretraining import Scratch
@@ -23,10 +22,10 @@ from dsgd.training.recipe.pretraining import Scratch
 if TYPE_CHECKING:
     from torch import Tensor, nn
 
-    from dsgd.recording.reopening import Reopened
+    from dsgd.recording.stored.opening import OpenRun
 
 
-def initial_module(path: Path, known: Reopened, saved: Collection[str], record: ModelRecord | None) -> nn.Module | None:
+def initial_module(path: Path, known: OpenRun, saved: Collection[str], record: ModelRecord | None) -> nn.Module | None:
     """Build the module for the `saved` tensors, with the run's frozen ones. Return None if that needs the data."""
     run = known.run
     start = Finished(run, saved, record, shares=False)
@@ -48,12 +47,12 @@ def initial_module(path: Path, known: Reopened, saved: Collection[str], record: 
     return first if layout_of(trained(first)) == layout_of(trained(second)) else None
 
 
-def check_saved_weights(path: Path, known: Reopened, leaves: Mapping[str, Tensor]) -> None:
-    """Raise ConfigError unless the user's model has the saved names and shapes. Warn of other differences."""
-    record = read_model_record(path)
+def check_saved_weights(path: Path, known: OpenRun, leaves: Mapping[str, Tensor]) -> Outline:
+    """Raise ConfigError unless the user's model has the saved names and shapes. Return its outline."""
+    record = known.evidence.model_record
     module = None if "model" in known.missing else initial_module(path, known, leaves.keys(), record)
     if module is None:
-        return
+        return {}
     layout = layout_of(dict(module.named_parameters()))
     shapes = dict(zip(layout.names, layout.shapes, strict=True))
     # A buffer may be None, or have another shape, until the first pass.
@@ -70,16 +69,13 @@ def check_saved_weights(path: Path, known: Reopened, leaves: Mapping[str, Tensor
             "module that is built with the run's arguments"
         )
 
-    identity = recorded_identity(path)
-    if identity and identity.outline:
-        outline = {name: value for name, value in outline_of(module).items() if name not in leaves}
-        if known.run.pretraining != Scratch():  # the recorded tensors are those from before the initial weights
-            outline = {name: value for name, value in outline.items() if isinstance(value, str)}
-        if found := differences(identity.outline, outline):
-            got = f"a module that differs from the one that {path} has trained ({'; '.join(found[:3])})"
-            warnings.warn(one_line(f"model: got {got}; build it as for the training"), stacklevel=1)
-    elif not record and is_users(known.run.model) and (fixed := saved_names(module) - leaves.keys()):
+    has_record = record or known.evidence.identity.outline
+    if not has_record and is_users(known.run.model) and (fixed := saved_names(module) - leaves.keys()):
         warnings.warn(
             f"model: {path} has no record of frozen tensors, such as {min(fixed)}; your module keeps its own",
             stacklevel=1,
         )
+    outline = {name: value for name, value in outline_of(module).items() if name not in leaves}
+    if known.run.pretraining != Scratch():  # the recorded tensors are those from before the initial weights
+        return {name: value for name, value in outline.items() if isinstance(value, str)}
+    return outline

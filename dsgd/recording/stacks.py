@@ -20,12 +20,12 @@ from dsgd.recording.job import Config
 from dsgd.recording.recorded import Listeners, Recorder, create_folder
 from dsgd.recording.resumed import reopen_folder, usable_checkpoint
 from dsgd.recording.signals import Wish
+from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.opening import OpenRun
+from dsgd.recording.stored.policy import FOUND_BY_KEY
 from dsgd.storage.files import is_unwritten
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import (
-    SUMMARY,
-    read_events,
-)
+from dsgd.storage.run_folder import SUMMARY, read_events
 from dsgd.training.provenance.fingerprint import digest_of
 from dsgd.training.provenance.own_parts import mutable_parts
 
@@ -144,7 +144,9 @@ class RecordedStack:
         for place in mutable_parts(member.config.run):
             warnings.warn(f"{place}: got no frozen dataclass; state in its attributes is lost on resume", stacklevel=1)
         try:
-            return usable_checkpoint(member.config, member.path, notes.append, until=until, same_code=True)
+            return usable_checkpoint(
+                OpenRun(Evidence(member.path), member.config.run), notes, FOUND_BY_KEY, until=until
+            )
         except (ValueError, FileNotFoundError) as error:
             say(f"warning: {member.label} starts again: {error}")
             return None

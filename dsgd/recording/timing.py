@@ -9,27 +9,19 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.errors import ConfigError, InputError, KnobError
-from dsgd.recording.kept_traffic import check_bytes, ledger_and_run
+from dsgd.recording.stored.evidence import check_bytes
+from dsgd.recording.stored.opening import ledger_and_run, stored_settings
 from dsgd.storage.files import write_atomically
 from dsgd.storage.input_hashes import check_inputs, copy_with_hashes
 from dsgd.storage.inputs import ANY_ENDING, given_names, placed, renamed
 from dsgd.storage.inputs import FOLDER as INPUTS
-from dsgd.storage.run_folder import (
-    CONFIG,
-    METRICS,
-    jsonable,
-    read_config,
-    to_json,
-    write_config,
-    write_summary,
-)
+from dsgd.storage.run_folder import METRICS, jsonable, read_config, to_json, write_config, write_summary
 from dsgd.storage.run_record import Record, read_record
 from dsgd.storage.safe_yaml import read_file, read_text
 from dsgd.targets import SECONDS
 from dsgd.training.clock.stopwatch import Stopwatch, Timeline, stopwatch_of
 from dsgd.training.engine.result import Result
 from dsgd.training.engine.traffic import planned_ledger
-from dsgd.training.provenance.old_tables import recorded_config
 from dsgd.training.provenance.own_parts import described
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import check_network, network_files, on_graph, read_network
@@ -73,9 +65,7 @@ def clock(run: Run | Result | str | PathLike[str], network: Given | None = None)
         raise KnobError("run", f"got an object of type {type(run).__name__}; expected a Run, a result or a folder")
     record = read_record(Path(run))
     check_inputs(record.path)
-    return timeline_in(
-        record, chosen or read_network(recorded_config(record.path / CONFIG, record.config).get("network"))
-    )
+    return timeline_in(record, chosen or read_network(stored_settings(record.path, record.config).get("network")))
 
 
 def timeline_in(record: Record, network: NetworkProfile | None, run: Run | None = None) -> Timeline:

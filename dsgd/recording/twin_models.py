@@ -9,10 +9,7 @@ from dsgd.ensemble.state import World, with_tensors
 from dsgd.recording.checkpoints import open_state, path_of
 from dsgd.storage.integrity import damage_of
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import (
-    has_summary,
-    read_summary,
-)
+from dsgd.storage.run_folder import has_summary, read_summary
 from dsgd.storage.snapshots import TWINS, read_leaves, write_leaves
 from dsgd.training.engine.evaluation.trained_twins import twin_leaves
 from dsgd.training.engine.result import Result

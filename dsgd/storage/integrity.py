@@ -12,9 +12,9 @@ from dsgd.storage.inputs import FOLDER as INPUTS
 from dsgd.storage.manifest import Damaged, check_files, manifest_of
 from dsgd.storage.model_record import MODEL_RECORD
 from dsgd.storage.node_file import NODES, read_node_data
-from dsgd.storage.run_folder import TRAFFIC, is_finished, read_summary
+from dsgd.storage.run_folder import CONFIG, TRAFFIC, is_finished, read_summary
 from dsgd.storage.run_index import TUNING
-from dsgd.storage.run_record import CONFIG, is_running
+from dsgd.storage.run_record import is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS, snapshot_path, snapshot_steps
 from dsgd.storage.traffic_file import kept_ledger
 

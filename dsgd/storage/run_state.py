@@ -1,11 +1,11 @@
 """Derive the state of a run. Every status word that dsgd shows is a mapping from it."""
 
 from collections.abc import Mapping
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 RunState = Literal["running", "unfinished", "interrupted", "failed", "damaged", "diverged", "stopped early", "finished"]
-FINISHED = ("finished", "stopped early")
-RESULTS = (*FINISHED, "diverged")  # the states that need no more training
+FINISHED: Final = ("finished", "stopped early")
+RESULTS: Final = ("finished", "stopped early", "diverged")  # the states that need no more training
 
 
 def state_of(summary: Mapping[str, Any], is_running: bool = False, planned_steps: int | None = None) -> RunState:

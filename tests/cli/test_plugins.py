@@ -68,14 +68,14 @@ def test_an_edited_file_is_warned_of_and_not_resumed_with(dsgd_command, trained,
     (trained / "summary.json").unlink()
     sign.write_text(SIGN + "EDITED = True\n")
     status, _, err = dsgd_command("run", "a/config.yaml", "--plugin", "sign.py", "--dry-run")
-    assert (status, err.startswith("warning: the plug-in sign.py has changed: sha256 ")) == (0, True)
+    assert (status, err.startswith("warning: the plug-in sign.py has changed")) == (0, True)
     forget()
     status, out, err = dsgd_command("resume", "a", "--plugin", "sign.py")
     assert (status, out, len(err.splitlines())) == (2, "", 1)
     assert err.endswith("; restore it, or continue with --other-version\n")
     forget()
     status, _, err = dsgd_command("resume", "a", "--plugin", "sign.py", "--other-version")
-    assert (status, "warning: the plug-in sign.py has changed" in err) == (0, True)
+    assert (status, "warning: a: the plug-in sign.py has changed" in err) == (0, True)
 
 
 @pytest.mark.slow

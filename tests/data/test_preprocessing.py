@@ -110,9 +110,8 @@ def test_unreadable_rows_are_refused(new, message):
 
 @pytest.mark.slow
 def test_a_reloaded_model_has_its_logged_accuracy_on_raw_rows(rows):
-    def check_accuracy(result, model=None):
-        model = model or result.model()
-        labels = result.preprocessing.labels(model(result.preprocessing.inputs(rows)))
+    def check_accuracy(result):
+        labels = result.preprocessing.labels(result.model()(result.preprocessing.inputs(rows)))
         assert (labels == rows.label).mean() == pytest.approx(result.history[-1]["test_accuracy_mean_model"])
 
     run = dsgd.Run(task=Table(**TABLE), n=2, batch_size=8, steps=10)
@@ -120,10 +119,9 @@ def test_a_reloaded_model_has_its_logged_accuracy_on_raw_rows(rows):
     dsgd.train(run, out="run")
     dsgd.sweep(dsgd.grid(lambda seed: replace(run, seed=seed), seed=[0, 1]), out="sweep", progress=False)
     table = Path("train.csv").read_bytes()
-    models = dsgd.load("run").model(), dsgd.load("sweep", seed=1).model()
     Path("train.csv").unlink()
-    check_accuracy(dsgd.load("run"), models[0])
-    check_accuracy(dsgd.load("sweep", seed=1), models[1])
+    check_accuracy(dsgd.load("run"))
+    check_accuracy(dsgd.load("sweep", seed=1))
 
     Path("run/preprocessing.json").write_text("{}")
     with pytest.raises(InputError, match="damaged"):

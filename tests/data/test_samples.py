@@ -25,7 +25,7 @@ from dsgd.metrics import Accuracy, Merging
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.recording import into_folder
 from dsgd.recording.identity import numbers_of, recorded_identity
-from dsgd.recording.sampling_rule import with_sampling
+from dsgd.recording.stored.opening import with_rules
 from dsgd.study.sweeps import placement
 from dsgd.training.engine.evaluation.trained_model import saved_snapshot
 from dsgd.training.provenance.plain_code import register_part, run_seeded
@@ -77,15 +77,15 @@ def z_scores(name, legacy):
     keys = [SITES, -SITES, Y, losses(X, Y), np.arange(N) % (N // 4)]
     order = np.argsort(keys[ORDERS.index(name)], kind="stable")
     data = data_in(order)
-    run = with_sampling(run_on(dsgd.Task(data, Shards())), legacy)
+    run = with_rules(run_on(dsgd.Task(data, Shards())), legacy)
     snapshot = saved_snapshot(run, trained().params, 2, torch.device("cpu"))
     each = losses(X[order], Y[order])
     replicas = (losses(X, Y, 0) + losses(X, Y, 1)) / 2
     accuracy = Accuracy(train_examples=FEW, replica_examples=FEW, sample=FEW)
     light = accuracy(replace(snapshot, by_epochs=True, last=False))
     probe = probe_losses(snapshot, FEW)[""]
-    held = with_sampling(run_on(HeldOut(data, FEW)), legacy).task.data.load().test
-    validation = with_sampling(run_on(Validated(data, FEW)), legacy).task.data.load().validation
+    held = with_rules(run_on(HeldOut(data, FEW)), legacy).task.data.load().test
+    validation = with_rules(run_on(Validated(data, FEW)), legacy).task.data.load().validation
     direction = probe.point
     ahead, behind = probe.gradients(torch.stack([probe.point + h * direction for h in (1e-6, -1e-6)]))
     pooled = torch.cat([snapshot.train.head_of(shard, 2) for shard in torch.arange(N).chunk(FEW // 2)])
@@ -145,7 +145,7 @@ def test_a_split_that_must_empty_a_site_is_refused():
 def test_a_cached_wrapper_tells_the_rules_apart():
     run = run_on(LabelNoise(HeldOut(data_in(), FEW), 0.1))
     assert not np.array_equal(run.task.data.load().test.x, X[-FEW:])
-    assert np.array_equal(with_sampling(run, True).task.data.load().test.x, X[-FEW:])
+    assert np.array_equal(with_rules(run, True).task.data.load().test.x, X[-FEW:])
 
 
 def plain_split():
@@ -178,11 +178,11 @@ def holds_out_last(run):
 def test_a_split_inside_custom_data_follows_the_rule(function, wrapped):
     data = Inner(function) if function else Own("loaded", plain_split().sha256, plain_split())
     run = run_on(LabelNoise(data, 0.2) if wrapped else data)
-    legacy = with_sampling(run, True)
+    legacy = with_rules(run, True)
     assert holds_out_last(pickle.loads(pickle.dumps(legacy)))
     assert holds_out_last(legacy)
     assert not holds_out_last(run)
-    assert not holds_out_last(with_sampling(legacy, False))
+    assert not holds_out_last(with_rules(legacy, False))
 
 
 DATA_FILE = """
@@ -202,7 +202,7 @@ def test_a_split_inside_a_data_function_follows_the_rule(own_parts, monkeypatch)
     run_seeded(module, lambda module: exec(DATA_FILE, vars(module)))
     register_part(module, "data.py", "data", "load", "data.py:load")
     run = run_on("data.py:load")
-    sent = pickle.dumps(with_sampling(run, True))
+    sent = pickle.dumps(with_rules(run, True))
     assert pickle.loads(sent).task.data.load().test.x.min() == pytest.approx(0.9)
     assert run.task.data.load().test.x.min() < 0.8
 
@@ -224,7 +224,7 @@ def test_a_custom_task_has_a_rule(tmp_path):
     run = run_on(CustomTask(HeldOut(data_in(), FEW), Shards()))
     dsgd.sweep([run], tmp_path)
     assert rules_in(tmp_path) == ["seeded"]
-    assert holds_out_last(with_sampling(run, True))
+    assert holds_out_last(with_rules(run, True))
 
 
 def test_a_description_has_the_digest_parts_of_0_4():
@@ -234,7 +234,7 @@ def test_a_description_has_the_digest_parts_of_0_4():
 def test_saved_weights_of_the_other_rule_get_a_warning(tmp_path, monkeypatch):
     run = run_on(HeldOut(data_in(), FEW))
     with monkeypatch.context() as patch:
-        patch.setattr(into_folder, "with_sampling", lambda run, legacy: with_sampling(run, True))
+        patch.setattr(into_folder, "with_rules", lambda run, old: with_rules(run, True))
         dsgd.train(run, out=tmp_path / "old")
     with pytest.warns(UserWarning, match="examples that this run holds out"):
         dsgd.train(replace(run, pretraining={"name": "saved", "path": str(tmp_path / "old")}), out=tmp_path / "new")
@@ -243,7 +243,7 @@ def test_saved_weights_of_the_other_rule_get_a_warning(tmp_path, monkeypatch):
 @pytest.mark.parametrize(("legacy", "rows"), [(False, seeded_sample(N, 4)[::2]), (True, [0, 799])])
 def test_the_module_check_follows_the_rule(legacy, rows):
     module = torch.nn.Linear(5, 3)
-    run = with_sampling(replace(run_on(data_in(), batch_size=2), model=module), legacy)
+    run = with_rules(replace(run_on(data_in(), batch_size=2), model=module), legacy)
     loss = cross_entropy(module(torch.from_numpy(X[rows])), torch.from_numpy(Y[rows]))
     assert numbers_of(run)[0] == pytest.approx(loss.item(), rel=1e-4)
 
@@ -259,12 +259,12 @@ def forget_rule(folder):
 def test_a_folder_without_the_record_keeps_the_legacy_rule(tmp_path, monkeypatch, capsys):
     run = run_on(HeldOut(data_in(), FEW))
     with monkeypatch.context() as patch:
-        patch.setattr(into_folder, "with_sampling", lambda run, legacy: with_sampling(run, True))
+        patch.setattr(into_folder, "with_rules", lambda run, old: with_rules(run, True))
         dsgd.train(run, out=tmp_path / "old")
     forget_rule(tmp_path)
     run = replace(run, steps=4)
     column = "train_loss_mean_model"
-    wanted = pytest.approx(dsgd.train(with_sampling(run, True)).history[-1][column])
+    wanted = pytest.approx(dsgd.train(with_rules(run, True)).history[-1][column])
 
     assert dsgd.train(run, out=tmp_path / "old", resume=True).history[-1][column] == wanted
     assert capsys.readouterr().err.count("keeps the sampling") == 1
@@ -292,8 +292,8 @@ def rules_in(folder):
 def test_a_sweep_never_mixes_the_rules(tmp_path, monkeypatch):
     runs = [run_on(HeldOut(data_in(), FEW), seed=seed) for seed in range(2)]
     with monkeypatch.context() as patch:
-        patch.setattr(placement, "with_shared_sampling", lambda folder, runs, entries: runs)
-        dsgd.sweep([with_sampling(runs[0], True)], tmp_path)
+        patch.setattr(placement, "with_shared_rules", lambda folder, runs, entries: (runs, True))
+        dsgd.sweep([with_rules(runs[0], True)], tmp_path)
     forget_rule(tmp_path)
     dsgd.sweep(runs, tmp_path)
     assert rules_in(tmp_path) == ["", "legacy"]

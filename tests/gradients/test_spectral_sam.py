@@ -17,7 +17,7 @@ from dsgd.gossip import Local
 from dsgd.gradients import SpectralSam
 from dsgd.gradients.spectral_sam import spectral_bands
 from dsgd.models import Mlp
-from dsgd.recording.checkpoints import save
+from dsgd.recording.checkpoints import latest, save
 from dsgd.reports.run import kicker
 from dsgd.storage.run_record import read_record
 from dsgd.study.setting import setting_line
@@ -27,7 +27,7 @@ from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.validation.fit import sampler_of
 from tests.helpers.own_modules import CPU, built
-from tests.helpers.worlds import newest, world_after
+from tests.helpers.worlds import world_after
 from topologies import Topology, spectrum
 
 MOMENTUM, ADAM = {"name": "sgd", "momentum": 0.9, "weight_decay": 0.01}, {"name": "adamw", "eps": 1e-3}
@@ -197,7 +197,7 @@ def test_its_state_does_not_depend_on_n():
 def test_a_checkpoint_continues_to_the_same_bits(use, optimizer, tmp_path):
     run = run_of(model=with_dropout, optimizer=optimizer, **use)
     save(tmp_path, world_after(run, 2), origin(run), 1.0)
-    worlds = Simulation(run, Local(run.n), CPU).advance(newest(tmp_path, run).world), world_after(run, 3)
+    worlds = Simulation(run, Local(run.n), CPU).advance(latest(tmp_path).world), world_after(run, 3)
     found, expected = (world.twins.get("spectral_sam", world.ensemble) for world in worlds)
     assert torch.equal(found.params.matrix, expected.params.matrix)
     torch.testing.assert_close((found.buffers, found.memory), (expected.buffers, expected.memory), rtol=0, atol=0)

@@ -6,10 +6,12 @@ import torch
 
 from dsgd.gossip import Local
 from dsgd.recording import checkpoints
-from dsgd.recording.checkpoints import latest, save
+from dsgd.recording.checkpoints import save
+from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.opening import OpenRun
+from dsgd.recording.stored.policy import ANY_EXAMPLES, Purpose, require
 from dsgd.storage.manifest import MANIFEST
 from dsgd.training.engine.simulation import Simulation
-from dsgd.training.memory import layout_of
 from dsgd.training.provenance.fingerprint import origin
 
 CPU = torch.device("cpu")
@@ -30,5 +32,6 @@ def kept(folder, run, *steps):
     return [save(folder, replace(start, step=step), origin(run), 1.5) for step in steps]
 
 
-def newest(folder, run, **how):
-    return latest(folder, origin(run), layout_of(run), **how)
+def fault_warning(folder, run):
+    """What a finished folder's resume says of the faults of its release."""
+    return "".join(require(OpenRun(Evidence(folder), run), Purpose.SHOW, ANY_EXAMPLES))

@@ -12,10 +12,10 @@ from torch.utils.data import DataLoader, SubsetRandomSampler, TensorDataset
 
 import dsgd
 from dsgd.errors import ConfigError, InputError
-from dsgd.recording.known_faults import fault_warning
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.training.provenance.own_parts import described
 from dsgd.training.provenance.stored_configs import completed
+from tests.helpers.worlds import fault_warning
 
 RELEASED = Path(__file__).parents[1] / "released" / "0.2.0" / "folders"
 STORED = read_file(RELEASED / "table" / "config.yaml")
@@ -153,12 +153,12 @@ def test_a_loader_that_lost_examples_to_drop_last_gives_its_model_with_a_warning
         return dsgd.Run(task=dsgd.data.from_torch(loader, data), **SMALL)
 
     trained = dsgd.train(run_on(80), out="old")  # 0.2.0 read 80 of 90
-    with pytest.raises(ConfigError, match="put them back"):
+    with pytest.raises(ConfigError, match="size is 90 instead of 80"):
         dsgd.load("old", run_on(90))
     Path("old/identity.json").unlink(missing_ok=True)
     shutil.copy("table/env.json", "old")
     assert dsgd.load("old", run_on(90)).model()(x).equal(trained.model()(x))
-    assert "warning: old was trained on other data" in capsys.readouterr().err
+    assert "warning: old: the examples of Own differ" in capsys.readouterr().err
     with pytest.raises(ConfigError, match=r"model\.widths"):
         dsgd.load("old", replace(run_on(90), model={"widths": [3]}))
     with pytest.raises(ConfigError, match="another run"):

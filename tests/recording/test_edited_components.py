@@ -138,3 +138,10 @@ def test_a_folder_without_the_algorithm_s_code_is_reused_with_a_warning(dsgd_com
     assert (again, trained, err.count("stale")) == (before, 0, 1)
     dsgd.train(dsgd.load(identity.parent).run, out=identity.parent, resume=True)
     assert "stale" in capsys.readouterr().err
+
+
+def test_such_a_folder_is_trained_anew_if_its_plug_in_shows_the_edit(dsgd_command):
+    before, _, _ = distance(dsgd_command, ALGORITHM, "a")
+    next(Path("a").rglob("identity.json")).unlink()
+    after, trained, _ = distance(dsgd_command, ALGORITHM.replace("0.1", "0.01"), "a")
+    assert (trained, after == before) == (1, False)

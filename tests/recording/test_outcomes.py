@@ -51,15 +51,15 @@ longer   loss       warns   warns   silent   warns    refuses  warns   refuses  
 longer   gradient   warns   silent  silent   warns    refuses* warns   refuses  refuses  refuses  anew    anew
 longer   metric     warns   silent  silent   warns    refuses  warns   refuses  refuses  refuses* anew    anew
 longer   setting    silent  silent  silent   silent   silent   silent  silent   silent   refuses* anew    anew
-longer   config     silent  silent  silent   silent   refuses* refuses refuses  anew     refuses  anew    anew
+longer   config     silent  silent  silent   warns    refuses* refuses refuses  anew     refuses  anew    anew
 longer   data       warns*  warns   refuses* refuses* refuses* refuses refuses  refuses* refuses* anew    anew
 longer   validation silent  silent  refuses  refuses  refuses* refuses refuses  refuses  refuses  anew    anew
 longer   graph      silent* silent  warns*   silent*  silent*  silent  silent   refuses* refuses* anew    anew
-longer   no_graph   silent* silent  refuses  silent   silent   silent  silent   refuses  refuses  refuses refuses
-longer   frozen     warns*  warns   warns    silent   refuses* silent  refuses  refuses  refuses  anew    anew
-longer   trial      silent  silent  warns*   silent   silent*  silent  silent   refuses  refuses  anew    anew
+longer   no_graph   silent* silent  silent   silent   silent   silent  silent   refuses  refuses  refuses refuses
+longer   frozen     silent* silent  warns    warns    refuses* silent  refuses  refuses  refuses  anew    anew
+longer   trial      silent  silent  warns*   warns    warns*   silent  warns    refuses  refuses  anew    anew
 longer   version    silent  silent  silent   silent   warns*   warns   refuses* warns    warns    warns   warns
-longer   identity   refuses refuses refuses  refuses  refuses* refuses refuses  anew     refuses  anew    anew
+longer   identity   warns   warns   refuses  refuses  warns*   warns   warns    anew     refuses  anew    anew
 
 finished none       -       -       -        -        silent   silent  silent   silent   silent   silent* silent
 finished comment    -       -       -        -        silent   silent  silent   silent   silent   silent  silent
@@ -73,7 +73,7 @@ finished config     -       -       -        -        silent   silent  silent   
 finished data       -       -       -        -        silent   silent  silent   silent   refuses  anew    anew
 finished validation -       -       -        -        silent   silent  silent   silent   refuses  anew    anew
 finished graph      -       -       -        -        silent   silent  silent   silent   refuses  anew    anew
-finished no_graph   -       -       -        -        silent   silent  silent   silent   refuses  refuses refuses
+finished no_graph   -       -       -        -        silent   silent  silent   silent   silent   refuses refuses
 finished frozen     -       -       -        -        silent   silent  silent   silent   refuses  anew    anew
 finished trial      -       -       -        -        silent   silent  silent   silent   refuses  anew    anew
 finished version    -       -       -        -        silent   silent  silent   silent   silent   silent  silent
@@ -95,7 +95,7 @@ stopped  no_graph   -       -       -        -        silent   silent  silent   
 stopped  frozen     -       -       -        -        refuses  silent  refuses  refuses  refuses  anew    anew
 stopped  trial      -       -       -        -        refuses  silent  refuses  refuses  refuses  anew    anew
 stopped  version    -       -       -        -        warns    warns   refuses  warns    warns    warns   warns
-stopped  identity   -       -       -        -        refuses  refuses refuses  anew     refuses  anew    anew
+stopped  identity   -       -       -        -        warns    warns   warns    anew     refuses  anew    anew
 
 unsaved  none       refuses refuses refuses  refuses  silent   silent  silent   silent   silent   silent  silent
 unsaved  comment    -       -       -        -        silent   silent  silent   silent   silent   silent  silent
@@ -113,7 +113,7 @@ unsaved  no_graph   -       -       -        -        silent   silent  silent   
 unsaved  frozen     -       -       -        -        refuses  silent  refuses  refuses  refuses  anew    anew
 unsaved  trial      -       -       -        -        refuses  silent  refuses  refuses  refuses  anew    anew
 unsaved  version    -       -       -        -        silent   silent  silent   silent   silent   silent  silent
-unsaved  identity   -       -       -        -        refuses  refuses refuses  anew     refuses  anew    anew
+unsaved  identity   -       -       -        -        warns    warns   warns    anew     refuses  anew    anew
 """
 
 # The folders of tests/released. Only `finished` is asked for more steps, which needs a final state (since 0.4).
@@ -142,8 +142,7 @@ plugin                  unused   1,2,3,4,5 warns   -       warns   silent   sile
 plugin                  gradient 1,2,3,4,5 warns   -       warns   silent   silent  silent  -      -       -      -
 batch_norm              none     1         warns   -       warns   warns    warns   warns   -      -       -      -
 batch_norm              none     2         silent  -       silent  warns    warns   warns   -      -       -      -
-batch_norm              none     3         silent  -       refuses silent   silent  silent  -      -       -      -
-batch_norm              none     4,5       silent  -       silent  silent   silent  silent  -      -       -      -
+batch_norm              none     3,4,5     silent  -       silent* silent   silent  silent  -      -       -      -
 batch_norm              layer    1,2       warns   -       warns   warns    warns   warns   -      -       -      -
 batch_norm              layer    3,4,5     warns   -       refuses silent   silent  silent  -      -       -      -
 plain_files             none     5         silent  -       silent  silent   silent  silent  -      -       -      -
@@ -151,14 +150,14 @@ plain_files             comment  5         silent  -       silent  silent   sile
 plain_files             unused   5         warns   -       warns   silent   silent  silent  -      -       -      -
 plain_files             layer    5         warns   -       refuses silent   silent  silent  -      -       -      -
 plain_files             loader   5         warns   -       refuses silent   silent  silent  -      -       -      -
-plain_files             identity 5         refuses -       refuses silent   silent  silent  -      -       -      -
+plain_files             identity 5         warns   -       refuses silent   silent  silent  -      -       -      -
 interrupted_plain_files none     4,5       -       -       -       warns    warns   refuses -      -       -      -
 interrupted_plain_files comment  4         -       -       -       refuses* warns   refuses -      -       -      -
 interrupted_plain_files comment  5         -       -       -       warns*   warns   refuses -      -       -      -
 interrupted_plain_files unused   4,5       -       -       -       refuses  warns   refuses -      -       -      -
 interrupted_plain_files layer    4,5       -       -       -       refuses  warns   refuses -      -       -      -
 interrupted_plain_files loader   4,5       -       -       -       refuses  refuses refuses -      -       -      -
-interrupted_plain_files identity 4         -       -       -       refuses  warns   refuses -      -       -      -
+interrupted_plain_files identity 4         -       -       -       warns    warns   refuses -      -       -      -
 interrupted_plain_files identity 5         -       -       -       warns    warns   refuses -      -       -      -
 interrupted_own_model   none     3,4,5     -       -       -       -        -       -       -      warns   -      -
 interrupted_own_model   comment  3,4       -       -       -       -        -       -       -      refuses -      -
@@ -591,6 +590,13 @@ def test_an_edit_has_the_outcome_in_the_table(outcome, state, edit, cells):
         if actual.word != expected:
             mismatches.append(describe_mismatch(column, actual, expected))
     assert not mismatches, "\n".join(mismatches)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("column", ["load", "objects", "run", "probe", "resume", "many", "train"])
+def test_an_edited_forward_is_named(outcome, column):
+    assert "model.Net.forward() differs" in outcome("longer", "forward", column).said
+    assert "forward" not in outcome("longer", "unused", column).said
 
 
 @pytest.mark.parametrize(("folder", "edit", "releases", "cells"), cases_of(RELEASED_OUTCOMES))

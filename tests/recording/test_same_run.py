@@ -188,18 +188,22 @@ def test_a_sweep_warns_of_lambdas_that_share_a_variable(tmp_path):
 @pytest.mark.slow
 def test_replicas_load_only_into_their_model(tmp_path):
     trained = dsgd.train(a_run(model=Net(frozen=True)), out=tmp_path).model()
-    # The folder holds the trained tensors, so their initial values do not matter; it lacks the frozen ones.
+    # The folder holds the trained tensors and the small frozen ones, so their initial values do not matter.
     anew = Net(frozen=True).eval()
     anew.last.reset_parameters()
     assert torch.equal(dsgd.load(tmp_path, a_run(model=anew, steps=9)).model().last.weight, trained.last.weight)
     for said, settings in {
-        "model.first.weight differs": {"model": Net(frozen=True, start=2)},
         "model.eps is 1": {"model": Net(frozen=True, eps=1)},
         "task.train.labels differs": {"model": Net(frozen=True), "task": data(1 - Y)},
         "model.name is mlp instead of Net": {"model": "mlp"},
     }.items():
         with pytest.raises(ConfigError, match=re.escape(said)):
             dsgd.load(tmp_path, a_run(**settings))
+    other_frozen = a_run(model=Net(frozen=True, start=2))
+    assert torch.equal(dsgd.load(tmp_path, other_frozen).model().first.weight, trained.first.weight)
+    (tmp_path / "model_record.safetensors").unlink()
+    with pytest.raises(ConfigError, match=r"model\.first\.weight differs"):
+        dsgd.load(tmp_path, other_frozen)
 
 
 @pytest.mark.slow
@@ -282,7 +286,7 @@ def former_digest(value):
 def as_released(monkeypatch):
     """Let runs be made with the digest and the sampling rule of dsgd 0.2.0."""
     monkeypatch.setattr("dsgd.training.task.Task._legacy", True, raising=False)
-    monkeypatch.setattr("dsgd.recording.into_folder.with_sampling", lambda run, legacy: run)
+    monkeypatch.setattr("dsgd.recording.into_folder.with_rules", lambda run, old: run)
     for user in (own, run_fields):
         monkeypatch.setattr(user, "digest", former_digest)
 
@@ -369,7 +373,7 @@ def test_a_checkpoint_knows_its_numbers(tmp_path):
         dsgd.train(by_file(file), out=out, resume=True, checkpoint_every=1, observers=[Ending()])
     (out / "identity.json").unlink()
     file.write_text("1")
-    with pytest.raises(ConfigError, match=r"ckpt-\d+ is of another run"):
+    with pytest.raises(ConfigError, match="a trial gives other losses"):
         dsgd.train(by_file(file), out=out, resume=True)
 
 

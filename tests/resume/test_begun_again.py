@@ -19,7 +19,6 @@ from dsgd.recording.checkpoints import generations, latest, step_of
 from dsgd.storage.run_folder import RunFolder, read_history
 from dsgd.training.engine.loop import Stopped, simulate
 from dsgd.training.engine.simulation import Simulation
-from dsgd.training.memory import layout_of
 from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.recipe.learning_rates import Cosine, Multistep
 from dsgd.training.recipe.optimizers import AdamW, Lamb, Sgd
@@ -78,7 +77,7 @@ class Reached:
 
 def stopped_at(run, folder, step):
     """The run's result, begun from what lies in the folder; None where it was stopped at the step."""
-    found, reached = latest(folder.path, origin(run), layout_of(run)), Reached(step)
+    found, reached = latest(folder.path), Reached(step)
     keeper = FolderKeeper(folder, Keeping(0), run.steps, origin(run), reached, print)
     try:
         world = found.world if found else None

@@ -225,7 +225,7 @@ def test_a_folder_of_0_4_refuses_an_edited_configuration_and_an_edited_comment(c
         ("c.yaml", "clip_norm: 1", "c.yaml now gives another clip_norm"),
         ("c.yaml", "seed: 7", "c.yaml now asks for another run"),
         ("net.py", "# a comment", "net.py has changed"),
-        ("g.edgelist", "0 2", "g.edgelist; restore"),
+        ("g.edgelist", "0 2", "g.edgelist has changed"),
     ]
     for name, line, cause in changes:
         Path(name).write_text(f"{FILES[name]}{line}\n")

@@ -14,6 +14,8 @@ import pytest
 
 import dsgd
 from dsgd.recording.checkpoints import generations, step_of
+from dsgd.recording.stored import comparison
+from dsgd.recording.stored.evidence import Evidence
 from dsgd.storage.locks import LOCK, locked
 from dsgd.storage.run_folder import read_events, read_summary
 from dsgd.training.provenance.fingerprint import origin
@@ -158,7 +160,7 @@ def test_a_changed_configuration_is_refused_and_what_decides_no_number_is_not(ds
     (stopped / "config.yaml").write_text(config.replace("seed: 0\nd", "seed: 1\nd"))
     status, _, err = dsgd_command("resume", "here")
     assert status == 2
-    assert re.search(r"^here/checkpoints/ckpt-000013 is of run \w{12}, and config.yaml describes \w{12}; ", err)
+    assert "here/checkpoints/ckpt-000013 has other settings than config.yaml" in err
     (stopped / "config.yaml").write_text(config)
     overrides = ["checkpoint_every=1", "on_full_disk=stop", "backend.device=auto", "backend=local"]
     assert dsgd_command("resume", "here", *overrides)[0] == 0
@@ -167,18 +169,12 @@ def test_a_changed_configuration_is_refused_and_what_decides_no_number_is_not(ds
 
 @pytest.mark.slow
 def test_changed_data_are_refused_and_changed_sources_unless_accepted(dsgd_command, stopped, monkeypatch):
-    from dsgd.recording import resumed as resume
-
-    known = resume.origin
-
-    def data_changed(run):
-        return {**known(run), "data": "0" * 64}
-
-    monkeypatch.setattr(resume, "origin", data_changed)
-    status, out, err = dsgd_command("resume", "here")
+    with monkeypatch.context() as patch:
+        patch.setattr(comparison, "data_digest", lambda run: "0" * 64)
+        status, out, err = dsgd_command("resume", "here")
     assert (status, out, len(err.splitlines())) == (2, "", 1)
-    assert re.search(r"is of data \w{12}, and the data and files here are 0{12}; ", err)
-    monkeypatch.setattr(resume, "origin", lambda run: {**known(run), "sources": f"{'9' * 64} with torch 9.9"})
+    assert "the examples of digits have changed" in err
+    monkeypatch.setattr(comparison, "origin", lambda run: {**origin(run), "sources": f"{'9' * 64} with torch 9.9"})
     status, out, err = dsgd_command("resume", "here", "--strict")
     assert (status, out, len(err.splitlines())) == (2, "", 1)
     assert "here/checkpoints/ckpt-000013" in err
@@ -191,7 +187,6 @@ def test_changed_data_are_refused_and_changed_sources_unless_accepted(dsgd_comma
 @pytest.mark.slow
 def test_a_run_goes_on_that_a_version_of_fewer_knobs_began(dsgd_command, signalled, monkeypatch, small_whole):
     """Twice: the checkpoints that the later version adds are of a run which that version describes otherwise."""
-    from dsgd.recording import recorded
 
     def fewer(run):
         return {
@@ -203,7 +198,7 @@ def test_a_run_goes_on_that_a_version_of_fewer_knobs_began(dsgd_command, signall
     described = Run.describe
     with monkeypatch.context() as older:
         older.setattr(Run, "describe", fewer)
-        older.setattr(recorded, "written_in", lambda path, run: {})
+        older.setattr(Evidence, "config_digests", lambda self, run: [])
         signalled(13)
         assert dsgd_command("run", *SMALL, "--out", "here")[0] == 143
     signalled(30)

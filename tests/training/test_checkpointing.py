@@ -14,7 +14,7 @@ from dsgd.gossip import Local
 from dsgd.models import Mlp
 from dsgd.recording import checkpoints
 from dsgd.recording.checkpointing import FolderKeeper, Keeping
-from dsgd.recording.checkpoints import NotKept, generations
+from dsgd.recording.checkpoints import NotKept, generations, latest
 from dsgd.storage.files import remove_stale
 from dsgd.storage.run_folder import RunFolder
 from dsgd.training.engine.loop import Stopped, simulate
@@ -22,7 +22,7 @@ from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.recipe.optimizers import AdamW
 from tests.helpers.disks import files_up_to
-from tests.helpers.worlds import CPU, FILES, kept, newest, world_after
+from tests.helpers.worlds import CPU, FILES, kept, world_after
 
 
 def test_at_no_moment_is_half_a_checkpoint_in_its_place(small, tmp_path, monkeypatch):
@@ -77,7 +77,7 @@ def test_what_a_dead_process_left_is_removed_and_a_living_one_s_is_not(small, tm
 
 def assert_as_before(folder, run):
     assert [path.name for path in (folder / "checkpoints").iterdir()] == ["ckpt-000005"]
-    assert newest(folder, run, strict=True) is not None
+    assert latest(folder, strict=True) is not None
 
 
 def test_a_limit_leaves_what_was_and_says_path_bytes_and_reason(small, tmp_path):

@@ -18,6 +18,9 @@ from dsgd.models import Mlp
 from dsgd.recording import checkpoints
 from dsgd.recording.checkpointing import FolderKeeper, Keeping
 from dsgd.recording.checkpoints import Refused, generations, latest, save
+from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.opening import OpenRun
+from dsgd.recording.stored.policy import Purpose, require
 from dsgd.storage.manifest import MANIFEST, Damaged
 from dsgd.storage.run_folder import RunFolder
 from dsgd.training.engine.gathering import local_state
@@ -28,7 +31,7 @@ from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.recipe.optimizers import OPTIMIZERS, Sgd
 from dsgd.training.run import Run
 from tests.helpers.matrices import in_turn
-from tests.helpers.worlds import CPU, FILES, kept, newest, world_after
+from tests.helpers.worlds import CPU, FILES, kept, world_after
 
 ALL_OPTIMIZERS = {name: kind() for name, kind in OPTIMIZERS.items()} | {
     "momentum": Sgd(momentum=0.9),
@@ -65,7 +68,7 @@ def test_a_world_comes_back_bit_by_bit(small, tmp_path, gradient, optimizer):
     )
     world = world_after(run, 3)
     path = save(tmp_path, world, origin(run), 2.5)
-    found = newest(tmp_path, run)
+    found = latest(tmp_path)
     assert found is not None
     assert (found.path, found.seconds, path.name) == (path, 2.5, "ckpt-000003")
     assert_equal_worlds(found.world, world)
@@ -81,7 +84,7 @@ def test_any_name_and_shared_memory_come_back(small, tmp_path):
     ensemble = State(world.ensemble.params, buffers=own, memory={"x/y": own, "none": {}})
     world = World(7, ensemble, {"a twin/": State(world.ensemble.params.row(0))}, bytes_sent=2**60)
     save(tmp_path, world, origin(run), 0.0)
-    found = newest(tmp_path, run)
+    found = latest(tmp_path)
     assert found is not None
     assert_equal_worlds(found.world, world)
 
@@ -142,14 +145,14 @@ def test_a_damaged_checkpoint_is_named_and_the_one_before_taken(three, tmp_path,
     path = folder / "checkpoints" / "ckpt-000030" / file
     path.write_bytes(DAMAGES[damage](path.read_bytes()))
     said = []
-    found = newest(folder, a_run(), tell=said.append)
+    found = latest(folder, tell=said.append)
     assert found is not None
     assert found.world.step == 20
     (sentence,) = said
     assert sentence.startswith(str(path))
     assert sentence.endswith("ckpt-000020 is taken instead")
     with pytest.raises(Damaged, match=file):
-        newest(folder, a_run(), strict=True)
+        latest(folder, strict=True)
 
 
 @pytest.mark.slow
@@ -157,11 +160,10 @@ def test_every_bit_of_the_manifest_is_vouched_for(three, tmp_path):
     folder = shutil.copytree(three, tmp_path / "run")
     path = folder / "checkpoints" / "ckpt-000030" / MANIFEST
     content = path.read_bytes()
-    known, layout = origin(a_run()), layout_of(a_run())
     for place in range(len(content)):
         path.write_bytes(flipped(content, place))
         with pytest.raises(Damaged):
-            latest(folder, known, layout, strict=True)
+            latest(folder, strict=True)
 
 
 def test_a_file_that_is_gone_is_damage_too_and_all_may_be_damaged(three, tmp_path):
@@ -169,43 +171,30 @@ def test_a_file_that_is_gone_is_damage_too_and_all_may_be_damaged(three, tmp_pat
     for path, file in zip(generations(folder), FILES, strict=True):
         (path / file).unlink()
     said = []
-    assert newest(folder, a_run(), tell=said.append) is None
+    assert latest(folder, tell=said.append) is None
     assert [Path(sentence.partition(" cannot be read")[0]).name for sentence in said] == list(reversed(FILES))
     assert said[-1].endswith("; there is no older one")
-    assert newest(tmp_path / "empty", a_run()) is None
+    assert latest(tmp_path / "empty") is None
 
 
-def test_what_is_not_this_run_s_is_refused_by_name(three, tmp_path):
-    run, known = a_run(), origin(a_run())
-    with pytest.raises(Refused, match=rf"of run {known['run'][:12]}, and config.yaml describes [0-9a-f]{{12}}; put"):
-        newest(three, a_run(seed=1))
-    with pytest.raises(Refused, match=r"of data [0-9a-f]{12}, and the data and files here are 0123; put"):
-        latest(three, known | {"data": "0123"}, layout_of(run))
-    with pytest.raises(Refused, match=r"holds a model of 310 parameters in another layout than the 610 of this run's"):
-        latest(three, known, layout_of(replace(run, model=Mlp((8,)))))
-
-
-def test_another_version_is_told_and_refused_only_if_strict(three):
-    known, layout = origin(a_run()) | {"sources": "others"}, layout_of(a_run())
-    said = []
-    assert latest(three, known, layout, tell=said.append) is not None
-    assert len(said) == 1
-    with pytest.raises(Refused):
-        latest(three, known, layout, strict=True)
-
-
-def test_other_parts_of_the_user_s_are_refused(three):
-    known, layout = origin(a_run()), layout_of(a_run())
-    known["sources"] += " and own parts 0123"
-    with pytest.raises(Refused, match="--other-version"):
-        latest(three, known, layout)
-    assert latest(three, known, layout, other_version=True, tell=[].append) is not None
+def test_another_run_is_refused_by_name(three):
+    checkpoint, other = latest(three), Run(model=Mlp((8,)))
+    cases = {
+        "has other settings": (a_run(seed=1), {}),
+        "examples of digits have changed": (a_run(), {"data": "0123"}),
+        "holds 310 parameters in another layout": (other, origin(other)),
+        "edited.*--other-version": (a_run(), {"sources": checkpoint.origin["sources"] + " and own parts 0123"}),
+    }
+    for said, (run, recorded) in cases.items():
+        evidence = Evidence(three, replace(checkpoint, origin=checkpoint.origin | recorded))
+        with pytest.raises(ValueError, match=said):
+            require(OpenRun(evidence, run), Purpose.CONTINUE)
 
 
 def test_another_format_is_refused_naming_both(three, tmp_path, monkeypatch):
     monkeypatch.setattr(checkpoints, "FORMAT", 2)
     with pytest.raises(Refused, match=r"ckpt-000030 has format 1, and this dsgd \S+ reads 2"):
-        newest(three, a_run())
+        latest(three)
 
 
 def test_a_tensor_of_another_shape_or_type_is_refused(small, tmp_path):
@@ -228,7 +217,7 @@ def test_a_tensor_of_another_shape_or_type_is_refused(small, tmp_path):
 def test_three_generations_are_kept(small, tmp_path):
     kept(tmp_path, small(), 5, 900, 999_999, 1_000_000, 1_000_005)
     assert [checkpoints.step_of(path) for path in generations(tmp_path)] == [999_999, 1_000_000, 1_000_005]
-    assert newest(tmp_path, small()).world.step == 1_000_005  # type: ignore[union-attr]
+    assert latest(tmp_path).world.step == 1_000_005  # type: ignore[union-attr]
     kept(tmp_path, small(), 7)  # gone back to, so not removed for those that are to come again
     assert [checkpoints.step_of(path) for path in generations(tmp_path)] == [7, 999_999, 1_000_000, 1_000_005]
 
@@ -237,7 +226,7 @@ def test_one_of_the_same_step_is_replaced(small, tmp_path):
     (path,) = kept(tmp_path, small(), 5)
     (path / checkpoints.TENSORS).write_bytes(b"")
     kept(tmp_path, small(), 5)
-    assert newest(tmp_path, small(), strict=True) is not None
+    assert latest(tmp_path, strict=True) is not None
 
 
 @pytest.mark.slow

@@ -221,14 +221,18 @@ def test_a_folder_on_the_wrong_loss_opens_and_resumes_with_a_warning(case, name,
 
 
 @pytest.mark.slow
-def test_a_sweep_on_the_wrong_loss_is_trained_again(tmp_path, monkeypatch, capsys):
+def test_a_sweep_on_the_wrong_loss_keeps_it_for_added_runs(tmp_path, monkeypatch, capsys):
     run = run_of(partial(Ends, 3, CASES["softmax"][2]), LABELS["classes"], fusion="never")
-    train_as_before(monkeypatch, lambda: dsgd.sweep([replace(run)], tmp_path), tmp_path)
-    dsgd.sweep([replace(run, seed=1)], tmp_path)
-    assert "means mix both losses" in capsys.readouterr().err
-    wanted = dsgd.train(run).history
-    assert dsgd.sweep([run], tmp_path).result().history == wanted
-    assert "trained on the wrong loss" in capsys.readouterr().err
-    assert dsgd.load(tmp_path, seed=0).history == wanted
-    dsgd.sweep([run], tmp_path)
+    old = tmp_path / "old"
+    train_as_before(monkeypatch, lambda: dsgd.sweep([replace(run)], old), old)
+    for seed in (0, 1):
+        result = dsgd.sweep([replace(run, seed=seed)], old).result()
+        assert capsys.readouterr().err.count("trained on the wrong loss") == 1
+    wrong = replace(run, seed=1, loss={"name": "cross_entropy", "outputs": "logits"})
+    assert result.history == dsgd.train(wrong).history
+    assert len([*(old / "runs").iterdir()]) == 2
+    assert [dict(key.settings) for key in dsgd.load_runs(old)] == [{"seed": 0}, {"seed": 1}]
+
+    anew = dsgd.sweep([result.run], tmp_path / "new").result()
+    assert anew.history == dsgd.train(replace(run, seed=1)).history != result.history
     assert "wrong loss" not in capsys.readouterr().err

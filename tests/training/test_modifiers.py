@@ -18,7 +18,6 @@ from dsgd.gossip import Local
 from dsgd.gossip.mixers import OneRun
 from dsgd.gradients import Plain
 from dsgd.parallel import Gossip
-from dsgd.recording.known_faults import fault_warning
 from dsgd.reports.part_names import OF_MESSAGES
 from dsgd.study.equivalence.assumptions import broken
 from dsgd.training import modifiers
@@ -28,6 +27,7 @@ from dsgd.training.modifiers.aggregation import screened
 from dsgd.training.modifiers.modifier import Modifier
 from dsgd.training.provenance.corrections import corrections
 from tests.helpers.large import as_if_large
+from tests.helpers.worlds import fault_warning
 
 # The fields of Run that are no modifier's setting, by the reason.
 NO_MODIFIERS = {

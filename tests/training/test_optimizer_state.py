@@ -14,7 +14,6 @@ from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.engine.traffic import bytes_a_step
-from dsgd.training.memory import layout_of
 from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.recipe.optimizers import AdamW, Grouped, Lamb, Sgd
 from dsgd.training.recipe.torch_optim import TorchOptimizer
@@ -166,7 +165,7 @@ def test_workers_change_no_number_and_a_checkpoint_no_bit(run_of, tmp_path, stat
     whole = simulate(Simulation(run, Local(N), CPU), keeper=keeper)
     close(everywhere(((0, 3), (1, 2, 4)), lambda place: simulate(Simulation(run, place, CPU)))[0], whole)
     save(tmp_path, keeper.worlds[0], origin(run), 1.0)
-    resumed = simulate(Simulation(run, Local(N), CPU), world=latest(tmp_path, origin(run), layout_of(run)).world)
+    resumed = simulate(Simulation(run, Local(N), CPU), world=latest(tmp_path).world)
     assert resumed.history[-1] == whole.history[-1]
     assert all(leaf.equal(resumed.params[name]) for name, leaf in whole.params.items())
 

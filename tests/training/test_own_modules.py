@@ -269,7 +269,7 @@ def test_a_sweep_trains_again_and_a_run_says_what_was_edited(dsgd_command, tmp_p
     (tmp_path / "sizes.py").write_text("WIDTH = 3\n")
     assert dsgd_command("run", *words, "seed=0,1", "--out", "swept")[2].splitlines()[2].startswith("run 0/2")
     err = dsgd_command("run", str(run / "config.yaml"), "--plugin", "own.py", "--dry-run")[2]
-    assert err.startswith("warning: the module sizes of own.py has changed: sha256 ")
+    assert err.startswith("warning: the module sizes of own.py has changed")
 
 
 def test_a_file_on_another_drive_counts_on_imitated_windows(tmp_path, monkeypatch):

@@ -17,7 +17,7 @@ from dsgd.reports.measurements import columns
 from dsgd.storage.run_record import read_record
 from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
-from dsgd.training.memory import footprint_of, layout_of, needed
+from dsgd.training.memory import footprint_of, needed
 from dsgd.training.memory.footprint import GAPS
 from dsgd.training.provenance.corrections import corrections
 from dsgd.training.provenance.fingerprint import origin
@@ -161,7 +161,7 @@ def test_workers_and_checkpoints_change_no_number_and_twins_no_byte(small, tmp_p
     whole, first = dsgd.train(run), in_workers(run, ((0, 2), (1,)), keeper=keeper)
     close(first, whole)
     save(tmp_path, keeper.worlds[0], origin(run), 1.0)
-    world = latest(tmp_path, origin(run), layout_of(run)).world
+    world = latest(tmp_path).world
     close(in_workers(run, [(j,) for j in range(3)], world=world), replace(whole, history=whole.history[-1:]))
     alone = in_workers(replace(run, twins=()), ((0, 2), (1,)))
     assert (first.bytes_crossed, first.history[-1]["bytes_sent"]) == (

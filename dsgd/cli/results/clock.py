@@ -11,7 +11,8 @@ from dsgd.cli import output
 from dsgd.cli.info.networks import networks_of, say_files
 from dsgd.cli.plugins import known_parts
 from dsgd.cli.results.run_status import is_program_sweep, kind_of
-from dsgd.config import ConfigError, content_of, load_config
+from dsgd.config import ConfigError, load_config
+from dsgd.recording.stored.opening import stored_settings
 from dsgd.recording.timing import clock, network_name, timeline_in
 from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.run_folder import CONFIG, has_config
@@ -32,7 +33,7 @@ def clocked(path: Path, networks: Sequence[str], knobs: Sequence[str], overrides
         else:
             record = read_record(path)
             check_inputs(path)
-            own, timeline_on = content_of(path / CONFIG).get("network"), partial(timeline_in, record)
+            own, timeline_on = stored_settings(path).get("network"), partial(timeline_in, record)
             steps = [row["step"] for row in record.rows if "diverged" not in row and row["step"] <= record.steps]
         chosen = networks_of(networks, knobs, own)
         with known_parts(None if path.is_file() else path / CONFIG, "dsgd.clock(result, network)"):

@@ -14,13 +14,11 @@ from dsgd.cli.plugins import recorded_options
 from dsgd.cli.results.browser import chromium, print_pdf
 from dsgd.cli.results.next_commands import argument
 from dsgd.cli.results.run_status import is_program_sweep, kind_of
-from dsgd.config import ConfigError, content_of, read
+from dsgd.config import ConfigError, read
 from dsgd.config.program_parts import program_parts
 from dsgd.config.spelling import words
-from dsgd.storage.run_folder import (
-    CONFIG,
-    refuse_occupied,
-)
+from dsgd.recording.stored.opening import open_config, stored_settings
+from dsgd.storage.run_folder import CONFIG, refuse_occupied
 from dsgd.storage.run_record import Record, is_running, read_record
 from dsgd.study.analysis.loading import UNFINISHED, Reading, count_states
 from dsgd.study.analysis.selections import recorded_selection
@@ -186,7 +184,7 @@ def _with_command(record: Record) -> RunReport:
     file = record.path / CONFIG
     by_file = " ".join(["dsgd run", argument(file), *map(shlex.quote, named() or recorded_options(record.config))])
     try:
-        content = content_of(file)
+        content = stored_settings(record.path, record.config)
         topology = read_topology(content.get("topology", {}), "topology")
     except REFUSALS as error:
         why = one_line(str(error).partition("\n")[0])
@@ -194,7 +192,7 @@ def _with_command(record: Record) -> RunReport:
         notes = [f"The network is not shown, since config.yaml cannot be read: {why}"]
         return run_report(record, by_file, None, notes, network_in(record), selection=recorded_selection(record))
     try:
-        config = read(content)
+        _, config = open_config(record.path, read, warns=False)
         run, short = config.run, words(config)
     except REFUSALS:  # another part is missing here, such as a model that is a Python function
         run, short = None, None

@@ -11,8 +11,8 @@ import numpy as np
 from dsgd.declarations import declared
 from dsgd.errors import InputError
 from dsgd.gossip.links.links import Links, LinksTraits, Moment, gone_in, present_in
-from dsgd.recording.kept_traffic import kept_ledger
 from dsgd.reports.roster import Roster, recorded_roster
+from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.settings.named_network import on_graph
 from dsgd.training.settings.parts import plain
 from dsgd.training.settings.problems import REFUSALS, one_line

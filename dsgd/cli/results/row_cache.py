@@ -12,11 +12,7 @@ from typing import Any
 from dsgd._version import __version__
 from dsgd.storage.files import json_in, replacing
 from dsgd.storage.hashes import HASH_ENTRY, check_hash, embed_hash
-from dsgd.storage.run_folder import (
-    CONFIG,
-    METRICS,
-    SUMMARY,
-)
+from dsgd.storage.run_folder import CONFIG, METRICS, SUMMARY
 from dsgd.storage.run_index import INDEX
 from dsgd.study.run_store import RESULTS, StoredRun
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from dsgd.cli.output import say
 from dsgd.errors import ConfigError
-from dsgd.recording.input_files import start_of
+from dsgd.recording.stored.evidence import Evidence
 from dsgd.storage.launch import directory_digest, find_directory
 from dsgd.storage.run_index import TUNING
 from dsgd.study.run_store import read_store
@@ -33,7 +33,7 @@ def in_original_directory(folder: Path, code: Code, overrides: Sequence[str]) ->
     runs = [*read_store(folder).runs, *read_store(folder / TUNING).runs]
     # Jobs may have filled the folder from several directories.
     unfinished = [run for run in runs if run.state in ("waiting", "failed", "damaged")]
-    digests = {str(start_of(folder).get("directory", "")), *(run.request.directory for run in unfinished or runs)}
+    digests = {str(Evidence(folder).start.get("directory", "")), *(run.request.directory for run in unfinished or runs)}
     directory = find_directory(digests, [folder, *(Path(value) for _, value in code), Path()])
     # A new network's files are named relative to the present directory.
     has_network = any(word.startswith("network") for word in overrides)

@@ -19,8 +19,9 @@ from dsgd.cli.train.checks import check_machine
 from dsgd.cli.train.cost_estimate import driver_peak, size_lines, sizes
 from dsgd.config import Config, ConfigError
 from dsgd.config.sweeps import read_sweep
-from dsgd.recording.same_run import changed_data
 from dsgd.recording.signals import status_of, terminable
+from dsgd.recording.stored.opening import open_run
+from dsgd.recording.stored.policy import SAME_EXAMPLES, Purpose, require
 from dsgd.storage.files import disk_error, is_unwritten
 from dsgd.storage.locks import Busy
 from dsgd.storage.mirror import mirrored, storage_option
@@ -175,11 +176,9 @@ def _configs(asked: Asked) -> dict[Key, Config]:
         warn_of_changes(path)
     # The answer would pass for one about the folder's run. Who overrides the task asks for other data.
     other_task = any(re.match(r"\s*task\b", word) for word in asked.words)
-    if path and path != asked.path and not other_task and (changed := changed_data(path.parent, config.run)):
-        raise ConfigError(
-            f"{asked.path}: got other data than the run was trained with ({changed[0]}); expected the same: put them "
-            f"back, or give {path} to train on the present ones"
-        )
+    if path and path != asked.path and not other_task:
+        remedy = f"give {path} to train on the present data"
+        require(open_run(path.parent, config.run, warns=False), Purpose.MEASURE, SAME_EXAMPLES, remedy)
     configs = {}
     for point, choice in zip(points, swept.choices(), strict=True):
         # A key must be hashable, so lists and mappings stay as they were typed.

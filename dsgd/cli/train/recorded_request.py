@@ -8,61 +8,30 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from dsgd.cli.results.next_commands import BEGUN_BY, CODE_OPTIONS, programs_in, stored_command
-from dsgd.config.plugins import ADD_OPTIONS, changed_plugins
+from dsgd.config.plugins import ADD_OPTIONS
 from dsgd.errors import ConfigError
-from dsgd.recording.input_files import refuse_hidden_changes, start_of
-from dsgd.recording.same_run import name_data, name_inputs
-from dsgd.recording.sampling_rule import with_sampling
+from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.opening import OpenRun, keep_rules, with_rules
+from dsgd.recording.stored.policy import ONE_OF_MANY, Purpose, require, require_files
 from dsgd.storage.files import json_in
-from dsgd.storage.inputs import copy_of
 from dsgd.storage.launch import Launch
-from dsgd.storage.manifest import file_digest
 from dsgd.storage.run_index import TUNING, Entry, Request
 from dsgd.study.discovery import study_files
 from dsgd.study.run_store import EQUIVALENCE, differing_settings, read_requests
 from dsgd.study.sweeps.placement import Placed, is_recorded_run
-from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.provenance.plugins import named
 from dsgd.training.run import Run
 
 
-def refuse_changed_files(folder: Path, request: Request, remedy: str) -> None:
-    """Raise ConfigError, naming each file, if the loaded code or an input file differs from that of a request."""
-    plugins = request.plugins
-    if not plugins and request.entries:  # dsgd 0.4 has recorded them only with each run
-        plugins = request.entries[0].config.get("plugins", [])
-    changes = changed_plugins({"plugins": plugins})
-    for name, sha256 in request.files.items():
-        if not Path(name).is_file():
-            change = f"{name} is missing in {Path.cwd()}"
-        elif file_digest(Path(name)) != sha256:
-            change = f"{name} has changed"
-        else:
-            continue
-        copies = (copy_of(folder / "runs" / entry.name, name) for entry in request.entries)
-        if copy := next(filter(Path.is_file, copies), None):
-            change += f" (the original is at {copy})"
-        changes.append(change)
-    if changes:
-        raise ConfigError(*(f"{folder}: {change}; restore it, or {remedy}" for change in changes))
-
-
-def refuse_other_inputs(folder: Path, entry: Entry, run: Run, remedy: str) -> None:
-    """Raise ConfigError if a run has the settings of an entry, but other data, files or code."""
+def require_entry(folder: Path, request: Request, entry: Entry, run: Run, remedy: str) -> None:
+    """Raise ConfigError if a run has the settings of an entry, but may not continue it."""
     path = folder / "runs" / entry.name
-    variants = (with_sampling(run, legacy) for legacy in (False, True))  # `place` chooses the rule
-    if entry.digest and not any(is_recorded_run(entry, variant) for variant in variants):
-        # `refuse_changed_files` has compared the other files.
-        if entry.code_digest and start_of(path).get("data") not in (None, data_digest(run)):
-            raise ConfigError(
-                f"{path}: got other data than it has begun with, since {name_data(run)} have changed; restore them, "
-                f"or {remedy}"
-            )
-        raise ConfigError(
-            f"{path}: got other data, files or plug-ins than it has begun with, or a release of dsgd that corrects its "
-            f"numbers. It reads {name_inputs(run)}; restore them, or {remedy}"
-        )
-    refuse_hidden_changes(path, run)
+    variants = (with_rules(run, old) for old in (False, True))  # `place` chooses between them
+    has_other_key = bool(entry.digest) and not any(is_recorded_run(entry, variant) for variant in variants)
+    opened = OpenRun(
+        Evidence(path, request=request), keep_rules(Evidence(path), run, warns=False), has_other_key=has_other_key
+    )
+    require(opened, Purpose.CONTINUE, ONE_OF_MANY, remedy)
 
 
 def recorded_command(folder: Path, study: str | None) -> tuple[list[str], Launch] | None:
@@ -89,7 +58,7 @@ def recorded_command(folder: Path, study: str | None) -> tuple[list[str], Launch
     remedy = f"train with the present files by: {shlex.join(words)}"
     if not requests:
         raise ConfigError(f"{folder}: got no record of its runs; {remedy}")
-    refuse_changed_files(store, requests[-1], remedy)
+    require_files(Evidence(store, request=requests[-1]), remedy)
     # A tuning or a study requests its runs in several rounds, but an equivalence all at once.
     if (folder / EQUIVALENCE).is_file():
         requests = requests[-1:]
@@ -140,7 +109,7 @@ class _RoundCheck:
         if self.is_first:
             self._drop_earlier_commands(placed)
             for request in self.requests:  # a study's own file is loaded only now
-                refuse_changed_files(self.folder, request, self.remedy)
+                require_files(Evidence(self.folder, request=request), self.remedy)
         recorded = [entry for request in self.requests for entry in request.entries]
         names = {entry.name for entry in recorded}
         by_label = {entry.label: entry for entry in recorded}
@@ -168,7 +137,7 @@ class _RoundCheck:
         elif settings := differing_settings(old, entry):
             change = f"gives another {', '.join(settings)}"
         else:
-            refuse_other_inputs(self.folder, old, placed.runs[entry.label], self.remedy)
+            require_entry(self.folder, self.requests[-1], old, placed.runs[entry.label], self.remedy)
         if change and self.is_first:
             source = ", ".join(placed.request.configs) or "its command"
             raise ConfigError(f"{self.folder}: {source} now {change}; restore it, or {self.remedy}")

@@ -8,25 +8,19 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from dsgd.cli.plugins import known_parts, refuse_changes
+from dsgd.cli.plugins import known_parts
 from dsgd.cli.results.next_commands import argument
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
 from dsgd.config.plugins import ADD_OPTIONS
 from dsgd.recording.display.advice import resume_call
 from dsgd.recording.restoring import restore_files, warn_of_missing
-from dsgd.recording.same_run import in_unit_of, length_given
-from dsgd.storage.input_hashes import check_inputs
+from dsgd.recording.resumed import in_unit_of, length_given
+from dsgd.recording.stored.opening import OpenRun, open_config
+from dsgd.recording.stored.policy import require_files
 from dsgd.storage.integrity import finished_runs
 from dsgd.storage.later_settings import LENGTHS, OF_SINGLE_RUNS
 from dsgd.storage.log_check import has_whole_log
-from dsgd.storage.run_folder import (
-    CONFIG,
-    check_format,
-    has_config,
-    is_finished,
-    read_summary,
-    steps_of,
-)
+from dsgd.storage.run_folder import CONFIG, check_format, has_config, is_finished, read_summary, steps_of
 from dsgd.study.run_store import sweep_of
 
 if TYPE_CHECKING:
@@ -62,9 +56,9 @@ def restore_runs(folder: Path) -> list[tuple[Path, Path]]:
 
 
 def _run_in(path: Path) -> Run:
-    run = config_of(path, ()).run
-    refuse_changes(path / CONFIG, False)
-    return run
+    opened, _ = config_of(path, ())
+    require_files(opened.evidence, "train in a new folder")
+    return opened.run
 
 
 def finished(path: Path) -> dict[str, Any] | None:
@@ -93,17 +87,13 @@ def refuse_other_settings(overrides: Sequence[str], changeable: Sequence[str] = 
             )
 
 
-def config_of(path: Path, overrides: Sequence[str]) -> Config:
+def config_of(path: Path, overrides: Sequence[str]) -> tuple[OpenRun, Config]:
     """Read the configuration of a run. Raise ConfigError if it is damaged, or if an override would change results."""
     refuse_other_settings(overrides)
-    try:
-        check_inputs(path)
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
     sweep = sweep_of(path)
     in_python = f"dsgd.sweep([run], {str(sweep)!r})" if sweep else resume_call(path)
     with known_parts(path / CONFIG, in_python):
-        config = load(path / CONFIG, overrides)
+        opened, config = open_config(path, partial(load, overrides=overrides))
     if config.run.network_decides and any(one.lstrip().startswith("network") for one in overrides):
         raise ConfigError(
             "network: cannot change in this run, since it decides what is trained; expected a new dsgd run with it"
@@ -111,4 +101,4 @@ def config_of(path: Path, overrides: Sequence[str]) -> Config:
     kept = steps_of(path)
     if kept and config.run.steps < kept:
         raise ConfigError(f"{length_given(config.run)}; expected at least {kept}, as the run has them")
-    return replace(config, run=in_unit_of(path, config.run), names_checkpoints=False)
+    return opened, replace(config, run=in_unit_of(path, config.run), names_checkpoints=False)

@@ -15,13 +15,15 @@ from dsgd.cli.results.next_commands import stored_command
 from dsgd.cli.results.run_status import call_for_all
 from dsgd.cli.results.sweep_tables import summary_of
 from dsgd.cli.train.checks import as_options, check_machine
-from dsgd.cli.train.recorded_request import recorded_command, refuse_changed_files, refuse_other_inputs
+from dsgd.cli.train.recorded_request import recorded_command, require_entry
 from dsgd.cli.train.resume import CHANGEABLE, refuse_other_settings
 from dsgd.cli.train.sweep import ending_sweep, show_table, train_placed, trainer_for
 from dsgd.config import Config, ConfigError, load
 from dsgd.config.program_parts import program_parts
 from dsgd.config.sweeps import file_name_of, key_of
 from dsgd.recording.recorded import resume_command
+from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.policy import require_files
 from dsgd.storage import host
 from dsgd.storage.later_settings import OF_SINGLE_RUNS
 from dsgd.storage.launch import Launch
@@ -82,7 +84,8 @@ def resume_all(
         wanted = [some for some in requests.values() if longer or track or any(r.state not in RESULTS for r in some)]
         # All are checked before the first is trained.
         for some in wanted:
-            refuse_changed_files(folder, some[0].request, _repeat_request(some[0]))
+            # An edited plug-in is refused below, where its runs can name the edit.
+            require_files(Evidence(folder, request=some[0].request), _repeat_request(some[0]), has_plugins=False)
         configs = [{run.entry.label: _config(run, overrides) for run in some} for some in wanted]
         jobs = []
         for some, by_label in zip(wanted, configs, strict=True):
@@ -162,7 +165,7 @@ def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
         raise ConfigError(f"{run.path}: got a run whose {' and '.join(own)} only your program has; {again}")
     given = entry.config | {name: value for name, value in request.options.items() if name not in ("track", "workers")}
     stored = load(given)
-    refuse_other_inputs(run.path.parents[1], entry, stored.run, again)
+    require_entry(run.path.parents[1], request, entry, stored.run, again)
     config, unit = load(given, overrides) if overrides else stored, unit_of(entry.config)
     for word in (word for word in overrides if key_of(word) in LENGTHS):
         if key_of(word) != unit or unit in entry.key or config.run.steps < stored.run.steps:

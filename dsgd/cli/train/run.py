@@ -13,7 +13,6 @@ from dsgd.backends.devices import gpus_of
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu
-from dsgd.cli.plugins import refuse_changes
 from dsgd.cli.train.checks import as_options, check_machine
 from dsgd.cli.train.resume import config_of, finished
 from dsgd.config.checks import check_backend
@@ -21,19 +20,13 @@ from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.diagnosis import diagnose_folder
 from dsgd.platforms import on_windows
-from dsgd.recording.known_faults import warn_of_faults, with_recorded_loss
 from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
 from dsgd.recording.resumed import resume
-from dsgd.recording.same_run import changed_data, why_data_differ
 from dsgd.recording.signals import status_of
+from dsgd.recording.stored.policy import ANY_EXAMPLES, Purpose, require
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.mirror import mirror_of, mirrored, storage_option
-from dsgd.storage.run_folder import (
-    CONFIG,
-    SUMMARY,
-    read_history,
-    steps_of,
-)
+from dsgd.storage.run_folder import SUMMARY, read_history, steps_of
 from dsgd.study.analysis.selections import selection_fields
 from dsgd.study.run_store import sweep_of
 
@@ -69,20 +62,16 @@ def go_on(
     track: Sequence[str] = (),
 ) -> None:
     """Continue an interrupted run; print the summary of a finished one."""
-    summary, config = finished(folder), config_of(folder, overrides)
+    summary = finished(folder)
+    opened, config = config_of(folder, overrides)
     if summary and config.run.steps == summary.get("planned_steps", summary["steps"]):
         output.say(f"{folder} is finished; nothing is left to do")
         if any(override.startswith("network") for override in overrides):
             output.say("warning: a finished run keeps its network; dsgd clock gives its seconds on another")
-        with suppress(ValueError):  # the summary is right, whatever has become of the files
-            for changed in changed_data(folder, config.run) if files_of(config.run.task.data) else ():
-                why = why_data_differ(folder, config.run)
-                output.say(f"warning: {folder} was trained on other data than the present ones ({changed}){why}")
-        with suppress(ValueError, OSError):
-            warn_of_faults(folder, with_recorded_loss(folder, config.run))
+        with suppress(ValueError, OSError):  # the summary is right, whatever has become of the files
+            require(opened, Purpose.SHOW, {} if files_of(config.run.task.data) else ANY_EXAMPLES)
         _print_summary(summary, folder, as_json)
         return
-    refuse_changes(folder / CONFIG, other_version)
     check_trackers(track)
     is_longer = steps_of(folder) not in (None, config.run.steps)
     needs_own_folder = strict or other_version or mirror_of(folder)
@@ -93,7 +82,7 @@ def go_on(
         return
     check_machine(config)
     warn_of_gpu(config.backend)
-    _tell(resume(config, folder, Listeners(track), strict=strict, other_version=other_version), folder, as_json)
+    _tell(resume(config, opened, Listeners(track), strict, other_version), folder, as_json)
 
 
 def on_all_gpus(config: Config) -> Config:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 from fractions import Fraction
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dsgd.errors import UserError
+from dsgd.recording.stored.opening import partial_run
 from dsgd.storage.run_record import read_record
 from dsgd.training.run import Run
 from dsgd.training.settings.length import Epoch
@@ -43,8 +44,7 @@ def _recorded(record: Record) -> Epoch | None:
     if examples and isinstance(n, int) and isinstance(batch, int) and (not share or _count(share) >= batch):
         return Epoch(Fraction(_count(examples), n * batch))
     # Only these settings count, so the folder's other parts may be the user's own.
-    settings: dict[str, Any] = {name: record.config.get(name) for name in ("task", "batch_size", "seed")} | {"n": n}
-    run = Run(**settings)
+    run = partial_run(record.path, ["task", "batch_size", "seed"], n=n)
     if record.status in ("running", "unfinished", "interrupted"):  # no summary has the digest of its data yet
         return run.epoch
     return run.epoch if run.task.data.load().sha256 == record.summary.get("data_sha256") else None

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import one_line
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
 from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, with_whole_lists
-from dsgd.storage.run_folder import CONFIG
 from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import Record, flat, read_record
 from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates
@@ -194,10 +193,10 @@ def comparable(record: Record) -> Record:
     """Return the record with the parameters that its parts have gained since, so that they tell no runs apart."""
     # The registry loads networkx and scipy, which `import dsgd.study` must not.
     from dsgd.backends import BACKENDS
-    from dsgd.training.provenance.old_tables import recorded_config
+    from dsgd.recording.stored.opening import stored_settings
     from dsgd.training.provenance.stored_configs import completed, completed_part
 
-    recorded_config(record.path / CONFIG, record.config)  # for its warning of files that dsgd 0.3 has misread
+    stored_settings(record.path, record.config)  # for the warnings of its upgrades
     config = completed(record.config)
     if "backend" in config:
         config["backend"] = completed_part(config["backend"], BACKENDS)

@@ -9,10 +9,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import InputError, KnobError, UserError, bad_value
 from dsgd.recording.timing import network_name, network_of, timed_rows, timeline_in
 from dsgd.reports.part_names import NETWORK, part_name
-from dsgd.storage.run_folder import (
-    jsonable,
-    read_config,
-)
+from dsgd.storage.run_folder import jsonable, read_config
 from dsgd.storage.run_record import Record, read_record
 from dsgd.study.analysis.keys import Key
 from dsgd.targets import SECONDS

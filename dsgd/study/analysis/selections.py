@@ -13,11 +13,7 @@ from dsgd.errors import KnobError
 from dsgd.quantities import FULL_EPSILON, number_in
 from dsgd.reports.selection import Row, reported_columns, selection_notes
 from dsgd.reports.selection import Selection as Selection
-from dsgd.storage.run_folder import (
-    has_config,
-    read_config,
-    read_summary,
-)
+from dsgd.storage.run_folder import has_config, read_config, read_summary
 from dsgd.storage.run_record import Record, read_record
 from dsgd.storage.run_state import FINISHED, state_of
 from dsgd.training.settings.best import criterion_of

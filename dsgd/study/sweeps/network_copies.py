@@ -8,17 +8,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING
 
-from dsgd.recording.same_run import distinct_folders
+from dsgd.recording.stored.policy import distinct_folders, is_reusable
 from dsgd.recording.timing import set_network
 from dsgd.recording.trackers import IDS
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import (
-    jsonable,
-    read_history,
-    read_summary,
-    to_json,
-    write_summary,
-)
+from dsgd.storage.run_folder import jsonable, read_history, read_summary, to_json, write_summary
 from dsgd.storage.run_record import read_record
 from dsgd.targets import SECONDS
 from dsgd.training.provenance.own_parts import described, own_parts
@@ -82,7 +76,7 @@ class Sources:
     def _earlier(self, label: str, key: str) -> Path | None:
         """Return a folder of an earlier sweep that has this run on another network, or on none."""
         for path in sorted(self.folders[label].parent.glob(f"{key[:OF_TRAINING]}*")):
-            if self.is_done(path, label) and distinct_folders({label: self.runs[label]}, {label: path})[label] == path:
+            if self.is_done(path, label) and is_reusable(path, self.runs[label]):
                 return path
         return None
 

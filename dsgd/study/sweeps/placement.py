@@ -14,22 +14,15 @@ from dsgd.declarations import declared
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.introspection.object_contents import ADDRESS
 from dsgd.recording.checkpoints import generations, step_of
-from dsgd.recording.display.console import say
-from dsgd.recording.known_faults import ignored_activation
-from dsgd.recording.same_run import distinct_folders
-from dsgd.recording.sampling_rule import with_shared_sampling
+from dsgd.recording.stored.opening import with_shared_rules
+from dsgd.recording.stored.policy import distinct_folders, is_reusable
 from dsgd.recording.trackers import IDS
 from dsgd.storage.launch import current_launch, directory_digest
 from dsgd.storage.locks import LOCK
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.model_record import MODEL_RECORD
-from dsgd.storage.run_folder import (
-    SUMMARY,
-    TRAFFIC,
-    jsonable,
-    unit_of,
-)
+from dsgd.storage.run_folder import SUMMARY, TRAFFIC, jsonable, unit_of
 from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS
@@ -44,7 +37,6 @@ from dsgd.training.provenance.own_parts import described, mutable_parts, own_par
 from dsgd.training.provenance.stored_configs import completed_part
 from dsgd.training.run import Run
 from dsgd.training.settings.twins import gradient_of
-from dsgd.training.validation.module_check import undone_activation
 from topologies import NETWORKS
 
 SHORT = 8  # characters of the digest in a folder's name that begins with the run's settings
@@ -61,6 +53,7 @@ class Placed:
     request: Request
     earlier: Sequence[Request]
     key: Callable[[Run], str]
+    has_old_runs: bool = False  # see `with_shared_rules`
 
     def with_unsupported(self, reasons: Mapping[str, str], keys: Mapping[str, object]) -> Placed:
         """Add the combinations that were skipped, with their reasons and keys by label."""
@@ -91,7 +84,9 @@ def place(
         ConfigError: A resumed command requests other runs than its folder has recorded.
     """
     earlier, last_order = related_requests(folder, (jsonable(described(run)) for run in runs.values()))
-    runs = with_shared_sampling(folder, runs, (entry for one in earlier for entry in one.entries))
+    replaced = replacements(folder, earlier)
+    counted_first = sorted(_latest(earlier), key=lambda entry: entry.name in replaced)
+    runs, has_old_runs = with_shared_rules(folder, runs, counted_first)
     names = {label: _names(run, key) for label, run in runs.items()}
     own = {label: f"{prefixes[label]}-{name[:SHORT]}" if prefixes else name for label, (name, *_) in names.items()}
     by_seed = defaultdict(list)
@@ -117,30 +112,10 @@ def place(
         files={str(file): file_digest(file) for file in inputs},
         plugins=[plugin.record() for plugin in plugins.carried()],
     )
-    placed = Placed(runs, folders, Request(entries, **request), earlier, key)
+    placed = Placed(runs, folders, Request(entries, **request), earlier, key, has_old_runs)
     if launch.check:
         placed = launch.check(placed)
-    _warn_of_wrong_losses(folder, placed)
     return placed
-
-
-def _warn_of_wrong_losses(folder: Path, placed: Placed) -> None:
-    """Warn of the folder's runs that still count, although dsgd 0.4 took their model's probabilities for logits."""
-
-    def kind(entry: Entry) -> str:
-        return repr([entry.config.get("model"), entry.config.get("loss")])
-
-    requested = {kind(entry): placed.runs[entry.label] for entry in placed.request.entries}
-    affected = {text: run for text, run in requested.items() if placed.earlier and undone_activation(run)}
-    if not affected:
-        return
-    replaced = replacements(folder, placed.earlier)
-    counted = [entry for entry in _latest(placed.earlier) if kind(entry) in affected and entry.name not in replaced]
-    if wrong := [one for one in counted if ignored_activation(folder / "runs" / one.name, affected[kind(one)])]:
-        say(
-            f"warning: {len(wrong)} of the runs in {folder} were trained on the wrong loss, which takes the model's "
-            "probabilities for logits. Those that you ask for start again; ask for all, or means mix both losses"
-        )
 
 
 def digest_of(run: Run) -> str:
@@ -233,7 +208,7 @@ def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path, k
     """Return the reason why a run cannot continue a stored one of this length; empty if it can."""
     try:
         short = replace(run, **length)
-        same = _is_same(entry, short, *_names(short, key)) and distinct_folders({"": short}, {"": source})[""] == source
+        same = _is_same(entry, short, *_names(short, key)) and is_reusable(source, short)
     except ValueError:
         same = False
     if not same:

@@ -32,19 +32,14 @@ from dsgd.recording.display.console import say
 from dsgd.recording.display.progress import Together, in_words
 from dsgd.recording.job import Config, beside_run
 from dsgd.recording.recorded import Listeners
-from dsgd.recording.same_run import edited_sources, warn_of_unrecorded_algorithm
 from dsgd.recording.signals import Wish, wishing
 from dsgd.recording.stacks import Member, RecordedStack, stack_of
+from dsgd.recording.stored.policy import warn_of_reuse
 from dsgd.recording.tracking import check_trackers, track_afterwards
 from dsgd.storage.launch import current_launch
 from dsgd.storage.locks import Busy, locked, refuse_busy
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import (
-    CONFIG,
-    describe_error,
-    has_summary,
-    name_like,
-)
+from dsgd.storage.run_folder import CONFIG, describe_error, has_summary, name_like
 from dsgd.storage.run_index import live_requests, names_in
 from dsgd.study.run_store import RESULTS, Contents, is_rival, is_tuning_run, read_contents, replacements
 from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
@@ -55,7 +50,6 @@ from dsgd.study.sweeps.time_left import Remaining
 from dsgd.training.engine.evaluation.initial_stability import UNSTABLE
 from dsgd.training.engine.loop import BY_CALLBACK, NOT_KEPT, Observer, ObserverTraits
 from dsgd.training.engine.observers import as_observers, stop_hooks, warn_of_hookless
-from dsgd.training.task import has_legacy_rule
 
 GPU_LOST = "this process has lost its GPU; start again in a new process, which trains the other runs first"
 MOST_TRACKED = 16  # runs of a stack; each has threads and open files at its experiment logger
@@ -146,17 +140,12 @@ class KeptRuns:
                 say(f"warning: {reason}; {label} is trained again")
                 if str(folders[label] / CONFIG) in reason:  # a resume would keep that file
                     shutil.rmtree(folders[label])
-            for label in [label for label in runs if label not in missing][:1]:
-                with suppress(ValueError):  # a damaged identity.json
-                    for name in edited_sources(folders[label], runs[label]):
-                        say(f"{name} was edited; finished runs with the same modules and functions are reused")
             if stopped:
                 say(
                     f"a callback has stopped {len(stopped)} of the runs earlier; for another callback, use a new folder"
                 )
             say(*(start_from_shorter(placed, trained) if _saves(self.backend) else ()))
-            for label, run in runs.items():
-                warn_of_unrecorded_algorithm(folders[label], run)
+            warn_of_reuse(self.folder, {copied.get(label, folders[label]): run for label, run in runs.items()})
             if mirror := mirror_of(self.folder):
                 mirror.upload(self.folder)
                 saved = sum(bool(generations(folders[label])) for label in trained)
@@ -191,8 +180,7 @@ class KeptRuns:
         options = beside_run(self.backend, self.keeping) | {"track": [*self.track]}
         options["workers"] = int(self.workers) if self.runs_a_worker == 1 or self.workers == 1 else 0
         replace(placed.request, options=options).write(self.folder)
-        # Every later job must see runs with the legacy sampling rule, since it takes their rule.
-        if not any(has_legacy_rule(run.task) for run in placed.runs.values()):
+        if not placed.has_old_runs:  # every later job must see this request, to take the same behaviours
             add_to_catalog(self.folder, placed.request)
 
     @contextmanager

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from pathlib import Path
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, cast
 
 import numpy as np
@@ -11,10 +10,8 @@ import numpy as np
 from dsgd.declarations import declared
 from dsgd.errors import InputError, UserError
 from dsgd.gossip.aggregation import is_robust
-from dsgd.training.provenance.old_tables import recorded_config
 from dsgd.training.recipe.learning_rates import LearningRateTraits
 from dsgd.training.run import Run
-from dsgd.training.settings.named_network import network_decides
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_subclasses import later_setting
 from dsgd.training.spec import staleness_limit
@@ -40,21 +37,12 @@ SETTINGS = (
 WITHOUT_RATE = ("once", "partial", "repeated", "until")  # gossips that do not read the learning rate
 
 
-def mixing_run_in(folder: Path) -> Run | None:
-    """Return a run that mixes as the folder's did, with the default model and data; None if that needs user code."""
-    # Training needs no YAML.
-    from dsgd.storage.run_folder import steps_of
-    from dsgd.storage.safe_yaml import read_file
-
-    file = folder / "config.yaml"
+def mixing_run_in(read_run: Callable[..., Run]) -> Run | None:
+    """Return a run that mixes as a folder's did, with the default model and data; None if that needs user code."""
     try:
-        config = recorded_config(file, read_file(file))
-        settings = {name: config[name] for name in SETTINGS if name in config}
-        if config["gossip"]["name"] not in WITHOUT_RATE:
-            settings["learning_rate"] = config["learning_rate"]
-        if network_decides(config):
-            settings["network"] = config.get("network")
-        run = Run(**settings, steps=steps_of(folder))
+        run = read_run(SETTINGS)
+        if name_of(run.gossip) not in WITHOUT_RATE:
+            run = read_run([*SETTINGS, "learning_rate"])
     except (UserError, OSError):
         return None
     if declared(LearningRateTraits, run.learning_rate).in_epochs:  # it would count the default data's epochs

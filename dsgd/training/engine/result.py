@@ -111,6 +111,7 @@ class Result:
         twin_params: The twins' parameters (1, ...) on the CPU, named `TWIN/params/NAME`, and their flattened buffers
             `TWIN/statistics`. Empty for a folder of dsgd 0.4 or earlier.
         model_record: The small frozen tensors, and all else that `model` needs beside `params`; None if it is unknown.
+        read_run: Internal: builds a run from some of the folder's settings.
     """
 
     params: dict[str, Tensor]
@@ -132,6 +133,7 @@ class Result:
     execution: str = ""
     twin_params: dict[str, Tensor] = field(default_factory=dict)
     model_record: ModelRecord | None = field(default=None, compare=False)
+    read_run: Callable[..., Run] | None = field(default=None, compare=False)
 
     if not TYPE_CHECKING:
 
@@ -243,8 +245,8 @@ class Result:
     @cached_property
     def _mixing_run(self) -> Run:
         # The files that a run names may have changed since; the folder has copies.
-        if self.folder and (self.run is None or self.run.inputs()):
-            return mixing_run_in(self.folder) or self._known_run()
+        if self.read_run and (self.run is None or self.run.inputs()):
+            return mixing_run_in(self.read_run) or self._known_run()
         return self._known_run()
 
     def measure(

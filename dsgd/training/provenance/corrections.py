@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
+
+import numpy as np
 
 from dsgd.algorithms.outer_step import Slowmo
 from dsgd.algorithms.traits import is_built_in
@@ -14,18 +17,22 @@ from dsgd.data.files.table_examples import Rows
 from dsgd.data.partition import IndexLists
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.criteria import IGNORED
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.gossip.links import Table, Together
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import ModelTraits, is_users
 from dsgd.models.sim_bn import SimBn
 from dsgd.storage.weight_files import read_weight_file
-from dsgd.training.provenance.old_tables import misread_by_0_4, reads_differently
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.run import Run
+from dsgd.training.settings.named_network import on_graph
+from dsgd.training.settings.problems import REFUSALS
 from dsgd.training.validation.module_check import replaces_loss
 from dsgd.training.validation.warm_start import staying_local
-from topologies import Mean
+from topologies import Mean, Schedule
+from topologies.networks import AS_IN_0_4, Custom
 from topologies.schedules import gossips
 
 GOSSIP_ROUNDED, INDEX_LISTS = "gossip is not rounded", "index lists mean a table's rows"
@@ -106,7 +113,7 @@ def corrections(run: Run) -> Iterator[str]:
     if run.network_decides and misread_by_0_4(run.network, run.topology):
         yield "units in headers are read"
     if run.network_decides and reads_differently(run.network, run.topology):
-        yield "nodes are matched by name"  # not in FAULTS: old_tables.py warns whenever such a folder is read
+        yield "nodes are matched by name"  # not in FAULTS: an upgrade warns whenever such a folder is read
     yield from _of_warm_start(run)
 
 
@@ -122,3 +129,31 @@ def _of_warm_start(run: Run) -> Iterator[str]:
         yield f"the saved model is {file.digest()}"
     elif run.starts == "same" and (staying_local(run, file) or not file.is_plain_mean()):
         yield WARM_START
+
+
+def reads_differently(part: object, graph: Schedule) -> bool:
+    """Return True for a network or links whose files dsgd 0.3 has read in another way, or could not read."""
+    if isinstance(part, Together):
+        return any(reads_differently(one, graph) for one in part.parts)
+    if not isinstance(part, Custom | Table) or not part.reads_nodes:
+        return False
+    return numbers_on(part, graph) != numbers_on(replace(part, legacy=True), graph)
+
+
+def misread_by_0_4(part: object, graph: Schedule) -> bool:
+    """Return True for a network in whose files dsgd 0.4 has found other numbers."""
+    if not isinstance(part, Custom) or not part.reads_nodes or part.legacy:
+        return False
+    return numbers_on(replace(part, legacy=AS_IN_0_4), graph) not in (None, numbers_on(part, graph))
+
+
+def numbers_on(part: Custom | Table, graph: Schedule) -> bytes | None:
+    """Return the numbers that a network or a churn table has on a graph; None if it refuses its files."""
+    try:
+        with filtered_warnings("ignore"):
+            if isinstance(part, Table):
+                return on_graph(part, graph).rows().tobytes()
+            speeds = replace(on_graph(part, graph).speeds(graph.n), gaps=())
+            return b"".join(np.asarray(one).tobytes() for one in vars(speeds).values())
+    except REFUSALS:
+        return None

@@ -18,8 +18,8 @@ from dsgd.data.groups import column_digest, column_of
 from dsgd.introspection.object_contents import ADDRESS
 from dsgd.introspection.own_code import code_digest
 from dsgd.storage.later_settings import LATER_SETTINGS
-from dsgd.training.provenance.corrections import corrections
-from dsgd.training.provenance.old_tables import reads_differently
+from dsgd.storage.manifest import file_digest
+from dsgd.training.provenance.corrections import corrections, reads_differently
 from dsgd.training.provenance.own_parts import OURS, described, own_parts, undescribed
 from dsgd.training.provenance.plugins import Plugin, carried
 from dsgd.training.run import Run
@@ -50,7 +50,7 @@ def key(run: Run, script: bool = True, comments: bool = True) -> str:
     ignored = [] if script else [digest for _, digest in _sources_of("__main__", comments)[:1]]
     sources = [digest for digest in own_sources(run, comments) if digest not in ignored]
     parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *sources, *corrections(run)]
-    parts += [_digest_of_file(path) for path in run.files()]
+    parts += [file_digest(path) for path in run.files()]
     parts += [*undescribed(run), *annotations]
     if run.dtype == "float64":
         parts += filter(None, [run.task.data.load().float64_digest])
@@ -117,7 +117,7 @@ def data_digest(run: Run) -> str:
 
     Raise FileNotFoundError for a missing one.
     """
-    data = [*_data(run), *(_digest_of_file(path) for path in run.files())]
+    data = [*_data(run), *(file_digest(path) for path in run.files())]
     return hashlib.sha256("\n".join(data).encode()).hexdigest()
 
 
@@ -126,8 +126,8 @@ def own_sources(run: Run, comments: bool = True) -> list[str]:
     return [digest for _, digest in own_files(run, comments)]
 
 
-def own_files(run: Run, comments: bool = True) -> list[tuple[str, str]]:
-    """Return the files of `own_sources`, each as its name and hash."""
+def own_files(run: object, comments: bool = True) -> list[tuple[str, str]]:
+    """Return the files of `own_sources` for a run or a component, each as its name and hash."""
     modules = sorted({*_modules(run)})
     return [(Path(file).name, digest) for name in modules for file, digest in _sources_of(name, comments)]
 
@@ -204,7 +204,3 @@ def torch_series() -> str:
 def digest_of(config: object) -> str:
     """Return the SHA-256 of a configuration's plain values."""
     return hashlib.sha256(json.dumps(config, sort_keys=True).encode()).hexdigest()
-
-
-def _digest_of_file(path: Path) -> str:
-    return hashlib.sha256(path.read_bytes()).hexdigest()

@@ -1,0 +1,478 @@
+"""Find the differences between what a folder has recorded and the run at hand. `policy` decides what follows."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import re
+import sys
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from enum import Enum
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from dsgd._version import __version__
+from dsgd.data.changes import files_of
+from dsgd.ensemble.modules import outline
+from dsgd.errors import UserError
+from dsgd.introspection.digests import HASHED, UNREADABLE, digest
+from dsgd.introspection.own_code import code_digest
+from dsgd.recording import identity
+from dsgd.recording.job import BESIDE_RUN
+from dsgd.recording.stored.evidence import Evidence, Pairs
+from dsgd.recording.stored.opening import OpenRun, keep_rules, rebuild_run
+from dsgd.recording.stored.user_code import OTHER_EXAMPLES, UserCode, split_arguments
+from dsgd.storage.inputs import copy_of, given_names, renamed
+from dsgd.storage.later_settings import LATER_SETTINGS
+from dsgd.storage.manifest import file_digest
+from dsgd.storage.run_folder import has_config, jsonable, steps_of, unit_of
+from dsgd.storage.run_state import FINISHED, state_of
+from dsgd.training.engine.finished_module import initial_weight_files
+from dsgd.training.memory import layout_of
+from dsgd.training.provenance import corrections, plugins
+from dsgd.training.provenance.fingerprint import data_digest, origin, own_files, without_network
+from dsgd.training.provenance.own_parts import described, own_parts
+from dsgd.training.provenance.stored_configs import completed
+from dsgd.training.run import Run, user_files
+from dsgd.training.settings.named_network import network_decides
+from dsgd.training.settings.user_objects import definition_of, object_name
+
+ABSENT = "nothing"
+OWN = " and own parts "  # in a checkpoint, between the versions and the digest of the user's files
+# The parts of dsgd's own wrapper around `--model`, which differ between versions, and say nothing of the user's model
+OF_WRAPPER = re.compile(r"build\(\)\.(filled(\[\d+\])?|knobs\[\d+\]\[2\]\.hash)")
+
+
+class Kind(Enum):
+    """A kind of difference, with its row's title in the manual. Comments, docstrings and layout never count."""
+
+    MODEL = "the model's settings, code or attributes"
+    INITIAL_WEIGHTS = "initial values of tensors that the folder holds, or a layer's training mode"
+    OPAQUE_MODEL = "a model that holds an unreadable object, or whose folder has only a coarse digest"
+    LAYERS = "the layers' attributes, or frozen tensors that the folder lacks, of a module given as `model=`"
+    SETTING = "another setting, except a greater length"
+    COMPONENT = "the code of another custom component, or a variable that it reads"
+    ALGORITHM = "the code of a registered algorithm with default parameters"
+    PLUGIN = "any code in a Python file that you name, or in its imports"
+    SOURCE = "any code in a program's files, since the checkpoint"
+    SCRIPT = "unrelated code in a program's files, since the start"
+    INPUT_FILE = "a graph, matrix, weights or network file, unless the run reads the folder's copy"
+    DATA = "the training or test examples of a finished run"
+    REREAD_DATA = "these examples, if the folder's version read a table or loader differently"
+    VALIDATION = "the validation examples"
+    ANY_DATA = "any data or file that the run reads, also for pre-training, a partition or a metric"
+    FROZEN_WEIGHTS = "frozen tensors that the model's constructor loads"
+    NUMBERS = "the model's loss or gradient in a trial, by over 0.1 %"
+    FINAL_NUMBERS = "the same, if the checkpoint lacks that trial, as a finished run's final state does"
+    DIGEST = "the digest of a checkpoint or a sweep's run, as after an edit of `config.yaml`"
+    VERSION = "the version of dsgd or PyTorch, since the checkpoint"
+    FAULT = "numbers that dsgd has corrected since"
+    SHARDS = "a correction that gives the replicas other shards than in their checkpoint"
+    UNRECORDED_ALGORITHM = "unknown: the folder has not recorded a registered algorithm's code"
+    SALTED_DIGEST = "unknown: the folder's digest of a component differs in each process"
+    DAMAGED_RECORD = "unknown: `identity.json` is damaged"
+
+
+@dataclass(frozen=True)
+class Difference:
+    """A difference at a `place`, with both values, or with a `phrase` that follows the place, and any `advice`."""
+
+    kind: Kind
+    place: str
+    phrase: str = ""
+    then: Any = HASHED
+    now: Any = HASHED
+    advice: str = ""
+
+    def __str__(self) -> str:
+        if self.phrase:
+            return f"{self.place} {self.phrase}"
+        if str(self.now).startswith(UNREADABLE):
+            why = "which dsgd cannot read and never takes for equal: hold plain values instead"
+            return f"{self.place} is a {self.now.split()[1]}, {why}"
+        if ABSENT in (self.then, self.now):
+            return f"{self.place} is {'new' if self.then == ABSENT else 'missing'}"
+        is_hashed = any(str(value).startswith((HASHED, UNREADABLE)) for value in (self.then, self.now))
+        if is_hashed or self.place.endswith((".sha256", ".annotations")):
+            return f"{self.place.removesuffix('.sha256')} differs"
+        return f"{self.place} is {self.now} instead of {self.then}"
+
+
+Differences = Iterator[Difference]
+
+
+def compare(opened: OpenRun, kinds: Collection[Kind]) -> Iterator[list[Difference]]:
+    """Yield the differences of these kinds, one comparison at a time. Those that name a cause come first."""
+    for find, found_kinds in COMPARISONS.items():
+        if not found_kinds.isdisjoint(kinds):
+            yield [difference for difference in find(opened) if difference.kind in kinds]
+
+
+def _record(opened: OpenRun) -> Differences:
+    if damage := opened.evidence.identity.damage:
+        yield Difference(Kind.DAMAGED_RECORD, "its record", f"is damaged: {damage}")
+
+
+def _settings_and_code(opened: OpenRun) -> Differences:
+    """Compare the settings, and then each function, tensor and attribute of the user's objects."""
+    run = without_network(opened.run)
+    recorded = opened.evidence.identity.parts
+    settings = _other_settings(opened) if opened.source == "program" else {}
+    parts = identity.parts_of(run) if opened.source == "program" else identity.code_parts(run)
+    for part in own_parts(run):
+        key = f"{part.place}.sha256"
+        if key in settings:
+            is_same = opened.evidence.has_former_digest(settings[key][0], part.sha256 or "")
+            if is_same is None:
+                yield Difference(Kind.SALTED_DIGEST, part.place, "is known by a digest that differs in each process")
+            if is_same is not False:
+                del settings[key]
+        # A digest from when the run was made decides for its part. Metrics change no training, and may read a clock.
+        is_settled = opened.source == "program" and part.sha256 and key not in settings
+        if is_settled or part.place.startswith("metrics"):
+            parts.pop(part.place, None)
+
+    in_parts = []
+    for place in filter(recorded.__contains__, parts):
+        if found := [*_other_parts(opened, place, parts[place])]:
+            settings.pop(f"{place}.sha256", None)
+            in_parts += found
+    for name, (then, now) in settings.items():
+        kind = Kind.MODEL if name.startswith("model.") else Kind.SETTING
+        if name == "model.sha256":
+            kind = Kind.INITIAL_WEIGHTS if recorded else Kind.OPAQUE_MODEL
+        yield Difference(kind, name, then=then, now=now)
+    yield from in_parts
+
+
+def _other_settings(opened: OpenRun) -> Pairs:
+    evidence, run = opened.evidence, without_network(opened.run)
+    written = {name: value for name, value in evidence.config.items() if name not in BESIDE_RUN}
+    stored = LATER_SETTINGS | written
+    if not network_decides(stored, run):
+        stored["network"] = None
+
+    allowed: dict[str, Any] = {}
+    unit = unit_of(run.settings())
+    if stored.get(unit) is not None and run.steps >= (steps_of(evidence.path) or 0):
+        allowed[unit] = getattr(run, unit)
+    if run.plain and state_of(evidence.summary) not in FINISHED:  # the way on after a GPU error
+        allowed.update(plain=True, compile=False)
+
+    present = jsonable(described(run))
+    present = renamed(present, given_names(present, run.inputs()))  # it may name the folder's copies
+    # Both are completed, since a user's class may have the name of a registered component.
+    pairs = _differing(_leaves(completed(stored) | allowed), _leaves(completed(present)))
+    pairs = evidence.comparable(pairs, _leaves(written))
+
+    # Two spellings may give the same component. Node names are no part of its equality.
+    with suppress(UserError):
+        rebuilt = rebuild_run(evidence.path, warns=False) if pairs else opened
+        for name in [name for name in pairs if not name.endswith(".annotations")]:
+            setting = re.split(r"[.[]", name)[0]
+            is_known = setting in run.settings() and setting not in rebuilt.missing and name != setting
+            if is_known and getattr(rebuilt.run, setting) == getattr(run, setting):
+                del pairs[name]
+    return pairs
+
+
+def _other_parts(opened: OpenRun, place: str, parts: Mapping[str, str]) -> Differences:
+    record = opened.evidence.model_record if opened.saved else None
+    for name, (then, now) in _differing(opened.evidence.identity.parts[place], parts).items():
+        # `dsgd.load` may get an instance in place of its class, or a class in place of a command's wrapper.
+        is_comparable = opened.source != "load" or (name and ABSENT not in (then, now))
+        is_ours = OF_WRAPPER.fullmatch(name) or all(text.startswith("dsgd.models.own.") for text in (then, now))
+        if is_ours or not is_comparable:
+            continue
+        if place == identity.FILES:
+            if now != ABSENT:
+                yield Difference(Kind.ANY_DATA, f"the file {opened.run.files()[int(name)]}")
+            continue
+        if place != "model":
+            kind = Kind.COMPONENT
+        elif now.startswith(UNREADABLE):
+            kind = Kind.OPAQUE_MODEL
+        elif name in opened.saved or (record and name in record.frozen) or name.rpartition(".")[2] == "training":
+            kind = Kind.INITIAL_WEIGHTS
+        else:
+            kind = Kind.MODEL
+        yield Difference(kind, f"{place}.{name}".rstrip("."), then=then, now=now)
+
+
+def _layers(opened: OpenRun) -> Differences:
+    for phrase in outline.differences(opened.evidence.identity.outline, opened.outline):
+        yield Difference(Kind.LAYERS, "model:", phrase)
+
+
+def _algorithm(opened: OpenRun) -> Differences:
+    """Compare a custom algorithm that the run holds by name. An unchanged plug-in proves the same code."""
+    evidence, run = opened.evidence, opened.run
+    parts = identity.algorithm_parts(run)
+    recorded = evidence.identity.parts.get("algorithm") if parts else {}
+    if parts == recorded or not has_config(evidence.path):
+        return
+    files = dict(own_files(run.scheme))
+    homes = [plugin for plugin in _listed(evidence.config.get("plugins")) if Path(plugin["file"]).name in files]
+    edits = [*changed_plugins(homes)]
+    is_loaded = any(Path(plugin.file).name in files for plugin in plugins.carried())
+    if recorded is None and edits:
+        yield replace(edits[0], kind=Kind.ALGORITHM)
+    elif recorded is None and evidence.has_results:
+        advice = "if you have edited it, the results are stale: train in a new folder"
+        place = f"the code of the algorithm {run.algorithm}"
+        yield Difference(Kind.UNRECORDED_ALGORITHM, place, "is not recorded", advice=advice)
+    elif recorded and (edits or not (homes and is_loaded)):
+        for difference in _other_parts(opened, "algorithm", parts):
+            yield replace(difference, kind=Kind.ALGORITHM)
+
+
+def edited_files(opened: OpenRun) -> Differences:
+    """Compare the Python files that a command or `dsgd.load` names."""
+    if opened.code:
+        yield from _given_code(opened.evidence, opened.code)
+    elif opened.source == "command":
+        yield from changed_plugins(opened.evidence.plugins)
+
+
+def changed_plugins(recorded: Any) -> Differences:
+    """Compare the plug-ins in a configuration, and the modules that they import, with the loaded ones."""
+    loaded = {Path(plugin.file).name: plugin for plugin in plugins.carried()}
+    for entry in _listed(recorded):
+        plugin = loaded.get(Path(entry["file"]).name)
+        if plugin is None or plugin.code_sha256 == entry.get("code_sha256"):
+            continue
+        if entry.get("sha256", plugin.sha256) != plugin.sha256:
+            yield Difference(Kind.PLUGIN, f"the plug-in {plugin.file}", "has changed")
+        imports = {module.name: module.sha256 for module in plugin.imports}
+        for name, sha256 in entry.get("imports", {}).items():
+            if imports.get(name) != sha256:
+                yield Difference(Kind.PLUGIN, f"the module {name} of {plugin.file}", "has changed")
+
+
+def _listed(recorded: Any) -> list[dict[str, Any]]:
+    """Return the well-formed entries of a list of plug-ins. Anybody may have written it."""
+    entries = [entry for entry in recorded if isinstance(entry, dict)] if isinstance(recorded, list) else []
+    return [one for one in entries if isinstance(one.get("file"), str) and isinstance(one.get("imports", {}), dict)]
+
+
+def _given_code(evidence: Evidence, code: UserCode) -> Differences:
+    """Look for the user's files among all that the folder has recorded, whatever their names."""
+    parts = evidence.identity.parts
+    hashes = [*parts.get(identity.SOURCES, {}).values(), *parts.get(identity.CODE, {}).values()]
+    for entry in _listed(evidence.plugins):
+        hashes += [entry.get("sha256", ""), entry.get("code_sha256", ""), *entry.get("imports", {}).values()]
+
+    sources = {}
+    for plugin in code.files:
+        is_only_data = [option for option, _ in plugin.parts] == ["data"]  # which have their own hash
+        if plugin.code_sha256 not in hashes and not is_only_data:
+            sources[plugin.file] = plugin.source
+            sources |= {module.file: module.source for module in plugin.imports if module.source}
+    for option in sorted(code.objects.keys() - {"data"}):
+        given, _ = split_arguments(code.objects[option])
+        recorded = evidence.config[option]
+        name = str(recorded["name"]).rpartition(":")[2]
+        namespace = getattr(sys.modules.get(definition_of(given).__module__), "__dict__", {})
+        if hasattr(given, "__name__") and namespace.get(name, given) not in (given, partial):
+            yield Difference(Kind.PLUGIN, option, then=name, now=object_name(given))
+        if option in code.homes or recorded.get("sha256") == digest(given):
+            continue
+        try:
+            file = inspect.getfile(definition_of(given))
+            sources[file] = Path(file).read_bytes()
+        except (OSError, TypeError):  # as for a class in a notebook
+            yield Difference(Kind.PLUGIN, f"the source of {object_name(given)}", "differs, or cannot be compared")
+    for file, source in sources.items():
+        if hashlib.sha256(source).hexdigest() not in hashes and code_digest(source) not in hashes:
+            yield Difference(Kind.PLUGIN, file, "is not among the recorded source files")
+
+
+def _script(opened: OpenRun) -> Differences:
+    recorded = opened.evidence.identity.parts
+    code = dict(own_files(opened.run, comments=False))
+    for name, sha256 in dict(own_files(opened.run)).items():
+        has_other_text = recorded.get(identity.SOURCES, {}).get(name, sha256) != sha256
+        if has_other_text and recorded.get(identity.CODE, {}).get(name) != code[name]:
+            advice = "finished runs with the same modules and functions are reused"
+            yield Difference(Kind.SCRIPT, name, "was edited", advice=advice)
+
+
+def _input_files(opened: OpenRun) -> Differences:
+    recorded = opened.evidence.identity.parts.get(identity.FILES)
+    if not recorded:
+        return
+    # The model record checks the few tensors that a finished model still takes from its initial weights.
+    unused = initial_weight_files(opened.run) if opened.saved and opened.evidence.model_record else []
+    for file in user_files(opened.run):
+        if file not in unused and file.is_file() and identity.file_part(file) not in recorded.values():
+            yield Difference(Kind.INPUT_FILE, f"the file {file}", "has changed")
+
+
+def changed_inputs(evidence: Evidence) -> Differences:
+    """Compare the files that the runs of a request read. They share the originals, and not a run's copies."""
+    if evidence.request is None:
+        return
+    for name, sha256 in evidence.request.files.items():
+        if not Path(name).is_file():
+            phrase = f"is missing in {Path.cwd()}"
+        elif file_digest(Path(name)) != sha256:
+            phrase = "has changed"
+        else:
+            continue
+        copies = (copy_of(evidence.path / "runs" / entry.name, name) for entry in evidence.request.entries)
+        if copy := next(filter(Path.is_file, copies), None):
+            phrase += f", and the original is at {copy}"
+        yield Difference(Kind.INPUT_FILE, name, phrase)
+
+
+def _data(opened: OpenRun) -> Differences:
+    evidence, run = opened.evidence, opened.run
+    if opened.source == "load":  # which reads only the data that it is given
+        if opened.missing.get("task", "").startswith(OTHER_EXAMPLES):
+            advice = "the models open, but cannot be measured"
+            yield Difference(Kind.DATA, "the data", "have other examples", advice=advice)
+        return
+    with suppress(FileNotFoundError):
+        recorded = evidence.summary.get("data_sha256")
+        if not recorded or recorded == run.task.data.load().sha256:
+            return
+        doubt = evidence.doubt_of_data(run)
+        yield Difference(Kind.REREAD_DATA if doubt else Kind.DATA, _name_examples(run), "differ", advice=doubt)
+        if identity.DATA in evidence.identity.parts:
+            for difference in _other_parts(opened, identity.DATA, identity.parts_of(run).get(identity.DATA, {})):
+                yield replace(difference, kind=Kind.DATA)
+
+
+def _validation(opened: OpenRun) -> Differences:
+    recorded = opened.evidence.identity.validation
+    with suppress(OSError, ValueError):  # missing data are reported where they are needed
+        if recorded and recorded != identity.validation_digest(opened.run):
+            yield Difference(Kind.VALIDATION, "the validation examples", "differ")
+
+
+def _any_data(opened: OpenRun) -> Differences:
+    evidence, run = opened.evidence, opened.run
+    if evidence.checkpoint:
+        recorded: str | None = evidence.checkpoint.origin["data"]
+    else:
+        recorded = None if opened.source == "program" and evidence.has_results else evidence.start.get("data")
+    if recorded and recorded != data_digest(run):
+        inputs = " or ".join([_name_examples(run), *map(str, run.files())])
+        yield Difference(Kind.ANY_DATA, inputs, "have changed", advice=evidence.doubt_of_data(run))
+
+
+def _name_examples(run: Run) -> str:
+    task = described(run)["task"]
+    while isinstance(task.get("source"), dict):
+        task = task["source"]
+    return f"the examples of {', '.join(files_of(run.task.data)) or task.get('name')}"
+
+
+def _checkpoint(opened: OpenRun) -> Differences:
+    """Compare the digests in the checkpoint, or the key of a sweep's run. They cannot name a cause."""
+    checkpoint, run = opened.evidence.checkpoint, opened.run
+    if opened.has_other_key:
+        yield Difference(Kind.DIGEST, f"{_name_examples(run)}, its files or its code", "differ, or dsgd corrects it")
+    if checkpoint is None:
+        return
+    then, now = checkpoint.origin, origin(run)
+    # Another version describes the run by other parameters. Then the digest of the file itself decides.
+    recorded = {then["run"], *then.get("config", "").split()[:1]}
+    if recorded.isdisjoint([now["run"], *opened.evidence.config_digests(run)]):
+        yield Difference(Kind.DIGEST, str(checkpoint.path), "has other settings than config.yaml")
+    elif (layout := checkpoint.world.ensemble.params.layout) != layout_of(run):
+        yield Difference(Kind.DIGEST, str(checkpoint.path), f"holds {layout.d} parameters in another layout")
+
+    versions_then, _, files_then = then["sources"].partition(OWN)
+    versions_now, _, files_now = now["sources"].partition(OWN)
+    if files_then != files_now and then.get("code", "") != now.get("code"):
+        names = ", ".join(difference.place for difference in _script(opened))
+        yield Difference(Kind.SOURCE, names or "a custom component", "was edited")
+    if versions_then != versions_now:
+        phrase = f"wrote {checkpoint.path}"
+        if versions_then.split()[0] != versions_now.split()[0] and checkpoint.versions["dsgd"] == __version__:
+            phrase += " before dsgd's sources were edited"
+        advice = "the numbers may differ from those of an uninterrupted run"
+        yield Difference(
+            Kind.VERSION, "dsgd {dsgd} and torch {torch}".format(**checkpoint.versions), phrase, advice=advice
+        )
+
+
+def _trial(opened: OpenRun) -> Differences:
+    """Build the user's module and pass a batch through it, which notices what no digest sees."""
+    evidence, run = opened.evidence, opened.run
+    stored = keep_rules(evidence, run, warns=False) if has_config(evidence.path) else run
+    if identity.fits_outputs(stored) != identity.fits_outputs(run):
+        yield Difference(Kind.NUMBERS, "the loss")
+    kind, recorded = Kind.NUMBERS, evidence.identity.numbers
+    if evidence.checkpoint and evidence.checkpoint.numbers:
+        recorded = evidence.checkpoint.numbers
+    elif evidence.checkpoint:
+        kind = Kind.FINAL_NUMBERS
+    frozen = {name: value for name, value in evidence.identity.outline.items() if isinstance(value, float)}
+    if not (recorded or frozen):
+        return
+    # Other settings, such as the seed, give other numbers to the same model.
+    if opened.source == "program" and not evidence.checkpoint and _other_settings(opened):
+        return
+    numbers = identity.numbers_of(run)
+    for phrase in outline.differences(frozen, run.checks.outline):
+        yield Difference(Kind.FROZEN_WEIGHTS, "model:", phrase)
+    if not identity.agree(recorded, numbers):
+        cause = "so something that it reads has changed, such as a file, a package, or random numbers without a seed"
+        yield Difference(kind, "model:", f"a trial gives other losses or gradients, {cause}")
+
+
+def _faults(opened: OpenRun) -> Differences:
+    evidence = opened.evidence
+    faults = corrections.faults(opened.run, evidence.release) if evidence.has_results else {}
+    if evidence.environment.get("device") == "cpu":  # which has no TF32
+        faults.pop(corrections.GOSSIP_ROUNDED, None)
+    if faults:
+        has_other_shards = corrections.INDEX_LISTS in faults
+        kind = Kind.SHARDS if has_other_shards and evidence.checkpoint else Kind.FAULT
+        wrong = "were wrong" if has_other_shards else "can be wrong"
+        phrase = f"was trained by dsgd {evidence.release}, whose numbers {wrong} ({'; '.join(faults.values())})"
+        yield Difference(kind, "the run", phrase, advice="for corrected numbers, train the run in a new folder")
+
+
+def _differing(then: Mapping[str, Any], now: Mapping[str, Any]) -> Pairs:
+    """Return the values that differ. Names that both have come first."""
+    names = sorted({**now, **then}, key=lambda name: name not in then or name not in now)
+    pairs = {name: (then.get(name, ABSENT), now.get(name, ABSENT)) for name in names}
+    return {name: pair for name, pair in pairs.items() if pair[0] != pair[1]}
+
+
+def _leaves(value: Any, name: str = "") -> dict[str, Any]:
+    """Flatten a configuration to names such as `augment[0].sha256`, which are the places of the user's objects."""
+    leaves: dict[str, Any] = {}
+    if isinstance(value, dict) and value:
+        for key, item in value.items():
+            leaves |= _leaves(item, f"{name}.{key}".lstrip("."))
+    elif isinstance(value, list) and any(isinstance(item, dict) for item in value):
+        for index, item in enumerate(value):
+            leaves |= _leaves(item, f"{name}[{index}]")
+    else:
+        leaves[name] = value
+    return leaves
+
+
+CODE = {Kind.MODEL, Kind.INITIAL_WEIGHTS, Kind.OPAQUE_MODEL, Kind.SETTING, Kind.COMPONENT, Kind.SALTED_DIGEST}
+COMPARISONS: dict[Callable[[OpenRun], Differences], set[Kind]] = {  # in their order, with the kinds that need them
+    _record: {Kind.DAMAGED_RECORD},
+    _settings_and_code: CODE,
+    _layers: {Kind.LAYERS},
+    _algorithm: {Kind.ALGORITHM, Kind.UNRECORDED_ALGORITHM},
+    edited_files: {Kind.PLUGIN},
+    _script: {Kind.SCRIPT},
+    _input_files: {Kind.INPUT_FILE},
+    _data: {Kind.DATA, Kind.REREAD_DATA},
+    _validation: {Kind.VALIDATION},
+    _any_data: {Kind.ANY_DATA},
+    _checkpoint: {Kind.DIGEST, Kind.SOURCE, Kind.VERSION},
+    _trial: {Kind.FROZEN_WEIGHTS, Kind.NUMBERS, Kind.FINAL_NUMBERS},
+    _faults: {Kind.FAULT, Kind.SHARDS},
+}

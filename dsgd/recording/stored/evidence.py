@@ -1,0 +1,159 @@
+"""Read what a folder has recorded of its run. Each file is read once, when a comparison or an upgrade asks for it.
+
+Evidence that a folder lacks is empty: it is unknown, and differs from nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+from dsgd.ensemble.ledger import Ledger, ledger_from
+from dsgd.errors import InputError
+from dsgd.recording.checkpoints import STATE, Checkpoint, generations
+from dsgd.recording.identity import Identity, recorded_identity
+from dsgd.recording.job import BESIDE_RUN
+from dsgd.recording.stored.upgrades import from_0_2, networks
+from dsgd.storage.files import json_in
+from dsgd.storage.model_record import ModelRecord, read_model_record
+from dsgd.storage.run_folder import Row, has_config, read_config, read_environment, read_events, read_summary, unit_of
+from dsgd.storage.run_index import Request
+from dsgd.storage.run_record import Record
+from dsgd.storage.run_state import RESULTS, state_of
+from dsgd.storage.traffic_file import kept_ledger
+from dsgd.training.clock.stopwatch import Timeline
+from dsgd.training.provenance.fingerprint import digest_of
+from dsgd.training.run import Run
+from dsgd.training.settings.named_network import network_decides
+
+STARTED_AGAIN_BY = "dsgd"  # in the event of a resume that found no checkpoint: the release of all numbers from there on
+
+Pairs = dict[str, tuple[Any, Any]]  # the recorded value and the present one, by name
+
+
+@dataclass(frozen=True)
+class Evidence:
+    """The records of a run: in its folder, in the `checkpoint` that it continues from, and in its sweep's `request`."""
+
+    path: Path
+    checkpoint: Checkpoint | None = None
+    request: Request | None = None
+
+    @cached_property
+    def config(self) -> dict[str, Any]:
+        """Return the configuration as it was written; empty if the run has not begun."""
+        return read_config(self.path) if has_config(self.path) else {}
+
+    @cached_property
+    def summary(self) -> dict[str, Any]:
+        with suppress(OSError, ValueError):  # the run's state reports the damage
+            return read_summary(self.path)
+        return {}
+
+    @cached_property
+    def events(self) -> list[Row]:
+        with suppress(OSError, ValueError):
+            return read_events(self.path)
+        return []
+
+    @cached_property
+    def environment(self) -> dict[str, Any]:
+        with suppress(OSError, ValueError):
+            return read_environment(self.path)
+        return {}
+
+    @cached_property
+    def identity(self) -> Identity:
+        """Return the record of the user's code, data and files."""
+        try:
+            return recorded_identity(self.path) or Identity()
+        except (OSError, ValueError) as error:
+            return Identity(damage=str(error))
+
+    @cached_property
+    def model_record(self) -> ModelRecord | None:
+        return read_model_record(self.path)
+
+    @property
+    def start(self) -> Row:
+        """Return the event that began the run, with the digests of its data and its working directory."""
+        return next((event for event in self.events if event.get("event") == "started"), {})
+
+    @property
+    def release(self) -> str:
+        """Return the version of dsgd that took the run's first step."""
+        for event in reversed(self.events):
+            if STARTED_AGAIN_BY in event:
+                return str(event[STARTED_AGAIN_BY])
+        with suppress(KeyError, TypeError):
+            return str(self.environment["versions"]["dsgd"])
+        return ""
+
+    @property
+    def has_results(self) -> bool:
+        """Return False if the run would start from step 0."""
+        return state_of(self.summary) in RESULTS or bool(generations(self.path))
+
+    @property
+    def plugins(self) -> Any:
+        """Return the names and hashes of the Python files that the command has loaded."""
+        if self.request and self.request.entries:  # dsgd 0.4 has recorded them only with each run
+            return self.request.plugins or self.request.entries[0].config.get("plugins", [])
+        return self.config.get("plugins", [])
+
+    def config_digests(self, run: object) -> list[str]:
+        """Return the digest of the configuration, which checkpoints store, then those from before it got more steps."""
+        beside = BESIDE_RUN if network_decides(self.config, run) else (*BESIDE_RUN, "network")
+        config = {name: value for name, value in self.config.items() if name not in beside}
+        digests = [digest_of(config)]
+        for event in reversed(self.events):
+            if event.get("event") == "extended":
+                digests.append(digest_of(config | {unit_of(config): event["before"]}))
+        return digests
+
+    def ledger(self, steps: int) -> Ledger | None:
+        """Return the messages of at least so many steps, from traffic.json or from a checkpoint."""
+        ledgers = [kept_ledger(self.path)]
+        for checkpoint in reversed(generations(self.path)):
+            with suppress(OSError, ValueError, KeyError):
+                ledgers.append(ledger_from(json_in(checkpoint / STATE)["traffic"]))
+                break
+        return next((ledger for ledger in ledgers if ledger and ledger.steps >= steps), None)
+
+    def has_former_digest(self, recorded: str, present: str) -> bool | None:
+        """Return True if the folder knows the same code by another kind of digest; None if that is unknown."""
+        return False if self.identity.parts else from_0_2.is_former_digest(recorded, present)
+
+    def comparable(self, pairs: Pairs, written: Collection[str]) -> Pairs:
+        """Leave out the flat settings that differ only because the folder's version could not record them."""
+        return {name: pair for name, pair in pairs.items() if not networks.is_unrecorded(name, pair, written)}
+
+    def doubt_of_data(self, run: Run) -> str:
+        """Return why a run's table or loader can give other examples although it is unchanged; else empty."""
+        return from_0_2.doubt_of_data(self.release, run)
+
+
+def check_bytes(record: Record, run: Run, ledger: Ledger, timeline: Timeline) -> None:
+    """Raise InputError unless the timeline's bytes are those that the run has measured, from each row to the next."""
+    measured = [(row["step"], row["bytes_sent"]) for row in record.rows if type(row.get("bytes_sent")) is int]
+    measured = [(0, 0), *(one for one in measured if 0 < one[0] <= timeline.steps)]
+    for (start, before), (stop, after) in pairwise(measured):
+        counted = int(timeline.bytes_sent[stop] - timeline.bytes_sent[start])
+        if after - before == counted:
+            continue
+        formerly = counted if run.steps_by_events else from_0_2.former_bytes(record, run, ledger, range(start, stop))
+        # A run that a later release continued has both ways of counting between two rows.
+        least, most = sorted((counted, formerly))
+        continued = any(
+            one.get("event") == "resumed" and one.get("step") in range(start, stop) for one in record.events
+        )
+        if not (least <= after - before <= most if continued else after - before in (least, most)):
+            raise InputError(
+                f"{record.path}: got {after - before:,} bytes_sent from step {start} to {stop}; expected {counted:,} "
+                "by its graph and model, so its seconds would be wrong: put back its files, or train it again"
+            )

@@ -1,0 +1,280 @@
+"""Open a run's folder: build its `Run`, or take a program's, and upgrade it once. No other module does either.
+
+    opened = open_run(path, run)
+    require(opened, Purpose.LOAD)
+
+The folder only supplies settings. It never decides which file runs.
+"""
+
+from __future__ import annotations
+
+import filecmp
+import re
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Literal
+
+from dsgd.algorithms import Consensus, Streaming
+from dsgd.data import Libsvm, Table
+from dsgd.data.representatives import source_of
+from dsgd.ensemble.ledger import Ledger
+from dsgd.ensemble.modules.outline import Outline
+from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.errors import ConfigError, UserError
+from dsgd.recording.display.console import say
+from dsgd.recording.job import BESIDE_RUN, Config
+from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.upgrades import from_0_2, from_0_4, networks
+from dsgd.recording.stored.user_code import (
+    LOST_FILE,
+    OTHER_EXAMPLES,
+    UserCode,
+    bind_code,
+    candidate_tasks,
+    has_examples,
+)
+from dsgd.storage.input_hashes import check_inputs, input_copies
+from dsgd.storage.inputs import given_names, placed, renamed
+from dsgd.storage.run_folder import CONFIG, PARAMETER_NAMES, check_format, read_config, steps_of
+from dsgd.storage.run_index import Entry
+from dsgd.storage.run_record import Record
+from dsgd.training.clock.event_clock import FRESH, NEWEST, PAIRS
+from dsgd.training.engine.result import Result
+from dsgd.training.provenance.own_parts import described
+from dsgd.training.run import Run
+from dsgd.training.settings.named_network import network_decides
+from dsgd.training.task import Task, with_rule
+
+OF_GRAPH = ("topology", "local_steps", "links", "seed")
+
+
+@dataclass(frozen=True)
+class OpenRun:
+    """A folder with the run that is said to be in it. `policy.require` checks that.
+
+    Args:
+        evidence: What the folder has recorded.
+        run: The upgraded run, with defaults in place of the missing settings.
+        source: The run is a "program"'s, or was built from the stored settings by a "command" or by "load".
+        missing: The settings whose code is absent, each with the reason.
+        code: The code that the user has given to `dsgd.load`.
+        saved: The names of the trained tensors that the caller has read from the folder.
+        outline: That of the module that `dsgd.load` has built for these tensors.
+        has_other_key: True if a sweep would not find the folder by the run's digest.
+    """
+
+    evidence: Evidence
+    run: Run
+    source: Literal["program", "command", "load"] = "command"
+    missing: dict[str, str] = field(default_factory=dict)
+    code: UserCode | None = None
+    saved: Collection[str] = ()
+    outline: Outline = field(default_factory=dict)
+    has_other_key: bool = False
+
+    @property
+    def whole_run(self) -> Run | None:
+        """Return the run if it has all stored settings, even if its data file is gone."""
+        return self.run if all(reason.startswith(LOST_FILE) for reason in self.missing.values()) else None
+
+
+Reopened = OpenRun  # its name in pickled results
+
+
+def open_run(path: Path, run: Run, warns: bool = True) -> OpenRun:
+    """Open a folder with a program's run."""
+    check_format(path)
+    evidence = Evidence(path)
+    run = networks.upgrade_run(path, evidence.config.get("network"), run)
+    return OpenRun(evidence, keep_rules(evidence, run, warns), "program")
+
+
+def open_config(path: Path, read: Callable[[dict[str, Any]], Config], warns: bool = True) -> tuple[OpenRun, Config]:
+    """Open a folder for a command, which `read`s the stored settings with its overrides and its plug-ins."""
+    evidence = Evidence(path)
+    try:
+        check_format(path)
+        check_inputs(path)
+        settings = stored_settings(path, evidence.config)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
+    config = read(settings)
+    run = keep_rules(evidence, config.run, warns)
+    return OpenRun(evidence, run), replace(config, run=run)
+
+
+def rebuild_run(path: Path, code: UserCode | None = None, warns: bool = True) -> OpenRun:
+    """Open a folder with the code that the user names. Settings that need other code are `missing`."""
+    evidence = Evidence(path)
+    config = stored_settings(path, evidence.config)
+    settings = {name: value for name, value in config.items() if name not in BESIDE_RUN}
+    missing: dict[str, str] = {}
+    settings = settings | bind_code(code, config) if code else _with_original_files(path, settings)
+    if code and "data" in code.objects:
+        settings["task"] = _trained_task(evidence, candidate_tasks(code, config["task"]))
+        if settings["task"] is None:
+            missing["task"] = f"{OTHER_EXAMPLES} than {path} was trained on"
+    with filtered_warnings("ignore") if code else nullcontext():  # the training has shown them
+        run = _known_part(path, settings, missing)
+    if not missing.keys() & {"task", "loss"}:
+        run = keep_rules(evidence, run, warns)
+    if lost := _lost_tables(run):
+        missing["task"] = f"{LOST_FILE} {lost[0]}, on which {path} was trained"
+    return OpenRun(evidence, run, "load", missing, code)
+
+
+def partial_run(path: Path, names: Collection[str], **given: Any) -> Run:
+    """Return a run with only some of a folder's settings, so that it needs neither the data nor the other code."""
+    config = stored_settings(path)
+    settings = {name: config[name] for name in names if name in config}
+    settings.setdefault("steps", steps_of(path) or 1)
+    if "algorithm" in settings and network_decides(config):
+        settings["network"] = config.get("network")
+    with filtered_warnings("ignore"):  # the training has shown them
+        return Run(**settings | given)
+
+
+def stored_settings(path: Path, config: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    """Return a folder's upgraded configuration, which names the folder's copies of files."""
+    return networks.upgrade_settings(path, placed(path / CONFIG, config or read_config(path)))
+
+
+def _with_original_files(path: Path, settings: dict[str, Any]) -> dict[str, Any]:
+    """Name the user's own files where they equal the copies, so that the run equals the one that was trained."""
+    originals = {}
+    for copy, original in given_names(settings, input_copies(path)).items():
+        with suppress(OSError):
+            if filecmp.cmp(copy, original, shallow=False):
+                originals[copy] = original
+    return renamed(settings, originals)
+
+
+def _lost_tables(run: Run) -> list[str]:
+    data = run.task.data
+    while source_of(data) is not None:
+        data = source_of(data)
+    files = (data.file, data.test) if isinstance(data, Table | Libsvm) else ()
+    return [file for file in files if file and not Path(file).is_file()]
+
+
+def _trained_task(evidence: Evidence, candidates: Sequence[Task]) -> Task | None:
+    """Return the first task with the examples that the folder was trained on."""
+    is_old = bool(from_0_4.SAMPLING.is_old_in(evidence))
+    sha256 = evidence.summary.get("data_sha256")
+    return next((task for task in candidates if has_examples(with_rule(task, is_old), sha256)), None)
+
+
+def _known_part(path: Path, settings: Mapping[str, Any], missing: dict[str, str]) -> Run:
+    """Return the run without the settings that `Run` refuses, and add these to `missing`."""
+    while True:
+        known = {name: value for name, value in settings.items() if name not in missing}
+        if missing:  # a length in epochs or seconds follows from other settings
+            known.update(steps=steps_of(path), epochs=None, seconds=None)
+        if "topology" in missing:
+            known["topology"] = {"graph": "ring", "n": settings["topology"]["n"]}
+        try:
+            with filtered_warnings("ignore") if missing else nullcontext():
+                return Run(**known)
+        except UserError as error:
+            problems = {re.split(r"[.:[ ]", line)[0]: line for line in str(error).splitlines()}
+            refused = problems.keys() & settings.keys() - missing.keys()
+            if not refused:  # no setting alone is to blame, but the weights and the history must open
+                missing.update(dict.fromkeys(known, str(error)))
+                return Run()
+            missing.update({name: problems[name] for name in refused})
+
+
+def keep_rules(evidence: Evidence, run: Run, warns: bool = True) -> Run:
+    """Return a run with the behaviours that its folder began with, and warn of those that have been corrected."""
+    for rule in from_0_4.RULES:
+        if rule.concerns(run):
+            is_old = bool(rule.is_old_in(evidence))
+            upgraded = rule.apply(run, is_old)
+            if warns and is_old and upgraded is not run:
+                say(f"warning: {evidence.path} {rule.warning}")
+            run = upgraded
+    return run
+
+
+def with_rules(run: Run, old: bool) -> Run:
+    """Return a run with all corrected behaviours, as a new folder has them, or with the old ones."""
+    for rule in from_0_4.RULES:
+        if rule.concerns(run):
+            run = rule.apply(run, old)
+    return run
+
+
+def with_shared_rules(folder: Path, runs: Mapping[str, Run], entries: Sequence[Entry]) -> tuple[dict[str, Run], bool]:
+    """Give the runs of a sweep the behaviours of its first comparable entry, so that no mean mixes two of them.
+
+    Returns:
+        The runs, and True if the folder has such an entry with an old behaviour.
+    """
+    runs = {label: with_rules(run, old=False) for label, run in runs.items()}
+    has_old_runs = False
+    for rule in from_0_4.RULES if entries else ():
+        subjects = {label: rule.subject(described(run)) for label, run in runs.items() if rule.concerns(run)}
+        begun = [*_behaviours(folder, rule, entries)] if subjects else []
+        has_old_runs |= any(is_old and subject in subjects.values() for subject, is_old in set(begun))
+        first = dict(reversed(begun))
+        upgraded = {label: rule.apply(runs[label], True) for label in subjects if first.get(subjects[label])}
+        if any(run is not runs[label] for label, run in upgraded.items()):
+            say(f"warning: {folder} {rule.warning}")
+        runs |= upgraded
+    return runs, has_old_runs
+
+
+def _behaviours(folder: Path, rule: from_0_4.Rule, entries: Sequence[Entry]) -> Iterator[tuple[str, bool]]:
+    """Yield the subject of each run that has begun, and True if it has the old behaviour."""
+    for entry in entries:
+        is_old = rule.is_old_in(Evidence(folder / "runs" / entry.name))
+        if is_old is not None:
+            with suppress(KeyError, TypeError, AttributeError):  # a damaged configuration
+                yield rule.subject(entry.config), is_old
+
+
+def parameter_names(opened: OpenRun) -> list[str]:
+    """Return the names of a folder's tensors in the module's order, since a safetensors file sorts them by name."""
+    if isinstance(names := opened.evidence.summary.get(PARAMETER_NAMES), list):
+        return [str(name) for name in names]
+    return from_0_4.unrecorded_parameter_names(opened.evidence, opened.whole_run)
+
+
+def result_of(opened: OpenRun, **facts: Any) -> Result:
+    """Return the result of a whole run."""
+    if doubt := opened.evidence.doubt_of_data(opened.run):
+        return from_0_2.EarlierResult(**facts, doubt=doubt)
+    return Result(**facts)
+
+
+def ledger_and_run(record: Record, run: Run | None = None) -> tuple[Ledger, Run]:
+    """Return the messages of the steps that a folder has taken, and `run` or another with its graph and links.
+
+    Raises:
+        ValueError: The messages were not recorded and cannot be found again, or the graph is not known here.
+    """
+    steps = max(1, record.planned_steps or 0, record.steps)
+
+    def run_of(names: Sequence[str], given: dict[str, Any]) -> Run:
+        return run or partial_run(record.path, [*OF_GRAPH, *names], **given)
+
+    ledger = Evidence(record.path).ledger(record.steps)
+    if ledger is None:
+        return from_0_2.rebuild_ledger(record, steps, run, run_of)
+    routes = {message.route for message in ledger[0]} if ledger.steps else set()
+    if PAIRS in routes:
+        return ledger, run_of(["network"], {"algorithm": "ad_psgd", "steps": steps})
+    if routes & {NEWEST, FRESH}:
+        return ledger, run_of(["network", "max_staleness"], {"steps": steps})
+    algorithm = _Recorded(Streaming(ledger.gossips_in_round), ledger.all_reduces)
+    return ledger, run_of([], {"algorithm": algorithm, "steps": steps})
+
+
+@dataclass(frozen=True)
+class _Recorded(Consensus):
+    """Stands for the algorithm of a ledger, with the traits that a schedule and links read."""
+
+    streaming: Streaming
+    all_reduces: bool

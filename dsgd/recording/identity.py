@@ -4,7 +4,7 @@
 
 `numbers` are the loss and the gradient's length in a trial of the user's module in plain PyTorch. They notice what
 no digest sees, such as a file that the module reads. `fits_outputs` says that the default loss was chosen by
-the module's outputs, and `outline` is what `dsgd.load` compares a module with.
+the module's outputs, which end in the `activation`. `outline` is what `dsgd.load` compares a module with.
 `sampling` is the rule by which subsets are chosen, and `validation` is the hash of a user's validation split.
 A run of dsgd's own parts on shuffled built-in data has no such file.
 """
@@ -34,6 +34,7 @@ from dsgd.training.provenance.own_parts import named_algorithm, own_parts
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.recipe.pretraining import Pretrained
 from dsgd.training.task import has_legacy_rule
+from dsgd.training.validation.module_check import check_of, undone_activation
 from topologies.arguments import about
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ class Identity:
     outline: dict[str, Any] = field(default_factory=dict)
     sampling: str = ""
     validation: str = ""
+    activation: str | None = None  # None if the folder does not say
     damage: str = ""  # the reason why a folder's record cannot be read
 
     def record(self) -> dict[str, Any]:
@@ -73,6 +75,7 @@ class Identity:
             "outline": self.outline,
             "sampling": self.sampling,
             "validation": self.validation,
+            "activation": self.activation,
         }
 
 
@@ -88,7 +91,7 @@ def identity_of(run: Run) -> Identity:
     if not is_users(run.model):
         return Identity(parts, sampling=sampling, validation=validation)
     numbers = numbers_of(run)
-    return Identity(parts, numbers, fits_outputs(run), run.checks.outline, sampling, validation)
+    return Identity(parts, numbers, fits_outputs(run), run.checks.outline, sampling, validation, undone_activation(run))
 
 
 def fits_outputs(run: Run) -> bool:
@@ -170,8 +173,6 @@ def file_part(path: Path) -> str:
 
 def numbers_of(run: Run) -> Numbers:
     """Return the numbers of the trial of a user's module; none for dsgd's own models."""
-    from dsgd.training.validation.module_check import check_of
-
     check = check_of(run)
     return check.numbers if check else ()
 
@@ -210,4 +211,5 @@ def recorded_identity(path: Path) -> Identity | None:
     if sampling not in ("", SEEDED, LEGACY):
         raise InputError(f"{path / IDENTITY}: got the sampling rule {sampling!r}; expected {SEEDED} or {LEGACY}")
     validation = str(content.get("validation", ""))
-    return Identity(content["parts"], numbers, content.get("fits_outputs") is True, outline, sampling, validation)
+    fits = content.get("fits_outputs") is True
+    return Identity(content["parts"], numbers, fits, outline, sampling, validation, content.get("activation"))

@@ -120,6 +120,18 @@ def interrupt(command, *words):
     assert "to continue: dsgd resume" in err or words[0] == "study"
 
 
+def forget_files_as_0_4_did():
+    for file in Path("out").rglob("request.json"):
+        request = json.loads(file.read_text())
+        for name in ("directory", "configs", "files", "plugins"):
+            del request[name]
+        for entry in request["entries"]:
+            del entry["code_digest"]
+            for plugin in entry["config"]["plugins"]:
+                del plugin["code_sha256"]
+        file.write_text(json.dumps(request))
+
+
 def results(folder):
     return sorted(json.dumps(read_history(file.parent)) for file in Path(folder).rglob("metrics.jsonl"))
 
@@ -212,15 +224,7 @@ def test_the_code_shows_the_way_to_the_directory_of_a_folder_on_storage(command,
 @pytest.mark.parametrize("kind", ["tuning", "equivalence"])
 def test_a_folder_of_0_4_refuses_an_edited_configuration_and_an_edited_comment(command, kind):
     interrupt(command, *KINDS[kind], *CODE, "--out", "out")
-    for file in Path("out").rglob("request.json"):
-        request = json.loads(file.read_text())
-        for name in ("directory", "configs", "files", "plugins"):
-            del request[name]
-        for entry in request["entries"]:
-            del entry["code_digest"]
-            for plugin in entry["config"]["plugins"]:
-                del plugin["code_sha256"]
-        file.write_text(json.dumps(request))
+    forget_files_as_0_4_did()
     changes = [
         ("c.yaml", "clip_norm: 1", "c.yaml now gives another clip_norm"),
         ("c.yaml", "seed: 7", "c.yaml now asks for another run"),
@@ -354,3 +358,57 @@ def test_another_directory_at_the_same_path_is_not_the_original_one(tmp_path):
     project.rename(tmp_path / "moved")
     project.mkdir()
     assert find_directory(digests, [project / "runs" / "a"]) is None
+
+
+@pytest.mark.slow
+def test_an_equivalence_of_0_4_names_its_ignored_override_and_its_lost_file(command):
+    interrupt(command, "equivalence", "c.yaml", "optimizer=sgd", *BRIEF, *CODE, "--out", "out")
+    forget_files_as_0_4_did()
+    mark = Path("out/equivalence.json")
+    mark.write_text(mark.read_text().replace("optimizer=sgd", "optimizer.momentum=0.5 optimizer=sgd"))
+    status, _, err = command("resume", "out", *CODE)
+    assert (status, "continue by: dsgd equivalence c.yaml optimizer=sgd " in err) == (2, True), err
+    os.rename("c.yaml", "d.yaml")
+    assert "0.4 or earlier, and needs that file" in command("resume", "out", *CODE)[2]
+
+
+def begin_softmax_as_0_4_did(begin):
+    """Run `begin` with a model that returns probabilities, which 0.4 took for logits."""
+    model = "nn.Sequential(logits(), nn.Softmax(1))"
+    Path("net.py").write_text(f"{FILES['net.py']}logits = net\ndef net():\n    return {model}\n")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dsgd.training.validation.loss_choice.inspect_outputs", lambda *_, **__: None)
+        begin()
+    Path("out/run_index/.catalog.jsonl").unlink()
+    for file in Path("out").rglob("identity.json"):
+        file.write_text(json.dumps(json.loads(file.read_text()) | {"fits_outputs": False}))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [pytest.param("sweep", marks=pytest.mark.thorough), "equivalence"])
+def test_a_softmax_folder_of_0_4_resumes_on_its_loss(command, kind):
+    def begin():
+        command(*KINDS[kind], *CODE, "--out", "whole")
+        interrupt(command, *KINDS[kind], *CODE, "--out", "out")
+
+    begin_softmax_as_0_4_did(begin)
+    status, _, err = command("resume", "out", *CODE)
+    assert (status, "wrong loss" in err, results("out")) == (0, True, results("whole")), err
+
+
+@pytest.mark.slow
+def test_no_reader_averages_the_two_losses_that_0_5_has_mixed(command, monkeypatch):
+    def counts():
+        table = json.loads(command("table", "out", "--y", "test_loss", "--json")[1])
+        shown = json.loads(command("show", "out", "--json")[1])["summary"]["table"]
+        assert len(table["rows"]) == len(shown)
+        return sorted(row["runs"] for row in shown)
+
+    begin_softmax_as_0_4_did(lambda: command("run", "c.yaml", "seed=0,1", *CODE, "--out", "out"))
+    with monkeypatch.context() as patch:
+        patch.setattr("dsgd.study.sweeps.placement.with_shared_rules", lambda folder, runs, entries: (runs, True))
+        patch.setattr("dsgd.recording.identity.undone_activation", lambda run: None)
+        command("run", "c.yaml", "seed=2", "--sweep", *CODE, "--out", "out")
+    assert counts() == [1, 2]
+    command("run", "c.yaml", "seed=0,1,2", *CODE, "--out", "out")
+    assert counts() == [3]

@@ -8,8 +8,9 @@ from dsgd.cli import output
 from dsgd.cli.results.report import Outputs, export, finished_runs, network_in, record_of, write_page
 from dsgd.config import ConfigError
 from dsgd.quantities import SUMMARY_COLUMNS
+from dsgd.recording.stored.opening import comparable_records
 from dsgd.reports.selection import is_derived, reported_columns, selection_notes
-from dsgd.study.analysis.loading import Reading, all_comparable, count_states
+from dsgd.study.analysis.loading import Reading, count_states
 from dsgd.study.analysis.selections import recorded_selection
 from dsgd.study.run_store import State, holds_runs
 from dsgd.targets import SECONDS
@@ -44,7 +45,7 @@ def compared(
     _check_folders(folders)
     outputs = Outputs(out, csv, svg)
     outputs.check()
-    records = all_comparable([record_of(folder, network) for folder in folders])
+    records = comparable_records([record_of(folder, network) for folder in folders])
     found = comparison(records, [network_in(record) for record in records], [*map(recorded_selection, records)])
     means = None
     if all(map(holds_runs, given)):

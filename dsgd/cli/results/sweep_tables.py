@@ -10,6 +10,7 @@ from dsgd.cli.output import cell, columns, symptom_fields, with_notes, with_warn
 from dsgd.cli.results.row_cache import cached_rows
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose_folder
 from dsgd.quantities import BEST, MAIN_COLUMNS, SWEEP_COLUMNS, Quantity, main_columns, number_in
+from dsgd.recording.stored.opening import mixes_losses
 from dsgd.reports.code_labels import code_labels
 from dsgd.reports.export import csv_text
 from dsgd.reports.far_seeds import far_seed
@@ -124,9 +125,11 @@ def _swept_values(runs: Sequence[StoredRun], listed: Sequence[StoredRun]) -> lis
             values = flat(run.entry.config) | one
         typed.append({name: values.get(name, values.get(f"{name}.name")) for name in names})
     by_command = all(run.request.command if run.request.order else run.entry.key for run in runs)
-    if by_command and (all(run.request is runs[0].request for run in runs) or _tell_apart(typed, runs)):
+    if by_command and all(run.request is runs[0].request for run in runs):
         return typed
     records = {i: Record(r.path, r.entry.config, [], [], {}, {}, False) for i, r in enumerate(runs) if r.entry.config}
+    if by_command and _tell_apart(typed, runs) and not mixes_losses([*records.values()]):
+        return typed
     keys = [*results_of([*records.values()])]
     spellings = _spellings(listed, keys)
     shown = {}

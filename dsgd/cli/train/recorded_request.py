@@ -9,6 +9,7 @@ from pathlib import Path
 
 from dsgd.cli.results.next_commands import BEGUN_BY, CODE_OPTIONS, programs_in, stored_command
 from dsgd.config.plugins import ADD_OPTIONS
+from dsgd.config.sweeps import key_of
 from dsgd.errors import ConfigError
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.opening import OpenRun, keep_rules, with_rules
@@ -63,8 +64,11 @@ def recorded_command(folder: Path, study: str | None) -> tuple[list[str], Launch
     if (folder / EQUIVALENCE).is_file():
         requests = requests[-1:]
     configs = {name: content for name, content in requests[-1].configs.items() if isinstance(content, dict)}
+    file = next((word for word in words[2:3] if word.endswith((".yaml", ".yml")) and "=" not in word), None)
+    if file and not configs and not Path(file).is_file():
+        raise ConfigError(f"{file}: no such file; {folder} is of dsgd 0.4 or earlier, and needs that file: put it back")
     # The last `--out` counts, so a stranger's command cannot write elsewhere.
-    return [*words[1:], f"--out={folder}"], Launch(configs, _RoundCheck(store, requests, remedy))
+    return [*words[1:], f"--out={folder}"], Launch(configs, _RoundCheck(store, requests, remedy, words))
 
 
 def _with_named_code(words: Sequence[str], study: str | None) -> list[str]:
@@ -103,6 +107,7 @@ class _RoundCheck:
     folder: Path
     requests: Sequence[Request]
     remedy: str
+    words: Sequence[str]
     is_first: bool = True
 
     def __call__(self, placed: Placed) -> Placed:
@@ -139,8 +144,20 @@ class _RoundCheck:
         else:
             require_entry(self.folder, self.requests[-1], old, placed.runs[entry.label], self.remedy)
         if change and self.is_first:
+            self._refuse_ignored_overrides()
             source = ", ".join(placed.request.configs) or "its command"
             raise ConfigError(f"{self.folder}: {source} now {change}; restore it, or {self.remedy}")
+
+    def _refuse_ignored_overrides(self) -> None:
+        """Name the overrides that dsgd 0.4 ignored, since their component came after them."""
+        ignored = []
+        for index, word in enumerate(self.words):
+            components = tuple(f"{key_of(later)}." for later in self.words[index + 1 :] if "=" in later)
+            if "=" in word and word.startswith(components):
+                ignored.append(word)
+        if ignored and not self.requests[-1].directory:
+            command = shlex.join(word for word in self.words if word not in ignored)
+            raise ConfigError(f"{self.folder}: dsgd 0.4 ignored {shlex.join(ignored)}; continue by: {command}")
 
 
 def _names(request: Request) -> list[str]:

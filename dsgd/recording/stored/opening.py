@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from dsgd.algorithms import Consensus, Streaming
+from dsgd.backends import BACKENDS
 from dsgd.data import Libsvm, Table
 from dsgd.data.representatives import source_of
 from dsgd.ensemble.ledger import Ledger
@@ -43,6 +44,7 @@ from dsgd.storage.run_record import Record
 from dsgd.training.clock.event_clock import FRESH, NEWEST, PAIRS
 from dsgd.training.engine.result import Result
 from dsgd.training.provenance.own_parts import described
+from dsgd.training.provenance.stored_configs import completed, completed_part
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
 from dsgd.training.task import Task, with_rule
@@ -233,6 +235,27 @@ def _behaviours(folder: Path, rule: from_0_4.Rule, entries: Sequence[Entry]) -> 
         if is_old is not None:
             with suppress(KeyError, TypeError, AttributeError):  # a damaged configuration
                 yield rule.subject(entry.config), is_old
+
+
+def comparable_records(records: Sequence[Record]) -> list[Record]:
+    """Return records whose configurations differ only where their runs do, whichever versions wrote them."""
+    algorithms = [record.config.get("algorithm") for record in records]
+    spelled = [one.get("name") for one in algorithms if isinstance(one, dict) and "compressor" in one]
+    comparable = []
+    for record in from_0_4.with_trained_losses(records):
+        stored_settings(record.path, record.config)  # for the warnings of its upgrades
+        config = dict(record.config)
+        if config.get("algorithm") in spelled:  # a word stands for the default compressor
+            config["algorithm"] = {"name": config["algorithm"]}
+        if "backend" in config:
+            config["backend"] = completed_part(config["backend"], BACKENDS)
+        comparable.append(replace(record, config=completed(config)))
+    return comparable
+
+
+def mixes_losses(records: Sequence[Record]) -> bool:
+    """Return True if runs with one setting of the loss were trained on different losses."""
+    return from_0_4.with_trained_losses(records) != [*records]
 
 
 def parameter_names(opened: OpenRun) -> list[str]:

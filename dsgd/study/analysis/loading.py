@@ -189,33 +189,12 @@ def _unsupported_key(swept: Mapping[str, Any], known: Sequence[tuple[dict[str, A
     return Key(**{name: _value(value) for name, value in swept.items()}).shown_as(Key(**shown))
 
 
-def comparable(record: Record) -> Record:
-    """Return the record with the parameters that its parts have gained since, so that they tell no runs apart."""
-    # The registry loads networkx and scipy, which `import dsgd.study` must not.
-    from dsgd.backends import BACKENDS
-    from dsgd.recording.stored.opening import stored_settings
-    from dsgd.training.provenance.stored_configs import completed, completed_part
-
-    stored_settings(record.path, record.config)  # for the warnings of its upgrades
-    config = completed(record.config)
-    if "backend" in config:
-        config["backend"] = completed_part(config["backend"], BACKENDS)
-    return replace(record, config=config)
-
-
-def all_comparable(records: Sequence[Record]) -> list[Record]:
-    """Return comparable records. A folder names a compressing algorithm by a word if it has the default compressor."""
-    algorithms = [record.config.get("algorithm") for record in records]
-    spelled = [one.get("name") for one in algorithms if isinstance(one, dict) and "compressor" in one]
-    return [
-        comparable(replace(record, config=record.config | {"algorithm": {"name": one}}) if one in spelled else record)
-        for record, one in zip(records, algorithms, strict=True)
-    ]
-
-
 def results_of(records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = ()) -> Results:
     """Return the histories of the runs. Runs with equal settings are told apart by `folder`."""
-    configs = [record.config for record in all_comparable(records)]
+    # It loads networkx and scipy, which `import dsgd.study` must not.
+    from dsgd.recording.stored.opening import comparable_records
+
+    configs = [record.config for record in comparable_records(records)]
     differing = of_the_run(differences(configs)[0])
     # The column `epsilon` is the privacy spent so far. Beside it, the target keeps its full name, gradient.epsilon.
     taken = ["epsilon"] * any(map(is_private, configs))

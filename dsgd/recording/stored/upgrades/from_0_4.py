@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import warnings
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -16,6 +17,7 @@ from dsgd.recording.identity import SEEDED, Identity, fits_outputs, sampling_of
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import has_config
+from dsgd.storage.run_record import Record
 from dsgd.training.recipe.losses import BinaryCrossEntropy, CrossEntropy, OfTask
 from dsgd.training.run import Run
 from dsgd.training.settings.run_fields import read_task
@@ -26,6 +28,11 @@ if TYPE_CHECKING:
     from torch import nn
 
 TRIAL_SHAPES = ((3, 32, 32), (8,))  # an image, and features or tokens
+LEAST_WRONG_LOSS = 0.31  # log(1 + 1/e), for logits between 0 and 1
+MAY_MIX = (
+    "these runs are of dsgd 0.4 and 0.5, which trained on different losses if the model returns probabilities; in that "
+    "case repeat the sweep with all seeds, which gives all runs one loss"
+)
 
 
 @dataclass(frozen=True)
@@ -109,6 +116,42 @@ LOSS = Rule(
     "loss, also in runs that you add; for the right one, train in a new folder",
 )
 RULES = (SAMPLING, LOSS)
+
+
+def with_trained_losses(records: Sequence[Record]) -> list[Record]:
+    """Spell out the loss of old runs beside new runs of the same model, so that no mean has both losses."""
+    old: dict[int, str] = {}
+    activations: dict[str, str | None] = {}
+    for index, record in enumerate(records):
+        with suppress(KeyError, TypeError, AttributeError):  # a damaged configuration
+            subject, evidence = LOSS.subject(record.config), Evidence(record.path)
+            may_be_custom = "sha256" in record.config["model"] or "plugins" in record.config
+            is_old = LOSS.is_old_in(evidence) if subject and may_be_custom else None
+            if is_old:
+                old[index] = subject
+            elif is_old is not None and not activations.get(subject):
+                activations[subject] = _last_activation(evidence.identity)
+
+    records = [*records]
+    for index, subject in old.items():
+        record, activation = records[index], activations.get(subject, "")
+        if activation:
+            loss = {"name": "cross_entropy" if activation == "softmax" else "binary_cross_entropy", "outputs": "logits"}
+            records[index] = replace(record, config=record.config | {"loss": loss})
+        elif activation is None and (record.newest("train_loss_mean_model") or 0) > LEAST_WRONG_LOSS:
+            warnings.warn(MAY_MIX, stacklevel=1)
+    return records
+
+
+def _last_activation(identity: Identity) -> str | None:
+    """Return the activation that a run's loss undoes. dsgd 0.5 tells it only by the layers of a `Sequential`."""
+    if identity.activation is not None:
+        return identity.activation
+    layers = [text.partition("(")[0] for text in identity.outline.values() if isinstance(text, str)]
+    if layers and layers[-1] in ("Softmax", "Sigmoid", "LogSigmoid"):
+        return layers[-1].lower()
+    has_own_forward = any(name.endswith("forward()") for name in identity.parts.get("model", {}))
+    return None if has_own_forward else ""
 
 
 def unrecorded_parameter_names(evidence: Evidence, run: Run | None) -> list[str]:

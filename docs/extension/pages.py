@@ -12,7 +12,7 @@ from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
-from docs.extension import api, commands, configuration, drawings, gallery, glossary, methods, setting_lists
+from docs.extension import api, commands, configuration, drawings, gallery, glossary, methods, outcomes, setting_lists
 from docs.extension.source import ROOT
 
 COMMAND = "python -m docs.extension"
@@ -28,6 +28,7 @@ MAKERS: dict[str, Callable[..., str]] = {
     "module": api.module,
     "classes": api.classes,
     "commands": commands.commands,
+    "outcomes": outcomes.table,
     "terms": glossary.terms,
     "keys": configuration.keys,
     "topology": configuration.topology,

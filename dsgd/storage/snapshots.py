@@ -103,7 +103,6 @@ def read_leaves(path: Path, verify: bool = True) -> dict[str, Tensor]:
 
 
 def read_metadata(path: Path) -> dict[str, str]:
-    """Read the metadata of a valid safetensors file."""
     from safetensors import safe_open
 
     with safe_open(str(path), "np") as file:
@@ -111,7 +110,6 @@ def read_metadata(path: Path) -> dict[str, str]:
 
 
 def attackers_in(path: Path) -> list[int]:
-    """Return the rows that a file of replicas names as attackers."""
     return [*map(int, re.findall(r"\d{1,9}", read_metadata(path).get(ATTACKERS, "")))]
 
 

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.selections import Selection
 
 MAIN = RESULT_COLUMNS  # its name in 0.2.0
+INTERNAL = {"internal": True}  # fields that the API reference leaves out
 
 
 @dataclass(frozen=True, repr=False)
@@ -58,14 +59,13 @@ class Best:
             `Result.full_length_epsilon`.
         params: The replicas' parameters and changing buffers by name, tensors (n, ...) on the CPU.
         run: The run; None if it is unknown.
-        model_record: That of the result.
     """
 
     step: int
     row: Values
     params: dict[str, Tensor]
     run: Run | None = None
-    model_record: ModelRecord | None = field(default=None, compare=False)
+    model_record: ModelRecord | None = field(default=None, compare=False, metadata=INTERNAL)
 
     def model(self, replica: int | None = None) -> nn.Module:
         """Return the model of this step as a torch module in evaluation mode: a replica, or by default their mean."""
@@ -110,8 +110,6 @@ class Result:
             folder of dsgd 0.4 or earlier.
         twin_params: The twins' parameters (1, ...) on the CPU, named `TWIN/params/NAME`, and their flattened buffers
             `TWIN/statistics`. Empty for a folder of dsgd 0.4 or earlier.
-        model_record: The small frozen tensors, and all else that `model` needs beside `params`; None if it is unknown.
-        read_run: Internal: builds a run from some of the folder's settings.
     """
 
     params: dict[str, Tensor]
@@ -132,8 +130,8 @@ class Result:
     stopped_early: str = ""
     execution: str = ""
     twin_params: dict[str, Tensor] = field(default_factory=dict)
-    model_record: ModelRecord | None = field(default=None, compare=False)
-    read_run: Callable[..., Run] | None = field(default=None, compare=False)
+    model_record: ModelRecord | None = field(default=None, compare=False, metadata=INTERNAL)
+    read_run: Callable[..., Run] | None = field(default=None, compare=False, metadata=INTERNAL)  # see `partial_run`
 
     if not TYPE_CHECKING:
 

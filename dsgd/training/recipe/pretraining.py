@@ -249,7 +249,7 @@ def _state_of_run(
 
 
 def start_module(start: Pretraining, model: Model, data: DataSet, seed: int, dtype: str, *whose: int) -> nn.Module:
-    """Return the initial module of a run of this dtype. Saved weights in float64 do not pass through float32."""
+    # Saved weights in float64 must not pass through float32.
     if type(start) is Saved:
         return start._start(model, data, seed, whose[0] if whose else None, dtype == "float64")
     return start.start(model, data, seed, *whose)

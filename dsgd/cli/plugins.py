@@ -32,7 +32,7 @@ def load_code(model: str | None, data: str | None, loss: str | None, run_dir: Pa
         ConfigError: A value or its file is wrong, or the run in `run_dir` has another model or other data.
     """
     from dsgd.config import content_of
-    from dsgd.config.plugins import load_plugin, named_plugins, uses_part
+    from dsgd.config.plugins import check_plugins, load_plugin, uses_part
 
     given = {"model": model, "data": data, "loss": loss}
     names = {}
@@ -40,7 +40,7 @@ def load_code(model: str | None, data: str | None, loss: str | None, run_dir: Pa
         load_plugin(path, parts)
         names.update({option: part_name(str(path), name) for option, name in parts})
     if names and run_dir and (file := config_file(run_dir)) != run_dir:
-        named_plugins(config := content_of(file))
+        check_plugins(config := content_of(file))
         for option in (option for option, name in names.items() if not uses_part(config, name)):
             raise ConfigError(f"--{option}: got {names[option]}, which {run_dir} does not use; leave it out")
     return names

@@ -17,7 +17,7 @@ from dsgd._imports import lazy as _lazy
 from dsgd.backends import BACKENDS, Backend
 from dsgd.config.checks import check_run
 from dsgd.config.overrides import of_replaced_components, with_overrides
-from dsgd.config.plugins import is_unloaded, named_plugins
+from dsgd.config.plugins import check_plugins, is_unloaded
 from dsgd.config.short_forms import SHORT_KEYS, spelled_out
 from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
 from dsgd.recording.job import BESIDE_RUN as BESIDE_RUN
@@ -94,7 +94,7 @@ def parse(given: Mapping[str, Any]) -> Run:
 def read(given: Mapping[str, Any], stem: str | None = None) -> Config:
     """Create a configuration from plain values. Its default name is `stem`, or that of the task."""
     given = plain_containers(given)
-    named_plugins(given)  # without them the names of their parts would count as unknown
+    check_plugins(given)  # without them the names of their parts would count as unknown
     of_run = {key: value for key, value in given.items() if key not in BESIDE_RUN}
     values = collected(
         {

@@ -11,7 +11,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -89,9 +88,8 @@ def save(
     path = path_of(run_folder, world.step)
     tensors = named_tensors(world)
     state = {"origin": dict(origin), "seconds": seconds, **_described(world)}
-    with suppress(OSError, ValueError):  # a damaged record must not cost the checkpoint
-        if (recorded := recorded_identity(run_folder)) and recorded.numbers:
-            state["numbers"] = recorded.numbers
+    if numbers := recorded_identity(run_folder).numbers:
+        state["numbers"] = numbers
     note = {"format": FORMAT, "versions": {"dsgd": __version__, "torch": torch.__version__}}
     try:
         with naming(path, sum(tensor.nbytes for tensor in tensors.values())), sealing(path, note) as temporary:

@@ -21,7 +21,6 @@ from dsgd.data.changes import files_of
 from dsgd.data.derived.validation import Validated, ValidatedOn
 from dsgd.data.groups import column_digest, column_of
 from dsgd.data.representatives import Order, order_of
-from dsgd.errors import InputError
 from dsgd.introspection.digests import HASHED, read
 from dsgd.introspection.own_code import is_installed
 from dsgd.metrics.perplexity import Perplexity
@@ -68,15 +67,7 @@ class Identity:
         """Return the content of the file; empty if the configuration says all."""
         if not (self.parts or self.numbers or self.sampling):
             return {}
-        return {
-            "parts": self.parts,
-            "numbers": [*self.numbers],
-            "fits_outputs": self.fits_outputs,
-            "outline": self.outline,
-            "sampling": self.sampling,
-            "validation": self.validation,
-            "activation": self.activation,
-        }
+        return {name: value for name, value in vars(self).items() if name != "damage"}
 
 
 def identity_of(run: Run) -> Identity:
@@ -191,25 +182,24 @@ def agree(kept: Numbers, now: Numbers) -> bool:
     )
 
 
-def recorded_identity(path: Path) -> Identity | None:
-    """Return what a run's folder has recorded; None if it has nothing, as those of dsgd 0.2.0.
-
-    Raises:
-        ValueError: The file is damaged.
-    """
+def recorded_identity(path: Path) -> Identity:
+    """Return what a run's folder has recorded, or its `damage`; empty if it has nothing, as those of dsgd 0.2.0."""
+    file = path / IDENTITY
     try:
-        content = json_in(path / IDENTITY)
+        content = json_in(file)
     except FileNotFoundError:
-        return None
+        return Identity()
+    except (OSError, ValueError) as error:
+        return Identity(damage=str(error))
     parts, numbers = content.get("parts"), content.get("numbers")
     named = isinstance(parts, dict) and all(isinstance(one, dict) for one in parts.values())
     texts = named and all(isinstance(text, str) for one in content["parts"].values() for text in one.values())
     if not texts or not isinstance(numbers, list) or not all(isinstance(one, float | None) for one in numbers):
-        raise InputError(f"{path / IDENTITY}: got other content; expected parts and numbers, as dsgd wrote them")
+        return Identity(damage=f"{file}: got other content; expected parts and numbers, as dsgd wrote them")
     outline = content["outline"] if isinstance(content.get("outline"), dict) else {}
     sampling = content.get("sampling", "")
     if sampling not in ("", SEEDED, LEGACY):
-        raise InputError(f"{path / IDENTITY}: got the sampling rule {sampling!r}; expected {SEEDED} or {LEGACY}")
+        return Identity(damage=f"{file}: got the sampling rule {sampling!r}; expected {SEEDED} or {LEGACY}")
     validation = str(content.get("validation", ""))
     fits = content.get("fits_outputs") is True
     return Identity(content["parts"], numbers, fits, outline, sampling, validation, content.get("activation"))

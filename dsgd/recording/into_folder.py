@@ -34,7 +34,6 @@ from dsgd.recording.stored.policy import Purpose, require
 from dsgd.recording.stored.user_code import import_code
 from dsgd.recording.timing import with_network
 from dsgd.recording.tracking import check_trackers
-from dsgd.recording.twin_models import read_twins
 from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.log_check import check_log, has_whole_log
 from dsgd.storage.run_folder import (
@@ -49,7 +48,7 @@ from dsgd.storage.run_folder import (
     read_summary,
     steps_of,
 )
-from dsgd.storage.snapshots import TWINS
+from dsgd.storage.snapshots import TWINS, read_leaves
 from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.engine.loop import Result
 from dsgd.training.provenance.own_modules import temporary_imports
@@ -127,7 +126,7 @@ def result_in(
         return _result(opened, leaves)
     with temporary_imports():  # a constructor may import, too
         opened = rebuild_run(path, import_code(code or {}, plugin_files))
-        outline = check_saved_weights(path, opened, leaves)
+        outline = check_saved_weights(opened, leaves)
         require(replace(opened, saved=leaves, outline=outline), Purpose.OPEN)
     return _result(replace(opened, code=None), leaves)  # pickle cannot carry modules
 
@@ -155,7 +154,7 @@ def _result(opened: OpenRun, leaves: Mapping[str, Tensor] | None = None) -> Resu
     facts["model_record"] = opened.evidence.model_record
     facts["read_run"] = partial(partial_run, path.resolve())
     if (path / TWINS).is_file():
-        facts["twin_params"] = read_twins(path)
+        facts["twin_params"] = read_leaves(path / TWINS)
     try:
         facts["traffic"] = kept_ledger(path)
     except (ValueError, OSError) as error:  # only the clock needs it

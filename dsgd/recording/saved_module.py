@@ -47,9 +47,9 @@ def initial_module(path: Path, known: OpenRun, saved: Collection[str], record: M
     return first if layout_of(trained(first)) == layout_of(trained(second)) else None
 
 
-def check_saved_weights(path: Path, known: OpenRun, leaves: Mapping[str, Tensor]) -> Outline:
+def check_saved_weights(known: OpenRun, leaves: Mapping[str, Tensor]) -> Outline:
     """Raise ConfigError unless the user's model has the saved names and shapes. Return its outline."""
-    record = known.evidence.model_record
+    path, record = known.evidence.path, known.evidence.model_record
     module = None if "model" in known.missing else initial_module(path, known, leaves.keys(), record)
     if module is None:
         return {}

@@ -9,7 +9,6 @@ from __future__ import annotations
 import shutil
 import warnings
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,7 +24,7 @@ from dsgd.recording.stored.opening import OpenRun
 from dsgd.recording.stored.policy import FOUND_BY_KEY
 from dsgd.storage.files import is_unwritten
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import SUMMARY, read_events
+from dsgd.storage.run_folder import SUMMARY
 from dsgd.training.provenance.fingerprint import digest_of
 from dsgd.training.provenance.own_parts import mutable_parts
 
@@ -44,9 +43,7 @@ class Member:
 
 def stack_of(path: Path) -> str:
     """Return the name of the stack in which the run of a folder was started; for a run that was alone, its own."""
-    with suppress(OSError, ValueError, KeyError, StopIteration):
-        return str(next(event["stack"] for event in read_events(path) if event["event"] == STACKED))
-    return path.name
+    return str(Evidence(path).first_event(STACKED).get("stack", path.name))
 
 
 class RecordedStack:

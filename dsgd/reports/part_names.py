@@ -12,7 +12,7 @@ from dsgd.reports.settings import as_typed
 from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.later_settings import OF_MESSAGES as OF_MESSAGES
 
-NETWORK, LINKS, COMPRESSOR = "network", "links", "algorithm.compressor"
+NETWORK, COMPRESSOR = "network", "algorithm.compressor"
 LONGEST = 24  # characters of a value; a longer one, such as a matrix, is named by its number among the others
 AGGREGATION = "aggregation"
 TOGETHER = "parts"  # the parameter of links that act together

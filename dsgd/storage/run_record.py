@@ -28,7 +28,7 @@ from dsgd.storage.run_index import TUNING, refuse_reserved
 from dsgd.storage.run_state import state_of, status_word
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
 
 @dataclass(frozen=True)
@@ -116,7 +116,7 @@ def read_record(path: Path) -> Record:
         check_log(path, summary, rows)
     except InputError as error:
         summary = {"status": "damaged", "error": str(error)}
-    events, environment = (_or_nothing(read, path) for read in (read_events, read_environment))
+    events, environment = (read_if_intact(read, path) for read in (read_events, read_environment))
     return Record(path, config, rows, events or [], environment or {}, summary, is_running(path))
 
 
@@ -139,7 +139,7 @@ def is_running(path: Path) -> bool:
     return is_locked(path)
 
 
-def _or_nothing(read: Any, path: Path) -> Any:
+def read_if_intact(read: Callable[[Path], Any], path: Path) -> Any:
     """Return the content of a file in the folder, None if it is missing or damaged."""
     with suppress(OSError, ValueError):
         return read(path)

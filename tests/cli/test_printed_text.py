@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import dsgd
-from dsgd.config.plugins import named_plugins
+from dsgd.config.plugins import check_plugins
 
 
 def unfinished(kind, command):
@@ -55,7 +55,7 @@ def test_a_command_that_runs_a_file_says_to_read_it_first(dsgd_command, kind, co
 
 def test_a_missing_plugin_is_one_word_and_to_be_read_first():
     with pytest.raises(ValueError, match="read it first") as refusal:
-        named_plugins({"plugins": ["my parts (1).py"]})
+        check_plugins({"plugins": ["my parts (1).py"]})
     assert shlex.split(str(refusal.value).partition(" add ")[2]) == ["--plugin", "my parts (1).py"]
 
 

@@ -286,7 +286,7 @@ def test_a_released_folder_of_plain_files_is_probed_by_the_legacy_rule(tmp_path,
 
 
 def rules_in(folder):
-    return sorted(one.sampling for one in map(recorded_identity, folder.glob("runs/*")) if one)
+    return sorted(recorded_identity(file.parent).sampling for file in folder.glob("runs/*/identity.json"))
 
 
 def test_a_sweep_never_mixes_the_rules(tmp_path, monkeypatch):

@@ -33,7 +33,8 @@ def in_original_directory(folder: Path, code: Code, overrides: Sequence[str]) ->
     runs = [*read_store(folder).runs, *read_store(folder / TUNING).runs]
     # Jobs may have filled the folder from several directories.
     unfinished = [run for run in runs if run.state in ("waiting", "failed", "damaged")]
-    digests = {str(Evidence(folder).start.get("directory", "")), *(run.request.directory for run in unfinished or runs)}
+    digests = {run.request.directory for run in unfinished or runs}
+    digests.add(str(Evidence(folder).first_event("started").get("directory", "")))
     directory = find_directory(digests, [folder, *(Path(value) for _, value in code), Path()])
     # A new network's files are named relative to the present directory.
     has_network = any(word.startswith("network") for word in overrides)

@@ -357,8 +357,10 @@ def _any_data(opened: OpenRun) -> Differences:
     evidence, run = opened.evidence, opened.run
     if evidence.checkpoint:
         recorded: str | None = evidence.checkpoint.origin["data"]
+    elif opened.source == "program" and evidence.has_results:
+        return
     else:
-        recorded = None if opened.source == "program" and evidence.has_results else evidence.start.get("data")
+        recorded = evidence.first_event("started").get("data")
     if recorded and recorded != data_digest(run):
         inputs = " or ".join([_name_examples(run), *map(str, run.files())])
         yield Difference(Kind.ANY_DATA, inputs, "have changed", advice=evidence.doubt_of_data(run))

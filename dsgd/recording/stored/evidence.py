@@ -23,7 +23,7 @@ from dsgd.storage.files import json_in
 from dsgd.storage.model_record import ModelRecord, read_model_record
 from dsgd.storage.run_folder import Row, has_config, read_config, read_environment, read_events, read_summary, unit_of
 from dsgd.storage.run_index import Request
-from dsgd.storage.run_record import Record
+from dsgd.storage.run_record import Record, read_if_intact
 from dsgd.storage.run_state import RESULTS, state_of
 from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.clock.stopwatch import Timeline
@@ -51,38 +51,28 @@ class Evidence:
 
     @cached_property
     def summary(self) -> dict[str, Any]:
-        with suppress(OSError, ValueError):  # the run's state reports the damage
-            return read_summary(self.path)
-        return {}
+        return read_if_intact(read_summary, self.path) or {}  # the run's state reports the damage
 
     @cached_property
     def events(self) -> list[Row]:
-        with suppress(OSError, ValueError):
-            return read_events(self.path)
-        return []
+        return read_if_intact(read_events, self.path) or []
 
     @cached_property
     def environment(self) -> dict[str, Any]:
-        with suppress(OSError, ValueError):
-            return read_environment(self.path)
-        return {}
+        return read_if_intact(read_environment, self.path) or {}
 
     @cached_property
     def identity(self) -> Identity:
         """Return the record of the user's code, data and files."""
-        try:
-            return recorded_identity(self.path) or Identity()
-        except (OSError, ValueError) as error:
-            return Identity(damage=str(error))
+        return recorded_identity(self.path)
 
     @cached_property
     def model_record(self) -> ModelRecord | None:
         return read_model_record(self.path)
 
-    @property
-    def start(self) -> Row:
-        """Return the event that began the run, with the digests of its data and its working directory."""
-        return next((event for event in self.events if event.get("event") == "started"), {})
+    def first_event(self, name: str) -> Row:
+        """Return the details of an event. "started" has the digests of the run's data and its working directory."""
+        return next((event for event in self.events if event.get("event") == name), {})
 
     @property
     def release(self) -> str:

@@ -146,7 +146,7 @@ def _latest(requests: Sequence[Request]) -> Iterable[Entry]:
     return {entry.name: entry for request in requests for entry in request.entries if entry.name}.values()
 
 
-def _is_same(entry: Entry, run: Run, name: str, digest: str, code_digest: str | None = None) -> bool:
+def _is_same(entry: Entry, run: Run, name: str, digest: str, code_digest: str) -> bool:
     if entry.digest:
         return entry.digest == digest or entry.code_digest == code_digest
     # The short names of dsgd 0.3 do not cover the network.

@@ -12,6 +12,7 @@ from dsgd.errors import InputError, UserError
 from dsgd.gossip.aggregation import is_robust
 from dsgd.training.recipe.learning_rates import LearningRateTraits
 from dsgd.training.run import Run
+from dsgd.training.settings.choices import settings_with
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_subclasses import later_setting
 from dsgd.training.spec import staleness_limit
@@ -20,29 +21,16 @@ if TYPE_CHECKING:
     from dsgd.ensemble.ledger import Ledger
     from dsgd.metrics import Values
 
-# These settings decide the mixing matrices, or that there are none.
-SETTINGS = (
-    "topology",
-    "algorithm",
-    "local_steps",
-    "gossip",
-    "links",
-    "all_reduce",
-    "seed",
-    "gradient",
-    "aggregation",
-    "attack",
-    "not_finite",
-)
 WITHOUT_RATE = ("once", "partial", "repeated", "until")  # gossips that do not read the learning rate
 
 
 def mixing_run_in(read_run: Callable[..., Run]) -> Run | None:
     """Return a run that mixes as a folder's did, with the default model and data; None if that needs user code."""
+    names = settings_with(Run, "mixing")
     try:
-        run = read_run(SETTINGS)
+        run = read_run(names)
         if name_of(run.gossip) not in WITHOUT_RATE:
-            run = read_run([*SETTINGS, "learning_rate"])
+            run = read_run([*names, "learning_rate"])
     except (UserError, OSError):
         return None
     if declared(LearningRateTraits, run.learning_rate).in_epochs:  # it would count the default data's epochs

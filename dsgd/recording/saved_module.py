@@ -14,15 +14,13 @@ from dsgd.ensemble.modules.outline import Outline, outline_of
 from dsgd.ensemble.modules.tensors import layout_of, saved_names, trained
 from dsgd.errors import ConfigError
 from dsgd.models.model import is_users
+from dsgd.recording.stored.opening import OpenRun, build_without_data
 from dsgd.storage.model_record import ModelRecord
-from dsgd.storage.run_folder import read_summary
 from dsgd.training.engine.finished_module import Finished
 from dsgd.training.recipe.pretraining import Scratch
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
-
-    from dsgd.recording.stored.opening import OpenRun
 
 
 def initial_module(path: Path, known: OpenRun, saved: Collection[str], record: ModelRecord | None) -> nn.Module | None:
@@ -36,15 +34,7 @@ def initial_module(path: Path, known: OpenRun, saved: Collection[str], record: M
         blank = Examples(np.zeros((2, *shape), np.float32), np.zeros(2, np.int64))
         return start.start(run.model, DataSet(blank, blank, outputs, ""), run.seed)
 
-    summary = read_summary(path)
-    if "input_shape" in summary:
-        return build(summary["input_shape"], summary["outputs"])
-    # dsgd 0.4 recorded no sizes, so only a module that ignores them can be built.
-    try:
-        first, second = build([1], 2), build([2], 3)
-    except (ValueError, RuntimeError, IndexError):
-        return None
-    return first if layout_of(trained(first)) == layout_of(trained(second)) else None
+    return build_without_data(path, build)
 
 
 def check_saved_weights(known: OpenRun, leaves: Mapping[str, Tensor]) -> Outline:

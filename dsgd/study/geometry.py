@@ -13,7 +13,7 @@ from dsgd.ensemble.heap import keeping_freed_memory
 from dsgd.errors import ConfigError, InputError, KnobError, bad_value
 from dsgd.metrics import Landscape, Snapshot, SpectralDensity
 from dsgd.recording.into_folder import result_in
-from dsgd.recording.twin_models import read_twins
+from dsgd.recording.stored.opening import read_twins
 from dsgd.reports.landscapes import constant_models, draw_landscapes
 from dsgd.reports.models import MOST_MODELS, MeasuredRun, model_names
 from dsgd.reports.paper import ENDINGS, check_ending

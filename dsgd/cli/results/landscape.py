@@ -19,7 +19,7 @@ from dsgd.cli.results.report import told_as
 from dsgd.config import ConfigError
 from dsgd.errors import InputError, KnobError
 from dsgd.metrics import Landscape, Snapshot, SpectralDensity
-from dsgd.recording.twin_models import read_twins
+from dsgd.recording.stored.opening import read_twins
 from dsgd.reports import spectra
 from dsgd.reports.landscapes import AVERAGE_CURVATURE, caption_of, draw_landscapes
 from dsgd.reports.models import CENTRALIZED, FAIR_TWIN, SCALE_NOTES, SETTINGS, MeasuredRun, as_figure, model_names

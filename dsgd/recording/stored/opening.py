@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.algorithms import Consensus, Streaming
 from dsgd.backends import BACKENDS
@@ -24,6 +24,7 @@ from dsgd.ensemble.ledger import Ledger
 from dsgd.ensemble.modules.outline import Outline
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, UserError
+from dsgd.recording.checkpoints import Checkpoint
 from dsgd.recording.display.console import say
 from dsgd.recording.job import BESIDE_RUN, Config
 from dsgd.recording.stored.evidence import Evidence
@@ -38,9 +39,10 @@ from dsgd.recording.stored.user_code import (
 )
 from dsgd.storage.input_hashes import check_inputs, input_copies
 from dsgd.storage.inputs import given_names, placed, renamed
-from dsgd.storage.run_folder import CONFIG, PARAMETER_NAMES, check_format, read_config, steps_of
+from dsgd.storage.run_folder import CONFIG, PARAMETER_NAMES, check_format, read_config, read_summary, steps_of
 from dsgd.storage.run_index import Entry
 from dsgd.storage.run_record import Record
+from dsgd.storage.snapshots import TWINS, read_leaves
 from dsgd.training.clock.event_clock import FRESH, NEWEST, PAIRS
 from dsgd.training.engine.result import Result
 from dsgd.training.provenance.own_parts import described
@@ -48,6 +50,9 @@ from dsgd.training.provenance.stored_configs import completed, completed_part
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
 from dsgd.training.task import Task, with_rule
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
 
 OF_GRAPH = ("topology", "local_steps", "links", "seed")
 
@@ -125,6 +130,13 @@ def rebuild_run(path: Path, code: UserCode | None = None, warns: bool = True) ->
     if lost := _lost_tables(run):
         missing["task"] = f"{LOST_FILE} {lost[0]}, on which {path} was trained"
     return OpenRun(evidence, run, "load", missing, code)
+
+
+def at_checkpoint(opened: OpenRun, checkpoint: Checkpoint | None) -> OpenRun:
+    """Add the upgraded checkpoint that a run continues from to its evidence, which is read anew."""
+    if checkpoint and checkpoint.world.step == opened.run.steps:  # dsgd 0.3 did not mark it
+        checkpoint = replace(checkpoint, world=replace(checkpoint.world, last=True))
+    return replace(opened, evidence=Evidence(opened.evidence.path, checkpoint))
 
 
 def partial_run(path: Path, names: Collection[str], **given: Any) -> Run:
@@ -263,6 +275,21 @@ def parameter_names(opened: OpenRun) -> list[str]:
     if isinstance(names := opened.evidence.summary.get(PARAMETER_NAMES), list):
         return [str(name) for name in names]
     return from_0_4.unrecorded_parameter_names(opened.evidence, opened.whole_run)
+
+
+def read_twins(path: Path) -> dict[str, Tensor]:
+    """Return the tensors of a finished run's twins; none if its folder has kept none."""
+    if (path / TWINS).is_file():
+        return read_leaves(path / TWINS)
+    return from_0_4.twins_in_final_state(path)
+
+
+def build_without_data(path: Path, build: Callable[[list[int], int], nn.Module]) -> nn.Module | None:
+    """Build a folder's module from its input shape and its number of outputs; return None if only the data tell."""
+    summary = read_summary(path)
+    if "input_shape" in summary:
+        return build(summary["input_shape"], summary["outputs"])
+    return from_0_4.build_without_sizes(build)
 
 
 def result_of(opened: OpenRun, **facts: Any) -> Result:

@@ -7,16 +7,21 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.data.representatives import SHUFFLED, order_of
+from dsgd.ensemble.modules.tensors import layout_of, trained
 from dsgd.models import MODELS, Model
 from dsgd.models.model import is_users
-from dsgd.recording.checkpoints import STATE, generations
+from dsgd.recording.checkpoints import STATE, generations, open_state, path_of
 from dsgd.recording.identity import SEEDED, Identity, fits_outputs, sampling_of
 from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.twin_models import twins_in
 from dsgd.storage.files import json_in
-from dsgd.storage.run_folder import has_config
+from dsgd.storage.integrity import damage_of
+from dsgd.storage.mirror import mirror_of
+from dsgd.storage.run_folder import has_config, has_summary, read_summary
 from dsgd.storage.run_record import Record
 from dsgd.training.recipe.losses import BinaryCrossEntropy, CrossEntropy, OfTask
 from dsgd.training.run import Run
@@ -25,7 +30,7 @@ from dsgd.training.task import has_legacy_rule, module_for, with_rule
 from dsgd.training.validation.module_check import undone_activation
 
 if TYPE_CHECKING:
-    from torch import nn
+    from torch import Tensor, nn
 
 TRIAL_SHAPES = ((3, 32, 32), (8,))  # an image, and features or tokens
 LEAST_WRONG_LOSS = 0.31  # log(1 + 1/e), for logits between 0 and 1
@@ -152,6 +157,25 @@ def _last_activation(identity: Identity) -> str | None:
         return layers[-1].lower()
     has_own_forward = any(name.endswith("forward()") for name in identity.parts.get("model", {}))
     return None if has_own_forward else ""
+
+
+def twins_in_final_state(path: Path) -> dict[str, Tensor]:
+    """Return the twins of a folder that has them only in its final training state, if that was small enough to stay."""
+    if not has_summary(path):  # the last evaluation was interrupted
+        return {}
+    checkpoint = path_of(path, read_summary(path).get("steps", 0))
+    if not checkpoint.is_dir() or damage_of(path, checkpoint):
+        return {}
+    return twins_in(open_state(checkpoint, mirror_of(path)))
+
+
+def build_without_sizes(build: Callable[[list[int], int], nn.Module]) -> nn.Module | None:
+    """Build a module that ignores the sizes of its data, which dsgd 0.4 did not record; return None for any other."""
+    try:
+        first, second = build([1], 2), build([2], 3)
+    except (ValueError, RuntimeError, IndexError):
+        return None
+    return first if layout_of(trained(first)) == layout_of(trained(second)) else None
 
 
 def unrecorded_parameter_names(evidence: Evidence, run: Run | None) -> list[str]:

@@ -25,13 +25,12 @@ from dsgd.recording.stored.policy import SAME_EXAMPLES, Purpose, require
 from dsgd.storage.files import disk_error, is_unwritten
 from dsgd.storage.locks import Busy
 from dsgd.storage.mirror import mirrored, storage_option
-from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.study.analysis.keys import Key
 from dsgd.study.equivalence.found import in_text
 from dsgd.study.equivalence.measure import conduct, estimate
 from dsgd.study.equivalence.plan import plans_of
+from dsgd.study.equivalence.upgrade import default_folder
 from dsgd.study.sweeps import StudyError
-from dsgd.training.provenance.fingerprint import key
 from dsgd.training.provenance.plugins import named
 from dsgd.training.validation.data_line import data_lines
 
@@ -101,7 +100,7 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
     swept, config = next(iter(configs.items()))
     # A sweep's folder is named by its first run, so that it stays the same if values are appended.
     name = "-".join([config.name, *(re.sub(r"\W", "_", one) for one, _ in swept.settings)])
-    folder = asked.out or _default_folder(name, config)
+    folder = asked.out or default_folder(name, config.run)
     command, backend = asked.command(folder), config.backend
     try:
         names = ("seeds", "rate", "points", "examples", "orders", "borrow_preconditioner", "baseline")
@@ -148,15 +147,6 @@ def answer(asked: Asked, dry_run: bool, as_json: bool) -> None:
 def _with_option(problem: str) -> str:
     """Spell the argument that a message begins with as its option."""
     return OPTIONS.sub(lambda match: f"--{match[0].replace('_', '-')}", problem)
-
-
-def _default_folder(name: str, config: Config) -> Path:
-    """Return a folder whose name does not depend on comments, unless an earlier release has named one with them."""
-    for comments in (True, False):
-        folder = RUNS / valid_name(f"equivalence-{name[:70]}-{key(config.run, comments=comments)[:8]}")
-        if folder.exists():
-            break
-    return folder
 
 
 def _configs(asked: Asked) -> dict[Key, Config]:

@@ -45,6 +45,7 @@ from dsgd.study.run_store import SWEEP as MARK
 from dsgd.study.sweeps import RUNS_A_WORKER, StudyError
 from dsgd.study.sweeps.placement import Placed, place
 from dsgd.study.sweeps.trainer import KeptRuns, default_workers
+from dsgd.study.sweeps.upgrade import index_old_runs
 from dsgd.training.engine.workload import workloads
 from dsgd.training.provenance.plugins import named
 from dsgd.training.validation.data_line import data_lines
@@ -189,8 +190,7 @@ def conduct(asked: Asked, as_json: bool) -> None:
     with ending_sweep(folder, asked.command()), mirrored(folder, asked.storage, "sweep"):
         began, placed = time.perf_counter(), place_points(asked, points, folder)
         (folder / INDEX).mkdir(parents=True, exist_ok=True)  # first, so that other jobs know the folder for a sweep's
-        for request in (request for request in placed.earlier if not request.order):
-            request.write(folder)  # the file below was the only list of an earlier release's runs
+        index_old_runs(folder, placed.earlier)  # before the file below is replaced
         write_atomically(folder / MARK, run_folder.to_json({"command": asked.command(), "finished": False}) + "\n")
         keys = {row["label"]: Key(**row["values"]) for row in skipped}
         trained, error = train_placed(

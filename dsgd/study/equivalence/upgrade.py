@@ -11,15 +11,27 @@ from typing import Any
 
 from dsgd.errors import KnobError
 from dsgd.storage.launch import current_launch
+from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.study.analysis.keys import Key
 from dsgd.study.equivalence import comparison
 from dsgd.study.equivalence.findings import FAIR_TWIN, MOST, SOME, Arm, History, change_of, value_of
 from dsgd.study.equivalence.plan import Plan
 from dsgd.study.run_store import read_requests
+from dsgd.training.provenance import fingerprint
+from dsgd.training.run import Run
 
 # Programs select the rows of a report by these labels.
 VERDICTS = {"generalisation": "D-SGD's generalisation", "flatness": "D-SGD's minimum"}
 LABELS = VERDICTS | {"conclusion": "SAM explains D-SGD", FAIR_TWIN: "centralized"}
+
+
+def default_folder(name: str, run: Run) -> Path:
+    """Return a folder whose name does not depend on comments, unless an earlier release has named one with them."""
+    for comments in (True, False):
+        folder = RUNS / valid_name(f"equivalence-{name[:70]}-{fingerprint.key(run, comments=comments)[:8]}")
+        if folder.exists():
+            break
+    return folder
 
 
 def candidate_plans(plans: Mapping[Key, Plan], folder: Path) -> list[Mapping[Key, Plan]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import shutil
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dsgd.recording.stored.policy import distinct_folders, is_reusable
@@ -14,17 +14,16 @@ from dsgd.recording.trackers import IDS
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import jsonable, read_history, read_summary, to_json, write_summary
 from dsgd.storage.run_record import read_record
+from dsgd.study.sweeps.upgrade import naming_parameters
 from dsgd.targets import SECONDS
 from dsgd.training.provenance.own_parts import described, own_parts
 from dsgd.training.settings.named_network import network_files
-from topologies.networks import Custom
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from dsgd.training.run import Run
 
-FIELDS_OF_0_3 = 12
 NAME, OF_TRAINING = 20, 12  # characters of a folder's name, and those that runs on all networks share
 
 
@@ -32,11 +31,7 @@ def folder_name(run: Run, key: str) -> str:
     """Return the name of a run's folder. Its `key` knows nothing of a network that only gives it seconds."""
     if run.network is None:
         return key[:NAME]
-    network = jsonable(described(run)["network"])
-    if isinstance(run.network, Custom):  # parameters since dsgd 0.3 count only if set, so its folders keep their names
-        unset = [f.name for f in fields(Custom)[FIELDS_OF_0_3:] if getattr(run.network, f.name) == f.default]
-        network = {name: value for name, value in network.items() if name not in unset}
-    digest = hashlib.sha256(to_json(network).encode()).hexdigest()
+    digest = hashlib.sha256(to_json(naming_parameters(run)).encode()).hexdigest()
     return (key[:OF_TRAINING] + digest)[:NAME]
 
 

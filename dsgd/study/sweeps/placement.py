@@ -30,14 +30,13 @@ from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import LENGTHS, replacements, settings_text
 from dsgd.study.sweeps.catalog import related_requests
 from dsgd.study.sweeps.network_copies import folder_name
+from dsgd.study.sweeps.upgrade import is_unindexed_run
 from dsgd.training import modifiers
 from dsgd.training.constraints.baseline import uses_baseline
 from dsgd.training.provenance import fingerprint, plugins
 from dsgd.training.provenance.own_parts import described, mutable_parts, own_parts
-from dsgd.training.provenance.stored_configs import completed_part
 from dsgd.training.run import Run
 from dsgd.training.settings.twins import gradient_of
-from topologies import NETWORKS
 
 SHORT = 8  # characters of the digest in a folder's name that begins with the run's settings
 # The files that a longer run makes anew
@@ -149,10 +148,7 @@ def _latest(requests: Sequence[Request]) -> Iterable[Entry]:
 def _is_same(entry: Entry, run: Run, name: str, digest: str, code_digest: str) -> bool:
     if entry.digest:
         return entry.digest == digest or entry.code_digest == code_digest
-    # The short names of dsgd 0.3 do not cover the network.
-    if entry.name.endswith(f"-{name[:SHORT]}"):
-        return bool(completed_part(entry.config.get("network"), NETWORKS) == jsonable(described(run)["network"]))
-    return entry.name == name
+    return is_unindexed_run(entry, run, name)
 
 
 def plain_settings(key: object) -> dict[str, Any]:

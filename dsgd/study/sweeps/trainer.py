@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from inspect import signature
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +46,7 @@ from dsgd.study.sweeps.catalog import add_to_catalog
 from dsgd.study.sweeps.network_copies import Sources, copy_run, retime
 from dsgd.study.sweeps.placement import Placed, start_from_shorter
 from dsgd.study.sweeps.time_left import Remaining
+from dsgd.study.sweeps.upgrade import index_old_runs, takes_checkpoints
 from dsgd.training.engine.evaluation.initial_stability import UNSTABLE
 from dsgd.training.engine.loop import BY_CALLBACK, NOT_KEPT, Observer, ObserverTraits
 from dsgd.training.engine.observers import as_observers, stop_hooks, warn_of_hookless
@@ -144,7 +144,7 @@ class KeptRuns:
                 say(
                     f"a callback has stopped {len(stopped)} of the runs earlier; for another callback, use a new folder"
                 )
-            say(*(start_from_shorter(placed, trained) if _saves(self.backend) else ()))
+            say(*(start_from_shorter(placed, trained) if takes_checkpoints(self.backend) else ()))
             warn_of_reuse(self.folder, {copied.get(label, folders[label]): run for label, run in runs.items()})
             if mirror := mirror_of(self.folder):
                 mirror.upload(self.folder)
@@ -204,8 +204,7 @@ class KeptRuns:
                 refuse_busy(path)
             # The first check keeps a refused request out of the index. The second sees a job that has started with it.
             refuse_overlap()
-            for one in (one for one in placed.earlier if not one.order):
-                one.write(self.folder)
+            index_old_runs(self.folder, placed.earlier)
             self.record(replace(placed, request=request))
             current_launch().recorded = True
             refuse_overlap()
@@ -221,7 +220,7 @@ class KeptRuns:
         self, placed: Placed, labels: Sequence[str], missing: Mapping[str, Sequence[Observer]]
     ) -> dict[str, str]:
         """Train the `missing` runs among these, each with its callbacks; return the errors by label."""
-        traits, saves = declared(BackendTraits, self.backend), _saves(self.backend)
+        traits, saves = declared(BackendTraits, self.backend), takes_checkpoints(self.backend)
         left, done = Remaining({label: placed.runs[label] for label in missing}), len(labels) - len(missing)
         errors, latest, warned = dict[str, str](), dict[str, str](), set[object]()
 
@@ -333,7 +332,8 @@ class KeptRuns:
 
     def _packs(self, placed: Placed, labels: Sequence[str], missing: Sequence[str]) -> list[list[str]]:
         """Group the runs that are trained together. A stack with checkpoints stays as it was, with its ended runs."""
-        saved = [label for label in missing if generations(placed.folders[label])] if _saves(self.backend) else []
+        saves = takes_checkpoints(self.backend)
+        saved = [label for label in missing if saves and generations(placed.folders[label])]
         stacks = {label: stack_of(placed.folders[label]) for label in labels} if saved else {}
         begun, wanted, kinds = {stacks[label] for label in saved}, {*missing}, defaultdict(list)
         for label in labels:
@@ -362,20 +362,6 @@ def _has_failed(stack: RecordedStack) -> bool:
 def _is_command() -> bool:
     """Return True if this process runs the `dsgd` command."""
     return "dsgd.cli.entry" in sys.modules
-
-
-def _saves(backend: Backend) -> bool:
-    """Return True if a backend takes checkpoints. One that was written for the sweeps of dsgd 0.3 need not."""
-    traits = declared(BackendTraits, backend)
-    if traits.spreads:
-        return traits.train_groups is not None
-    try:
-        signature(backend.train).bind("run", "observers", "world", "keeper")
-        if traits.train_pack:
-            signature(traits.train_pack).bind("runs", "observers", "worlds", "keepers")
-    except TypeError:
-        return False
-    return True
 
 
 def default_workers(backend: Backend) -> int:

@@ -35,7 +35,7 @@ from dsgd.recording.stored.user_code import import_code
 from dsgd.recording.timing import with_network
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.input_hashes import check_inputs
-from dsgd.storage.log_check import check_log, has_whole_log
+from dsgd.storage.log_check import check_log, is_complete
 from dsgd.storage.run_folder import (
     check_format,
     has_config,
@@ -71,7 +71,7 @@ def train_into(
         opened = open_run(path, in_unit_of(path, run))
         run = opened.run
         require(opened, Purpose.REPEAT)
-        if _finished(path) and has_whole_log(path) and steps_of(path) == run.steps:
+        if has_summary(path) and is_complete(path, read_summary(path)) and steps_of(path) == run.steps:
             require(opened, Purpose.SHOW)
             warn_of_missing(restore_files(path, lambda: run))
             return with_network(_result(opened), path, run)
@@ -84,10 +84,6 @@ def train_into(
     if error is not None:
         raise error
     return _result(OpenRun(Evidence(path), run))
-
-
-def _finished(path: Path) -> bool:
-    return has_summary(path) and is_finished(path, read_summary(path))
 
 
 def load(folder: str | Path, run: Run | None = None) -> Result:
@@ -136,7 +132,7 @@ def _check_finished(path: Path) -> None:
         hint = f" (did you mean dsgd.load_runs({str(path)!r})?)" * (path / "runs").is_dir()
         raise ConfigError(f"{path}: got no run{hint}; expected the folder of a finished run")
     check_format(path)
-    if not _finished(path):
+    if not (has_summary(path) and is_finished(path, read_summary(path))):
         raise ConfigError(f"{path}: got a run that is not finished; expected a finished run: continue it first")
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.errors import InputError
-from dsgd.storage.run_folder import METRICS, Row, _step, read_history, read_summary
+from dsgd.storage.run_folder import METRICS, Row, _step, is_finished, read_history
 from dsgd.storage.run_state import RESULTS, state_of
 
 
@@ -20,10 +20,10 @@ def check_log(path: Path, summary: Mapping[str, Any], rows: Sequence[Row]) -> No
         raise InputError(f"{path / METRICS}: got {got}; expected step {last['step']}, as in summary.json")
 
 
-def has_whole_log(path: Path) -> bool:
-    """Return False if the log of a run that has ended is damaged, or has lost its end."""
+def is_complete(path: Path, summary: Mapping[str, Any]) -> bool:
+    """Return True if a resume has nothing to train: the run is finished, and its log is whole."""
     try:
-        check_log(path, read_summary(path), read_history(path))
+        check_log(path, summary, read_history(path))
     except (OSError, ValueError):
         return False
-    return True
+    return is_finished(path, summary)

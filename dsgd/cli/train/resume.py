@@ -19,8 +19,8 @@ from dsgd.recording.stored.opening import OpenRun, open_config
 from dsgd.recording.stored.policy import require_files
 from dsgd.storage.integrity import finished_runs
 from dsgd.storage.later_settings import LENGTHS, OF_SINGLE_RUNS
-from dsgd.storage.log_check import has_whole_log
-from dsgd.storage.run_folder import CONFIG, check_format, has_config, is_finished, read_summary, steps_of
+from dsgd.storage.log_check import is_complete
+from dsgd.storage.run_folder import CONFIG, check_format, has_config, read_summary, steps_of
 from dsgd.study.run_store import sweep_of
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ def finished(path: Path) -> dict[str, Any] | None:
     except (OSError, ValueError) as error:
         # The run may be finished: training it again would replace its result.
         raise ConfigError(f"{error}; repair the file, or delete it to continue from the newest checkpoint") from None
-    return summary if is_finished(path, summary) and has_whole_log(path) else None
+    return summary if is_complete(path, summary) else None
 
 
 def refuse_other_settings(overrides: Sequence[str], changeable: Sequence[str] = CHANGEABLE) -> None:

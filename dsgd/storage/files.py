@@ -248,3 +248,10 @@ def json_in(path: Path) -> dict[str, Any]:
     if not isinstance(found, dict):
         raise InputError(f"{path}, line 1, is not a JSON object")
     return found
+
+
+def read_if_intact(read: Callable[[Path], Any], path: Path) -> Any:
+    """Return `read(path)`; None if the file that it reads is missing or damaged."""
+    with contextlib.suppress(OSError, ValueError):
+        return read(path)
+    return None

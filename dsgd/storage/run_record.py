@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.state import numbered
 from dsgd.errors import InputError
 from dsgd.quantities import BESIDE_METRICS, number_in
+from dsgd.storage.files import read_if_intact
 from dsgd.storage.locks import Busy, is_locked
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import (
@@ -28,7 +28,7 @@ from dsgd.storage.run_index import TUNING, refuse_reserved
 from dsgd.storage.run_state import state_of, status_word
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
 
 @dataclass(frozen=True)
@@ -137,13 +137,6 @@ def is_running(path: Path) -> bool:
     except Busy:
         return True
     return is_locked(path)
-
-
-def read_if_intact(read: Callable[[Path], Any], path: Path) -> Any:
-    """Return the content of a file in the folder, None if it is missing or damaged."""
-    with suppress(OSError, ValueError):
-        return read(path)
-    return None
 
 
 def flat(values: Mapping[str, Any], above: str = "") -> dict[str, Any]:

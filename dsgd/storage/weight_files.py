@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.introspection.digests import HASHED
-from dsgd.storage.files import json_in
+from dsgd.storage.files import json_in, read_if_intact
 from dsgd.storage.inputs import OF_A_RUN, is_run, placed
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.model_record import ModelRecord, read_model_record
@@ -120,9 +120,7 @@ def summary_beside(file: Path) -> dict[str, Any]:
     folder = file.resolve().parent
     if folder.name == FOLDER:
         folder = folder.parent
-    with suppress(OSError, ValueError):
-        return json_in(folder / "summary.json")
-    return {}
+    return read_if_intact(json_in, folder / "summary.json") or {}
 
 
 def may_count_absent_nodes(file: WeightFile) -> bool:

@@ -19,11 +19,11 @@ from dsgd.recording.checkpoints import STATE, Checkpoint, generations
 from dsgd.recording.identity import Identity, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.stored.upgrades import from_0_2, networks
-from dsgd.storage.files import json_in
+from dsgd.storage.files import json_in, read_if_intact
 from dsgd.storage.model_record import ModelRecord, read_model_record
 from dsgd.storage.run_folder import Row, has_config, read_config, read_environment, read_events, read_summary, unit_of
 from dsgd.storage.run_index import Request
-from dsgd.storage.run_record import Record, read_if_intact
+from dsgd.storage.run_record import Record
 from dsgd.storage.run_state import RESULTS, state_of
 from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.clock.stopwatch import Timeline

@@ -18,4 +18,4 @@ def test_a_stored_network_without_a_collective_has_the_default():
     config = jsonable(DEFAULT.describe())
     del config["network"]["collective"]
     entry = Entry("seed-0-00000000", "seed=0", {}, config=config)
-    assert [_is_same(entry, run, NAME, NAME) for run in (DEFAULT, DIRECT)] == [True, False]
+    assert [_is_same(entry, run, NAME, NAME, "") for run in (DEFAULT, DIRECT)] == [True, False]

@@ -27,6 +27,7 @@ class FakeRun:
     task, model, schedule, n = Task(), Mlp(), Run(n=4).schedule, 4
     pretraining, metrics = Run(n=4).pretraining, ()
     batch_size, gradient, twins = 32, Run(n=4).gradient, ()
+    algorithm, scheme, loss = Run(n=4).algorithm, Run(n=4).scheme, Run(n=4).loss
     algorithm_traits = Run(n=4).algorithm_traits
     links, aggregation, topology = Run(n=4).links, Run(n=4).aggregation, Run(n=4).topology
 

@@ -36,7 +36,8 @@ def setting(default: Any, **metadata: Unpack[Setting]) -> Any:
 
 def spec_of(kind: type) -> type[Any]:
     """Return `RunSpec`, which lies above this module, from a subclass that may have redefined its fields."""
-    return next(base for base in reversed(kind.__mro__) if base.__module__.startswith("dsgd.") and is_dataclass(base))
+    specs = (base for base in reversed(kind.__mro__) if base.__module__.startswith("dsgd.") and is_dataclass(base))
+    return next(specs, kind)  # a dataclass that only stands for a run has no metadata
 
 
 def _settings_with(kind: type, key: str) -> Mapping[str, Any]:

@@ -22,7 +22,6 @@ from dsgd.data.derived.validation import Validated, ValidatedOn
 from dsgd.data.groups import column_digest, column_of
 from dsgd.data.representatives import Order, order_of
 from dsgd.introspection.digests import HASHED, read
-from dsgd.introspection.own_code import is_installed
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import is_users
 from dsgd.storage.files import json_in
@@ -73,8 +72,10 @@ class Identity:
 def identity_of(run: Run) -> Identity:
     """Return what a new folder records of a run."""
     run = without_network(run)
-    sources = dict(own_files(run))
-    parts = parts_of(run) | ({SOURCES: sources, CODE: dict(own_files(run, comments=False))} if sources else {})
+    sources = dict(own_files((run, run.scheme)))
+    parts = parts_of(run) | (
+        {SOURCES: sources, CODE: dict(own_files((run, run.scheme), comments=False))} if sources else {}
+    )
     if algorithm := algorithm_parts(run):
         parts["algorithm"] = algorithm
     sampling = sampling_of(run)
@@ -153,7 +154,8 @@ def algorithm_parts(run: Run) -> dict[str, str]:
     if algorithm is None:
         return {}
     parts = algorithm.read().parts
-    if is_installed(type(algorithm.value).__module__):  # a reading has only the names of installed code
+    # A reading misses installed code, and names that are looked up late. A script changes with each added seed.
+    if type(algorithm.value).__module__ != "__main__":
         parts |= {name: HASHED + sha256 for name, sha256 in own_files(algorithm.value, comments=False)}
     return parts
 

@@ -23,6 +23,7 @@ from dsgd.recording.saved_module import check_saved_weights
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.opening import (
     OpenRun,
+    keep_rules,
     open_run,
     parameter_names,
     partial_run,
@@ -113,7 +114,8 @@ def result_in(
     """
     _check_finished(path)
     if run:
-        return _result(OpenRun(Evidence(path), run))
+        evidence = Evidence(path)
+        return _result(OpenRun(evidence, keep_rules(evidence, run, warns=False)))  # its sweep has warned
     check_inputs(path)
     leaves = read_ensemble(path)
     if not (code or plugin_files):

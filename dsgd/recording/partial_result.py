@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, fields
+from functools import cached_property, partial
 from keyword import iskeyword
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,7 +17,7 @@ from dsgd.metrics import METRICS, Metric, Values
 from dsgd.metrics.metric import MetricTraits
 from dsgd.recording.saved_module import initial_module
 from dsgd.recording.stored.evidence import Evidence
-from dsgd.recording.stored.opening import OpenRun
+from dsgd.recording.stored.opening import OpenRun, partial_run, rebuild_run
 from dsgd.training.engine.evaluation.trained_model import check_replica, record_of, trained_module
 from dsgd.training.engine.result import Best, Result
 from dsgd.training.provenance.plugins import SETTINGS
@@ -37,7 +38,15 @@ class PartialResult(Result):
     """A result without its whole `run`. `path` is its folder as the user wrote it."""
 
     path: Path = field(default=Path(), compare=False)
-    reopened: OpenRun = field(kw_only=True, compare=False)
+    reopened: OpenRun | None = field(default=None, compare=False)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        # A pickle of 0.5 has no `read_run`, and may have no `reopened`.
+        vars(self).update({"read_run": partial(partial_run, state["folder"]), **state})
+
+    @cached_property
+    def _known(self) -> OpenRun:
+        return self.reopened or rebuild_run(self.folder or self.path)
 
     @property
     def best(self) -> Best | None:
@@ -49,12 +58,12 @@ class PartialResult(Result):
 
     def measure(self, metric: str | Metric, /, **options: Any) -> Values:
         kind = METRICS.get(metric) if isinstance(metric, str) else metric
-        needed = self.reopened.missing if declared(MetricTraits, kind).reads_rule else FOR_METRICS
+        needed = self._known.missing if declared(MetricTraits, kind).reads_rule else FOR_METRICS
         return self._complete_for(needed).measure(metric, **options)
 
     def probe(self, **options: Any) -> dict[str, Any]:
         found = self._complete_for(FOR_METRICS).probe(**options)
-        custom = [f"the custom {name}" for name in ("optimizer", "gradient") if name in self.reopened.missing]
+        custom = [f"the custom {name}" for name in ("optimizer", "gradient") if name in self._known.missing]
         return found | {"left_out": ", ".join(filter(None, [found["left_out"], *custom]))}
 
     def _run_for_metrics(self) -> Run:
@@ -62,11 +71,11 @@ class PartialResult(Result):
 
     def _module(self, leaves: Mapping[str, Tensor], replica: int | None, step: int) -> nn.Module:
         run = self._run_for(FOR_MODELS)
-        if not self.reopened.missing.keys() & {"task", "loss"}:
+        if not self._known.missing.keys() & {"task", "loss"}:
             return trained_module(run, leaves, replica, step, self.model_record)
 
         check_replica(run, replica)
-        module = initial_module(self.folder or self.path, self.reopened, leaves.keys(), self.model_record)
+        module = initial_module(self.folder or self.path, self._known, leaves.keys(), self.model_record)
         if module is not None and not normalises(module) and "Python state" not in str(self.check):
             parameters = [*trained(module)]
             buffers = [name for name in leaves if name not in parameters]
@@ -78,7 +87,7 @@ class PartialResult(Result):
         return trained_module(self._run_for(["task", "loss"]), leaves, replica, step, self.model_record)
 
     def _known_run(self) -> Run:
-        return self._run_for(self.reopened.missing)
+        return self._run_for(self._known.missing)
 
     def _on_its_data(self) -> Run:
         return self._complete_for(["task", "attack", "links"])._on_its_data()
@@ -89,12 +98,12 @@ class PartialResult(Result):
 
     def _run_for(self, needed: Collection[str]) -> Run:
         """Return the run with stand-ins for its missing settings. Raise InputError if one of these is needed."""
-        missing = self.reopened.missing
+        missing = self._known.missing
         lacking = [name for name in missing if name in needed]
         if not lacking:
-            return self.reopened.run
+            return self._known.run
         if missing[lacking[0]].startswith("data:"):
-            raise InputError(f"{missing[lacking[0]]}; expected the same")
+            raise InputError(f"{missing[lacking[0]]}; expected the data of the training: put them back")
         config = Evidence(self.folder or self.path).config
         call = load_call(self.path, config, lacking)
         why = f"as the run has a custom {' and '.join(lacking)}, and a folder runs no code by itself"

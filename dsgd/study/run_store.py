@@ -422,6 +422,8 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun], apart: Collection[str]
         arms = True
     for run, code in zip(counted, code_labels([run.entry.config for run in counted]), strict=True):
         settings = flat(_completed(run.entry.config)) | {"plug-ins": code}
+        if isinstance(run.entry.config.get("algorithm"), str) and not run.request.command:  # which has plug-ins
+            settings["the algorithm's code"] = _algorithm_code(run.path)
         if digest := run.contents.summary.get("data_sha256"):
             data[_text(run.entry.config.get("task"))].add(digest)
         arm = arm_of[run.path] if arms else ""
@@ -442,6 +444,12 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun], apart: Collection[str]
             f"{folder}: its commands or calls also differ in {', '.join(names)}. The runs of all of them count, so "
             "select some before you take a mean"
         )
+
+
+def _algorithm_code(path: Path) -> Any:
+    from dsgd.recording.identity import recorded_identity  # as heavy as the registry
+
+    return recorded_identity(path).parts.get("algorithm")
 
 
 def _named(settings: Mapping[str, Any], names: Collection[str]) -> dict[str, Any]:

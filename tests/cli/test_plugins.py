@@ -72,7 +72,7 @@ def test_an_edited_file_is_warned_of_and_not_resumed_with(dsgd_command, trained,
     forget()
     status, out, err = dsgd_command("resume", "a", "--plugin", "sign.py")
     assert (status, out, len(err.splitlines())) == (2, "", 1)
-    assert err.endswith("; restore it, or continue with --other-version\n")
+    assert err.endswith("; undo that change, or continue with --other-version\n")
     forget()
     status, _, err = dsgd_command("resume", "a", "--plugin", "sign.py", "--other-version")
     assert (status, "warning: a: the plug-in sign.py has changed" in err) == (0, True)

@@ -145,3 +145,16 @@ def test_such_a_folder_is_trained_anew_if_its_plug_in_shows_the_edit(dsgd_comman
     next(Path("a").rglob("identity.json")).unlink()
     after, trained, _ = distance(dsgd_command, ALGORITHM.replace("0.1", "0.01"), "a")
     assert (trained, after == before) == (1, False)
+
+
+def test_an_edit_that_only_the_plug_in_s_text_shows_is_trained_anew(dsgd_command):
+    source = ALGORITHM.replace("0.1", 'globals()["LR"]')
+    assert distance(dsgd_command, source + "LR = 0.1", "a")[0] != distance(dsgd_command, source + "LR = 0.2", "a")[0]
+
+
+def test_seeds_of_two_versions_of_an_algorithm_are_read_with_a_warning(monkeypatch):
+    for seed, source in enumerate([ALGORITHM, ALGORITHM.replace("0.1", "0.2")]):
+        in_notebook(source, monkeypatch)
+        dsgd.sweep(dsgd.grid(lambda seed: dsgd.Run(**SMALL, algorithm="mine", seed=seed), seed=[seed]), "sweep")
+    with pytest.warns(UserWarning, match="differ in the algorithm's code"):
+        dsgd.load_runs("sweep")

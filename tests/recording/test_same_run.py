@@ -1,7 +1,9 @@
 """A folder knows its run: the same one continues, and any other is refused by the name of what differs."""
 
+import pickle
 import re
-from dataclasses import dataclass, field
+import shutil
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from uuid import uuid4
@@ -385,3 +387,25 @@ def test_a_sweep_keeps_runs_with_other_numbers_apart(tmp_path):
         found.append(dsgd.sweep([by_file(file)], tmp_path / "sweep").final("consensus_distance").mean)
     assert found[0] == found[2] != found[1]
     assert len([*(tmp_path / "sweep" / "runs").iterdir()]) == 2
+
+
+@pytest.mark.slow
+def test_a_warm_start_is_the_same_run_after_its_source_is_deleted(tmp_path):
+    def warm(steps):
+        return a_run(model="linear", pretraining={"name": "saved", "path": str(tmp_path / "source")}, steps=steps)
+
+    dsgd.train(a_run(model="linear"), out=tmp_path / "source")
+    short, long = dsgd.train(warm(1), out=tmp_path / "warm"), dsgd.train(warm(2))
+    shutil.rmtree(tmp_path / "source")
+    assert same(dsgd.train(warm(1), out=tmp_path / "warm", resume=True), short)
+    assert same(dsgd.train(warm(2), out=tmp_path / "warm", resume=True), long)
+
+
+@pytest.mark.slow
+def test_a_result_without_its_code_works_as_0_5_pickled_it(tmp_path):
+    trained = dsgd.train(a_run(model="linear"), out=tmp_path)
+    result = replace(dsgd.load(tmp_path), reopened=None)
+    del vars(result)["read_run"], vars(result)["model_record"]
+    result = pickle.loads(pickle.dumps(result))
+    assert np.array_equal(result.mixing_matrix(), trained.mixing_matrix())
+    assert result.model()(torch.tensor(X)).equal(trained.model()(torch.tensor(X)))

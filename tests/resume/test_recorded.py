@@ -410,5 +410,6 @@ def test_no_reader_averages_the_two_losses_that_0_5_has_mixed(command, monkeypat
         patch.setattr("dsgd.recording.identity.undone_activation", lambda run: None)
         command("run", "c.yaml", "seed=2", "--sweep", *CODE, "--out", "out")
     assert counts() == [1, 2]
-    command("run", "c.yaml", "seed=0,1,2", *CODE, "--out", "out")
+    repeated = command("run", "c.yaml", "seed=0,1,2", *CODE, "--out", "out", "--json")[1]
+    assert json.loads(repeated)["trained"] == 2  # the run on the right loss stays
     assert counts() == [3]

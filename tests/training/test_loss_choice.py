@@ -233,6 +233,9 @@ def test_a_sweep_on_the_wrong_loss_keeps_it_for_added_runs(tmp_path, monkeypatch
     assert len([*(old / "runs").iterdir()]) == 2
     assert [dict(key.settings) for key in dsgd.load_runs(old)] == [{"seed": 0}, {"seed": 1}]
 
-    anew = dsgd.sweep([result.run], tmp_path / "new").result()
-    assert anew.history == dsgd.train(replace(run, seed=1)).history != result.history
+    assert result.run.loss == wrong.loss
+
+    # Another model has the right loss, also under the same name.
+    other = replace(run, model=partial(Ends, 3, lambda outputs: outputs.softmax(dim=-1)), seed=1)
+    assert dsgd.sweep([other], old).result().history == dsgd.train(other).history != result.history
     assert "wrong loss" not in capsys.readouterr().err

@@ -53,9 +53,9 @@ class Kind(Enum):
     INITIAL_WEIGHTS = "initial values of tensors that the folder holds, or a layer's training mode"
     OPAQUE_MODEL = "a model that holds an unreadable object, or whose folder has only a coarse digest"
     LAYERS = "the layers' attributes, or frozen tensors that the folder lacks, of a module given as `model=`"
-    SETTING = "another setting, except a greater length"
-    COMPONENT = "the code of another custom component, or a variable that it reads"
-    ALGORITHM = "the code of a registered algorithm with default parameters"
+    SETTING = "another setting, except a greater length, the backend, or a network that decides no training"
+    COMPONENT = "the code of another custom component except a metric, or a variable that it reads"
+    ALGORITHM = "the same, or its file, for a registered algorithm with default parameters"
     PLUGIN = "any code in a Python file that you name, or in its imports"
     SOURCE = "any code in a program's files, since the checkpoint"
     SCRIPT = "unrelated code in a program's files, since the start"
@@ -69,7 +69,7 @@ class Kind(Enum):
     FINAL_NUMBERS = "the same, if the checkpoint lacks that trial, as a finished run's final state does"
     DIGEST = "the digest of a checkpoint or a sweep's run, as after an edit of `config.yaml`"
     VERSION = "the version of dsgd or PyTorch, since the checkpoint"
-    FAULT = "numbers that dsgd has corrected since"
+    FAULT = "numbers that dsgd has corrected since, except the sampling and the loss that a folder keeps"
     SHARDS = "a correction that gives the replicas other shards than in their checkpoint"
     UNRECORDED_ALGORITHM = "unknown: the folder has not recorded a registered algorithm's code"
     SALTED_DIGEST = "unknown: the folder's digest of a component differs in each process"
@@ -183,7 +183,9 @@ def _other_parts(opened: OpenRun, place: str, parts: Mapping[str, str]) -> Diffe
     record = opened.evidence.model_record if opened.saved else None
     for name, (then, now) in _differing(opened.evidence.identity.parts[place], parts).items():
         # `dsgd.load` may get an instance in place of its class, or a class in place of a command's wrapper.
-        is_comparable = opened.source != "load" or (name and ABSENT not in (then, now))
+        is_comparable = opened.source != "load" or (
+            name and not any(text.startswith((ABSENT, "the same as")) for text in (then, now))
+        )
         is_ours = OF_WRAPPER.fullmatch(name) or all(text.startswith("dsgd.models.own.") for text in (then, now))
         if is_ours or not is_comparable:
             continue
@@ -226,7 +228,9 @@ def _algorithm(opened: OpenRun) -> Differences:
         yield Difference(Kind.UNRECORDED_ALGORITHM, place, "is not recorded", advice=advice)
     elif recorded and (edits or not (homes and is_loaded)):
         for difference in _other_parts(opened, "algorithm", parts):
-            yield replace(difference, kind=Kind.ALGORITHM)
+            # One file may be run as a script, and later be imported.
+            if not (difference.place.endswith(".py") and ABSENT in (difference.then, difference.now)):
+                yield replace(difference, kind=Kind.ALGORITHM)
 
 
 def edited_files(opened: OpenRun) -> Differences:
@@ -287,13 +291,14 @@ def _given_code(evidence: Evidence, code: UserCode) -> Differences:
             yield Difference(Kind.PLUGIN, f"the source of {object_name(given)}", "differs, or cannot be compared")
     for file, source in sources.items():
         if hashlib.sha256(source).hexdigest() not in hashes and code_digest(source) not in hashes:
-            yield Difference(Kind.PLUGIN, file, "is not among the recorded source files")
+            yield Difference(Kind.PLUGIN, file, "differs from the recorded source files")
 
 
 def _script(opened: OpenRun) -> Differences:
     recorded = opened.evidence.identity.parts
-    code = dict(own_files(opened.run, comments=False))
-    for name, sha256 in dict(own_files(opened.run)).items():
+    components = opened.run, opened.run.scheme
+    code = dict(own_files(components, comments=False))
+    for name, sha256 in dict(own_files(components)).items():
         has_other_text = recorded.get(identity.SOURCES, {}).get(name, sha256) != sha256
         if has_other_text and recorded.get(identity.CODE, {}).get(name) != code[name]:
             advice = "finished runs with the same modules and functions are reused"

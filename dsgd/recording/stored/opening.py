@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import filecmp
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -26,6 +27,7 @@ from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ConfigError, UserError
 from dsgd.recording.checkpoints import Checkpoint
 from dsgd.recording.display.console import say
+from dsgd.recording.identity import code_parts, fits_outputs
 from dsgd.recording.job import BESIDE_RUN, Config
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.upgrades import from_0_2, from_0_4, networks
@@ -38,15 +40,17 @@ from dsgd.recording.stored.user_code import (
     has_examples,
 )
 from dsgd.storage.input_hashes import check_inputs, input_copies
-from dsgd.storage.inputs import given_names, placed, renamed
+from dsgd.storage.inputs import copy_of, given_names, placed, renamed
 from dsgd.storage.run_folder import CONFIG, PARAMETER_NAMES, check_format, read_config, read_summary, steps_of
 from dsgd.storage.run_index import Entry
 from dsgd.storage.run_record import Record
-from dsgd.storage.snapshots import TWINS, read_leaves
+from dsgd.storage.snapshots import ENSEMBLE, TWINS, read_leaves
 from dsgd.training.clock.event_clock import FRESH, NEWEST, PAIRS
 from dsgd.training.engine.result import Result
 from dsgd.training.provenance.own_parts import described
 from dsgd.training.provenance.stored_configs import completed, completed_part
+from dsgd.training.recipe.losses import OfTask
+from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
 from dsgd.training.task import Task, with_rule
@@ -94,7 +98,7 @@ def open_run(path: Path, run: Run, warns: bool = True) -> OpenRun:
     """Open a folder with a program's run."""
     check_format(path)
     evidence = Evidence(path)
-    run = networks.upgrade_run(path, evidence.config.get("network"), run)
+    run = networks.upgrade_run(path, evidence.config.get("network"), _with_kept_source(evidence, run))
     return OpenRun(evidence, keep_rules(evidence, run, warns), "program")
 
 
@@ -153,6 +157,18 @@ def partial_run(path: Path, names: Collection[str], **given: Any) -> Run:
 def stored_settings(path: Path, config: Mapping[str, Any] | None = None) -> dict[str, Any]:
     """Return a folder's upgraded configuration, which names the folder's copies of files."""
     return networks.upgrade_settings(path, placed(path / CONFIG, config or read_config(path)))
+
+
+def _with_kept_source(evidence: Evidence, run: Run) -> Run:
+    """Give a warm start whose source is gone the folder's copy of that source."""
+    start = run.pretraining
+    if not isinstance(start, Saved) or Path(start.path).exists():
+        return run
+    written = str(evidence.config.get("pretraining", {}).get("path"))
+    if Path(written) not in (Path(start.path), Path(start.path, ENSEMBLE)):
+        return run
+    copy = copy_of(evidence.path, written)
+    return replace(run, pretraining=replace(start, path=str(copy) if copy.is_file() else written))
 
 
 def _with_original_files(path: Path, settings: dict[str, Any]) -> dict[str, Any]:
@@ -221,32 +237,36 @@ def with_rules(run: Run, old: bool) -> Run:
 
 
 def with_shared_rules(folder: Path, runs: Mapping[str, Run], entries: Sequence[Entry]) -> tuple[dict[str, Run], bool]:
-    """Give the runs of a sweep the behaviours of its first comparable entry, so that no mean mixes two of them.
+    """Give the runs of a sweep an old behaviour if all comparable entries have it, so that no mean mixes two.
 
     Returns:
-        The runs, and True if the folder has such an entry with an old behaviour.
+        The runs, and True if the folder has a comparable entry with an old behaviour.
     """
     runs = {label: with_rules(run, old=False) for label, run in runs.items()}
     has_old_runs = False
-    for rule in from_0_4.RULES if entries else ():
-        subjects = {label: rule.subject(described(run)) for label, run in runs.items() if rule.concerns(run)}
-        begun = [*_behaviours(folder, rule, entries)] if subjects else []
-        has_old_runs |= any(is_old and subject in subjects.values() for subject, is_old in set(begun))
-        first = dict(reversed(begun))
-        upgraded = {label: rule.apply(runs[label], True) for label in subjects if first.get(subjects[label])}
+    for rule in from_0_4.RULES:
+        concerned = [label for label, run in runs.items() if rule.concerns(run)]
+        old, new = _subjects(folder, rule, entries if concerned else ())
+        upgraded = {}
+        for label in concerned if old else ():
+            subject = rule.subject(described(runs[label]), code_parts(runs[label]))
+            has_old_runs |= subject in old
+            if subject in old - new:
+                upgraded[label] = rule.apply(runs[label], True)
         if any(run is not runs[label] for label, run in upgraded.items()):
             say(f"warning: {folder} {rule.warning}")
         runs |= upgraded
     return runs, has_old_runs
 
 
-def _behaviours(folder: Path, rule: from_0_4.Rule, entries: Sequence[Entry]) -> Iterator[tuple[str, bool]]:
-    """Yield the subject of each run that has begun, and True if it has the old behaviour."""
+def _subjects(folder: Path, rule: from_0_4.Rule, entries: Sequence[Entry]) -> tuple[set[str], set[str]]:
+    """Return the subjects of the runs that have begun with the old behaviour, and with the new one."""
+    subjects = defaultdict(set)
     for entry in entries:
-        is_old = rule.is_old_in(Evidence(folder / "runs" / entry.name))
-        if is_old is not None:
-            with suppress(KeyError, TypeError, AttributeError):  # a damaged configuration
-                yield rule.subject(entry.config), is_old
+        evidence = Evidence(folder / "runs" / entry.name)
+        with suppress(KeyError, TypeError, AttributeError):  # a damaged configuration
+            subjects[rule.is_old_in(evidence)].add(rule.subject(entry.config, evidence.identity.parts))
+    return subjects[True], subjects[False]
 
 
 def comparable_records(records: Sequence[Record]) -> list[Record]:
@@ -293,7 +313,10 @@ def build_without_data(path: Path, build: Callable[[list[int], int], nn.Module])
 
 
 def result_of(opened: OpenRun, **facts: Any) -> Result:
-    """Return the result of a whole run."""
+    """Return the result of a whole run. A loss that its folder keeps is spelled out, for whoever trains it again."""
+    run = opened.run
+    if isinstance(run.loss, OfTask) and not fits_outputs(run):
+        facts["run"] = replace(run, loss=vars(run.loss)["__dsgd_loss__"]())
     if doubt := opened.evidence.doubt_of_data(opened.run):
         return from_0_2.EarlierResult(**facts, doubt=doubt)
     return Result(**facts)

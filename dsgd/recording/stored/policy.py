@@ -92,7 +92,7 @@ POLICY = {purpose: {kind: row[column] for kind, row in TABLE.items()} for column
 # These override cells of CONTINUE.
 STRICT = {Kind.VERSION: REFUSE}
 OTHER_VERSION = {
-    **dict.fromkeys([*CODE, Kind.ALGORITHM, Kind.PLUGIN, Kind.SOURCE], WARN),
+    **dict.fromkeys([*CODE - {Kind.SETTING}, Kind.ALGORITHM, Kind.PLUGIN, Kind.SOURCE], WARN),
     **dict.fromkeys([Kind.FROZEN_WEIGHTS, Kind.NUMBERS, Kind.FINAL_NUMBERS], ACCEPT),
 }
 # For `--other-version` without a checkpoint, where the run starts again; and for SHOW, unless the data are in files
@@ -200,13 +200,13 @@ def _remedy(opened: OpenRun, purpose: Purpose, kind: Kind) -> str:
         return "leave out --strict"
     if purpose is Purpose.CONTINUE and opened.source == "command" and kind in OTHER_VERSION:
         return "continue with --other-version"
-    if purpose in (Purpose.LOAD, Purpose.MEASURE):
+    if purpose in (Purpose.LOAD, Purpose.MEASURE) and kind is Kind.MODEL:
         return "load the weights into any module with their names and shapes, by dsgd.load(folder, model=...)"
     return "train in a new folder"
 
 
 def _refusal(key: str, path: Path, differences: Sequence[Difference], remedy: str) -> ConfigError:
-    advice = f"restore it, or {remedy}"
+    advice = f"undo that change, or {remedy}"
     if differences[0].advice and differences[0].kind not in STRICT:
         advice = differences[0].advice
     return ConfigError(f"{key}: got {path}, which holds another run ({_listed(differences)}); {advice}")

@@ -27,7 +27,7 @@ from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS
 from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import LENGTHS, replacements, settings_text
+from dsgd.study.run_store import LENGTHS, settings_text
 from dsgd.study.sweeps.catalog import related_requests
 from dsgd.study.sweeps.network_copies import folder_name
 from dsgd.study.sweeps.upgrade import is_unindexed_run
@@ -83,9 +83,7 @@ def place(
         ConfigError: A resumed command requests other runs than its folder has recorded.
     """
     earlier, last_order = related_requests(folder, (jsonable(described(run)) for run in runs.values()))
-    replaced = replacements(folder, earlier)
-    counted_first = sorted(_latest(earlier), key=lambda entry: entry.name in replaced)
-    runs, has_old_runs = with_shared_rules(folder, runs, counted_first)
+    runs, has_old_runs = with_shared_rules(folder, runs, [*_latest(earlier)])
     names = {label: _names(run, key) for label, run in runs.items()}
     own = {label: f"{prefixes[label]}-{name[:SHORT]}" if prefixes else name for label, (name, *_) in names.items()}
     by_seed = defaultdict(list)

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.data.representatives import SHUFFLED, order_of
 from dsgd.ensemble.modules.tensors import layout_of, trained
+from dsgd.introspection.digests import HASHED
 from dsgd.models import MODELS, Model
 from dsgd.models.model import is_users
 from dsgd.recording.checkpoints import STATE, generations, open_state, path_of
-from dsgd.recording.identity import SEEDED, Identity, fits_outputs, sampling_of
+from dsgd.recording.identity import SEEDED, Identity, Parts, fits_outputs, sampling_of
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.twin_models import twins_in
 from dsgd.storage.files import json_in
@@ -36,7 +37,7 @@ TRIAL_SHAPES = ((3, 32, 32), (8,))  # an image, and features or tokens
 LEAST_WRONG_LOSS = 0.31  # log(1 + 1/e), for logits between 0 and 1
 MAY_MIX = (
     "these runs are of dsgd 0.4 and 0.5, which trained on different losses if the model returns probabilities; in that "
-    "case repeat the sweep with all seeds, which gives all runs one loss"
+    "case repeat the sweep with all seeds, which gives all runs the right one"
 )
 
 
@@ -48,14 +49,15 @@ class Rule:
         concerns: Returns False for a run whose numbers cannot depend on the rule.
         apply: Returns a run with the old behaviour, or with the new one; the same object if that changes nothing.
         is_new: Returns True if a folder has recorded the new behaviour.
-        subject: Names what the rule acts on in a configuration. In a sweep, runs with one subject share the behaviour.
+        subject: Names what the rule acts on, given a run's configuration and code. In a sweep, runs with one subject
+            share the behaviour.
         warning: Follows the name of a folder that keeps the old behaviour.
     """
 
     concerns: Callable[[Run], bool]
     apply: Callable[[Run, bool], Run]
     is_new: Callable[[Identity], bool]
-    subject: Callable[[Mapping[str, Any]], str]
+    subject: Callable[[Mapping[str, Any], Parts], str]
     warning: str
 
     def is_old_in(self, evidence: Evidence) -> bool | None:
@@ -71,7 +73,7 @@ def _with_sampling(run: Run, old: bool) -> Run:
     return run if has_legacy_rule(run.task) == old else replace(run, task=with_rule(run.task, old))
 
 
-def _sampled_data(config: Mapping[str, Any]) -> str:
+def _sampled_data(config: Mapping[str, Any], parts: Parts) -> str:
     """Name the innermost data set; empty if all data are shuffled, as are the digits beside their long tail."""
     task = config["task"]
     sources = [task]
@@ -97,11 +99,14 @@ def _with_loss(run: Run, old: bool) -> Run:
     return run
 
 
-def _model_with_default_loss(config: Mapping[str, Any]) -> str:
+def _model_with_default_loss(config: Mapping[str, Any], parts: Parts) -> str:
+    """Name a model by its functions and layers, which decide if it returns probabilities, and not by its sizes."""
     if config.get("loss", {}).get("name", "of_task") != "of_task":
         return ""
-    # A user's function may have the name of a built-in model, which has no digest.
-    return repr((config["model"]["name"], "sha256" in config["model"]))
+    model = parts.get("model", {})
+    functions = {text for name, text in model.items() if name.endswith("()") and text.startswith(HASHED)}
+    layers = {text for text in model.values() if text.startswith("torch.")}
+    return repr((config["model"]["name"], sorted(functions | layers)))
 
 
 SAMPLING = Rule(
@@ -129,7 +134,7 @@ def with_trained_losses(records: Sequence[Record]) -> list[Record]:
     activations: dict[str, str | None] = {}
     for index, record in enumerate(records):
         with suppress(KeyError, TypeError, AttributeError):  # a damaged configuration
-            subject, evidence = LOSS.subject(record.config), Evidence(record.path)
+            subject, evidence = LOSS.subject(record.config, {}), Evidence(record.path)
             may_be_custom = "sha256" in record.config["model"] or "plugins" in record.config
             is_old = LOSS.is_old_in(evidence) if subject and may_be_custom else None
             if is_old:

@@ -385,6 +385,8 @@ def _checkpoint(opened: OpenRun) -> Differences:
         yield Difference(Kind.DIGEST, f"{_name_examples(run)}, its files or its code", "differ, or dsgd corrects it")
     if checkpoint is None:
         return
+    # "run" hashes the settings, and "config" the file. "sources" has the versions and the user's files, and "code"
+    # these files without comments.
     then, now = checkpoint.origin, origin(run)
     # Another version describes the run by other parameters. Then the digest of the file itself decides.
     recorded = {then["run"], *then.get("config", "").split()[:1]}
@@ -467,10 +469,11 @@ def _leaves(value: Any, name: str = "") -> dict[str, Any]:
     return leaves
 
 
-CODE = {Kind.MODEL, Kind.INITIAL_WEIGHTS, Kind.OPAQUE_MODEL, Kind.SETTING, Kind.COMPONENT, Kind.SALTED_DIGEST}
+# The kinds that the run's own objects show, without a look at the user's files
+OF_OBJECTS = {Kind.MODEL, Kind.INITIAL_WEIGHTS, Kind.OPAQUE_MODEL, Kind.SETTING, Kind.COMPONENT, Kind.SALTED_DIGEST}
 COMPARISONS: dict[Callable[[OpenRun], Differences], set[Kind]] = {  # in their order, with the kinds that need them
     _record: {Kind.DAMAGED_RECORD},
-    _settings_and_code: CODE,
+    _settings_and_code: OF_OBJECTS,
     _layers: {Kind.LAYERS},
     _algorithm: {Kind.ALGORITHM, Kind.UNRECORDED_ALGORITHM},
     edited_files: {Kind.PLUGIN},

@@ -16,7 +16,7 @@ from dsgd.errors import ConfigError, InputError, one_line
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import agree, algorithm_parts, numbers_of
 from dsgd.recording.stored.comparison import (
-    CODE,
+    OF_OBJECTS,
     Difference,
     Kind,
     changed_inputs,
@@ -41,7 +41,7 @@ class Purpose(Enum):
     REPEAT = "`dsgd.train(resume=True)`, before it shows or continues the run"
     SHOW = "a resume of a finished run, which trains nothing"
     CONTINUE = "a resume that trains, also of a sweep, a tuning, an equivalence or a study"
-    REUSE = "repeating the command or call of many runs"
+    REUSE = "a sweep, a tuning, an equivalence or a study that finds runs in its folder"
 
 
 class Action(Enum):
@@ -89,10 +89,10 @@ TABLE = {
 # fmt: on
 POLICY = {purpose: {kind: row[column] for kind, row in TABLE.items()} for column, purpose in enumerate(Purpose)}
 
-# These override cells of CONTINUE.
+# Overrides of cells. The first two are for the options of `dsgd resume`, where "version" includes the user's code.
 STRICT = {Kind.VERSION: REFUSE}
 OTHER_VERSION = {
-    **dict.fromkeys([*CODE - {Kind.SETTING}, Kind.ALGORITHM, Kind.PLUGIN, Kind.SOURCE], WARN),
+    **dict.fromkeys([*OF_OBJECTS - {Kind.SETTING}, Kind.ALGORITHM, Kind.PLUGIN, Kind.SOURCE], WARN),
     **dict.fromkeys([Kind.FROZEN_WEIGHTS, Kind.NUMBERS, Kind.FINAL_NUMBERS], ACCEPT),
 }
 # For `--other-version` without a checkpoint, where the run starts again; and for SHOW, unless the data are in files
@@ -100,7 +100,9 @@ ANY_EXAMPLES = dict.fromkeys([Kind.DATA, Kind.REREAD_DATA, Kind.VALIDATION, Kind
 # For a run of a sweep, which warns once for all runs
 ONE_OF_MANY = dict.fromkeys([Kind.UNRECORDED_ALGORITHM, Kind.FAULT], ACCEPT)
 # For its checkpoint, after REUSE has compared the code
-FOUND_BY_KEY = ONE_OF_MANY | dict.fromkeys([*CODE, Kind.ALGORITHM, Kind.PLUGIN, Kind.SOURCE, Kind.NUMBERS], ACCEPT)
+FOUND_BY_KEY = ONE_OF_MANY | dict.fromkeys(
+    [*OF_OBJECTS, Kind.ALGORITHM, Kind.PLUGIN, Kind.SOURCE, Kind.NUMBERS], ACCEPT
+)
 # For `dsgd equivalence RUN`, which trains new runs on the run's data
 SAME_EXAMPLES = {kind: ACCEPT for kind in Kind if kind not in ANY_EXAMPLES}
 
@@ -124,7 +126,7 @@ def require(opened: OpenRun, purpose: Purpose, overrides: Actions | None = None,
     # Here the settings are the folder's own, and a command refuses overrides that change results (see `RunSpec`).
     # So unchanged files prove the same code, and its functions are compared only to name an edit.
     if purpose in (Purpose.OPEN, Purpose.CONTINUE) and not any(edited_files(opened)):
-        actions |= dict.fromkeys(CODE, ACCEPT)
+        actions |= dict.fromkeys(OF_OBJECTS, ACCEPT)
 
     path = opened.evidence.path
     doubts = []
@@ -132,7 +134,7 @@ def require(opened: OpenRun, purpose: Purpose, overrides: Actions | None = None,
         if refused := [difference for difference in differences if actions[difference.kind] is REFUSE]:
             if refused[0].kind is Kind.DAMAGED_RECORD:
                 raise InputError(opened.evidence.identity.damage)
-            if refused[0].kind in CODE:
+            if refused[0].kind in OF_OBJECTS:
                 refused += edited_files(opened)
             key = "out" if purpose is Purpose.REPEAT else "folder"
             raise _refusal(key, path, refused, remedy or _remedy(opened, purpose, refused[0].kind))

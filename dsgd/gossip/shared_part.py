@@ -33,7 +33,10 @@ def check_patterns(patterns: Sequence[str], parameters: Sequence[str], buffers: 
             wanted = f"a pattern for some of the tensors that training changes: {', '.join(shown)}"
             raise bad_value("local_parameters", pattern, wanted)
     if all(is_local(name, patterns) for name in parameters):
-        wanted = "patterns that leave a parameter to share; with local_steps above steps, replicas never mix"
+        wanted = (
+            "patterns that leave a parameter to share; for nodes that train alone, leave local_parameters out and "
+            "set local_steps above steps, with starts=own to continue a saved run's replicas"
+        )
         raise bad_value("local_parameters", list(patterns), wanted)
 
 

@@ -13,10 +13,11 @@ from dsgd.storage.inputs import copy_of, given_names
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.model_record import MODEL_RECORD, ModelRecord, write_model_record
 from dsgd.storage.snapshots import BEST, ENSEMBLE, own_leaves, read_leaves
-from dsgd.storage.weight_files import record_beside
+from dsgd.storage.weight_files import read_weight_file
 from dsgd.training.engine.evaluation.trained_model import final_record, left_out_at, trained_module
 from dsgd.training.engine.finished_module import initial_weight_files
 from dsgd.training.engine.initialization import start_network
+from dsgd.training.recipe.pretraining import Scratch
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -69,23 +70,29 @@ def _complete(
                 recalibrated[step] = own_leaves({name: as_real(tensors[name]) for name in record.buffers})
 
     snapshots = range(0, record.last_step, run.snapshot_every) if run.snapshot_every else ()
-    return replace(
-        record,
-        left_out=left_out_at(run, [*replicas, *snapshots]),
-        recalibrated=recalibrated,
-        sources=_sources(folder, run) if record.sketches else (),
-    )
+    record = replace(record, left_out=left_out_at(run, [*replicas, *snapshots]), recalibrated=recalibrated)
+    return _with_origins(folder, run, record)
 
 
-def _sources(folder: Path, run: Run) -> list[Path]:
-    """Return the run's files of initial weights, the folder's copies of them, and their own sources."""
-    sources = []
+def _with_origins(folder: Path, run: Run, record: ModelRecord) -> ModelRecord:
+    """Add where the frozen tensors came from: the seed, the initial weights, their copies and their own sources."""
+    sources: list[Path] = []
+    loaded: set[str] = set()
     for text, name in given_names(run.describe(), initial_weight_files(run)).items():
         files = [Path(text)]
         if (copy := copy_of(folder, name)).is_file():
             files.insert(0, copy)
-        sources += files
+        earlier = ModelRecord()
         with suppress(OSError, ValueError):
-            if earlier := record_beside(files[0]):
-                sources += earlier.sources
-    return sources
+            file = read_weight_file(files[0], verify=False)
+            earlier = file.record
+            loaded |= {*file.leaves, *earlier.loaded}
+        if record.sketches.keys() - earlier.sketches.keys():
+            sources += files
+        if record.sketches:
+            sources += earlier.sources
+
+    seed = run.seed
+    if isinstance(run.pretraining, Scratch) and run.pretraining.seed is not None:
+        seed = run.pretraining.seed
+    return replace(record, sources=sources, loaded=sorted(loaded & {*record.frozen, *record.sketches}), seed=int(seed))

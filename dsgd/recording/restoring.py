@@ -99,11 +99,11 @@ def restore_files(folder: Path, load_run: Callable[[], Run]) -> list[Path]:
         if file in steps:
             leaves = replicas_at(steps[file])
             set_aside(file)
-            write_leaves(file, leaves, RunFolder(folder).attackers)
+            write_leaves(file, leaves, RunFolder(folder).attackers, with_record=RECORD_SHA256 in summary)
         elif file.name == TWINS:
             leaves = twins_in(state_at(summary["steps"]))
             set_aside(file)
-            write_leaves(file, leaves)
+            write_leaves(file, leaves, with_record=RECORD_SHA256 in summary)
         elif file.name == MODEL_RECORD:
             restore_final_model(folder, load_run(), summary)
         elif file.name == NODES:

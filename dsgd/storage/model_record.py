@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 MODEL_RECORD = "model_record.safetensors"
+PREPROCESSING = "preprocessing.json"  # beside the record: how raw rows become the model's inputs
 FROZEN = "frozen"
 COLUMNS = 2**15  # of all replicas that are averaged at a time
 
@@ -49,6 +50,8 @@ class ModelRecord:
         frozen: The small parameters and buffers that training leaves unchanged, as real numbers.
         sketches: A few numbers by which each of the large ones is recognised.
         sources: The files of initial weights that may hold the large ones.
+        loaded: The frozen tensors that came from a file of initial weights, and not from the model's constructor.
+        seed: The seed with which the model was built, if it is known.
         inferred: The folder had no record, and this one follows from its other files.
         source_hashes: The first digits of the SHA-256 of that folder's input files, which stand in for the sketches.
     """
@@ -65,6 +68,8 @@ class ModelRecord:
     frozen: Mapping[str, Tensor] = field(default_factory=dict)
     sketches: Mapping[str, Sequence[float]] = field(default_factory=dict)
     sources: Sequence[Path] = ()
+    loaded: Sequence[str] = ()
+    seed: int | None = None
     inferred: bool = False
     source_hashes: Sequence[str] = ()
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 ATTACKERS = "attackers"  # in a file's metadata, for those who read it without its run
+WITH_RECORD = "with_model_record"  # likewise; dsgd 0.5 and earlier wrote no model record
 
 
 class SavedLeaves(dict[str, "Tensor"]):
@@ -28,12 +29,21 @@ class SavedLeaves(dict[str, "Tensor"]):
 
 
 def write_replicas(
-    path: Path, write: Callable[[Path, dict[str, str]], None], size: int, attackers: Sequence[int]
+    path: Path,
+    write: Callable[[Path, dict[str, str]], None],
+    size: int,
+    attackers: Sequence[int],
+    with_record: bool = True,
 ) -> None:
     """Let `write(file, metadata)` write a file of replicas with `size` bytes, completely or not at all."""
+    metadata = dict(HASH_ENTRY)
+    if attackers:
+        metadata[ATTACKERS] = json.dumps([*attackers])
+    if with_record:
+        metadata[WITH_RECORD] = "true"
     path.parent.mkdir(parents=True, exist_ok=True)
     with replacing(path, size) as temporary:
-        write(temporary, HASH_ENTRY | ({ATTACKERS: json.dumps([*attackers])} if attackers else {}))
+        write(temporary, metadata)
         embed_hash(temporary)
 
 

@@ -42,14 +42,16 @@ def own_leaves(leaves: Mapping[str, Tensor]) -> dict[str, Tensor]:
     return {name: to_host(leaf.detach()).clone().contiguous() for name, leaf in leaves.items()}
 
 
-def write_leaves(path: Path, leaves: Mapping[str, Tensor], attackers: Sequence[int] = ()) -> None:
+def write_leaves(
+    path: Path, leaves: Mapping[str, Tensor], attackers: Sequence[int] = (), with_record: bool = True
+) -> None:
     """Write tensors (n, ...) by name to a safetensors file, completely or not at all. The folder is created.
 
-    `attackers` are the rows that are no honest replicas.
+    `attackers` are the rows that are no honest replicas. `with_record` says that the folder's model record applies.
     """
     if not (isinstance(leaves, SavedLeaves) and leaves.path == path and path.exists()):
         size = sum(leaf.nbytes for leaf in leaves.values())
-        write_replicas(path, partial(write_whole, leaves), size, attackers)
+        write_replicas(path, partial(write_whole, leaves), size, attackers, with_record)
 
 
 def save_tensors(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str] | None = None) -> None:

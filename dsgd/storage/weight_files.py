@@ -1,7 +1,8 @@
 """Find the model record that belongs to a file of replicas. Infer one for a folder that has none.
 
 Such a folder is unfinished, or of dsgd 0.5 or earlier. Warm starts of these releases took the plain mean of all honest
-replicas, tensor by tensor.
+replicas, tensor by tensor. Their files keep that meaning when the folder gains a record, since stored runs know their
+initial weights only by the file's hash.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ from dsgd.storage.inputs import OF_A_RUN, is_run, placed
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.model_record import ModelRecord, read_model_record
 from dsgd.storage.node_file import read_node_data
+from dsgd.storage.replica_files import WITH_RECORD
 from dsgd.storage.shards import TensorBytes, in_file_order
-from dsgd.storage.snapshots import BEST, ENSEMBLE, FOLDER, attackers_in, read_leaves
+from dsgd.storage.snapshots import BEST, ENSEMBLE, FOLDER, attackers_in, read_leaves, read_metadata
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -57,7 +59,7 @@ class WeightFile:
         settings = record.local_parameters, record.running_statistics, record.left_out[self.step], record.sketches
         tensors = in_file_order({**record.frozen, **record.recalibrated.get(self.step, {})})
         content = TensorBytes(tensors.values())
-        return hashlib.sha256(repr(settings).encode() + content.read(0, content.size)).hexdigest()
+        return hashlib.sha256(repr((*settings, record.loaded)).encode() + content.read(0, content.size)).hexdigest()
 
     def began_from(self, source: Path) -> bool:
         """Return True if a source of an inferred record still is the file from which that run began."""
@@ -104,12 +106,24 @@ def folder_of(file: Path) -> Path | None:
     return None
 
 
+def expects_record(file: Path) -> bool:
+    """Return True if a file says that it was written with a model record."""
+    from safetensors import SafetensorError
+
+    try:
+        return WITH_RECORD in read_metadata(file)
+    except (OSError, SafetensorError):  # reading its tensors reports it
+        return False
+
+
 def record_beside(file: Path) -> ModelRecord | None:
     """Return the record for a file of replicas in a run's folder, or for its copy in `inputs/`; else None."""
     folder = folder_of(file)
     if folder is None:
         return None
     record = read_model_record(folder)
+    if record and not (record.inferred or expects_record(file)):
+        record = None
     if record is None and is_run(folder):
         return _infer_record(folder)
     return record

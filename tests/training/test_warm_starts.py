@@ -3,6 +3,7 @@
 import errno
 import random
 import shutil
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,33 +13,40 @@ from safetensors.torch import save_model
 from torch import nn
 
 import dsgd
-from dsgd.data import Digits
+from dsgd.data import Digits, Table
 from dsgd.ensemble.modules.tensors import tensors_of
 from dsgd.gossip import Local
 from dsgd.gossip.shared_part import is_local
 from dsgd.models.own import from_torch
 from dsgd.storage.inputs import given_names
 from dsgd.storage.model_record import MODEL_RECORD, ModelRecord
+from dsgd.storage.snapshots import read_leaves, write_leaves
 from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.corrections import WARM_START, faults
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.recipe.pretraining import Saved
+from dsgd.training.validation.fit import check
 
 pytestmark = pytest.mark.slow
 
 DATA = Digits(train_size=64)
 CHURN = {"links": {"name": "table", "absent_in": [[0, 1]]}}
 LOCAL = {"local_parameters": ["6.weight", "2.running_mean"]}
+# Each run of a chain draws one entry of each list.
 SETTINGS = [
-    LOCAL,
-    CHURN | {"running_statistics": "first"},
-    {"running_statistics": "recalibrate", "n": 7},
-    {"attack": {"name": "sign_flip", "attackers": 1}, "running_statistics": "local"},
-    {"algorithm": "push_sum", "optimizer": "adamw"},
-    {"early_stopping": {"monitor": "consensus_distance", "patience": 1}, "measure_every": 1},
-    {"gradient": "spectral_sam", "algorithm": "centralized"},
-    {"plain": False, "not_finite": "quarantine"},
+    [{}, LOCAL],
+    [{}, CHURN],
+    [{}, {"attack": {"name": "sign_flip", "attackers": 1}}],
+    [{"running_statistics": mode} for mode in ("mix", "first", "recalibrate", "local")],
+    [{}, {}, {"algorithm": "push_sum"}, {"gradient": "spectral_sam", "algorithm": "centralized"}],
+    [{}, {"optimizer": "adamw"}],
+    [{}, {"early_stopping": {"monitor": "consensus_distance", "patience": 1}, "measure_every": 1}],
+    [{}, {"keep_best": "consensus_distance"}],
+    [{}, {"not_finite": "quarantine"}],
+    [{}, {"plain": False}],
+    [{}, {"dtype": "float64"}],
+    [{"starts": starts} for starts in ("same", "own", "mean")],
 ]
 
 
@@ -88,30 +96,63 @@ def assert_starts_from(run, result, local=(), atol=0):
     simulation = Simulation(run, Local(run.n), torch.device("cpu"))
     rows = gather_parameters(simulation, simulation.start().ensemble)
     averaged = tensors_of(result.model())
-    for j in (0, run.n - 1):
+    for j in range(run.n):
         own = tensors_of(result.model(j)) if local else {}
-        expected = averaged | {name: tensor for name, tensor in own.items() if is_local(name, local)}
+        expected = averaged | {name: tensor for name, tensor in own.items() if name in rows and is_local(name, local)}
         started = tensors_of(simulation.network.module) | {name: leaf[j] for name, leaf in rows.items()}
         torch.testing.assert_close(started, expected, rtol=0, atol=atol)
 
 
+def draw_run(draw, model, source, **fixed):
+    for _ in range(100):
+        settings = {name: value for options in SETTINGS for name, value in draw.choice(options).items()}
+        with suppress(ValueError):  # some settings exclude each other
+            run = run_of(model, source, **settings, **fixed)
+            check(run)
+            return run
+    pytest.fail("all settings are refused")
+
+
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize(
-    ("seed", "links"), [(1, 4), *(pytest.param(seed, len(SETTINGS), marks=pytest.mark.thorough) for seed in (0, 2, 3))]
+    ("seed", "links"), [(0, 2), *(pytest.param(seed, 5, marks=pytest.mark.thorough) for seed in range(1, 13))]
 )
-def test_each_warm_start_of_a_chain_equals_the_folders_model(seed, links):
+def test_each_warm_start_of_a_chain_equals_the_folders_model(seed, links, monkeypatch):
     draw = random.Random(seed)
-    dtype = ("float32", "float64")[seed % 2]
+    n = draw.choice([7, 4])
     source = None
-    for link, settings in enumerate(draw.sample(SETTINGS[:links], links)):
-        run = run_of(draw.choice([whole, head]), source, dtype=dtype, seed=link, **settings)
-        result = dsgd.train(run, out=f"run{link}")
-        if source:
-            shutil.rmtree(source)
-        source = f"run{link}"
-        assert_logged(result)
-        following = run_of(draw.choice([whole, head]), source, dtype=dtype, local_parameters=run.local_parameters)
-        assert_starts_from(following, result, run.local_parameters)
+    holder = None  # the last run whose own files hold the body
+    for link in range(links):
+        model = draw.choice([whole, head])
+        is_copied = draw.choice([True, False])
+        body_fits = draw.choice([True, False]) or source is None
+        monkeypatch.setattr("dsgd.storage.inputs.MOST_BYTES", 2**20 if is_copied else 100)
+        monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", 2**20 if body_fits else 100)
+        run = draw_run(draw, model, source, n=n, seed=link)
+        folder = f"run{link}"
+        result = dsgd.train(run, out=folder)
+        if model is whole or body_fits:
+            holder = folder
+
+        hidden = [Path(f"run{earlier}").rename(f"run{earlier}.gone") for earlier in range(link)]
+        has_body = holder == folder or (holder == source and is_copied)
+        if not has_body:
+            with pytest.raises(ValueError, match=f"{holder}.ensemble"):
+                dsgd.load(folder, model=model).model()
+            while hidden:
+                path = hidden.pop()
+                path.rename(path.stem)
+
+        loaded = dsgd.load(folder, model=model)
+        assert_logged(loaded)
+        for node in (None, *range(n)):
+            assert_equal(loaded.model(node), result.model(node))
+        settings = {"n": n, "dtype": run.dtype, "local_parameters": run.local_parameters}
+        following = run_of(draw.choice([whole, head]), folder, starts=draw.choice(["same", "own"]), **settings)
+        assert_starts_from(following, loaded, ["*"] if following.starts == "own" else run.local_parameters)
+        for path in hidden:
+            path.rename(path.stem)
+        source = folder
 
 
 def test_the_mean_leaves_out_attackers_and_replicas_in_quarantine():
@@ -176,8 +217,9 @@ def test_only_large_frozen_tensors_need_a_source_that_is_too_large_to_copy(fate,
     else:
         dsgd.train(run_of(steps=3), out="first", resume=True)
     assert_logged(dsgd.load("small", model=head))
-    with pytest.raises(ValueError, match=r"first.ensemble"):
+    with pytest.raises(ValueError, match=r"first.ensemble") as error:
         dsgd.load("large", model=head).model()
+    assert "between" not in str(error.value)
     with pytest.raises(ValueError, match=r"first.ensemble"):
         dsgd.train(run_of(source="large"))
 
@@ -227,3 +269,129 @@ def test_one_warning_names_what_a_full_disk_did_not_keep(monkeypatch, capsys):
     dsgd.train(run_of("linear"), out="first")
     (warning,) = (line for line in capsys.readouterr().err.splitlines() if "disk" in line)
     assert "nodes.npz and the final training state" in warning
+
+
+def start_of(run):
+    return Simulation(run, Local(run.n), torch.device("cpu")).network.module
+
+
+@pytest.mark.filterwarnings("ignore:pretraining")
+def test_replicas_of_0_5_keep_their_meaning_when_their_folder_gains_a_record():
+    result = dsgd.train(run_of(**CHURN), out="first")
+    file = Path("first/ensemble.safetensors")
+    write_leaves(file, read_leaves(file), with_record=False)
+    assert start_of(run_of(head, "first"))[1].weight.equal(result.params["1.weight"].mean(dim=0))
+    with_record = key(run_of(head, "first"))
+    Path("first", MODEL_RECORD).unlink()
+    assert key(run_of(head, "first")) == with_record
+
+
+@pytest.mark.thorough
+def test_a_link_finds_the_record_and_a_renamed_copy_warns():
+    result = dsgd.train(run_of(**CHURN), out="first")
+    Path("latest.safetensors").symlink_to("first/ensemble.safetensors")
+    assert_starts_from(run_of(source="latest.safetensors"), result)
+    shutil.copy("latest.safetensors", "copy.safetensors")
+    with pytest.warns(UserWarning, match="record is missing"):
+        start_of(run_of(source="copy.safetensors"))
+
+
+def masked(ones, persistent=True):
+    def build():
+        module = whole()
+        mask = torch.rand(64) if ones is None else (torch.arange(64) < ones).float()
+        module.register_buffer("mask", mask, persistent)
+        return module
+
+    return build
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("most_bytes", [100, 2**20])
+@pytest.mark.filterwarnings("error:pretraining")
+def test_a_model_keeps_its_constant_buffer_unless_the_saved_run_loaded_one(most_bytes, monkeypatch):
+    monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", most_bytes)
+    dsgd.train(run_of(masked(64)), out="first")
+    result = dsgd.train(run_of(masked(64), "first"), out="second")
+    with pytest.warns(UserWarning, match="mask; the model keeps its own"):
+        dsgd.train(run_of(masked(16), "second"), out="pruned")
+    assert dsgd.load("pruned", model=masked(16)).model().mask.sum() == 16
+
+    save_model(result.model(), "weights.safetensors")
+    dsgd.train(run_of(masked(16), "weights.safetensors"), out="loaded")
+    for persistent, ones in ((True, 64), (False, 16)):
+        with pytest.warns(UserWarning, match="buffers mask"):
+            assert start_of(run_of(masked(16, persistent), "loaded")).mask.sum() == ones
+
+
+@pytest.mark.thorough
+@pytest.mark.filterwarnings("error:pretraining")
+def test_random_tensors_that_are_not_saved_name_their_seed(monkeypatch):
+    model = masked(None, persistent=False)
+    result = dsgd.train(run_of(model, seed=3), out="first")
+    with pytest.warns(UserWarning, match="mask.*seed=3"):
+        start_of(run_of(model, "first"))
+    assert_starts_from(run_of(model, "first", seed=3), result)
+
+    monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", 100)
+    result = dsgd.train(run_of(head, seed=3), out="large")
+    with pytest.raises(ValueError, match=r"large.ensemble.*seed=3"):
+        start_of(run_of(source="large"))
+    assert_starts_from(run_of(source="large", seed=3), result)
+
+
+class NewHead(Saved):
+    def start(self, *arguments):
+        module = super().start(*arguments)
+        nn.init.zeros_(module[6].weight)
+        return module
+
+
+@pytest.mark.thorough
+def test_a_subclass_keeps_its_edits_of_local_parameters():
+    result = dsgd.train(run_of(**LOCAL), out="first")
+    simulation = Simulation(run_of(pretraining=NewHead("first"), **LOCAL), Local(4), torch.device("cpu"))
+    rows = gather_parameters(simulation, simulation.start().ensemble)
+    assert not rows["6.weight"].any()
+    assert rows["2.running_mean"].equal(result.params["2.running_mean"])
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("saved", "new", "message"),
+    [
+        (CHURN, {"starts": "mean"}, "departed nodes"),
+        ({}, {"starts": "own"}, "share frozen"),
+        ({"local_parameters": ["*.weight"]}, {"local_parameters": ["*.weight"]}, "share frozen"),
+    ],
+)
+def test_a_start_from_another_mean_warns(saved, new, message):
+    dsgd.train(run_of(**saved), out="first")
+    with pytest.warns(UserWarning, match=message):
+        start_of(run_of(head, "first", **new))
+
+
+@pytest.mark.thorough
+def test_the_refusal_of_only_local_parameters_gives_settings_that_work():
+    result = dsgd.train(run_of(local_parameters=["6.*"]), out="first")
+    with pytest.raises(ValueError, match=r"leave local_parameters out.*local_steps.*starts=own"):
+        start_of(run_of(head, "first", local_parameters=["6.*"]))
+    with pytest.warns(UserWarning, match="share frozen"):
+        assert_starts_from(run_of(head, "first", starts="own", local_steps=3), result, ["*"])
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("change", [{"shift": 9}, {"categories": "yz"}, {"classes": "bc"}])
+@pytest.mark.filterwarnings("error:pretraining")
+def test_a_table_with_another_preprocessing_warns(change):
+    def table(file, shift=0, categories="xy", classes="ab"):
+        rows = [f"{k % 7 + shift},{categories[k % 2]},{classes[k // 20]}" for k in range(40)]
+        Path(file).write_text("\n".join(["size,kind,label", *rows]))
+        return Table(file)
+
+    result = dsgd.train(run_of("linear", task=table("old.csv")), out="first")
+    start_of(run_of("linear", "first", task=table("same.csv")))
+    with pytest.warns(UserWarning, match="another standardisation"):
+        start_of(run_of("linear", "first", task=table("new.csv", **change)))
+    examples = torch.utils.data.TensorDataset(result.preprocessing.inputs("old.csv"), torch.arange(40) // 20)
+    start_of(run_of("linear", "first", task=(examples, examples)))

@@ -59,7 +59,7 @@ class Finished:
         if record:
             assign(module, small_frozen(module, record))
             if sources := [*record.sources, *initial_weight_files(run)]:
-                assign(module, large_frozen(module, record, sources))
+                assign(module, large_frozen(module, record, sources, "a run"))
         return module
 
 

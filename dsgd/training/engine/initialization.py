@@ -26,7 +26,7 @@ from dsgd.training.run import Run
 from dsgd.training.validation.fit import check_fit
 from dsgd.training.validation.module_check import checked, in_type, proposed_for, real_module
 from dsgd.training.validation.repeated_builds import build_and_compare
-from dsgd.training.validation.warm_start import keep_local_parameters
+from dsgd.training.validation.warm_start import keep_local_parameters, warn_of_frozen_mean
 
 if TYPE_CHECKING:
     import torch
@@ -70,6 +70,8 @@ def start_network(
         modifiers.check_model(run, lambda: network)
         if run.local_parameters:  # only the check has found all buffers that training changes
             check_patterns(run.local_parameters, network.layout.names, network.statistics_layout.names)
+        if instead is None:
+            warn_of_frozen_mean(run, network)
         if kept and real:
             for path, tensor in large_tensors(module).items():
                 tensor.data = tensor.data.clone() if path in real.written else tensor.data

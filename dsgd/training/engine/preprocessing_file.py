@@ -12,9 +12,8 @@ from dsgd.data.examples import DataSet
 from dsgd.data.preprocessing import Preprocessing, preprocessing_of
 from dsgd.errors import InputError
 from dsgd.storage.files import json_in, write_atomically
+from dsgd.storage.model_record import PREPROCESSING
 from dsgd.training.run import Run
-
-PREPROCESSING = "preprocessing.json"
 
 
 def write_preprocessing(folder: Path, run: Run, data: DataSet) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import warnings
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import lru_cache
@@ -18,7 +20,8 @@ from dsgd.ensemble.kernels.batch_norm import running_statistics
 from dsgd.ensemble.kernels.criteria import IGNORED, losses_of, token_weights
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.modules.modes import start_training
-from dsgd.ensemble.modules.tensors import differ, in_float64, saved_names, tensors_of
+from dsgd.ensemble.modules.tensors import differ, has_memory, in_float64, saved_names, tensors_of
+from dsgd.ensemble.modules.verdict import listed
 from dsgd.ensemble.rng import Key, stream_key
 from dsgd.ensemble.threads import torch_threads
 from dsgd.ensemble.torch_files import torch_file_problem
@@ -27,7 +30,7 @@ from dsgd.models import Model
 from dsgd.models.own import sharing
 from dsgd.models.weights import load_leaves, with_tied_names
 from dsgd.storage.snapshots import ENSEMBLE, snapshot_path
-from dsgd.storage.weight_files import WeightFile, read_weight_file, summary_beside
+from dsgd.storage.weight_files import WeightFile, expects_record, folder_of, read_weight_file, summary_beside
 from dsgd.training.recipe.saved_weights import frozen_tensors, inferred_state, recorded_state
 from dsgd.training.task import module_for
 
@@ -188,6 +191,8 @@ class Saved:
             raise bad_value("path", self.path, "the folder of a run, which has snapshots")
         elif problem := torch_file_problem(path):
             raise KnobError("path", problem)
+        elif path.is_symlink() and expects_record(path) and folder_of(target := path.resolve()):
+            object.__setattr__(self, "path", str(target) if path.is_absolute() else os.path.relpath(target))
 
     def files(self) -> tuple[Path, ...]:
         """Return the file with the weights."""
@@ -203,7 +208,7 @@ class Saved:
 
     def _start(self, model: Model, data: DataSet, seed: int, replica: int | None, float64: bool) -> nn.Module:
         module = Scratch().start(model, data, seed)
-        random = _random_tensors(module, Scratch().start(sharing(model), data, seed + 1))
+        random, unsaved = _random_tensors(module, Scratch().start(sharing(model), data, seed + 1))
         # Every run first builds the common start, which checks the hash once for all replicas.
         file = read_weight_file(Path(self.path), verify=replica is None)
 
@@ -213,6 +218,10 @@ class Saved:
                 wanted = f"more than {replica}, or starts=same"
                 raise KnobError("path", f"got {self.path} with {file.n} replicas; expected {wanted}")
             state = _state_of_run(module, file, replica, random, float64)
+            if (redrawn := sorted(unsaved - file.leaves.keys())) and file.record.seed not in (None, seed):
+                got = f"{self.path} without the random buffers {listed(redrawn)}, which have persistent=False"
+                remedy = f"for that run's values, give seed={file.record.seed}"
+                warnings.warn(f"pretraining: got {got}, and draws them again; {remedy}", stacklevel=1)
 
         if missing := random - with_tied_names(module, state).keys():
             wanted = "a state dict with it, such as safetensors.torch.save_model(result.model(), FILE)"
@@ -222,10 +231,13 @@ class Saved:
         return module
 
 
-def _random_tensors(module: nn.Module, other: nn.Module) -> set[str]:
-    """Return the frozen tensors in which two builds of a model differ."""
+def _random_tensors(module: nn.Module, other: nn.Module) -> tuple[set[str], set[str]]:
+    """Return the frozen tensors in which two builds of a model differ, and the non-persistent buffers likewise."""
     drawn = tensors_of(other)
-    return {name for name, tensor in frozen_tensors(module, trained(module)).items() if differ(tensor, drawn[name])}
+    random = {name for name, tensor in frozen_tensors(module, trained(module)).items() if differ(tensor, drawn[name])}
+    unsaved = drawn.keys() - saved_names(module)
+    buffers = {name: buffer for name, buffer in module.named_buffers() if name in unsaved and has_memory(buffer)}
+    return random, {name for name, buffer in buffers.items() if differ(buffer, drawn[name])}
 
 
 def _state_of_run(
@@ -236,7 +248,7 @@ def _state_of_run(
     if file.record.inferred:
         state = inferred_state(module, file, replica, {*random, *trained(module)})
     else:
-        state = recorded_state(in_float64(module) if float64 else module, file, replica)
+        state = recorded_state(in_float64(module) if float64 else module, file, replica, random)
 
     # Training may have created a buffer, or have changed one that no state dict has.
     persistent = saved_names(module)

@@ -6,11 +6,21 @@ import math
 import warnings
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.simplified_batch_norm import normalises
-from dsgd.ensemble.modules.tensors import as_real, differ, from_real, has_memory, saved_names, tensors_of, trained
+from dsgd.ensemble.modules.tensors import (
+    as_real,
+    close,
+    differ,
+    from_real,
+    has_memory,
+    saved_names,
+    tensors_of,
+    trained,
+)
 from dsgd.ensemble.modules.verdict import listed
 from dsgd.ensemble.transfers import to_host
 from dsgd.errors import InputError
@@ -91,7 +101,7 @@ def small_frozen(module: nn.Module, record: ModelRecord) -> dict[str, Tensor]:
     return {name: numbers for name, numbers in known.items() if as_real(tensors[name]).shape == numbers.shape}
 
 
-def large_frozen(module: nn.Module, record: ModelRecord, sources: Sequence[Path]) -> dict[str, Tensor]:
+def large_frozen(module: nn.Module, record: ModelRecord, sources: Sequence[Path], run_name: str) -> dict[str, Tensor]:
     """Return the frozen tensors that were too large for a record, from the sources or else from the module itself.
 
     Raises:
@@ -112,9 +122,13 @@ def large_frozen(module: nn.Module, record: ModelRecord, sources: Sequence[Path]
         return large
 
     remedy = "a model that is built with the same values"
-    if sources:
-        remedy = f"the unchanged {' or '.join(dict.fromkeys(map(str, sources)))}, from which it began; or {remedy}"
-    raise InputError(f"model: got a run whose frozen {listed(wanted)} did not fit into its folder; expected {remedy}")
+    # A stored record, which has the seed, lists only the files that have held the tensors.
+    if holders := (sources if record.seed is None else record.sources):
+        remedy = f"the unchanged {' or '.join(dict.fromkeys(map(str, holders)))}, which held them; or {remedy}"
+    elif record.seed is not None:
+        remedy += f", with seed={record.seed} if they are random"
+    got = f"{run_name} whose frozen {listed(wanted)} did not fit into its folder"
+    raise InputError(f"model: got {got}; expected {remedy}")
 
 
 def _tensors_in(file: WeightFile, module: nn.Module) -> dict[str, Tensor]:
@@ -126,14 +140,40 @@ def _tensors_in(file: WeightFile, module: nn.Module) -> dict[str, Tensor]:
     return in_types_of(module, with_tied_names(module, numbers))
 
 
-def recorded_state(module: nn.Module, file: WeightFile, replica: int | None) -> dict[str, Tensor]:
+def recorded_state(
+    module: nn.Module, file: WeightFile, replica: int | None, random: Collection[str]
+) -> dict[str, Tensor]:
     """Return all tensors of a run's averaged model, or of a replica, for a module that starts from it."""
-    record = file.record
-    frozen = small_frozen(module, record) | large_frozen(module, record, record.sources)
+    record = _without_own_constants(module, file, random)
+    frozen = small_frozen(module, record) | large_frozen(module, record, record.sources, str(file.path))
     if unused := sorted({*record.frozen, *record.sketches} - frozen.keys()):
         got = f"{file.path} with the frozen {listed(unused)}, for which the model has no tensor of that shape"
         warnings.warn(f"pretraining: got {got}; the model keeps its own", stacklevel=1)
     return in_types_of(module, frozen | file.tensors(replica))
+
+
+def _without_own_constants(module: nn.Module, file: WeightFile, random: Collection[str]) -> ModelRecord:
+    """Return the file's record without the constant buffers that the new model builds differently, such as a mask."""
+    record = file.record
+    saved = in_types_of(module, small_frozen(module, record))
+    changed = set()
+    for name, buffer in module.named_buffers():
+        if name in random or name.endswith(STATISTICS) or not has_memory(buffer):
+            continue
+        if name in saved and not close(to_host(buffer), saved[name]):
+            changed.add(name)
+        if name in record.sketches and not _has_sketch(buffer, record.sketches[name]):
+            changed.add(name)
+
+    got = f"pretraining: got {file.path} with other values of the buffers"
+    if loaded := sorted(changed & {*record.loaded} & saved_names(module)):
+        remedy = "to keep the model's own, register them with persistent=False"
+        warnings.warn(f"{got} {listed(loaded)}, and takes them, since that run loaded them; {remedy}", stacklevel=1)
+    if own := sorted(changed - {*loaded}):
+        warnings.warn(f"{got} {listed(own)}; the model keeps its own; {EXPORT}", stacklevel=1)
+    frozen = {name: numbers for name, numbers in record.frozen.items() if name not in own}
+    sketches = {name: sketch for name, sketch in record.sketches.items() if name not in own}
+    return replace(record, frozen=frozen, sketches=sketches)
 
 
 def inferred_state(

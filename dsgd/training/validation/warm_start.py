@@ -2,21 +2,37 @@
 
 from __future__ import annotations
 
+import json
 import warnings
 from collections.abc import Sequence
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from dsgd.data.encoding import NO_ENCODING
+from dsgd.data.preprocessing import preprocessing_of
+from dsgd.ensemble.modules.tensors import as_real, close, differ, tensors_of
 from dsgd.ensemble.modules.verdict import listed
+from dsgd.ensemble.transfers import to_host
 from dsgd.gossip.shared_part import is_local
+from dsgd.storage.files import json_in, read_if_intact
+from dsgd.storage.model_record import MODEL_RECORD, PREPROCESSING
 from dsgd.storage.snapshots import BEST, ENSEMBLE
-from dsgd.storage.weight_files import WeightFile, may_count_absent_nodes, read_weight_file
+from dsgd.storage.weight_files import (
+    WeightFile,
+    expects_record,
+    folder_of,
+    may_count_absent_nodes,
+    read_weight_file,
+    record_beside,
+)
 from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.recipe.saved_weights import EXPORT
 
 if TYPE_CHECKING:
     from torch import Tensor
 
+    from dsgd.data import DataSet
     from dsgd.ensemble.objective import Network
     from dsgd.training.run import Run
 
@@ -28,6 +44,10 @@ def keep_local_parameters(run: Run, network: Network, replicas: Sequence[int], m
     file = read_weight_file(Path(run.pretraining.path), verify=False)  # the network's start has checked the hash
     rows = {**network.layout.leaves(matrix), **network.statistics_layout.leaves(buffers)}
     names = [name for name in staying_local(run, file) if name in rows]
+    if names and type(run.pretraining) is not Saved:  # a tensor that a subclass has edited stays as it is
+        averaged = file.tensors()
+        started = tensors_of(network.module)
+        names = [name for name in names if not differ(to_host(as_real(started[name])).float(), averaged[name].float())]
     for row, replica in enumerate(replicas):
         local = {name: file.leaves[name][replica] for name in names}
         if all(tensor.isfinite().all() for tensor in local.values()):  # a diverged node starts from the average
@@ -44,7 +64,26 @@ def staying_local(run: Run, file: WeightFile) -> list[str]:
     return [name for name in _local(file) if is_local(name, run.local_parameters) and file.n == run.n]
 
 
-def warn_of_other_model(run: Run) -> None:
+def warn_of_frozen_mean(run: Run, network: Network) -> None:
+    """Warn of the tensors that would stay with their node if the new run had not frozen them."""
+    if not (isinstance(run.pretraining, Saved) and (run.starts == "own" or run.local_parameters)):
+        return
+    file = read_weight_file(Path(run.pretraining.path), verify=False)
+    tensors = tensors_of(network.module)
+    if not file.has_replicas(tensors):
+        return
+    frozen = tensors.keys() - {*network.layout.names, *network.statistics_layout.names}
+    frozen &= {*(file.leaves if run.starts == "own" else staying_local(run, file))}
+    if averaged := [name for name in sorted(frozen) if _varies(file.leaves[name])]:
+        got = f"{file.path}, and averages its {listed(averaged)}, since all nodes share frozen tensors"
+        warnings.warn(f"pretraining: got {got}; to keep them with their nodes, do not freeze them", stacklevel=1)
+
+
+def _varies(leaf: Tensor) -> bool:
+    return not all(close(row, leaf[0]) for row in leaf)
+
+
+def warn_of_other_model(run: Run, data: DataSet) -> None:
     """Warn if a warm start takes another model than the one that the saved run reports."""
     if not isinstance(run.pretraining, Saved):
         return
@@ -57,17 +96,39 @@ def warn_of_other_model(run: Run) -> None:
         warnings.warn(f"pretraining: got {file.path}, {text}", stacklevel=1)
 
     record = file.record
+    if record.inferred and expects_record(file.path) and not record_beside(file.path):
+        remedy = f"keep the file's name, and the run's {MODEL_RECORD} beside it"
+        warn(f"whose model record is missing, so the start may differ from that run's model; {remedy}")
+    if (folder := folder_of(file.path)) and _has_other_preprocessing(folder, run, data):
+        remedy = "encode the new rows with that run's result.preprocessing, and give them as arrays"
+        warn(f"whose data had another standardisation, other categories or other classes; to keep them, {remedy}")
     if file.path.name == ENSEMBLE and record.best_step not in (None, file.step):
         best = f"the model that keep_best has kept (step {record.best_step})"
         warn(f"and starts from its last model (step {file.step}); for {best}, give {file.path.with_name(BEST)}")
     if run.starts == "own":
         return
 
+    if run.starts == "mean" and record.left_out[file.step]:
+        warn("and starts=mean also counts its attackers and departed nodes; for its averaged model, give starts=same")
     staying = staying_local(run, file) if run.starts == "same" else []
     if averaged := [name for name in _local(file) if name not in staying]:
-        remedy = f"give n={file.n} and local_parameters={[*record.local_parameters]}, or starts=own for whole replicas"
+        settings = f"n={file.n} and local_parameters={[*record.local_parameters]}"
+        remedy = f"give starts=own for whole replicas or, if other parameters are trained too, {settings}"
         warn(f"and averages its local {listed(averaged)}; to keep them with their nodes, {remedy}")
     if record.needs_data(file.step):
         warn(f"whose recalibrated running statistics are not saved, and averages the replicas' own; {EXPORT}")
     if may_count_absent_nodes(file):
         warn(f"whose folder does not say which nodes have left, and averages these too; {EXPORT}")
+
+
+def _has_other_preprocessing(folder: Path, run: Run, data: DataSet) -> bool:
+    """Return True if a folder records other columns, scales, categories or classes than these data have."""
+    stored = read_if_intact(json_in, folder / PREPROCESSING)
+    is_encoded_by_user = data.description.encoding == NO_ENCODING and not data.description.classes
+    if not stored or is_encoded_by_user:
+        return False
+    fitted = json.loads(json.dumps(asdict(preprocessing_of(data, run.dtype))))
+    if stored.get("classes") != fitted["classes"]:
+        return True
+    encoding = stored.get("encoding", {})
+    return any(encoding.get(key) != fitted["encoding"][key] for key in ("columns", "scales", "label_scale"))
